@@ -339,6 +339,7 @@ type nextStep struct {
 func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps []nextStep) {
 	add := func(text string, commands ...string) { steps = append(steps, nextStep{text, commands}) }
 	again, unreverted := u.repeat(cmd, u.Selection)+g.selection(), v.Unreverted
+	steps = loadSteps(again, v)
 	if len(v.ParentsDeletedBy) > 0 {
 		steps = append(steps, u.widerUndo(cmd, g, v))
 	}
@@ -399,6 +400,19 @@ func (u *undoFlags) widerUndo(cmd *cobra.Command, g *globals, v undone) nextStep
 		command += " --related"
 	}
 	return nextStep{text + " If that was part of the accident:", []string{command}}
+}
+
+// loadSteps offers the flags for conflicts with loaded rows.
+func loadSteps(again string, v undone) []nextStep {
+	switch {
+	case v.Blocked() && v.InNewTables > 0:
+		text := "The transactions loaded " + count(int(v.InNewTables), "row") + " into new tables. To delete those too:"
+		return []nextStep{{text, []string{again + " --empty-new-tables"}}}
+	case v.Blocked() && v.Unproven > 0:
+		text := "If the loaded rows are an older copy of this database, in which each key means the same row:"
+		return []nextStep{{text, []string{again + " --trust-keys"}}}
+	}
+	return nil
 }
 
 // optionalSteps offers the flags that undo what is kept by default.

@@ -33,7 +33,8 @@ type Difference struct {
 	Created   []*Object
 	Altered   []*Object // including indexes, constraints and the like that were created again under their names
 
-	Redefined []Redefinition
+	Redefined    []Redefinition
+	inSuccessors []Redefinition // see Revertible
 
 	// Opened has the tables that gained readers, or whose owner, row security or policies changed.
 	Opened map[pg.Oid]bool
@@ -74,7 +75,7 @@ func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) 
 			return nil, fmt.Errorf("could not compare the objects of database %q: %w", databases[db], err)
 		}
 	}
-	c.Redefined = c.redefinitions()
+	c.findRedefinitions()
 	successors := map[string]*Object{}
 	for _, o := range c.created {
 		successors[o.Label] = o

@@ -38,8 +38,18 @@ func sameBehavior(a, b *Object) bool {
 	return a.behavior == b.behavior
 }
 
-// redefinitions returns those among the altered and the destroyed objects, oldest first.
-func (c *comparison) redefinitions() (list []Redefinition) {
+// Revertible returns Redefined. The successor of a table keeps its definition unless it is emptied; then the result includes
+// its parts. Those may differ only in the OIDs that they refer to.
+func (d *Difference) Revertible(emptied bool) []Redefinition {
+	if emptied {
+		return slices.Concat(d.Redefined, d.inSuccessors)
+	}
+	return d.Redefined
+}
+
+// findRedefinitions lists those among the altered and the destroyed objects, oldest first.
+func (c *comparison) findRedefinitions() {
+	var list []Redefinition
 	add := func(old, next *Object) {
 		if next == nil || old.Internal || !slices.Contains(redefinableKinds, old.Kind) || sameBehavior(old, next) {
 			return
@@ -58,10 +68,16 @@ func (c *comparison) redefinitions() (list []Redefinition) {
 		successors[[2]string{o.Label, o.arguments}] = o
 	}
 	for id, o := range c.destroyed {
-		if o.Kind != "table" && c.destroyed[o.Whole] == nil { // the successor of a table keeps its definition
+		if o.Kind != "table" {
 			add(cmp.Or(c.original[id], o), successors[[2]string{o.Label, o.arguments}])
 		}
 	}
 	slices.SortFunc(list, func(a, b Redefinition) int { return cmp.Compare(a.Old.OID, b.Old.OID) })
-	return list
+	for _, r := range list {
+		if c.destroyed[r.Old.Whole] == nil {
+			c.Redefined = append(c.Redefined, r)
+		} else {
+			c.inSuccessors = append(c.inSuccessors, r)
+		}
+	}
 }

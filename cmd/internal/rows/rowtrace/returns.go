@@ -223,6 +223,9 @@ func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 // expected key with other values, it may have added differences back or reverted earlier transactions too. The trace then
 // continues in doubt.
 func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) error {
+	if t := s.found.tracer; t.selects(commit.XID) && slices.Contains(t.Paired, t.tree) {
+		return nil
+	}
 	differing := func(other []uint64) []int {
 		return slices.DeleteFunc(s.last.common(s.found.epoch), func(i int) bool { return hashes[i] == other[i] })
 	}

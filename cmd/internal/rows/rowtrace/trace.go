@@ -66,6 +66,8 @@ type Tracer struct {
 	// Selected, unless nil, are the transactions whose changes the traces continue. See Lives.
 	Selected  *rowchange.Set
 	TrustKeys bool // as in pageread.FileChange
+	// Paired are the partition trees in which the caller has found all rows that the selected transactions inserted again.
+	Paired []pg.Oid
 
 	since       *pg.LSN                 // pageread.Since for From; nil until it is needed
 	insertions  *insertions             // likewise

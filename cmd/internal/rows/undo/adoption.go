@@ -210,9 +210,10 @@ func (k *constraint) referenced() side {
 // findAbandoned sets abandoned in the foreign keys to a table.
 func (all steps) findAbandoned(s *step) {
 	for _, k := range s.foreignKeys {
+		child := pg.Oid(integer([]byte(k.child.root)))
+		created := slices.ContainsFunc(s.owner.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && o.OID == child })
 		k.abandoned = slices.ContainsFunc(all, func(o *step) bool { return o.role != roleTarget && o.removesKeys(k.child) }) ||
-			slices.ContainsFunc(s.owner.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && formatOID(o.OID) == k.child.root }) ||
-			s.owner.masked[pg.Oid(integer([]byte(k.child.root)))]
+			(created && s.owner.pairedReload(child) == nil) || s.owner.masked[child]
 	}
 }
 

@@ -20,7 +20,7 @@ func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
 	if filled {
 		flags = append(flags, "--empty-new-tables")
 	}
-	if len(o.Objects.Redefined) > 0 {
+	if len(o.Objects.Revertible(filled)) > 0 {
 		flags = append(flags, "--revert-definitions")
 	}
 	return flags, nil
@@ -73,14 +73,19 @@ func (o *Outline) fillsNewTables(ctx context.Context) (filled bool, _ error) {
 
 // reversionObstacle returns why a replaced definition cannot be reverted, or nil.
 func (o *Outline) reversionObstacle(ctx context.Context) (*Obstacle, error) {
-	if len(o.Objects.Redefined) == 0 {
+	filled, err := o.fillsNewTables(ctx)
+	if err != nil {
+		return nil, err
+	}
+	reverted := o.Objects.Revertible(filled)
+	if len(reverted) == 0 {
 		return nil, nil
 	}
 	now, err := objects.Read(ctx, o.catalogs(), o.Now.LSN, o.Objects.DatabaseOID)
 	if err != nil {
 		return nil, err
 	}
-	for _, d := range o.Objects.Redefined {
+	for _, d := range reverted {
 		reason := d.Obstacle
 		if reason == "" && !d.StandsIn(now) {
 			reason = "it has been changed or dropped since"

@@ -56,7 +56,7 @@ func readObjects(ctx context.Context, p *Plan) (_ *restoration, err error) {
 		}
 	}
 	if p.RevertDefinitions {
-		o.reverted = d.Redefined
+		o.reverted = d.Revertible(p.EmptyNewTables)
 	}
 	if !o.restores() {
 		return o, nil
@@ -128,9 +128,7 @@ func (o *restoration) keeps(c *rowchange.Change) bool {
 			return created.ID == objects.ID{Class: objects.Relations, OID: top.OID}
 		})}
 		o.tables[top] = t
-		if o.plan.selected == nil || !o.plan.selectsTable(top) {
-			t.records = objects.RecordsIn(top)
-		}
+		t.records = o.recordsIn(top)
 	}
 	loaded := t.created && c.Kind == rowchange.Insert && !o.plan.EmptyNewTables
 	if loaded || (t.records != objects.NoRecords && c.Kind != rowchange.Delete && !c.Unwritten) {
@@ -151,6 +149,14 @@ func (o *restoration) keeps(c *rowchange.Change) bool {
 		}
 	}
 	return false
+}
+
+// recordsIn returns NoRecords also for a table that the user has named.
+func (o *restoration) recordsIn(top *rowchange.Table) objects.RecordKind {
+	if o.plan.selected != nil && o.plan.selectsTable(top) {
+		return objects.NoRecords
+	}
+	return objects.RecordsIn(top)
 }
 
 // complete follows the last change.
@@ -325,7 +331,7 @@ func (o *restoration) report(r *Report) {
 	for _, label := range o.schedule.Successors {
 		kept[label] = "created again"
 	}
-	for _, d := range o.plan.Objects.Redefined {
+	for _, d := range o.plan.Objects.Revertible(o.plan.EmptyNewTables) {
 		if !o.plan.RevertDefinitions && d.Obstacle == "" && d.StandsIn(o.now) {
 			r.Redefined = append(r.Redefined, d.Label())
 		} else if slices.Contains(r.Restored, d.Label()) && d.New.Kind != "table" && d.Old.Label == d.New.Label && d.Old.Owner == d.New.Owner {
@@ -352,14 +358,13 @@ func (o *restoration) report(r *Report) {
 }
 
 // removableRows counts the rows that EmptyNewTables would delete. It returns 0 if that would be refused, because a new table
-// has been dropped since, or is to get the rows of its predecessor.
+// has been dropped since.
 func (o *restoration) removableRows() (rows int64) {
 	for table, t := range o.tables {
 		if t.kept == 0 || t.records != objects.NoRecords || table.Materialized {
 			continue
 		}
-		now := o.now[objects.ID{Class: objects.Relations, OID: table.OID}]
-		if now == nil || slices.ContainsFunc(o.plan.Objects.Destroyed, func(d *objects.Object) bool { return d.Label == now.Label }) {
+		if o.now[objects.ID{Class: objects.Relations, OID: table.OID}] == nil {
 			return 0
 		}
 		rows += t.kept

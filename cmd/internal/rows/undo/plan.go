@@ -58,9 +58,10 @@ type Plan struct {
 	history     *history
 	objects     *restoration
 	batches     []*batch
-	masked      map[pg.Oid]bool // the tables in which a selected transaction's xmin may hide a write of another since the first
-	atStart     *snapshot       // nil until it is needed
-	atNow       *snapshot       // likewise
+	reloads     map[pg.Oid]*reload // nil without EmptyNewTables
+	masked      map[pg.Oid]bool    // the tables in which a selected transaction's xmin may hide a write of another since the first
+	atStart     *snapshot          // nil until it is needed
+	atNow       *snapshot          // likewise
 	references  []*reference
 	refreshed   []*batch // materialized views
 	sequences   []sequences.State
@@ -120,7 +121,7 @@ func (p *Plan) read(ctx context.Context) error {
 		return err
 	}
 	for _, b := range p.batches {
-		if r := former[b.table.OID]; r != nil {
+		if r := former[b.formerOID()]; r != nil {
 			b.rescueXID, b.formerName = p.Set.First().XID, nameOf(r)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
@@ -28,15 +29,53 @@ type reference struct {
 
 // readReferences returns the foreign keys that concern the plan, with the tenures of their keys up to a position.
 func (p *Plan) readReferences(ctx context.Context, until pageapi.Position, undos *undomark.Marks) (all []*reference, _ error) {
+	var found []*reference
 	for _, t := range slices.Compact([]*rowchange.Transaction{p.Set.Last(), p.Set.First()}) {
 		list, err := p.referencesBefore(ctx, t)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, list...)
+		found = append(found, list...)
 	}
-	tracer := &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().Start, Until: until, Undos: undos, TrustKeys: p.TrustKeys}
-	return all, p.readTenures(ctx, tracer, all)
+	byPeriod := map[mvcc.Range][]*reference{}
+	for _, r := range found {
+		for _, period := range p.tenurePeriods(r, until.LSN) {
+			own := new(*r)
+			all = append(all, own)
+			byPeriod[period] = append(byPeriod[period], own)
+		}
+	}
+	for period, list := range byPeriod {
+		end := pageapi.Position{Branch: until.Branch, LSN: period.Until}
+		tracer := &rowtrace.Tracer{Pages: p.Source.Pages, From: period.After, Until: end, Undos: undos, TrustKeys: p.TrustKeys}
+		if err := p.readTenures(ctx, tracer, list); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// tenurePeriods returns those in which the keys of a parent are traced. Across a reload, the pairing of its rows has decided.
+func (p *Plan) tenurePeriods(r *reference, until pg.LSN) []mvcc.Range {
+	start := p.Set.First().Start
+	reload := p.pairedReload(r.parent.OID)
+	if reload == nil {
+		return []mvcc.Range{{After: start, Until: until}}
+	}
+	dropped := reload.lost.last
+	periods := []mvcc.Range{{After: max(dropped.End, reload.loaded.last.End), Until: until}}
+	if r.parent.OID == reload.lost.oid && start < dropped.Start {
+		periods = append(periods, mvcc.Range{After: start, Until: dropped.Start})
+	}
+	return periods
+}
+
+// formerOID returns that of the table which had the lost rows.
+func (b *batch) formerOID() pg.Oid {
+	if r := b.owner.pairedReload(b.table.OID); r != nil {
+		return r.lost.oid
+	}
+	return b.table.OID
 }
 
 func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (list []*reference, err error) {
@@ -74,7 +113,9 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 			return
 		}
 		r := &reference{name: name, notValid: !valid, at: t.Start, parentColumns: then.columns[formatOID(parent)]}
-		r.batch = element(p.batches, slices.IndexFunc(p.batches, func(b *batch) bool { return within(relations, child, b.table.OID) }))
+		r.batch = element(p.batches, slices.IndexFunc(p.batches, func(b *batch) bool {
+			return within(relations, child, b.table.OID) || within(relations, child, b.formerOID())
+		}))
 		if destroyed[objects.ID{Class: objects.Relations, OID: child}] == "" {
 			r.dropped = destroyed[objects.ID{Class: pgConstraint, OID: oid}]
 		}

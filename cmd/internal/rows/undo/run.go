@@ -48,6 +48,7 @@ type Report struct {
 	// What other options or a wider selection would undo.
 	Redefined        []string           `json:"redefined,omitempty"`          // with RevertDefinitions
 	InNewTables      int64              `json:"in_new_tables,omitempty"`      // rows, with EmptyNewTables
+	Unproven         int64              `json:"-"`                            // loaded rows that TrustKeys would pair with lost ones
 	ParentsDeletedBy []pg.TransactionID `json:"parents_deleted_by,omitempty"` // NameTransactions sets it
 
 	orphans           []orphanKeys
@@ -120,6 +121,11 @@ func (p *Program) newReport() *Report {
 	}
 	if p.Stale != "" {
 		r.Notes = append(r.Notes, p.Stale)
+	}
+	for _, b := range p.batches {
+		if reload := p.pairedReload(b.table.OID); reload != nil {
+			r.Unproven += reload.unproven
+		}
 	}
 	p.objects.report(r)
 	return r

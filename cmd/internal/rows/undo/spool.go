@@ -74,6 +74,7 @@ type spooler struct {
 	filter  rowchange.Filter
 	w       *bufio.Writer
 	size    int64
+	held    *heldFile
 	current *batch
 	pending []rowchange.Change
 	bytes   int // of the values in pending
@@ -96,11 +97,21 @@ func (p *Plan) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 		Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.history.tracer.Undos, TrustKeys: p.TrustKeys, Progress: p.Progress,
 		Succeeded: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
 	}
-	report, err := p.Source.NetChanges(ctx, p.Set, s.filter, func(c rowchange.Change) error { return s.add(ctx, c) })
-	if err == nil {
-		err = s.flush(ctx)
+	if p.EmptyNewTables {
+		p.reloads = findReloads(p.Objects)
+		if s.held, err = newHeldFile(); err != nil {
+			return nil, err
+		}
+		defer s.held.file.Close()
 	}
+	report, err := p.Source.NetChanges(ctx, p.Set, s.filter, func(c rowchange.Change) error { return s.addOrHold(ctx, c) })
 	if err != nil {
+		return nil, err
+	}
+	if err := s.addReloads(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.flush(ctx); err != nil {
 		return nil, err
 	}
 	return report, s.w.Flush()

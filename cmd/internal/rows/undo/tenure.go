@@ -44,7 +44,7 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 			}
 			columns[b] = append(columns[b], positions...)
 		}
-		id := fmt.Sprint(r.parent.OID, r.parent.KeyNumbers(), r.notValid)
+		id := fmt.Sprint(r.parent.OID, r.parent.KeyNumbers(), r.notValid, tracer.From)
 		byKey[id] = append(byKey[id], r)
 	}
 	if len(byKey) == 0 {
@@ -57,7 +57,8 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 	unprinted := map[pg.LSN][]*tenures{}
 	for id, group := range byKey {
 		first := group[0]
-		search := rowtrace.KeySearch{Parent: first.parent, At: first.at, Last: p.Set.Last().Start, Wanted: wanted, Vacated: first.notValid}
+		clamp := func(at pg.LSN) pg.LSN { return min(max(at, tracer.From), tracer.Until.LSN) }
+		search := rowtrace.KeySearch{Parent: first.parent, At: clamp(first.at), Last: clamp(p.Set.Last().Start), Wanted: wanted, Vacated: first.notValid}
 		if slices.ContainsFunc(group, func(r *reference) bool { return r.dropped != "" }) {
 			search.Wanted = nil
 		}
@@ -74,7 +75,7 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 			return fmt.Errorf("could not read the later changes of table %q: %w", first.parent, err)
 		}
 		if len(list.unprinted) > 0 {
-			unprinted[first.at] = append(unprinted[first.at], list)
+			unprinted[search.At] = append(unprinted[search.At], list)
 		}
 		for _, r := range group {
 			if len(list.rows)+len(list.unprinted) > 0 {

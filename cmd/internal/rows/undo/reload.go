@@ -1,0 +1,225 @@
+package undo
+
+import (
+	"context"
+	"crypto/sha256"
+	"maps"
+	"slices"
+
+	"everpage/cmd/internal/rows/objects"
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowlife"
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/spoolfile"
+	"everpage/wal/pg"
+)
+
+// A table is reloaded if the transactions dropped it and filled its successor, as a dump does. With EmptyNewTables, this
+// file turns the rows of both into changes of the successor, which are then undone like any others:
+//
+//   - A lost row and an equal loaded one are no change, so later work on that row stays.
+//   - If they have the same key and agree in a second unique index, they are one row that was updated.
+//   - Any other lost row was deleted, and any other loaded row inserted, even under the same key.
+
+// reload is a table or partition tree and its successor.
+type reload struct {
+	lost, loaded heldRows
+	layout       *jointLayout // nil unless the rows have been paired
+	// unproven counts the lost rows whose keys went to loaded rows that may be older versions of them.
+	unproven int64
+}
+
+// findReloads returns them by the OIDs of both tables.
+func findReloads(d *objects.Difference) map[pg.Oid]*reload {
+	dropped := map[string]pg.Oid{}
+	for _, o := range d.Destroyed {
+		if o.Kind == "table" {
+			dropped[o.Label] = o.OID
+		}
+	}
+	reloads := map[pg.Oid]*reload{}
+	for _, o := range d.Created {
+		if former, ok := dropped[o.Label]; ok {
+			r := &reload{lost: heldRows{oid: former}, loaded: heldRows{oid: o.OID}}
+			reloads[former] = r
+			reloads[o.OID] = r
+		}
+	}
+	return reloads
+}
+
+// pairedReload returns the reload of which a table is either side, if its rows were paired.
+func (p *Plan) pairedReload(table pg.Oid) *reload {
+	if r := p.reloads[table]; r != nil && r.layout != nil {
+		return r
+	}
+	return nil
+}
+
+// addOrHold holds the changes of reloaded tables back until both sides have been read.
+func (s *spooler) addOrHold(ctx context.Context, c rowchange.Change) error {
+	oid := c.Table.Top().OID
+	r := s.reloads[oid]
+	switch {
+	case r == nil:
+		return s.add(ctx, c)
+	case oid == r.lost.oid:
+		return r.lost.add(s.held, c, s.Set.Of(c.XID))
+	}
+	return r.loaded.add(s.held, c, s.Set.Of(c.XID))
+}
+
+// addReloads follows the last call of addOrHold.
+func (s *spooler) addReloads(ctx context.Context) error {
+	for _, oid := range slices.Sorted(maps.Keys(s.reloads)) {
+		if r := s.reloads[oid]; oid == r.loaded.oid {
+			if err := s.addReload(ctx, r); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (s *spooler) addReload(ctx context.Context, r *reload) error {
+	layout := joinLayouts(r.lost.table, r.loaded.table)
+	if layout == nil {
+		return s.addUnpaired(ctx, r)
+	}
+	p := &pairing{reload: r, jointLayout: layout, trustKeys: s.TrustKeys}
+	if s.objects.recordsIn(r.loaded.table) != objects.NoRecords {
+		// A migration tool has written its own records, unless they are an older copy.
+		older := true
+		err := p.each(func(c rowchange.Change) error {
+			older = older && c.Kind == rowchange.Delete
+			return nil
+		})
+		r.unproven = 0
+		if err != nil {
+			return err
+		}
+		if !older {
+			return s.addUnpaired(ctx, r)
+		}
+	}
+	var err error
+	if p.secondKeys, err = s.secondKeys(ctx, r.lost.table, layout); err != nil {
+		return err
+	}
+	r.layout = layout
+	s.history.tracer.Paired = append(s.history.tracer.Paired, r.loaded.oid)
+	return p.each(func(c rowchange.Change) error { return s.add(ctx, c) })
+}
+
+func (s *spooler) addUnpaired(ctx context.Context, r *reload) error {
+	add := func(_ int, c rowchange.Change) error { return s.add(ctx, c) }
+	if err := r.lost.each(add); err != nil {
+		return err
+	}
+	return r.loaded.each(add)
+}
+
+// pairing finds the net changes of a reload.
+type pairing struct {
+	*reload
+	*jointLayout
+	secondKeys [][]int
+	trustKeys  bool
+}
+
+type keyDigest [16]byte
+
+// identify digests the key of a row, or without one, all values that both tables have.
+func (p *pairing) identify(row [][]byte) keyDigest {
+	columns := p.top.Key
+	if len(columns) == 0 {
+		columns = p.shared
+	}
+	var text []byte
+	for _, i := range columns {
+		text = spoolfile.AppendRecord(text, row[i:i+1])
+	}
+	sum := sha256.Sum256(text)
+	return keyDigest(sum[:])
+}
+
+// each passes on the changes in the joint layout.
+func (p *pairing) each(emit func(rowchange.Change) error) error {
+	byKey := map[keyDigest][]int{}
+	err := p.lost.each(func(n int, c rowchange.Change) error {
+		if len(c.Steps) == 1 && c.Kind == rowchange.Delete {
+			key := p.identify(p.arrange(c.Table, c.Old))
+			byKey[key] = append(byKey[key], n)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	paired := make([]bool, p.lost.len())
+	err = p.loaded.each(func(_ int, c rowchange.Change) error {
+		loaded := p.convert(c)
+		if len(c.Steps) > 1 || c.Kind != rowchange.Insert {
+			return emit(loaded)
+		}
+		key := p.identify(loaded.New)
+		candidates := byKey[key]
+		if len(candidates) == 0 {
+			return emit(loaded)
+		}
+		lost, err := p.lost.get(candidates[0])
+		if err != nil {
+			return err
+		}
+		lost = p.convert(lost)
+		if !p.sameRow(lost.Old, loaded.New) {
+			p.unproven++
+			return emit(loaded)
+		}
+		paired[candidates[0]] = true
+		byKey[key] = candidates[1:]
+		if update := asUpdate(lost, loaded); len(update.Steps[0].Changed) > 0 {
+			return emit(update)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return p.lost.each(func(n int, c rowchange.Change) error {
+		if paired[n] {
+			return nil
+		}
+		return emit(p.convert(c))
+	})
+}
+
+// sameRow reports whether a lost and a loaded row with the same key are versions of one row.
+func (p *pairing) sameRow(lost, loaded [][]byte) bool {
+	differs := func(i int) bool { return !rowout.Equal(lost[i], loaded[i]) }
+	agrees := func(key []int) bool {
+		return !slices.ContainsFunc(key, func(i int) bool { return lost[i] == nil || differs(i) })
+	}
+	return p.trustKeys || !slices.ContainsFunc(p.shared, differs) || slices.ContainsFunc(p.secondKeys, agrees)
+}
+
+// asUpdate combines the deletion and the insertion of one row.
+func asUpdate(lost, loaded rowchange.Change) rowchange.Change {
+	step := loaded.Steps[0]
+	step.Kind = rowchange.Update
+	step.At = min(step.At, lost.Steps[0].At)
+	step.Old = lost.Old
+	step.From = lost.Steps[0].From
+	for i, column := range loaded.Table.Columns {
+		if column.Dropped || (!column.Added && !rowout.Equal(lost.Old[i], loaded.New[i])) {
+			step.Changed = append(step.Changed, i)
+		}
+	}
+	c := loaded
+	c.Kind = rowchange.Update
+	c.Link = rowlife.Same
+	c.Moved = lost.Table
+	c.Old = lost.Old
+	c.Steps = []rowchange.Step{step}
+	return c
+}
