@@ -1,6 +1,7 @@
 package pageapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -99,6 +100,12 @@ func worst(errs []error) error {
 // silence is how long a node may send nothing in the middle of an answer while there is another one to ask.
 const silence = 2 * time.Second
 
+// lastSilence replaces silence once no node has answered in time. The connection's keepalive detects a dead node sooner.
+const lastSilence = time.Minute
+
+// errSilent is the failure of a node that may only be slow.
+var errSilent = errors.New("sent nothing")
+
 // listing reads an answer of many messages to its end. It goes on with another node where one fails: all give the same parts at one LSN, and each is
 // told how far one got. each gets every message once, with whether the first of them were seen before.
 type listing[T any, M interface {
@@ -118,19 +125,19 @@ type callbackError struct{ err error }
 
 func (e *callbackError) Error() string { return e.err.Error() }
 
-// from reads the listing of one node.
+// from reads the listing of one node. Unless quiet is 0, it limits the wait for each message.
 func (l *listing[T, M]) from(ctx context.Context, n *node, quiet time.Duration) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var timer *time.Timer
 	if quiet > 0 {
-		timer = time.AfterFunc(quiet, func() { cancel(Errorf(Unavailable, "node %s sent nothing for %s", n.address, quiet)) })
+		timer = time.AfterFunc(quiet, func() { cancel(Errorf(Unavailable, "node %s %w for %s", n.address, errSilent, quiet)) })
 		defer timer.Stop()
 	}
 	req := l.request()
 	stream, err := l.open(ctx, n, req)
 	if err != nil {
-		return fromGRPC(n.address, err)
+		return fromGRPC(n.address, cmp.Or(context.Cause(ctx), err))
 	}
 	l.begin()
 	last := false
@@ -149,7 +156,7 @@ func (l *listing[T, M]) from(ctx context.Context, n *node, quiet time.Duration) 
 			return Errorf(Corrupt, "node %s: the response to %s continues after its last message", n.address, l.method)
 		}
 		if timer != nil {
-			timer.Reset(quiet)
+			timer.Stop() // the caller's time is not the node's silence
 		}
 		m := M(resp)
 		if err := check(n.address, l.method, req, i, m); err != nil {
@@ -159,36 +166,48 @@ func (l *listing[T, M]) from(ctx context.Context, n *node, quiet time.Duration) 
 		if err := l.each(m); err != nil {
 			return &callbackError{err}
 		}
+		if timer != nil {
+			timer.Reset(quiet)
+		}
 	}
 }
 
-// run reads the listing of the first of the nodes that gives it whole.
+// run reads the listing of the first of the nodes that gives it whole. If all are unavailable, those that were only
+// silent get a second turn with more time: the listing may be slow on any node.
 func (l *listing[T, M]) run(ctx context.Context, c *Client, nodes []*node) error {
-	var errs []error
-	for _, n := range nodes {
-		quiet := time.Duration(0)
-		if len(nodes) > 1 {
-			quiet = silence
-		}
-		err := l.from(ctx, n, quiet)
-		if err == nil {
-			return nil
-		}
-		var own *callbackError
-		switch {
-		case errors.As(err, &own):
-			return own.err
-		case errors.Is(err, errUnsupported): // another node may have been upgraded already
-		case !classify(err).retryable() || ctx.Err() != nil:
-			return err
-		}
-		if CodeOf(err) == Unavailable {
-			c.suspect(n)
-		}
-		errs = append(errs, err)
-	}
-	if len(errs) == 0 {
+	if len(nodes) == 0 {
 		return Errorf(Unavailable, "no node is available")
+	}
+	limits := []time.Duration{silence, lastSilence}
+	if len(nodes) == 1 {
+		limits = []time.Duration{0}
+	}
+	errs := make([]error, len(nodes))
+	for _, quiet := range limits {
+		for i, n := range nodes {
+			if errs[i] != nil && !errors.Is(errs[i], errSilent) {
+				continue
+			}
+			err := l.from(ctx, n, quiet)
+			if err == nil {
+				return nil
+			}
+			var own *callbackError
+			switch {
+			case errors.As(err, &own):
+				return own.err
+			case errors.Is(err, errUnsupported): // another node may have been upgraded already
+			case !classify(err).retryable() || ctx.Err() != nil:
+				return err
+			}
+			if CodeOf(err) == Unavailable {
+				c.suspect(n)
+			}
+			errs[i] = err
+		}
+		if CodeOf(worst(errs)) != Unavailable {
+			break
+		}
 	}
 	return worst(errs)
 }
