@@ -77,8 +77,9 @@ type Archiver struct {
 	spool Spool     // while Run runs
 	since time.Time // of WAL being looked for elsewhere
 	// pieces of the segment where End lies, to be deleted once it is whole
-	pieces []string
-	hurry  chan struct{}
+	pieces    []string
+	deletions errgroup.Group // of the pieces of earlier segments
+	hurry     chan struct{}
 }
 
 // New creates an Archiver.
@@ -92,7 +93,9 @@ func New(opt Options) *Archiver {
 	if opt.FromPeers == nil {
 		opt.FromPeers = func(context.Context, pg.LSN, pg.LSN) (wal.Source, func(), error) { return nil, nil, ErrNowhere }
 	}
-	return &Archiver{opt: opt, hurry: make(chan struct{}, 1)}
+	a := &Archiver{opt: opt, hurry: make(chan struct{}, 1)}
+	a.deletions.SetLimit(maxDeletions)
+	return a
 }
 
 // Hurry requests immediate archiving of all durable WAL. It does not block.
@@ -132,6 +135,11 @@ var backoff = retry.Backoff{Min: 200 * time.Millisecond, Max: 15 * time.Second}
 func (a *Archiver) Run(ctx context.Context, spool Spool) error {
 	a.use(spool)
 	defer a.use(nil)
+	ctx, cancel := context.WithCancel(ctx)
+	defer func() {
+		cancel()
+		_ = a.deletions.Wait() // a piece that stays is only garbage
+	}()
 	a.since = time.Time{}
 	if err := a.persist(ctx, func() error { return a.begin(ctx, spool) }); err != nil {
 		return err
@@ -353,13 +361,7 @@ func (a *Archiver) uploadSegments(ctx context.Context, spool Spool, to pg.LSN) e
 			if err := a.putObject(ctx, h, body); err != nil {
 				return err
 			}
-			// Readers take the whole segment where it is there, so that its pieces are of no use any more. One that stays is only an orphan.
-			for _, name := range a.pieces {
-				if name != id.segmentName(tli, id.SegmentSize.Number(start)) {
-					_ = a.opt.Store.Delete(ctx, name)
-				}
-			}
-			a.pieces = nil
+			a.deletePieces(ctx, id.segmentName(tli, id.SegmentSize.Number(start)))
 			defer close(done)
 			if start+size < to && time.Since(advanced) < advanceEvery {
 				a.update(func(s *Status) { s.End, s.Moved = start+size, time.Now() })

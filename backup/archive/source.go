@@ -112,9 +112,12 @@ func (s *Source) load(k key) segment {
 		return g
 	}
 	w := &joiner{file: g.file}
-	for _, o := range s.inv.cover(k) {
+	objects := s.inv.cover(k)
+	reader := newPrefetcher(s.ctx, s.store, s.inv.ID, objects)
+	defer reader.close()
+	for _, o := range objects {
 		w.at = int64(o.from)
-		g.err = read(s.ctx, w, s.store, s.inv.ID, o)
+		g.err = reader.next(w)
 		if g.err == nil && w.differs {
 			g.err = fmt.Errorf("%w: pieces of segment %s differ at %s", ErrDiverged, s.inv.ID.segmentName(k.timeline, k.number), g.start+pg.LSN(w.where))
 		}
