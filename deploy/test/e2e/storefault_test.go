@@ -120,7 +120,8 @@ func TestStoreFaults(t *testing.T) {
 	eventually(t, "the store has all", func() (bool, string) {
 		r := n.Run(t.Context(), "backup", "now")
 		l := backupList(t, n)
-		return r.Code == 0 && l.Archive.End >= end && l.Archive.Error == "" && l.Error == "" && l.Branches[0].Newest >= end && len(l.Archive.Gaps) == 0, fmt.Sprintf("%s %+v", r.Stderr, l)
+		archived := l.Archive.End >= end && l.Archive.Error == "" && len(l.Archive.Gaps) == 0
+		return r.Code == 0 && archived && l.Error == "" && l.Branches[0].Newest >= end, fmt.Sprintf("%s %+v", r.Stderr, l)
 	})
 	n.Must(t, "verify")
 	eventually(t, "nothing is left over", func() (bool, string) {
@@ -132,7 +133,7 @@ func TestStoreFaults(t *testing.T) {
 		return !strings.Contains(fmt.Sprint(v.Notes), "orphan"), fmt.Sprint(v.Notes)
 	})
 	want := recordedDigests(t, n, random, first, end, 3)
-	// A new node, through the same way: each read is right, or an error.
+	// A new node takes the store from the running one, through the same way: each read is right, or an error.
 	var again sync.Once
 	harm := chance(s3test.Fault{Truncate: true}, 15)
 	throttle := chance(s3test.Fault{Status: http.StatusServiceUnavailable}, 15)
@@ -147,7 +148,7 @@ func TestStoreFaults(t *testing.T) {
 		return f
 	})
 	cfg := nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "recovered"), Env: s3.Env(),
-		Args: append([]string{"--node", "node2", "--recover", "--store", proxy.URL("history", "cluster")}, args...)}
+		Args: append([]string{"--node", "node2", "--recover", "--recover-force", "--store", proxy.URL("history", "cluster")}, args...)}
 	fresh := nodetest.New(t, cfg) // it waits and tries again until it is up
 	for at, sum := range want {
 		eventually(t, "all pages are read", func() (bool, string) {

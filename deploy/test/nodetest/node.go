@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -66,7 +67,14 @@ type process struct {
 
 var listenRE = regexp.MustCompile(`msg="node is up".* listen=(\S+)`)
 
-const readyTimeout = time.Minute
+// readyTimeout is how long a start may take until the node counts as hung. A recovery has no bound of its own: it may
+// watch the owner's heartbeat, and it waits out every fault of the object store.
+func (n *Node) readyTimeout() time.Duration {
+	if slices.Contains(n.cfg.Args, "--recover") {
+		return 5 * time.Minute
+	}
+	return time.Minute
+}
 
 // Start starts a node on a free port and waits until it answers. It ends with this process.
 func Start(ctx context.Context, cfg Config) (*Node, error) {
@@ -136,7 +144,7 @@ func (n *Node) StartAgain(ctx context.Context) error {
 
 // waitUntilUp reads the log from an offset until the node reports its address.
 func (n *Node) waitUntilUp(ctx context.Context, offset int64) error {
-	timeout := time.After(readyTimeout)
+	timeout := time.After(n.readyTimeout())
 	for ended := false; ; {
 		text, err := n.log.from(offset)
 		if err != nil {
@@ -155,7 +163,7 @@ func (n *Node) waitUntilUp(ctx context.Context, offset int64) error {
 		case <-n.done:
 			ended = true
 		case <-timeout:
-			return fmt.Errorf("the node was not up after %s\n%s", readyTimeout, n.Log())
+			return fmt.Errorf("the node was not up after %s\n%s", n.readyTimeout(), n.Log())
 		case <-ctx.Done():
 			return ctx.Err()
 		}
