@@ -6,6 +6,8 @@ import (
 	"maps"
 
 	"everpage/backup"
+	"everpage/backup/archive"
+	"everpage/wal"
 )
 
 // RepairArchive uploads missing and corrupt archived WAL again from this node's spools, and adds the outcome to r.
@@ -33,6 +35,42 @@ func (f *Follower) RepairArchive(ctx context.Context, suspects []string, r *back
 		r.Damaged = append(r.Damaged, result.Damaged...)
 		if err != nil {
 			return err
+		}
+	}
+	return f.repairLeftovers(ctx, suspects, r)
+}
+
+// repairLeftovers repairs the suspects that belong to timelines without an archiver.
+func (f *Follower) repairLeftovers(ctx context.Context, suspects []string, r *backup.Repairs) error {
+	s := f.cluster.State()
+	archives := map[archive.ID]*archive.Leftovers{}
+	for _, b := range s.Branches {
+		history, err := HistoryOf(&b)
+		if err != nil {
+			return err
+		}
+		system := s.SystemOf(b.Number)
+		id := archive.ID{SystemID: system.SystemIdentifier, SegmentSize: wal.SegmentSize(system.WALSegmentSize), Place: system.Place}
+		l := archives[id]
+		if l == nil {
+			l = &archive.Leftovers{Store: f.opt.Objects, ID: id}
+			archives[id] = l
+		}
+		if s.Horizon(b.Number).Expired {
+			l.Expired = append(l.Expired, history)
+		} else {
+			l.Retained = append(l.Retained, history)
+		}
+	}
+	for _, l := range archives {
+		for _, name := range suspects {
+			done, err := l.Repair(ctx, name)
+			if err != nil {
+				return err
+			}
+			if done != "" {
+				r.Done = append(r.Done, done)
+			}
 		}
 	}
 	return nil
