@@ -303,6 +303,14 @@ func (r *rescueFlags) copyInto(ctx context.Context, batch *rescue.Batch, from *p
 
 // connectInto connects to the database that --into names. The server's warnings go to stderr.
 func connectInto(ctx context.Context, conninfo string, stderr io.Writer) (*pgconn.PgConn, error) {
+	config, err := parseInto(conninfo, stderr)
+	if err != nil {
+		return nil, err
+	}
+	return connectPrimary(ctx, config, stderr)
+}
+
+func parseInto(conninfo string, stderr io.Writer) (*pgconn.Config, error) {
 	config, err := pgconn.ParseConfig(conninfo)
 	if err != nil {
 		// The parser's message quotes the string, and does not always hide the password in it.
@@ -313,6 +321,10 @@ func connectInto(ctx context.Context, conninfo string, stderr io.Writer) (*pgcon
 			fmt.Fprintln(stderr, "warning:", rowout.Escape(n.Message))
 		}
 	}
+	return config, nil
+}
+
+func connectPrimary(ctx context.Context, config *pgconn.Config, stderr io.Writer) (*pgconn.PgConn, error) {
 	conn, err := login.Connect(ctx, config, os.Stdin, stderr)
 	if err == nil && conn.ParameterStatus("in_hot_standby") == "on" {
 		conn.Close(ctx)

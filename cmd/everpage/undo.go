@@ -36,6 +36,7 @@ type undone struct {
 	Mode string // a run that conflicts stop was a rehearsal
 	XIDs []pg.TransactionID
 	*undo.Report
+	unscriptable bool
 }
 
 // undoFlags are the flags of undo.
@@ -60,7 +61,7 @@ work. Objects that they created stay. "everpage changes" prints the command for 
 By default the undo is rehearsed on a clone of the latest state, and nothing is changed. --file
 writes it as a script for psql; --into with --apply runs it. Either way it is one transaction that
 locks the rows, checks for conflicts, writes and verifies. Triggers do not fire, but all constraints
-are checked.
+are checked. A dropped database is built again, or refilled if its name exists again.
 
 ` + selectionHelp + `
 
@@ -189,13 +190,13 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	}
 	u.Stale = targets.Staleness()
 
-	var into *pgconn.PgConn
+	var into *undoDestination
 	if u.apply {
-		if into, err = connectInto(ctx, u.into, cmd.ErrOrStderr()); err != nil {
+		if into, err = connectUndoDestination(ctx, u.into, cmd.ErrOrStderr()); err != nil {
 			return err
 		}
-		defer into.Close(ctx)
-		shared, err := undoguard.SharedUntil(ctx, client, now, into)
+		defer into.conn.Close(ctx)
+		shared, err := undoguard.SharedUntil(ctx, client, now, into.conn)
 		if err != nil {
 			return err
 		}
@@ -205,28 +206,44 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
 	var plan *undo.Plan
 	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
+		u.Tables = undo.Qualify(ctx, source, set, u.Tables)
+		outline, err := undo.NewOutline(ctx, source, now, set)
+		switch {
+		case err != nil:
+			return err
+		case outline.Rebuilds():
+			v, err := u.rebuild(ctx, g, outline, into)
+			if err != nil {
+				return err
+			}
+			return u.print(cmd, g, cmd.OutOrStdout(), v)
+		case into != nil && into.missing != nil:
+			return into.missing
+		}
 		progress, stop := showDiffProgress(g, new(atomic.Int64))
 		defer stop()
-		u.Progress, u.Tables = progress, undo.Qualify(ctx, source, set, u.Tables)
-		outline, err := undo.NewOutline(ctx, source, now, set)
-		if err == nil {
-			plan, err = undo.Read(ctx, outline, u.Options)
-		}
+		u.Progress = progress
+		plan, err = undo.Read(ctx, outline, u.Options)
 		return err
 	})
 	if plan != nil {
 		defer plan.Close()
 	}
-	if err != nil {
+	if err != nil || plan == nil {
 		return err
 	}
+	return u.runPlan(cmd, g, plan, into)
+}
 
+// runPlan rehearses or applies a plan, and prints the report.
+func (u *undoFlags) runPlan(cmd *cobra.Command, g *globals, plan *undo.Plan, into *undoDestination) (err error) {
+	ctx := cmd.Context()
 	v, out := undone{Mode: undoRehearsal, XIDs: plan.XIDs()}, cmd.OutOrStdout()
 	if u.file == "-" {
 		out = cmd.ErrOrStderr()
 	}
 	if u.apply {
-		err = u.applyTo(ctx, g, plan, into, &v)
+		err = u.applyTo(ctx, g, plan, into.conn, &v)
 	} else {
 		stop := showElapsed(g, "rehearsing on a clone")
 		err = plan.OnClone(ctx, func(conn *pgconn.PgConn) error { return u.rehearse(ctx, plan, conn, &v, cmd.OutOrStdout()) })
@@ -378,6 +395,8 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 		add(fmt.Sprintf("--skip-conflicts undoes %s, and leaves %d alone:", count(int(v.Rows()), "row"), v.ConflictCount), again+" --skip-conflicts")
 	case v.Mode == undoScript && u.file != "-":
 		add("Wrote the script. To run it:", fmt.Sprintf("psql -X -f %s %s", hint.Quote(u.file), hint.QuoteName(psqlDatabase(v.Database))))
+	case v.Mode == undoRehearsal && v.Writes() && v.unscriptable:
+		add("To apply it as a superuser:", again+" --into CONNINFO --apply")
 	case v.Mode == undoRehearsal && v.Writes():
 		add("To apply it as a superuser, or to write a script:", again+" --into CONNINFO --apply", again+" --file undo.sql")
 		if g.branch != "" {

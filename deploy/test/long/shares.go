@@ -132,6 +132,10 @@ var shares = []share{
 		slice: []string{"-undo-rounds=15"},
 	},
 	{
+		name: "undo-databases", suite: "rows", minutes: 4, covers: rowCode,
+		tests: []string{"TestUndoOfWholeDatabasesInEachSituation/$dumpMajor"},
+	},
+	{
 		name: "undo-ddl", suite: "rows", minutes: 2, covers: rowCode,
 		packages: []string{"cmd/internal/rows/undo"},
 		tests:    []string{"TestUndoEachKindOfDDL", "TestUndoDDLOfConfiguredExtension", "TestLargeObjectAfterLaterDDL"},

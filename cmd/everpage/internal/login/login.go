@@ -21,6 +21,7 @@ const codeInvalidPassword = "28P01"
 
 // Connect opens a connection. If the server requires a password and config has none, it reads one from in, provided that
 // is a terminal.
+// It leaves a password that was typed in config, for further connections.
 func Connect(ctx context.Context, config *pgconn.Config, in *os.File, prompt io.Writer) (*pgconn.PgConn, error) {
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if config.Password != "" || !passwordRefused(err) {
@@ -29,7 +30,6 @@ func Connect(ctx context.Context, config *pgconn.Config, in *os.File, prompt io.
 	if !term.IsTerminal(int(in.Fd())) {
 		return nil, fmt.Errorf("no password supplied for user %q: %s (%w)", config.User, advice(), err)
 	}
-	config = config.Copy()
 	fmt.Fprintf(prompt, "Password for user %s: ", config.User)
 	config.Password, err = readPassword(ctx, int(in.Fd()))
 	fmt.Fprintln(prompt)

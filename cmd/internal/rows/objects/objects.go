@@ -59,12 +59,7 @@ func Labels(list []*Object) (labels []string) {
 
 // Compare reads no page for a set that is known to have no DDL. It fails if objects of several databases changed.
 func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) (*Difference, error) {
-	const cachedPages = 4096
-	c := &comparison{
-		src:       tabledef.Cached(datadir.CatalogSource(source.Pages.Past(set.Branch)), cachedPages),
-		destroyed: Snapshot{}, revoked: Snapshot{}, created: Snapshot{}, altered: Snapshot{}, original: Snapshot{}, interfered: Snapshot{},
-	}
-	c.Opened = map[pg.Oid]bool{}
+	c := newComparison(source, set.Branch)
 	databases, err := c.findDDL(ctx, source.Pages, set)
 	if err != nil {
 		return nil, err
@@ -75,6 +70,21 @@ func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) 
 			return nil, fmt.Errorf("could not compare the objects of database %q: %w", databases[db], err)
 		}
 	}
+	return c.finish(databases[c.DatabaseOID]), nil
+}
+
+func newComparison(source *rowchange.Source, branch uint32) *comparison {
+	const cachedPages = 4096
+	c := &comparison{
+		src:       tabledef.Cached(datadir.CatalogSource(source.Pages.Past(branch)), cachedPages),
+		destroyed: Snapshot{}, revoked: Snapshot{}, created: Snapshot{}, altered: Snapshot{}, original: Snapshot{}, interfered: Snapshot{},
+	}
+	c.Opened = map[pg.Oid]bool{}
+	return c
+}
+
+// finish follows the last change.
+func (c *comparison) finish(database string) *Difference {
 	c.findRedefinitions()
 	successors := map[string]*Object{}
 	for _, o := range c.created {
@@ -87,18 +97,22 @@ func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) 
 			delete(c.created, s.ID)
 		}
 	}
-	c.Database = databases[c.DatabaseOID]
-	c.Destroyed, c.Revoked, c.Created, c.Altered = c.destroyed.sorted(), c.revoked.sorted(), c.created.sorted(), c.altered.sorted()
-	return new(c.Difference), nil
+	c.Database = database
+	c.Destroyed = c.destroyed.sorted()
+	c.Revoked = c.revoked.sorted()
+	c.Created = c.created.sorted()
+	c.Altered = c.altered.sorted()
+	return new(c.Difference)
 }
 
 // LastValues returns the values that the destroyed sequences had when they were dropped, unless they were never used.
-func (d *Difference) LastValues(ctx context.Context, src pgcatalog.Source) (map[pg.Oid]int64, error) {
+// db is the database that had them.
+func (d *Difference) LastValues(ctx context.Context, src pgcatalog.Source, db pg.Oid) (map[pg.Oid]int64, error) {
 	names, err := pgcatalog.OpenNames(ctx, src, d.DDL[0].Start)
 	if err != nil {
 		return nil, err
 	}
-	relations, err := names.Relations(ctx, d.DatabaseOID)
+	relations, err := names.Relations(ctx, db)
 	values := map[pg.Oid]int64{}
 	for _, o := range d.Destroyed {
 		r := relations[o.OID]

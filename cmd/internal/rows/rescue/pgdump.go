@@ -1,6 +1,7 @@
 package rescue
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -43,50 +44,76 @@ func NewDumper(ctx context.Context, bin string, major int, config *pgconn.Config
 
 // definitions returns the definitions of all objects of the database, in an order in which they can be created.
 func (d *Dumper) definitions(ctx context.Context, encoding string) ([]*entry, error) {
-	dir, err := os.MkdirTemp("", "everpage-")
-	if err != nil {
+	var archive bytes.Buffer
+	if err := d.dump(ctx, &archive, "--schema-only", "--encoding="+encoding); err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(dir)
-	listener, err := net.Listen("unix", filepath.Join(dir, ".s.PGSQL.5432"))
-	if err != nil {
-		return nil, fmt.Errorf("could not create a socket for pg_dump: %w", err)
-	}
-	var relay sync.WaitGroup
-	defer relay.Wait()
-	defer listener.Close()
-	relay.Go(func() { d.relay(ctx, listener) })
+	return parseArchive(archive.Bytes())
+}
 
+// dump writes an archive in the custom format.
+func (d *Dumper) dump(ctx context.Context, w io.Writer, args ...string) error {
 	var options []string
 	escape := strings.NewReplacer(`\`, `\\`, " ", `\ `)
 	for name, value := range d.config.RuntimeParams {
 		options = append(options, "-c", escape.Replace(name+"="+value))
 	}
-	cmd := exec.CommandContext(ctx, d.program, "--format=custom", "--schema-only", "--no-subscriptions", "--no-password", "--encoding="+encoding)
-	// The user's settings and passwords are meant for the destination. Unlike --dbname, PGDATABASE is never taken for a
-	// connection string.
-	cmd.Env = append(slices.DeleteFunc(cmd.Environ(), func(e string) bool { return strings.HasPrefix(e, "PG") }),
-		"PGHOST="+dir, "PGPORT=5432", "PGUSER="+d.config.User, "PGDATABASE="+d.config.Database,
-		"PGPASSFILE="+filepath.Join(dir, "none"), "PGOPTIONS="+strings.Join(options, " "))
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	archive, err := cmd.Output()
-	if err != nil {
-		return nil, fmt.Errorf("%s failed: %w: %s", d.program, err, strings.TrimSpace(stderr.String()))
-	}
-	return parseArchive(archive)
+	network, address := pgconn.NetworkAddress(d.config.Host, d.config.Port)
+	return relayedClient{
+		program: d.program, args: append(args, "--format=custom", "--no-subscriptions"), stdout: w,
+		// Unlike --dbname, PGDATABASE is never taken for a connection string.
+		env:     []string{"PGUSER=" + d.config.User, "PGDATABASE=" + d.config.Database, "PGOPTIONS=" + strings.Join(options, " ")},
+		connect: func(net.Conn) (net.Conn, error) { return d.config.DialFunc(ctx, network, address) },
+	}.run(ctx)
 }
 
-// relay connects pg_dump to the source. By itself, pg_dump would follow a link that a process of a clone has put in
-// the place of the clone's socket. If the relay fails, so does pg_dump.
-func (d *Dumper) relay(ctx context.Context, listener net.Listener) {
+// relayedClient is a client program of PostgreSQL whose one connection passes through this process. By itself, it would
+// follow a link that a process of a clone has put in the place of the clone's socket.
+type relayedClient struct {
+	program   string
+	args, env []string
+	stdin     io.Reader
+	stdout    io.Writer
+	connect   func(client net.Conn) (server net.Conn, _ error)
+}
+
+func (c relayedClient) run(ctx context.Context) error {
+	dir, err := os.MkdirTemp("", "everpage-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	listener, err := net.Listen("unix", filepath.Join(dir, ".s.PGSQL.5432"))
+	if err != nil {
+		return fmt.Errorf("could not create a socket for %s: %w", filepath.Base(c.program), err)
+	}
+	var relay sync.WaitGroup
+	defer relay.Wait()
+	defer listener.Close()
+	relay.Go(func() { c.relay(listener) })
+
+	cmd := exec.CommandContext(ctx, c.program, append(c.args, "--no-password")...)
+	// The user's settings and passwords are not meant for the relay.
+	inherited := slices.DeleteFunc(cmd.Environ(), func(e string) bool { return strings.HasPrefix(e, "PG") })
+	cmd.Env = slices.Concat(inherited, c.env, []string{"PGHOST=" + dir, "PGPORT=5432", "PGPASSFILE=" + filepath.Join(dir, "none")})
+	var stderr strings.Builder
+	cmd.Stdin = c.stdin
+	cmd.Stdout = c.stdout
+	cmd.Stderr = &stderr
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s failed: %w: %s", c.program, err, strings.TrimSpace(stderr.String()))
+	}
+	return nil
+}
+
+// relay serves the connection. If it fails, so does the program.
+func (c relayedClient) relay(listener net.Listener) {
 	client, err := listener.Accept()
 	if err != nil {
 		return
 	}
 	defer client.Close()
-	network, address := pgconn.NetworkAddress(d.config.Host, d.config.Port)
-	server, err := d.config.DialFunc(ctx, network, address)
+	server, err := c.connect(client)
 	if err != nil {
 		return
 	}

@@ -71,7 +71,7 @@ func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.C
 	if err != nil {
 		return pageread.Catalog{}, err
 	}
-	c, err := m.Catalog(ctx, db)
+	c, err := m.Catalog(ctx, t.database(db, lsn))
 	if err != nil {
 		return c, err
 	}
@@ -210,7 +210,7 @@ func (e *epoch) describe(ctx context.Context) error {
 	if t.definitions == nil {
 		t.definitions = tabledef.Cached(datadir.CatalogSource(t.lineage()), cachedPages)
 	}
-	s := tabledef.Open(ctx, t.definitions, e.Until, e.table.DatabaseOID)
+	s := tabledef.Open(ctx, t.definitions, e.Until, t.database(e.table.DatabaseOID, e.Until))
 	definition := s.Tables(ctx, func(oid pg.Oid) bool { return oid == e.relation.Oid })[e.relation.Oid]
 	if s.Err != nil {
 		return s.Err

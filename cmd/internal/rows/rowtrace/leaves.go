@@ -82,7 +82,7 @@ func (s *keySearch) describeLeaves(ctx context.Context, c pageread.Catalog, at p
 	} else if leaves[parent.OID] {
 		return []*rowchange.Table{parent}, nil
 	}
-	scanner := tabledef.Open(ctx, datadir.CatalogSource(s.lineage()), at, parent.DatabaseOID)
+	scanner := tabledef.Open(ctx, datadir.CatalogSource(s.lineage()), at, s.database(parent.DatabaseOID, at))
 	layouts := scanner.Layouts(ctx, func(oid pg.Oid) bool { return leaves[oid] || oid == parent.OID })
 	for _, oid := range slices.Sorted(maps.Keys(leaves)) {
 		r := c.Relations[oid]

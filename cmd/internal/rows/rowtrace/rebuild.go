@@ -62,6 +62,9 @@ func (e *epoch) mayBeOutlived(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+	if e.relation.File.DB != e.table.DatabaseOID { // they went with their database
+		return false, nil
+	}
 	r := cmp.Or(final.Relations[e.relation.Oid], namesake(final, e.table))
 	if r == nil {
 		root := namesake(final, e.table.Top())

@@ -68,6 +68,8 @@ type Tracer struct {
 	TrustKeys bool // as in pageread.FileChange
 	// Paired are the partition trees in which the caller has found all rows that the selected transactions inserted again.
 	Paired []pg.Oid
+	// DatabaseAt, unless nil, returns the database that stands for another at an LSN.
+	DatabaseAt func(pg.Oid, pg.LSN) pg.Oid
 
 	since       *pg.LSN                 // pageread.Since for From; nil until it is needed
 	insertions  *insertions             // likewise
@@ -81,6 +83,13 @@ type Tracer struct {
 
 func (t *Tracer) selects(xid pg.TransactionID) bool {
 	return t.Selected != nil && t.Selected.Contains(xid)
+}
+
+func (t *Tracer) database(db pg.Oid, at pg.LSN) pg.Oid {
+	if t.DatabaseAt == nil {
+		return db
+	}
+	return t.DatabaseAt(db, at)
 }
 
 func (t *Tracer) lineage() pageread.Lineage { return pageread.NewLineage(t.Pages, t.Until.Branch) }

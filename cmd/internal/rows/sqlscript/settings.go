@@ -65,6 +65,15 @@ const savedPrefix = "everpage.database_"
 
 func saved(name string) string { return "pg_catalog.current_setting('" + savedPrefix + name + "')" }
 
+// AssumeDatabaseSetting returns a statement that follows Begin, and replaces one of the database's settings. It returns ""
+// for a setting that is never switched.
+func AssumeDatabaseSetting(name, value string) string {
+	if _, switched := fixedSettings()[name]; !switched {
+		return ""
+	}
+	return "SET LOCAL " + savedPrefix + name + " = " + session.Literal(value) + ";\n"
+}
+
 func adopt(names []string) string {
 	return perform(fmt.Sprintf("pg_catalog.set_config(s, pg_catalog.current_setting(pg_catalog.concat('%s', s)), true) "+
 		"FROM pg_catalog.unnest('{%s}'::pg_catalog.text[]) s", savedPrefix, strings.Join(names, ",")))

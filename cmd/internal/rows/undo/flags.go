@@ -13,6 +13,7 @@ import (
 
 // Flags returns those without which "everpage undo" would keep a part of the transactions' work. It starts no clone.
 func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
+	o = o.asRefill()
 	filled, err := o.fillsNewTables(ctx)
 	if err != nil {
 		return nil, err
@@ -32,6 +33,7 @@ func (o *Outline) catalogs() pgcatalog.Source {
 
 // relationsIn returns nil if the database does not exist at the LSN.
 func (o *Outline) relationsIn(ctx context.Context, db pg.Oid, at pg.LSN) (map[pg.Oid]*pgcatalog.Relation, error) {
+	db = o.databaseAt(db, at)
 	names, err := pgcatalog.OpenNames(ctx, o.catalogs(), at)
 	if err != nil || names.Databases()[db] == "" {
 		return nil, err

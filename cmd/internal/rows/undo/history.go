@@ -30,6 +30,7 @@ func newHistory(ctx context.Context, p *Plan) (*history, error) {
 	h := &history{plan: p}
 	undos := p.Undos.Without(p.Set.Contains) // a selected undo is reverted like any other transaction, and cancels nothing
 	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: undos, Selected: p.Set, TrustKeys: p.TrustKeys}
+	h.tracer.DatabaseAt = p.databaseAt
 	for _, m := range undos.All {
 		if slices.ContainsFunc(m.Undoes, p.Set.Contains) {
 			h.priors = append(h.priors, m)

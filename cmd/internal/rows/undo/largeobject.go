@@ -18,8 +18,11 @@ import (
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/spoolfile"
 	"everpage/cmd/internal/rows/tabledef"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
+
+const pgLargeobjectMetadata = 2995
 
 // largeObjects are the deleted large objects that returning values refer to.
 type largeObjects struct {
@@ -48,7 +51,7 @@ func (l *largeObjects) refer(value []byte) {
 
 // read copies those that no longer exist into a temporary file, from as few clones as possible.
 func (l *largeObjects) read(ctx context.Context, p *Plan) error {
-	const pgLargeobjectMetadata, maxClones = 2995, 32
+	const maxClones = 32
 	if len(l.referred) == 0 || p.databaseOID == 0 {
 		return nil
 	}
@@ -61,7 +64,7 @@ func (l *largeObjects) read(ctx context.Context, p *Plan) error {
 	if s.Err != nil || len(l.referred) == 0 {
 		return s.Err
 	}
-	intact, err := p.Source.DeletedLargeObjects(ctx, p.Set, p.Now.LSN, p.databaseOID, l.referred)
+	intact, err := l.findDeleted(ctx, p)
 	if err != nil || len(intact) == 0 {
 		return err
 	}
@@ -88,6 +91,16 @@ func (l *largeObjects) read(ctx context.Context, p *Plan) error {
 		})
 	}
 	return err
+}
+
+// findDeleted returns the positions at which the referred objects were intact.
+func (l *largeObjects) findDeleted(ctx context.Context, p *Plan) (map[pg.Oid]mvcc.Range, error) {
+	if p.dropped == nil {
+		return p.Source.DeletedLargeObjects(ctx, p.Set, p.Now.LSN, p.databaseOID, l.referred)
+	}
+	intact, err := p.droppedLargeObjects(ctx)
+	maps.DeleteFunc(intact, func(oid pg.Oid, _ mvcc.Range) bool { return !l.referred[oid] })
+	return intact, err
 }
 
 // narrow returns the statement that discards the staged objects that no planned row refers to.

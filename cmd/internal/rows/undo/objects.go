@@ -75,10 +75,11 @@ func (o *restoration) recover(ctx context.Context) (err error) {
 	for id := range p.selected {
 		loss.Tables = append(loss.Tables, id.oid)
 	}
-	if loss.Then, err = objects.Read(ctx, p.catalogs(), d.DDL[0].Start, d.DatabaseOID); err != nil {
+	former := p.databaseAt(d.DatabaseOID, d.DDL[0].Start)
+	if loss.Then, err = objects.Read(ctx, p.catalogs(), d.DDL[0].Start, former); err != nil {
 		return err
 	}
-	if loss.LastValues, err = d.LastValues(ctx, p.catalogs()); err != nil {
+	if loss.LastValues, err = d.LastValues(ctx, p.catalogs(), former); err != nil {
 		return err
 	}
 	err = p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {

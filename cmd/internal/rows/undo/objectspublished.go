@@ -90,7 +90,7 @@ func (o *restoration) onlyDropped(ctx context.Context) (map[pg.Oid]pg.RelFileLoc
 		maps.DeleteFunc(files, func(oid pg.Oid, file pg.RelFileLocator) bool {
 			return relations[oid] != nil && relations[oid].File != file
 		})
-		err = names.FileVersions(ctx, p.databaseOID, func(oid pg.Oid, file pg.RelFileLocator, xmin pg.TransactionID) {
+		err = names.FileVersions(ctx, p.databaseAt(p.databaseOID, t.Start), func(oid pg.Oid, file pg.RelFileLocator, xmin pg.TransactionID) {
 			if file != files[oid] && p.Set.Of(xmin) != nil {
 				delete(files, oid)
 			}

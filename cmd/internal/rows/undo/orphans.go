@@ -54,6 +54,7 @@ func (p *Program) readOrphanKeys(db database) (all []orphanKeys, _ error) {
 // findParentDeleters sets Report.ParentsDeletedBy. It ignores the keys that only a server can print.
 func (p *Plan) findParentDeleters(ctx context.Context, r *Report) error {
 	tracer := &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().Start, Until: p.Now, Undos: p.Undos, TrustKeys: p.TrustKeys}
+	tracer.DatabaseAt = p.databaseAt
 	deleters := map[pg.TransactionID]bool{}
 	for _, o := range r.orphans {
 		wanted := func(value []byte) bool { return o.values[string(value)] }

@@ -21,6 +21,9 @@ type Outline struct {
 	Set     *rowchange.Set   // not empty; it includes transactions that have been undone
 	Objects *objects.Difference
 	Undos   *undomark.Marks // from the first transaction until Now
+
+	dropped *droppedDatabase    // nil unless the transactions dropped a database
+	refill  *objects.Difference // replaces Objects if that has a successor; see asRefill
 }
 
 // Select returns the selected transactions, or a NotFound error if there are none. A span never selects an undo: a
@@ -54,12 +57,18 @@ func Select(ctx context.Context, source *rowchange.Source, s rowchange.Selection
 // databaseOf returns the database that a transaction wrote, or 0 if that is unknown.
 func databaseOf(ctx context.Context, source *rowchange.Source, branch uint32, t *rowchange.Transaction) (db pg.Oid, err error) {
 	_, err = source.Pages.Writes(ctx, pageapi.Position{Branch: branch, LSN: t.End}, t.Start, func(c pageapi.CommitWrites) error {
-		for _, f := range c.Files {
-			db = max(db, f.File.DB)
-		}
+		db = writtenDatabase(c)
 		return nil
 	})
 	return db, err
+}
+
+// writtenDatabase returns 0 for a transaction that wrote only shared catalogs.
+func writtenDatabase(c pageapi.CommitWrites) (db pg.Oid) {
+	for _, f := range c.Files {
+		db = max(db, f.File.DB)
+	}
+	return db
 }
 
 // Qualify adds the database of a set's first and last transaction to the names that also match a table of another
@@ -95,8 +104,10 @@ func NewOutline(ctx context.Context, source *rowchange.Source, now pageapi.Posit
 	if o.Objects, err = objects.Compare(ctx, source, set); err != nil {
 		return nil, err
 	}
-	o.Undos, err = undomark.Read(ctx, source.Pages, now, set.First().Start)
-	return o, err
+	if o.Undos, err = undomark.Read(ctx, source.Pages, now, set.First().Start); err != nil {
+		return nil, err
+	}
+	return o, o.findDroppedDatabase(ctx)
 }
 
 // Obstacle is a reason why the undo of a whole set, with its Flags, would be refused.
@@ -107,8 +118,10 @@ type Obstacle struct {
 
 // Obstacle returns nil if only the rows can tell whether the undo succeeds.
 func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
-	first := o.Set.First()
-	db, err := databaseOf(ctx, o.Source, o.Set.Branch, first)
+	if o.dropped != nil {
+		return o.databaseObstacle(ctx)
+	}
+	db, err := databaseOf(ctx, o.Source, o.Set.Branch, o.Set.First())
 	if db = max(db, o.Objects.DatabaseOID); err != nil || db == 0 {
 		return nil, err
 	}
@@ -121,16 +134,19 @@ func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
 	case len(o.Objects.DDL) == 0:
 		return nil, nil
 	}
-	external, err := o.Source.CheckExternalRows(ctx, o.Set.Branch, first.Start, o.Set.Last().End, db)
+	return o.objectObstacle(ctx, db)
+}
+
+// objectObstacle is Obstacle for the objects of a database.
+func (o *Outline) objectObstacle(ctx context.Context, db pg.Oid) (*Obstacle, error) {
+	external, err := o.Source.CheckExternalRows(ctx, o.Set.Branch, o.Set.First().Start, o.Set.Last().End, db)
 	if err != nil {
 		return nil, err
 	} else if len(external) > 0 {
 		return &Obstacle{Reason: "undo cannot restore table " + external[0].Table + ": " + external[0].Reason}, nil
 	}
 	for _, lost := range o.Objects.Destroyed {
-		if lost.Kind == "database" {
-			return &Obstacle{Reason: "undo cannot restore a dropped database, but a clone has it"}, nil
-		} else if lost.Irrecoverable != "" && !lost.Internal {
+		if lost.Irrecoverable != "" && !lost.Internal {
 			others := slices.ContainsFunc(o.Objects.Destroyed, func(d *objects.Object) bool { return d.Irrecoverable == "" && !d.Internal })
 			return &Obstacle{"undo cannot restore " + lost.Label + ": " + lost.Irrecoverable, others}, nil
 		}

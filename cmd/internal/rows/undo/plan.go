@@ -62,6 +62,7 @@ type Plan struct {
 	masked      map[pg.Oid]bool    // the tables in which a selected transaction's xmin may hide a write of another since the first
 	atStart     *snapshot          // nil until it is needed
 	atNow       *snapshot          // likewise
+	properties  properties         // of a dropped database
 	references  []*reference
 	refreshed   []*batch // materialized views
 	sequences   []sequences.State
@@ -76,7 +77,7 @@ type Plan struct {
 	file          *os.File
 }
 
-// Read completes an outline with the rows. It fails if the selected changes are not known exactly.
+// Read completes an outline with the rows, unless that Rebuilds. It fails if the selected changes are not known exactly.
 func Read(ctx context.Context, outline *Outline, options Options) (*Plan, error) {
 	p := &Plan{Outline: outline, Options: options, pasts: map[databaseAt]*past{}}
 	if err := p.read(ctx); err != nil {
@@ -86,13 +87,22 @@ func Read(ctx context.Context, outline *Outline, options Options) (*Plan, error)
 	return p, nil
 }
 
-func (p *Plan) read(ctx context.Context) error {
-	state, err := p.Source.Pages.State(ctx, p.Now)
+func (o *Outline) newGuard(ctx context.Context) (*undoguard.Guard, error) {
+	state, err := o.Source.Pages.State(ctx, o.Now)
 	if err != nil {
+		return nil, err
+	}
+	return undoguard.New(state, o.Set.Transactions)
+}
+
+func (p *Plan) read(ctx context.Context) (err error) {
+	if p.guard, err = p.newGuard(ctx); err != nil {
 		return err
 	}
-	if p.guard, err = undoguard.New(state, p.Set.Transactions); err != nil {
-		return err
+	if p.dropped != nil {
+		if err := p.beginRefill(ctx); err != nil {
+			return err
+		}
 	}
 	if err := p.lookUpTables(ctx); err != nil {
 		return err
@@ -128,7 +138,9 @@ func (p *Plan) read(ctx context.Context) error {
 	if p.references, err = p.readReferences(ctx, p.Now, p.Undos); err != nil {
 		return err
 	}
-	p.sequences, err = sequences.Read(ctx, p.Source.Pages, p.Now.Branch, p.databaseOID, p.Set.First().First, p.Set.First().Start, p.Set.Last().Start)
+	first := p.Set.First()
+	db := p.databaseAt(p.databaseOID, first.Start)
+	p.sequences, err = sequences.Read(ctx, p.Source.Pages, p.Now.Branch, db, first.First, first.Start, p.Set.Last().Start)
 	return err
 }
 
@@ -182,6 +194,9 @@ func (p *Plan) empty() bool {
 
 // useDatabase sets the database in which the undo runs.
 func (p *Plan) useDatabase(oid pg.Oid, name string) error {
+	if p.dropped != nil && oid == p.dropped.OID {
+		return nil
+	}
 	if p.databaseOID != 0 && p.databaseOID != oid {
 		return fmt.Errorf("the transactions changed databases %q and %q, which one transaction cannot undo: run the command once for each database",
 			p.database, name)
@@ -205,8 +220,8 @@ func (p *Plan) Close() error {
 }
 
 // XIDs lists the transactions in the order of their commits.
-func (p *Plan) XIDs() (xids []pg.TransactionID) {
-	for _, t := range p.Set.Transactions {
+func (o *Outline) XIDs() (xids []pg.TransactionID) {
+	for _, t := range o.Set.Transactions {
 		xids = append(xids, t.XID)
 	}
 	return xids

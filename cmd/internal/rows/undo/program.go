@@ -41,6 +41,8 @@ type Program struct {
 	allSteps      steps             // including those without a role
 	refreshLocks  tableLocks        // of the materialized views to refresh
 
+	restoredProperties []string // the labels of those of Plan.properties that after restores
+
 	// Statements that fail unless the definitions are those that the program was made for.
 	tableChecks string // before it restores objects
 	typeChecks  string // after that
@@ -118,6 +120,9 @@ func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program,
 // inspect finds out which objects the destination lacks, and describes the table of each batch as it is.
 func (p *Program) inspect(db database) (found []*table, err error) {
 	if p.before, p.after, err = p.objects.prepare(db.ctx, db.conn); err != nil {
+		return nil, err
+	}
+	if err := p.restoreProperties(db); err != nil {
 		return nil, err
 	}
 	for _, b := range p.batches {
@@ -244,7 +249,7 @@ func block(statements string) string {
 
 // begin starts the transaction, and checks that the server is one on which the transactions ran.
 func (p *Program) begin() string {
-	checks := p.guard.SQL(p.databaseOID, p.database)
+	checks := p.guard.SQL(p.databaseOID, p.database) + p.prepareSuccessor()
 	// The server should notice a client that was killed, and release the locks. Not every platform can.
 	checks += `BEGIN
     SET LOCAL client_connection_check_interval = '1s';

@@ -76,7 +76,8 @@ func TestDefinitionsThatStay_Slow(t *testing.T) {
 	s.Commit("set search_path = public;" + define(1))
 	first := s.Commit(define(2))
 	stale := s.plan(t, first)
-	s.Commit(define(3))
+	wantOutline(t, s.Recording, first, "[--revert-definitions] <nil>", first.XID)
+	wantOutline(t, s.Recording, s.Commit(define(3)), "changed or dropped since true", first.XID)
 	for refusal, plan := range map[string]*undo.Plan{"changed or dropped since": stale, "in between": s.plan(t, first, s.Commit(define(4)))} {
 		if _, err := s.apply(t, plan); !strings.Contains(fmt.Sprint(err), refusal) {
 			t.Errorf("the error is %v, want %q", err, refusal)
@@ -92,7 +93,9 @@ func TestEmptiedNewTables_Slow(t *testing.T) {
 		r.Commit("insert into t values (1), (2)").XID,
 		r.Commit("alter table t add primary key (id); alter table c add foreign key (up) references t").XID,
 	}
-	r.Commit("insert into t values (3)")
+	now := r.Commit("insert into t values (3)")
+	wantOutline(t, r, now, "[] <nil>", load[0], load[3])
+	wantOutline(t, r, now, "[--empty-new-tables] <nil>", load...)
 	if report, text := applyUndo(t, r, undo.Options{}, load...); report.Writes() || report.InNewTables != 4 {
 		t.Fatal(text)
 	}

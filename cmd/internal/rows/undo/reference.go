@@ -48,6 +48,7 @@ func (p *Plan) readReferences(ctx context.Context, until pageapi.Position, undos
 	for period, list := range byPeriod {
 		end := pageapi.Position{Branch: until.Branch, LSN: period.Until}
 		tracer := &rowtrace.Tracer{Pages: p.Source.Pages, From: period.After, Until: end, Undos: undos, TrustKeys: p.TrustKeys}
+		tracer.DatabaseAt = p.databaseAt
 		if err := p.readTenures(ctx, tracer, list); err != nil {
 			return nil, err
 		}
@@ -103,7 +104,7 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 	for _, o := range p.Objects.Destroyed {
 		destroyed[o.ID] = o.Label
 	}
-	catalogs := tabledef.Open(ctx, p.catalogs(), t.Start, p.databaseOID)
+	catalogs := tabledef.Open(ctx, p.catalogs(), t.Start, p.databaseAt(p.databaseOID, t.Start))
 	catalogs.Each(ctx, pgConstraint, tabledef.Fields{
 		"oid": tabledef.Int(&oid), "conname": tabledef.Name(&name), "conrelid": tabledef.Int(&child), "confrelid": tabledef.Int(&parent),
 		"conparentid": tabledef.Int(&inherited), "conkey": tabledef.Numbers(&columns), "confkey": tabledef.Numbers(&key),

@@ -107,6 +107,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload) error {
 		return err
 	}
 	r.layout = layout
+	s.note("columns, constraints and indexes that the load created keep its definitions; missing ones return")
 	s.history.tracer.Paired = append(s.history.tracer.Paired, r.loaded.oid)
 	return p.each(func(c rowchange.Change) error { return s.add(ctx, c) })
 }

@@ -151,7 +151,8 @@ func (p *Plan) secondKeys(ctx context.Context, lost *rowchange.Table, l *jointLa
 	isName := func(i int) bool {
 		return !slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, l.top.Columns[i].Type)
 	}
-	catalogs := tabledef.Open(ctx, p.catalogs(), p.Set.First().Start, lost.DatabaseOID)
+	start := p.Set.First().Start
+	catalogs := tabledef.Open(ctx, p.catalogs(), start, p.databaseAt(lost.DatabaseOID, start))
 	catalogs.Each(ctx, pgIndex, tabledef.Fields{
 		"indrelid": tabledef.Int(&table), "indisunique": tabledef.Bool(&unique), "indkey": tabledef.Numbers(&columns),
 		"indpred": func(value []byte) { partial = value != nil },

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/sqlscript"
@@ -108,17 +109,32 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*Report, erro
 	if err := p.confirmServer(ctx, conn); err != nil {
 		return nil, err
 	}
+	if p.dropped != nil {
+		if err := p.dropped.removeLeftover(database{ctx, conn}); err != nil {
+			return nil, err
+		}
+	}
 	return p.run(ctx, conn, true)
+}
+
+// emptyReport has no list that JSON would print as null.
+func emptyReport(database string, set *rowchange.Set) *Report {
+	return &Report{
+		Database: database, TransactionCount: len(set.Transactions), SelectedTables: []rowout.Total{}, Tables: []rowout.Total{},
+		Notes: []string{}, Unreadable: []rowout.Unreadable{}, LeftOut: []LeftOut{},
+		Restored: []string{}, Kept: []string{}, Next: []string{}, Locks: []Lock{},
+	}
 }
 
 // newReport returns what is known before the program runs.
 func (p *Program) newReport() *Report {
-	r := &Report{
-		Database: cmp.Or(p.destination, p.database), TransactionCount: len(p.Set.Transactions), AlreadyUndone: p.alreadyUndone,
-		SelectedTables: append([]rowout.Total{}, p.wrote...), Tables: []rowout.Total{}, Notes: append([]string{}, p.notes...),
-		Unreadable: append([]rowout.Unreadable{}, p.unreadable...), LeftOut: append(append([]LeftOut{}, p.leftOut...), p.omitted...),
-		Restored: []string{}, Kept: []string{}, Next: []string{}, Locks: []Lock{},
-	}
+	r := emptyReport(cmp.Or(p.destination, p.database), p.Set)
+	r.AlreadyUndone = p.alreadyUndone
+	r.SelectedTables = append(r.SelectedTables, p.wrote...)
+	r.Notes = append(r.Notes, p.notes...)
+	r.Unreadable = append(r.Unreadable, p.unreadable...)
+	r.LeftOut = append(append(r.LeftOut, p.leftOut...), p.omitted...)
+	r.Restored = append(r.Restored, p.restoredProperties...)
 	if p.Stale != "" {
 		r.Notes = append(r.Notes, p.Stale)
 	}

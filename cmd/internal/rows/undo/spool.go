@@ -104,7 +104,7 @@ func (p *Plan) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 		}
 		defer s.held.file.Close()
 	}
-	report, err := p.Source.NetChanges(ctx, p.Set, s.filter, func(c rowchange.Change) error { return s.addOrHold(ctx, c) })
+	report, err := p.netChanges(ctx, s.filter, func(c rowchange.Change) error { return s.addOrHold(ctx, c) })
 	if err != nil {
 		return nil, err
 	}

@@ -60,7 +60,7 @@ func (s *step) findTolerant(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		k.tolerant = slices.ContainsFunc(names, func(n formerName) bool { return n.name == k.notValid && n.parent == formatOID(s.table.OID) })
+		k.tolerant = slices.ContainsFunc(names, func(n formerName) bool { return n.name == k.notValid && n.parent == formatOID(s.formerOID()) })
 	}
 	return nil
 }

@@ -85,7 +85,7 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 	}
 	for at, lists := range unprinted {
 		err := p.Source.Clone(ctx, pageapi.Position{Branch: p.Now.Branch, LSN: at}, func(config *pgconn.Config) error {
-			return p.printTenures(ctx, config, lists)
+			return p.printTenures(ctx, config, p.databaseAt(p.databaseOID, at), lists)
 		})
 		if err != nil {
 			return fmt.Errorf("could not print the keys of referenced rows: %w", err)
@@ -100,9 +100,9 @@ func (p *Plan) addTenure(list *tenures, t rowtrace.Tenure, key [][]byte) {
 }
 
 // printTenures has a clone print the keys that need it.
-func (p *Plan) printTenures(ctx context.Context, config *pgconn.Config, lists []*tenures) error {
+func (p *Plan) printTenures(ctx context.Context, config *pgconn.Config, db pg.Oid, lists []*tenures) error {
 	const maxRows = 4096
-	printer, err := stored.OpenPrinter(ctx, config, p.databaseOID)
+	printer, err := stored.OpenPrinter(ctx, config, db)
 	if err != nil {
 		return err
 	}

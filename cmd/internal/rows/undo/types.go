@@ -137,7 +137,7 @@ func (plan *Plan) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*pas
 	if p := plan.pasts[databaseAt{database, lsn}]; p != nil {
 		return p, nil
 	}
-	reader, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(plan.Source.Pages.Past(plan.Now.Branch)), lsn, database)
+	reader, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(plan.Source.Pages.Past(plan.Now.Branch)), lsn, plan.databaseAt(database, lsn))
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +213,7 @@ func (s *step) compareTypes(ctx context.Context) error {
 	}
 	seen := map[object]formerName{}
 	for _, c := range s.columns(func(c column) bool { return s.sent(c) && (c.userType || len(c.parts) > 0) }) {
-		for _, lsn := range []pg.LSN{s.owner.Set.First().Start, s.owner.Set.Last().End} {
+		for _, lsn := range []pg.LSN{s.owner.Set.First().Start, s.owner.lastPrinted()} {
 			then, err := s.owner.pastAt(ctx, lsn, s.table.DatabaseOID)
 			if err != nil {
 				return err

@@ -75,11 +75,12 @@ func notCommitted(xid pg.TransactionID, why string) string {
 }
 
 // SQL returns PL/pgSQL statements that fail on a server which lacks the commits, and set evidenceSetting on any other.
+// If database is 0, they may run in any.
 func (g *Guard) SQL(database pg.Oid, name string) string {
 	sql := fmt.Sprintf(`IF (SELECT system_identifier FROM pg_control_system()) <> '%d'::bigint THEN
     %s
 END IF;
-IF (SELECT oid FROM pg_database WHERE datname = current_database()) <> '%d'::oid THEN
+IF '%d'::oid NOT IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) THEN
     %s
 END IF;
 `, int64(g.systemID), sqlscript.Raise("this server has another system identifier than the one that ran the transaction", `Use "everpage rescue" to copy rows to another server.`),

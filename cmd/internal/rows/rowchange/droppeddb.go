@@ -1,0 +1,33 @@
+package rowchange
+
+import (
+	"context"
+	"errors"
+	"maps"
+
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// DroppedRows is Changes for a DROP DATABASE: each row of the database is a deletion. The database must be intact at
+// drop.Start, which therefore lies before the commit record.
+func (s *Source) DroppedRows(ctx context.Context, drop *Transaction, db pg.Oid, f Filter, fn func(Change) error) (_ *Report, err error) {
+	c, err := s.newComparison(ctx, Span{Branch: drop.Branch, From: drop.Start, To: drop.End}, true)
+	if err != nil {
+		return nil, err
+	}
+	c.fn = fn
+	c.Filter = f
+	c.transaction = drop
+	c.clones = &clones{source: s, at: [2]pageapi.Position{c.before.At, c.before.At}}
+	defer func() { err = errors.Join(err, c.clones.close()) }()
+	d, err := openDatabase(ctx, c.before, c.after, db)
+	if err != nil {
+		return nil, err
+	}
+	// Every database has its own tables of the information schema.
+	d.old.Relations = maps.Clone(d.old.Relations)
+	maps.DeleteFunc(d.old.Relations, func(oid pg.Oid, r *pgcatalog.Relation) bool { return oid < pg.FirstNormalOid && isTable(r) })
+	return &c.report, c.compareDatabase(ctx, d)
+}
