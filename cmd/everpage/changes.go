@@ -42,15 +42,17 @@ func newChanges(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "changes [TABLE] [--from T] [--to T] [--touching TABLE] | changes [TABLE] --xid X",
 		Short: "List what transactions did, or the rows that they changed",
-		Long: `Without arguments, list the committed transactions that stand out: those with DDL, a TRUNCATE or a
-DROP, and those that wrote many rows. The counts are of writes, so a row that a transaction updated
-twice counts twice. Temporary tables and ANALYZE are left out. Runs of small transactions far above
-a table's normal rate follow, and then the command that undoes the likeliest accident.
+		Long: `Without arguments, list the unusual transactions among those with DDL or many rows, and print the
+command that undoes the likeliest accident. Work that recurs, also in the week before the span, is
+routine: it takes one line, and is never suggested. All that departs from routine close together in
+one database is an episode, which one command selects. The output fits one screen; --limit, -o csv
+and -o json list routine transactions too. A row that a transaction updated twice counts twice.
 
 With a table, list every transaction that changed it or its partitions, however small.
 
-With --xid, --touching or --kind, show the rows that the selected transactions changed, old and new,
-and the logical messages of the last one. This starts private clones.
+With --xid, --episode, --touching or --kind, show the rows that the selected transactions changed,
+old and new, and the logical messages of the last one. This starts private clones. A number in place
+of the table stands for --xid.
 
 ` + selectionHelp + `
 
@@ -81,7 +83,7 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 				return err
 			}
 			defer client.Close()
-			if len(f.XIDs) > 0 || f.bySpan() {
+			if f.byID() || f.bySpan() {
 				return f.showRows(cmd, g, pool, tables)
 			}
 			return f.list(cmd, g, pool, tables)
@@ -90,16 +92,20 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 	f.flags(c.Flags(), "24 hours before --to")
 	c.Flags().Int64Var(&f.minRows, "min-rows", changelist.MinRows, "without a table: `number` of rows from which a transaction stands out")
 	f.rows.flags(c)
-	c.Flags().Lookup("limit").Usage = "maximum `number` of transactions or rows to print (default: 20, or all with -o json and -o csv)"
+	c.Flags().Lookup("limit").Usage = "maximum `number` of transactions or rows to print (default: one screen, or all with -o json and -o csv)"
 	f.on.flags(c.Flags())
 	return c
 }
 
 // check validates the command line, and returns the table that it names, if any.
 func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.RelName, error) {
+	if len(args) > 0 && args[0] != "" && strings.Trim(args[0], "0123456789,") == "" { // such a name needs double quotes
+		f.xids = append(f.xids, args[0])
+		args = nil
+	}
 	switch {
-	case cmd.Flags().Changed("min-rows") && (len(f.xids)+len(args) > 0 || f.bySpan()):
-		return nil, usageError{errors.New("--min-rows cannot be used with a table, --xid, --touching or --kind")}
+	case cmd.Flags().Changed("min-rows") && (len(args) > 0 || f.byID() || f.bySpan()):
+		return nil, usageError{errors.New("--min-rows cannot be used with a table, --xid, --episode, --touching or --kind")}
 	case f.minRows < changelist.MinRows:
 		return nil, usageError{fmt.Errorf("--min-rows must be at least %d; specify a table to list smaller transactions", changelist.MinRows)}
 	case len(args)+len(f.Touching) == 0 && f.Database != "":
@@ -114,11 +120,14 @@ func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.Rel
 func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []pgcatalog.RelName) error {
 	ctx, client := cmd.Context(), pool.Pages
 	var list *changelist.List
-	what := fmt.Sprintf("with DDL or at least %d rows", f.minRows)
+	what := fmt.Sprintf("Transactions with DDL or at least %d rows,", f.minRows)
+	if fitsScreen(cmd, g) {
+		what = "Unusual transactions"
+	}
 	targets := g.targets(client, "changes")
 	err := targets.WithSpan(ctx, f.span.SpanSpec, func(span rowout.Span) (err error) {
 		if len(tables) > 0 {
-			what = "that changed " + tables[0].String()
+			what = "Changes to " + tables[0].String()
 			list, err = f.ofTable(cmd, g, pool, span, tables[0])
 		} else {
 			p := newProgress(os.Stderr, g.quiet)
@@ -130,12 +139,7 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, ta
 		if err != nil || g.output == "csv" {
 			return err
 		}
-		advisor, err := f.advisor(cmd, g, client, span.Branch)
-		if err != nil {
-			return err
-		}
-		defer showElapsed(g, "searching for accidents")()
-		return advisor.Annotate(ctx, list, g.output == "json")
+		return f.annotate(cmd, g, client, list)
 	}, func() error {
 		if stale := targets.Staleness(); stale != "" && g.output == "json" { // for the console
 			list.Notes = append(list.Notes, stale)
@@ -180,12 +184,34 @@ func (f *changesFlags) searchNotable(like rowout.Span) sourceSearch {
 	}
 }
 
-func (f *changesFlags) printList(cmd *cobra.Command, g *globals, list *changelist.List, what string) (err error) {
-	if cmd.Flags().Changed("limit") {
-		list.Limit(int(min(f.rows.limit, math.MaxInt32)))
-	} else if g.output == "table" {
-		list.Limit(20)
+func (f *changesFlags) annotate(cmd *cobra.Command, g *globals, client *pageapi.Client, list *changelist.List) error {
+	advisor, err := f.advisor(cmd, g, client, list.Branch)
+	if err != nil {
+		return err
 	}
+	defer showElapsed(g, "searching for accidents")()
+	if err := advisor.Annotate(cmd.Context(), list, g.output == "json"); err != nil {
+		return err
+	}
+	f.limit(cmd, g, list)
+	advisor.NameObjects(cmd.Context(), list)
+	return nil
+}
+
+func fitsScreen(cmd *cobra.Command, g *globals) bool {
+	return g.output == "table" && !cmd.Flags().Changed("limit")
+}
+
+func (f *changesFlags) limit(cmd *cobra.Command, g *globals, list *changelist.List) {
+	if fitsScreen(cmd, g) {
+		list.FitScreen()
+	} else if cmd.Flags().Changed("limit") {
+		list.Limit(int(min(f.rows.limit, math.MaxInt32)))
+	}
+}
+
+func (f *changesFlags) printList(cmd *cobra.Command, g *globals, list *changelist.List, what string) (err error) {
+	f.limit(cmd, g, list)
 	if g.output == "csv" {
 		err = list.WriteCSV(cmd.OutOrStdout(), f.rows.protectFormulas, cmd.ErrOrStderr())
 		list.PrintRemarks(cmd.ErrOrStderr())
@@ -216,7 +242,7 @@ func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, pool *clone.Pool,
 
 // advisor suggests commands that reach the same lineage as cmd.
 func (f *changesFlags) advisor(cmd *cobra.Command, g *globals, client *pageapi.Client, lineage uint32) (*changelist.Advisor, error) {
-	a := &changelist.Advisor{Source: &rowchange.Source{Pages: client}, Flags: g.inheritedFlags(cmd)}
+	a := &changelist.Advisor{Source: &rowchange.Source{Pages: client}, Flags: g.inheritedFlags(cmd), Preceding: target.Preceding}
 	_, now, err := client.Catalogs(cmd.Context(), pageapi.Position{Branch: lineage})
 	a.Now = pageapi.Position{Branch: lineage, LSN: now.LSN}
 	if _, main, _ := client.Catalogs(cmd.Context(), pageapi.Position{}); f.span.Branch != "" || main.Branch != now.Branch {

@@ -17,13 +17,13 @@ import (
 var (
 	// selectingFlags say what a command acts on. An empty one is usually an unset shell variable, not a request for
 	// the default.
-	selectingFlags = []string{"lsn", "time", "xid", "name", "branch", "from", "to", "start", "end", "table", "source", "touching", "kind", "matching"}
+	selectingFlags = []string{"lsn", "time", "xid", "name", "branch", "from", "to", "start", "end", "table", "source", "touching", "kind", "matching", "episode"}
 	// keywordFlags take one of a few words, in any case.
 	keywordFlags = []string{"output", "format", "fork", "role", "log-level", "branch"}
 	// trimmedFlags are the other text flags in which surrounding blanks mean nothing. Paths, names of restore points
 	// and SQL are taken as they are.
 	trimmedFlags = []string{
-		"lsn", "time", "xid", "start", "end", "serial", "gossip-key",
+		"lsn", "time", "xid", "episode", "start", "end", "serial", "gossip-key",
 		"server", "source", "listen", "http", "raft", "gossip", "advertise", "sql", "store",
 	}
 )

@@ -21,13 +21,15 @@ import (
 
 const selectionHelp = `--from with --touching selects the transactions of a span that changed a table; --kind and
 --matching narrow that. They are selected whole, with their cascades and the work of their triggers.
-An undo is selected only by --xid. If nothing is selected, the exit code is 3.`
+An undo is selected only by --xid. If nothing is selected, the exit code is 3. --episode takes the
+code that "everpage changes" prints for many transactions, and always selects exactly those.`
 
 // selectionFlags select transactions by ID, or by what they did in a span.
 type selectionFlags struct {
 	changelist.Selection // pinned: a command that repeats it selects the same transactions
 	span                 spanFlags
 	xids                 []string
+	code                 changelist.Code
 	touching             []pgcatalog.RelName
 }
 
@@ -52,6 +54,7 @@ func (s *selectionFlags) flags(f *pflag.FlagSet, fromDefault string) {
 	}
 	s.span.flags(f, fromDefault)
 	list(&s.xids, "xid", "select the transaction with this `ID`")
+	f.StringVar(&s.Episode, "episode", "", "select the transactions for which \"everpage changes\" printed this `code`")
 	list(&s.Touching, "touching", "select the transactions of the span that changed this `table`")
 	list(&s.Kinds, "kind", "select by the `kind` of change: insert, update, delete, truncate or drop; the last two need no --touching")
 	f.StringVar(&s.Matching, "matching", "", "with --touching: select by an SQL `condition` that a changed row met before or after its change")
@@ -60,13 +63,22 @@ func (s *selectionFlags) flags(f *pflag.FlagSet, fromDefault string) {
 
 func (s *selectionFlags) bySpan() bool { return len(s.Touching)+len(s.Kinds) > 0 }
 
+func (s *selectionFlags) byID() bool { return len(s.xids) > 0 || s.Episode != "" }
+
 // parse validates the flags.
 func (s *selectionFlags) parse() (err error) {
 	switch {
 	case len(s.xids) > 0 && (s.span.From+s.span.To+s.Matching != "" || s.bySpan()):
 		return usageError{errors.New("--xid cannot be used with --from, --to, --touching, --kind or --matching")}
+	case s.Episode != "" && (s.span.From+s.span.To+s.Matching != "" || s.bySpan()):
+		return usageError{errors.New("--episode cannot be used with --from, --to, --touching, --kind or --matching")}
 	case s.Matching != "" && len(s.Touching) == 0:
 		return usageError{errors.New("--matching requires --touching")}
+	}
+	if s.Episode != "" {
+		if s.code, err = changelist.ParseCode(s.Episode); err != nil {
+			return usageError{fmt.Errorf("invalid --episode %q: %w", s.Episode, err)}
+		}
 	}
 	s.Kinds = splitCommas(s.Kinds)
 	for _, kind := range s.Kinds {
@@ -125,11 +137,49 @@ func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *targe
 		if err != nil {
 			return relation.WithCode(err)
 		}
+		if s.Episode != "" {
+			if err := s.pinEpisode(ctx, source.Pages, set); err != nil {
+				return err
+			}
+		}
 		// A transaction may have written before the span in which it committed.
 		return targets.WithHistory(ctx, pageapi.Position{Branch: set.Branch, LSN: set.Last().End}, func() error { return fn(set) })
 	}
 	if s.bySpan() {
 		return targets.WithSpan(ctx, s.span.SpanSpec, read, nil)
 	}
+	if s.Episode != "" {
+		if err := s.addEpisode(ctx, source.Pages, lineage); err != nil {
+			return err
+		}
+	}
 	return read(rowout.Span{Branch: lineage})
+}
+
+// addEpisode adds the transactions of --episode to those of --xid.
+func (s *selectionFlags) addEpisode(ctx context.Context, pages *pageapi.Client, lineage uint32) error {
+	_, now, err := pages.Catalogs(ctx, pageapi.Position{Branch: lineage})
+	if err != nil {
+		return err
+	}
+	if now.LSN < s.code.End() {
+		return changelist.ErrOtherHistory
+	}
+	xids, err := s.code.XIDs(ctx, pages, now.Branch)
+	s.XIDs = append(s.XIDs, xids...)
+	return err
+}
+
+// pinEpisode makes the selection's code stand for the whole set, including the transactions of --xid.
+func (s *selectionFlags) pinEpisode(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) error {
+	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return t.End == s.code.End() }) {
+		return changelist.ErrOtherHistory // the IDs have wrapped around since
+	}
+	s.Episode = s.code.String()
+	if len(s.xids) == 0 {
+		return nil
+	}
+	all, err := changelist.SelectionOf(ctx, pages, set)
+	s.Episode = all.Episode
+	return err
 }

@@ -37,6 +37,8 @@ type undone struct {
 	XIDs []pg.TransactionID
 	*undo.Report
 	unscriptable bool
+
+	wider changelist.Selection // XIDs with ParentsDeletedBy
 }
 
 // undoFlags are the flags of undo.
@@ -53,7 +55,7 @@ type undoFlags struct {
 func newUndo(g *globals) *cobra.Command {
 	var u undoFlags
 	c := &cobra.Command{
-		Use:   "undo {[--xid] XID | --from T [--to T] --touching TABLE} [--file FILE | --into CONNINFO --apply]",
+		Use:   "undo {[--xid] XID | --episode CODE | --from T [--to T] --touching TABLE} [--file FILE | --into CONNINFO --apply]",
 		Short: "Revert transactions and keep later work",
 		Long: `Revert the rows that transactions changed, restore the objects that they dropped, and keep all other
 work. Objects that they created stay. "everpage changes" prints the command for an accident.
@@ -135,7 +137,7 @@ func (u *undoFlags) check(f *pflag.FlagSet) error {
 		return errors.New("--touching and --kind require --from, such as --from '1 hour ago'")
 	case !u.bySpan() && u.span.From+u.span.To != "":
 		return errors.New("--from and --to require --touching or --kind, which select the transactions of the span")
-	case len(u.xids) == 0 && !u.bySpan():
+	case !u.byID() && !u.bySpan():
 		return errors.New(`a transaction ID or --xid is required, or --from with --touching; "everpage changes" lists transactions`)
 	case u.file != "" && (u.into != "" || u.apply):
 		return errors.New("specify either a script with --file, or a database with --into and --apply")
@@ -260,6 +262,7 @@ func (u *undoFlags) runPlan(cmd *cobra.Command, g *globals, plan *undo.Plan, int
 	if err := plan.NameTransactions(ctx, v.Report); err != nil {
 		v.Notes = append(v.Notes, "could not look up all later transactions: "+err.Error())
 	}
+	v.widen(ctx, source, now.Branch)
 	if err := u.print(cmd, g, out, v); err != nil || !v.Blocked() {
 		return err
 	}
@@ -406,15 +409,25 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 	return append(steps, optionalSteps(again, v)...)
 }
 
+// widen sets v.wider. If it cannot get a code, the list of IDs selects the same.
+func (v *undone) widen(ctx context.Context, source *rowchange.Source, branch uint32) {
+	if len(v.ParentsDeletedBy) == 0 {
+		return
+	}
+	v.wider = changelist.Selection{XIDs: slices.Concat(v.XIDs, v.ParentsDeletedBy)}
+	set, err := source.Select(ctx, rowchange.Selection{XIDs: v.wider.XIDs, Branch: branch})
+	if err != nil {
+		return
+	}
+	if short, err := changelist.SelectionOf(ctx, source.Pages, set); err == nil {
+		v.wider = short
+	}
+}
+
 // widerUndo offers to include the transactions that deleted the missing parents.
 func (u *undoFlags) widerUndo(cmd *cobra.Command, g *globals, v undone) nextStep {
-	const maxListed = 1000
 	text := "The missing parents were deleted by " + undo.Describe(v.ParentsDeletedBy) + "."
-	wider := changelist.Selection{XIDs: slices.Concat(v.XIDs, v.ParentsDeletedBy)}
-	if len(wider.XIDs) > maxListed {
-		return nextStep{text: text + " Select them too; -o json lists them."}
-	}
-	command := u.repeat(cmd, wider) + g.selection()
+	command := u.repeat(cmd, v.wider) + g.selection()
 	if len(u.tables) > 0 && !u.Related {
 		command += " --related"
 	}
@@ -461,7 +474,7 @@ func psqlDatabase(name string) string {
 func (u *undoFlags) repeat(cmd *cobra.Command, selection changelist.Selection) string {
 	selection.Database = ""
 	line := cmd.CommandPath() + " " + selection.String()
-	omitted := []string{"xid", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file", "output"}
+	omitted := []string{"xid", "episode", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file", "output"}
 	if u.Database != "" && len(u.tables)+len(selection.Touching) == 0 {
 		omitted = append(omitted, "database")
 	}

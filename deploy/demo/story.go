@@ -84,8 +84,8 @@ func (d *demo) find() error {
 	if err != nil {
 		return err
 	}
-	if !strings.Contains(out, "everpage undo --xid "+d.xid+"\n") {
-		return fmt.Errorf("changes did not point to the accident, transaction %s", d.xid)
+	if !strings.Contains(out, "everpage undo --xid "+d.xid+"\n") || strings.Count(out, "everpage undo") != 1 {
+		return fmt.Errorf("changes did not point to the accident alone, transaction %s", d.xid)
 	}
 	_, err = d.everpage(0, "changes", "--xid", d.xid, "--limit", "3")
 	return err

@@ -115,6 +115,16 @@ func checkHistorySince(ctx context.Context, c *pageapi.Client, at pageapi.Positi
 	return err
 }
 
+// Preceding returns the span from a time, or from the start of the history, up to the start of another span.
+func Preceding(ctx context.Context, c *pageapi.Client, next rowout.Span, since time.Time) (rowout.Span, error) {
+	span := rowout.Span{Branch: next.Branch, To: next.From, ToTime: next.FromTime}
+	err := defaultFrom(ctx, c, SpanSpec{Since: since}, &span)
+	if err == nil && span.FromTime.IsZero() {
+		span.FromTime, err = commitTimeAt(ctx, c, span.Branch, span.From)
+	}
+	return span, err
+}
+
 // defaultFrom begins a span some time before its end, or where the history begins.
 func defaultFrom(ctx context.Context, c *pageapi.Client, s SpanSpec, span *rowout.Span) error {
 	oldest, err := oldestLSN(ctx, c, span.Branch)

@@ -55,7 +55,7 @@ func TestPartsOfCmdAreOrdered(t *testing.T) {
 
 // rowLayers are the packages of cmd/internal/rows, lowest first. Each may import only those of earlier layers.
 var rowLayers = [][]string{
-	{"bisect", "spoolfile", "sqlscript", "tabledef", "undomark"},
+	{"bisect", "episode", "spoolfile", "sqlscript", "tabledef", "undomark"},
 	{"rowlife"},
 	{"pageread"},
 	{"sequences", "stored"},
@@ -145,6 +145,7 @@ var may = map[string][]string{
 	"cmd/internal/branchquorum":          {"cluster/command", "wal/pg"},
 	"cmd/internal/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/internal/rows/changelist":       rows,
+	"cmd/internal/rows/episode":          {"wal/pg"},
 	"cmd/internal/rows/pageread":         rows,
 	"cmd/internal/rows/rowchange":        rows,
 	"cmd/internal/rows/rowlife":          rows,

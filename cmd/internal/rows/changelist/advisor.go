@@ -7,47 +7,17 @@ import (
 	"strings"
 	"time"
 
-	"everpage/cmd/internal/hint"
+	"golang.org/x/sync/errgroup"
+
+	"everpage/cmd/internal/rows/episode"
 	"everpage/cmd/internal/rows/objects"
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
-
-// Selection is the flags by which undo and changes select transactions.
-type Selection struct {
-	XIDs     []pg.TransactionID `json:"xids,omitempty"`
-	From     pg.LSN             `json:"from_lsn,omitempty"`
-	To       pg.LSN             `json:"to_lsn,omitempty"`
-	Touching []string           `json:"touching,omitempty"`
-	Kinds    []string           `json:"kinds,omitempty"`
-	Matching string             `json:"matching,omitempty"`
-	Database string             `json:"database,omitempty"` // of the tables
-}
-
-// String returns the flags, quoted for a shell.
-func (s Selection) String() string {
-	if len(s.XIDs) > 0 {
-		return "--xid " + strings.ReplaceAll(strings.Trim(fmt.Sprint(s.XIDs), "[]"), " ", ",")
-	}
-	flags := fmt.Sprintf("--from %s --to %s", s.From, s.To)
-	for _, table := range s.Touching {
-		flags += " --touching " + hint.QuoteName(table)
-	}
-	for _, kind := range s.Kinds {
-		flags += " --kind " + kind
-	}
-	if s.Matching != "" {
-		flags += " --matching " + hint.Quote(s.Matching)
-	}
-	if s.Database != "" && len(s.Touching) > 0 {
-		flags += " --database " + hint.Quote(s.Database)
-	}
-	return flags
-}
 
 // State tells whether transactions remain to be undone.
 type State string
@@ -107,15 +77,14 @@ type Incident struct {
 	Count     int64     `json:"transaction_count"`
 	Selection Selection `json:"selection"`
 	Status
-	Command string `json:"command,omitempty"`
-	Note    string `json:"note,omitempty"` // the notes, as sentences
+	Command string   `json:"command,omitempty"`
+	Flags   []string `json:"flags,omitempty"` // those of the command that make it undo more than by default
+	Note    string   `json:"note,omitempty"`  // the notes, as sentences
 
-	notes     []string
-	members   []*rowchange.Transaction // in commit order; of a very long run, only the first ones
-	listed    []*Transaction           // the members that a List describes
-	until     time.Time                // of the last commit
-	suspicion suspicion
-	objects   *objects.Difference
+	notes   []string
+	members []*rowchange.Transaction // in commit order
+	episode *episode.Episode         // nil for the user's own selection, and for a run that is not suggested
+	objects *objects.Difference
 }
 
 func (i *Incident) addNotes(notes ...string) {
@@ -132,6 +101,10 @@ type Advisor struct {
 	Source *rowchange.Source
 	Now    pageapi.Position // the latest position of the lineage
 	Flags  string           // are appended to each command
+
+	// Preceding returns the span from a time, or from the start of the history, up to another span. If it is nil, only the
+	// searched span shows what is routine.
+	Preceding func(ctx context.Context, pages *pageapi.Client, next rowout.Span, since time.Time) (rowout.Span, error)
 }
 
 // OfSet returns the incident of transactions that the user has selected.
@@ -142,16 +115,29 @@ func (a *Advisor) OfSet(ctx context.Context, s Selection, set *rowchange.Set) *I
 	return i
 }
 
-// Suggest returns the command that follows the rows of a report, if there is anything to undo, and adds notes about it.
+// Suggest returns the commands that follow the rows of a report, if there is anything to undo, and adds notes.
 func (i *Incident) Suggest(report *rowchange.Report, filtered bool) []string {
-	if i.Command == "" || len(report.Tables) == 0 && (i.objects == nil || !i.objects.Restores()) {
+	if i.Command == "" {
+		return nil
+	}
+	if i.objects != nil && !filtered {
+		report.Notes = append(report.Notes, i.objects.Alterations...)
+	}
+	var commands []string
+	if len(report.Tables) > 0 || (i.objects != nil && i.objects.Restores()) {
+		commands = append(commands, i.Command)
+	}
+	if i.State != Refused && len(i.objects.Redefined) > 0 {
+		commands = append(commands, i.Command+" "+revertDefinitions)
+	}
+	if len(commands) == 0 {
 		return nil
 	}
 	report.Notes = append(report.Notes, i.notes...)
 	if filtered && i.State != Refused {
 		report.Notes = append(report.Notes, "the undo also reverts any changes to other tables, such as cascades")
 	}
-	return []string{i.Command}
+	return commands
 }
 
 // XIDs lists the transactions in commit order.
@@ -165,79 +151,76 @@ func (i *Incident) XIDs() (xids []pg.TransactionID) {
 // advise derives an incident's command from the outline of its undo. An undo that cannot be outlined would fail, so the
 // error becomes the incident's note.
 func (a *Advisor) advise(ctx context.Context, i *Incident) {
-	var obstacle *undo.Obstacle
-	outline, err := undo.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
-	if err == nil {
-		i.Status, i.objects = statusOf(outline.Undos, i.members...), outline.Objects
-		if labels := objects.Labels(i.objects.Destroyed); len(labels) > 0 && i.Kind == "drop" {
-			tables, _ := slices.BinarySearch(labels, "table ") // begin with these
-			dropped, rest := "drop "+strings.Join(abridge(slices.Concat(labels[tables:], labels[:tables])), ", "), i.sum()
-			rest.Events = slices.DeleteFunc(rest.Events, func(e Event) bool { return e.Kind != string(rowchange.Truncated) })
-			i.Summary = strings.Join(append([]string{dropped}, rest.lines()...), "; ")
-		}
-		obstacle, err = outline.Obstacle(ctx)
-	}
+	flags, obstacle, err := a.outline(ctx, i)
 	if err != nil {
 		obstacle = &undo.Obstacle{Reason: "could not plan the undo: " + err.Error()}
 	}
+	command := strings.Join(append([]string{"everpage undo", i.Selection.String()}, flags...), " ")
 	switch {
 	case i.settled():
 	case obstacle == nil:
-		i.Command = "everpage undo " + i.Selection.String() + a.Flags
+		i.Command = command + a.Flags
+		i.Flags = flags
 	case obstacle.Skippable:
-		i.Command = "everpage undo " + i.Selection.String() + " --skip-conflicts" + a.Flags
+		i.Command = command + " --skip-conflicts" + a.Flags
+		i.Flags = flags
 		i.addNotes(obstacle.Reason)
 	default:
-		i.State, i.Note, i.notes = Refused, obstacle.Reason, []string{obstacle.Reason}
+		i.State = Refused
 		i.Command = fmt.Sprint("everpage clone create before-accident --before --xid ", i.members[0].XID, a.Flags)
+		i.addNotes(obstacle.Reason)
 	}
 }
 
-// Annotate labels the undos of a list, and adds its runs, its likeliest incidents and the commands for the first of those.
-// Unless all is set, it stops at that one, since an outline with DDL reads the catalogs whole.
-func (a *Advisor) Annotate(ctx context.Context, l *List, all bool) error {
-	const maxIncidents = 10
-	candidates, err := a.candidates(ctx, l)
+// outline sets the status and the objects of an incident, and returns the flags for its undo. A migration that destroyed
+// data keeps its new tables and definitions, which the application may need by now; the undo's report offers the flags.
+func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *undo.Obstacle, _ error) {
+	outline, err := undo.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
-	for _, i := range candidates[:min(len(candidates), maxIncidents)] {
-		if err := a.addMigrationRecords(ctx, i, l); err != nil {
-			i.addNotes("could not search for deleted records of migrations: " + err.Error())
+	i.Status = statusOf(outline.Undos, i.members...)
+	i.objects = outline.Objects
+	switch e := i.episode; {
+	case e == nil:
+	case e.Load:
+		if flags, err = outline.Flags(ctx); err != nil {
+			return nil, nil, err
 		}
-		i.noteNeighbors(candidates)
-		a.advise(ctx, i)
-		if i.Kind == "drop" && i.suspicion != likely && i.objects != nil && !i.objects.Restores() {
-			continue // such as REINDEX CONCURRENTLY
-		}
-		l.Incidents = append(l.Incidents, i)
-		if i.suspicion == likelyIfOld && !a.existed(ctx, i.objects, l.From) {
-			i.suspicion = possible
-		} else if !all {
-			break
-		}
+	case e.Worst <= episode.Redefine && e.Modified < MinRows && len(i.objects.Redefined) > 0:
+		flags = []string{revertDefinitions}
 	}
-	slices.SortStableFunc(l.Incidents, compareIncidents)
-	for _, run := range l.Runs {
-		if run.Command == "" {
-			a.advise(ctx, run)
-		}
-	}
-	if len(l.Incidents) > 0 && l.Incidents[0].Command != "" {
-		if i := l.Incidents[0]; i.State != Refused {
-			l.Next = append(l.Next, "everpage changes "+i.Selection.String()+a.Flags)
-		}
-		l.Next = append(l.Next, l.Incidents[0].Command)
-	}
-	return ctx.Err()
+	obstacle, err := outline.Obstacle(ctx)
+	return flags, obstacle, err
 }
 
-// existed reports whether a destroyed object existed at an LSN. That only affects the order, so unreadable catalogs, as of
-// a database that was created later, count as empty.
-func (a *Advisor) existed(ctx context.Context, d *objects.Difference, at pg.LSN) bool {
-	if d == nil {
-		return false
+const revertDefinitions = "--revert-definitions"
+
+// isVague reports whether an event does not say which object changed, or how.
+func isVague(e Event) bool {
+	return e.Object == "catalog" || (e.Kind == string(rowchange.Altered) && len(e.Columns) == 0)
+}
+
+// NameObjects describes the objects of the latest transactions with vague events. Each takes two scans of the catalogs.
+func (a *Advisor) NameObjects(ctx context.Context, l *List) {
+	var group errgroup.Group
+	group.SetLimit(workers / 2)
+	budget := screenLines
+	for n := len(l.Transactions) - 1; n >= 0 && budget > 0; n-- {
+		t := &l.Transactions[n]
+		if t.Routine || len(t.Undoes) > 0 || !slices.ContainsFunc(t.Events, isVague) {
+			continue
+		}
+		budget--
+		group.Go(func() error {
+			d, err := objects.Compare(ctx, a.Source, &rowchange.Set{Branch: l.Branch, Transactions: []*rowchange.Transaction{t.member(l.Branch)}})
+			if err == nil {
+				t.Objects = d.Describe()
+			}
+			return err
+		})
 	}
-	old, _ := objects.Read(ctx, datadir.CatalogSource(a.Source.Pages.Past(a.Now.Branch)), at, d.DatabaseOID)
-	return slices.ContainsFunc(d.Destroyed, func(o *objects.Object) bool { return old[o.ID] != nil })
+	if err := group.Wait(); err != nil {
+		l.Notes = append(l.Notes, "could not name all altered objects: "+err.Error())
+	}
 }

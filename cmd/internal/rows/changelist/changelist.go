@@ -1,5 +1,5 @@
 // Package changelist lists transactions with what they did: the ones that stand out, or those that changed a table.
-// It reads the nodes' notes and the system catalogs, and needs no clone. It also groups transactions into incidents, and
+// It reads the nodes' notes and the system catalogs, and needs no clone. It also presents episodes as incidents, and
 // suggests the commands that revert them; see docs/internals/incidents.md.
 package changelist
 
@@ -10,14 +10,16 @@ import (
 	"slices"
 	"time"
 
+	"everpage/cmd/internal/rows/episode"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
 // MinRows is the smallest number of rows for which nodes take a note of a transaction without DDL.
-const MinRows = 100
+const MinRows = episode.MassRows
 
 // List is the transactions of a span. Names are in the encodings of their databases.
 type List struct {
@@ -32,8 +34,12 @@ type List struct {
 	Runs      []*Incident `json:"runs"`      // in order of time, including those that resemble normal work
 	Incidents []*Incident `json:"incidents"` // the likeliest accident first
 	Next      []string    `json:"next"`      // the commands for that one
+	Routine   []string    `json:"routine"`   // phrases for the work that recurs
 
 	ofTable bool
+	noted   []Transaction // all that have notes, whatever their sizes
+	known   time.Duration // the length of the history that shows what is routine
+	fitted  bool          // to one screen
 }
 
 // Transaction is a committed transaction.
@@ -45,12 +51,16 @@ type Transaction struct {
 	Events  []Event          `json:"events"`
 	Tables  []rowout.Total   `json:"tables"`
 	Partial bool             `json:"partial,omitempty"` // it may have done more
+	Routine bool             `json:"routine,omitempty"`
+	Objects []string         `json:"objects,omitempty"` // see Advisor.NameObjects
 
 	Status
 
-	marked      bool      // as an undo
-	catalogLoss suspicion // for the rows that it deleted from system catalogs
-	damage      error     // of a catalog that it needs
+	first       pg.LSN                      // of its first write, if that is known
+	marked      bool                        // as an undo
+	relations   map[string]*pgcatalog.Named // by their full names
+	catalogHarm episode.Verb                // see harmOf
+	damage      error                       // of a catalog that it needs
 }
 
 // Event is a change that is not one of rows.
@@ -58,10 +68,8 @@ type Event struct {
 	rowout.Event
 	Object string `json:"object,omitempty"` // such as table, index, view or database
 
-	relation relationID
+	rows int64 // the planner's estimate, before the event
 }
-
-type relationID struct{ database, oid pg.Oid }
 
 // Gap is a part of the span that could not be searched.
 type Gap struct {
@@ -70,7 +78,10 @@ type Gap struct {
 }
 
 func newList(span rowout.Span) *List {
-	return &List{Span: span, Transactions: []Transaction{}, Notes: []string{}, Unreadable: []rowout.Unreadable{}, Incidents: []*Incident{}, Next: []string{}}
+	return &List{
+		Span: span, Transactions: []Transaction{}, Notes: []string{}, Unreadable: []rowout.Unreadable{},
+		Runs: []*Incident{}, Incidents: []*Incident{}, Next: []string{}, Routine: []string{},
+	}
 }
 
 func newTransaction(xid pg.TransactionID, at pg.Timestamp, start, end pg.LSN) Transaction {
@@ -80,7 +91,7 @@ func newTransaction(xid pg.TransactionID, at pg.Timestamp, start, end pg.LSN) Tr
 // Notable lists the transactions that ran DDL or wrote at least minRows rows of tables. It calls progress as it
 // resolves their names, one call at a time.
 func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows int64, progress func(done, total int)) (*List, error) {
-	notes, err := c.Notable(ctx, pageapi.Position{Branch: span.Branch, LSN: span.To}, span.From, minRows)
+	notes, err := c.Notable(ctx, pageapi.Position{Branch: span.Branch, LSN: span.To}, span.From, MinRows)
 	if err != nil {
 		return nil, err
 	}
@@ -93,6 +104,7 @@ func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows i
 	if err != nil {
 		return nil, err
 	}
+	l.noted = described
 	for _, t := range described {
 		if t.damage != nil {
 			l.Unreadable = append(l.Unreadable, rowout.Unreadable{Table: "pg_catalog", Reason: fmt.Sprintf("transaction %d: %v", t.XID, t.damage)})
@@ -174,33 +186,47 @@ func removes(e Event) bool {
 	return e.Kind == string(rowchange.Dropped) || e.Kind == string(rowchange.Truncated)
 }
 
-// Limit keeps n transactions. So that a frequent job cannot hide an accident of another kind, it takes them in turn from
-// the suggested incident, the latest losses, those that modified the most rows, the latest DDL, and the latest of all.
+// index returns the position of a commit among the transactions, or -1.
+func (l *List) index(commit pg.LSN) int {
+	i, found := slices.BinarySearchFunc(l.Transactions, commit, func(t Transaction, at pg.LSN) int { return cmp.Compare(t.Commit, at) })
+	if !found {
+		return -1
+	}
+	return i
+}
+
+// Limit keeps n transactions. So that one kind cannot hide another, it takes them in turn from the beginnings of the
+// incidents, the latest losses, those that modified the most rows, and the latest of all. Routine comes last.
 func (l *List) Limit(n int) {
 	if len(l.Transactions) <= n {
 		return
 	}
-	var losses, largest, ddl, latest []int
+	var suggested, losses, largest, latest, routine []int
+	for _, incident := range l.Incidents {
+		if i := l.index(incident.members[0].End); i >= 0 {
+			suggested = append(suggested, i)
+		}
+	}
 	modified := make([]int64, len(l.Transactions))
 	for i, t := range slices.Backward(l.Transactions) {
-		latest = append(latest, i)
-		if _, s := t.loss(nil, 0); s > possible {
-			losses = append(losses, i)
-		} else if len(t.Events) > 0 {
-			ddl = append(ddl, i)
+		if t.Routine {
+			routine = append(routine, i)
+			continue
 		}
-		if _, modified[i] = t.rows(); modified[i] >= MinRows {
+		latest = append(latest, i)
+		if slices.ContainsFunc(t.Events, func(e Event) bool { return verbOf(e, episode.Alter) >= episode.Redefine }) {
+			losses = append(losses, i)
+		}
+		_, modified[i] = t.rows()
+		if modified[i] >= MinRows {
 			largest = append(largest, i)
 		}
 	}
 	slices.SortStableFunc(largest, func(a, b int) int { return cmp.Compare(modified[b], modified[a]) })
-	var suggested []int
-	if len(l.Next) > 0 {
-		suggested = slices.DeleteFunc(slices.Clone(latest), func(i int) bool { return l.Transactions[i].Commit != l.Incidents[0].members[0].End })
-	}
+	latest = append(latest, routine...)
 	keep := map[int]bool{}
 	for rank := 0; len(keep) < n; rank++ {
-		for _, ranking := range [][]int{suggested, losses, largest, ddl, latest} {
+		for _, ranking := range [][]int{suggested, losses, largest, latest} {
 			if rank < len(ranking) && len(keep) < n {
 				keep[ranking[rank]] = true
 			}

@@ -7,9 +7,9 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
+	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi/pgcatalog"
@@ -27,13 +27,22 @@ func FullName(database, table string) string {
 	return strings.TrimSuffix(pgcatalog.RelName{Relation: database}.String()+"."+table, ".")
 }
 
-func (t *Transaction) lines() (lines []string) {
+// phrases describes what a transaction did. Objects, if they are known, replace the events of definitions.
+func (t *Transaction) phrases() []string {
+	created := slices.IndexFunc(t.Objects, func(phrase string) bool { return strings.HasPrefix(phrase, "create ") })
+	if created < 0 {
+		created = len(t.Objects)
+	}
+	phrases := slices.Clone(t.Objects[:created])
 	for _, e := range t.Events {
+		if len(t.Objects) > 0 && e.Kind != string(rowchange.Truncated) && e.Kind != string(rowchange.Rewritten) {
+			continue
+		}
 		what := strings.TrimSpace(e.Kind + " " + e.Object)
 		if e.Object == "catalog" {
 			what = "DDL in"
 		}
-		lines = append(lines, what+" "+FullName(e.Database, e.Table)+e.ColumnList())
+		phrases = append(phrases, what+" "+FullName(e.Database, e.Table)+e.ColumnList())
 	}
 	for _, c := range t.Tables {
 		var counts []string
@@ -42,9 +51,19 @@ func (t *Transaction) lines() (lines []string) {
 				counts = append(counts, fmt.Sprint(n, " ", []string{"inserted", "updated", "deleted"}[i]))
 			}
 		}
-		lines = append(lines, FullName(c.Database, c.Table)+": "+strings.Join(counts, ", "))
+		phrases = append(phrases, FullName(c.Database, c.Table)+": "+strings.Join(counts, ", "))
 	}
-	lines = abridge(lines)
+	return append(phrases, t.Objects[created:]...)
+}
+
+func (t *Transaction) lines() []string {
+	lines := abridge(t.phrases())
+	if database := t.database(); len(t.Objects) > 0 && database != "" {
+		lines[0] += " in " + FullName(database, "")
+	}
+	if t.Routine {
+		lines[0] += " (routine)"
+	}
 	if t.Partial {
 		lines = append(lines, "(partial)")
 	}
@@ -63,74 +82,21 @@ func abridge(lines []string) []string {
 
 func toSecond(t time.Time) string { return values.Time(pg.TimestampOf(t.Truncate(time.Second))) }
 
-// Print writes the list for a terminal. what describes the transactions.
-func (l *List) Print(w io.Writer, what string) error {
-	out := bufio.NewWriter(w)
-	fmt.Fprintf(out, "Transactions %s, %s: %d\n", rowout.Escape(what), l.Span, len(l.Transactions)+l.Omitted)
-	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	if len(l.Transactions) > 0 {
-		fmt.Fprintln(table, "\nTIME\tXID\tCHANGES")
+// remarks names the unreadable tables, and has the notes.
+func (l *List) remarks() (lines []string) {
+	for _, u := range l.Unreadable {
+		lines = append(lines, rowout.Escape("unreadable: "+FullName(u.Database, u.Table)+": "+u.Reason))
 	}
-	for _, t := range l.Transactions {
-		head := fmt.Sprintf("%s\t%d", toSecond(t.Time), t.XID)
-		for _, line := range t.lines() {
-			fmt.Fprintf(table, "%s\t%s\n", head, rowout.Escape(line))
-			head = "\t"
-		}
+	for _, note := range l.Notes {
+		lines = append(lines, "note: "+rowout.Escape(note))
 	}
-	err := table.Flush()
-	if l.Omitted > 0 {
-		fmt.Fprintf(out, "(%d not shown in favor of later and larger ones; use --limit, --from and --to, -o csv or -o json)\n", l.Omitted)
-	}
-	if len(l.Runs) > 0 {
-		fmt.Fprintln(out, "\nRuns of small transactions:")
-	}
-	for _, run := range l.Runs {
-		parts := append([]string{run.Summary}, run.Labels()...)
-		if run.suspicion == unlikely {
-			parts = append(parts, "possibly normal work")
-		}
-		fmt.Fprintf(out, "%s  %s\n", toSecond(run.Time), rowout.Escape(strings.TrimSuffix(strings.Join(parts, ", ")+": "+run.Command, ": ")))
-		if run.Command != "" && !slices.Contains(l.Next, run.Command) {
-			printNotes(out, "  ", run.notes)
-		}
-	}
-	if len(l.Notes)+len(l.Unreadable) > 0 {
-		fmt.Fprintln(out)
-	}
-	l.PrintRemarks(out)
-	if len(l.Next) > 0 {
-		i := l.Incidents[0]
-		summary := i.Summary
-		if i.Kind != "run" && i.Count > 1 {
-			summary += fmt.Sprintf(", in %d transactions", i.Count)
-		}
-		fmt.Fprintf(out, "\nThe likeliest accident: %s\n", rowout.Escape(summary))
-		for _, t := range i.listed {
-			if i.Count > 1 && i.Kind != "mass_change" { // a burst may include unrelated DDL
-				fmt.Fprintf(out, "  %d  %s\n", t.XID, rowout.Escape(strings.Join(t.lines(), "; ")))
-			}
-		}
-		printNotes(out, "", i.notes)
-		fmt.Fprintln(out, "\nNext:")
-	}
-	for _, command := range l.Next {
-		fmt.Fprintln(out, " ", rowout.Escape(command))
-	}
-	return errors.Join(err, out.Flush())
+	return lines
 }
 
 // PrintRemarks writes the unreadable tables and the notes.
 func (l *List) PrintRemarks(w io.Writer) {
-	for _, u := range l.Unreadable {
-		fmt.Fprintln(w, rowout.Escape("unreadable: "+FullName(u.Database, u.Table)+": "+u.Reason))
-	}
-	printNotes(w, "", l.Notes)
-}
-
-func printNotes(w io.Writer, indent string, notes []string) {
-	for _, note := range notes {
-		fmt.Fprintln(w, indent+"note:", rowout.Escape(note))
+	for _, line := range l.remarks() {
+		fmt.Fprintln(w, line)
 	}
 }
 

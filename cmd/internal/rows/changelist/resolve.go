@@ -164,6 +164,7 @@ type catalogWrite struct {
 func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransaction) (Transaction, error) {
 	t := newTransaction(note.XID, note.Time, note.Start, note.End)
 	t.Partial = note.Partial
+	t.first = note.First
 	t.marked = slices.ContainsFunc(note.Messages, func(m pageapi.Message) bool { return m.Prefix == pageapi.UndoPrefix })
 	before, err := r.at(ctx, note.Start)
 	after := before
@@ -190,13 +191,14 @@ func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransactio
 			}
 		case f.File.Rel != named.Oid && transient(note, f.File): // the rows were copied, not changed
 		default:
+			t.remember(named)
 			t.add(rowout.Total{Database: named.Database, Table: nameOf(named), Inserted: f.Inserted, Updated: f.Updated, Deleted: f.Deleted})
 		}
 	}
 	slices.SortStableFunc(t.Tables, func(a, b rowout.Total) int {
 		return cmp.Compare(b.Inserted+b.Updated+b.Deleted, a.Inserted+a.Updated+a.Deleted)
 	})
-	if !note.DDL || len(written) == 0 && !note.Partial {
+	if !note.DDL || (len(written) == 0 && !note.Partial) {
 		return t, nil
 	}
 	columns := note.Partial || slices.ContainsFunc(written, func(w catalogWrite) bool { return w.Relation == "pg_attribute" })
@@ -242,6 +244,7 @@ func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.Notab
 	type change struct {
 		*pgcatalog.Named
 		kind rowchange.EventKind
+		rows int64
 	}
 	var changes []change
 	kinds := map[string]rowchange.EventKind{} // by the full name
@@ -255,7 +258,7 @@ func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.Notab
 			return err
 		}
 		if named := cmp.Or(now, old); named != nil {
-			c := change{named, eventOf(note, old, now)}
+			c := change{named, eventOf(note, old, now), int64(max(cmp.Or(old, now).Rows, 0))}
 			changes, kinds[named.String()] = append(changes, c), c.kind
 		}
 	}
@@ -265,7 +268,8 @@ func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.Notab
 			continue
 		}
 		e := newEvent(c.kind, c.Database, nameOf(c.Named), c.Kind)
-		e.relation = relationID{note.Database, c.Oid}
+		e.rows = c.rows
+		t.remember(c.Named)
 		if columns && c.kind != rowchange.Created && c.kind != rowchange.Dropped && !strings.HasSuffix(c.Kind, "index") {
 			old, err := before.Attributes(ctx, note.Database, c.Oid)
 			if err != nil {
@@ -304,11 +308,6 @@ func eventOf(note *pageapi.NotableTransaction, old, now *pgcatalog.Named) rowcha
 var (
 	// incidentalCatalogs change without DDL, or only together with others.
 	incidentalCatalogs = []string{"pg_statistic", "pg_statistic_ext_data", "pg_depend", "pg_shdepend", "pg_largeobject_metadata"}
-	// objectCatalogs tells how suspicious it is to delete from a catalog.
-	objectCatalogs = map[string]suspicion{
-		"pg_proc": likelyIfOld, "pg_type": likelyIfOld, "pg_namespace": likelyIfOld, "pg_extension": likelyIfOld,
-		"pg_constraint": possible, "pg_trigger": possible, "pg_policy": possible, "pg_rewrite": possible, "pg_attrdef": possible,
-	}
 	// relationCatalogs describe relations, so the events of those cover them.
 	relationCatalogs = []string{
 		"pg_class", "pg_attribute", "pg_type", "pg_attrdef", "pg_constraint", "pg_index", "pg_sequence", "pg_inherits",
@@ -319,13 +318,12 @@ var (
 // addCatalogEvents reports the DDL that is not about relations.
 func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *pageapi.NotableTransaction, written []catalogWrite) error {
 	onlyTemporary := len(note.Relations) > 0 && len(t.Events) == 0
+	if !onlyTemporary {
+		t.catalogHarm = harmOf(written, len(note.Relations) > 0)
+	}
 	for _, w := range written {
 		if t.marked && w.Relation == "pg_proc" && w.Inserted == w.Deleted && w.Updated == 0 { // the temporary functions of an undo
 			continue
-		}
-		// A rewrite inserts and deletes the row type of its transient table.
-		if w.Deleted > 0 && !onlyTemporary && (w.Deleted > w.Inserted || len(note.Relations) == 0) {
-			t.catalogLoss = max(t.catalogLoss, objectCatalogs[w.Relation])
 		}
 		switch {
 		case len(note.Relations) > 0 && slices.Contains(relationCatalogs, w.Relation):

@@ -36,6 +36,8 @@ type Difference struct {
 	Redefined    []Redefinition
 	inSuccessors []Redefinition // see Revertible
 
+	Alterations []string // a phrase for each altered object, with what changed
+
 	// Opened has the tables that gained readers, or whose owner, row security or policies changed.
 	Opened map[pg.Oid]bool
 }
@@ -102,6 +104,7 @@ func (c *comparison) finish(database string) *Difference {
 	c.Revoked = c.revoked.sorted()
 	c.Created = c.created.sorted()
 	c.Altered = c.altered.sorted()
+	c.Alterations = c.alterations()
 	return new(c.Difference)
 }
 

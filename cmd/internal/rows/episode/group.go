@@ -1,0 +1,196 @@
+package episode
+
+import (
+	"slices"
+	"time"
+)
+
+// This file joins departures into chains, and cuts episodes from those.
+
+// The longest time between two steps of an accident. Where routine is unknown, good work departs from it too, so only the
+// pace of a program joins transactions.
+const (
+	shortPause = 5 * time.Second
+	longPause  = 30 * time.Second
+)
+
+// chain is departures that are close together in one database.
+type chain struct {
+	steps   []departure
+	known   bool              // the database's routine is
+	jobs    map[Activity]bool // of the steps that are parts of jobs
+	created map[string]bool
+}
+
+// resumes reports whether a departure continues a chain's job, or fills the tables that the chain has created.
+func (c *chain) resumes(d departure) bool {
+	return slices.ContainsFunc(d.Effects, func(e Effect) bool {
+		return (d.job && c.jobs[e.Activity]) || (c.known && c.created[e.Object] && !d.has(Verb.harms))
+	})
+}
+
+// adjoins reports whether a departure follows a chain closely. In an unknown database a job may be the application itself,
+// so it stays apart from other departures.
+func (c *chain) adjoins(d departure) bool {
+	if c.known {
+		return c.pause(d) <= longPause
+	}
+	return c.pause(d) <= shortPause && d.job == c.steps[0].job
+}
+
+func (c *chain) pause(d departure) time.Duration {
+	last := c.steps[len(c.steps)-1].Time
+	return max(d.began.Sub(last), last.Sub(d.Time))
+}
+
+func (c *chain) add(d departure) {
+	c.steps = append(c.steps, d)
+	for _, e := range d.Effects {
+		if d.job {
+			c.jobs[e.Activity] = true
+		}
+		if e.Verb == Create {
+			c.created[e.Object] = true
+		}
+	}
+}
+
+// chains joins the departures. An undo and the drop of a database end all chains of their database.
+func (f *finder) chains() (all []*chain) {
+	slices.SortFunc(f.departed, func(a, b departure) int { return compareCommits(a.Transaction, b.Transaction) })
+	open := map[string][]*chain{}
+	for _, d := range f.departed {
+		database := d.database()
+		if d.Standing == Undo && database == "" { // it wrote nothing
+			clear(open)
+		}
+		if d.Standing == Undo || d.has(func(v Verb) bool { return v == DropDatabase }) {
+			delete(open, database)
+		}
+		if d.Standing == Undo {
+			continue
+		}
+		list := slices.DeleteFunc(open[database], func(c *chain) bool { return c.pause(d) > maxJobPause })
+		i := slices.IndexFunc(list, func(c *chain) bool { return c.steps[0].Standing == d.Standing && (c.adjoins(d) || c.resumes(d)) })
+		if i < 0 {
+			i = len(list)
+			list = append(list, &chain{known: f.knows(database, d.Time), jobs: map[Activity]bool{}, created: map[string]bool{}})
+			all = append(all, list[i])
+		}
+		list[i].add(d)
+		open[database] = list
+	}
+	return all
+}
+
+// role is what a step means for an accident.
+type role int
+
+const (
+	additive role = iota // it destroyed nothing
+	scratch              // it harmed only what the chain had created, as pg_repack does
+	harmful
+)
+
+// roles classifies the steps. In an unknown database, the chain may have created and filled the real tables.
+func (c *chain) roles() []role {
+	roles := make([]role, len(c.steps))
+	fresh := map[string]bool{} // false: it was there before the chain
+	for i, d := range c.steps {
+		for _, e := range d.Effects {
+			if _, seen := fresh[e.Object]; !seen {
+				fresh[e.Object] = e.Verb == Create
+			}
+			switch {
+			case !e.Verb.harms():
+			case fresh[e.Object] && (c.known || e.Verb.isDDL()):
+				roles[i] = max(roles[i], scratch)
+			case e.Verb.isDDL() || d.job || d.run != nil || c.known || modified(d.Transaction) >= MassRows:
+				roles[i] = harmful
+			}
+		}
+	}
+	return roles
+}
+
+func modified(t *Transaction) (rows int64) {
+	for _, e := range t.Effects {
+		if e.Verb == Update || e.Verb == Delete {
+			rows += e.Rows
+		}
+	}
+	return rows
+}
+
+// cut returns the steps of a role, with those that complete them.
+//
+// Work before the first harm, such as a safety copy, is never included. What is added later is included if it replaces
+// what was lost. Other additions are included only in a known database, and small ones only while the harm goes on:
+// afterwards they are more likely the application's reaction.
+func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
+	first := slices.Index(roles, wanted)
+	if first < 0 {
+		return nil
+	}
+	last := first
+	for i, r := range roles {
+		if r == wanted {
+			last = i
+		}
+	}
+	replaced := map[string]bool{}
+	for i, d := range c.steps {
+		replaces := slices.ContainsFunc(d.Effects, func(e Effect) bool { return replaced[e.Object] || replaced[e.Database] })
+		var include bool
+		switch {
+		case i < first:
+			include = d.job && d.run != nil // the first round of a loop
+		case roles[i] == wanted:
+			include = true
+		case d.run != nil:
+			include = i <= last+1 || (replaces && f.levels[d.run.Activity] == 0)
+		default:
+			include = c.known || (replaces && roles[i] == additive)
+		}
+		if !include {
+			continue
+		}
+		steps = append(steps, d)
+		for _, e := range d.Effects {
+			if e.Verb >= Redefine || e.Verb == Create || (c.known && e.Verb == Delete) {
+				replaced[e.Object] = true
+			}
+		}
+	}
+	return steps
+}
+
+// episodes returns the possible accidents among the departures, in order.
+func (f *finder) episodes(wanted func(*Transaction) bool) (found []*Episode) {
+	for _, c := range f.chains() {
+		roles := c.roles()
+		e := f.newEpisode(c, f.cut(c, roles, harmful))
+		if c.known {
+			// A dump's leading steps are additive, and its harm is that it adds rows.
+			whole := f.newEpisode(c, c.steps)
+			if e.Weight <= definitionWeight && whole.Load {
+				e = whole
+			}
+			if e.Weight == 0 && whole.inserted >= MassRows {
+				e = whole
+				e.Weight = 1
+			}
+		} else if own := f.newEpisode(c, f.cut(c, roles, scratch)); own.Weight > 0 {
+			own.Weight = 0.1
+			found = append(found, own)
+		}
+		if e.Weight > 0 {
+			found = append(found, e)
+		}
+	}
+	if wanted != nil {
+		found = slices.DeleteFunc(found, func(e *Episode) bool { return !slices.ContainsFunc(e.Members, wanted) })
+	}
+	slices.SortFunc(found, compareEpisodes)
+	return found[:min(len(found), maxEpisodes)]
+}

@@ -1,0 +1,233 @@
+package episode
+
+import (
+	"math"
+	"slices"
+	"time"
+)
+
+// Intervals is the number of buckets into which a History should divide a day.
+const Intervals = 256
+
+// norm is the series of all activities in the known history.
+type norm struct {
+	grid
+	since time.Time // bursts that end earlier are not judged
+
+	small   map[Activity]series
+	levels  map[Activity]float64         // of small
+	traffic map[string]series            // the small writes of each database
+	load    map[string]map[int64]float64 // of each database; see grid.bursts
+
+	counted map[Activity][]sized
+	judged  map[sizeClass]series // a cache of departures
+}
+
+// sized is a transaction with the size of one of its effects.
+type sized struct {
+	*Transaction
+	size int64
+}
+
+// sizeClass is the effects of an activity that have at least some size.
+type sizeClass struct {
+	Activity
+	least int64
+}
+
+// size is 0 for DDL, since the estimate of a table's rows depends on when it was analyzed.
+func (e Effect) size() int64 {
+	if e.Verb.isDDL() {
+		return 0
+	}
+	return e.Rows
+}
+
+// isSmall reports whether a transaction has a note only for the tuples of its TOAST tables, or the like.
+func isSmall(t *Transaction) bool { return !t.has(Verb.isDDL) && t.rows() < MassRows }
+
+// newNorm takes periods, newest first.
+func newNorm(s *Search, periods []*Period) *norm {
+	n := &norm{
+		grid:  grid{from: periods[len(periods)-1].From, to: s.Span.Last},
+		since: s.Span.First.Add(-time.Minute),
+		small: map[Activity]series{}, levels: map[Activity]float64{}, traffic: map[string]series{}, load: map[string]map[int64]float64{},
+		counted: map[Activity][]sized{}, judged: map[sizeClass]series{},
+	}
+	n.width = max(min(n.length(), day)/Intervals, 100*time.Millisecond)
+	for _, p := range periods {
+		n.width = max(n.width, p.Width)
+		for a, buckets := range p.Rates {
+			n.small[a] = append(n.small[a], buckets...)
+		}
+		for _, t := range p.Notes {
+			n.addNote(t)
+		}
+	}
+	for _, t := range s.OfTable {
+		n.addCounted(t)
+	}
+	for a, buckets := range n.small {
+		n.small[a] = n.series(buckets)
+		n.traffic[a.Database] = append(n.traffic[a.Database], n.small[a]...)
+	}
+	for database, buckets := range n.traffic {
+		n.traffic[database] = n.series(buckets)
+	}
+	for a, intervals := range n.small {
+		n.levels[a] = n.level(intervals, n.shrinks(a))
+	}
+	n.measureLoad()
+	return n
+}
+
+func (n *norm) addNote(t *Transaction) {
+	if !isSmall(t) {
+		n.addCounted(t)
+		return
+	}
+	for _, e := range t.Effects {
+		n.small[e.Activity] = append(n.small[e.Activity], t.bucket())
+	}
+}
+
+func (n *norm) addCounted(t *Transaction) {
+	if t.Standing != InEffect {
+		return
+	}
+	for _, e := range t.Effects {
+		n.counted[e.Activity] = append(n.counted[e.Activity], sized{t, e.size()})
+	}
+}
+
+// shrinks reports whether an activity deletes from a table far more often than anything inserts.
+func (n *norm) shrinks(a Activity) bool {
+	return a.Verb == Delete && n.small[a.with(Insert)].total().Count < n.small[a].total().Count/2
+}
+
+// measureLoad finds the intervals in which most steady insertions of a database were above their levels. More users
+// cause more of every activity, which is no departure.
+func (n *norm) measureLoad() {
+	type cell struct {
+		database string
+		interval int64
+	}
+	factors := map[cell][]float64{}
+	gauges := map[string]int{}
+	for a, level := range n.levels {
+		if a.Verb != Insert || level < 1 {
+			continue
+		}
+		gauges[a.Database]++
+		for _, b := range n.small[a] {
+			c := cell{a.Database, n.interval(b)}
+			factors[c] = append(factors[c], float64(b.Count)/level)
+		}
+	}
+	for database := range gauges {
+		n.load[database] = map[int64]float64{}
+	}
+	for c, list := range factors {
+		majority := max(gauges[c.database]/2+1, 2) // a single table may be the audit log of a job
+		if len(list) >= majority {
+			slices.Sort(list)
+			n.load[c.database][c.interval] = list[len(list)-majority]
+		}
+	}
+}
+
+// knows reports whether a database had enough traffic before a time for the absence of a shape to mean something.
+func (n *norm) knows(database string, at time.Time) bool {
+	var before Bucket
+	for occasions, b := range n.traffic[database] {
+		if b.Last.After(at) {
+			break
+		}
+		before.add(b)
+		if occasions >= 20 && before.Count >= 200 && before.duration() >= 30*time.Minute {
+			return true
+		}
+	}
+	return false
+}
+
+// burstOf returns the departing burst that a counted transaction belongs to. ok is false if the transaction is routine.
+// Minor effects, such as the entry in a job's log, do not decide.
+func (n *norm) burstOf(t *Transaction) (largest Bucket, ok bool) {
+	if t.Standing != InEffect {
+		return t.bucket(), true
+	}
+	major := int64(MassRows)
+	if !t.has(Verb.isDDL) {
+		major = min(major, t.rows()/int64(len(t.Effects)))
+	}
+	for _, e := range t.Effects {
+		if !e.Verb.isDDL() && e.Rows < major {
+			continue
+		}
+		if e.Rows < similarity*MassRows && n.small[e.Activity].missingFrom(t) { // a purge that is usually just too small for a note
+			continue
+		}
+		for _, b := range n.departuresLike(e) {
+			if !b.includes(t) {
+				continue
+			}
+			ok = true
+			if !e.Verb.isDDL() && b.Count > largest.Count {
+				largest = b
+			}
+		}
+	}
+	return largest, ok
+}
+
+// departuresLike judges the series of the effects that are not much smaller than one.
+func (n *norm) departuresLike(e Effect) series {
+	rounded := math.Exp2(math.Floor(2*math.Log2(float64(max(e.size(), 1)))) / 2) // so that there are few classes
+	class := sizeClass{e.Activity, int64(rounded / similarity)}
+	if found, ok := n.judged[class]; ok {
+		return found
+	}
+	var buckets []Bucket
+	for _, t := range n.counted[e.Activity] {
+		if t.size >= class.least {
+			buckets = append(buckets, t.bucket())
+		}
+	}
+	s := n.series(buckets)
+	n.judged[class] = n.departures(n.bursts(s, n.level(s, true), n.load[e.Database]), n.since)
+	if len(n.judged[class]) == 0 && n.length() < shortHistory {
+		n.judged[class] = series{s.total()}
+	}
+	return n.judged[class]
+}
+
+// smallDepartures judges the small transactions of an activity.
+func (n *norm) smallDepartures(a Activity) series {
+	s := n.small[a]
+	found := n.departures(n.bursts(s, n.levels[a], n.load[a.Database]), n.since)
+	if len(found) == 0 && n.shrinks(a) && n.length() < shortHistory {
+		n.levels[a] = 0
+		return series{s.total()}
+	}
+	return slices.DeleteFunc(found, func(b Bucket) bool { return (!n.shrinks(a) && b.duration() >= steadyFor) || n.servesQueue(a, b) })
+}
+
+// servesQueue reports whether a burst only processes what was inserted, at once or after a backlog.
+func (n *norm) servesQueue(a Activity, b Bucket) bool {
+	s, inserts := n.small[a], n.small[a.with(Insert)]
+	if a.Verb == Insert || len(inserts) == 0 {
+		return false
+	}
+	if inserted := inserts.near(b, 0).Count; a.Verb == Delete && 3*inserted > 2*b.Count && 2*inserted < 3*b.Count {
+		return true
+	}
+	// A backlog is what was inserted while the activity, which is otherwise steady, had stopped.
+	i := slices.IndexFunc(s, func(o Bucket) bool { return o.Start == b.Start })
+	if i < 1 || n.levels[a] == 0 || s[i-1].Distance(b) < n.width {
+		return false
+	}
+	waiting := inserts.near(Bucket{First: s[i-1].Last, Last: b.Last}, 0).Count
+	perInsert := float64(s.total().Count-b.Count) / float64(max(inserts.total().Count-waiting, 1))
+	return float64(b.Count) < 1.5*perInsert*float64(waiting)
+}

@@ -1,0 +1,132 @@
+package episode
+
+import (
+	"math"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file separates the transactions of a run from routine ones that have the same activity.
+
+// separate returns the commits of a run: those in its dense segments, without the shapes that are as frequent outside.
+func (f *finder) separate(p *runPart) []*Transaction {
+	rate := f.usualRate(p.Run)
+	if rate == 0 || f.isRecord(p.Family) {
+		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return p.Distance(t.bucket()) > shortPause })
+	}
+	if p.Count < minJob { // too few to have a rate
+		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return f.levels[p.Activity] > 0 || !p.includes(t) })
+	}
+	var dense []*Transaction
+	var inside time.Duration
+	for _, segment := range denseSegments(p.commits, rate) {
+		dense = append(dense, segment...)
+		inside += segment[len(segment)-1].Time.Sub(segment[0].Time)
+	}
+	all := countShapes(p.commits)
+	within := countShapes(dense)
+	ratio := inside.Seconds() / max(p.window.duration()-inside, f.width).Seconds()
+	usual := map[string]bool{}
+	var outside, inseparable float64
+	for shape, n := range all {
+		others := n - within[shape]
+		outside += others
+		usual[shape] = others >= 3 && within[shape] <= 3*others*ratio+3 && 2*within[shape] < float64(len(dense))
+		if !usual[shape] && within[shape] > 0 {
+			inseparable += others
+		}
+	}
+	members := slices.DeleteFunc(dense, func(t *Transaction) bool { return usual[shapeOf(t)] })
+	normal := rate * inside.Seconds()
+	if outside >= minJob {
+		normal = inseparable * ratio
+	}
+	p.normal = normal / float64(max(len(members), 1))
+	p.edges = inseparable > 0 || outside < minJob
+	return members
+}
+
+// usualRate returns the transactions per second that a run's activity has otherwise.
+func (f *finder) usualRate(r Run) float64 {
+	if level := f.levels[r.Activity]; level > 0 {
+		return level / f.width.Seconds()
+	}
+	if !f.knows(r.Database, r.First) {
+		return 0
+	}
+	occasions := 0 // and not transactions, which other jobs would inflate
+	for _, b := range f.small[r.Activity] {
+		if b.Distance(r.Bucket) > 0 {
+			occasions++
+		}
+	}
+	return float64(occasions) / f.length().Seconds()
+}
+
+func shapeOf(t *Transaction) string {
+	var shape strings.Builder
+	for _, e := range t.Effects {
+		shape.WriteString(e.Family)
+		shape.WriteByte(byte(e.Verb))
+	}
+	return shape.String()
+}
+
+func countShapes(list []*Transaction) map[string]float64 {
+	counts := map[string]float64{}
+	for _, t := range list {
+		counts[shapeOf(t)]++
+	}
+	return counts
+}
+
+// denseSegments returns the parts of a list that a Poisson process of the given rate does not explain. It takes the
+// likeliest one, and then searches what lies before and after it for the slower phases of the job.
+func denseSegments(list []*Transaction, rate float64) [][]*Transaction {
+	const significant = 12 // the logarithm of a likelihood ratio
+	var best segment
+	for factor := 3.0; factor*rate < 10_000 || factor == 3; factor *= 3 {
+		if s := likeliestSegment(list, rate, factor); s.score > best.score {
+			best = s
+		}
+	}
+	if best.score < significant {
+		return nil
+	}
+	// A job can stall. Commits that follow each other far closer than usual ones do still belong to it.
+	follows := func(i int) bool {
+		return list[i].Time.Sub(list[i-1].Time).Seconds() < min(0.02/rate, longPause.Seconds())
+	}
+	for best.from > 0 && follows(best.from) {
+		best.from--
+	}
+	for best.to < len(list) && follows(best.to) {
+		best.to++
+	}
+	before := denseSegments(list[:best.from], rate)
+	after := denseSegments(list[best.to:], rate)
+	return slices.Concat(before, [][]*Transaction{list[best.from:best.to]}, after)
+}
+
+type segment struct {
+	from, to int
+	score    float64
+}
+
+// likeliestSegment finds where a rate was most likely raised by a factor (Kadane's algorithm).
+func likeliestSegment(list []*Transaction, rate, factor float64) (best segment) {
+	var current segment
+	gain := math.Log(factor)
+	for i := 1; i < len(list); i++ {
+		gap := list[i].Time.Sub(list[i-1].Time).Abs().Seconds()
+		current.score += gain - (factor-1)*rate*gap
+		current.to = i + 1
+		if current.score <= 0 {
+			current = segment{from: i}
+		} else if current.score > best.score && current.to-current.from >= minJob/2 {
+			best = current
+		}
+	}
+	return best
+}

@@ -1,0 +1,61 @@
+package objects
+
+import (
+	"slices"
+	"strings"
+)
+
+// alterations says what changed in each altered object.
+func (c *comparison) alterations() (list []string) {
+	for _, o := range c.Altered {
+		if o.Internal {
+			continue
+		}
+		if old := c.original[o.ID]; old != nil {
+			list = append(list, "alter "+o.Label+" ("+strings.Join(differences(old, o), ", ")+")")
+		} else {
+			list = append(list, "alter "+o.Label+" (created again)")
+		}
+	}
+	for _, label := range Labels(c.Revoked) {
+		list = append(list, "alter "+label+" (privileges revoked)")
+	}
+	return list
+}
+
+func differences(old, next *Object) (list []string) {
+	if old.Name != next.Name || old.Schema != next.Schema {
+		list = append(list, "was "+old.Label)
+	}
+	if old.Owner != next.Owner {
+		list = append(list, "owner")
+	} else if slices.ContainsFunc(next.Grants, func(g Grant) bool { return g.Grantee != next.Owner && !slices.Contains(old.Grants, g) }) {
+		list = append(list, "privileges granted")
+	}
+	switch {
+	case old.rowSecurity[0] && !next.rowSecurity[0]:
+		list = append(list, "row security disabled")
+	case old.rowSecurity != next.rowSecurity:
+		list = append(list, "row security")
+	case old.behavior != next.behavior:
+		list = append(list, "definition")
+	}
+	if len(list) == 0 {
+		list = append(list, "comment or other attributes")
+	}
+	return list
+}
+
+// Describe returns a phrase for each object that was dropped, altered or created. Dropped tables come first.
+func (d *Difference) Describe() (phrases []string) {
+	dropped := Labels(d.Destroyed)
+	tables, _ := slices.BinarySearch(dropped, "table ")
+	for _, label := range slices.Concat(dropped[tables:], dropped[:tables]) {
+		phrases = append(phrases, "drop "+label)
+	}
+	phrases = append(phrases, d.Alterations...)
+	for _, label := range Labels(d.Created) {
+		phrases = append(phrases, "create "+label)
+	}
+	return phrases
+}
