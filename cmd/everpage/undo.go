@@ -262,7 +262,7 @@ func (u *undoFlags) runPlan(cmd *cobra.Command, g *globals, plan *undo.Plan, int
 	if err := plan.NameTransactions(ctx, v.Report); err != nil {
 		v.Notes = append(v.Notes, "could not look up all later transactions: "+err.Error())
 	}
-	v.widen(ctx, source, now.Branch)
+	v.widen(ctx, plan.Source, plan.Set.Branch)
 	if err := u.print(cmd, g, out, v); err != nil || !v.Blocked() {
 		return err
 	}
