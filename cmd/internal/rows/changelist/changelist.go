@@ -195,18 +195,13 @@ func (l *List) index(commit pg.LSN) int {
 	return i
 }
 
-// Limit keeps n transactions. So that one kind cannot hide another, it takes them in turn from the beginnings of the
+// Limit keeps n transactions. So that one kind cannot hide another, it takes them in turn from the worst steps of the
 // incidents, the latest losses, those that modified the most rows, and the latest of all. Routine comes last.
 func (l *List) Limit(n int) {
 	if len(l.Transactions) <= n {
 		return
 	}
 	var suggested, losses, largest, latest, routine []int
-	for _, incident := range l.Incidents {
-		if i := l.index(incident.members[0].End); i >= 0 {
-			suggested = append(suggested, i)
-		}
-	}
 	modified := make([]int64, len(l.Transactions))
 	for i, t := range slices.Backward(l.Transactions) {
 		if t.Routine {
@@ -223,6 +218,12 @@ func (l *List) Limit(n int) {
 		}
 	}
 	slices.SortStableFunc(largest, func(a, b int) int { return cmp.Compare(modified[b], modified[a]) })
+	worst := slices.Concat(largest, losses, latest)
+	for _, incident := range l.Incidents {
+		if at := slices.IndexFunc(worst, func(i int) bool { return incident.includes(l.Transactions[i].Commit) }); at >= 0 {
+			suggested = append(suggested, worst[at])
+		}
+	}
 	latest = append(latest, routine...)
 	keep := map[int]bool{}
 	for rank := 0; len(keep) < n; rank++ {

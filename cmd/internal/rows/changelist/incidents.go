@@ -170,6 +170,11 @@ func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Inciden
 	return i, nil
 }
 
+func (i *Incident) includes(commit pg.LSN) bool {
+	_, found := slices.BinarySearchFunc(i.members, commit, func(t *rowchange.Transaction, at pg.LSN) int { return cmp.Compare(t.End, at) })
+	return found
+}
+
 // isHarmless reports whether the outline has cleared DDL that might have replaced a definition, such as a GRANT.
 func (i *Incident) isHarmless() bool {
 	if i.Kind != "change" || i.objects == nil || (i.episode.Worst != episode.DropMinor && i.episode.Worst != episode.Redefine) {
@@ -221,7 +226,7 @@ func (f *findings) caveats(e *episode.Episode) (notes []string) {
 		for _, a := range e.LeftOut {
 			names = append(names, describeActivity(a))
 		}
-		notes = append(notes, "this leaves out small transactions that may belong to it: "+strings.Join(abridge(names), ", "))
+		notes = append(notes, "this leaves out transactions that may belong to it: "+strings.Join(abridge(names), ", "))
 	}
 	pause := max(5*time.Second, 3*e.Last.Sub(e.First)/time.Duration(e.Count))
 	switch {

@@ -2,7 +2,9 @@ package episode
 
 import (
 	"cmp"
+	"maps"
 	"math"
+	"slices"
 )
 
 // Episode is transactions that depart from routine together, and may be an accident.
@@ -23,7 +25,7 @@ type Episode struct {
 	Cut       bool       // the job may have begun before the span
 	Estimated bool       // routine transactions of the same shape surround it
 	Normal    float64    // the estimated number of routine transactions among the members
-	LeftOut   []Activity // of nearby small transactions that may belong to it
+	LeftOut   []Activity // of nearby transactions that may belong to it
 
 	inserted int64 // rows that large transactions added to old tables
 }
@@ -66,7 +68,7 @@ func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 		}
 		e.Normal += d.run.normal
 		e.Estimated = e.Estimated || d.run.edges
-		if d.job && (e.Run == nil || d.run.Count > e.Run.Count) {
+		if d.job && d.run.loop == nil && (e.Run == nil || d.run.Count > e.Run.Count) {
 			e.Run = &d.run.Run
 		}
 	}
@@ -79,9 +81,6 @@ func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 	}
 	if e.Job && f.fills(e.Bucket, len(steps)) { // only the shortness of the history keeps it from being routine
 		e.Weight = min(e.Weight, minorWeight)
-	}
-	if e.Job && e.Run == nil {
-		s.noteLastBatch()
 	}
 	return e
 }
@@ -156,12 +155,24 @@ func (s *scale) isLoad() bool {
 	return rows >= MassRows && !s.migration && (replaces || (s.Known && tables > 1 && s.Worst < Retype))
 }
 
-// noteLastBatch reports that routine hides the last batch of a job, if that was too small for a note.
-func (s *scale) noteLastBatch() {
-	last := s.Members[len(s.Members)-1]
-	for _, e := range last.Effects {
-		if b := s.small[e.Activity].near(last.bucket(), longPause); e.Rows >= MassRows && b.End > last.End {
-			s.LeftOut = append(s.LeftOut, e.Activity)
+// noteHiddenBatches reports where routine has the activity of a job's large transactions during the job.
+func (f *finder) noteHiddenBatches(e *Episode) {
+	for _, a := range slices.SortedFunc(maps.Keys(e.Counts), compareActivities) {
+		if a.Verb.isDDL() || e.Counts[a] < 3 {
+			continue
+		}
+		var large int64
+		hidden := false
+		for _, t := range f.counted[a] {
+			if e.includes(t.Transaction) {
+				large++
+				hidden = hidden || f.routine[t.End]
+			}
+		}
+		if hidden || (large == e.Counts[a] && f.small[a].near(e.Bucket, longPause).Count > 0) {
+			e.LeftOut = append(e.LeftOut, a)
 		}
 	}
+	slices.SortFunc(e.LeftOut, compareActivities)
+	e.LeftOut = slices.Compact(e.LeftOut)
 }

@@ -148,7 +148,8 @@ func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 		case roles[i] == wanted:
 			include = true
 		case d.run != nil:
-			include = i <= last+1 || (replaces && f.levels[d.run.Activity] == 0)
+			lastRound := i == last+1 && c.steps[last].job
+			include = i < last || lastRound || (replaces && f.levels[d.run.Activity] == 0)
 		default:
 			include = c.known || (replaces && roles[i] == additive)
 		}

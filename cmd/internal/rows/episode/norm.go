@@ -195,7 +195,7 @@ func (n *norm) departuresLike(e Effect) series {
 		}
 	}
 	s := n.series(buckets)
-	n.judged[class] = n.departures(n.bursts(s, n.level(s, true), n.load[e.Database]), n.since)
+	n.judged[class] = n.departures(e.Verb, n.bursts(s, n.level(s, true), n.load[e.Database]), n.since)
 	if len(n.judged[class]) == 0 && n.length() < shortHistory {
 		n.judged[class] = series{s.total()}
 	}
@@ -205,7 +205,7 @@ func (n *norm) departuresLike(e Effect) series {
 // smallDepartures judges the small transactions of an activity.
 func (n *norm) smallDepartures(a Activity) series {
 	s := n.small[a]
-	found := n.departures(n.bursts(s, n.levels[a], n.load[a.Database]), n.since)
+	found := n.departures(a.Verb, n.bursts(s, n.levels[a], n.load[a.Database]), n.since)
 	if len(found) == 0 && n.shrinks(a) && n.length() < shortHistory {
 		n.levels[a] = 0
 		return series{s.total()}

@@ -140,26 +140,41 @@ func daysApart(a, b Bucket) bool {
 	return a.Distance(b) <= 20*time.Minute || (a.First.Sub(b.First).Abs()-time.Hour).Abs() <= 5*time.Minute
 }
 
+// scheduled reports whether a burst repeats one of another day. A single transaction explains only the one that is
+// closest to its time.
+func scheduled(b Bucket, alike series) bool {
+	return slices.ContainsFunc(alike, func(o Bucket) bool {
+		if !daysApart(b, o) {
+			return false
+		}
+		due := o.First.Add(b.First.Sub(o.First).Round(day))
+		isCloser := func(rival Bucket) bool { return rival.First.Sub(due).Abs() < b.First.Sub(due).Abs() }
+		return o.Count > 1 || !slices.ContainsFunc(alike, isCloser)
+	})
+}
+
 // recurs reports whether a burst is routine, given all bursts of its series. It is if one that is not much smaller ran at
-// the same time on another day, or if several did at any times. A nightly job is no precedent for the afternoon.
-func (g grid) recurs(b burst, all []burst) bool {
-	var alike, recent series
+// the same time on another day, or if several did at any times. A nightly job is no precedent for the afternoon, nor is an
+// occasional new definition for the next one.
+func (g grid) recurs(verb Verb, b burst, all []burst) bool {
+	var alike series
+	recent := 0
 	for _, o := range all {
 		if o.Start == b.Start || o.excess*similarity < b.excess {
 			continue
 		}
-		if daysApart(b.Bucket, o.Bucket) {
-			return true
-		}
 		alike = append(alike, o.Bucket)
 		if o.Distance(b.Bucket) < day {
-			recent = append(recent, o.Bucket)
+			recent++
 		}
 	}
+	if scheduled(b.Bucket, alike) {
+		return true
+	}
 	precedents := alike
-	if len(recent) < 3 {
+	if recent < 3 {
 		precedents = slices.DeleteFunc(slices.Clone(alike), func(o Bucket) bool {
-			return slices.ContainsFunc(alike, func(p Bucket) bool { return daysApart(o, p) })
+			return verb == Redefine || slices.ContainsFunc(alike, func(p Bucket) bool { return daysApart(o, p) })
 		})
 	}
 	// The other parts of an interrupted job are no precedents, unless the job has always run.
@@ -169,9 +184,9 @@ func (g grid) recurs(b burst, all []burst) bool {
 }
 
 // departures returns the bursts since a time that do not recur, joined across the pauses of a job.
-func (g grid) departures(all []burst, since time.Time) (found series) {
+func (g grid) departures(verb Verb, all []burst, since time.Time) (found series) {
 	for _, b := range all {
-		if !b.distinct || b.Last.Before(since) || g.recurs(b, all) {
+		if !b.distinct || b.Last.Before(since) || g.recurs(verb, b, all) {
 			continue
 		}
 		if last := len(found) - 1; last >= 0 && found[last].Distance(b.Bucket) <= maxJobPause {

@@ -106,6 +106,9 @@ func (s *Search) Find(ctx context.Context) (*Result, error) {
 		}
 	}
 	f.reportOtherRuns(r)
+	for _, e := range r.Episodes {
+		f.noteHiddenBatches(e)
+	}
 	return r, nil
 }
 

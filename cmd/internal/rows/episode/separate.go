@@ -12,6 +12,9 @@ import (
 // separate returns the commits of a run: those in its dense segments, without the shapes that are as frequent outside.
 func (f *finder) separate(p *runPart) []*Transaction {
 	rate := f.usualRate(p.Run)
+	if p.loop != nil {
+		return p.alternating(rate)
+	}
 	if rate == 0 || f.isRecord(p.Family) {
 		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return p.Distance(t.bucket()) > shortPause })
 	}
@@ -45,6 +48,33 @@ func (f *finder) separate(p *runPart) []*Transaction {
 	p.normal = normal / float64(max(len(members), 1))
 	p.edges = inseparable > 0 || outside < minJob
 	return members
+}
+
+// alternating returns the commits during a job, if they are far more than the usual rate and that around the job explain.
+// Those of a table in which the job has no large transactions must also keep step with it.
+func (p *runPart) alternating(rate float64) []*Transaction {
+	job := p.loop
+	var during []*Transaction
+	var extent Bucket
+	small := 0
+	for _, t := range p.commits {
+		if job.Distance(t.bucket()) <= job.pace() {
+			during = append(during, t)
+			extent.add(t.bucket())
+			if isSmall(t) {
+				small++
+			}
+		}
+	}
+	around := float64(len(p.commits)-len(during)) / (2 * readMargin).Seconds()
+	expected := max(rate, around) * (job.duration() + 2*job.pace()).Seconds()
+	inStep := extent.Count >= max(minJob, job.deletes/2) && extent.duration() >= job.duration()/2
+	if small == 0 || float64(small) < 10*expected || (job.counts[p.Activity] == 0 && !inStep) {
+		return nil
+	}
+	p.normal = expected / float64(small)
+	p.edges = true
+	return during
 }
 
 // usualRate returns the transactions per second that a run's activity has otherwise.

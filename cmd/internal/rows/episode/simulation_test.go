@@ -39,7 +39,7 @@ func TestDaysOfWork(t *testing.T) {
 			mistaken++
 		}
 		if !v.exact() {
-			t.Logf("seed %d, %s: found %d, missed %d, good work %v", seed, kind, v.found, v.missed, v.good)
+			t.Logf("seed %d, %s: found %d, missed %d, good work %v, with a note: %t", seed, kind, v.found, v.missed, v.good, v.hasCaveat())
 		}
 	}
 	all := float64(*runs)

@@ -3,6 +3,7 @@ package episode
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -12,8 +13,9 @@ import (
 // This file finds the small transactions of episodes. The norm has only their rates, so it reads single commits.
 
 const (
-	minListedRun = 30 // transactions
-	maxSuspects  = 32 // runs
+	minListedRun = 30              // transactions
+	readMargin   = 2 * time.Minute // around a run
+	maxSuspects  = 32              // runs
 )
 
 // runPart is a run whose commits are read.
@@ -21,6 +23,7 @@ type runPart struct {
 	Run
 	window  Bucket         // the run with its neighboring intervals
 	commits []*Transaction // those of the window with the activity
+	loop    *core          // if the run is no burst by itself: the job with which it may alternate
 	normal  float64        // the estimated share of routine transactions among those that were taken
 	edges   bool           // steady traffic has the same activity, so the ends are estimates
 }
@@ -57,7 +60,8 @@ func (f *finder) isSuspect(r Run) bool {
 type core struct {
 	Bucket
 	database string
-	deletes  int64 // transactions
+	deletes  int64              // transactions
+	counts   map[Activity]int64 // of its large transactions
 }
 
 // accompanies reports whether a run may be another part of the same accident. In an unknown database every shape is
@@ -93,7 +97,7 @@ func (f *finder) partsToRead(episodes []*Episode) (parts []*runPart) {
 		}
 	}
 	for _, e := range episodes {
-		c := core{Bucket: e.Bucket, database: e.Database}
+		c := core{Bucket: e.Bucket, database: e.Database, counts: e.Counts}
 		for a, n := range e.Counts {
 			if a.Verb == Delete {
 				c.deletes = max(c.deletes, n)
@@ -107,8 +111,33 @@ func (f *finder) partsToRead(episodes []*Episode) (parts []*runPart) {
 			parts = append(parts, &runPart{Run: r})
 		}
 	}
+	for i := range cores {
+		parts = append(parts, f.hiddenParts(&cores[i], parts)...)
+	}
 	return parts
 }
+
+// hiddenParts returns the activities in which routine may hide a part of a job: its small batches, and the other tables
+// of a loop of deletes. They are too few to stand out in an interval, but may do so during the job.
+func (f *finder) hiddenParts(c *core, known []*runPart) (parts []*runPart) {
+	if !f.knows(c.database, c.First) {
+		return nil
+	}
+	for _, a := range slices.SortedFunc(maps.Keys(f.small), compareActivities) {
+		batched := c.counts[a] >= 3 && a.Verb != Insert
+		looped := c.deletes >= 3 && a.Verb == Delete && a.Database == c.database
+		if (!batched && !looped) || slices.ContainsFunc(known, func(p *runPart) bool { return p.Activity == a && p.Distance(c.Bucket) == 0 }) {
+			continue
+		}
+		if b := f.small[a].near(c.Bucket, c.pace()); b.Count > 0 {
+			parts = append(parts, &runPart{Run: Run{a, b}, loop: c})
+		}
+	}
+	return parts
+}
+
+// pace is the time before and after a core in which more transactions of the same job are to be expected.
+func (c *core) pace() time.Duration { return max(time.Second, 3*c.duration()/time.Duration(c.Count)) }
 
 // deletedRecords returns the deletions from tables of migration tools around an episode's DDL. Django deletes a record
 // after each migration that it reverses. Without those, it would try to create the restored tables again.
@@ -135,7 +164,7 @@ func (f *finder) addSmall(ctx context.Context, episodes []*Episode) error {
 		index[d.End] = i
 	}
 	for _, p := range parts {
-		job := p.Count >= minJob && !f.isRecord(p.Family)
+		job := p.loop != nil || (p.Count >= minJob && !f.isRecord(p.Family))
 		for _, t := range f.separate(p) {
 			if i, ok := index[t.End]; ok {
 				f.departed[i].job = f.departed[i].job || job
@@ -143,7 +172,7 @@ func (f *finder) addSmall(ctx context.Context, episodes []*Episode) error {
 			}
 			index[t.End] = len(f.departed)
 			delete(f.routine, t.End) // one of the job's cascades had a usual size
-			f.departed = append(f.departed, departure{Transaction: t, began: t.Time, job: job, cut: job && p.Start < f.Span.Start, run: p})
+			f.departed = append(f.departed, departure{Transaction: t, began: t.Time, job: job, cut: job && p.loop == nil && p.Start < f.Span.Start, run: p})
 		}
 	}
 	return nil
@@ -154,7 +183,7 @@ func (f *finder) read(ctx context.Context, parts []*runPart) error {
 	var windows series
 	byActivity := map[Activity][]*runPart{}
 	for _, p := range parts {
-		p.window = f.small[p.Activity].near(p.Bucket, max(f.width/2, 2*time.Minute))
+		p.window = f.small[p.Activity].near(p.Bucket, max(f.width/2, readMargin))
 		p.window.add(p.Bucket)
 		for _, t := range f.counted[p.Activity] {
 			if p.Distance(t.bucket()) <= shortPause {
@@ -238,6 +267,5 @@ func (f *finder) addSmallLoads(ctx context.Context, e *Episode) error {
 		e.Normal += min(1, f.levels[activity]*e.duration().Seconds()/f.width.Seconds())
 	}
 	slices.SortFunc(e.Members, compareCommits)
-	slices.SortFunc(e.LeftOut, compareActivities)
 	return err
 }

@@ -130,6 +130,11 @@ type verdict struct {
 
 func (v verdict) exact() bool { return v.missed == 0 && len(v.good) == 0 }
 
+func (v verdict) hasCaveat() bool {
+	e := v.suggested
+	return e != nil && (e.Estimated || !e.Known || len(e.LeftOut) > 0)
+}
+
 func (w *world) search(t *testing.T) verdict {
 	slices.SortFunc(w.commits, func(a, b commit) int { return int(a.at - b.at) })
 	w.unread = w.to + 1
