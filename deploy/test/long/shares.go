@@ -127,6 +127,10 @@ var shares = []share{
 		tests: []string{"TestAccidentsOnEachMajor/$major", "TestAccidentsInEachSituation", "TestAccidentsOfRealTools"},
 	},
 	{
+		name: "routine", suite: "rows", minutes: 2, covers: rowCode,
+		tests: []string{"TestAccidentsAmongRoutine"},
+	},
+	{
 		name: "undo-load", suite: "rows", minutes: 3, covers: rowCode,
 		tests: []string{"TestUndoUnderLoad"},
 		slice: []string{"-undo-rounds=15"},
