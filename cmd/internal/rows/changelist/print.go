@@ -59,7 +59,7 @@ func (t *Transaction) phrases() []string {
 func (t *Transaction) lines() []string {
 	lines := abridge(t.phrases())
 	if database := t.database(); len(t.Objects) > 0 && database != "" {
-		lines[0] += " in " + FullName(database, "")
+		lines[0] = withDatabase(lines[0], FullName(database, ""))
 	}
 	if t.Routine {
 		lines[0] += " (routine)"
@@ -71,6 +71,14 @@ func (t *Transaction) lines() []string {
 		lines = append(lines, "("+label+")")
 	}
 	return lines
+}
+
+// withDatabase completes a phrase whose names are not qualified by their database.
+func withDatabase(phrase, database string) string {
+	if strings.Contains(" "+phrase, " "+database+".") {
+		return phrase
+	}
+	return phrase + " in " + database
 }
 
 func abridge(lines []string) []string {

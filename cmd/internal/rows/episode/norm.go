@@ -1,6 +1,7 @@
 package episode
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -168,15 +169,13 @@ func (n *norm) burstOf(t *Transaction) (largest Bucket, ok bool) {
 		if e.Rows < similarity*MassRows && n.small[e.Activity].missingFrom(t) { // a purge that is usually just too small for a note
 			continue
 		}
-		for _, b := range n.departuresLike(e) {
-			if !b.includes(t) {
-				continue
-			}
-			ok = true
-			if !e.Verb.isDDL() && b.Count > largest.Count {
-				largest = b
-			}
+		b := n.departuresLike(e).of(t)
+		ok = ok || b.Count > 0
+		if b.Count == 0 || e.Verb.isDDL() {
+			continue
 		}
+		e.Rows = min(e.Rows, MassRows) // the other steps of its job may be far smaller
+		largest = slices.MaxFunc([]Bucket{largest, b, n.departuresLike(e).of(t)}, func(a, b Bucket) int { return cmp.Compare(a.Count, b.Count) })
 	}
 	return largest, ok
 }

@@ -29,6 +29,14 @@ func (s series) total() (sum Bucket) {
 	return sum
 }
 
+// of returns the bucket that includes a transaction, or an empty one.
+func (s series) of(t *Transaction) Bucket {
+	if i := slices.IndexFunc(s, func(b Bucket) bool { return b.includes(t) }); i >= 0 {
+		return s[i]
+	}
+	return Bucket{}
+}
+
 // near sums the intervals within a margin of a bucket.
 func (s series) near(o Bucket, margin time.Duration) (sum Bucket) {
 	for _, b := range s {

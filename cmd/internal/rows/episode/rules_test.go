@@ -58,6 +58,17 @@ func TestRules(t *testing.T) {
 				w.bad(noon+n*minute, does(Delete, "orders", 500))
 			}
 		},
+		"a job whose steps have very different sizes": func(w *world) {
+			for n := range int64(30) {
+				share := (n+1)*7%30 + 1
+				w.bad(noon+time.Duration(n)*15*second, does(Update, "log", 4000/share/share))
+			}
+		},
+		"short loops over three tables": func(w *world) {
+			for n := range time.Duration(120) {
+				w.bad(noon+n*200*ms, does(Update, []string{"a", "b", "c"}[n/40], 1))
+			}
+		},
 		"another database": func(w *world) {
 			w.bad(noon, drop)
 			w.commit(noon+ms, Effect{Activity{"other", "t", Update}, "t", 200})

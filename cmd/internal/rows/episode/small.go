@@ -37,10 +37,10 @@ func (f *finder) isSuspect(r Run) bool {
 		return false
 	case known && f.damaged[r.Family]:
 		return true
-	case r.Verb == Delete:
-		return r.Count >= MassRows || (known && r.Count >= minListedRun)
-	case r.Count < MassRows:
+	case r.Count < minListedRun, r.Count < MassRows && !known:
 		return false
+	case r.Verb == Delete:
+		return true
 	}
 	updated := 0
 	for _, o := range f.runs {
@@ -48,12 +48,14 @@ func (f *finder) isSuspect(r Run) bool {
 			updated++
 		}
 	}
-	traffic := f.traffic[r.Database].total()
-	ended := traffic.Last.Sub(r.Last) > max(shortPause, 10*r.duration()/time.Duration(r.Count))
 	if known {
-		return updated <= 2 && (ended || f.levels[r.Activity] > 0)
+		return updated <= 2 && (f.hasEnded(r) || f.levels[r.Activity] > 0)
 	}
-	return updated == 1 && ended && r.First.Sub(traffic.First) > shortPause
+	return updated == 1 && f.hasEnded(r) && r.First.Sub(f.traffic[r.Database][0].First) > shortPause
+}
+
+func (f *finder) hasEnded(r Run) bool {
+	return f.traffic[r.Database].total().Last.Sub(r.Last) > max(shortPause, 10*r.duration()/time.Duration(r.Count))
 }
 
 // core is the part of a possible accident that stands out by itself.
@@ -76,7 +78,7 @@ func (f *finder) accompanies(r Run, c core) bool {
 	}
 	within := c.First.Sub(r.First) <= margin && r.Last.Sub(c.Last) <= margin
 	if f.knows(c.database, c.First) {
-		return within || r.Verb == Delete
+		return within || r.Verb == Delete || (c.counts[r.Activity] > 0 && f.hasEnded(r))
 	}
 	return within && r.Verb == Delete && r.Count >= minJob && c.deletes >= 3
 }
