@@ -37,9 +37,9 @@ const (
 		create table events1 partition of events for values from (0) to (10);
 		create table schema_migrations (version text primary key); insert into schema_migrations values ('1');
 		create function fee() returns int return 1; create view open as select id from orders where state = 'open';
-		grant select on users to clerk;`
+		create materialized view tally as select count(*) from events; grant select on users to clerk;`
 	twinRows = `insert into users (email) select 'u' || n from generate_series(1, 6) n; insert into orders (buyer) values (1), (2), (3), (4);
-		insert into log values ('a'), ('a'), ('b'), (null); insert into events values (1, 'a'), (2, 'b')`
+		insert into log values ('a'), ('a'), ('b'), (null); insert into events values (1, 'a'), (2, 'b'); refresh materialized view tally`
 	// twinProgress is what an older dump lacks.
 	twinProgress = `update users set logins = 5 where id <= 2; delete from users where id = 6; insert into users (email) values ('u7');
 		update orders set state = 'paid' where id = 1; delete from orders where id = 2; insert into orders (buyer) values (1), (3), (7);
@@ -112,6 +112,7 @@ func (s twinScene) wantTwin() {
 			s.Errorf("%+d against the twin: %s", n, line)
 		}
 	}
+	s.want("select count(*) - (table tally) from events", "0")
 	s.want("select nextval('users_id_seq') > max(id) from users where id < 100", "t")
 }
 
@@ -145,7 +146,7 @@ func (s twinScene) restoreOver(flags ...string) string {
 	dump := s.oldDump("-Fc")
 	// pg_restore cannot drop the inherited key of a partition.
 	return s.during(func() {
-		s.primary.MustSQL(s, s.database, "drop table events")
+		s.primary.MustSQL(s, s.database, "drop table events cascade")
 		s.client("pg_restore", slices.Concat(flags, []string{"--clean", "--if-exists", "-d", s.database, dump})...)
 	})
 }

@@ -123,6 +123,7 @@ func (p *Plan) read(ctx context.Context) (err error) {
 	if err := p.review(report); err != nil || p.databaseOID == 0 {
 		return err
 	}
+	p.refreshSuccessors()
 	if err := p.findUnreadable(ctx); err != nil {
 		return err
 	}

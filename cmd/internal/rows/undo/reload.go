@@ -1,6 +1,7 @@
 package undo
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"maps"
@@ -118,6 +119,28 @@ func (s *spooler) addUnpaired(ctx context.Context, r *reload) error {
 		return err
 	}
 	return r.loaded.each(add)
+}
+
+// refreshSuccessors adds the materialized views that a load or a new database created again, from the wrong rows.
+func (p *Plan) refreshSuccessors() {
+	if !p.EmptyNewTables && p.dropped == nil {
+		return
+	}
+	var views []*objects.Object
+	for _, v := range p.objects.now {
+		if v.Kind == "materialized view" && slices.ContainsFunc(p.Objects.Destroyed, func(d *objects.Object) bool { return d.Label == v.Label }) {
+			views = append(views, v)
+		}
+	}
+	slices.SortFunc(views, func(a, b *objects.Object) int { return cmp.Compare(a.OID, b.OID) }) // each is newer than what it reads
+	for _, v := range views {
+		if !p.selects(v.OID) {
+			p.leftOut = append(p.leftOut, LeftOut{Object: "the rows of " + v.Label, Reason: notSelected})
+			continue
+		}
+		p.refreshed = append(p.refreshed, &batch{owner: p, table: &rowchange.Table{OID: v.OID}})
+		p.note("%s is refreshed after the rows are written", v.Label)
+	}
 }
 
 // pairing finds the net changes of a reload.

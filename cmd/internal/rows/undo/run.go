@@ -49,7 +49,7 @@ type Report struct {
 	// What other options or a wider selection would undo.
 	Redefined        []string           `json:"redefined,omitempty"`          // with RevertDefinitions
 	InNewTables      int64              `json:"in_new_tables,omitempty"`      // rows, with EmptyNewTables
-	Unproven         int64              `json:"-"`                            // loaded rows that TrustKeys would pair with lost ones
+	Unproven         int64              `json:"-"`                            // loaded rows that TrustKeys would pair, in tables with conflicts
 	ParentsDeletedBy []pg.TransactionID `json:"parents_deleted_by,omitempty"` // NameTransactions sets it
 
 	orphans           []orphanKeys
@@ -137,11 +137,6 @@ func (p *Program) newReport() *Report {
 	r.Restored = append(r.Restored, p.restoredProperties...)
 	if p.Stale != "" {
 		r.Notes = append(r.Notes, p.Stale)
-	}
-	for _, b := range p.batches {
-		if reload := p.pairedReload(b.table.OID); reload != nil {
-			r.Unproven += reload.unproven
-		}
 	}
 	p.objects.report(r)
 	return r
@@ -459,7 +454,10 @@ func (d database) addTotal(r *Report, s *step) error {
 		}
 	}
 	if err == nil && r.ConflictCount > 0 {
-		counts, err = d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), codeMisfit.listed())
+		counts, err = d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), codeMisfit.listed(), "NOT merged")
+		if reload := s.owner.pairedReload(s.table.OID); reload != nil && counts[1] > 0 {
+			r.Unproven += reload.unproven
+		}
 		if counts[0] > 0 {
 			r.Rescue = append(r.Rescue, s.rescueCommand())
 		}
