@@ -57,7 +57,7 @@ To use a browser on another machine, choose a port with --port and forward it wi
 				return err
 			}
 			flags := g.accessFlags()
-			if cmd.Flags().Changed("server") {
+			if f := cmd.Flag("server"); f.Changed || f.Value.String() != f.DefValue { // another shell may lack EVERPAGE_SERVER
 				flags = " --server " + hint.Quote(g.server) + flags
 			}
 			return console.Serve(cmd.Context(), l, g.asker(cmd), console.Access{Flags: flags, Endpoint: sql.endpoint}, func(link string) error {

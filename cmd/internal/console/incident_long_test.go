@@ -64,20 +64,37 @@ type incident struct {
 	clones  *nodetest.Clones
 
 	update, later, odd, drop string // transaction IDs
+
+	behind time.Duration // the primary's clock
+}
+
+// nextHour advances the primary's clock, if that is behind, and runs an hourly job. It keeps accidents apart however fast
+// the machine is.
+func (in *incident) nextHour(t *testing.T) {
+	if in.behind == 0 {
+		return
+	}
+	in.behind -= time.Hour
+	if err := in.primary.ShiftClock(t.Context(), -in.behind); err != nil {
+		t.Fatal(err)
+	}
+	in.primary.MustSQL(t, "postgres", "update scores set n = n + 1")
 }
 
 // oddTable is a name with markup, a quote, a line break, and a character that reverses the text after it.
 const oddTable = "\"<img src=x>'\n\u202egnp\""
 
-func newIncident(t *testing.T) *incident {
+func newIncident(t *testing.T, behind time.Duration) *incident {
 	pgtest.NeedsServer(t)
 	build(t)
-	in := &incident{primary: pgtest.New(t, pgtest.Config{Major: 16, Settings: map[string]string{"autovacuum": "off"}})}
-	in.primary.MustSQL(t, "postgres", "create database shop")
+	in := &incident{behind: behind, primary: pgtest.New(t, pgtest.Config{Major: 16, Settings: map[string]string{"autovacuum": "off"}})}
+	in.primary.MustSQL(t, "postgres", "create database shop", "create table scores as select generate_series(1, 500) n")
+	in.nextHour(t)
 	in.primary.MustSQL(t, "shop",
 		"create table orders (id int primary key, customer text, status text, amount numeric(8, 2), note text)",
 		"insert into orders select i, 'customer ' || i % 40, (array['paid', 'shipped', 'open'])[i % 3 + 1], i * 1.25, "+
 			"case when i % 4 = 0 then 'leave at the door' end from generate_series(1, 1200) i",
+		"create function tax() returns int return 19",
 		"create unlogged table cart (id int)",
 		"create table "+oddTable+` (id int primary key, "<b>v</b>" text, "__proto__" text)`,
 		"insert into "+oddTable+" values (1, null), (2, 'NULL'), (3, ''), (4, repeat('long ', 100))")
@@ -88,10 +105,12 @@ func newIncident(t *testing.T) *incident {
 			"commit", "select current_setting('my.xid')")[0][0]
 	}
 	commit("create table coupons (code text primary key, percent int)", "insert into coupons values ('WELCOME', 10), ('SPRING', 15)")
+	in.nextHour(t)
 	in.update = commit("update orders set status = 'cancelled', note = null")
 	commit("insert into orders values (1201, 'customer 1', 'open', 20)")
 	in.later = commit("update orders set amount = 99 where id = 7")
 	in.odd = commit("update " + oddTable + ` set "<b>v</b>" = case id when 1 then 'NULL' when 3 then E'<script>x</script>\n\u202eab' end`)
+	in.nextHour(t)
 	in.drop = commit("drop table coupons, " + oddTable)
 	eventually(t, func() (bool, string) {
 		r := in.node.Run(t.Context(), "lsn", "--xid", in.drop)
@@ -119,7 +138,7 @@ func newIncident(t *testing.T) *incident {
 
 // The console leads from a mark on the time line to the rows, a clone and an undo script, and leaves the primary alone.
 func TestConsoleInAnIncident(t *testing.T) {
-	in := newIncident(t)
+	in := newIncident(t, 0)
 	const content = "select md5(string_agg(o::text, ',' order by id)) from orders o"
 	damaged := in.primary.MustSQL(t, "shop", content)[0][0]
 	link, stop := startConsole(t, in.node)
@@ -251,7 +270,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 
 // The first page lists accidents of each kind, and the way back that it offers works.
 func TestConsoleListsIncidents(t *testing.T) {
-	in := newIncident(t)
+	in := newIncident(t, 6*time.Hour)
 	catchUp := func() {
 		xid := in.primary.MustSQL(t, "shop", "select pg_current_xact_id()::xid")[0][0]
 		eventually(t, func() (bool, string) {
@@ -259,20 +278,34 @@ func TestConsoleListsIncidents(t *testing.T) {
 			return r.Code == 0, r.Stderr
 		})
 	}
+	in.nextHour(t)
 	in.primary.MustSQL(t, "postgres", "create database reports")
 	in.primary.MustSQL(t, "reports", "create table monthly as select generate_series(1, 50) n")
 	in.primary.MustSQL(t, "shop", "create table users (id int primary key)", "insert into users select generate_series(1, 6000)",
 		"set synchronous_commit = off", "do $$ begin for i in 1..5000 loop delete from users where id = i; commit; end loop; end $$")
+	in.nextHour(t)
 	in.primary.MustSQL(t, "postgres", "drop database reports")
+	in.nextHour(t)
+	in.primary.MustSQL(t, "shop", "create or replace function tax() returns int return 0")
 	catchUp()
 	in.node.Must(t, "backup", "now")
+	itemOf := func(name string) string {
+		ranking := []string{"reports", "users", "coupons", "orders", "tax"}
+		return fmt.Sprintf(".incidents > ul > li:nth-child(%d)", slices.Index(ranking, name)+1)
+	}
+	t.Setenv("EVERPAGE_SERVER", in.node.Address()) // which the shell that runs a copied command may lack
 	link, stop := startConsole(t, in.node, "--endpoint", "sql.example:6432", "--source", "default")
 	defer stop()
 	b := openBrowser(t)
 	downloads := b.allowDownloads()
 	b.do(chromedp.Navigate(link))
-	b.shows(".verdict", "4 drops and mass changes")
-	b.shows(".incidents", "everpage undo --xid "+in.update, "everpage undo --xid "+in.drop, "5,000 transactions", "everpage clone create")
+	b.shows(".verdict", "5 possible accidents")
+	b.shows(itemOf("orders"), "everpage undo --xid "+in.update)
+	b.shows(itemOf("coupons"), "everpage undo --xid "+in.drop)
+	b.shows(itemOf("users"), "5,000 transactions", "everpage undo --episode ")
+	b.shows(itemOf("reports"), "reports", "everpage undo --xid ")
+	b.shows(itemOf("tax"), "--revert-definitions")
+	b.shows(".incidents .routine", "Left out as routine", "scores")
 	for _, line := range get[[]string](b, `[...document.querySelectorAll('.incidents code')].map((c) => c.textContent)`) {
 		if strings.Count(line, "--source") > 1 || strings.Count(line, "--server") != 1 {
 			t.Errorf("a flag is missing or repeated: %s", line)
@@ -283,7 +316,7 @@ func TestConsoleListsIncidents(t *testing.T) {
 	}
 	b.picture("incidents")
 
-	for _, item := range []string{".incidents > ul > li:nth-child(2)", ".incidents > ul > li:nth-child(3)"} { // the job, and the DROP
+	for _, item := range []string{itemOf("users"), itemOf("coupons"), itemOf("tax")} {
 		b.do(chromedp.Click(item + " .undo"))
 		b.shows(item, "The undo script is ready")
 		if out, err := in.primary.Psql(t.Context(), "shop", downloaded(t, downloads, text(b, item+" a[download]")), nil); err != nil {
@@ -291,18 +324,27 @@ func TestConsoleListsIncidents(t *testing.T) {
 		}
 	}
 	b.picture("incidents-scripts")
-	got := in.primary.MustSQL(t, "shop", "select (select count(*) from users), (select count(*) from coupons), count(*) from "+oddTable)[0]
-	if want := []string{"6000", "2", "4"}; !slices.Equal(got, want) {
+	const requests = `performance.getEntriesByType('resource').map((r) => r.name).filter((name) => name.includes('episode='))`
+	if got := get[[]string](b, requests); len(got) != 1 || strings.Contains(got[0], "touching=") {
+		t.Errorf("the script of the job was requested as %q, want its episode alone", got)
+	}
+	got := in.primary.MustSQL(t, "shop", "select tax(), (select count(*) from users), (select count(*) from coupons), count(*) from "+oddTable)[0]
+	if want := []string{"19", "6000", "2", "4"}; !slices.Equal(got, want) {
 		t.Errorf("after the scripts the tables have %q rows, want %q", got, want)
 	}
 	catchUp()
 	b.do(chromedp.Reload())
-	b.shows(".verdict", "2 drops and mass changes")
+	b.shows(".verdict", "2 possible accidents")
 	b.shows(".incidents", "Undone by")
 	b.picture("incidents-undone")
 
 	b.do(chromedp.Click(`header a[href="#time"]`))
 	b.shows(".time", "Undo of", "psql -h sql.example -p 6432 ")
+	b.shows(".notable .routine", "scores")
+	b.shows(".notable table", "function public.tax")
+	if got := text(b, ".notable table"); strings.Contains(got, "scores") {
+		t.Errorf("the time line has routine: %s", got)
+	}
 	b.do(chromedp.Click(`header a[href="#relations"]`))
 	b.shows(".sizes", "reports.public.monthly (dropped)")
 }

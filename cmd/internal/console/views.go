@@ -58,8 +58,11 @@ var views = map[string]view{
 	// undo refuses --into and --apply together with --file, even if they come from the environment or a file.
 	"script": {
 		command: []string{"undo", "--limit=20"},
-		flags:   []string{"xid", "from", "to", "touching", "kind", "branch", "table", "merge", "add-back", "skip-conflicts"},
-		effect:  startsClones, output: writesScript,
+		flags: []string{
+			"episode", "xid", "from", "to", "touching", "kind", "branch", "table",
+			"merge", "add-back", "skip-conflicts", "empty-new-tables", "revert-definitions",
+		},
+		effect: startsClones, output: writesScript,
 	},
 }
 

@@ -20,6 +20,20 @@ const verbs = { create: 'Created', drop: 'Dropped', truncate: 'Truncated', rewri
 export const eventOf = (e) => [verbs[e.kind] ?? e.kind, ' ', e.object && `${e.object} `, nameOf(e),
   e.columns?.length > 0 && ` (${e.columns.map((c) => `${c.kind} column ${c.name}`).join(', ')})`];
 
+// happenings describes the DDL of a transaction. Its named objects replace the events that say less.
+export function happenings(t) {
+  if (!t.objects?.length) return t.events.map(eventOf);
+  const database = t.events.find((e) => e.database)?.database;
+  return [...t.objects.map((text) => [h('bdi', {}, text), database && [' in ', nameOf({ database })]]),
+    ...t.events.filter((e) => ['truncate', 'rewrite'].includes(e.kind)).map(eventOf)];
+}
+
+const routineShown = 3;
+
+// routineOf is one line about the work that recurs.
+export const routineOf = ({ routine }) => routine?.length > 0 && h('p', { class: 'quiet routine' }, 'Left out as routine: ',
+  h('bdi', {}, routine.slice(0, routineShown).join('; ')), routine.length > routineShown && `; and ${routine.length - routineShown} more`, '.');
+
 // status tells whether a transaction is an undo, or has been undone.
 export function status({ state, undoes, undone_by: by }, branch) {
   const label = (text, xids) => xids?.length > 0 && h('div', {}, h('strong', {}, text), xids.length > 5 ? ` ${count(xids.length, 'transaction')}`

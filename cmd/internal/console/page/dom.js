@@ -124,14 +124,17 @@ export function working(what, cancel) {
   return el;
 }
 
-// command shows a line to type. Those of everpage get the flags that reach this cluster and this source.
+// command shows a line to type. Those of everpage get the flags that reach this cluster and this source, unless
+// they have them. The suggestions of a view lack those that the console's environment sets.
 export function command(line) {
-  const named = !source || line.replace(/'[^']*'/g, '').includes(' --source ') || aboutCluster.test(line);
-  return verbatim(line.startsWith('everpage ') ? `${line}${named ? '' : ` --source ${quote(source)}`}${flags}` : line);
+  if (!line.startsWith('everpage ')) return verbatim(line);
+  const words = line.replace(/'[^']*'/g, '').split(/[ =]/);
+  const wanted = source && !aboutCluster.test(line) ? [`--source ${quote(source)}`, ...flags] : flags;
+  return verbatim([line, ...wanted.filter((flag) => !words.includes(flag.split(' ')[0]))].join(' '));
 }
 
 // verbatim is command for a line that has all its flags.
-export function verbatim(text) {
+function verbatim(text) {
   const button = h('button', { type: 'button', 'aria-label': `Copy: ${text}`, onclick: async () => {
     await navigator.clipboard.writeText(text);
     button.textContent = 'Copied';
@@ -141,7 +144,8 @@ export function verbatim(text) {
 }
 
 let token = '';
-let flags = '';
+let flags = []; // each with its quoted value
+const flagWithValue = /--[\w-]+(?: (?!--)(?:'[^']*'|"[^"]*"|\\.|\S)+)?/g;
 export let endpoint = ''; // host:port of the SQL endpoint
 
 // source is what all views and buttons are about; empty if the cluster has only the default source. It stands in the
@@ -169,7 +173,9 @@ export async function enter() {
   const given = location.hash.match(/^#token=(.+)/);
   if (given) history.replaceState(null, '', '/');
   const response = await read(await fetch('/session', given ? { method: 'POST', body: given[1] } : {}));
-  ({ token, flags, endpoint } = await response.json());
+  const session = await response.json();
+  ({ token, endpoint } = session);
+  flags = session.flags.match(flagWithValue) ?? [];
 }
 
 export async function call(name, fields, options) {

@@ -1,6 +1,6 @@
-// The latest drops, truncations and mass changes, each with its way back.
-import { askWhole, count, h, moment, problem, put, seconds, sentence, verbatim } from './dom.js';
-import { missing, partial, status, transactionLink } from './changes.js';
+// The possible accidents, the likeliest first, each with its way back.
+import { askWhole, command, count, h, moment, problem, put, sentence } from './dom.js';
+import { missing, partial, routineOf, status, transactionLink } from './changes.js';
 import { undo } from './undo.js';
 
 const linksShown = 5; // to the transactions of one incident
@@ -9,8 +9,9 @@ const linksShown = 5; // to the transactions of one incident
 export function incidents(signal, onOpen) {
   const state = h('div', { 'aria-live': 'polite' }, h('p', { class: 'quiet' }, 'Searching…'));
   const list = h('ul', { class: 'faults' });
+  const routine = h('div');
   const section = h('section', { class: 'incidents' },
-    h('div', { class: 'title' }, h('h2', {}, 'Drops and mass changes'), h('a', { href: '#time' }, 'All that stands out')), state, list);
+    h('div', { class: 'title' }, h('h2', {}, 'Possible accidents'), h('a', { href: '#time' }, 'All that stands out')), state, list, routine);
   let items = new Map(); // an incident keeps its element, so that a refresh does not discard a rehearsal
 
   const refresh = async () => {
@@ -23,11 +24,12 @@ export function incidents(signal, onOpen) {
       put(state, e.message, problem(h('p', {}, 'Could not search for transactions. ', sentence(e.message))));
       return;
     }
-    const listed = (found.incidents ?? []).filter((i) => i.kind !== 'change' && !i.undoes).sort((a, b) => seconds(b.time) - seconds(a.time));
+    const listed = (found.incidents ?? []).filter((i) => !i.undoes);
     items = new Map(listed.map((i) => [JSON.stringify(i), items.get(JSON.stringify(i)) ?? item(i, signal)]));
     put(list, [...items.keys()], [...items.values()]);
     put(state, [listed.length, found.incomplete, found.gaps, found.unreadable], missing(found),
       listed.length === 0 && !partial(found) && h('p', {}, 'None in the last 24 hours.'));
+    put(routine, [found.routine], routineOf(found));
     onOpen(listed.filter((i) => i.state !== 'undone').length);
   };
   return { section, refresh };
@@ -35,9 +37,9 @@ export function incidents(signal, onOpen) {
 
 function item(incident, signal) {
   const { kind, selection, state } = incident;
-  const mark = state === 'undone' ? 'other' : ['drop', 'truncate'].includes(kind) ? 'loss' : 'many';
+  const mark = state === 'undone' || kind === 'change' ? 'other' : ['drop', 'truncate'].includes(kind) ? 'loss' : 'many';
   const links = (selection.xids ?? []).slice(0, linksShown).map((xid) => [' ', h('a', { href: transactionLink(xid) }, String(xid))]);
-  const script = incident.command && state !== 'refused' && undo(selection, '', signal);
+  const script = incident.command && state !== 'refused' && !incident.rebuilds && undo(selection, '', signal);
   if (script) script.offer({ incidents: [incident], tables: [] });
   return h('li', {},
     h('h3', {}, h('i', { class: `kind ${mark}`, 'aria-hidden': 'true' }), h('bdi', {}, incident.summary)),
@@ -45,5 +47,5 @@ function item(incident, signal) {
       incident.transaction_count === 1 ? 'transaction' : count(incident.transaction_count, 'transaction'), links,
       selection.xids?.length > linksShown && ' …'),
     status(incident), state !== 'undone' && incident.note && h('p', {}, sentence(incident.note)),
-    incident.command && h('div', { class: 'remedy' }, verbatim(incident.command), script?.form), script?.outcome);
+    incident.command && h('div', { class: 'remedy' }, command(incident.command), script?.form), script?.outcome);
 }

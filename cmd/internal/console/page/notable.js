@@ -1,6 +1,6 @@
 // The transactions that stand out: marks on the time line, and a table of the same.
 import { askWhole, command, count, h, moment, problem, put, seconds, sentence, stamp, table, working } from './dom.js';
-import { eventOf, lines, missing, notes, partial, status, totalOf, transactionLink } from './changes.js';
+import { happenings, lines, missing, notes, partial, routineOf, status, totalOf, transactionLink } from './changes.js';
 
 const manyRows = 100; // as for "everpage changes"
 const markSize = 24; // pixels
@@ -13,6 +13,7 @@ const modified = (t) => t.tables.reduce((n, c) => n + c.updated + c.deleted, 0);
 const loses = (e) => (['drop', 'truncate'].includes(e.kind) && !e.object?.endsWith('index')) || e.columns?.some((c) => c.kind === 'drop');
 const kindOf = (t) => (t.undoes ? 'other' : t.events.some(loses) ? 'loss' : modified(t) >= manyRows ? 'many' : 'other');
 const gravity = (t) => -Object.keys(kinds).indexOf(kindOf(t));
+const unusual = (found) => found.transactions.filter((t) => !t.routine);
 const sign = (kind) => h('i', { class: `kind ${kind}`, 'aria-hidden': 'true' });
 
 // notable returns the elements "marks" and "section". search fills them for a lineage of "everpage info", and place
@@ -50,18 +51,18 @@ export function notable({ signal, report }) {
   addEventListener('resize', () => place(), { signal });
 
   const draw = (found, branch) => {
-    shown = found.transactions.map((t) => {
+    shown = unusual(found).map((t) => {
       const href = transactionLink(t.xid, branch);
       const light = (on) => () => [mark, row].forEach((el) => el.classList.toggle('lit', on));
       const linked = { onpointerenter: light(true), onpointerleave: light(false), onfocusin: light(true), onfocusout: light(false) };
-      const what = [...t.events.map(eventOf), ...t.tables.map(totalOf)].slice(0, linesShown).map((parts) => h('span', {}, parts).textContent);
+      const what = [...happenings(t), ...t.tables.map(totalOf)].slice(0, linesShown).map((parts) => h('span', {}, parts).textContent);
       const label = `Transaction ${t.xid} at ${stamp(seconds(t.time))}: ${what.join('; ')}`;
       const mark = h('a', { href, title: label, 'aria-label': label, ...linked }, sign(kindOf(t)));
       const row = h('tr', linked,
         h('th', { scope: 'row' }, sign(kindOf(t)), h('a', { href, 'aria-label': `Transaction ${t.xid}` }, String(t.xid))),
         h('td', {}, moment(t.time)),
         h('td', {}, lines(t.tables, totalOf, linesShown)),
-        h('td', {}, lines(t.events, eventOf, linesShown), status(t, branch), t.partial && h('div', { class: 'quiet' }, 'It may have done more')));
+        h('td', {}, lines(happenings(t), (parts) => parts, linesShown), status(t, branch), t.partial && h('div', { class: 'quiet' }, 'It may have done more')));
       return { t, mark, row };
     });
     marks.replaceChildren(...shown.map(({ mark }) => mark));
@@ -115,12 +116,13 @@ export function notable({ signal, report }) {
 // summary tells what was searched, and how much of what was found is listed.
 function summary(found, branch) {
   const total = found.transactions.length + (found.omitted ?? 0);
+  const cut = found.omitted > 0 && !found.transactions.some((t) => t.routine); // the limit omits routine first
   const end = (time, lsn) => (time && !time.startsWith('0001') ? h('span', { title: lsn }, moment(time)) : lsn);
   return [
     h('p', { class: 'quiet' }, `Searched ${branch ? `lineage ${branch} ` : ''}from `, end(found.from_time, found.from_lsn), ' to ', end(found.to_time, found.to_lsn), '. ',
       (total > 0 || !partial(found)) && `${total ? count(total, 'transaction') : 'No transaction'} ran DDL or wrote at least ${manyRows} rows.`,
-      found.omitted > 0 && ` ${found.transactions.length} of the latest and largest are listed. To list all:`),
-    found.omitted > 0 && command(`everpage changes --from ${found.from_lsn} --to ${found.to_lsn}${branch ? ` --branch ${branch}` : ''} -o csv --protect-formulas`),
-    missing(found),
+      cut && ` ${found.transactions.length} of the latest and largest are listed. To list all:`),
+    cut && command(`everpage changes --from ${found.from_lsn} --to ${found.to_lsn}${branch ? ` --branch ${branch}` : ''} -o csv --protect-formulas`),
+    routineOf(found), missing(found),
   ];
 }

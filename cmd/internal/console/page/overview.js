@@ -16,7 +16,7 @@ export default function overview(root, { every, signal }) {
   const check = h('button', { type: 'button', onclick: () => examine() }, 'Check again');
   const alarm = h('p');
   const latest = incidents(signal, (open) => put(alarm, open,
-    open > 0 && [sign('wait'), `${count(open, 'drop or mass change', 'drops and mass changes')} to review below`]));
+    open > 0 && [sign('wait'), `${count(open, 'possible accident')} to review below`]));
   const recent = h('div', { hidden: true }, latest.section); // until there is a history
   root.append(
     h('section', { class: 'verdict' }, verdict, reach, alarm),

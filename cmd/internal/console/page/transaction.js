@@ -1,5 +1,5 @@
 // Transaction: what one transaction did, its rows, a clone just before it, and its undo script.
-import { acting, ask, askWhole, command, count, exact, h, problem, sentence, verbatim, working } from './dom.js';
+import { acting, ask, askWhole, command, count, exact, h, problem, sentence, working } from './dom.js';
 import { eventOf, lines, missing, notes, partial, status as undoStatus, totalOf } from './changes.js';
 import { cloneForm } from './clone.js';
 import { rowTables, value } from './rows.js';
@@ -79,6 +79,6 @@ function describe(found, branch) {
     found.events.length + found.tables.length === 0 && !partial(found) && h('p', {}, 'No changed rows were found.'),
     lines(found.messages ?? [], (m) => ['Message ', h('bdi', {}, m.prefix), ': ', value(m.content), m.truncated && ' (truncated)'], linesShown),
     undoStatus(incident, branch), missing(found),
-    incident.note && h('p', {}, sentence(incident.note)), incident.state === 'refused' && verbatim(incident.command),
+    incident.note && h('p', {}, sentence(incident.note)), (incident.state === 'refused' || incident.rebuilds) && incident.command && command(incident.command),
   ];
 }

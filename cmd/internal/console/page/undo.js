@@ -10,28 +10,34 @@ const objectsShown = 50;
 export function undo(selection, branch, signal) {
   let tables = [];
   let skip = false; // the suggested command leaves out what cannot be restored
+  let extras = []; // its flags that undo more than by default
   const which = h('select', { 'aria-label': 'Tables to undo', hidden: true });
   const button = h('button', { class: 'undo' }, 'Download the undo script');
-  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1], skip }); } }, which, button);
+  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1], skip, extras }); } }, which, button);
   const outcome = h('div', { class: 'outcome', 'aria-live': 'polite' });
   const offer = (found) => {
     const incident = found.incidents?.[0] ?? {};
     tables = found.tables;
+    extras = incident.flags ?? [];
     skip = /^[^']* --skip-conflicts/.test(incident.command ?? '');
     put(which, tables.map(fullName), () => [h('option', {}, 'All tables'), tables.map((t) => h('option', {}, fullName(t)))]);
     which.hidden = tables.length === 0 || tables.length + found.events.length + found.unreadable.length < 2;
-    which.onchange = () => { button.disabled = incident.state === 'undone' || (incident.state === 'refused' && which.selectedIndex === 0); };
+    which.onchange = () => { button.disabled = incident.state === 'undone' || incident.rebuilds || (incident.state === 'refused' && which.selectedIndex === 0); };
     which.onchange();
   };
 
-  // A way is { table, merge, addBack, skip }. flagsOf returns the flags of "everpage undo" for it.
+  // The fields beside an episode may select other transactions too.
+  const selected = selection.episode ? { episode: selection.episode }
+    : { xid: selection.xids?.join(','), from: selection.from_lsn, to: selection.to_lsn, touching: selection.touching, kind: selection.kinds };
+
+  // A way is { table, extras, merge, addBack, skip }. flagsOf returns the flags of "everpage undo" for it.
   const flagsOf = (way) => ({
-    xid: selection.xids?.join(','), from: selection.from_lsn, to: selection.to_lsn, touching: selection.touching, kind: selection.kinds, branch,
+    ...selected, ...Object.fromEntries(way.extras.map((flag) => [flag.slice(2), true])), branch,
     table: way.table && fullName(way.table), merge: Boolean(way.merge), 'add-back': way.addBack, 'skip-conflicts': Boolean(way.skip),
   });
-  const fileOf = (way) => `${['undo', selection.xids?.[0] ?? selection.from_lsn.replace('/', '-'),
+  const fileOf = (way) => `${['undo', selection.xids?.[0] ?? selection.from_lsn?.replace('/', '-'),
     way.table && `table-${tables.findIndex((t) => fullName(t) === fullName(way.table)) + 1}`,
-    way.merge && 'merge', way.addBack && 'add-back', way.skip && 'skip-conflicts'].filter(Boolean).join('-')}.sql`;
+    ...way.extras.map((flag) => flag.slice(2)), way.merge && 'merge', way.addBack && 'add-back', way.skip && 'skip-conflicts'].filter(Boolean).join('-')}.sql`;
   const lineOf = (way) => command(['everpage undo', ...Object.entries({ ...flagsOf(way), file: fileOf(way) })
     .flatMap(([flag, values]) => [values].flat().filter(Boolean).map((v) => (v === true ? `--${flag}` : `--${flag} ${quote(v)}`)))].join(' '));
   const show = (...children) => outcome.replaceChildren(h('section', {}, children));
@@ -55,7 +61,7 @@ export function undo(selection, branch, signal) {
       const report = JSON.parse(parts.get('report'));
       if (report.conflict_count > report.skipped) show(blocked(report, way));
       else if (!parts.has('script')) show(h('h2', {}, 'No script was written'), omissions(report), notes(report), h('p', {}, 'The command failed after the rehearsal. For the reason, run:'), lineOf(way));
-      else if (written(report) + report.restored.length === 0) show(h('h2', {}, 'The undo would write no rows'), omissions(report), unknown(report), affected(report), notes(report));
+      else if (written(report) + report.restored.length === 0) show(h('h2', {}, 'The undo would write no rows'), omissions(report), unknown(report), affected(report), notes(report), wider(report, way));
       else download(report, way, parts.get('script'));
     } catch (e) {
       if (stop.aborted) return;
@@ -71,13 +77,21 @@ export function undo(selection, branch, signal) {
       omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
       h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
       command(`psql -X -f ${fileOf(way)} ${quote(connection(report.database))}`),
-      objects('Restored', report.restored), objects('Kept', report.kept), affected(report), notes(report));
+      objects('Restored', report.restored), objects('Kept', report.kept), affected(report), notes(report), wider(report, way));
     link.click();
   };
 
+  const choice = (label, text, next) => h('div', { class: 'way' }, h('p', {}, text),
+    h('p', {}, h('button', { type: 'button', onclick: () => run(next) }, label)), lineOf(next));
+
+  // wider offers the flags that would undo more.
+  const wider = (report, way) => {
+    const add = (flag, text) => !way.extras.includes(flag) && choice(`Download with ${flag}`, text, { ...way, extras: [...way.extras, flag] });
+    return [report.redefined?.length > 0 && add('--revert-definitions', `Also revert ${count(report.redefined.length, 'replaced definition')}.`),
+      report.in_new_tables > 0 && add('--empty-new-tables', `Also delete ${count(report.in_new_tables, 'row')} from the new tables.`)];
+  };
+
   const blocked = (report, way) => {
-    const choice = (label, text, next) => h('div', { class: 'way' }, h('p', {}, text),
-      h('p', {}, h('button', { type: 'button', onclick: () => run(next) }, label)), lineOf(next));
     const merge = report.with_merge;
     const addBack = ((merge ?? report).unreverted ?? []).map((u) => u.add_back).filter(Boolean);
     return [

@@ -81,6 +81,8 @@ type Incident struct {
 	Flags   []string `json:"flags,omitempty"` // those of the command that make it undo more than by default
 	Note    string   `json:"note,omitempty"`  // the notes, as sentences
 
+	Rebuilds bool `json:"rebuilds,omitempty"` // the undo builds a dropped database, which no script can do
+
 	notes   []string
 	members []*rowchange.Transaction // in commit order
 	episode *episode.Episode         // nil for the user's own selection, and for a run that is not suggested
@@ -181,6 +183,7 @@ func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *
 	}
 	i.Status = statusOf(outline.Undos, i.members...)
 	i.objects = outline.Objects
+	i.Rebuilds = outline.Rebuilds()
 	switch e := i.episode; {
 	case e == nil:
 	case e.Load:
