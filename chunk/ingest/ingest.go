@@ -46,6 +46,8 @@ type Options struct {
 	Sample func([]Sample)
 	// Loss is called for each kind of loss that a commit after Progress.Resume causes.
 	Loss func(Loss)
+	// LossAt is like Loss, and also receives the end of the commit record.
+	LossAt func(Loss, pg.LSN)
 	// Extract replaces redo.Plain and redo.Extract. Verification uses it to inject faults.
 	Extract func(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error
 	// BatchBytes is the amount of WAL after which Drain commits. The default is 4 MiB.
@@ -143,7 +145,7 @@ func (p *Pipeline) load(store *chunk.Store) error {
 	}
 	p.progress.Noted = p.progress.NotedAfter()
 	p.tracker = notable.Resume(p.progress.Tracker, p.progress.Resume, pg.TransactionID(state.NextXID), p.w.Meta)
-	p.tracker.OnLoss = p.opts.Loss
+	p.tracker.OnLoss = p.reportLoss
 	return store.MetaAll(p.opts.Branch, redo.MetaOrigin, at, func(id [2]uint32, _ pg.LSN, value []byte) error {
 		if len(value) != 8 {
 			return fmt.Errorf("lineage %d: replication origin %d: value of %d bytes", p.opts.Branch, id[0], len(value))
@@ -240,6 +242,15 @@ func (p *Pipeline) commit(readable, position pg.LSN) error {
 		return p.opts.Committed()
 	}
 	return nil
+}
+
+func (p *Pipeline) reportLoss(l Loss) {
+	if p.opts.Loss != nil {
+		p.opts.Loss(l)
+	}
+	if p.opts.LossAt != nil {
+		p.opts.LossAt(l, p.end)
+	}
 }
 
 // Record writes the changes of one record. They become visible when Drain next commits. A record that redo cannot

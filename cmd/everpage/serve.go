@@ -14,12 +14,14 @@ import (
 
 	"everpage/backup/store"
 	"everpage/cluster/link"
+	"everpage/cmd/internal/routine"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 )
 
 func newServe(g *globals) *cobra.Command {
 	c := node.Defaults()
+	c.Routine = routine.Commits
 	var logLevel string
 	memory := int64(defaultMemory)
 	var key, keyFile, storeKeyFile, sql string

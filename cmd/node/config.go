@@ -8,6 +8,7 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"regexp"
@@ -18,6 +19,7 @@ import (
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
 	"everpage/cmd/internal/restorecmd"
+	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
@@ -79,6 +81,10 @@ type Config struct {
 	DroppedHour   time.Duration // for tests only: the length of an hour in the expiry of deleted histories
 	SegmentBlocks uint32        // for tests only: blocks in a chunk; fixed when Data is created
 	Logger        *slog.Logger  // nil means slog.Default()
+
+	// Routine returns the routine commits of a lineage from first to last, each by the end of its record. If it is nil, the
+	// node does not report everpage_unusual_destructive_transactions_total.
+	Routine func(ctx context.Context, pages *pageapi.Client, lineage uint32, first, last pg.LSN) (map[pg.LSN]bool, error)
 }
 
 var nameRE = regexp.MustCompile(`^[a-z0-9_]{1,24}$`)

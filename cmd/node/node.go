@@ -37,7 +37,8 @@ type node struct {
 	server  *rpc.Server
 	reads   *metrics.Reads
 	shared  shared
-	duties  duty.Board // of the default source, and of the node as a whole
+	judging chan struct{} // see accidents.Options.Turn
+	duties  duty.Board    // of the default source, and of the node as a whole
 }
 
 // Run runs a node until ctx is canceled or a fatal error occurs. It creates cfg.Data if necessary, and locks it. An
@@ -72,7 +73,7 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 	if err := refuseOld(cfg.Data); err != nil {
 		return err
 	}
-	n := &node{cfg: cfg, reads: metrics.NewReads(), duties: duty.Board{Log: cfg.Logger}}
+	n := &node{cfg: cfg, reads: metrics.NewReads(), judging: make(chan struct{}, 1), duties: duty.Board{Log: cfg.Logger}}
 	n.duties.Speedup, _ = strconv.Atoi(os.Getenv("EVERPAGE_TEST_SPEEDUP")) // 0, the real timers, unless a test sets it
 	if err := n.openKeys(ctx); err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
+	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/diskcache"
@@ -58,12 +59,13 @@ type source struct {
 	redoers  redoers
 	registry *objectstore.Registry // nil without an object store
 
-	follower *follow.Follower
-	named    *named.Keeper
-	trimmer  *diskcache.Trimmer // nil without an object store
-	cache    *diskcache.Cache   // nil without a disk budget
-	services *rpc.Services
-	parts    []func(context.Context) error
+	follower  *follow.Follower
+	accidents *accidents.Counter // see newAccidents
+	named     *named.Keeper
+	trimmer   *diskcache.Trimmer // nil without an object store
+	cache     *diskcache.Cache   // nil without a disk budget
+	services  *rpc.Services
+	parts     []func(context.Context) error
 }
 
 // openSource opens the page store of a source. The caller closes it.
@@ -118,6 +120,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		branches.Objects = s.backend.Objects
 	}
 	s.named = named.New(branches)
+	s.accidents = s.newAccidents()
 	if s.follower, err = s.newFollower(); err != nil {
 		return err
 	}
@@ -129,7 +132,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	})
 	objects := s.objectStore()
 	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log, Duties: s.duties}
-	s.parts = append(s.parts, s.follower.Run, s.follower.WatchDuties, s.named.Run, horizons.Run)
+	s.parts = append(s.parts, s.runFollower, s.follower.WatchDuties, s.named.Run, horizons.Run)
 	if objects != nil {
 		if err := objects.RefuseOutdated(ctx); err != nil {
 			return err
@@ -173,6 +176,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Store:       s.store,
 		Peers:       s.peers,
 		Follower:    s.follower,
+		Accidents:   s.accidents,
 		Named:       s.named,
 		Retention:   horizons,
 		Usage:       usage,
@@ -272,6 +276,9 @@ func (s *source) newFollower() (*follow.Follower, error) {
 	}
 	if cfg.DiskBudget > 0 {
 		opt.Room = func(ctx context.Context) (uint64, error) { return s.cache.Free(ctx) } // asked once both run
+	}
+	if s.accidents != nil {
+		opt.Loss = s.accidents.Add
 	}
 	return follow.New(opt)
 }

@@ -37,6 +37,7 @@ import (
 	"everpage/backup/archive"
 	"everpage/backup/store"
 	"everpage/chunk"
+	"everpage/chunk/ingest"
 	"everpage/cluster"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/host"
@@ -80,6 +81,9 @@ type Options struct {
 
 	Log    *slog.Logger
 	Duties *duty.Board
+
+	// Loss, if set, is called for each loss that Losses counts. It must not block.
+	Loss func(kind ingest.Loss, lineage uint32, commit pg.LSN)
 }
 
 // spoolKeep returns this source's share of SpoolKeep.
@@ -151,7 +155,7 @@ func New(opt Options) (*Follower, error) {
 	f.Attacher = &Attacher{env: e, control: f.control, status: f.status, slots: f.Slots, host: f.Host, current: f.Status}
 	f.Files = Files{env: e, spools: f.spools, current: f.Status}
 	f.imports = &imports{env: e, control: f.control, status: f.status, slots: f.Slots, spools: f.spools, announced: f.Config.Trigger}
-	f.ingester = &ingester{announce: f.imports.announce, unredone: unredone{log: e.log, types: map[string]*UnredoneType{}}}
+	f.ingester = &ingester{announce: f.imports.announce, onLoss: opt.Loss, unredone: unredone{log: e.log, types: map[string]*UnredoneType{}}}
 	f.tails = &tailKeeper{env: e, status: f.status, spools: f.spools, archiver: f.Archiver, imports: f.imports}
 	if _, err := stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
 		return nil, err

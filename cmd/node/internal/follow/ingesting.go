@@ -26,6 +26,7 @@ var errIngest = errors.New("could not ingest WAL")
 // ingester ingests the lineage that is being followed. Its statistics outlive each connection.
 type ingester struct {
 	announce func(context.Context, target) error // called when a base backup becomes consistent
+	onLoss   func(ingest.Loss, uint32, pg.LSN)   // Options.Loss
 	unredone unredone
 	records  atomic.Uint64
 	losses   [ingest.Losses]atomic.Uint64
@@ -78,7 +79,12 @@ func (in *ingester) run(ctx context.Context, w *lineageWAL, pending *pendingImpo
 func (in *ingester) ingest(ctx context.Context, w *lineageWAL, notify func()) error {
 	p, err := ingest.Open(w.store, ingest.Options{
 		Branch: w.st.Branch, Major: w.st.Major, Unredone: in.unredone.add, Sample: in.unredone.sample(ctx, w.store, w.st.Branch),
-		Loss: func(l ingest.Loss) { in.losses[l].Add(1) },
+		LossAt: func(l ingest.Loss, commit pg.LSN) {
+			if in.onLoss != nil {
+				in.onLoss(l, w.st.Branch, commit)
+			}
+			in.losses[l].Add(1)
+		},
 	})
 	if err != nil {
 		return err

@@ -49,6 +49,9 @@ var help = map[string]string{
 
 	"everpage_destructive_transactions_total": "Transactions of the primary that dropped, truncated or changed many rows, by kind, since the node started.",
 
+	"everpage_unusual_destructive_transactions_total": "Destructive transactions that were not found to be routine, by kind, since the node started.",
+	"everpage_unjudged_destructive_transactions":      "Destructive transactions that have not yet been compared with routine.",
+
 	"everpage_source_running":  "1 while a named source runs on this node; 0 while it starts, has stopped or does not respond.",
 	"everpage_source_hosts_up": "Nodes that host a named source and are reachable from this node. All nodes report it.",
 
@@ -108,7 +111,7 @@ func newCollector(home *rpc.Services) *collector {
 		switch name {
 		case "everpage_slot_retained_bytes", "everpage_slot_safe_bytes":
 			labels = []string{"slot"}
-		case "everpage_destructive_transactions_total":
+		case "everpage_destructive_transactions_total", "everpage_unusual_destructive_transactions_total":
 			labels = []string{"kind"}
 		case "everpage_backup_stalled_seconds":
 			labels = []string{"stage"}
@@ -200,6 +203,12 @@ func (c *collector) scrapeSource(services *rpc.Services) *scrape {
 	parts := services.Parts()
 	s := &scrape{collector: c, source: parts.Cluster.State().Source.Name}
 	s.following(parts.Follower)
+	if parts.Accidents != nil {
+		s.gauge("everpage_unjudged_destructive_transactions", float64(parts.Accidents.Pending()))
+		for kind, n := range parts.Accidents.Counts() {
+			s.add("everpage_unusual_destructive_transactions_total", prometheus.CounterValue, float64(n), kind)
+		}
+	}
 	var lag uint64
 	if standby := parts.Latest.Standby(); standby != nil {
 		lag = standby.Lag()

@@ -12,6 +12,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/diskcache"
@@ -42,6 +43,7 @@ type Options struct {
 	Journal   *clocks.Journal
 	Peers     *peer.Peers
 	Follower  *follow.Follower
+	Accidents *accidents.Counter // nil: routine is not told apart
 	Latest    *latest.Waiter
 	Named     *named.Keeper
 	Retention *retention.Retention
