@@ -190,7 +190,7 @@ func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *
 		if flags, err = outline.Flags(ctx); err != nil {
 			return nil, nil, err
 		}
-	case e.Worst <= episode.Redefine && e.Modified < MinRows && len(i.objects.Redefined) > 0:
+	case e.Doubtful() && len(i.objects.Redefined) > 0:
 		flags = []string{revertDefinitions}
 	}
 	obstacle, err := outline.Obstacle(ctx)

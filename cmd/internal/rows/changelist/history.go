@@ -141,6 +141,9 @@ func (h *history) addRates(ctx context.Context, p *episode.Period, from, to pg.L
 	}
 	lastWrite := func(s pageapi.WriteSeries) pg.LSN { return s.Buckets[len(s.Buckets)-1].End }
 	slices.SortStableFunc(rates.Series, func(a, b pageapi.WriteSeries) int { return cmp.Compare(lastWrite(b), lastWrite(a)) })
+	if p.Undone, err = h.undoneJobs(ctx, from, to); err != nil {
+		return err
+	}
 	p.Width = rates.Width
 	p.Rates = map[episode.Activity][]episode.Bucket{}
 	h.lookups = 0
@@ -159,6 +162,23 @@ func (h *history) addRates(ctx context.Context, p *episode.Period, from, to pg.L
 		}
 	}
 	return nil
+}
+
+// undoneJobs returns the extents of the jobs whose undos commit in (from, to].
+func (h *history) undoneJobs(ctx context.Context, from, to pg.LSN) (jobs []episode.Bucket, _ error) {
+	const minJob = 30
+	for _, m := range h.marks.All {
+		if !m.Standing || len(m.Undoes) < minJob || m.End <= from || m.End > to {
+			continue
+		}
+		first, last := m.Undoes[0], m.Undoes[len(m.Undoes)-1]
+		commits, err := h.Source.Pages.CommitsOf(ctx, pageapi.Position{Branch: h.list.Branch, LSN: m.End}, []pg.TransactionID{first, last})
+		if err != nil && !isUnreadable(err) {
+			return nil, err
+		}
+		jobs = append(jobs, episode.Bucket{Start: commits[first].Start, End: commits[last].End})
+	}
+	return jobs, nil
 }
 
 // effectOn names a file that was written at an LSN. Most files are in the catalogs that were opened last.

@@ -151,7 +151,7 @@ func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Inciden
 	if i.Selection, err = SelectionOf(ctx, f.Source.Pages, &rowchange.Set{Branch: f.list.Branch, Transactions: i.members}); err != nil {
 		return nil, err
 	}
-	if i.Kind == "run" && i.Selection.Episode != "" { // in JSON, a run has always had a span
+	if i.Kind == "run" && i.Selection.Episode != "" && e.Counts[e.Run.Activity] >= e.Count { // for programs that know no codes
 		code := i.Selection.Episode
 		i.Selection = f.spanOf(episode.Run{Activity: e.Run.Activity, Bucket: e.Bucket})
 		i.Selection.Episode = code
@@ -177,7 +177,7 @@ func (i *Incident) includes(commit pg.LSN) bool {
 
 // isHarmless reports whether the outline has cleared DDL that might have replaced a definition, such as a GRANT.
 func (i *Incident) isHarmless() bool {
-	if i.Kind != "change" || i.objects == nil || (i.episode.Worst != episode.DropMinor && i.episode.Worst != episode.Redefine) {
+	if i.objects == nil || !i.episode.Doubtful() {
 		return false
 	}
 	return len(objects.Labels(i.objects.Destroyed))+len(i.objects.Revoked)+len(i.objects.Redefined) == 0
@@ -221,6 +221,9 @@ func (f *findings) caveats(e *episode.Episode) (notes []string) {
 	case e.Normal >= 0.05, e.Estimated:
 		notes = append(notes, "routine transactions look like its small ones, so the selection may be inexact; check its rows")
 	}
+	if e.Loose && !e.Load {
+		notes = append(notes, "only their times connect these transactions; if some were intended, select the others by --xid")
+	}
 	if len(e.LeftOut) > 0 {
 		var names []string
 		for _, a := range e.LeftOut {
@@ -248,7 +251,7 @@ func (f *findings) caveats(e *episode.Episode) (notes []string) {
 func (i *Incident) noteNeighbors(all []*Incident) {
 	var near []string
 	for _, o := range all {
-		if o != i && o.Database == i.Database && !o.settled() && o.episode.Distance(i.episode.Bucket) <= 5*time.Minute {
+		if o != i && o.Database == i.Database && !o.settled() && o.episode.Distance(i.episode.Bucket) <= episode.Nearby {
 			near = append(near, o.Selection.String())
 		}
 	}

@@ -71,6 +71,11 @@ func (t *Transaction) shape() *episode.Transaction {
 		if e.Object == "database" {
 			effect.Object = e.Database
 		}
+		// To drop partitions or one column routinely is no precedent for the table, or for another column.
+		if n := t.relations[effect.Object]; n != nil && n.Partition {
+			effect.Family = "partitions of " + effect.Family
+		}
+		effect.Family += e.ColumnList()
 		s.Effects = append(s.Effects, effect)
 	}
 	for _, c := range t.Tables {

@@ -23,6 +23,7 @@ type Episode struct {
 	Known     bool       // the database's routine is known
 	Job       bool       // it has many transactions alike
 	Cut       bool       // the job may have begun before the span
+	Loose     bool       // its steps are too far apart to show that one program ran them
 	Estimated bool       // routine transactions of the same shape surround it
 	Normal    float64    // the estimated number of routine transactions among the members
 	LeftOut   []Activity // of nearby transactions that may belong to it
@@ -33,6 +34,7 @@ type Episode struct {
 // What losses weigh, in rows.
 const (
 	minorWeight      = 1
+	loadWeight       = 50
 	definitionWeight = 100
 	tableWeight      = 1000 // at least
 	databaseWeight   = 1e12
@@ -42,6 +44,11 @@ const (
 func compareEpisodes(a, b *Episode) int {
 	magnitude := func(e *Episode) float64 { return math.Floor(math.Log10(e.Weight * 1.0001)) }
 	return cmp.Or(cmp.Compare(a.Members[0].Standing, b.Members[0].Standing), cmp.Compare(magnitude(b), magnitude(a)), cmp.Compare(b.End, a.End))
+}
+
+// Doubtful reports whether only the catalogs can tell if the episode destroyed anything.
+func (e *Episode) Doubtful() bool {
+	return (e.Worst == DropMinor || e.Worst == Redefine) && e.Modified < MassRows && !e.Load
 }
 
 func (e *Episode) addMember(t *Transaction) {
@@ -56,7 +63,11 @@ func (e *Episode) addMember(t *Transaction) {
 func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 	e := &Episode{Database: c.steps[0].database(), Counts: map[Activity]int64{}, Known: c.known}
 	s := scale{finder: f, Episode: e, dropped: map[string]bool{}, filled: map[string]int64{}}
-	for _, d := range steps {
+	for i, d := range steps {
+		s.stepwise = s.stepwise || !d.has(func(v Verb) bool { return v != Insert })
+		if i > 0 && !(d.job && steps[i-1].job) && d.began.Sub(steps[i-1].Time) > shortPause {
+			e.Loose = true
+		}
 		e.addMember(d.Transaction)
 		e.Job = e.Job || d.job
 		e.Cut = e.Cut || d.cut
@@ -77,7 +88,7 @@ func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 	}
 	e.Load = s.isLoad()
 	if e.Load {
-		e.Weight = max(e.Weight, definitionWeight)
+		e.Weight = max(e.Weight, loadWeight)
 	}
 	if e.Job && f.fills(e.Bucket, len(steps)) { // only the shortness of the history keeps it from being routine
 		e.Weight = min(e.Weight, minorWeight)
@@ -93,6 +104,7 @@ type scale struct {
 	filled    map[string]int64 // the rows inserted into each object that the episode has created
 	rows      float64          // the weight of the modified rows
 	inDamaged bool             // it modified the table that the user named
+	stepwise  bool             // a step only inserted
 	migration bool             // a migration tool recorded it
 }
 
@@ -135,13 +147,14 @@ func (s *scale) weighRows(e Effect) {
 	s.Modified += e.Rows
 	s.inDamaged = s.inDamaged || s.damaged[e.Family]
 	if e.Verb == Delete && s.levels[e.Activity] > 0 && e.Rows >= MassRows {
-		s.rows += float64(e.Rows) / 10 // the application deletes such rows all the time
+		s.rows += float64(e.Rows) / 20 // the application deletes such rows all the time
 	} else {
 		s.rows += float64(e.Rows)
 	}
 }
 
-// isLoad is false for a single new table, which is a copy or a report, and for the tables that a migration fills.
+// isLoad is false for a few tables that were created with their rows, which are copies or reports,
+// and for the tables that a migration fills.
 func (s *scale) isLoad() bool {
 	var tables, rows int64
 	replaces := s.Worst == DropDatabase
@@ -152,7 +165,7 @@ func (s *scale) isLoad() bool {
 			replaces = replaces || s.dropped[object]
 		}
 	}
-	return rows >= MassRows && !s.migration && (replaces || (s.Known && tables > 1 && s.Worst < Retype))
+	return rows >= MassRows && !s.migration && (replaces || (s.Known && (tables > 3 || (tables > 1 && s.stepwise)) && s.Worst < Retype))
 }
 
 // noteHiddenBatches reports where routine has the activity of a job's large transactions during the job.

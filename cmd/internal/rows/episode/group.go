@@ -125,8 +125,8 @@ func modified(t *Transaction) (rows int64) {
 // cut returns the steps of a role, with those that complete them.
 //
 // Work before the first harm, such as a safety copy, is never included. What is added later is included if it replaces
-// what was lost. Other additions are included only in a known database, and small ones only while the harm goes on:
-// afterwards they are more likely the application's reaction.
+// what was lost. Other additions are included only in a known database, and rows only while the harm goes on:
+// afterwards they are more likely other work, or the application's reaction.
 func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 	first := slices.Index(roles, wanted)
 	if first < 0 {
@@ -151,7 +151,7 @@ func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 			lastRound := i == last+1 && c.steps[last].job
 			include = i < last || lastRound || (replaces && f.levels[d.run.Activity] == 0)
 		default:
-			include = c.known || (replaces && roles[i] == additive)
+			include = (c.known && (i < last || d.has(Verb.isDDL))) || (replaces && (c.known || roles[i] == additive))
 		}
 		if !include {
 			continue
@@ -174,7 +174,7 @@ func (f *finder) episodes(wanted func(*Transaction) bool) (found []*Episode) {
 		if c.known {
 			// A dump's leading steps are additive, and its harm is that it adds rows.
 			whole := f.newEpisode(c, c.steps)
-			if e.Weight <= definitionWeight && whole.Load {
+			if (e.Weight == 0 || e.Doubtful()) && whole.Load {
 				e = whole
 			}
 			if e.Weight == 0 && whole.inserted >= MassRows {
@@ -193,5 +193,9 @@ func (f *finder) episodes(wanted func(*Transaction) bool) (found []*Episode) {
 		found = slices.DeleteFunc(found, func(e *Episode) bool { return !slices.ContainsFunc(e.Members, wanted) })
 	}
 	slices.SortFunc(found, compareEpisodes)
-	return found[:min(len(found), maxEpisodes)]
+	kept := map[bool]int{} // harmless DDL must not displace a loss
+	return slices.DeleteFunc(found, func(e *Episode) bool {
+		kept[e.Doubtful()]++
+		return kept[e.Doubtful()] > maxEpisodes
+	})
 }

@@ -131,10 +131,11 @@ func (b Bucket) includes(t *Transaction) bool { return b.Start < t.End && t.End 
 
 // Period is what nodes have recorded of a part of the history.
 type Period struct {
-	From  time.Time
-	Notes []*Transaction        // those whose rows are counted
-	Rates map[Activity][]Bucket // the others
-	Width time.Duration         // of the buckets
+	From   time.Time
+	Notes  []*Transaction        // those whose rows are counted
+	Rates  map[Activity][]Bucket // the others
+	Width  time.Duration         // of the buckets
+	Undone []Bucket              // the extents of the jobs that its undos reverted
 }
 
 // History is the past of one lineage.

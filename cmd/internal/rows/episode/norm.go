@@ -19,6 +19,7 @@ type norm struct {
 	levels  map[Activity]float64         // of small
 	traffic map[string]series            // the small writes of each database
 	load    map[string]map[int64]float64 // of each database; see grid.bursts
+	undone  []Bucket
 
 	counted map[Activity][]sized
 	judged  map[sizeClass]series // a cache of departures
@@ -58,6 +59,7 @@ func newNorm(s *Search, periods []*Period) *norm {
 	n.width = max(min(n.length(), day)/Intervals, 100*time.Millisecond)
 	for _, p := range periods {
 		n.width = max(n.width, p.Width)
+		n.undone = append(n.undone, p.Undone...)
 		for a, buckets := range p.Rates {
 			n.small[a] = append(n.small[a], buckets...)
 		}
@@ -106,8 +108,19 @@ func (n *norm) shrinks(a Activity) bool {
 	return a.Verb == Delete && n.small[a.with(Insert)].total().Count < n.small[a].total().Count/2
 }
 
-// measureLoad finds the intervals in which most steady insertions of a database were above their levels. More users
-// cause more of every activity, which is no departure.
+// steady returns the activities that have a level, the highest first.
+func (n *norm) steady() (list []Activity) {
+	for a, level := range n.levels {
+		if level > 0 {
+			list = append(list, a)
+		}
+	}
+	slices.SortFunc(list, func(a, b Activity) int { return cmp.Or(cmp.Compare(n.levels[b], n.levels[a]), compareActivities(a, b)) })
+	return list
+}
+
+// measureLoad finds the intervals in which most of a database's three busiest insertions were above their levels. More
+// users cause more of every activity, which is no departure.
 func (n *norm) measureLoad() {
 	type cell struct {
 		database string
@@ -115,8 +128,9 @@ func (n *norm) measureLoad() {
 	}
 	factors := map[cell][]float64{}
 	gauges := map[string]int{}
-	for a, level := range n.levels {
-		if a.Verb != Insert || level < 1 {
+	for _, a := range n.steady() {
+		level := n.levels[a]
+		if a.Verb != Insert || level < 1 || gauges[a.Database] == 3 {
 			continue
 		}
 		gauges[a.Database]++
@@ -194,7 +208,8 @@ func (n *norm) departuresLike(e Effect) series {
 		}
 	}
 	s := n.series(buckets)
-	n.judged[class] = n.departures(e.Verb, n.bursts(s, n.level(s, true), n.load[e.Database]), n.since)
+	large := class.least >= MassRows/2 // or else many of its precedents were too small to be counted
+	n.judged[class] = n.departures(n.bursts(s, n.level(s, true), n.load[e.Database]), n.since, precedentsNeeded(e.Verb, large))
 	if len(n.judged[class]) == 0 && n.length() < shortHistory {
 		n.judged[class] = series{s.total()}
 	}
@@ -204,7 +219,11 @@ func (n *norm) departuresLike(e Effect) series {
 // smallDepartures judges the small transactions of an activity.
 func (n *norm) smallDepartures(a Activity) series {
 	s := n.small[a]
-	found := n.departures(a.Verb, n.bursts(s, n.levels[a], n.load[a.Database]), n.since)
+	bursts := n.bursts(s, n.levels[a], n.load[a.Database])
+	for i, b := range bursts {
+		bursts[i].undone = slices.ContainsFunc(n.undone, func(u Bucket) bool { return u.Start < b.End && b.Start < u.End })
+	}
+	found := n.departures(bursts, n.since, precedentsNeeded(a.Verb, false))
 	if len(found) == 0 && n.shrinks(a) && n.length() < shortHistory {
 		n.levels[a] = 0
 		return series{s.total()}

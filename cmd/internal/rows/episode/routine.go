@@ -112,7 +112,8 @@ func (g grid) level(s series, suspect bool) float64 {
 type burst struct {
 	Bucket
 	excess   float64 // transactions
-	distinct bool    // chance does not explain it
+	undone   bool
+	distinct bool // chance does not explain it
 }
 
 // bursts divides what exceeds a level. load has the intervals in which all traffic was higher, with the factor.
@@ -148,27 +149,53 @@ func daysApart(a, b Bucket) bool {
 	return a.Distance(b) <= 20*time.Minute || (a.First.Sub(b.First).Abs()-time.Hour).Abs() <= 5*time.Minute
 }
 
-// scheduled reports whether a burst repeats one of another day. A single transaction explains only the one that is
-// closest to its time.
+// scheduled reports whether a burst repeats those of other days. One match among many irregular bursts is chance, and a single
+// transaction explains only the one that is closest to its time.
 func scheduled(b Bucket, alike series) bool {
-	return slices.ContainsFunc(alike, func(o Bucket) bool {
-		if !daysApart(b, o) {
-			return false
-		}
+	matches := 0
+	for _, o := range alike {
 		due := o.First.Add(b.First.Sub(o.First).Round(day))
 		isCloser := func(rival Bucket) bool { return rival.First.Sub(due).Abs() < b.First.Sub(due).Abs() }
-		return o.Count > 1 || !slices.ContainsFunc(alike, isCloser)
-	})
+		if daysApart(b, o) && (o.Count > 1 || !slices.ContainsFunc(alike, isCloser)) {
+			matches++
+		}
+	}
+	return matches >= 2 || (matches == 1 && len(alike) <= 3)
 }
 
-// recurs reports whether a burst is routine, given all bursts of its series. It is if one that is not much smaller ran at
-// the same time on another day, or if several did at any times. A nightly job is no precedent for the afternoon, nor is an
-// occasional new definition for the next one.
-func (g grid) recurs(verb Verb, b burst, all []burst) bool {
+// periodic reports whether a burst and two others are equally spaced.
+func periodic(b Bucket, others series) bool {
+	for i := 1; i < len(others); i++ {
+		times := []time.Time{others[i-1].First, others[i].First, b.First}
+		slices.SortFunc(times, time.Time.Compare)
+		period := times[1].Sub(times[0])
+		if (times[2].Sub(times[1]) - period).Abs() <= min(period/20, 5*time.Minute) {
+			return true
+		}
+	}
+	return false
+}
+
+// precedentsNeeded returns how many irregular bursts make another one routine. The more it would hide, the more it takes.
+func precedentsNeeded(verb Verb, large bool) int {
+	switch {
+	case verb == Redefine: // most such objects share a family
+		return 50
+	case verb.isDDL() && verb.harms():
+		return 8
+	case large && verb.harms():
+		return 4
+	}
+	return 2
+}
+
+// recurs reports whether a burst is routine, given all bursts of its series. It is if those that are not much smaller ran by
+// its schedule, or often enough at any times. A nightly job is no precedent for the afternoon.
+func (g grid) recurs(b burst, all []burst, needed int) bool {
 	var alike series
 	recent := 0
 	for _, o := range all {
-		if o.Start == b.Start || o.excess*similarity < b.excess {
+		if o.Start == b.Start || o.undone || o.excess*similarity < b.excess {
 			continue
 		}
 		alike = append(alike, o.Bucket)
@@ -176,25 +203,25 @@ func (g grid) recurs(verb Verb, b burst, all []burst) bool {
 			recent++
 		}
 	}
-	if scheduled(b.Bucket, alike) {
-		return true
-	}
 	precedents := alike
 	if recent < 3 {
-		precedents = slices.DeleteFunc(slices.Clone(alike), func(o Bucket) bool {
-			return verb == Redefine || slices.ContainsFunc(alike, func(p Bucket) bool { return daysApart(o, p) })
-		})
+		precedents = slices.DeleteFunc(slices.Clone(alike), func(o Bucket) bool { return scheduled(o, alike) })
 	}
 	// The other parts of an interrupted job are no precedents, unless the job has always run.
-	whole := append(precedents, b.Bucket).total()
+	whole := precedents.total()
+	whole.add(b.Bucket)
 	distant := len(slices.DeleteFunc(slices.Clone(precedents), func(o Bucket) bool { return o.Distance(b.Bucket) < 2*maxJobPause }))
-	return (distant >= 2 && whole.duration() >= recurringFor) || g.fills(whole, len(precedents)+1)
+	if whole.duration() >= recurringFor && (distant >= needed || (distant >= 2 && periodic(b.Bucket, precedents))) {
+		return true
+	}
+	always := whole.duration() < recurringFor && g.fills(whole, len(precedents)+1)
+	return always || scheduled(b.Bucket, alike)
 }
 
 // departures returns the bursts since a time that do not recur, joined across the pauses of a job.
-func (g grid) departures(verb Verb, all []burst, since time.Time) (found series) {
+func (g grid) departures(all []burst, since time.Time, precedents int) (found series) {
 	for _, b := range all {
-		if !b.distinct || b.Last.Before(since) || g.recurs(verb, b, all) {
+		if !b.distinct || b.Last.Before(since) || g.recurs(b, all, precedents) {
 			continue
 		}
 		if last := len(found) - 1; last >= 0 && found[last].Distance(b.Bucket) <= maxJobPause {

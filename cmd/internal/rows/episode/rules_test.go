@@ -61,13 +61,37 @@ func TestRules(t *testing.T) {
 		"a job whose steps have very different sizes": func(w *world) {
 			for n := range int64(30) {
 				share := (n+1)*7%30 + 1
-				w.bad(noon+time.Duration(n)*15*second, does(Update, "log", 4000/share/share))
+				w.bad(noon+time.Duration(n)*25*second, does(Update, "log", 4000/share/share))
 			}
 		},
 		"short loops over three tables": func(w *world) {
 			for n := range time.Duration(120) {
 				w.bad(noon+n*200*ms, does(Update, []string{"a", "b", "c"}[n/40], 1))
 			}
+		},
+		"a mass update after two unrelated ones": func(w *world) {
+			w.commit(noon-7*hour, does(Update, "prices", 500))
+			w.commit(noon-2*hour, does(Update, "prices", 500))
+			w.bad(noon, does(Update, "prices", 1500))
+		},
+		"a definition at the hour of one of many deployments": func(w *world) {
+			w.every(29*hour, 12*hour, 6*day, does(Redefine, "pg_proc", 0))
+			w.bad(noon, does(Redefine, "pg_proc", 0))
+		},
+		"safety copies afterwards": func(w *world) {
+			w.bad(noon, does(Update, "prices", 500))
+			w.commit(noon+10*minute, does(Create, "a", 0), does(Insert, "a", 500))
+			w.commit(noon+10*minute+second, does(Create, "b", 0), does(Insert, "b", 500))
+		},
+		"an import afterwards": func(w *world) {
+			w.bad(noon, mass)
+			w.commit(noon+20*second, does(Insert, "orders", 150))
+		},
+		"a faulty daily job whose first run was undone": func(w *world) {
+			w.label = undone
+			w.every(ms, noon-day, noon-day+200*ms, does(Delete, "users", 1))
+			w.label = accident
+			w.every(ms, noon, noon+200*ms, does(Delete, "users", 1))
 		},
 		"another database": func(w *world) {
 			w.bad(noon, drop)

@@ -39,6 +39,9 @@ type Run struct {
 	Bucket
 }
 
+// Nearby is the time within which other losses may be parts of the same accident, although they are not selected.
+const Nearby = 5 * time.Minute
+
 // maxEpisodes bounds the cost of a search.
 const maxEpisodes = 16
 
@@ -175,16 +178,6 @@ func (f *finder) findBeginnings(ctx context.Context) error {
 	return nil
 }
 
-func (f *finder) steady() (list []Activity) {
-	for a, level := range f.levels {
-		if level > 0 {
-			list = append(list, a)
-		}
-	}
-	slices.SortFunc(list, func(a, b Activity) int { return cmp.Or(cmp.Compare(f.levels[b], f.levels[a]), compareActivities(a, b)) })
-	return list
-}
-
 // reportOtherRuns lists the runs that no episode has, and tells each episode of those close to it.
 func (f *finder) reportOtherRuns(result *Result) {
 	for _, r := range f.runs {
@@ -195,8 +188,12 @@ func (f *finder) reportOtherRuns(result *Result) {
 		if r.Count >= MassRows || (known && r.Count >= minListedRun) {
 			result.Runs = append(result.Runs, r)
 		}
+		reach := Nearby
+		if r.Verb == Insert {
+			reach = longPause
+		}
 		for _, e := range result.Episodes {
-			if known && !f.isRecord(r.Family) && e.Database == r.Database && e.Distance(r.Bucket) <= longPause {
+			if known && !f.isRecord(r.Family) && e.Database == r.Database && e.Distance(r.Bucket) <= reach {
 				e.LeftOut = append(e.LeftOut, r.Activity)
 			}
 		}

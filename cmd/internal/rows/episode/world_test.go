@@ -30,7 +30,7 @@ type commit struct {
 	label   string
 }
 
-const accident = "accident"
+const accident, undone = "accident", "undone"
 
 func newWorld(seed uint64, length time.Duration) *world {
 	return &world{Rand: rand.New(rand.NewPCG(seed, 0)), to: length}
@@ -90,6 +90,9 @@ func (w *world) Previous(context.Context) (*Period, error) {
 	end := w.position(w.unread)
 	for n := w.position(from); n < end; n++ {
 		t := w.transaction(n)
+		if w.commits[n].label == undone {
+			p.Undone = append(p.Undone, t.bucket())
+		}
 		if !isSmall(&t) {
 			p.Notes = append(p.Notes, new(t))
 			continue
