@@ -2,9 +2,7 @@ package pgtest
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"path/filepath"
 	"time"
 )
 
@@ -13,11 +11,11 @@ import (
 func (s *Server) ShiftClock(ctx context.Context, offset time.Duration) error {
 	s.clockEnv = nil
 	if offset != 0 {
-		found, _ := filepath.Glob("/usr/lib/*/faketime/libfaketime.so.1") // the pattern is valid
-		if len(found) == 0 {
-			return errors.New(`libfaketime is not installed: run "make servers"`)
+		preload, err := preloadFaketime()
+		if err != nil {
+			return err
 		}
-		s.clockEnv = []string{"LD_PRELOAD=" + found[0], fmt.Sprintf("FAKETIME=%+d", offset/time.Second), "DONT_FAKE_MONOTONIC=1"}
+		s.clockEnv = []string{preload, fmt.Sprintf("FAKETIME=%+d", offset/time.Second), "DONT_FAKE_MONOTONIC=1"}
 	}
 	return s.Restart(ctx)
 }

@@ -93,6 +93,15 @@ func TestRules(t *testing.T) {
 			w.label = accident
 			w.every(ms, noon, noon+200*ms, does(Delete, "users", 1))
 		},
+		"a rush of requests during a loop": func(w *world) {
+			for _, e := range []Effect{does(Insert, "jobs", 1), does(Insert, "orders", 1), does(Delete, "jobs", 1)} {
+				w.every(minute, 5*second, end, e)
+				w.every(20*ms, noon+ms, noon+500*ms, e)
+			}
+			for n := range time.Duration(25) {
+				w.bad(noon+n*20*ms, does(Delete, "stock", 200))
+			}
+		},
 		"another database": func(w *world) {
 			w.bad(noon, drop)
 			w.commit(noon+ms, Effect{Activity{"other", "t", Update}, "t", 200})

@@ -13,7 +13,7 @@ import (
 func (f *finder) separate(p *runPart) []*Transaction {
 	rate := f.usualRate(p.Run)
 	if p.loop != nil {
-		return p.alternating(rate)
+		return p.alternating(rate, f.rush(p.Run))
 	}
 	if rate == 0 || f.isRecord(p.Family) {
 		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return p.Distance(t.bucket()) > shortPause })
@@ -50,9 +50,9 @@ func (f *finder) separate(p *runPart) []*Transaction {
 	return members
 }
 
-// alternating returns the commits during a job, if they are far more than the usual rate and that around the job explain.
-// Those of a table in which the job has no large transactions must also keep step with it.
-func (p *runPart) alternating(rate float64) []*Transaction {
+// alternating returns the commits during a job, if they are far more than the usual rate, that around the job and a
+// rush explain. Those of a table in which the job has no large transactions must also keep step with it.
+func (p *runPart) alternating(rate, rush float64) []*Transaction {
 	job := p.loop
 	var during []*Transaction
 	var extent Bucket
@@ -69,12 +69,22 @@ func (p *runPart) alternating(rate float64) []*Transaction {
 	around := float64(len(p.commits)-len(during)) / (2 * readMargin).Seconds()
 	expected := max(rate, around) * (job.duration() + 2*job.pace()).Seconds()
 	inStep := extent.Count >= max(minJob, job.deletes/2) && extent.duration() >= job.duration()/2
-	if small == 0 || float64(small) < 10*expected || (job.counts[p.Activity] == 0 && !inStep) {
+	if small == 0 || float64(small) < 10*expected+3*rush || (job.counts[p.Activity] == 0 && !inStep) {
 		return nil
 	}
 	p.normal = expected / float64(small)
 	p.edges = true
 	return during
+}
+
+// rush returns the transactions that raised traffic added to the intervals of a run.
+func (f *finder) rush(r Run) (added float64) {
+	for _, b := range f.small[r.Activity] {
+		if b.Distance(r.Bucket) == 0 {
+			added += f.levels[r.Activity] * max(0, f.load[r.Database][f.interval(b)]-1)
+		}
+	}
+	return added
 }
 
 // usualRate returns the transactions per second that a run's activity has otherwise.
