@@ -17,7 +17,8 @@ func TestUndoOfWholeDatabasesInEachSituation(t *testing.T) {
 		"plain":    twinScene.testPlainDump, "strangers": twinScene.testLoadedStrangers, "partly": twinScene.testLoadUndoneInSteps,
 		"missing": twinScene.testMissingDatabase, "killed": twinScene.testKilledRebuild, "refused": twinScene.testRefusedRebuild,
 		"empty": twinScene.testEmptySuccessor, "migrated": twinScene.testMigratedSuccessor, "loaded": twinScene.testLoadedSuccessor,
-		"reused": twinScene.testKeysOfSuccessor,
+		"reused": twinScene.testKeysOfSuccessor, "adopted": twinScene.testEqualRowOfStranger, "extension": twinScene.testOlderExtension,
+		"views": twinScene.testViewOfReloadedView, "definitions": twinScene.testLoadedDefinitions,
 	}
 	for major, release := range map[int]string{14: "", 15: "", 16: "", 17: "17.10", 18: "18.4"} { // the builds that have pg_dump
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
@@ -148,4 +149,51 @@ func (s twinScene) testKeysOfSuccessor() {
 	s.wantConflicts(s.undo(7, xid, s.into()...).Conflicts, "users 1 "+later, "orders 1")
 	s.undo(0, xid, s.into("--skip-conflicts")...)
 	s.wantRows("orders", "(2,2,open) (3,3,open) (4,4,open)")
+}
+
+// The orders and items of the load equal the lost ones, but users 1 and 2 are others. Items 1 and 3 get remarks.
+func (s twinScene) testEqualRowOfStranger() {
+	const items = `; create table items (id int primary key, sale int references orders, part_of int references items);
+		create table remarks (item int references items); insert into items values (1, null, 4), (2, 2, null), (3, 3, null), (4, 1, null)`
+	s.commit("select" + items)
+	rows := strings.Replace(twinRows, "'u' || n", "case when n <= 2 then 'x' else 'u' end || n", 1)
+	xid := s.commit("drop schema public cascade; create schema public;" + twinSchema + rows + items)
+	s.commit("insert into remarks values (1), (3)")
+	s.wantOutput(7, " --trust-keys", xid, "--empty-new-tables")
+	s.undo(0, xid, s.into("--empty-new-tables", "--skip-conflicts")...)
+	s.wantRows("users", "(1,x1,0) (2,u2,0) (3,u3,0) (4,u4,0) (5,u5,0) (6,u6,0)")
+	s.wantRows("orders", "(1,1,open) (2,2,open) (3,3,open) (4,4,open)")
+	s.wantRows("items", "(1,,4) (2,2,) (3,3,) (4,1,)")
+}
+
+func (s twinScene) testOlderExtension() {
+	const note = "the version of extension citext is not restored: it was 1.4, and is 1."
+	s.commit("create extension citext version '1.4'")
+	s.wantOutput(0, note, s.commit("drop extension citext"))
+	s.commit("drop extension citext; create extension citext version '1.4'")
+	s.wantOutput(0, note, s.onServer("drop database {db} (force)"))
+}
+
+func (s twinScene) testViewOfReloadedView() {
+	s.commit("create view plain as table tally; create materialized view doubled as select count * 2 from plain")
+	xid := s.commit("drop schema public cascade; create schema public;" + twinSchema)
+	s.undo(0, xid, s.into("--empty-new-tables")...)
+	s.wantRows("doubled", "(4)")
+}
+
+func (s twinScene) testLoadedDefinitions() {
+	s.commit(`create table prices (id int primary key, n bigint not null constraint low check (n < 9)); create index by_n on prices (n desc);
+		insert into prices values (1, 1), (2, 2)`)
+	xid := s.commit(`drop table prices; create table prices (id int primary key, n int constraint low check (n < 5)); create index by_n on prices (n);
+		insert into prices values (1, 1)`)
+	r := s.node.Run(s.Context(), s.args(xid, s.into("--empty-new-tables")...)...)
+	out := r.Stdout + r.Stderr
+	for _, object := range []string{"type of column n", "nullability of column n", "constraint low", "index by_n"} {
+		if !strings.Contains(out, object+" of table public.prices is not restored") {
+			s.Errorf("no note names the %s", object)
+		}
+	}
+	if r.Code != 0 || strings.Count(out, "is not restored") != 4 {
+		s.Errorf("exit code %d:\n%s", r.Code, out)
+	}
 }

@@ -56,6 +56,7 @@ type piece struct {
 	validate         string // the statement that validates a foreign key, if it can be added as NOT VALID
 	bounds           string // of a partition: the arguments of attachWithRows
 	completion       string // of a column: the statement that gives it its type once it has values
+	populated        string // the qualified name of a materialized view that had rows
 	needs            []*piece
 	survives         bool // the relation or type that it was a part of still exists
 	selected         bool
@@ -300,6 +301,7 @@ func (r *Recovery) addDetails(ctx context.Context) error {
 			follow("NOT NULL", phaseColumns)
 		case "refresh":
 			follow("the rows", phaseRefresh).sql = refreshView(sql)
+			p.populated = sql
 		case "row security", "the value":
 			follow(row[0], phaseRest).inline = true
 		case "the replica identity":

@@ -57,6 +57,7 @@ type Schedule struct {
 	Restored      []string
 	Notes         []string
 	Seeded        []string          // restored extensions whose tables may keep their initial rows
+	Refreshed     []string          // the qualified names of the materialized views that After fills
 	Successors    []string          // objects that stand for destroyed ones
 	Unselected    []string          // objects that are not selected, or need one that is not
 	Irrecoverable map[string]string // the reasons, by object
@@ -111,6 +112,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 			result.Irrecoverable[p.label] = p.irrecoverable
 		case fate == fateCreated:
 			s.place(p)
+			s.recordRefresh(p)
 			if listed {
 				result.Restored = append(result.Restored, p.label)
 			}
@@ -134,6 +136,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 		"CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
 	result.Statements = s.raw
 	result.Notes = s.notes
+	result.Refreshed = s.refreshed
 	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
 	result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String() + checkAccess
 	return result, nil
@@ -146,6 +149,7 @@ type scheduler struct {
 	children   map[*piece][]*piece // by their parent
 	comments   map[*piece]string
 	notes      []string
+	refreshed  []string
 	statements [phases][]string
 	raw        []string
 }
@@ -216,6 +220,12 @@ func (s *scheduler) place(p *piece) {
 	if p.completion != "" {
 		s.phases[p] = max(in, phaseDefaults)
 		s.add(s.phases[p], "the type of "+p.label, p.completion, evaluated(p.kind, p.completion))
+	}
+}
+
+func (s *scheduler) recordRefresh(p *piece) {
+	if p.populated != "" {
+		s.refreshed = append(s.refreshed, p.populated)
 	}
 }
 

@@ -26,6 +26,7 @@ type restoration struct {
 	recovery *rescue.Recovery // nil if nothing was destroyed, and no access has to be checked
 	tables   map[*rowchange.Table]*observed
 	reverted []objects.Redefinition
+	traits   traits
 	large    largeObjects
 	diverged []LeftOut // the published tables that the undo cannot repair on subscribers
 
@@ -85,6 +86,9 @@ func (o *restoration) recover(ctx context.Context) (err error) {
 	err = p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
 		if !o.restores() {
 			o.recovery, err = rescue.RecoverAccess(ctx, conn, config.User, loss)
+			return err
+		}
+		if o.traits, err = p.readLostTraits(ctx, conn); err != nil {
 			return err
 		}
 		dumper, err := rescue.NewDumper(ctx, p.Bin, int(major), config, config.Database)

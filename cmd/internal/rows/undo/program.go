@@ -122,6 +122,9 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 	if p.before, p.after, err = p.objects.prepare(db.ctx, db.conn); err != nil {
 		return nil, err
 	}
+	if err := p.objects.compareTraits(db); err != nil {
+		return nil, err
+	}
 	if err := p.restoreProperties(db); err != nil {
 		return nil, err
 	}
@@ -361,18 +364,42 @@ func (p *Program) write() string {
 	return sql + sequences.Advance(tables, p.sequences) + ";\n" + sqlscript.UseFixedSettings + dropFunctions + p.mark(allOf(whole...))
 }
 
-// refreshViews refreshes the materialized views that the transactions refreshed. Policies may apply to their owners.
-func (p *Program) refreshViews() (sql string) {
+// refreshViews refreshes the materialized views that the transactions filled. The restored ones may read those, so they
+// are refreshed once more. Policies may apply to their owners.
+func (p *Program) refreshViews() string {
+	if len(p.refreshed) == 0 {
+		return ""
+	}
+	var oids []string
 	for _, b := range p.refreshed {
-		sql += fmt.Sprintf(`FOR everpage_name IN SELECT oid::pg_catalog.regclass FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) '%d' LOOP
+		oids = append(oids, session.Literal(formatOID(b.table.OID)))
+	}
+	for _, name := range p.objects.schedule.Refreshed {
+		oids = append(oids, fmt.Sprintf(ifPopulated, equalsOperator, session.Literal(name)))
+	}
+	return fmt.Sprintf(refreshInOrder, equalsOperator, commas(oids...))
+}
+
+// ifPopulated yields no OID for a view whose restoration failed.
+const ifPopulated = "(SELECT oid FROM pg_catalog.pg_class WHERE relispopulated AND oid%spg_catalog.to_regclass(%s))"
+
+// refreshInOrder puts each view after those that it reads, also through plain views. Otherwise the oldest comes first,
+// since the catalogs do not record what a function reads.
+const refreshInOrder = `FOR everpage_name IN WITH RECURSIVE views AS (
+        SELECT oid FROM pg_catalog.pg_class WHERE oid%[1]sANY (ARRAY[%[2]s]::pg_catalog.oid[])
+    ), reads (reader, source) AS (
+        SELECT oid, oid FROM views
+        UNION SELECT reader, refobjid FROM reads JOIN pg_catalog.pg_rewrite r ON ev_class%[1]ssource AND ev_type%[1]s'1'
+            JOIN pg_catalog.pg_depend ON classid%[1]sr.tableoid AND objid%[1]sr.oid
+                AND refclassid%[1]s'pg_catalog.pg_class'::pg_catalog.regclass
+    ) SELECT reader::pg_catalog.regclass FROM reads JOIN views ON oid%[1]ssource
+    GROUP BY reads.reader ORDER BY pg_catalog.max(source), pg_catalog.count(*), 1
+LOOP
     SET LOCAL row_security = on;
     EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name);
     SET LOCAL row_security = off;
 END LOOP;
-`, b.table.OID)
-	}
-	return sql
-}
+`
 
 // dropFunctions drops the temporary functions. The end of the session would do so in another transaction with DDL.
 const dropFunctions = `FOR everpage_name IN SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = pg_my_temp_schema() AND proname ~ '^everpage_' LOOP

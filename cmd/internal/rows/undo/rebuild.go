@@ -216,6 +216,9 @@ func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ er
 			return err
 		}
 		oid = rows[0][0]
+		if err := b.compareExtensions(ctx, from, db.conn); err != nil {
+			return err
+		}
 		if err := db.exec("BEGIN;\n" + b.mark(false)); err != nil {
 			return err
 		}

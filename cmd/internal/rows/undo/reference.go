@@ -37,6 +37,7 @@ func (p *Plan) readReferences(ctx context.Context, until pageapi.Position, undos
 		}
 		found = append(found, list...)
 	}
+	found = slices.DeleteFunc(found, func(r *reference) bool { return r.batch == nil && r.dropped == "" })
 	byPeriod := map[mvcc.Range][]*reference{}
 	for _, r := range found {
 		for _, period := range p.tenurePeriods(r, until.LSN) {
@@ -120,9 +121,9 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 		if destroyed[objects.ID{Class: objects.Relations, OID: child}] == "" {
 			r.dropped = destroyed[objects.ID{Class: pgConstraint, OID: oid}]
 		}
-		if r.batch != nil || r.dropped != "" {
-			r.child, r.parent, list = table(child, columns), table(parent, key), append(list, r)
-		}
+		r.child = table(child, columns)
+		r.parent = table(parent, key)
+		list = append(list, r)
 	})
 	return list, catalogs.Err
 }

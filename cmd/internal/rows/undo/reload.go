@@ -21,6 +21,8 @@ import (
 //   - A lost row and an equal loaded one are no change, so later work on that row stays.
 //   - If they have the same key and agree in a second unique index, they are one row that was updated.
 //   - Any other lost row was deleted, and any other loaded row inserted, even under the same key.
+//
+// Equal references to different parents are not equal; see reloadparents.go.
 
 // reload is a table or partition tree and its successor.
 type reload struct {
@@ -72,42 +74,62 @@ func (s *spooler) addOrHold(ctx context.Context, c rowchange.Change) error {
 
 // addReloads follows the last call of addOrHold.
 func (s *spooler) addReloads(ctx context.Context) error {
+	var ordered []*reload
+	all := pairings{}
 	for _, oid := range slices.Sorted(maps.Keys(s.reloads)) {
 		if r := s.reloads[oid]; oid == r.loaded.oid {
-			if err := s.addReload(ctx, r); err != nil {
+			p, err := s.pair(ctx, r)
+			if err != nil {
 				return err
 			}
+			ordered = append(ordered, r)
+			all[r.lost.oid] = p
+		}
+	}
+	if err := s.separateStrangers(ctx, all); err != nil {
+		return err
+	}
+	for _, r := range ordered {
+		if err := s.addReload(ctx, r, all[r.lost.oid]); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (s *spooler) addReload(ctx context.Context, r *reload) error {
+// pair returns nil if the rows of the two tables cannot be paired.
+func (s *spooler) pair(ctx context.Context, r *reload) (_ *pairing, err error) {
 	layout := joinLayouts(r.lost.table, r.loaded.table)
 	if layout == nil {
-		return s.addUnpaired(ctx, r)
+		return nil, nil
 	}
 	p := &pairing{reload: r, jointLayout: layout, trustKeys: s.TrustKeys}
-	if s.objects.recordsIn(r.loaded.table) != objects.NoRecords {
-		// A migration tool has written its own records, unless they are an older copy.
-		older := true
-		err := p.each(func(c rowchange.Change) error {
-			older = older && c.Kind == rowchange.Delete
-			return nil
-		})
-		r.unproven = 0
-		if err != nil {
-			return err
-		}
-		if !older {
-			return s.addUnpaired(ctx, r)
-		}
-	}
-	var err error
 	if p.secondKeys, err = s.secondKeys(ctx, r.lost.table, layout); err != nil {
-		return err
+		return nil, err
 	}
-	r.layout = layout
+	if err := p.match(); err != nil {
+		return nil, err
+	}
+	if s.objects.recordsIn(r.loaded.table) == objects.NoRecords {
+		return p, nil
+	}
+	// A migration tool has written its own records, unless they are an older copy.
+	older := true
+	err = p.each(func(c rowchange.Change) error {
+		older = older && c.Kind == rowchange.Delete
+		return nil
+	})
+	if err != nil || !older {
+		return nil, err
+	}
+	return p, nil
+}
+
+func (s *spooler) addReload(ctx context.Context, r *reload, p *pairing) error {
+	if p == nil {
+		return s.addUnpaired(ctx, r)
+	}
+	r.layout = p.jointLayout
 	s.note("columns, constraints and indexes that the load created keep its definitions; missing ones return")
 	s.history.tracer.Paired = append(s.history.tracer.Paired, r.loaded.oid)
 	return p.each(func(c rowchange.Change) error { return s.add(ctx, c) })
@@ -132,7 +154,7 @@ func (p *Plan) refreshSuccessors() {
 			views = append(views, v)
 		}
 	}
-	slices.SortFunc(views, func(a, b *objects.Object) int { return cmp.Compare(a.OID, b.OID) }) // each is newer than what it reads
+	slices.SortFunc(views, func(a, b *objects.Object) int { return cmp.Compare(a.OID, b.OID) })
 	for _, v := range views {
 		if !p.selects(v.OID) {
 			p.leftOut = append(p.leftOut, LeftOut{Object: "the rows of " + v.Label, Reason: notSelected})
@@ -149,7 +171,10 @@ type pairing struct {
 	*jointLayout
 	secondKeys [][]int
 	trustKeys  bool
+	partners   []int // for each loaded row, the index of the lost one, or noPartner
 }
+
+const noPartner = -1
 
 type keyDigest [16]byte
 
@@ -159,6 +184,10 @@ func (p *pairing) identify(row [][]byte) keyDigest {
 	if len(columns) == 0 {
 		columns = p.shared
 	}
+	return digestColumns(row, columns)
+}
+
+func digestColumns(row [][]byte, columns []int) keyDigest {
 	var text []byte
 	for _, i := range columns {
 		text = spoolfile.AppendRecord(text, row[i:i+1])
@@ -167,8 +196,8 @@ func (p *pairing) identify(row [][]byte) keyDigest {
 	return keyDigest(sum[:])
 }
 
-// each passes on the changes in the joint layout.
-func (p *pairing) each(emit func(rowchange.Change) error) error {
+// match sets partners.
+func (p *pairing) match() error {
 	byKey := map[keyDigest][]int{}
 	err := p.lost.each(func(n int, c rowchange.Change) error {
 		if len(c.Steps) == 1 && c.Kind == rowchange.Delete {
@@ -180,29 +209,45 @@ func (p *pairing) each(emit func(rowchange.Change) error) error {
 	if err != nil {
 		return err
 	}
-	paired := make([]bool, p.lost.len())
-	err = p.loaded.each(func(_ int, c rowchange.Change) error {
-		loaded := p.convert(c)
+	p.partners = slices.Repeat([]int{noPartner}, p.loaded.len())
+	return p.loaded.each(func(n int, c rowchange.Change) error {
 		if len(c.Steps) > 1 || c.Kind != rowchange.Insert {
-			return emit(loaded)
+			return nil
 		}
-		key := p.identify(loaded.New)
+		loaded := p.arrange(c.Table, c.New)
+		key := p.identify(loaded)
 		candidates := byKey[key]
 		if len(candidates) == 0 {
-			return emit(loaded)
+			return nil
 		}
 		lost, err := p.lost.get(candidates[0])
 		if err != nil {
 			return err
 		}
-		lost = p.convert(lost)
-		if !p.sameRow(lost.Old, loaded.New) {
+		if !p.sameRow(p.arrange(lost.Table, lost.Old), loaded) {
 			p.unproven++
+			return nil
+		}
+		p.partners[n] = candidates[0]
+		byKey[key] = candidates[1:]
+		return nil
+	})
+}
+
+// each passes on the changes in the joint layout.
+func (p *pairing) each(emit func(rowchange.Change) error) error {
+	paired := make([]bool, p.lost.len())
+	err := p.loaded.each(func(n int, c rowchange.Change) error {
+		loaded := p.convert(c)
+		if p.partners[n] == noPartner {
 			return emit(loaded)
 		}
-		paired[candidates[0]] = true
-		byKey[key] = candidates[1:]
-		if update := asUpdate(lost, loaded); len(update.Steps[0].Changed) > 0 {
+		lost, err := p.lost.get(p.partners[n])
+		if err != nil {
+			return err
+		}
+		paired[p.partners[n]] = true
+		if update := asUpdate(p.convert(lost), loaded); len(update.Steps[0].Changed) > 0 {
 			return emit(update)
 		}
 		return nil
@@ -221,10 +266,13 @@ func (p *pairing) each(emit func(rowchange.Change) error) error {
 // sameRow reports whether a lost and a loaded row with the same key are versions of one row.
 func (p *pairing) sameRow(lost, loaded [][]byte) bool {
 	differs := func(i int) bool { return !rowout.Equal(lost[i], loaded[i]) }
-	agrees := func(key []int) bool {
-		return !slices.ContainsFunc(key, func(i int) bool { return lost[i] == nil || differs(i) })
-	}
+	agrees := func(key []int) bool { return agreeIn(key, lost, loaded) }
 	return p.trustKeys || !slices.ContainsFunc(p.shared, differs) || slices.ContainsFunc(p.secondKeys, agrees)
+}
+
+// agreeIn reports whether two rows have equal values, and no nulls, in some columns.
+func agreeIn(columns []int, a, b [][]byte) bool {
+	return !slices.ContainsFunc(columns, func(i int) bool { return a[i] == nil || !rowout.Equal(a[i], b[i]) })
 }
 
 // asUpdate combines the deletion and the insertion of one row.
