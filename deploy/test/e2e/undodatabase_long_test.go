@@ -18,7 +18,7 @@ func TestUndoOfWholeDatabasesInEachSituation(t *testing.T) {
 		"missing": twinScene.testMissingDatabase, "killed": twinScene.testKilledRebuild, "refused": twinScene.testRefusedRebuild,
 		"empty": twinScene.testEmptySuccessor, "migrated": twinScene.testMigratedSuccessor, "loaded": twinScene.testLoadedSuccessor,
 		"reused": twinScene.testKeysOfSuccessor, "adopted": twinScene.testEqualRowOfStranger, "extension": twinScene.testOlderExtension,
-		"views": twinScene.testViewOfReloadedView, "definitions": twinScene.testLoadedDefinitions,
+		"views": twinScene.testViewOfReloadedView, "hidden_views": twinScene.testViewBehindFunction, "definitions": twinScene.testLoadedDefinitions,
 	}
 	for major, release := range map[int]string{14: "", 15: "", 16: "", 17: "17.10", 18: "18.4"} { // the builds that have pg_dump
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
@@ -179,6 +179,18 @@ func (s twinScene) testViewOfReloadedView() {
 	xid := s.commit("drop schema public cascade; create schema public;" + twinSchema)
 	s.undo(0, xid, s.into("--empty-new-tables")...)
 	s.wantRows("doubled", "(4)")
+}
+
+// The older view reads the newer one inside a function, which the catalogs do not record.
+func (s twinScene) testViewBehindFunction() {
+	const schema = `create table base (id int primary key);
+		create function counted() returns bigint language plpgsql as 'begin return (table public.newer); end';
+		create materialized view older as select counted() with no data; create materialized view newer as select count(*) from base;
+		insert into base select generate_series(1, %d); refresh materialized view newer; refresh materialized view older`
+	s.commit(fmt.Sprintf(schema, 3))
+	xid := s.commit("drop function counted cascade; drop table base cascade;" + fmt.Sprintf(schema, 1))
+	s.undo(0, xid, s.into("--empty-new-tables")...)
+	s.wantRows("older", "(3)")
 }
 
 func (s twinScene) testLoadedDefinitions() {

@@ -136,7 +136,7 @@ var shares = []share{
 		slice: []string{"-undo-rounds=15"},
 	},
 	{
-		name: "undo-databases", suite: "rows", minutes: 4, covers: rowCode,
+		name: "undo-databases", suite: "rows", minutes: 5, covers: rowCode,
 		tests: []string{"TestUndoOfWholeDatabasesInEachSituation/$dumpMajor"},
 	},
 	{

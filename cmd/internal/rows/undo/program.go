@@ -383,22 +383,29 @@ func (p *Program) refreshViews() string {
 // ifPopulated yields no OID for a view whose restoration failed.
 const ifPopulated = "(SELECT oid FROM pg_catalog.pg_class WHERE relispopulated AND oid%spg_catalog.to_regclass(%s))"
 
-// refreshInOrder puts each view after those that it reads, also through plain views. Otherwise the oldest comes first,
-// since the catalogs do not record what a function reads.
-const refreshInOrder = `FOR everpage_name IN WITH RECURSIVE views AS (
-        SELECT oid FROM pg_catalog.pg_class WHERE oid%[1]sANY (ARRAY[%[2]s]::pg_catalog.oid[])
-    ), reads (reader, source) AS (
-        SELECT oid, oid FROM views
-        UNION SELECT reader, refobjid FROM reads JOIN pg_catalog.pg_rewrite r ON ev_class%[1]ssource AND ev_type%[1]s'1'
-            JOIN pg_catalog.pg_depend ON classid%[1]sr.tableoid AND objid%[1]sr.oid
-                AND refclassid%[1]s'pg_catalog.pg_class'::pg_catalog.regclass
-    ) SELECT reader::pg_catalog.regclass FROM reads JOIN views ON oid%[1]ssource
-    GROUP BY reads.reader ORDER BY pg_catalog.max(source), pg_catalog.count(*), 1
-LOOP
+// refreshInOrder refreshes each view after those that it reads. The catalogs do not record what a function reads, so it
+// empties all views first. One that reads an empty view fails, and is tried again in the next pass.
+const refreshInOrder = `DECLARE everpage_views pg_catalog.oid[] := ARRAY[%[2]s]::pg_catalog.oid[];
+BEGIN
+    FOR everpage_name IN SELECT oid::pg_catalog.regclass FROM pg_catalog.pg_class WHERE oid%[1]sANY (everpage_views) LOOP
+        EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name, ' WITH NO DATA');
+    END LOOP;
     SET LOCAL row_security = on;
-    EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name);
+    FOR everpage_pass IN REVERSE pg_catalog.cardinality(everpage_views)..1 LOOP
+        FOR everpage_name IN SELECT oid::pg_catalog.regclass FROM pg_catalog.pg_class
+            WHERE oid%[1]sANY (everpage_views) AND NOT relispopulated ORDER BY 1
+        LOOP
+            BEGIN
+                EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name);
+            EXCEPTION WHEN object_not_in_prerequisite_state THEN
+                IF everpage_pass%[1]s1 THEN
+                    RAISE;
+                END IF;
+            END;
+        END LOOP;
+    END LOOP;
     SET LOCAL row_security = off;
-END LOOP;
+END;
 `
 
 // dropFunctions drops the temporary functions. The end of the session would do so in another transaction with DDL.
