@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -42,7 +43,8 @@ func describeAll(ctx context.Context, c *pageapi.Client, branch uint32, notes *p
 			}
 		}
 		first = end
-		group.Go(func() error {
+		group.Go(func() (failure error) {
+			defer recoverTo(&failure)
 			r := &resolver{source: datadir.CatalogSource(c.Past(branch)), gaps: notes.Gaps}
 			for i := from; i < end; i++ {
 				t, err := r.describe(ctx, &notes.Transactions[i])
@@ -61,6 +63,13 @@ func describeAll(ctx context.Context, c *pageapi.Client, branch uint32, notes *p
 		})
 	}
 	return out, group.Wait()
+}
+
+// recoverTo turns a panic into an error. Nodes describe notes too, and one source's catalogs must not stop them.
+func recoverTo(err *error) {
+	if p := recover(); p != nil {
+		*err = fmt.Errorf("internal error while reading the catalogs: %v\n%s", p, debug.Stack())
+	}
 }
 
 // resolver turns notes into names and events. It takes the notes in commit order.
