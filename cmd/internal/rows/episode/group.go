@@ -139,8 +139,10 @@ func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 		}
 	}
 	replaced := map[string]bool{}
+	isReplaced := func(e Effect) bool { return replaced[e.Object] || replaced[e.Database] }
+	loading := slices.ContainsFunc(c.steps[first:], func(d departure) bool { return d.rows()-modified(d.Transaction) >= MassRows })
 	for i, d := range c.steps {
-		replaces := slices.ContainsFunc(d.Effects, func(e Effect) bool { return replaced[e.Object] || replaced[e.Database] })
+		replaces := slices.ContainsFunc(d.Effects, isReplaced)
 		var include bool
 		switch {
 		case i < first:
@@ -150,8 +152,10 @@ func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 		case d.run != nil:
 			lastRound := i == last+1 && c.steps[last].job
 			include = i < last || lastRound || (replaces && f.levels[d.run.Activity] == 0)
-		default:
-			include = (c.known && (i < last || d.has(Verb.isDDL))) || (replaces && (c.known || roles[i] == additive))
+		case c.known:
+			include = i < last || replaces || d.has(Verb.isDDL)
+		case replaces && roles[i] == additive:
+			include = loading || slices.ContainsFunc(d.Effects, func(e Effect) bool { return e.Verb == Create && isReplaced(e) })
 		}
 		if !include {
 			continue

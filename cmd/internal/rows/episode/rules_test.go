@@ -102,6 +102,15 @@ func TestRules(t *testing.T) {
 				w.bad(noon+n*20*ms, does(Delete, "stock", 200))
 			}
 		},
+		"a request that writes the table of a job's trigger": func(w *world) {
+			w.every(hour, second+ms, end, does(Update, "teams", 1))
+			w.label = accident
+			w.every(10*ms, noon, noon+2*second, does(Delete, "users", 1), does(Update, "teams", 1))
+		},
+		"maintenance in a database without history": func(w *world) {
+			w.bad(noon, Effect{Activity{"new", "t", Truncate}, "t", 0})
+			w.commit(noon+second, Effect{Activity{"new", "t", Alter}, "t", 0})
+		},
 		"another database": func(w *world) {
 			w.bad(noon, drop)
 			w.commit(noon+ms, Effect{Activity{"other", "t", Update}, "t", 200})

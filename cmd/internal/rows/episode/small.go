@@ -165,9 +165,21 @@ func (f *finder) addSmall(ctx context.Context, episodes []*Episode) error {
 	for i, d := range f.departed {
 		index[d.End] = i
 	}
+	// Deletes come first, then updates. A run that those mostly explain is the work of their triggers, and its rest is not.
+	slices.SortStableFunc(parts, func(a, b *runPart) int { return cmp.Compare(b.Verb, a.Verb) })
 	for _, p := range parts {
+		members := f.separate(p)
+		explained := 0
+		for _, t := range members {
+			if i, ok := index[t.End]; ok && f.departed[i].run != nil && f.departed[i].run.Verb > p.Verb {
+				explained++
+			}
+		}
+		if 3*explained > 2*len(members) {
+			continue
+		}
 		job := p.loop != nil || (p.Count >= minJob && !f.isRecord(p.Family))
-		for _, t := range f.separate(p) {
+		for _, t := range members {
 			if i, ok := index[t.End]; ok {
 				f.departed[i].job = f.departed[i].job || job
 				continue
