@@ -46,7 +46,7 @@ func TestDaysOfWork(t *testing.T) {
 	t.Logf("exact in %.1f %% of the accidents; good work alone in %.1f %% of all runs, and beside the accident in %.1f %%",
 		100*exact/accidents, 100*mistaken/all, 100*mixed/all)
 	if exact < 0.9*accidents-math.Sqrt(accidents)/2 || mistaken+mixed > 0.02*all+math.Sqrt(all)/4 { // the aims, with room for a small sample
-		t.Error("the suggestions have become worse")
+		t.Error("an aim is missed")
 	}
 }
 
