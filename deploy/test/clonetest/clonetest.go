@@ -247,7 +247,11 @@ func (r *run) losePower(ctx context.Context) error {
 	making.Go(func() { _, _ = r.clones.Create(creating, "b") })
 	time.Sleep(time.Duration(r.random.IntN(1500)) * time.Millisecond)
 	unsynced := filepath.Join(r.disk.dir, "unsynced")
-	if err := errors.Join(os.WriteFile(unsynced, []byte("lost"), 0o600), r.disk.cut()); err != nil {
+	if err := os.WriteFile(unsynced, []byte("lost"), 0o600); err != nil {
+		return err
+	}
+	acknowledged := r.ledger.Len()
+	if err := r.disk.cut(); err != nil {
 		return err
 	}
 	stop()
@@ -256,6 +260,9 @@ func (r *run) losePower(ctx context.Context) error {
 		return err
 	}
 	_ = r.clones.KillSupervisor() // it is waited for
+	if err := r.discardCommitsAfter(ctx, acknowledged); err != nil {
+		return err
+	}
 	if err := errors.Join(r.disk.unmount(ctx), r.disk.mount(ctx)); err != nil {
 		return err
 	}
@@ -282,5 +289,18 @@ func (r *run) losePower(ctx context.Context) error {
 			return fmt.Errorf("clone rm b, which was being made: %s", strings.TrimSpace(got.Stderr))
 		}
 	}
+	return nil
+}
+
+// discardCommitsAfter keeps the first n commits in the ledger, and restarts the clients. A machine without power
+// acknowledges nothing. Here the server outlives its disk for a moment, and ext4 can report success for an fdatasync
+// that overlaps its shutdown, although the data is lost.
+func (r *run) discardCommitsAfter(ctx context.Context, n int) error {
+	if err := r.load.end(); err != nil {
+		return err
+	}
+	r.result.Longest = max(r.result.Longest, r.load.longest)
+	r.ledger.DropLast(r.ledger.Len() - n)
+	r.load = startLoad(ctx, r.uri, &r.ledger, r.random.Uint64())
 	return nil
 }
