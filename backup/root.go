@@ -26,8 +26,10 @@ const (
 	PointsRoot = 3
 	// SupersededRoot is the format of a root that lists superseded lineages of branches.
 	SupersededRoot = 4
+	// MountsRoot is the format of a root that lists the leases of mounts, which an older release would let expire.
+	MountsRoot = 5
 
-	rootFormat = SupersededRoot
+	rootFormat = MountsRoot
 )
 
 // Root is the starting point for recovering a source: everything that a new cluster needs to continue from the store
@@ -95,7 +97,15 @@ type Lease struct {
 	LSN           pg.LSN
 	Seconds       uint32
 	Holder, Owner string
-	History       bool `json:",omitempty"` // it keeps all history since its LSN, not only that moment
+	History       bool  `json:",omitempty"` // it keeps all history since its LSN, not only that moment
+	Mount         Mount `json:",omitzero"`
+}
+
+// Mount is the part of a lease that only a mount has: see command.Mount.
+type Mount struct {
+	ID, Role   string
+	NextBranch uint32 `json:",omitempty"`
+	NextLSN    pg.LSN `json:",omitempty"`
 }
 
 // Keep is the part of the retention policy that is independent of the horizon: see command.Keep.

@@ -133,6 +133,9 @@ type Target struct {
 	// AwaitReplay makes the call fail with a [*ReplayError] while the target may lie in WAL that a node or the archive
 	// has, but that is not readable yet. CatchUp implies it for main.
 	AwaitReplay bool
+	// RequireLatest makes a call with CatchUp fail if the primary does not respond, and neither does a node that may
+	// have later commits.
+	RequireLatest bool
 }
 
 // Resolution is a target's LSN.

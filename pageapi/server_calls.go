@@ -184,6 +184,7 @@ func (s *Server) ResolveTarget(ctx context.Context, req *pb.ResolveTargetRequest
 		return nil, toGRPC(err)
 	}
 	t.AwaitReplay = req.AwaitReplay
+	t.RequireLatest = req.RequireLatest
 	t.CatchUp = time.Duration(req.CatchUpMs) * time.Millisecond
 	r, err := s.pages.Resolve(ctx, t)
 	if err != nil {

@@ -176,10 +176,14 @@ type PutNamedBranch struct {
 	FromNumber uint32 `json:",omitempty"` // the number that From must still have
 	Replaces   uint32 `json:",omitempty"` // the number that a branch which is reset or restored has had
 	Quota      int    `json:",omitempty"` // of restricted branches that Owner may have
+	Force      bool   `json:",omitempty"` // even if a mount loses its pages; requires fsm.OperationsFormat
 }
 
 // DropNamedBranch deletes a branch, and all superseded lineages that are no longer needed.
-type DropNamedBranch struct{ Branch uint32 }
+type DropNamedBranch struct {
+	Branch uint32
+	Force  bool `json:",omitempty"` // even if a mount loses its pages; requires fsm.OperationsFormat
+}
 
 // StartEpoch gives a sleeping branch a server. Its Base is filled in.
 type StartEpoch struct {

@@ -36,7 +36,8 @@ type AddSource struct {
 
 // RemoveSource marks a detached source as removed, or undoes that. It is deleted after DroppedHours.
 type RemoveSource struct {
-	Undo bool `json:",omitempty"`
+	Undo  bool `json:",omitempty"`
+	Force bool `json:",omitempty"` // even if a mount loses its pages; requires fsm.OperationsFormat
 }
 
 // ForgetSource records that the objects of a removed source are deleted. Its name is then free again.

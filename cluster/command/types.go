@@ -79,6 +79,9 @@ const (
 	kindRecordRoots
 	kindExpireLineage
 	kindForgetLineage
+	kindPutMount
+	kindSetMountBackup
+	kindAgeMounts
 )
 
 // known are all commands, once each.
@@ -92,7 +95,7 @@ var known = []Command{
 	&SetHost{}, &RemoveHost{}, &SetLead{}, &SetStandbys{}, &SetSize{},
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
 	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
-	&ExpireLineage{}, &ForgetLineage{},
+	&ExpireLineage{}, &ForgetLineage{}, &PutMount{}, &SetMountBackup{}, &AgeMounts{},
 }
 
 // types are the known commands by kind.
@@ -195,6 +198,7 @@ type BeginHistory struct {
 type DropHistory struct {
 	Branch uint32
 	Undo   bool `json:",omitempty"`
+	Force  bool `json:",omitempty"` // even if a mount loses its pages; requires fsm.OperationsFormat
 }
 
 // AgeDropped records another hour of leader uptime. Deletions become final after more than DroppedHours such hours.

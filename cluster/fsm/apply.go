@@ -132,6 +132,14 @@ func (s *State) apply(c command.Command) (any, error) {
 			return slices.Contains(c.Leases, l.Number) && (c.Before == 0 || l.Renewed < c.Before)
 		})
 		return nil, nil
+	case *command.PutMount:
+		return nil, putMount(s, c)
+	case *command.SetMountBackup:
+		setMountBackup(s, c)
+		return nil, nil
+	case *command.AgeMounts:
+		ageMounts(s, c)
+		return nil, nil
 	case *command.AddPoint:
 		return nil, s.addPoint(c.Point)
 	case *command.RemovePoint:
@@ -176,9 +184,9 @@ func (s *State) apply(c command.Command) (any, error) {
 	case *command.SetHost, *command.RemoveHost, *command.SetLead, *command.SetStandbys, *command.SetSize:
 		return nil, applyToHosts(s, c)
 	case *command.PutNamedBranch:
-		return nil, putNamed(s, c)
+		return nil, keepingMounts(s, c.Force, func() error { return putNamed(s, c) })
 	case *command.DropNamedBranch:
-		return nil, dropNamed(s, c)
+		return nil, keepingMounts(s, c.Force, func() error { return dropNamed(s, c) })
 	case *command.StartEpoch:
 		return nil, startEpoch(s, c)
 	case *command.FenceEpoch:

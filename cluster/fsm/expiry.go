@@ -28,7 +28,7 @@ func Forgettable(s *State, branch uint32) bool {
 	if b == nil || main == nil || !s.Horizon(branch).Expired || b.Timeline > main.Timeline {
 		return false
 	}
-	leased := slices.ContainsFunc(s.Leases, func(l Lease) bool { return l.Branch == branch })
+	leased := slices.ContainsFunc(s.Leases, func(l Lease) bool { return l.On(branch) })
 	return !leased && len(s.Pins(branch)) == 0 && len(s.Offspring(branch)) == 1
 }
 

@@ -169,6 +169,8 @@ func (s *State) dropHistory(c *command.DropHistory) error {
 		return refuse(`lineage %d is the attached branch or one of its ancestors; run "everpage detach" first`, c.Branch)
 	} else if err := refuseNeeded(s, func(b uint32) bool { return slices.Contains(marked, b) }); err != nil {
 		return refuse("cannot drop lineage %d, because %v", c.Branch, err)
+	} else if err := RefuseMounted(s.Leases, func(l Lease) bool { return !c.Force && slices.ContainsFunc(marked, l.On) }); err != nil {
+		return err
 	}
 	s.several()
 	for i := range s.Branches {

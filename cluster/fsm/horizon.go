@@ -138,7 +138,8 @@ func (s *State) Applicable(h Horizon) pg.LSN {
 func (s *State) OldestLease(branch uint32) pg.LSN {
 	var oldest pg.LSN
 	for _, l := range s.Leases {
-		if !l.Moment && s.Keeper(l.Branch, l.LSN) == branch && (oldest == 0 || l.LSN < oldest) {
+		holds := (!l.Moment && s.Keeper(l.Branch, l.LSN) == branch) || MountHolds(s, l, branch)
+		if holds && (oldest == 0 || l.LSN < oldest) {
 			oldest = l.LSN
 		}
 	}
@@ -148,12 +149,7 @@ func (s *State) OldestLease(branch uint32) pg.LSN {
 // Pins returns the sorted LSNs of the leases, kept points and branches whose versions a lineage stores. Below the
 // horizon, a new pin must coincide with an existing one, so the set there only shrinks.
 func (s *State) Pins(branch uint32) []pg.LSN {
-	pins := s.Named.pins(branch)
-	for _, l := range s.Leases {
-		if s.Keeper(l.Branch, l.LSN) == branch {
-			pins = append(pins, l.LSN)
-		}
-	}
+	pins := append(s.Named.pins(branch), LeasePins(s, branch)...)
 	for _, p := range s.Points {
 		if p.Branch == branch {
 			pins = append(pins, p.LSN)
@@ -161,6 +157,18 @@ func (s *State) Pins(branch uint32) []pg.LSN {
 	}
 	slices.Sort(pins)
 	return slices.Compact(pins)
+}
+
+// LeasePins returns those of a lineage's pins that belong to leases.
+func LeasePins(s *State, branch uint32) (pins []pg.LSN) {
+	for _, l := range s.Leases {
+		for _, at := range l.Positions() {
+			if s.Keeper(at.Branch, at.LSN) == branch {
+				pins = append(pins, at.LSN)
+			}
+		}
+	}
+	return pins
 }
 
 // LeastFormat returns the format that a member must know. An older release would take a lease of one moment for one
@@ -201,7 +209,7 @@ func (s *State) lease(c *command.Lease) (any, error) {
 	if s.Lease(c.Number) != nil {
 		return nil, refuse("lease %d already exists", c.Number)
 	}
-	l := Lease{cmp.Or(c.Number, s.NextLease), c.Branch, c.LSN, c.Seconds, s.Index, c.Holder, c.Moment, c.Owner, c.ExpiresUS}
+	l := Lease{cmp.Or(c.Number, s.NextLease), c.Branch, c.LSN, c.Seconds, s.Index, c.Holder, c.Moment, c.Owner, c.ExpiresUS, Mount{}}
 	s.NextLease = max(s.NextLease, l.Number+1)
 	s.Leases = append(s.Leases, l)
 	return l.Number, nil

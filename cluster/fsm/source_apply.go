@@ -91,6 +91,9 @@ func (s *State) addSource(c *command.AddSource) error {
 }
 
 func (s *State) removeSource(c *command.RemoveSource) error {
+	if err := RefuseMounted(s.Leases, func(Lease) bool { return !c.Undo && !c.Force }); err != nil {
+		return err
+	}
 	switch {
 	case c.Undo:
 		s.Source.Removed = 0

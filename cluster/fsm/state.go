@@ -27,7 +27,7 @@ import (
 //   - 7: compressed images
 //   - 8: reclaiming the timelines of clones, kept points, multiple sources, and branches
 //   - 9: replication slots recorded by server, following standbys, superseded lineages, and older image layers
-//   - 10: the stamps of roots, the membership epoch, removed nodes, and expired lineages
+//   - 10: the stamps of roots, the membership epoch, removed nodes, expired lineages, and the leases of mounts
 const Format = OperationsFormat
 
 // OperationsFormat is the cluster format of release 0.5.
@@ -232,6 +232,8 @@ type Lease struct {
 	Moment    bool   `json:",omitempty"` // it needs its LSN only, so the horizon passes it
 	Owner     string `json:",omitempty"` // who may release it besides administrators; empty if unknown
 	ExpiresUS int64  `json:",omitempty"` // µs since 1970, for display only; 0 if unknown
+
+	Mount Mount `json:",omitzero"` // with it, 0 Seconds mean that the lease never expires
 }
 
 // Node finds a member by id.

@@ -32,6 +32,9 @@ type Resolver struct {
 	Quiet    bool      // omit the notes, except for an assumed time zone
 	// NoLeases is for a result that is only a hint. A span is still confirmed.
 	NoLeases bool
+	// RequireLatest is for the successor of a lost primary. A target at the end of main then fails, and does not merely
+	// warn, if a node that cannot be reached may have later commits.
+	RequireLatest bool
 
 	latest *Point // of main, once a node has waited for the primary
 }

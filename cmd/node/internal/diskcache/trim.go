@@ -328,11 +328,7 @@ func (t *Trimmer) trim(ctx context.Context, branch uint32, list []candidate, to 
 			break
 		}
 		s := t.opt.State()
-		for _, l := range s.Leases {
-			if s.Keeper(l.Branch, l.LSN) == branch {
-				batch.Pins = append(batch.Pins, l.LSN)
-			}
-		}
+		batch.Pins = append(batch.Pins, fsm.LeasePins(s, branch)...)
 		for _, b := range s.Named {
 			if b.Parent == branch {
 				batch.Pins = append(batch.Pins, b.Fork)

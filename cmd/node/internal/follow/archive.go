@@ -53,7 +53,8 @@ func (x *Archiver) register(st target, opt archive.Options) (_ *archive.Archiver
 	}
 }
 
-func (x *Archiver) statusOf(branch uint32) (st archive.Status, ok bool) {
+// StatusOf returns the state of a lineage's archiver, if it has one. It is current only on the leader.
+func (x *Archiver) StatusOf(branch uint32) (st archive.Status, ok bool) {
 	x.mu.Lock()
 	a := x.by[branch]
 	x.mu.Unlock()
@@ -65,7 +66,7 @@ func (x *Archiver) statusOf(branch uint32) (st archive.Status, ok bool) {
 
 // Status returns the state of archiving for the lineage that is being followed. ok is false if it has no archiver.
 func (x *Archiver) Status() (st archive.Status, ok bool) {
-	st, ok = x.statusOf(x.inUse())
+	st, ok = x.StatusOf(x.inUse())
 	if ok && !x.cluster.IsLeader() && !errors.Is(st.Err, archive.ErrDiverged) { // stale since this node was the leader
 		st.Durable, st.Gaps, st.Err = st.End, nil, nil
 	}
@@ -80,7 +81,7 @@ func (x *Archiver) End(branch uint32) pg.LSN {
 	if s.Horizon(branch).Expired {
 		return ^pg.LSN(0)
 	}
-	if st, ok := x.statusOf(branch); ok {
+	if st, ok := x.StatusOf(branch); ok {
 		return st.End
 	}
 	using := x.inUse()
@@ -89,7 +90,7 @@ func (x *Archiver) End(branch uint32) pg.LSN {
 	if using != 0 && s.Branch(branch) != nil && s.Branch(using) != nil && (abandoned || !s.SameHistory(branch, using)) {
 		return ^pg.LSN(0)
 	}
-	st, _ := x.statusOf(using)
+	st, _ := x.StatusOf(using)
 	return st.End
 }
 

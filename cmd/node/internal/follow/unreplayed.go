@@ -136,7 +136,7 @@ var ErrArchiveUnchecked = errors.New("the object store could not be checked for 
 func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Replay) {
 	s := f.cluster.State()
 	b := s.Branch(r.Branch)
-	archiving, _ := f.Archiver.statusOf(r.Branch)
+	archiving, _ := f.Archiver.StatusOf(r.Branch)
 	if b == nil || errors.Is(archiving.Err, archive.ErrDiverged) {
 		return
 	}

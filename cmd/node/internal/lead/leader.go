@@ -191,6 +191,9 @@ func (l *leader) expire(ctx context.Context, s *cluster.State) error {
 	var over []uint64
 	seen := map[uint64]leaseSeen{}
 	for _, lease := range s.Leases {
+		if lease.IsMount() && lease.Seconds == 0 {
+			continue
+		}
 		old, ok := l.leases[lease.Number]
 		if !ok || old.renewed != lease.Renewed {
 			old = leaseSeen{lease.Renewed, time.Now()}

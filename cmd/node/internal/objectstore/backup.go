@@ -62,6 +62,8 @@ type Options struct {
 type Archive interface {
 	// Status returns the state of archiving; ok is false while no archiver exists.
 	Status() (st archive.Status, ok bool)
+	// StatusOf is Status for the archiver of any lineage, on the leader.
+	StatusOf(branch uint32) (st archive.Status, ok bool)
 	// End returns the end of a lineage's WAL in the object store.
 	End(branch uint32) pg.LSN
 	// Hurry archives the received WAL without waiting for the next interval.
@@ -155,6 +157,7 @@ func (o *Objects) Run(ctx context.Context) error {
 	g.Go(func() error { return o.Uploader.Run(ctx) })
 	g.Go(func() error { return o.Restorer.Run(ctx) })
 	g.Go(func() error { return o.runNamed(ctx) })
+	g.Go(func() error { return o.runMounts(ctx) })
 	g.Go(func() error { return o.runRepairs(ctx) })
 	g.Go(func() error { return o.collect(ctx) })
 	g.Go(func() error { return o.watchDuties(ctx) })
@@ -291,15 +294,10 @@ func (o *Objects) root() (backup.Root, bool) {
 		r.Horizons[h.Branch] = h.Applied
 	}
 	for _, l := range s.Leases {
-		r.Leases = append(r.Leases, backup.Lease{
-			Number:  l.Number,
-			Branch:  l.Branch,
-			LSN:     l.LSN,
-			Seconds: l.Seconds,
-			Holder:  l.Holder,
-			Owner:   l.Owner,
-			History: !l.Moment,
-		})
+		r.Leases = append(r.Leases, leaseRecord(l))
+		if l.IsMount() {
+			r.Format = backup.MountsRoot
+		}
 	}
 	for _, p := range s.Points {
 		r.Points = append(r.Points, backup.Point(p))

@@ -9,7 +9,7 @@ import (
 
 // sameLease ignores renewals.
 func sameLease(a, b fsm.Lease) bool {
-	return a.Number == b.Number && a.Seconds == b.Seconds && a.Moment == b.Moment
+	return leaseRecord(a) == leaseRecord(b)
 }
 
 // sameKept reports whether two states keep the same history.

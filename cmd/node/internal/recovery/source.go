@@ -81,7 +81,7 @@ func (n *source) from(ctx context.Context, root *backup.Root) (err error) {
 	}
 	if root.Removed && n.Cluster.State().InUse() {
 		n.Log.Warn(fmt.Sprintf(`the source was removed; its data is deleted in 24 hours unless "everpage source rm %s --undo" restores it`, n.Cluster.State().SourceName()))
-		_, err = n.Cluster.Propose(ctx, &command.RemoveSource{})
+		_, err = n.Cluster.Propose(ctx, &command.RemoveSource{Force: true})
 	}
 	return err
 }
@@ -181,7 +181,7 @@ func (n *source) recoverRetention(ctx context.Context, root *backup.Root) error 
 func (n *source) recoverDeleted(ctx context.Context, lines []backup.BranchRecord) error {
 	for _, l := range lines {
 		if l.Deleted {
-			if _, err := n.Cluster.Propose(ctx, &command.DropHistory{Branch: l.Branch}); err != nil {
+			if _, err := n.Cluster.Propose(ctx, &command.DropHistory{Branch: l.Branch, Force: true}); err != nil {
 				return err
 			}
 		}
@@ -199,22 +199,8 @@ func systemOf(l backup.BranchRecord) *command.System {
 
 // recoverHorizon has the new cluster agree on where history begins, on how long it is kept, on the leases of clones and on the kept points.
 func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uint32) error {
-	for _, l := range root.Leases { // first, since they may lie below the horizon
-		_, err := n.Cluster.Propose(ctx, &command.Lease{
-			Number:    l.Number,
-			Branch:    l.Branch,
-			LSN:       l.LSN,
-			Seconds:   l.Seconds,
-			Holder:    l.Holder,
-			Owner:     l.Owner,
-			Moment:    !l.History,
-			ExpiresUS: time.Now().Add(time.Duration(l.Seconds) * time.Second).UnixMicro(),
-		})
-		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
-			n.Log.Warn("could not recover a lease", "holder", l.Holder, "lsn", l.LSN, "reason", err)
-		} else if err != nil {
-			return err
-		}
+	if err := n.recoverLeases(ctx, root); err != nil {
+		return err
 	}
 	if err := n.skipLeaseNumbers(ctx, main); err != nil {
 		return err
@@ -252,7 +238,7 @@ func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uin
 			return err
 		}
 	}
-	return nil
+	return n.recoverMountHistory(ctx, root)
 }
 
 // recoverExpiry marks a lineage that had expired. If that is refused, reads of its pruned pages still fail.

@@ -130,7 +130,7 @@ func Keepers(s *cluster.State, branch uint32) string {
 		keepers = append(keepers, fmt.Sprintf("%d kept points", len(points)))
 	}
 	for _, l := range s.Leases {
-		if l.Branch == branch || s.Keeper(l.Branch, l.LSN) == branch {
+		if l.On(branch) || s.Keeper(l.Branch, l.LSN) == branch {
 			keepers = append(keepers, describeLease(l))
 		}
 	}

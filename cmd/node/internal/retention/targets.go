@@ -156,7 +156,11 @@ func (r *Retention) retained(s *cluster.State, branch uint32, newest time.Time) 
 // hold lowers a target to what is needed or not yet safe elsewhere.
 func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[string]map[uint32]pg.LSN, gone func(id string) time.Duration) {
 	if l := holdingLease(s, b); l != nil {
-		t.lower(l.LSN, heldByLease, describeLease(*l)+", which requires "+l.LSN.String())
+		kind := heldByLease
+		if l.IsMount() { // it holds history only for a limited time
+			kind = heldOnPurpose
+		}
+		t.lower(l.LSN, kind, describeLease(*l)+", which requires "+l.LSN.String())
 	}
 	// The record that awaits a repair may be in an ancestor.
 	if _, isAncestor := s.MainLeft(b.Number); isAncestor || b.Number == s.Main {
@@ -191,11 +195,12 @@ func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[s
 // holdingLease returns the oldest lease that needs a lineage's history, or nil. It may start in an ancestor.
 func holdingLease(s *cluster.State, b fsm.Branch) (oldest *fsm.Lease) {
 	for i, l := range s.Leases {
-		if l.Moment || (oldest != nil && oldest.LSN <= l.LSN) {
+		if oldest != nil && oldest.LSN <= l.LSN {
 			continue
 		}
 		crosses := l.LSN <= b.Fork && slices.Contains(s.Offspring(b.Number), l.Branch)
-		if crosses || s.Keeper(l.Branch, l.LSN) == b.Number {
+		within := s.Keeper(l.Branch, l.LSN) == b.Number
+		if (!l.Moment && (crosses || within)) || fsm.MountHolds(s, l, b.Number) {
 			oldest = &s.Leases[i]
 		}
 	}

@@ -92,7 +92,7 @@ func (a *admin) DropHistory(ctx context.Context, r *pb.DropHistoryRequest) (*pb.
 	if !a.n.cluster.State().AllKnow(fsm.SeveralFormat) {
 		return nil, status.Error(codes.FailedPrecondition, "cannot delete history until all nodes run a release that supports it")
 	}
-	_, err := a.n.cluster.Propose(ctx, &command.DropHistory{Branch: r.Branch, Undo: r.Undo})
+	_, err := a.n.cluster.Propose(ctx, &command.DropHistory{Branch: r.Branch, Undo: r.Undo, Force: fsm.Forced(a.n.cluster.State(), r.Force)})
 	return &pb.DropHistoryResponse{}, adminError(err)
 }
 
@@ -118,7 +118,11 @@ func adminError(err error) error {
 
 func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	resp := a.n.clusterStatus(ctx)
-	addLeases(resp, a.n.cluster.State(), time.Now())
+	s := a.n.cluster.State()
+	addLeases(resp, s, time.Now())
+	for i, l := range s.Leases {
+		resp.Leases[i].Mount = a.n.MountStatus(s, l)
+	}
 	return resp, nil
 }
 

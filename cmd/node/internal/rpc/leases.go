@@ -39,6 +39,9 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 			}
 			return lease, pageapi.Errorf(pageapi.OutOfWindow, "lease %d has expired or was released", lease.ID)
 		}
+		if err := checkUnmounted(held, d); err != nil {
+			return lease, err
+		}
 		var err error
 		if d, lease.Moment, err = allowed(who, held, d, lease.Moment); err != nil {
 			return lease, err

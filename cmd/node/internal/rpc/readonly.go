@@ -15,6 +15,10 @@ func (s *Server) checkReadOnly(c *call) error {
 	if !s.hosted.get("").services.objects.ReadOnly() || c.allowedReadOnly() {
 		return nil
 	}
+	if c.method == pb.AdminService_ReportMount_FullMethodName {
+		return status.Errorf(codes.InvalidArgument, "%v, so it cannot keep the pages of a mount from being deleted; "+
+			"omit --mount and --disk, or use the cluster that owns the object store", objectstore.ErrReadOnly)
+	}
 	return status.Errorf(codes.FailedPrecondition, "%v, and serves only reads, clones and restores that are not in place; "+
 		"use the cluster that owns the object store, or if that is lost, start a node with --recover alone on an empty data directory",
 		objectstore.ErrReadOnly)
@@ -28,7 +32,7 @@ func (c *call) allowedReadOnly() bool {
 		return request.LeaseSeconds == 0
 	case *pb.IssueCertificateRequest, *pb.RevokeCertificateRequest, *pb.ReportProofRequest, *pb.ConfirmKeyCopyRequest:
 		return true
-	case *pb.JoinRequest:
+	case *pb.JoinRequest, *pb.ReportMountRequest, *pb.ReleaseMountRequest, *pb.CheckMountRequest:
 		return false
 	}
 	if strings.HasPrefix(c.method, "/"+pb.BranchService_ServiceDesc.ServiceName) { // it would acknowledge commits

@@ -33,6 +33,9 @@ func (a *admin) RemoveSource(ctx context.Context, req *pb.RemoveSourceRequest) (
 	if err := fsm.RefuseRemoval(s); err != nil { // before the caller detaches the primary
 		return nil, adminError(err)
 	}
+	if err := fsm.RefuseMounted(s.Leases, func(fsm.Lease) bool { return !req.Undo && !req.Force }); err != nil {
+		return nil, adminError(err)
+	}
 	resp := &pb.RemoveSourceResponse{Leases: uint32(len(s.Leases)), Removed: source.Removed > 0}
 	if s.Follow.Conninfo != "" {
 		resp.Primary = s.Follow.Primary
@@ -44,7 +47,7 @@ func (a *admin) RemoveSource(ctx context.Context, req *pb.RemoveSourceRequest) (
 	if req.DryRun {
 		return resp, nil
 	}
-	if _, err := a.n.cluster.Source(source.ID).Propose(ctx, &command.RemoveSource{Undo: req.Undo}); err != nil {
+	if _, err := a.n.cluster.Source(source.ID).Propose(ctx, &command.RemoveSource{Undo: req.Undo, Force: fsm.Forced(whole, req.Force)}); err != nil {
 		return nil, adminError(err)
 	}
 	if n := a.n.opt.Server.hosted.get(source.ID).services; n != nil {

@@ -646,6 +646,7 @@ type DropHistoryRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
 	Undo          bool                   `protobuf:"varint,2,opt,name=undo,proto3" json:"undo,omitempty"`
+	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // even if a mount loses its pages
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -690,6 +691,13 @@ func (x *DropHistoryRequest) GetBranch() uint32 {
 func (x *DropHistoryRequest) GetUndo() bool {
 	if x != nil {
 		return x.Undo
+	}
+	return false
+}
+
+func (x *DropHistoryRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -1039,6 +1047,7 @@ type LeaseStatus struct {
 	Owner         string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`                            // empty: not known
 	Moment        bool                   `protobuf:"varint,6,opt,name=moment,proto3" json:"moment,omitempty"`                         // retains only its LSN, not later history
 	ExpiresUs     int64                  `protobuf:"fixed64,7,opt,name=expires_us,json=expiresUs,proto3" json:"expires_us,omitempty"` // as in LeaseLsnResponse; 0: not known
+	Mount         *MountStatus           `protobuf:"bytes,8,opt,name=mount,proto3" json:"mount,omitempty"`                            // only for the lease of a mount
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1122,6 +1131,446 @@ func (x *LeaseStatus) GetExpiresUs() int64 {
 	return 0
 }
 
+func (x *LeaseStatus) GetMount() *MountStatus {
+	if x != nil {
+		return x.Mount
+	}
+	return nil
+}
+
+type MountReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Role          string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"` // primary, standby, copy or branch
+	NextBranch    uint32                 `protobuf:"varint,2,opt,name=next_branch,json=nextBranch,proto3" json:"next_branch,omitempty"`
+	NextLsn       uint64                 `protobuf:"varint,3,opt,name=next_lsn,json=nextLsn,proto3" json:"next_lsn,omitempty"`             // a later position that is pinned too; 0: none
+	RemoteBytes   int64                  `protobuf:"varint,4,opt,name=remote_bytes,json=remoteBytes,proto3" json:"remote_bytes,omitempty"` // of the pages that only the nodes have
+	TotalBytes    int64                  `protobuf:"varint,5,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`    // of all pages at its creation; 0: not reported since a recovery
+	UsedBytes     int64                  `protobuf:"varint,6,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	LimitBytes    int64                  `protobuf:"varint,7,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"` // 0: it has no size limit
+	Problem       string                 `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`                          // a lasting failure, with its remedy
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountReport) Reset() {
+	*x = MountReport{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountReport) ProtoMessage() {}
+
+func (x *MountReport) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountReport.ProtoReflect.Descriptor instead.
+func (*MountReport) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *MountReport) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *MountReport) GetNextBranch() uint32 {
+	if x != nil {
+		return x.NextBranch
+	}
+	return 0
+}
+
+func (x *MountReport) GetNextLsn() uint64 {
+	if x != nil {
+		return x.NextLsn
+	}
+	return 0
+}
+
+func (x *MountReport) GetRemoteBytes() int64 {
+	if x != nil {
+		return x.RemoteBytes
+	}
+	return 0
+}
+
+func (x *MountReport) GetTotalBytes() int64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+func (x *MountReport) GetUsedBytes() int64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *MountReport) GetLimitBytes() int64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+func (x *MountReport) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+type MountStatus struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Report          *MountReport           `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
+	SilentSeconds   float64                `protobuf:"fixed64,2,opt,name=silent_seconds,json=silentSeconds,proto3" json:"silent_seconds,omitempty"` // since that report
+	History         string                 `protobuf:"bytes,3,opt,name=history,proto3" json:"history,omitempty"`                                    // after its position: held, released or lost; empty if it needs none
+	Unstored        string                 `protobuf:"bytes,4,opt,name=unstored,proto3" json:"unstored,omitempty"`                                  // as in MountResponse
+	UnstoredSeconds float64                `protobuf:"fixed64,5,opt,name=unstored_seconds,json=unstoredSeconds,proto3" json:"unstored_seconds,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *MountStatus) Reset() {
+	*x = MountStatus{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountStatus) ProtoMessage() {}
+
+func (x *MountStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountStatus.ProtoReflect.Descriptor instead.
+func (*MountStatus) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *MountStatus) GetReport() *MountReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+func (x *MountStatus) GetSilentSeconds() float64 {
+	if x != nil {
+		return x.SilentSeconds
+	}
+	return 0
+}
+
+func (x *MountStatus) GetHistory() string {
+	if x != nil {
+		return x.History
+	}
+	return ""
+}
+
+func (x *MountStatus) GetUnstored() string {
+	if x != nil {
+		return x.Unstored
+	}
+	return ""
+}
+
+func (x *MountStatus) GetUnstoredSeconds() float64 {
+	if x != nil {
+		return x.UnstoredSeconds
+	}
+	return 0
+}
+
+type ReportMountRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // random; whoever knows it can move and release the lease
+	Holder        string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`
+	Branch        uint32                 `protobuf:"varint,3,opt,name=branch,proto3" json:"branch,omitempty"`
+	Lsn           uint64                 `protobuf:"varint,4,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	History       bool                   `protobuf:"varint,5,opt,name=history,proto3" json:"history,omitempty"` // it also needs the history after lsn
+	Seconds       uint32                 `protobuf:"varint,6,opt,name=seconds,proto3" json:"seconds,omitempty"` // until the lease ends without another report; 0: never
+	Report        *MountReport           `protobuf:"bytes,7,opt,name=report,proto3" json:"report,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportMountRequest) Reset() {
+	*x = ReportMountRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportMountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportMountRequest) ProtoMessage() {}
+
+func (x *ReportMountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportMountRequest.ProtoReflect.Descriptor instead.
+func (*ReportMountRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ReportMountRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ReportMountRequest) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *ReportMountRequest) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *ReportMountRequest) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+func (x *ReportMountRequest) GetHistory() bool {
+	if x != nil {
+		return x.History
+	}
+	return false
+}
+
+func (x *ReportMountRequest) GetSeconds() uint32 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *ReportMountRequest) GetReport() *MountReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+type ReleaseMountRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"` // in place of id: any lease, which its owner or an admin ends by force
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseMountRequest) Reset() {
+	*x = ReleaseMountRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseMountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseMountRequest) ProtoMessage() {}
+
+func (x *ReleaseMountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseMountRequest.ProtoReflect.Descriptor instead.
+func (*ReleaseMountRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ReleaseMountRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ReleaseMountRequest) GetLease() uint64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+type CheckMountRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Lsn           uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`   // of its last report
+	Wait          bool                   `protobuf:"varint,3,opt,name=wait,proto3" json:"wait,omitempty"` // for up to a second, while something is missing
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckMountRequest) Reset() {
+	*x = CheckMountRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckMountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckMountRequest) ProtoMessage() {}
+
+func (x *CheckMountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckMountRequest.ProtoReflect.Descriptor instead.
+func (*CheckMountRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *CheckMountRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *CheckMountRequest) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+func (x *CheckMountRequest) GetWait() bool {
+	if x != nil {
+		return x.Wait
+	}
+	return false
+}
+
+// Only CheckMount sets the fields.
+type MountResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NoStore       bool                   `protobuf:"varint,1,opt,name=no_store,json=noStore,proto3" json:"no_store,omitempty"`
+	Unstored      string                 `protobuf:"bytes,2,opt,name=unstored,proto3" json:"unstored,omitempty"` // what the object store lacks; empty: nothing
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountResponse) Reset() {
+	*x = MountResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountResponse) ProtoMessage() {}
+
+func (x *MountResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountResponse.ProtoReflect.Descriptor instead.
+func (*MountResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *MountResponse) GetNoStore() bool {
+	if x != nil {
+		return x.NoStore
+	}
+	return false
+}
+
+func (x *MountResponse) GetUnstored() string {
+	if x != nil {
+		return x.Unstored
+	}
+	return ""
+}
+
 type NodeStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1155,7 +1604,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1616,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1629,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -1387,7 +1836,7 @@ type FollowStatus struct {
 
 func (x *FollowStatus) Reset() {
 	*x = FollowStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1848,7 @@ func (x *FollowStatus) String() string {
 func (*FollowStatus) ProtoMessage() {}
 
 func (x *FollowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1861,7 @@ func (x *FollowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStatus.ProtoReflect.Descriptor instead.
 func (*FollowStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FollowStatus) GetState() string {
@@ -1575,7 +2024,7 @@ type StandbyStatus struct {
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +2036,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +2049,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StandbyStatus) GetWalSource() string {
@@ -1647,7 +2096,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +2108,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +2121,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RepairRequest) GetDryRun() bool {
@@ -1693,7 +2142,7 @@ type RepairResponse struct {
 
 func (x *RepairResponse) Reset() {
 	*x = RepairResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1705,7 +2154,7 @@ func (x *RepairResponse) String() string {
 func (*RepairResponse) ProtoMessage() {}
 
 func (x *RepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1718,7 +2167,7 @@ func (x *RepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairResponse.ProtoReflect.Descriptor instead.
 func (*RepairResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RepairResponse) GetFromLsn() uint64 {
@@ -1756,7 +2205,7 @@ type DamagedRelation struct {
 
 func (x *DamagedRelation) Reset() {
 	*x = DamagedRelation{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +2217,7 @@ func (x *DamagedRelation) String() string {
 func (*DamagedRelation) ProtoMessage() {}
 
 func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +2230,7 @@ func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRelation.ProtoReflect.Descriptor instead.
 func (*DamagedRelation) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DamagedRelation) GetPath() string {
@@ -1827,7 +2276,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +2288,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +2301,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 type InfoResponse struct {
@@ -1868,7 +2317,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +2329,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +2342,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *InfoResponse) GetCluster() string {
@@ -1948,7 +2397,7 @@ type Proof struct {
 
 func (x *Proof) Reset() {
 	*x = Proof{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +2409,7 @@ func (x *Proof) String() string {
 func (*Proof) ProtoMessage() {}
 
 func (x *Proof) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +2422,7 @@ func (x *Proof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proof.ProtoReflect.Descriptor instead.
 func (*Proof) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Proof) GetBeganUs() int64 {
@@ -2041,7 +2490,7 @@ type ReportProofRequest struct {
 
 func (x *ReportProofRequest) Reset() {
 	*x = ReportProofRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2502,7 @@ func (x *ReportProofRequest) String() string {
 func (*ReportProofRequest) ProtoMessage() {}
 
 func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2515,7 @@ func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofRequest.ProtoReflect.Descriptor instead.
 func (*ReportProofRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReportProofRequest) GetProof() *Proof {
@@ -2084,7 +2533,7 @@ type ReportProofResponse struct {
 
 func (x *ReportProofResponse) Reset() {
 	*x = ReportProofResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2545,7 @@ func (x *ReportProofResponse) String() string {
 func (*ReportProofResponse) ProtoMessage() {}
 
 func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2558,7 @@ func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofResponse.ProtoReflect.Descriptor instead.
 func (*ReportProofResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 type BranchInfo struct {
@@ -2151,7 +2600,7 @@ type BranchInfo struct {
 
 func (x *BranchInfo) Reset() {
 	*x = BranchInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2163,7 +2612,7 @@ func (x *BranchInfo) String() string {
 func (*BranchInfo) ProtoMessage() {}
 
 func (x *BranchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2176,7 +2625,7 @@ func (x *BranchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchInfo.ProtoReflect.Descriptor instead.
 func (*BranchInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BranchInfo) GetNumber() uint32 {
@@ -2407,7 +2856,7 @@ type RestorePoint struct {
 
 func (x *RestorePoint) Reset() {
 	*x = RestorePoint{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2868,7 @@ func (x *RestorePoint) String() string {
 func (*RestorePoint) ProtoMessage() {}
 
 func (x *RestorePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2881,7 @@ func (x *RestorePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePoint.ProtoReflect.Descriptor instead.
 func (*RestorePoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RestorePoint) GetName() []byte {
@@ -2467,7 +2916,7 @@ type LostCommit struct {
 
 func (x *LostCommit) Reset() {
 	*x = LostCommit{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2479,7 +2928,7 @@ func (x *LostCommit) String() string {
 func (*LostCommit) ProtoMessage() {}
 
 func (x *LostCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2492,7 +2941,7 @@ func (x *LostCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostCommit.ProtoReflect.Descriptor instead.
 func (*LostCommit) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LostCommit) GetXid() uint32 {
@@ -2524,7 +2973,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2985,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2998,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 type CheckResponse struct {
@@ -2564,7 +3013,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +3025,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +3038,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CheckResponse) GetViolation() string {
@@ -2635,7 +3084,7 @@ type ReserveTimelineRequest struct {
 
 func (x *ReserveTimelineRequest) Reset() {
 	*x = ReserveTimelineRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2647,7 +3096,7 @@ func (x *ReserveTimelineRequest) String() string {
 func (*ReserveTimelineRequest) ProtoMessage() {}
 
 func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2660,7 +3109,7 @@ func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineRequest.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ReserveTimelineRequest) GetBranch() uint32 {
@@ -2710,7 +3159,7 @@ type ReserveTimelineResponse struct {
 
 func (x *ReserveTimelineResponse) Reset() {
 	*x = ReserveTimelineResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +3171,7 @@ func (x *ReserveTimelineResponse) String() string {
 func (*ReserveTimelineResponse) ProtoMessage() {}
 
 func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +3184,7 @@ func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineResponse.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReserveTimelineResponse) GetTimeline() uint32 {
@@ -2776,7 +3225,7 @@ type ReadTailRequest struct {
 
 func (x *ReadTailRequest) Reset() {
 	*x = ReadTailRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +3237,7 @@ func (x *ReadTailRequest) String() string {
 func (*ReadTailRequest) ProtoMessage() {}
 
 func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +3250,7 @@ func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailRequest.ProtoReflect.Descriptor instead.
 func (*ReadTailRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReadTailRequest) GetBranch() uint32 {
@@ -2830,7 +3279,7 @@ type ReadTailResponse struct {
 
 func (x *ReadTailResponse) Reset() {
 	*x = ReadTailResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2842,7 +3291,7 @@ func (x *ReadTailResponse) String() string {
 func (*ReadTailResponse) ProtoMessage() {}
 
 func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2855,7 +3304,7 @@ func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailResponse.ProtoReflect.Descriptor instead.
 func (*ReadTailResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReadTailResponse) GetLastLsn() uint64 {
@@ -2890,7 +3339,7 @@ type ReadWALFileRequest struct {
 
 func (x *ReadWALFileRequest) Reset() {
 	*x = ReadWALFileRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +3351,7 @@ func (x *ReadWALFileRequest) String() string {
 func (*ReadWALFileRequest) ProtoMessage() {}
 
 func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +3364,7 @@ func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadWALFileRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ReadWALFileRequest) GetBranch() uint32 {
@@ -2951,7 +3400,7 @@ type ReadWALFileResponse struct {
 
 func (x *ReadWALFileResponse) Reset() {
 	*x = ReadWALFileResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3412,7 @@ func (x *ReadWALFileResponse) String() string {
 func (*ReadWALFileResponse) ProtoMessage() {}
 
 func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3425,7 @@ func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadWALFileResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReadWALFileResponse) GetEndLsn() uint64 {
@@ -3018,7 +3467,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3030,7 +3479,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3043,7 +3492,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetNodeRequest) GetName() string {
@@ -3075,7 +3524,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3536,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3549,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 type ListShardsRequest struct {
@@ -3111,7 +3560,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3572,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3585,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 type ListShardsResponse struct {
@@ -3149,7 +3598,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3610,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3623,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListShardsResponse) GetEpoch() uint64 {
@@ -3202,7 +3651,7 @@ type ShardInfo struct {
 
 func (x *ShardInfo) Reset() {
 	*x = ShardInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3214,7 +3663,7 @@ func (x *ShardInfo) String() string {
 func (*ShardInfo) ProtoMessage() {}
 
 func (x *ShardInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3227,7 +3676,7 @@ func (x *ShardInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardInfo.ProtoReflect.Descriptor instead.
 func (*ShardInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ShardInfo) GetShard() uint32 {
@@ -3262,7 +3711,7 @@ type ShardReplica struct {
 
 func (x *ShardReplica) Reset() {
 	*x = ShardReplica{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3274,7 +3723,7 @@ func (x *ShardReplica) String() string {
 func (*ShardReplica) ProtoMessage() {}
 
 func (x *ShardReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3287,7 +3736,7 @@ func (x *ShardReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplica.ProtoReflect.Descriptor instead.
 func (*ShardReplica) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ShardReplica) GetNode() string {
@@ -3322,7 +3771,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3334,7 +3783,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3347,7 +3796,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MoveShardRequest) GetShard() uint32 {
@@ -3379,7 +3828,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3840,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3853,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 type SetClusterRequest struct {
@@ -3417,7 +3866,7 @@ type SetClusterRequest struct {
 
 func (x *SetClusterRequest) Reset() {
 	*x = SetClusterRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3878,7 @@ func (x *SetClusterRequest) String() string {
 func (*SetClusterRequest) ProtoMessage() {}
 
 func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3891,7 @@ func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterRequest.ProtoReflect.Descriptor instead.
 func (*SetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SetClusterRequest) GetKey() string {
@@ -3467,7 +3916,7 @@ type SetClusterResponse struct {
 
 func (x *SetClusterResponse) Reset() {
 	*x = SetClusterResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3928,7 @@ func (x *SetClusterResponse) String() string {
 func (*SetClusterResponse) ProtoMessage() {}
 
 func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3941,7 @@ func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterResponse.ProtoReflect.Descriptor instead.
 func (*SetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 type ListChunksRequest struct {
@@ -3510,7 +3959,7 @@ type ListChunksRequest struct {
 
 func (x *ListChunksRequest) Reset() {
 	*x = ListChunksRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3522,7 +3971,7 @@ func (x *ListChunksRequest) String() string {
 func (*ListChunksRequest) ProtoMessage() {}
 
 func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3535,7 +3984,7 @@ func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksRequest.ProtoReflect.Descriptor instead.
 func (*ListChunksRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListChunksRequest) GetBranch() uint32 {
@@ -3597,7 +4046,7 @@ type ChunkName struct {
 
 func (x *ChunkName) Reset() {
 	*x = ChunkName{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3609,7 +4058,7 @@ func (x *ChunkName) String() string {
 func (*ChunkName) ProtoMessage() {}
 
 func (x *ChunkName) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3622,7 +4071,7 @@ func (x *ChunkName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkName.ProtoReflect.Descriptor instead.
 func (*ChunkName) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ChunkName) GetRel() *RelFork {
@@ -3649,7 +4098,7 @@ type ListChunksResponse struct {
 
 func (x *ListChunksResponse) Reset() {
 	*x = ListChunksResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3661,7 +4110,7 @@ func (x *ListChunksResponse) String() string {
 func (*ListChunksResponse) ProtoMessage() {}
 
 func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3674,7 +4123,7 @@ func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksResponse.ProtoReflect.Descriptor instead.
 func (*ListChunksResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListChunksResponse) GetChunks() []*ChunkInfo {
@@ -3711,7 +4160,7 @@ type ChunkInfo struct {
 
 func (x *ChunkInfo) Reset() {
 	*x = ChunkInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +4172,7 @@ func (x *ChunkInfo) String() string {
 func (*ChunkInfo) ProtoMessage() {}
 
 func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +4185,7 @@ func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkInfo.ProtoReflect.Descriptor instead.
 func (*ChunkInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ChunkInfo) GetChunk() *ChunkName {
@@ -3834,7 +4283,7 @@ type MoveChunkRequest struct {
 
 func (x *MoveChunkRequest) Reset() {
 	*x = MoveChunkRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3846,7 +4295,7 @@ func (x *MoveChunkRequest) String() string {
 func (*MoveChunkRequest) ProtoMessage() {}
 
 func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3859,7 +4308,7 @@ func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkRequest.ProtoReflect.Descriptor instead.
 func (*MoveChunkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveChunkRequest) GetChunk() *ChunkName {
@@ -3891,7 +4340,7 @@ type MoveChunkResponse struct {
 
 func (x *MoveChunkResponse) Reset() {
 	*x = MoveChunkResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3903,7 +4352,7 @@ func (x *MoveChunkResponse) String() string {
 func (*MoveChunkResponse) ProtoMessage() {}
 
 func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3916,7 +4365,7 @@ func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkResponse.ProtoReflect.Descriptor instead.
 func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 type MakeTokenRequest struct {
@@ -3929,7 +4378,7 @@ type MakeTokenRequest struct {
 
 func (x *MakeTokenRequest) Reset() {
 	*x = MakeTokenRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +4390,7 @@ func (x *MakeTokenRequest) String() string {
 func (*MakeTokenRequest) ProtoMessage() {}
 
 func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4403,7 @@ func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MakeTokenRequest) GetSeconds() uint64 {
@@ -3980,7 +4429,7 @@ type MakeTokenResponse struct {
 
 func (x *MakeTokenResponse) Reset() {
 	*x = MakeTokenResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4441,7 @@ func (x *MakeTokenResponse) String() string {
 func (*MakeTokenResponse) ProtoMessage() {}
 
 func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4454,7 @@ func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenResponse.ProtoReflect.Descriptor instead.
 func (*MakeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *MakeTokenResponse) GetToken() string {
@@ -4030,7 +4479,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4491,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4504,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *IssueCertificateRequest) GetName() string {
@@ -4110,7 +4559,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4122,7 +4571,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4135,7 +4584,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *IssueCertificateResponse) GetCertificate() []byte {
@@ -4160,7 +4609,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4621,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4634,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 type ListCertificatesResponse struct {
@@ -4197,7 +4646,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4658,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4671,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
@@ -4247,7 +4696,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4259,7 +4708,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4272,7 +4721,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Certificate) GetSerial() string {
@@ -4334,7 +4783,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4795,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4808,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RevokeCertificateRequest) GetSerial() string {
@@ -4384,7 +4833,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4396,7 +4845,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4409,7 +4858,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 type RotateSecretsRequest struct {
@@ -4423,7 +4872,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4435,7 +4884,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4448,7 +4897,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RotateSecretsRequest) GetAuthority() bool {
@@ -4481,7 +4930,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4493,7 +4942,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4506,7 +4955,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RotateSecretsResponse) GetVersion() uint64 {
@@ -4528,7 +4977,7 @@ type ListNotableRequest struct {
 
 func (x *ListNotableRequest) Reset() {
 	*x = ListNotableRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4540,7 +4989,7 @@ func (x *ListNotableRequest) String() string {
 func (*ListNotableRequest) ProtoMessage() {}
 
 func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4553,7 +5002,7 @@ func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableRequest.ProtoReflect.Descriptor instead.
 func (*ListNotableRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListNotableRequest) GetBranch() uint32 {
@@ -4595,7 +5044,7 @@ type ListNotableResponse struct {
 
 func (x *ListNotableResponse) Reset() {
 	*x = ListNotableResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4607,7 +5056,7 @@ func (x *ListNotableResponse) String() string {
 func (*ListNotableResponse) ProtoMessage() {}
 
 func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4620,7 +5069,7 @@ func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableResponse.ProtoReflect.Descriptor instead.
 func (*ListNotableResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListNotableResponse) GetTransactions() []*NotableTransaction {
@@ -4654,7 +5103,7 @@ type LSNRange struct {
 
 func (x *LSNRange) Reset() {
 	*x = LSNRange{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +5115,7 @@ func (x *LSNRange) String() string {
 func (*LSNRange) ProtoMessage() {}
 
 func (x *LSNRange) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +5128,7 @@ func (x *LSNRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LSNRange.ProtoReflect.Descriptor instead.
 func (*LSNRange) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LSNRange) GetAfter() uint64 {
@@ -4715,7 +5164,7 @@ type NotableTransaction struct {
 
 func (x *NotableTransaction) Reset() {
 	*x = NotableTransaction{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +5176,7 @@ func (x *NotableTransaction) String() string {
 func (*NotableTransaction) ProtoMessage() {}
 
 func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +5189,7 @@ func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableTransaction.ProtoReflect.Descriptor instead.
 func (*NotableTransaction) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *NotableTransaction) GetXid() uint32 {
@@ -4834,7 +5283,7 @@ type NotableFile struct {
 
 func (x *NotableFile) Reset() {
 	*x = NotableFile{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +5295,7 @@ func (x *NotableFile) String() string {
 func (*NotableFile) ProtoMessage() {}
 
 func (x *NotableFile) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +5308,7 @@ func (x *NotableFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableFile.ProtoReflect.Descriptor instead.
 func (*NotableFile) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *NotableFile) GetSpc() uint32 {
@@ -4915,7 +5364,7 @@ type LogicalMessage struct {
 
 func (x *LogicalMessage) Reset() {
 	*x = LogicalMessage{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4927,7 +5376,7 @@ func (x *LogicalMessage) String() string {
 func (*LogicalMessage) ProtoMessage() {}
 
 func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4940,7 +5389,7 @@ func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogicalMessage.ProtoReflect.Descriptor instead.
 func (*LogicalMessage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LogicalMessage) GetPrefix() []byte {
@@ -4977,7 +5426,7 @@ type ListWritesRequest struct {
 
 func (x *ListWritesRequest) Reset() {
 	*x = ListWritesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4989,7 +5438,7 @@ func (x *ListWritesRequest) String() string {
 func (*ListWritesRequest) ProtoMessage() {}
 
 func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5002,7 +5451,7 @@ func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesRequest.ProtoReflect.Descriptor instead.
 func (*ListWritesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListWritesRequest) GetBranch() uint32 {
@@ -5055,7 +5504,7 @@ type ListWritesResponse struct {
 
 func (x *ListWritesResponse) Reset() {
 	*x = ListWritesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +5516,7 @@ func (x *ListWritesResponse) String() string {
 func (*ListWritesResponse) ProtoMessage() {}
 
 func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5529,7 @@ func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesResponse.ProtoReflect.Descriptor instead.
 func (*ListWritesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListWritesResponse) GetAt() uint64 {
@@ -5150,7 +5599,7 @@ type CommitWrites struct {
 
 func (x *CommitWrites) Reset() {
 	*x = CommitWrites{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5162,7 +5611,7 @@ func (x *CommitWrites) String() string {
 func (*CommitWrites) ProtoMessage() {}
 
 func (x *CommitWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5175,7 +5624,7 @@ func (x *CommitWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitWrites.ProtoReflect.Descriptor instead.
 func (*CommitWrites) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *CommitWrites) GetXid() uint32 {
@@ -5258,7 +5707,7 @@ type WriteBucket struct {
 
 func (x *WriteBucket) Reset() {
 	*x = WriteBucket{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5719,7 @@ func (x *WriteBucket) String() string {
 func (*WriteBucket) ProtoMessage() {}
 
 func (x *WriteBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5732,7 @@ func (x *WriteBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBucket.ProtoReflect.Descriptor instead.
 func (*WriteBucket) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *WriteBucket) GetSpc() uint32 {
@@ -5403,10 +5852,11 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1f\n" +
 	"\vonly_replay\x18\x03 \x01(\bR\n" +
-	"onlyReplay\"@\n" +
+	"onlyReplay\"V\n" +
 	"\x12DropHistoryRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x12\n" +
-	"\x04undo\x18\x02 \x01(\bR\x04undo\"\x15\n" +
+	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"\x15\n" +
 	"\x13DropHistoryResponse\"a\n" +
 	"\x0eDetachResponse\x12#\n" +
 	"\rdropped_slots\x18\x01 \x03(\tR\fdroppedSlots\x12\x10\n" +
@@ -5427,7 +5877,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\breplicas\x18\x06 \x01(\rR\breplicas\x12)\n" +
 	"\x10missing_replicas\x18\a \x01(\rR\x0fmissingReplicas\x12)\n" +
 	"\x10joining_replicas\x18\b \x01(\rR\x0fjoiningReplicas\x120\n" +
-	"\x06leases\x18\t \x03(\v2\x18.everpage.v1.LeaseStatusR\x06leases\"\xb2\x01\n" +
+	"\x06leases\x18\t \x03(\v2\x18.everpage.v1.LeaseStatusR\x06leases\"\xe2\x01\n" +
 	"\vLeaseStatus\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x10\n" +
@@ -5436,7 +5886,45 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x16\n" +
 	"\x06moment\x18\x06 \x01(\bR\x06moment\x12\x1d\n" +
 	"\n" +
-	"expires_us\x18\a \x01(\x10R\texpiresUs\"\xcd\x06\n" +
+	"expires_us\x18\a \x01(\x10R\texpiresUs\x12.\n" +
+	"\x05mount\x18\b \x01(\v2\x18.everpage.v1.MountStatusR\x05mount\"\xfb\x01\n" +
+	"\vMountReport\x12\x12\n" +
+	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1f\n" +
+	"\vnext_branch\x18\x02 \x01(\rR\n" +
+	"nextBranch\x12\x19\n" +
+	"\bnext_lsn\x18\x03 \x01(\x04R\anextLsn\x12!\n" +
+	"\fremote_bytes\x18\x04 \x01(\x03R\vremoteBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x05 \x01(\x03R\n" +
+	"totalBytes\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x06 \x01(\x03R\tusedBytes\x12\x1f\n" +
+	"\vlimit_bytes\x18\a \x01(\x03R\n" +
+	"limitBytes\x12\x18\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\"\xc7\x01\n" +
+	"\vMountStatus\x120\n" +
+	"\x06report\x18\x01 \x01(\v2\x18.everpage.v1.MountReportR\x06report\x12%\n" +
+	"\x0esilent_seconds\x18\x02 \x01(\x01R\rsilentSeconds\x12\x18\n" +
+	"\ahistory\x18\x03 \x01(\tR\ahistory\x12\x1a\n" +
+	"\bunstored\x18\x04 \x01(\tR\bunstored\x12)\n" +
+	"\x10unstored_seconds\x18\x05 \x01(\x01R\x0funstoredSeconds\"\xcc\x01\n" +
+	"\x12ReportMountRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x16\n" +
+	"\x06branch\x18\x03 \x01(\rR\x06branch\x12\x10\n" +
+	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12\x18\n" +
+	"\ahistory\x18\x05 \x01(\bR\ahistory\x12\x18\n" +
+	"\aseconds\x18\x06 \x01(\rR\aseconds\x120\n" +
+	"\x06report\x18\a \x01(\v2\x18.everpage.v1.MountReportR\x06report\";\n" +
+	"\x13ReleaseMountRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\"I\n" +
+	"\x11CheckMountRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
+	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x12\n" +
+	"\x04wait\x18\x03 \x01(\bR\x04wait\"F\n" +
+	"\rMountResponse\x12\x19\n" +
+	"\bno_store\x18\x01 \x01(\bR\anoStore\x12\x1a\n" +
+	"\bunstored\x18\x02 \x01(\tR\bunstored\"\xcd\x06\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -5791,14 +6279,18 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\tstart_lsn\x18\x06 \x01(\x04R\bstartLsn\x12\x17\n" +
 	"\aend_lsn\x18\a \x01(\x04R\x06endLsn\x12\x19\n" +
 	"\bfirst_us\x18\b \x01(\x10R\afirstUs\x12\x17\n" +
-	"\alast_us\x18\t \x01(\x10R\x06lastUs2\xfe\x11\n" +
+	"\alast_us\x18\t \x01(\x10R\x06lastUs2\xe2\x13\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
 	"\vDropHistory\x12\x1f.everpage.v1.DropHistoryRequest\x1a .everpage.v1.DropHistoryResponse\x12A\n" +
 	"\x06Status\x12\x1a.everpage.v1.StatusRequest\x1a\x1b.everpage.v1.StatusResponse\x12;\n" +
 	"\x04Info\x12\x18.everpage.v1.InfoRequest\x1a\x19.everpage.v1.InfoResponse\x12\\\n" +
-	"\x0fReserveTimeline\x12#.everpage.v1.ReserveTimelineRequest\x1a$.everpage.v1.ReserveTimelineResponse\x12I\n" +
+	"\x0fReserveTimeline\x12#.everpage.v1.ReserveTimelineRequest\x1a$.everpage.v1.ReserveTimelineResponse\x12J\n" +
+	"\vReportMount\x12\x1f.everpage.v1.ReportMountRequest\x1a\x1a.everpage.v1.MountResponse\x12L\n" +
+	"\fReleaseMount\x12 .everpage.v1.ReleaseMountRequest\x1a\x1a.everpage.v1.MountResponse\x12H\n" +
+	"\n" +
+	"CheckMount\x12\x1e.everpage.v1.CheckMountRequest\x1a\x1a.everpage.v1.MountResponse\x12I\n" +
 	"\bReadTail\x12\x1c.everpage.v1.ReadTailRequest\x1a\x1d.everpage.v1.ReadTailResponse0\x01\x12R\n" +
 	"\vReadWALFile\x12\x1f.everpage.v1.ReadWALFileRequest\x1a .everpage.v1.ReadWALFileResponse0\x01\x12@\n" +
 	"\x05Check\x12\x19.everpage.v1.CheckRequest\x1a\x1a.everpage.v1.CheckResponse0\x01\x12A\n" +
@@ -5839,7 +6331,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),           // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),          // 1: everpage.v1.ActivityResponse
@@ -5858,77 +6350,83 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),             // 14: everpage.v1.StatusRequest
 	(*StatusResponse)(nil),            // 15: everpage.v1.StatusResponse
 	(*LeaseStatus)(nil),               // 16: everpage.v1.LeaseStatus
-	(*NodeStatus)(nil),                // 17: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),              // 18: everpage.v1.FollowStatus
-	(*StandbyStatus)(nil),             // 19: everpage.v1.StandbyStatus
-	(*RepairRequest)(nil),             // 20: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),            // 21: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),           // 22: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),               // 23: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),              // 24: everpage.v1.InfoResponse
-	(*Proof)(nil),                     // 25: everpage.v1.Proof
-	(*ReportProofRequest)(nil),        // 26: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),       // 27: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                // 28: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),              // 29: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                // 30: everpage.v1.LostCommit
-	(*CheckRequest)(nil),              // 31: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),             // 32: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),    // 33: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),   // 34: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),           // 35: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),          // 36: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),        // 37: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),       // 38: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),            // 39: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),           // 40: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),         // 41: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),        // 42: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                 // 43: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),              // 44: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),          // 45: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),         // 46: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),         // 47: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),        // 48: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),         // 49: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                 // 50: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),        // 51: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                 // 52: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),          // 53: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),         // 54: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),          // 55: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),         // 56: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),   // 57: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),  // 58: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),   // 59: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 60: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),               // 61: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),  // 62: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 63: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),      // 64: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),     // 65: everpage.v1.RotateSecretsResponse
-	(*ListNotableRequest)(nil),        // 66: everpage.v1.ListNotableRequest
-	(*ListNotableResponse)(nil),       // 67: everpage.v1.ListNotableResponse
-	(*LSNRange)(nil),                  // 68: everpage.v1.LSNRange
-	(*NotableTransaction)(nil),        // 69: everpage.v1.NotableTransaction
-	(*NotableFile)(nil),               // 70: everpage.v1.NotableFile
-	(*LogicalMessage)(nil),            // 71: everpage.v1.LogicalMessage
-	(*ListWritesRequest)(nil),         // 72: everpage.v1.ListWritesRequest
-	(*ListWritesResponse)(nil),        // 73: everpage.v1.ListWritesResponse
-	(*CommitWrites)(nil),              // 74: everpage.v1.CommitWrites
-	(*WriteBucket)(nil),               // 75: everpage.v1.WriteBucket
-	nil,                               // 76: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                               // 77: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                // 78: everpage.v1.Collecting
-	(*DiskBudget)(nil),                // 79: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                // 80: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),              // 81: everpage.v1.LocalHistory
-	(*RelFork)(nil),                   // 82: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),          // 83: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),        // 84: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),       // 85: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),       // 86: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),      // 87: everpage.v1.RemoveSourceResponse
+	(*MountReport)(nil),               // 17: everpage.v1.MountReport
+	(*MountStatus)(nil),               // 18: everpage.v1.MountStatus
+	(*ReportMountRequest)(nil),        // 19: everpage.v1.ReportMountRequest
+	(*ReleaseMountRequest)(nil),       // 20: everpage.v1.ReleaseMountRequest
+	(*CheckMountRequest)(nil),         // 21: everpage.v1.CheckMountRequest
+	(*MountResponse)(nil),             // 22: everpage.v1.MountResponse
+	(*NodeStatus)(nil),                // 23: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),              // 24: everpage.v1.FollowStatus
+	(*StandbyStatus)(nil),             // 25: everpage.v1.StandbyStatus
+	(*RepairRequest)(nil),             // 26: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),            // 27: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),           // 28: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),               // 29: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),              // 30: everpage.v1.InfoResponse
+	(*Proof)(nil),                     // 31: everpage.v1.Proof
+	(*ReportProofRequest)(nil),        // 32: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),       // 33: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                // 34: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),              // 35: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                // 36: everpage.v1.LostCommit
+	(*CheckRequest)(nil),              // 37: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),             // 38: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),    // 39: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),   // 40: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),           // 41: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),          // 42: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),        // 43: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),       // 44: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),            // 45: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),           // 46: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),         // 47: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),        // 48: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                 // 49: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),              // 50: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),          // 51: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),         // 52: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),         // 53: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),        // 54: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),         // 55: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                 // 56: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),        // 57: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                 // 58: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),          // 59: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),         // 60: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),          // 61: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),         // 62: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),   // 63: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),  // 64: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),   // 65: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 66: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),               // 67: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),  // 68: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 69: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),      // 70: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),     // 71: everpage.v1.RotateSecretsResponse
+	(*ListNotableRequest)(nil),        // 72: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),       // 73: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                  // 74: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),        // 75: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),               // 76: everpage.v1.NotableFile
+	(*LogicalMessage)(nil),            // 77: everpage.v1.LogicalMessage
+	(*ListWritesRequest)(nil),         // 78: everpage.v1.ListWritesRequest
+	(*ListWritesResponse)(nil),        // 79: everpage.v1.ListWritesResponse
+	(*CommitWrites)(nil),              // 80: everpage.v1.CommitWrites
+	(*WriteBucket)(nil),               // 81: everpage.v1.WriteBucket
+	nil,                               // 82: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                               // 83: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                // 84: everpage.v1.Collecting
+	(*DiskBudget)(nil),                // 85: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                // 86: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),              // 87: everpage.v1.LocalHistory
+	(*RelFork)(nil),                   // 88: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),          // 89: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),        // 90: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),       // 91: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),       // 92: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),      // 93: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -5937,104 +6435,113 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	4,  // 3: everpage.v1.KindActivity.wal:type_name -> everpage.v1.WALAmounts
 	4,  // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
 	7,  // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
-	17, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	18, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	23, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	24, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
 	16, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	78, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	79, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	80, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	81, // 12: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	19, // 13: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
-	22, // 14: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	28, // 15: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	25, // 16: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	25, // 17: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	30, // 18: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	22, // 19: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	29, // 20: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	76, // 21: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	77, // 22: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	43, // 23: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	44, // 24: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	82, // 25: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	50, // 26: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	82, // 27: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	52, // 28: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	50, // 29: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	44, // 30: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	50, // 31: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	61, // 32: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	69, // 33: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	68, // 34: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	70, // 35: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	71, // 36: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	68, // 37: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	74, // 38: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	75, // 39: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	71, // 40: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
-	5,  // 41: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	8,  // 42: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	9,  // 43: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	14, // 44: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	23, // 45: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	33, // 46: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	35, // 47: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	37, // 48: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	31, // 49: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	20, // 50: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	39, // 51: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	41, // 52: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	45, // 53: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	47, // 54: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	12, // 55: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	49, // 56: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	53, // 57: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	55, // 58: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	57, // 59: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	59, // 60: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	62, // 61: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	64, // 62: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	26, // 63: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 64: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	66, // 65: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	72, // 66: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	83, // 67: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	84, // 68: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	85, // 69: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,  // 70: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 71: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 72: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	15, // 73: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	24, // 74: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	34, // 75: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	36, // 76: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	38, // 77: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	32, // 78: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	21, // 79: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	40, // 80: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	42, // 81: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	46, // 82: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	48, // 83: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	13, // 84: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	51, // 85: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	54, // 86: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	56, // 87: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	58, // 88: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	60, // 89: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	63, // 90: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	65, // 91: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	27, // 92: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 93: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	67, // 94: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	73, // 95: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,  // 96: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	86, // 97: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	87, // 98: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	70, // [70:99] is the sub-list for method output_type
-	41, // [41:70] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	18, // 9: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
+	17, // 10: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
+	17, // 11: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
+	84, // 12: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	85, // 13: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	86, // 14: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	87, // 15: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	25, // 16: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
+	28, // 17: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	34, // 18: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	31, // 19: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	31, // 20: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	36, // 21: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	28, // 22: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	35, // 23: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	82, // 24: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	83, // 25: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	49, // 26: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	50, // 27: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	88, // 28: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	56, // 29: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	88, // 30: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	58, // 31: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	56, // 32: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	50, // 33: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	56, // 34: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	67, // 35: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	75, // 36: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	74, // 37: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	76, // 38: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	77, // 39: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	74, // 40: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	80, // 41: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	81, // 42: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	77, // 43: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,  // 44: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	8,  // 45: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	9,  // 46: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	14, // 47: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	29, // 48: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	39, // 49: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	19, // 50: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	20, // 51: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	21, // 52: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	41, // 53: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	43, // 54: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	37, // 55: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	26, // 56: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	45, // 57: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	47, // 58: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	51, // 59: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	53, // 60: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	12, // 61: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	55, // 62: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	59, // 63: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	61, // 64: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	63, // 65: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	65, // 66: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	68, // 67: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	70, // 68: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	32, // 69: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 70: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	72, // 71: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	78, // 72: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	89, // 73: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	90, // 74: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	91, // 75: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,  // 76: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 77: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 78: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	15, // 79: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	30, // 80: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	40, // 81: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	22, // 82: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	22, // 83: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	22, // 84: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	42, // 85: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	44, // 86: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	38, // 87: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	27, // 88: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	46, // 89: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	48, // 90: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	52, // 91: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	54, // 92: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	13, // 93: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	57, // 94: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	60, // 95: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	62, // 96: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	64, // 97: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	66, // 98: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	69, // 99: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	71, // 100: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	33, // 101: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 102: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	73, // 103: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	79, // 104: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,  // 105: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	92, // 106: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	93, // 107: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	76, // [76:108] is the sub-list for method output_type
+	44, // [44:76] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -6044,14 +6551,14 @@ func file_everpage_v1_admin_proto_init() {
 	}
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
-	file_everpage_v1_admin_proto_msgTypes[28].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   78,
+			NumMessages:   84,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

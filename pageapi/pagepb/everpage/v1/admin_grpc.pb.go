@@ -24,6 +24,9 @@ const (
 	AdminService_Status_FullMethodName            = "/everpage.v1.AdminService/Status"
 	AdminService_Info_FullMethodName              = "/everpage.v1.AdminService/Info"
 	AdminService_ReserveTimeline_FullMethodName   = "/everpage.v1.AdminService/ReserveTimeline"
+	AdminService_ReportMount_FullMethodName       = "/everpage.v1.AdminService/ReportMount"
+	AdminService_ReleaseMount_FullMethodName      = "/everpage.v1.AdminService/ReleaseMount"
+	AdminService_CheckMount_FullMethodName        = "/everpage.v1.AdminService/CheckMount"
 	AdminService_ReadTail_FullMethodName          = "/everpage.v1.AdminService/ReadTail"
 	AdminService_ReadWALFile_FullMethodName       = "/everpage.v1.AdminService/ReadWALFile"
 	AdminService_Check_FullMethodName             = "/everpage.v1.AdminService/Check"
@@ -63,6 +66,12 @@ type AdminServiceClient interface {
 	Info(ctx context.Context, in *InfoRequest, opts ...grpc.CallOption) (*InfoResponse, error)
 	// ReserveTimeline returns a timeline id that no other restore of this cluster gets.
 	ReserveTimeline(ctx context.Context, in *ReserveTimelineRequest, opts ...grpc.CallOption) (*ReserveTimelineResponse, error)
+	// ReportMount creates or updates the lease of a data directory that reads pages from the nodes.
+	ReportMount(ctx context.Context, in *ReportMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
+	// ReleaseMount ends that lease, if it exists.
+	ReleaseMount(ctx context.Context, in *ReleaseMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
+	// CheckMount reports whether a recovery from the object store would serve a mount.
+	CheckMount(ctx context.Context, in *CheckMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
 	// ReadTail sends the WAL that a restored copy continues from: the segment in which the last record before an LSN
 	// ends, up to that end.
 	ReadTail(ctx context.Context, in *ReadTailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadTailResponse], error)
@@ -172,6 +181,36 @@ func (c *adminServiceClient) ReserveTimeline(ctx context.Context, in *ReserveTim
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReserveTimelineResponse)
 	err := c.cc.Invoke(ctx, AdminService_ReserveTimeline_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ReportMount(ctx context.Context, in *ReportMountRequest, opts ...grpc.CallOption) (*MountResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MountResponse)
+	err := c.cc.Invoke(ctx, AdminService_ReportMount_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ReleaseMount(ctx context.Context, in *ReleaseMountRequest, opts ...grpc.CallOption) (*MountResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MountResponse)
+	err := c.cc.Invoke(ctx, AdminService_ReleaseMount_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) CheckMount(ctx context.Context, in *CheckMountRequest, opts ...grpc.CallOption) (*MountResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MountResponse)
+	err := c.cc.Invoke(ctx, AdminService_CheckMount_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -449,6 +488,12 @@ type AdminServiceServer interface {
 	Info(context.Context, *InfoRequest) (*InfoResponse, error)
 	// ReserveTimeline returns a timeline id that no other restore of this cluster gets.
 	ReserveTimeline(context.Context, *ReserveTimelineRequest) (*ReserveTimelineResponse, error)
+	// ReportMount creates or updates the lease of a data directory that reads pages from the nodes.
+	ReportMount(context.Context, *ReportMountRequest) (*MountResponse, error)
+	// ReleaseMount ends that lease, if it exists.
+	ReleaseMount(context.Context, *ReleaseMountRequest) (*MountResponse, error)
+	// CheckMount reports whether a recovery from the object store would serve a mount.
+	CheckMount(context.Context, *CheckMountRequest) (*MountResponse, error)
 	// ReadTail sends the WAL that a restored copy continues from: the segment in which the last record before an LSN
 	// ends, up to that end.
 	ReadTail(*ReadTailRequest, grpc.ServerStreamingServer[ReadTailResponse]) error
@@ -521,6 +566,15 @@ func (UnimplementedAdminServiceServer) Info(context.Context, *InfoRequest) (*Inf
 }
 func (UnimplementedAdminServiceServer) ReserveTimeline(context.Context, *ReserveTimelineRequest) (*ReserveTimelineResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReserveTimeline not implemented")
+}
+func (UnimplementedAdminServiceServer) ReportMount(context.Context, *ReportMountRequest) (*MountResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportMount not implemented")
+}
+func (UnimplementedAdminServiceServer) ReleaseMount(context.Context, *ReleaseMountRequest) (*MountResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReleaseMount not implemented")
+}
+func (UnimplementedAdminServiceServer) CheckMount(context.Context, *CheckMountRequest) (*MountResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckMount not implemented")
 }
 func (UnimplementedAdminServiceServer) ReadTail(*ReadTailRequest, grpc.ServerStreamingServer[ReadTailResponse]) error {
 	return status.Error(codes.Unimplemented, "method ReadTail not implemented")
@@ -716,6 +770,60 @@ func _AdminService_ReserveTimeline_Handler(srv interface{}, ctx context.Context,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).ReserveTimeline(ctx, req.(*ReserveTimelineRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ReportMount_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportMountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ReportMount(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ReportMount_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ReportMount(ctx, req.(*ReportMountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ReleaseMount_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReleaseMountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ReleaseMount(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ReleaseMount_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ReleaseMount(ctx, req.(*ReleaseMountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_CheckMount_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckMountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).CheckMount(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_CheckMount_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).CheckMount(ctx, req.(*CheckMountRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1143,6 +1251,18 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReserveTimeline",
 			Handler:    _AdminService_ReserveTimeline_Handler,
+		},
+		{
+			MethodName: "ReportMount",
+			Handler:    _AdminService_ReportMount_Handler,
+		},
+		{
+			MethodName: "ReleaseMount",
+			Handler:    _AdminService_ReleaseMount_Handler,
+		},
+		{
+			MethodName: "CheckMount",
+			Handler:    _AdminService_CheckMount_Handler,
 		},
 		{
 			MethodName: "Repair",

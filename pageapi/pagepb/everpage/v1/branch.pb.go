@@ -473,7 +473,8 @@ func (x *CreateBranchRequest) GetKeepLargeObjects() bool {
 
 type ResetBranchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	At            *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"` // unset: where the branch began
+	At            *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`        // unset: where the branch began
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"` // even if a mount loses its pages
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -515,11 +516,19 @@ func (x *ResetBranchRequest) GetAt() *BranchPoint {
 	return nil
 }
 
+func (x *ResetBranchRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type ReplaceBranchInitRequest struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	At               *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"` // unset: where the branch began
 	Init             string                 `protobuf:"bytes,2,opt,name=init,proto3" json:"init,omitempty"`
 	KeepLargeObjects bool                   `protobuf:"varint,3,opt,name=keep_large_objects,json=keepLargeObjects,proto3" json:"keep_large_objects,omitempty"`
+	Force            bool                   `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"` // even if a mount loses its pages
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -575,9 +584,17 @@ func (x *ReplaceBranchInitRequest) GetKeepLargeObjects() bool {
 	return false
 }
 
+func (x *ReplaceBranchInitRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type RestoreBranchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	At            *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"` // in the branch's lineage, or in one that an earlier restore has left
+	At            *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`        // in the branch's lineage, or in one that an earlier restore has left
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"` // even if a mount loses its pages
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -617,6 +634,13 @@ func (x *RestoreBranchRequest) GetAt() *BranchPoint {
 		return x.At
 	}
 	return nil
+}
+
+func (x *RestoreBranchRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type RestoreBranchResponse struct {
@@ -674,6 +698,7 @@ func (x *RestoreBranchResponse) GetPrevious() uint32 {
 type RemoveBranchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	CreatedUs     int64                  `protobuf:"varint,1,opt,name=created_us,json=createdUs,proto3" json:"created_us,omitempty"` // unless 0, the branch must be the one that was created then
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`                          // even if a mount loses its pages
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -713,6 +738,13 @@ func (x *RemoveBranchRequest) GetCreatedUs() int64 {
 		return x.CreatedUs
 	}
 	return 0
+}
+
+func (x *RemoveBranchRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 type GetBranchRequest struct {
@@ -1827,21 +1859,25 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x04init\x18\x04 \x01(\tR\x04init\x12\x1f\n" +
 	"\vttl_seconds\x18\x05 \x01(\x04R\n" +
 	"ttlSeconds\x12,\n" +
-	"\x12keep_large_objects\x18\x06 \x01(\bR\x10keepLargeObjects\">\n" +
+	"\x12keep_large_objects\x18\x06 \x01(\bR\x10keepLargeObjects\"T\n" +
 	"\x12ResetBranchRequest\x12(\n" +
-	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\"\x86\x01\n" +
+	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x9c\x01\n" +
 	"\x18ReplaceBranchInitRequest\x12(\n" +
 	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x12\n" +
 	"\x04init\x18\x02 \x01(\tR\x04init\x12,\n" +
-	"\x12keep_large_objects\x18\x03 \x01(\bR\x10keepLargeObjects\"@\n" +
+	"\x12keep_large_objects\x18\x03 \x01(\bR\x10keepLargeObjects\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"V\n" +
 	"\x14RestoreBranchRequest\x12(\n" +
-	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\"`\n" +
+	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"`\n" +
 	"\x15RestoreBranchResponse\x12+\n" +
 	"\x06branch\x18\x01 \x01(\v2\x13.everpage.v1.BranchR\x06branch\x12\x1a\n" +
-	"\bprevious\x18\x02 \x01(\rR\bprevious\"4\n" +
+	"\bprevious\x18\x02 \x01(\rR\bprevious\"J\n" +
 	"\x13RemoveBranchRequest\x12\x1d\n" +
 	"\n" +
-	"created_us\x18\x01 \x01(\x03R\tcreatedUs\"\x12\n" +
+	"created_us\x18\x01 \x01(\x03R\tcreatedUs\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x12\n" +
 	"\x10GetBranchRequest\"\x15\n" +
 	"\x13ListBranchesRequest\"G\n" +
 	"\x14ListBranchesResponse\x12/\n" +

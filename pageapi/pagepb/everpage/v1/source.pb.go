@@ -571,6 +571,7 @@ type RemoveSourceRequest struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Undo          bool                   `protobuf:"varint,2,opt,name=undo,proto3" json:"undo,omitempty"`
 	DryRun        bool                   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // only describe the source; it need not be detached
+	Force         bool                   `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"`                 // even if a mount loses its pages
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -622,6 +623,13 @@ func (x *RemoveSourceRequest) GetUndo() bool {
 func (x *RemoveSourceRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *RemoveSourceRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -770,11 +778,12 @@ const file_everpage_v1_source_proto_rawDesc = "" +
 	"\x0f_newest_time_usB\x0e\n" +
 	"\f_store_bytesB\x15\n" +
 	"\x13_backup_lag_secondsB\x16\n" +
-	"\x14_archive_lag_seconds\"V\n" +
+	"\x14_archive_lag_seconds\"l\n" +
 	"\x13RemoveSourceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x90\x01\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"\x90\x01\n" +
 	"\x14RemoveSourceResponse\x12\x18\n" +
 	"\aremoved\x18\x01 \x01(\bR\aremoved\x12\x18\n" +
 	"\aprimary\x18\x02 \x01(\tR\aprimary\x12\x16\n" +

@@ -1,0 +1,191 @@
+package rpc
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+const (
+	maxProblem = 1000        // bytes of a mount's problem that the cluster remembers
+	storedWait = time.Second // of one CheckMount
+)
+
+var mountRoles = []pageapi.MountRole{pageapi.MountPrimary, pageapi.MountStandby, pageapi.MountCopy, pageapi.MountBranch}
+
+// ReportMount implements pb.AdminServiceServer.
+func (a *admin) ReportMount(ctx context.Context, req *pb.ReportMountRequest) (*pb.MountResponse, error) {
+	c, err := mountFromWire(req, a.n.pages.branch)
+	if err != nil {
+		return nil, pageapi.StatusError(err)
+	}
+	c.Owner = ownerOf(pageapi.Caller(ctx))
+	if fsm.FindMount(a.n.cluster.State(), c.ID) == nil {
+		if err := a.admitMount(ctx, c.At); err != nil {
+			return nil, pageapi.StatusError(err)
+		}
+	}
+	_, err = a.n.cluster.Propose(ctx, c)
+	return &pb.MountResponse{}, pageapi.StatusError(leaseError(err))
+}
+
+// mountFromWire validates a report. lineage resolves the number 0.
+func mountFromWire(req *pb.ReportMountRequest, lineage func(uint32) uint32) (*command.PutMount, error) {
+	r := req.Report
+	switch {
+	case req.Id == "" || len(req.Id) > maxHolder || req.Lsn == 0:
+		return nil, pageapi.Errorf(pageapi.Invalid, "a mount requires an ID of at most %d bytes, and an LSN", maxHolder)
+	case !slices.Contains(mountRoles, pageapi.MountRole(r.GetRole())):
+		return nil, pageapi.Errorf(pageapi.Invalid, "invalid role %.40q of a mount", r.GetRole())
+	case r.NextLsn != 0 && r.NextLsn < req.Lsn:
+		return nil, pageapi.Errorf(pageapi.Invalid, "a mount cannot move back from %s to %s", pg.LSN(req.Lsn), pg.LSN(r.NextLsn))
+	}
+	c := &command.PutMount{
+		At:      command.Position{Branch: lineage(req.Branch), LSN: pg.LSN(req.Lsn)},
+		Seconds: req.Seconds,
+		Holder:  pg.Text(req.Holder[:min(len(req.Holder), maxHolder)]),
+		Mount: command.Mount{
+			ID: req.Id, Role: r.Role, History: req.History, ReportedUS: time.Now().UnixMicro(),
+			RemoteBytes: r.RemoteBytes, TotalBytes: r.TotalBytes, UsedBytes: r.UsedBytes, LimitBytes: r.LimitBytes,
+			Problem: pg.Text(r.Problem[:min(len(r.Problem), maxProblem)]),
+		},
+	}
+	if r.NextLsn != 0 {
+		c.Next = command.Position{Branch: lineage(r.NextBranch), LSN: pg.LSN(r.NextLsn)}
+	}
+	return c, nil
+}
+
+// admitMount checks that the position of a new mount is readable, and gives the cluster the format that mounts need.
+func (a *admin) admitMount(ctx context.Context, at command.Position) error {
+	if err := a.n.cluster.ReadBarrier(ctx); err != nil { // this node may not know of a pin there yet
+		return leaseError(err)
+	}
+	s := a.n.cluster.State().Whole()
+	if err := checkKnowMounts(s.Nodes); err != nil {
+		return err
+	}
+	if _, err := a.n.pages.Position(ctx, pageapi.Position{Branch: at.Branch, LSN: at.LSN}, resolveWait); err != nil {
+		return err
+	}
+	if s.Format >= fsm.OperationsFormat {
+		return nil
+	}
+	_, err := a.n.cluster.Propose(ctx, &command.RaiseFormat{Format: fsm.OperationsFormat})
+	return leaseError(err)
+}
+
+func checkKnowMounts(nodes []fsm.Node) error {
+	var old []string
+	for _, n := range nodes {
+		if n.Format < fsm.OperationsFormat {
+			old = append(old, n.Name)
+		}
+	}
+	if len(old) == 0 {
+		return nil
+	}
+	return pageapi.Errorf(pageapi.Invalid, "a mount requires release 0.5 or later on all nodes; upgrade %s", strings.Join(old, ", "))
+}
+
+// ReleaseMount implements pb.AdminServiceServer.
+func (a *admin) ReleaseMount(ctx context.Context, req *pb.ReleaseMountRequest) (*pb.MountResponse, error) {
+	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
+		return nil, pageapi.StatusError(leaseError(err))
+	}
+	s := a.n.cluster.State()
+	l := fsm.FindMount(s, req.Id)
+	if req.Lease != 0 {
+		l = s.Lease(req.Lease)
+	}
+	if l == nil {
+		return &pb.MountResponse{}, nil
+	}
+	if req.Lease != 0 {
+		if _, _, err := allowed(pageapi.Caller(ctx), l, 0, false); err != nil {
+			return nil, pageapi.StatusError(err)
+		}
+		a.n.opt.Log.Warn("ending a lease by force", "lease", l.Number, "holder", l.Holder, "by", pageapi.Caller(ctx).String())
+	}
+	if _, err := a.n.cluster.Propose(ctx, &command.EndLeases{Leases: []uint64{l.Number}}); err != nil {
+		return nil, pageapi.StatusError(leaseError(err))
+	}
+	a.n.home().awaitRoot(ctx)
+	return &pb.MountResponse{}, nil
+}
+
+// CheckMount implements pb.AdminServiceServer.
+func (a *admin) CheckMount(ctx context.Context, req *pb.CheckMountRequest) (*pb.MountResponse, error) {
+	if a.n.objects == nil {
+		return &pb.MountResponse{NoStore: true}, nil
+	}
+	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
+		return nil, pageapi.StatusError(leaseError(err))
+	}
+	if req.Wait {
+		ctx, cancel := context.WithTimeout(ctx, storedWait)
+		defer cancel()
+		_, _ = a.n.cluster.Until(ctx, func(s *fsm.State) bool { // the state tells the outcome
+			l := fsm.FindMount(s, req.Id)
+			return l == nil || l.Mount.Backup == command.MountStored
+		})
+	}
+	l := fsm.FindMount(a.n.cluster.State(), req.Id)
+	if l == nil || l.LSN != pg.LSN(req.Lsn) {
+		return nil, pageapi.StatusError(pageapi.Errorf(pageapi.NotFound, "the mount has no lease at %s", pg.LSN(req.Lsn)))
+	}
+	return &pb.MountResponse{Unstored: unstored(*l)}, nil
+}
+
+// unstored names what the object store lacks of a mount.
+func unstored(l fsm.Lease) string {
+	switch l.Mount.Backup {
+	case command.MountStored:
+		return ""
+	case command.LacksBase:
+		return "a complete first backup"
+	case command.LacksHistory:
+		return "the history up to " + l.LSN.String()
+	}
+	return "the mount's lease"
+}
+
+// MountStatus describes the mount that holds a lease. It returns nil for other leases, and on a read-only node, to
+// which the mounts of the object store's owner do not report.
+func (n *Services) MountStatus(s *fsm.State, l fsm.Lease) *pb.MountStatus {
+	if !l.IsMount() || n.objects.ReadOnly() {
+		return nil
+	}
+	m := l.Mount
+	st := &pb.MountStatus{
+		Report: &pb.MountReport{
+			Role: m.Role, NextBranch: m.Next.Branch, NextLsn: uint64(m.Next.LSN), Problem: m.Problem,
+			RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, UsedBytes: m.UsedBytes, LimitBytes: m.LimitBytes,
+		},
+		History:       string(fsm.HistoryOfMount(s, l)),
+		SilentSeconds: max(0, time.Since(time.UnixMicro(m.ReportedUS)).Seconds()),
+	}
+	if n.objects != nil && l.Protected() && m.Backup != command.MountStored {
+		st.Unstored = unstored(l)
+		st.UnstoredSeconds = max(0, time.Since(time.UnixMicro(m.UnstoredUS)).Seconds())
+	}
+	return st
+}
+
+// checkUnmounted keeps LeaseLsn from giving the lease of a mount a duration, or ending one that is protected.
+func checkUnmounted(l *fsm.Lease, d time.Duration) error {
+	if l.IsMount() && d > 0 {
+		return pageapi.Errorf(pageapi.Invalid, "lease %d belongs to the mount %s, and only that can renew it", l.Number, l.Holder)
+	}
+	if err := fsm.RefuseMounted([]fsm.Lease{*l}, func(fsm.Lease) bool { return true }); err != nil {
+		return pageapi.Errorf(pageapi.Denied, "%w", err)
+	}
+	return nil
+}

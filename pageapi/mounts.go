@@ -1,0 +1,128 @@
+package pageapi
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+)
+
+// MountRole is the kind of server that runs on a mount.
+type MountRole string
+
+// The roles of mounts.
+const (
+	MountPrimary MountRole = "primary"
+	MountStandby MountRole = "standby"
+	MountCopy    MountRole = "copy"
+	MountBranch  MountRole = "branch" // the SQL endpoint's own server, which keeps no command from removing its pages
+)
+
+// Mount describes a data directory that reads pages from the nodes. The cluster records it as a lease.
+type Mount struct {
+	ID     string // random, chosen by the client; whoever knows it can move and release the lease
+	Holder string // for people, such as "/srv/pg on db1"
+	Role   MountRole
+	// Pos is where its remote pages are. Its LSN never decreases. Below the horizon, it must already be pinned.
+	Pos Position
+	// Next, if not zero, is a later position that it is about to move to. It need not be readable yet, and stays pinned
+	// until Pos moves or another Next is reported.
+	Next Position
+	// History also holds the history after Pos, until Pos has not moved for 24 hours in which WAL arrived.
+	History bool
+	For     time.Duration // the lease ends this long after the last report; 0: never
+
+	RemoteBytes, TotalBytes int64  // pages that only the nodes have; all pages at its creation
+	UsedBytes, LimitBytes   int64  // of a mount with a size limit; else 0
+	Problem                 string // a lasting failure, with its remedy
+}
+
+// ErrNoObjectStore is the cause of the error of [Client.AwaitMountStored] in a cluster without an object store.
+var ErrNoObjectStore = errors.New("the cluster has no object store")
+
+const (
+	mountPatience = 2 * time.Second // after which another node is called too
+	mountPause    = 100 * time.Millisecond
+)
+
+// ReportMount creates or updates the lease of a mount. It fails with OutOfWindow if a position cannot be pinned, and
+// with Invalid if the cluster cannot have mounts.
+func (c *Client) ReportMount(ctx context.Context, m Mount) error {
+	if m.For < 0 || m.For > math.MaxUint32*time.Second {
+		return Errorf(Invalid, "invalid lease duration %s", m.For)
+	}
+	req := &pb.ReportMountRequest{
+		Id: m.ID, Holder: pg.Text(m.Holder), Branch: m.Pos.Branch, Lsn: uint64(m.Pos.LSN),
+		History: m.History, Seconds: uint32((m.For + time.Second - 1) / time.Second),
+		Report: &pb.MountReport{
+			Role: string(m.Role), NextBranch: m.Next.Branch, NextLsn: uint64(m.Next.LSN), Problem: pg.Text(m.Problem),
+			RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, UsedBytes: m.UsedBytes, LimitBytes: m.LimitBytes,
+		},
+	}
+	_, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
+		return admin.ReportMount(ctx, req)
+	})
+	return err
+}
+
+// ReleaseMount ends the lease of a mount, if it has one.
+func (c *Client) ReleaseMount(ctx context.Context, m Mount) error {
+	_, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
+		return admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Id: m.ID})
+	})
+	return err
+}
+
+// AwaitMountStored waits until a recovery from the object store would have the last reported position of a mount
+// readable and pinned. If ctx ends first, the error says what is missing.
+func (c *Client) AwaitMountStored(ctx context.Context, m Mount) error {
+	var failure error
+	for wait := false; ; wait = true {
+		req := &pb.CheckMountRequest{Id: m.ID, Lsn: uint64(m.Pos.LSN), Wait: wait}
+		resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
+			return admin.CheckMount(ctx, req)
+		})
+		switch {
+		case CodeOf(err) == Unavailable:
+			if failure == nil {
+				failure = err
+			}
+			if retry.Sleep(ctx, mountPause) != nil {
+				return failure
+			}
+		case err != nil:
+			return err
+		case resp.NoStore:
+			return &Error{Invalid, ErrNoObjectStore}
+		case resp.Unstored == "":
+			return nil
+		default:
+			failure = Errorf(Unavailable, "the object store does not have %s yet", resp.Unstored)
+		}
+	}
+}
+
+// mountCall is an idempotent call that any host can answer.
+type mountCall func(context.Context, pb.AdminServiceClient) (*pb.MountResponse, error)
+
+func (c *Client) callForMount(ctx context.Context, m Mount, call mountCall) (*pb.MountResponse, error) {
+	if _, err := c.Map(ctx); err != nil {
+		return nil, err
+	}
+	nodes, err := c.anyNodes(m.Pos)
+	if err != nil {
+		return nil, err
+	}
+	return firstOf(c, ctx, nodes, mountPatience, func(ctx context.Context, n *node) (*pb.MountResponse, error) {
+		resp, err := call(ctx, pb.NewAdminServiceClient(n.conn))
+		err = fromGRPC(n.address, err)
+		if errors.Is(err, errUnsupported) {
+			return nil, Errorf(Invalid, "a mount requires release 0.5 or later on all nodes; upgrade node %s", n.address)
+		}
+		return resp, err
+	})
+}
