@@ -50,23 +50,23 @@ func (c *Client) GetPages(ctx context.Context, batch []Request) {
 // that was read. The blocks may be in any shards. A position without an LSN is resolved once, so all pages are of the
 // same LSN. After an error the content of dst is undefined.
 func (c *Client) Pages(ctx context.Context, at Position, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte) (pg.LSN, error) {
-	return c.pages(ctx, at, noOutage, rel, blocks, dst)
+	return c.pages(ctx, noOutage, query{at: at, rel: rel, blocks: blocks, dst: dst})
 }
 
-// pages is Pages for a caller that waits out an outage of the given length.
-func (c *Client) pages(ctx context.Context, at Position, outage time.Duration, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte) (lsn pg.LSN, err error) {
-	if len(dst) < len(blocks)*pg.BlockSize {
-		return 0, Errorf(Invalid, "the buffer has %d bytes, but %d pages require %d", len(dst), len(blocks), len(blocks)*pg.BlockSize)
+// pages is Pages for a caller that waits out an outage of the given length. The blocks of q may be in any chunks.
+func (c *Client) pages(ctx context.Context, outage time.Duration, q query) (lsn pg.LSN, err error) {
+	if len(q.dst) < len(q.blocks)*pg.BlockSize {
+		return 0, Errorf(Invalid, "the buffer has %d bytes, but %d pages require %d", len(q.dst), len(q.blocks), len(q.blocks)*pg.BlockSize)
 	}
-	err = c.retryCall(ctx, at, outage, func(at Position) (err error) {
-		lsn, err = c.readRuns(ctx, at, rel, blocks, dst)
+	err = c.retryCall(ctx, q.at, outage, func(at Position) (err error) {
+		lsn, err = c.readRuns(ctx, at, q.rel, q.blocks, q.dst, q.accept)
 		return err
 	})
 	return lsn, err
 }
 
 // readRuns splits a read by chunk and reads the parts concurrently.
-func (c *Client) readRuns(ctx context.Context, at Position, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte) (_ pg.LSN, err error) {
+func (c *Client) readRuns(ctx context.Context, at Position, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte, accept acceptFunc) (_ pg.LSN, err error) {
 	runs := runsOf(c.shardMap.Load(), rel, blocks)
 	if at.LSN == 0 && len(runs) > 1 { // of a single node: all its answers are to be of one branch, too
 		if at, err = c.newest(ctx, at.Branch); err != nil {
@@ -77,6 +77,7 @@ func (c *Client) readRuns(ctx context.Context, at Position, rel pg.RelFork, bloc
 	read := func(ctx context.Context, r run) (pg.LSN, error) {
 		q := query{at: at, rel: rel, blocks: blocks[r.from:r.to], dst: dst[r.from*pg.BlockSize : r.to*pg.BlockSize], source: source.name}
 		q.older = source.name == DefaultSource && !source.confirmed
+		q.accept = accept
 		return c.readChunk(ctx, &q)
 	}
 	if len(runs) == 0 {
@@ -125,8 +126,12 @@ type query struct {
 	wait   time.Duration
 	source string // empty: the request names none
 	// older is set on a client whose nodes may be of an older release, which would take the name for blocks.
-	older bool
+	older  bool
+	accept acceptFunc // nil accepts all
 }
+
+// acceptFunc reports whether a page has the contents that the caller expects.
+type acceptFunc func(page []byte) bool
 
 func (q *query) String() string {
 	return fmt.Sprintf("%s block %d at %s", q.rel, q.blocks[0], q.at.LSN)
@@ -160,6 +165,11 @@ func (c *Client) verify(n *node, q *query, id uint64, a *pagesAnswer) (pg.LSN, e
 	case a.id != id, a.rel != q.rel, !slices.Equal(a.blocks, q.blocks), a.n != len(q.blocks)*pg.BlockSize,
 		q.at.LSN != 0 && read.LSN != q.at.LSN, a.checksum != pagesChecksum(q.source, read, q.rel, q.blocks, a.dst[:a.n]):
 		return 0, Errorf(Corrupt, "node %s: the response does not match the request for %s", n.address, q)
+	}
+	for offset := 0; q.accept != nil && offset < a.n; offset += pg.BlockSize {
+		if !q.accept(a.dst[offset : offset+pg.BlockSize]) {
+			return 0, Errorf(Corrupt, "node %s: %s does not have the expected contents", n.address, q)
+		}
 	}
 	return read.LSN, nil
 }

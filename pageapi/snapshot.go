@@ -179,7 +179,7 @@ func (s *Snapshot) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Blo
 	for i := range blocks {
 		blocks[i] = first + uint32(i)
 	}
-	_, err := s.client.pages(ctx, s.pos, snapshotOutage, fork, blocks, dst)
+	_, err := s.client.pages(ctx, snapshotOutage, query{at: s.pos, rel: fork, blocks: blocks, dst: dst})
 	return err
 }
 
@@ -207,7 +207,13 @@ func (r *Reader) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Block
 	for i := range blocks {
 		blocks[i] = first + uint32(i)
 	}
-	_, err := r.client.pages(ctx, r.pos, anyOutage, fork, blocks, dst)
+	return r.ReadPages(ctx, fork, blocks, dst, nil)
+}
+
+// ReadPages reads any blocks of a relation fork. If accept is not nil, a replica whose page it rejects counts as
+// damaged, and the others are asked. accept may be called concurrently, and must not modify the page.
+func (r *Reader) ReadPages(ctx context.Context, fork pg.RelFork, blocks []pg.BlockNumber, dst []byte, accept func(page []byte) bool) error {
+	_, err := r.client.pages(ctx, anyOutage, query{at: r.pos, rel: fork, blocks: blocks, dst: dst, accept: accept})
 	return err
 }
 

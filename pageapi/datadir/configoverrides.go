@@ -58,7 +58,7 @@ func (r *confReader) apply(overrides []override) {
 // defaults are PostgreSQL's values for settings that a copy may override, where they are not empty and the same in all
 // major versions.
 var defaults = map[string]string{
-	"archive_mode": "off", "hot_standby": "on", "listen_addresses": "localhost",
+	"archive_mode": "off", "hot_standby": "on", "update_process_title": "on", "listen_addresses": "localhost",
 	"wal_level": "replica", "wal_log_hints": "off", "track_commit_timestamp": "off",
 }
 

@@ -35,6 +35,12 @@ func (o *Owner) as(fn func() error) error {
 	return <-done
 }
 
+// Claim creates a directory that only the owner can access, unless it exists.
+func (o *Owner) Claim(dir string) error { return o.claim(dir) }
+
+// Do runs fn with the owner's rights to files.
+func (o *Owner) Do(fn func() error) error { return o.as(fn) }
+
 // claim makes a directory for the owner alone, and those above it that are absent, which others may pass. One that exists is taken as it is.
 func (o *Owner) claim(dir string) error {
 	made := func() error { return makeAll(dir) }

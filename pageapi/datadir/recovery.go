@@ -25,7 +25,14 @@ func (b *builder) recoverySettings(source map[string]string) (out []override) {
 		return b.tolerateArchived(source)
 	}
 	for _, s := range b.o.Standby.Settings {
-		out = append(out, override{s[0], s[1], "the standby needs it to get its WAL"})
+		why := "the standby needs it to get its WAL"
+		switch s[0] {
+		case "recovery_prefetch":
+			why = "prefetching would read pages from the nodes that replay does not need"
+		case "update_process_title":
+			why = "the mount reads the standby's progress from it"
+		}
+		out = append(out, override{s[0], s[1], why})
 	}
 	return out
 }

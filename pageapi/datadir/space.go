@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// enoughSpace refuses to begin what cannot fit on the file systems that the tree goes to.
-func enoughSpace(t *Tree, dir string) error {
+// CheckSpace fails unless a tree fits on the file systems that it goes to, with spare bytes left on that of dir.
+func CheckSpace(t *Tree, dir string, spare int64) error {
 	links := map[string]string{}
 	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
@@ -38,6 +38,9 @@ func enoughSpace(t *Tree, dir string) error {
 			}
 			dev = uint64(st.Dev)
 			device[root], where[dev] = dev, existing
+			if root == dir {
+				need[dev] += spare
+			}
 		}
 		// What a file system adds to a file is not known; a block each comes near it.
 		need[dev] += (e.Size + 4095) &^ 4095

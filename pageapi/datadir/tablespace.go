@@ -74,3 +74,15 @@ func ParseTablespaceMapping(s string) (from, to string, err error) {
 	}
 	return filepath.Clean(from), filepath.Clean(to), nil
 }
+
+// Tablespaces returns the targets of the links in pg_tblspc.
+func (t *Tree) Tablespaces() map[pg.Oid]string {
+	locations := map[pg.Oid]string{}
+	for _, e := range t.entries {
+		var oid pg.Oid
+		if _, err := fmt.Sscanf(e.Path, "pg_tblspc/%d", &oid); err == nil && e.Link != "" {
+			locations[oid] = e.Link
+		}
+	}
+	return locations
+}

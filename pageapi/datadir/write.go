@@ -82,7 +82,7 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 			}
 		}
 	}
-	if err := enoughSpace(t, dir); err != nil {
+	if err := CheckSpace(t, dir, 0); err != nil {
 		return err
 	}
 	w := &writer{tree: t, dir: dir, o: o, started: time.Now()}

@@ -41,6 +41,7 @@ type file interface {
 	uncache() // has the kernel write the file's pages, and drop those that are written
 	stat() (syscall.Stat_t, error)
 	allocate(offset, n int64, keepSize bool) error
+	punch(offset, n int64) error // deallocates a range, which then reads as zeros
 }
 
 type rootDisk struct{ *os.Root }
@@ -129,6 +130,8 @@ func (f rootFile) allocate(offset, n int64, keepSize bool) error {
 	return waldisk.Allocate(f.File, offset, n, keepSize)
 }
 
+func (f rootFile) punch(offset, n int64) error { return waldisk.PunchHole(f.File, offset, n) }
+
 // unsyncedDisk leaves it to others to make durable what is written.
 type unsyncedDisk struct{ disk }
 
@@ -160,11 +163,19 @@ func readFile(d disk, name string) ([]byte, error) {
 
 // replaceFile makes a file with a content durable, whole or not at all.
 func replaceFile(d disk, name string, content []byte) error {
+	return replaceFileWith(d, name, func(f file) error {
+		_, err := f.WriteAt(content, 0)
+		return err
+	})
+}
+
+// replaceFileWith is replaceFile for a content that write produces.
+func replaceFileWith(d disk, name string, write func(file) error) error {
 	f, err := d.open(name+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(content, 0)
+	err = write(f)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ type end uint8
 const (
 	removed end = 1 // it was deleted; a file of that name in the overlay is what is left of it
 	whole   end = 2 // a file of that name in the overlay, if there is one, needs no page of it
+	mapped  end = 3 // as whole, but the file exists and has a page map, since it may have evicted pages (format 2)
 )
 
 // ends is the log of files that the page servers have and that don't count any more. The last record of a file counts.

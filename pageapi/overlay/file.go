@@ -1,11 +1,14 @@
 package overlay
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -31,7 +34,27 @@ type File struct {
 	seg   segment
 	pages *pageMap // nil: all is local
 	dirty bool     // pages are not as in durable
+
+	goneAt  pg.LSN                  // the base when it lost its name; Advance does not preserve its pages
+	victims map[pg.BlockNumber]bool // pages that are being evicted, and have not been written meanwhile
+	recent  recentUse
 }
+
+func (f *File) isGone() bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.gone
+}
+
+// nextRun is pageMap.next for a caller that does not hold f.mu.
+func (f *File) nextRun(from, end pg.BlockNumber) run {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.pages.next(from, end)
+}
+
+// blockAt returns the block that contains an offset.
+func blockAt(offset int64) pg.BlockNumber { return pg.BlockNumber(offset / pg.BlockSize) }
 
 // hold keeps the overlay's file open until let, if there is one.
 func (f *File) hold() error {
@@ -148,46 +171,51 @@ func (f *File) ReadAt(dst []byte, offset int64) (int, error) {
 		return 0, err
 	}
 	defer f.let()
+	f.recent.set(blockAt(offset))
+	n, missing, err := f.readAvailable(dst, offset)
+	if len(missing) == 0 {
+		return n, err
+	}
+	// Local reads must not wait for this lock, since its holders may be waiting for the nodes.
+	f.dir.fetching.RLock()
+	defer f.dir.fetching.RUnlock()
+	n, missing, err = f.readAvailable(dst, offset)
+	for _, r := range missing {
+		if err := f.readMissing(dst[:n], offset, r); err != nil {
+			return 0, err
+		}
+	}
+	return n, err
+}
+
+// readAvailable is ReadAt for the local pages. It returns the runs that remain to be read.
+func (f *File) readAvailable(dst []byte, offset int64) (n int, missing []run, err error) {
 	f.mu.RLock()
+	defer f.mu.RUnlock()
 	m := f.pages
 	if m == nil {
-		local := f.local
-		f.mu.RUnlock()
-		return local.ReadAt(dst, offset)
+		n, err = f.local.ReadAt(dst, offset)
+		return n, nil, err
 	}
 	if offset >= m.size {
-		f.mu.RUnlock()
-		return 0, io.EOF
+		return 0, nil, io.EOF
 	}
-	var end error
+	var eof error
 	if int64(len(dst)) > m.size-offset {
-		dst, end = dst[:m.size-offset], io.EOF
+		dst, eof = dst[:m.size-offset], io.EOF
 	}
-	type run struct{ first, n pg.BlockNumber }
-	var missing []run
-	last := pagesOf(offset + int64(len(dst)))
-	for at := pg.BlockNumber(offset / pg.BlockSize); ; {
-		first, n := m.next(at, last)
-		if n == 0 {
-			break
-		}
-		missing = append(missing, run{first, n})
-		at = first + n
+	first, end := blockAt(offset), pagesOf(offset+int64(len(dst)))
+	local := end - first
+	for r := m.next(first, end); r.n > 0; r = m.next(r.end(), end) {
+		missing = append(missing, r)
+		local -= r.n
 	}
-	var err error
-	if len(missing) != 1 || int64(missing[0].n) < int64(last)-offset/pg.BlockSize {
-		err = f.readLocal(dst, offset)
-	}
-	f.mu.RUnlock()
-	for _, r := range missing {
-		if err == nil {
-			err = f.readBase(dst, offset, pg.BlockNumber(len(m.state)), r.first, r.n)
+	if local > 0 {
+		if err := f.readLocal(dst, offset); err != nil {
+			return 0, nil, err
 		}
 	}
-	if err != nil {
-		return 0, err
-	}
-	return len(dst), end
+	return len(dst), missing, eof
 }
 
 // readLocal reads what the overlay has, and zeros where it has nothing. f.mu is held.
@@ -203,24 +231,28 @@ func (f *File) readLocal(dst []byte, offset int64) error {
 	return nil
 }
 
-// readBase reads some of the blocks that the page servers have into the part of dst, which is the file from offset on, that they cover. What is written meanwhile wins.
-func (f *File) readBase(dst []byte, offset int64, blocks, first, n pg.BlockNumber) error {
+// readMissing reads a run into its part of dst, which is the file from offset on. What is written meanwhile wins. The
+// caller cannot cancel it, because any signal to a server's process would do so.
+func (f *File) readMissing(dst []byte, offset int64, r run) error {
+	first, n := r.first, r.n
+	f.dir.misses.add(f.seg, first)
 	from, to := int64(first)*pg.BlockSize-offset, int64(first+n)*pg.BlockSize-offset // in dst
 	part := dst[max(from, 0):min(to, int64(len(dst)))]
 	pages := part
 	if len(part) < int(n)*pg.BlockSize {
 		pages = make([]byte, int(n)*pg.BlockSize)
 	}
-	if err := f.dir.reread(f.seg, blocks, first, pages); err != nil {
-		return err
-	}
+	fetchErr := f.readRun(f.dir.ctx, r, pages, true)
 	if len(pages) != len(part) {
 		copy(part, pages[max(-from, 0):])
 	}
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+	if fetchErr != nil && f.pages.next(first, first+n).n > 0 { // hydration may have completed, and released the pages
+		return fetchErr
+	}
 	for b := first; b < first+n; b++ {
-		if f.pages != nil && f.pages.isBase(b) {
+		if f.pages.isRemote(b) {
 			continue
 		}
 		at := int64(b)*pg.BlockSize - offset
@@ -241,21 +273,15 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	if err := f.grows(end); err != nil {
 		return 0, err
 	}
-	if offset%pg.BlockSize != 0 {
-		if err := f.fetch(pg.BlockNumber(offset/pg.BlockSize), 1); err != nil {
-			return 0, err
-		}
-	}
-	if end%pg.BlockSize != 0 {
-		if err := f.fetch(pg.BlockNumber(end/pg.BlockSize), 1); err != nil {
-			return 0, err
-		}
-	}
-	f.mu.Lock()
+	f.recent.set(blockAt(offset))
+	f.mu.RLock()
 	if f.pages == nil {
-		local := f.local
-		f.mu.Unlock()
-		return local.WriteAt(p, offset)
+		defer f.mu.RUnlock()
+		return f.local.WriteAt(p, offset)
+	}
+	f.mu.RUnlock()
+	if err := f.lockWithLocalEdges(offset, end); err != nil {
+		return 0, err
 	}
 	defer f.mu.Unlock()
 	if err := f.make(); err != nil {
@@ -266,12 +292,29 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	return n, err
 }
 
+// lockWithLocalEdges acquires f.mu at a moment when no offset lies within a remote page. After an error it is not held.
+func (f *File) lockWithLocalEdges(offsets ...int64) error {
+	for {
+		f.mu.Lock()
+		i := slices.IndexFunc(offsets, func(offset int64) bool {
+			return offset%pg.BlockSize != 0 && f.pages.isRemote(blockAt(offset))
+		})
+		if i < 0 {
+			return nil
+		}
+		f.mu.Unlock()
+		if err := f.fetch(f.dir.ctx, blockAt(offsets[i]), 1); err != nil {
+			return err
+		}
+	}
+}
+
 // grows is called before a file may become longer. After a loss of power it may end within a page that is at the page servers. What is behind the end is zero from now on,
 // so that page has to be local.
 func (f *File) grows(size int64) error {
 	f.mu.RLock()
 	m := f.pages
-	within := m != nil && size > m.size && m.size%pg.BlockSize != 0 && m.isBase(pg.BlockNumber(m.size/pg.BlockSize))
+	within := m != nil && size > m.size && m.size%pg.BlockSize != 0 && m.isRemote(blockAt(m.size))
 	var last pg.BlockNumber
 	if within {
 		last = pg.BlockNumber(m.size / pg.BlockSize)
@@ -280,12 +323,18 @@ func (f *File) grows(size int64) error {
 	if !within {
 		return nil
 	}
-	return f.fetch(last, 1)
+	return f.fetch(f.dir.ctx, last, 1)
 }
 
 // wrote notes that bytes are local. A page at the page servers counts as local when all of it is. f.mu is held.
 func (f *File) wrote(offset, n int64) {
 	m := f.pages
+	if m == nil {
+		return
+	}
+	for b := blockAt(offset); b < pagesOf(offset+n); b++ {
+		delete(f.victims, b)
+	}
 	m.size = max(m.size, offset+n)
 	for b := pagesOf(offset); int64(b+1)*pg.BlockSize <= offset+n && b < m.limit; b++ {
 		m.state[b] = pageLocal
@@ -294,25 +343,35 @@ func (f *File) wrote(offset, n int64) {
 }
 
 // fetch makes pages local, but for those that are so already, or become so meanwhile.
-func (f *File) fetch(first, n pg.BlockNumber) error {
-	for end := first + n; ; first += n {
-		f.mu.RLock()
-		n = 0
-		if f.pages != nil {
-			first, n = f.pages.next(first, end)
-		}
-		f.mu.RUnlock()
-		if n == 0 {
-			return nil
-		}
-		pages := make([]byte, int(n)*pg.BlockSize)
-		if err := f.dir.read(f.seg, first, pages); err != nil {
-			return err
-		}
-		if err := f.keep(first, pages); err != nil {
+func (f *File) fetch(ctx context.Context, first, n pg.BlockNumber) error {
+	for r := f.nextRun(first, first+n); r.n > 0; r = f.nextRun(r.first, first+n) {
+		if err := f.fetchRun(ctx, r.first, r.end()); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+var rangeBuffers = sync.Pool{New: func() any { return new([rangePages * pg.BlockSize]byte) }}
+
+// fetchRun makes the first run of a range local.
+func (f *File) fetchRun(ctx context.Context, first, end pg.BlockNumber) error {
+	f.dir.fetching.RLock()
+	defer f.dir.fetching.RUnlock()
+	r := f.nextRun(first, end)
+	if r.n == 0 {
+		return nil
+	}
+	buffer := rangeBuffers.Get().(*[rangePages * pg.BlockSize]byte)
+	pages := buffer[:int(r.n)*pg.BlockSize]
+	if err := f.readRun(ctx, r, pages, false); err != nil {
+		if f.nextRun(r.first, r.end()).n == 0 { // others have made them local
+			return nil
+		}
+		return err
+	}
+	defer rangeBuffers.Put(buffer)
+	return f.keep(r.first, pages)
 }
 
 // keep makes the pages local that still lie at the page servers only.
@@ -320,7 +379,8 @@ func (f *File) keep(first pg.BlockNumber, pages []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for at, end := first, first+pagesOf(int64(len(pages))); f.pages != nil; {
-		b, n := f.pages.next(at, end)
+		r := f.pages.next(at, end)
+		b, n := r.first, r.n
 		if n == 0 {
 			break
 		}
@@ -380,7 +440,7 @@ func (f *File) Truncate(size int64) error {
 		}
 		if size%pg.BlockSize != 0 {
 			// A page that is cut must be known to be local before it is: no crash may join the rest of it to one of the page servers.
-			if err := f.fetch(pg.BlockNumber(size/pg.BlockSize), 1); err != nil {
+			if err := f.fetch(f.dir.ctx, blockAt(size), 1); err != nil {
 				return err
 			}
 			if err := f.Sync(true); err != nil {
@@ -399,6 +459,7 @@ func (f *File) Truncate(size int64) error {
 			return err
 		}
 		f.pages.truncate(size)
+		maps.DeleteFunc(f.victims, func(b pg.BlockNumber, _ bool) bool { return b >= blockAt(size) })
 		f.dirty = true
 		return nil
 	})
@@ -480,6 +541,19 @@ func (f *File) Sync(dataOnly bool) error {
 	return f.with(func() error { return f.sync(dataOnly) })
 }
 
+// syncMap is Sync if the page map has changed. The file is in use.
+func (f *File) syncMap() error {
+	f.syncing.Lock()
+	defer f.syncing.Unlock()
+	f.mu.RLock()
+	dirty := f.dirty
+	f.mu.RUnlock()
+	if f.failed != nil || !dirty {
+		return f.failed
+	}
+	return f.sync(true)
+}
+
 func (f *File) sync(dataOnly bool) error {
 	f.mu.Lock()
 	local, name := f.local, f.path
@@ -504,11 +578,16 @@ func (f *File) sync(dataOnly bool) error {
 		return nil
 	}
 	err := f.saveMap(now, name)
-	if err != nil {
-		f.mu.Lock()
-		f.dirty = true
-		f.mu.Unlock()
+	if err == nil {
+		return nil
 	}
+	f.durable = nil // a part of it may have been written
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.gone { // the map was deleted with the file
+		return nil
+	}
+	f.dirty = true
 	return err
 }
 

@@ -1,9 +1,10 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io/fs"
+	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -13,152 +14,175 @@ import (
 )
 
 const (
-	hydrateAtOnce = 4   // files
-	hydratePages  = 128 // read by one call: a mebibyte
-	hydrateBatch  = 512 // files whose ends are made durable together
+	hydrateAtOnce = 4    // files
+	hydrateBatch  = 512  // files whose ends are made durable together
+	hydrateSync   = 8192 // pages of a file after which it is synced, so that neither a crash nor a checkpoint meets more
 )
 
 // Hydrate fetches all remote pages, which turns the overlay into an ordinary data directory that needs no page server.
-// A server may be running on it. progress is called serially with the bytes processed. Work completed before an error
-// is kept.
+// A server may be running on it, and the ranges in which it misses pages come first. Eviction ends.
+//
+// progress is called serially with the bytes processed. A file that cannot be fetched does not keep the others remote,
+// and work completed before an error is kept.
 func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) error {
-	var todo []segment
-	var total, done int64
-	d.mu.Lock()
-	for _, rel := range d.rels.list {
-		for n := uint32(0); ; n++ {
-			blocks, ok := segmentBlocks(rel.Blocks, n)
-			if !ok {
-				break
-			}
-			if s := (segment{rel.RelFork, n}); d.ends.of[s] == 0 {
-				todo = append(todo, s)
-				total += int64(blocks) * pg.BlockSize
-			}
-		}
+	if err := d.StopEvicting(); err != nil {
+		return err
 	}
-	d.mu.Unlock()
+	d.kept.setCapacity(0) // it would store the same pages again
+	todo := d.remoteFiles()
+	var total, done int64
+	for _, s := range todo {
+		blocks, _ := d.rels.blocks(s)
+		total += int64(blocks) * pg.BlockSize
+	}
 	var mu sync.Mutex
 	count := func(n int64) {
 		mu.Lock()
 		defer mu.Unlock()
-		if done += n; progress != nil {
+		done = min(done+n, total)
+		if progress != nil {
 			progress(done, total)
 		}
 	}
-	for len(todo) > 0 {
-		batch := todo[:min(len(todo), hydrateBatch)]
-		todo = todo[len(batch):]
-		if err := d.hydrate(ctx, batch, count); err != nil {
-			return err
+	var failure error
+	for batch := range slices.Chunk(todo, hydrateBatch) {
+		err := d.hydrate(ctx, batch, count)
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
 		}
+		failure = cmp.Or(failure, err)
 	}
-	d.kept.close() // nobody needs them any more
+	if failure != nil {
+		return failure
+	}
+	d.kept.close()
 	return d.finish()
 }
 
 func (d *Dir) hydrate(ctx context.Context, batch []segment, count func(int64)) error {
 	files := make([]*File, len(batch))
-	g, ctx := errgroup.WithContext(ctx)
+	var g errgroup.Group
 	g.SetLimit(hydrateAtOnce)
 	for i, s := range batch {
 		g.Go(func() (err error) {
-			files[i], err = d.complete(ctx, d.rels.path(s), count)
+			files[i], err = d.complete(ctx, s, func(bytes int64) {
+				count(bytes)
+				d.fetchMissed(ctx)
+			})
 			return err
 		})
 	}
 	err := g.Wait()
-	if err == nil {
-		err = d.detach(files)
-	}
-	for _, f := range files {
-		if f != nil {
-			d.Release(f)
-		}
-	}
-	return err
+	files = slices.DeleteFunc(files, func(f *File) bool { return f == nil })
+	return errors.Join(err, d.detach(files))
 }
 
-// complete makes all pages of a file local and durable. It returns the File if it is one that needs the page servers no more, to be released.
-func (d *Dir) complete(ctx context.Context, p string, count func(int64)) (*File, error) {
-	_, f, err := d.Lookup(p)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && f == nil {
-		return nil, nil
-	}
-	if err != nil {
+// complete makes all pages of a file local and durable, and returns it for detach. It is nil if there is no such file.
+// fetched is called after each range.
+func (d *Dir) complete(ctx context.Context, s segment, fetched func(bytes int64)) (*File, error) {
+	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	err = f.with(func() error {
-		f.mu.Lock()
-		err, pages := error(nil), f.pages
-		if pages != nil {
-			err = f.make()
-		}
-		f.mu.Unlock()
-		if err != nil || pages == nil {
-			return err
-		}
-		for first := pg.BlockNumber(0); int(first) < len(pages.state); first += hydratePages {
-			n := min(hydratePages, pg.BlockNumber(len(pages.state))-first)
-			if err := context.Cause(ctx); err != nil {
-				return err
-			}
-			if err := f.fetch(first, n); err != nil {
-				return err
-			}
-			count(int64(n) * pg.BlockSize)
-		}
-		return f.Sync(true)
-	})
-	return f, err
+	f, err := d.lookupFile(s)
+	if f == nil {
+		return nil, err
+	}
+	err = f.with(func() error { return f.complete(ctx, fetched) })
+	if err != nil && !f.isGone() {
+		d.Release(f)
+		return nil, err
+	}
+	return f, nil
 }
 
-// detach notes that files whose pages are all local and durable need the page servers no more.
-func (d *Dir) detach(files []*File) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	var over []segment
-	for _, f := range files {
-		if f != nil && f.pages != nil && !f.gone && d.ends.of[f.seg] == 0 {
-			over = append(over, f.seg)
-		}
-	}
-	if err := d.ends.add(whole, over...); err != nil {
-		return err
-	}
-	if err := d.ends.sync(); err != nil {
-		return err
-	}
-	for _, f := range files {
-		if f == nil {
-			continue
-		}
-		f.mu.Lock()
-		f.pages, f.dirty = nil, false
+func (f *File) complete(ctx context.Context, fetched func(bytes int64)) error {
+	f.mu.Lock()
+	if f.pages == nil {
 		f.mu.Unlock()
+		return nil
 	}
-	for _, s := range over {
-		if err := d.dropMap(s); err != nil {
+	blocks := pg.BlockNumber(len(f.pages.state))
+	err := f.make()
+	f.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	for first := pg.BlockNumber(0); first < blocks && !f.isGone(); first += rangePages {
+		if err := context.Cause(ctx); err != nil {
+			return err
+		}
+		n := min(rangePages, blocks-first)
+		if err := f.fetch(ctx, first, n); err != nil {
+			return err
+		}
+		if (first+n)%hydrateSync == 0 {
+			if err := f.syncMap(); err != nil {
+				return err
+			}
+		}
+		fetched(int64(n) * pg.BlockSize)
+	}
+	return f.Sync(true)
+}
+
+// detach records that files whose pages are all local and durable no longer need the page servers, and releases them.
+func (d *Dir) detach(files []*File) error {
+	defer func() {
+		for _, f := range files {
+			d.Release(f)
+		}
+	}()
+	if err := d.recordWhole(files); err != nil {
+		return err
+	}
+	for _, f := range files {
+		if err := f.dropMap(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+func (d *Dir) recordWhole(files []*File) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var over []segment
+	for _, f := range files {
+		if s, _, lives := d.lives(f.path); lives && !f.gone {
+			over = append(over, s)
+		}
+	}
+	if len(over) > 0 {
+		if err := d.ends.add(whole, over...); err != nil {
+			return err
+		}
+	}
+	return d.ends.sync()
+}
+
+// dropMap discards the map of a file that is recorded as whole. It waits for a Sync that is about to write the map.
+func (f *File) dropMap() error {
+	f.syncing.Lock()
+	defer f.syncing.Unlock()
+	f.dir.mu.Lock()
+	defer f.dir.mu.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.pages == nil || f.gone {
+		return nil
+	}
+	f.pages, f.durable, f.dirty = nil, nil, false
+	return f.dir.dropMap(f.seg)
+}
+
 // localize makes a file independent of the page servers, if there is one.
 func (d *Dir) localize(p string) error {
-	d.mu.Lock()
-	_, _, ok := d.lives(p)
-	d.mu.Unlock()
+	s, ok := d.rels.segmentOf(p)
 	if !ok {
 		return nil
 	}
-	f, err := d.complete(d.ctx, p, func(int64) {})
+	f, err := d.complete(d.ctx, s, func(int64) {})
 	if f == nil {
-		return err
-	}
-	defer d.Release(f)
-	if err != nil {
 		return err
 	}
 	return d.detach([]*File{f})

@@ -28,24 +28,27 @@ const keptCached = 1 << 30 / pg.BlockSize
 // keptAfter is how many bytes are read before any are kept. A server reads so much to start, and has those pages in its own buffers.
 const keptAfter = 4 << 20
 
-// kept has pages of the page servers that were read once. The kernel forgets them whenever it likes to, and a page server takes much longer than a disk. They are no
-// part of the overlay: their file has no name, is never synced, and goes with the process. No page in it ever changes, as it is that of the overlay's LSN. Since nobody
-// syncs the file, nobody hears of a write that the disk refused: each page is held against its checksum.
+// kept caches pages of the page servers that were read once. The kernel evicts them at will, and a page server takes
+// much longer than a disk. They are no part of the overlay: their file has no name, is never synced, and goes with the
+// process. A page in it changes only when the base moves, during which nothing is read. Without a sync nobody hears of a
+// write that the disk refused, so each page has a checksum.
 type kept struct {
 	disk disk
 
-	mu      sync.Mutex
-	file    file // nil: none was kept yet, or there is no space
-	size    int64
-	skip    int64          // bytes that are still to pass before any are kept
-	added   int64          // since the space was looked at
-	read    pg.BlockNumber // since the kernel was told to drop them
-	drop    chan struct{}  // has watch tell it
-	full    bool
-	closed  bool // for good
-	regions map[segment]*region
-	over    chan struct{} // ends watch; nil: it does not run
-	watched sync.WaitGroup
+	mu       sync.Mutex
+	file     file // nil: none was kept yet, or there is no space
+	size     int64
+	stored   int64          // bytes written to the file
+	capacity int64          // of stored; a cache that reaches it starts again
+	skip     int64          // bytes that are still to pass before any are kept
+	added    int64          // since the space was looked at
+	read     pg.BlockNumber // since the kernel was told to drop them
+	drop     chan struct{}  // has watch tell it
+	full     bool
+	closed   bool // for good
+	regions  map[segment]*region
+	over     chan struct{} // ends watch; nil: it does not run
+	watched  sync.WaitGroup
 }
 
 // region is the place of one file's pages.
@@ -67,13 +70,14 @@ func (k *kept) stretch(s segment, from, end pg.BlockNumber) (r *region, n pg.Blo
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	r = k.regions[s]
-	if r == nil {
+	if r == nil || int(end) > len(r.state) {
 		return nil, end - from
 	}
 	there := r.state[from] == keptThere
 	for n = 1; from+n < end && (r.state[from+n] == keptThere) == there; n++ {
 	}
-	if k.read += n; k.read >= keptCached {
+	k.read += n
+	if k.read >= keptCached {
 		k.read = 0
 		select {
 		case k.drop <- struct{}{}:
@@ -132,16 +136,27 @@ func (k *kept) add(s segment, blocks, first pg.BlockNumber, pages []byte) {
 func (k *kept) claim(s segment, blocks, from, end pg.BlockNumber) (r *region, first, n pg.BlockNumber) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.skip -= int64(end-from) * pg.BlockSize; k.closed || k.skip > 0 {
+	bytes := int64(end-from) * pg.BlockSize
+	k.skip -= bytes
+	if k.closed || k.skip > 0 || bytes > k.capacity {
 		return nil, 0, 0
 	}
-	if k.added += int64(end-from) * pg.BlockSize; k.added >= keptLookAfter {
+	k.added += bytes
+	if k.added >= keptLookAfter {
 		k.look()
 	}
-	if k.full || k.file == nil && k.make() != nil {
+	if k.stored+bytes > k.capacity {
+		k.forget()
+	}
+	if k.full || (k.file == nil && k.make() != nil) {
 		return nil, 0, 0
 	}
-	if r = k.regions[s]; r == nil {
+	r = k.regions[s]
+	if r != nil && int(end) > len(r.state) { // the file has grown, and probably goes on
+		r = nil
+		blocks = min(2*blocks, pg.SegmentBlocks)
+	}
+	if r == nil {
 		r = &region{in: k.file, at: k.size, state: make([]byte, blocks), sums: make([]uint32, blocks)}
 		k.regions[s] = r
 		k.size += int64(blocks) * pg.BlockSize
@@ -151,7 +166,52 @@ func (k *kept) claim(s segment, blocks, from, end pg.BlockNumber) (r *region, fi
 	for ; first+n < end && r.state[first+n] == keptNot; n++ {
 		r.state[first+n] = keptSoon
 	}
+	k.stored += int64(n) * pg.BlockSize
 	return r, first, n
+}
+
+// readThrough reads pages of a file that has so many blocks. It gets those that it lacks from read, and keeps them.
+func (k *kept) readThrough(s segment, blocks, first pg.BlockNumber, dst []byte, read func(pg.BlockNumber, []byte) error) error {
+	for end := first + pagesOf(int64(len(dst))); first < end; {
+		r, n := k.stretch(s, first, end)
+		part := dst[:int(n)*pg.BlockSize]
+		if r == nil || !r.read(first, part) {
+			if err := read(first, part); err != nil {
+				return err
+			}
+			k.add(s, blocks, first, part)
+		}
+		first, dst = first+n, dst[len(part):]
+	}
+	return nil
+}
+
+// invalidate discards the pages that may be different at a new base.
+func (k *kept) invalidate(m *Move) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for s, r := range k.regions {
+		size := pg.BlockNumber(len(r.state))
+		_ = m.invalid(s, func(first, end pg.BlockNumber) error {
+			clear(r.state[min(first, size):min(end, size)])
+			return nil
+		})
+	}
+}
+
+func (k *kept) setCapacity(bytes int64) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.capacity = bytes
+	if k.stored > bytes {
+		k.forget()
+	}
+}
+
+func (k *kept) used() int64 {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.stored
 }
 
 // make makes the file. k.mu is held.
@@ -188,7 +248,7 @@ func (k *kept) forget() {
 	if k.file != nil {
 		_ = k.file.Close() // nothing in it is of value
 	}
-	k.file, k.regions = nil, nil
+	k.file, k.regions, k.stored = nil, nil, 0
 }
 
 // watch looks after the space while nobody reads, until over is closed.

@@ -20,6 +20,8 @@ type memDisk struct {
 	root *inode
 	time int // counts changes of directories
 	free int // of 100 bytes
+
+	beforeSync func() // of a file; nil: nothing
 }
 
 type inode struct {
@@ -151,7 +153,7 @@ func (d *memDisk) lstat(name string) (syscall.Stat_t, error) {
 	if err != nil {
 		return syscall.Stat_t{}, err
 	}
-	return syscall.Stat_t{Mode: n.mode, Size: int64(len(n.data)), Nlink: 1}, nil
+	return syscall.Stat_t{Mode: n.mode, Size: int64(len(n.data)), Blocks: int64(len(n.data) / 512), Nlink: 1}, nil
 }
 
 func (d *memDisk) readDir(name string) ([]Name, error) {
@@ -283,6 +285,9 @@ func (f *memFile) Truncate(size int64) error {
 }
 
 func (f *memFile) Sync() error {
+	if f.d.beforeSync != nil {
+		f.d.beforeSync()
+	}
 	f.d.mu.Lock()
 	defer f.d.mu.Unlock()
 	f.n.synced = append([]byte(nil), f.n.data...)
@@ -309,3 +314,11 @@ func (f *memFile) syncData() error         { return f.Sync() }
 func (f *memFile) Close() error            { return nil }
 func (f *memFile) Chmod(fs.FileMode) error { return nil }
 func (f *memFile) Chown(int, int) error    { return nil }
+
+func (f *memFile) punch(offset, n int64) error {
+	f.d.mu.Lock()
+	defer f.d.mu.Unlock()
+	size := int64(len(f.n.data))
+	clear(f.n.data[min(offset, size):min(offset+n, size)])
+	return nil
+}

@@ -39,7 +39,7 @@ func (s *served) ReadBlocks(_ context.Context, fork pg.RelFork, first pg.BlockNu
 }
 
 func servedPage(fork pg.RelFork, block pg.BlockNumber, at pg.LSN) []byte {
-	p := bytes.Repeat(fmt.Appendf(nil, "%s %6d.", fork, block), pg.BlockSize)[:pg.BlockSize]
+	p := bytes.Repeat(fmt.Appendf(nil, "%s %6d.", fork, block), pg.BlockSize/8)[:pg.BlockSize]
 	binary.LittleEndian.PutUint32(p, uint32(at>>32))
 	binary.LittleEndian.PutUint32(p[4:], uint32(at))
 	return p
@@ -53,6 +53,9 @@ type model struct {
 	pages *served
 	dir   *Dir
 	names map[string]*name
+
+	origin Origin
+	nodes  *nodes // of an overlay that evicts
 }
 
 // name is what may be at a path.
@@ -120,6 +123,7 @@ const modelLSN = 0x1234567890
 // newModel has two relations of some pages, one of which reaches into a second segment, and an empty one.
 func newModel(t *testing.T, r *rand.Rand) *model {
 	m := &model{T: t, r: r, disk: newMemDisk(), pages: &served{}, names: map[string]*name{}}
+	m.origin = Origin{Format: format, LSN: modelLSN, Major: 15}
 	rels := relations{major: 15}
 	for rel, blocks := range map[pg.Oid]pg.BlockNumber{16384: 7, 16385: 3, 16386: 0} {
 		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}}
@@ -134,11 +138,15 @@ func newModel(t *testing.T, r *rand.Rand) *model {
 	for _, n := range []string{"base/5/16384_vm", "base/5/20000", "base/5/file"} {
 		m.names[n] = &name{}
 	}
-	origin, err := json.Marshal(Origin{Format: format, LSN: modelLSN, Major: 15})
+	origin, err := json.Marshal(m.origin)
 	for _, dir := range []string{"global", "base", "base/5"} {
 		err = errors.Join(err, m.disk.mkdir(dir, 0))
 	}
-	m.must(errors.Join(err, m.disk.syncDir("."), m.disk.syncDir("base"), writeMeta(m.disk, []byte("control"), origin, nil), replaceFile(m.disk, relationsFile, rels.encode())))
+	m.must(err)
+	m.must(m.disk.syncDir("."))
+	m.must(m.disk.syncDir("base"))
+	m.must(writeMeta(m.disk, []byte("control"), origin, nil))
+	m.must(replaceFile(m.disk, relationsFile, rels.encode()))
 	m.open()
 	return m
 }
@@ -153,8 +161,9 @@ func (m *model) must(err error) {
 func (m *model) open() {
 	m.Helper()
 	var err error
-	m.dir, err = open(m.disk, Origin{Format: format, LSN: modelLSN, Major: 15}, m.pages, Options{})
+	m.dir, err = open(m.disk, m.origin, m.pages, Options{Remote: m.nodes})
 	m.must(err)
+	m.dir.indexSize = 32 * entrySize
 }
 
 // with calls fn with an open file.
@@ -187,7 +196,10 @@ func (m *model) write(p string, c *content) {
 	if at+n > len(c.data) {
 		n += (at + n) % blockSize // sizes are whole blocks, so that each block is old or new
 	}
-	data := bytes.Repeat(fmt.Appendf(nil, "written %08x ", m.r.Uint32()), n)[:n]
+	data := bytes.Repeat(fmt.Appendf(nil, "written %08x ", m.r.Uint32()), n/16)[:n]
+	for i := 0; i < n; i += 2048 {
+		clear(data[i : i+8]) // an old LSN lets the page be evicted
+	}
 	m.with(p, func(f *File) {
 		_, err := f.WriteAt(data, int64(at))
 		m.must(err)
@@ -276,7 +288,7 @@ func (m *model) step() {
 			m.pages.during = nil
 			m.write(p, n.now)
 		}
-		m.with(p, func(f *File) { m.must(f.fetch(0, 16)) })
+		m.with(p, func(f *File) { m.must(f.fetch(m.Context(), 0, 16)) })
 		m.pages.during = nil
 	case 14: // others need the disk, or not any more
 		m.leave(m.r.IntN(30))
@@ -370,7 +382,7 @@ func TestFileThatEndsWithinAPage(t *testing.T) {
 		"truncated": func(f *File) error { return f.Truncate(6 * pg.BlockSize) },
 		"written":   func(f *File) error { _, err := f.WriteAt(make([]byte, pg.BlockSize), 5*pg.BlockSize); return err },
 		"allocated": func(f *File) error { return f.Allocate(0, 6*pg.BlockSize, false) },
-		"fetched":   func(f *File) error { return errors.Join(f.fetch(0, 7), f.Truncate(6*pg.BlockSize)) },
+		"fetched":   func(f *File) error { return errors.Join(f.fetch(t.Context(), 0, 7), f.Truncate(6*pg.BlockSize)) },
 	}
 	for how, fn := range grow {
 		for found := false; !found; {

@@ -54,7 +54,7 @@ func (d *Dir) file(p string) (*File, error) {
 	f := &File{dir: d, path: p, refs: 1}
 	if s, blocks, ok := d.lives(p); ok {
 		f.seg, f.pages = s, newPageMap(blocks)
-		if d.saved[s] {
+		if d.saved[s] || d.ends.of[s] == mapped {
 			if err := f.load(); err != nil {
 				return nil, &fs.PathError{Op: "open", Path: p, Err: err}
 			}
@@ -84,7 +84,7 @@ func (f *File) load() error {
 	if err != nil {
 		return err
 	}
-	if len(m.state) != len(f.pages.state) {
+	if len(m.state) < len(f.pages.state) {
 		return errors.New("its page map does not match the size of the relation")
 	}
 	local, err := f.dir.disk.open(f.path, os.O_RDWR, 0)
@@ -148,21 +148,24 @@ func (d *Dir) List(dir string, remote bool) (names []Name, err error) {
 	}
 	for _, e := range entries {
 		p := path.Join(dir, e.Name)
-		_, _, listed := d.lives(p)
+		s, _, lives := d.lives(p)
+		listed := lives && d.ends.of[s] != mapped
 		if _, removed := d.leftover[p]; !listed && !removed && p != metaDir {
 			names = append(names, e)
 		}
 	}
 	if d.hidden.Load() && dir == "global" {
-		names = append(names, Name{"pg_control", syscall.S_IFREG})
+		if _, err := d.disk.lstat(controlFile); err == nil {
+			names = append(names, Name{"pg_control", syscall.S_IFREG})
+		}
 	}
 	return names, nil
 }
 
 // free makes a name free for something new: a file of the page servers that had it must not come back after a crash, nor take the new one with it. d.mu is held.
 func (d *Dir) free(p string) error {
-	s, _, ok := d.rels.find(p)
-	if !ok || d.ends.of[s] == whole {
+	s, ok := d.rels.segmentOf(p)
+	if !ok || d.ends.of[s] != removed {
 		return nil
 	}
 	return d.freeAll(path.Dir(p), s)
@@ -192,12 +195,12 @@ func (d *Dir) Create(p string, mode uint32, uid, gid int) (*File, error) {
 	if err := d.free(p); err != nil {
 		return nil, err
 	}
-	local, err := d.disk.open(p, os.O_RDWR|os.O_CREATE|os.O_EXCL, fs.FileMode(mode&0o777))
+	local, err := d.disk.open(d.place(p), os.O_RDWR|os.O_CREATE|os.O_EXCL, fs.FileMode(mode&0o777))
 	if err != nil {
 		return nil, err
 	}
 	if err := give(local, uid, gid); err != nil {
-		return nil, errors.Join(err, local.Close(), d.disk.remove(p))
+		return nil, errors.Join(err, local.Close(), d.disk.remove(d.place(p)))
 	}
 	f := &File{dir: d, path: p, refs: 1, local: local, made: true}
 	d.opened.add(f)
@@ -282,6 +285,7 @@ func (d *Dir) forget(p string, f *File) {
 	delete(d.files, p)
 	f.mu.Lock()
 	f.gone = true
+	f.goneAt = d.Base().LSN
 	f.mu.Unlock()
 }
 
@@ -305,6 +309,10 @@ func (d *Dir) Rmdir(p string) error {
 // Rename renames a path, replacing an existing target if replace is set. It fails with EXDEV for a directory that
 // contains remote files, which must be copied instead.
 func (d *Dir) Rename(from, to string, replace bool) error {
+	if d.holdsPages(from) || d.holdsPages(to) {
+		d.evicting.Lock()
+		defer d.evicting.Unlock()
+	}
 	for _, p := range []string{from, to} {
 		if err := d.localize(p); err != nil {
 			return err
@@ -351,23 +359,31 @@ func (d *Dir) Rename(from, to string, replace bool) error {
 	return nil
 }
 
-// freeBelow refuses to rename a directory that has files of the page servers, or one to put in the place of such, and makes the names free that it will bring. d.mu is held.
+// holdsPages reports whether a path is that of a relation's file, or of a directory that may contain some.
+func (d *Dir) holdsPages(p string) bool {
+	if _, ok := d.rels.segmentOf(p); ok {
+		return true
+	}
+	top, _, _ := strings.Cut(p, "/")
+	if top != "base" && top != "global" && top != "pg_tblspc" {
+		return false
+	}
+	st, err := d.disk.lstat(p)
+	return err == nil && st.Mode&syscall.S_IFMT == syscall.S_IFDIR
+}
+
+// freeBelow refuses to rename or replace a directory that has remote files. Otherwise it frees the names that the
+// directory will bring. d.mu is held.
 func (d *Dir) freeBelow(from, to string) error {
+	for _, s := range d.remoteFilesLocked() {
+		if p := d.rels.path(s); strings.HasPrefix(p, from+"/") || strings.HasPrefix(p, to+"/") {
+			return &fs.PathError{Op: "rename", Path: from, Err: syscall.EXDEV}
+		}
+	}
 	var again []segment
-	for _, rel := range d.rels.list {
-		for n := uint32(0); ; n++ {
-			if _, ok := segmentBlocks(rel.Blocks, n); !ok {
-				break
-			}
-			s := segment{rel.RelFork, n}
-			p := d.rels.path(s)
-			below := strings.HasPrefix(p, to+"/")
-			if d.ends.of[s] == 0 && (below || strings.HasPrefix(p, from+"/")) {
-				return &fs.PathError{Op: "rename", Path: from, Err: syscall.EXDEV}
-			}
-			if below && d.ends.of[s] == removed {
-				again = append(again, s)
-			}
+	for s, kind := range d.ends.of {
+		if kind == removed && strings.HasPrefix(d.rels.path(s), to+"/") {
+			again = append(again, s)
 		}
 	}
 	if len(again) == 0 {

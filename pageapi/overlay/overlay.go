@@ -6,6 +6,9 @@
 // metadata that refers to it. The metadata is in .everpage: the location of the remote pages (origin.json), the remote
 // relations (relations), those that are obsolete (ends), and which pages are local (pages). pg_control is also kept
 // there while pages are missing, so that no server starts on the unmounted directory.
+//
+// An overlay with a limit also gives pages up again. An evicted page is stored as its difference to the nodes' page at
+// the base (base.json), which moves forward with the server's checkpoints. See [Dir.Evict] and [Dir.Advance].
 package overlay
 
 import (
@@ -15,6 +18,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"path"
 	"strconv"
@@ -33,6 +37,7 @@ import (
 const (
 	metaDir       = ".everpage"
 	originFile    = metaDir + "/origin.json"
+	baseFile      = metaDir + "/base.json"
 	relationsFile = metaDir + "/relations"
 	endsFile      = metaDir + "/ends"
 	pagesDir      = metaDir + "/pages"
@@ -53,9 +58,40 @@ type Origin struct {
 	Major     pg.Major    `json:"major"`
 	Checksums bool        `json:"checksums"`
 	HintBits  bool        `json:"hint_bits,omitempty"` // pages are to be read through a datadir.Hinter
+
+	// The remaining fields require format 2.
+
+	// Limit is the disk space that the overlay should stay within; 0: it never evicts.
+	Limit int64 `json:"limit,omitempty"`
+	// Tablespaces are the locations of those that are links. Begin sets them.
+	Tablespaces map[pg.Oid]string `json:"tablespaces,omitempty"`
+	// Fingerprint is that of the first Base.
+	Fingerprint json.RawMessage `json:"fingerprint,omitempty"`
+	// Registration is set if the mount retains its own pages in the cluster.
+	Registration *Registration `json:"registration,omitempty"`
 }
 
-const format = 1
+// Registration describes a mount to the cluster, as in pageapi.Mount. This package only stores it.
+type Registration struct {
+	ID     string `json:"id"`
+	Holder string `json:"holder"`
+	Role   string `json:"role"`
+	// MaxWAL is the disk space that the server's configuration lets its WAL take.
+	MaxWAL int64 `json:"max_wal"`
+}
+
+// The format versions. An overlay gets the lowest one that can describe it.
+const (
+	format         = 1
+	evictionFormat = 2
+)
+
+func (o *Origin) leastFormat() int {
+	if o.Limit > 0 || len(o.Tablespaces) > 0 || o.Registration != nil {
+		return evictionFormat
+	}
+	return format
+}
 
 // ReadOrigin reads the origin of an overlay.
 func ReadOrigin(dir string) (o Origin, err error) {
@@ -69,8 +105,8 @@ func ReadOrigin(dir string) (o Origin, err error) {
 	if err := json.Unmarshal(b, &o); err != nil {
 		return o, fmt.Errorf("%s: %w", path.Join(dir, originFile), err)
 	}
-	if o.Format != format {
-		return o, fmt.Errorf("%s has format version %d, but this release supports version %d", dir, o.Format, format)
+	if o.Format != format && o.Format != evictionFormat {
+		return o, fmt.Errorf("%s has format version %d, but this release supports versions %d and %d", dir, o.Format, format, evictionFormat)
 	}
 	return o, nil
 }
@@ -100,7 +136,9 @@ func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner 
 	if _, err := control.ReadAt(ctx, content, 0); err != nil {
 		return err
 	}
-	from.Format, from.LSN, from.Major, from.Checksums = format, t.At, t.Major, t.Checksums
+	from.LSN, from.Major, from.Checksums = t.At, t.Major, t.Checksums
+	from.Tablespaces = t.Tablespaces()
+	from.Format = from.leastFormat()
 	origin, err := json.MarshalIndent(from, "", "  ")
 	if err != nil {
 		return err
@@ -130,7 +168,15 @@ func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Own
 	if err := datadir.Write(ctx, t.Rest(), dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
 		return err
 	}
-	disk, err := openDisk(dir)
+	if owner == nil {
+		owner = &datadir.Owner{UID: os.Geteuid(), GID: os.Getegid()}
+	}
+	for _, location := range t.Tablespaces() {
+		if err := hideTablespace(location, t.Major, owner.UID, owner.GID); err != nil {
+			return err
+		}
+	}
+	disk, err := openOwned(dir, owner.UID)
 	if err != nil {
 		return err
 	}
@@ -143,6 +189,7 @@ type Options struct {
 	UID, GID int           // owner of new relation files
 	Wait     time.Duration // timeout for fetching a page; 0 means none
 	Log      *slog.Logger  // receives page read errors
+	Remote   Remote        // required if the overlay has a limit
 	// Begun defers reading the list of relations to AwaitFinished. It exists for compatibility with earlier releases.
 	Begun bool
 }
@@ -162,6 +209,16 @@ type Dir struct {
 
 	opened opened
 	kept   kept
+	misses *misses
+
+	// evicting is held while pages are evicted, the base moves, or a relation's file is renamed.
+	evicting    sync.Mutex
+	baseUnknown error // see storeBase
+	base        atomic.Pointer[Base]
+	indexSize   int64 // of a differenceFile
+	// fetching is held for reading from the moment at which a page is found remote until its contents are used. It is
+	// acquired after evicting, and before the other locks.
+	fetching sync.RWMutex
 
 	mu       sync.Mutex // before that of a File
 	files    map[string]*File
@@ -177,14 +234,18 @@ func Open(dir string, pages datadir.BlockReader, o Options) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	lock, err := os.Open(path.Join(dir, originFile))
+	if origin.Limit > 0 && o.Remote == nil {
+		return nil, fmt.Errorf("%s evicts pages, which requires Options.Remote", dir)
+	}
+	lock, err := lockOverlay(dir)
 	if err != nil {
 		return nil, err
 	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return nil, errors.Join(fmt.Errorf("%s is in use by another process: %w", dir, err), lock.Close())
+	disk, err := openOwned(dir, o.UID)
+	if err != nil {
+		return nil, errors.Join(err, lock.Close())
 	}
-	disk, err := openDisk(dir)
+	disk, err = openTablespaces(disk, origin.Tablespaces, o.UID)
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
@@ -196,12 +257,35 @@ func Open(dir string, pages datadir.BlockReader, o Options) (*Dir, error) {
 	return d, nil
 }
 
+// lockOverlay excludes other processes until the file is closed.
+func lockOverlay(dir string) (*os.File, error) {
+	lock, err := os.Open(path.Join(dir, originFile))
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		return nil, errors.Join(fmt.Errorf("%s is in use by another process: %w", dir, err), lock.Close())
+	}
+	return lock, nil
+}
+
+// CheckClosed fails if a process has the overlay open.
+func CheckClosed(dir string) error {
+	lock, err := lockOverlay(dir)
+	if err != nil {
+		return ignoreMissing(err)
+	}
+	return lock.Close()
+}
+
 func open(disk disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir, error) {
 	d := &Dir{disk: disk, origin: origin, pages: pages, o: o, files: map[string]*File{}, saved: map[segment]bool{}, leftover: map[string]segment{}}
 	if d.o.Log == nil {
 		d.o.Log = slog.New(slog.DiscardHandler)
 	}
-	d.kept = kept{disk: disk, added: keptLookAfter}
+	d.kept = kept{disk: disk, added: keptLookAfter, capacity: math.MaxInt64}
+	d.misses = newMisses()
+	d.indexSize = pg.SegmentBlocks * entrySize
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	if err := d.load(); err != nil {
 		return nil, errors.Join(err, d.release())
@@ -228,6 +312,11 @@ func (d *Dir) load() (err error) {
 			return err
 		}
 	}
+	base, err := readBase(d.disk, d.origin)
+	if err != nil {
+		return err
+	}
+	d.base.Store(&base)
 	if d.ends, err = openEnds(d.disk, endsFile); err != nil {
 		return err
 	}
@@ -241,10 +330,13 @@ func (d *Dir) load() (err error) {
 		}
 	}
 	for s, kind := range d.ends.of {
-		if kind == removed {
+		switch kind {
+		case removed:
 			d.leftover[d.rels.path(s)] = s
-		} else if err := d.dropMap(s); err != nil {
-			return err
+		case whole:
+			if err := d.dropMap(s); err != nil {
+				return err
+			}
 		}
 	}
 	switch _, err = d.disk.lstat(controlFile); {
@@ -311,15 +403,24 @@ func (d *Dir) dropMap(s segment) error {
 		return nil
 	}
 	delete(d.saved, s)
-	return d.disk.remove(mapName(s))
+	if d.origin.Limit > 0 {
+		if err := ignoreMissing(d.disk.remove(d.differencesOf(s).name)); err != nil {
+			return err
+		}
+	}
+	return ignoreMissing(d.disk.remove(mapName(s)))
 }
 
-// lives tells whether a path is a file of the page servers that still counts.
+// lives reports whether a path names a file that may have remote pages, and how many of its blocks are the origin's.
 func (d *Dir) lives(p string) (s segment, blocks pg.BlockNumber, ok bool) {
-	if s, blocks, ok = d.rels.find(p); ok {
-		_, over := d.ends.of[s]
-		ok = !over
+	s, ok = d.rels.segmentOf(p)
+	if !ok {
+		return s, 0, false
 	}
+	if kind, ended := d.ends.of[s]; ended {
+		return s, 0, kind == mapped
+	}
+	blocks, ok = d.rels.blocks(s)
 	return s, blocks, ok
 }
 
@@ -329,38 +430,6 @@ func (d *Dir) place(p string) string {
 		return controlFile
 	}
 	return p
-}
-
-// read reads pages of a file from the page servers. Who asks may not cancel it: a signal to a server's process would do so.
-func (d *Dir) read(s segment, first pg.BlockNumber, dst []byte) error {
-	ctx := d.ctx
-	if d.o.Wait > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, d.o.Wait)
-		defer cancel()
-	}
-	err := datadir.ReadPages(ctx, d.pages, s.RelFork, s.first()+first, d.origin.LSN, d.origin.Checksums, dst)
-	if err != nil {
-		d.o.Log.Error("could not read page", "file", d.rels.path(s), "block", s.first()+first, "blocks", len(dst)/pg.BlockSize, "lsn", d.origin.LSN, "error", err)
-		return &fs.PathError{Op: "read", Path: d.rels.path(s), Err: syscall.EIO}
-	}
-	return nil
-}
-
-// reread is read for pages that may be asked for again. The file has so many blocks at the page servers.
-func (d *Dir) reread(s segment, blocks, first pg.BlockNumber, dst []byte) error {
-	for end := first + pagesOf(int64(len(dst))); first < end; {
-		r, n := d.kept.stretch(s, first, end)
-		part := dst[:int(n)*pg.BlockSize]
-		if r == nil || !r.read(first, part) {
-			if err := d.read(s, first, part); err != nil {
-				return err
-			}
-			d.kept.add(s, blocks, first, part)
-		}
-		first, dst = first+n, dst[len(part):]
-	}
-	return nil
 }
 
 // mapName is where the map of a file's pages is.

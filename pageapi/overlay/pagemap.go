@@ -1,10 +1,12 @@
 package overlay
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"os"
 
 	"everpage/wal/pg"
@@ -12,17 +14,17 @@ import (
 
 // Where a page of a file is. The numbers are on disk.
 const (
-	pageBase  = 0 // at the page servers, as of the overlay's LSN
-	pageLocal = 1 // in the overlay's file
-	// 2 and 3 are kept for pages that were written and may leave the overlay again.
+	pageBase    = 0 // at the page servers, and never written
+	pageLocal   = 1 // in the overlay's file
+	pageEvicted = 2 // at the page servers, with a difference (format 2)
 )
 
 // pageMap tells of a relation's file which pages are where, and how long the file is. On disk it is a header and a byte a page. It reaches the disk after the data
 // that it tells of: a page that it calls local is there, and what was written since the last sync counts as never written.
 type pageMap struct {
 	size  int64          // of the file
-	limit pg.BlockNumber // pages from here on are local: written, or zero. It never grows
-	state []byte         // of the pages that the page servers have
+	limit pg.BlockNumber // pages from here on are local: written, or zero
+	state []byte         // valid below limit
 }
 
 const (
@@ -34,17 +36,71 @@ func newPageMap(blocks pg.BlockNumber) *pageMap {
 	return &pageMap{size: int64(blocks) * pg.BlockSize, limit: blocks, state: make([]byte, blocks)}
 }
 
-// isBase tells whether a page is at the page servers only.
-func (m *pageMap) isBase(b pg.BlockNumber) bool { return b < m.limit && m.state[b] == pageBase }
+// isRemote reports whether a page requires the page servers. The map may be nil, here and in next and remote.
+func (m *pageMap) isRemote(b pg.BlockNumber) bool {
+	return m != nil && b < m.limit && m.state[b] != pageLocal
+}
 
-// next is the next stretch of pages from a block on, and before end, that are at the page servers.
-func (m *pageMap) next(from, end pg.BlockNumber) (first, n pg.BlockNumber) {
+// remote counts the remote pages.
+func (m *pageMap) remote() pg.BlockNumber {
+	if m == nil {
+		return 0
+	}
+	return m.limit - pg.BlockNumber(bytes.Count(m.state[:m.limit], []byte{pageLocal}))
+}
+
+// run is a sequence of remote pages in the same state.
+type run struct {
+	first, n   pg.BlockNumber
+	state      byte
+	fileBlocks pg.BlockNumber // that the file's map describes
+}
+
+func (r run) end() pg.BlockNumber { return r.first + r.n }
+
+// next returns the first run from a block on and before end, of at most rangePages. Its n is 0 if there is none.
+func (m *pageMap) next(from, end pg.BlockNumber) run {
+	if m == nil {
+		return run{}
+	}
 	end = min(end, m.limit)
-	for first = from; first < end && m.state[first] != pageBase; first++ {
+	for from < end && m.state[from] == pageLocal {
+		from++
 	}
-	for ; first+n < end && m.state[first+n] == pageBase; n++ {
+	if from >= end {
+		return run{}
 	}
-	return first, n
+	r := run{first: from, state: m.state[from], fileBlocks: pg.BlockNumber(len(m.state))}
+	for r.end() < end && r.n < rangePages && m.state[r.end()] == r.state {
+		r.n++
+	}
+	return r
+}
+
+// runs yields the first block and the length of each sequence of consecutive blocks in an ascending list.
+func runs(blocks []pg.BlockNumber) iter.Seq2[pg.BlockNumber, pg.BlockNumber] {
+	return func(yield func(first, n pg.BlockNumber) bool) {
+		for rest := blocks; len(rest) > 0; {
+			n := 1
+			for n < len(rest) && rest[n] == rest[n-1]+1 {
+				n++
+			}
+			if !yield(rest[0], pg.BlockNumber(n)) {
+				return
+			}
+			rest = rest[n:]
+		}
+	}
+}
+
+// coverFile gives every page of the file a state.
+func (m *pageMap) coverFile() {
+	for ; m.limit < min(pagesOf(m.size), pg.SegmentBlocks); m.limit++ {
+		if int(m.limit) == len(m.state) {
+			m.state = append(m.state, pageLocal)
+		}
+		m.state[m.limit] = pageLocal
+	}
 }
 
 func (m *pageMap) truncate(size int64) {
@@ -82,16 +138,17 @@ func decodePageMap(b []byte) (*pageMap, error) {
 		return nil, errors.New("its page map is corrupt")
 	}
 	for i, s := range m.state[:m.limit] {
-		if s > pageLocal {
+		if s > pageEvicted {
 			return nil, fmt.Errorf("page %d has unrecognized state %d", i, s)
 		}
 	}
 	return m, nil
 }
 
-// save makes a map durable in place of an older one, of which only what differs is written. Torn writes do no harm: each byte is right by itself.
+// save makes a map durable in place of an older one, of which only what differs is written. Torn writes do no harm,
+// since each byte is right by itself. That does not hold for a map that has grown, so it is replaced atomically.
 func (m *pageMap) save(d disk, name string, old *pageMap) error {
-	if old == nil {
+	if old == nil || m.limit > old.limit || len(m.state) != len(old.state) {
 		return replaceFile(d, name, append(m.header(), m.state...))
 	}
 	from, to := 0, len(m.state)

@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
@@ -30,19 +31,27 @@ func compareForks(a, b pg.RelFork) int {
 	return pg.PageKey{RelFork: a}.Compare(pg.PageKey{RelFork: b})
 }
 
-// find tells which segment a path names, and how many blocks the page servers have of it.
-func (r *relations) find(p string) (s segment, blocks pg.BlockNumber, ok bool) {
+func compareSegments(a, b segment) int {
+	return cmp.Or(compareForks(a.RelFork, b.RelFork), cmp.Compare(a.number, b.number))
+}
+
+// segmentOf returns the segment that a path names. It need not be in the list.
+func (r *relations) segmentOf(p string) (s segment, ok bool) {
 	f, err := pg.Classify(p)
 	if err != nil || f.Kind != pg.FileRelation {
-		return s, 0, false
+		return s, false
 	}
 	s = segment{f.Rel, f.Segment}
-	i, found := slices.BinarySearchFunc(r.list, f.Rel, func(a datadir.Relation, b pg.RelFork) int { return compareForks(a.RelFork, b) })
-	if !found || r.path(s) != p {
-		return s, 0, false
+	return s, r.path(s) == p
+}
+
+// blocks returns the size of a segment, if it is in the list.
+func (r *relations) blocks(s segment) (pg.BlockNumber, bool) {
+	i, found := slices.BinarySearchFunc(r.list, s.RelFork, func(a datadir.Relation, b pg.RelFork) int { return compareForks(a.RelFork, b) })
+	if !found {
+		return 0, false
 	}
-	blocks, ok = segmentBlocks(r.list[i].Blocks, f.Segment)
-	return s, blocks, ok
+	return segmentBlocks(r.list[i].Blocks, s.number)
 }
 
 // segmentBlocks is how many blocks of a fork lie in one of its files. The first one is always there.

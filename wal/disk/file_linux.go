@@ -30,3 +30,8 @@ func Uncache(f *os.File) {
 		_ = raw.Control(func(fd uintptr) { _ = unix.Fadvise(int(fd), 0, 0, unix.FADV_DONTNEED) })
 	}
 }
+
+// PunchHole deallocates a range of a file, which then reads as zeros.
+func PunchHole(f *os.File, offset, n int64) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, n)
+}

@@ -18,3 +18,6 @@ func StartWriteback(*os.File, int64, int64) {}
 
 // Uncache does nothing on this platform.
 func Uncache(*os.File) {}
+
+// PunchHole is not supported.
+func PunchHole(*os.File, int64, int64) error { return errors.ErrUnsupported }

@@ -1,0 +1,183 @@
+package overlay
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"everpage/wal/pg"
+)
+
+// Base is the position at which the nodes have an overlay's remote pages. It starts at the origin, and Advance moves it.
+type Base struct {
+	Branch uint32 `json:"branch"`
+	LSN    pg.LSN `json:"lsn"`
+	// Fingerprint identifies the history up to the position. This package only stores it.
+	Fingerprint json.RawMessage `json:"fingerprint,omitempty"`
+	// Final is set once eviction has ended.
+	Final bool `json:"final,omitempty"`
+}
+
+// ReadBase reads the base of an overlay, which another process may have open.
+func ReadBase(dir string) (Base, error) {
+	origin, err := ReadOrigin(dir)
+	if err != nil {
+		return Base{}, err
+	}
+	disk, err := openDisk(dir)
+	if err != nil {
+		return Base{}, err
+	}
+	defer disk.close()
+	return readBase(disk, origin)
+}
+
+func readBase(d disk, origin Origin) (Base, error) {
+	content, err := readFile(d, baseFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return Base{Branch: origin.Branch, LSN: origin.LSN, Fingerprint: origin.Fingerprint}, nil
+	}
+	if err != nil {
+		return Base{}, err
+	}
+	var base Base
+	if err := json.Unmarshal(content, &base); err != nil {
+		return Base{}, fmt.Errorf("%s: %w", baseFile, err)
+	}
+	return base, nil
+}
+
+// Base returns the current base.
+func (d *Dir) Base() Base { return *d.base.Load() }
+
+// storeBase makes a base durable, and then current. d.evicting is held.
+//
+// If the file was replaced but not synced, a crash may leave either base. Both are valid for the pages that are remote
+// now, but a page that is evicted later would fit only one. So eviction then fails until the overlay is opened again.
+func (d *Dir) storeBase(base Base) error {
+	content, err := json.Marshal(base)
+	if err != nil {
+		return err
+	}
+	if err := replaceFile(d.disk, baseFile, content); err != nil {
+		if stored, readErr := readBase(d.disk, d.origin); readErr == nil && stored.LSN == d.Base().LSN {
+			return err
+		}
+		d.baseUnknown = fmt.Errorf("could not write %s, so no page is evicted until the directory is mounted again: %w", baseFile, err)
+		return d.baseUnknown
+	}
+	d.base.Store(&base)
+	return nil
+}
+
+// ErrNoEviction indicates that an overlay has no limit, or that StopEvicting was called.
+var ErrNoEviction = errors.New("the overlay does not evict pages")
+
+// checkEvicting fails unless pages may be evicted and the base may move. d.evicting is held.
+func (d *Dir) checkEvicting() error {
+	if d.origin.Limit == 0 || d.Base().Final {
+		return ErrNoEviction
+	}
+	return d.baseUnknown
+}
+
+// StopEvicting ends eviction permanently. The base stays where it is.
+func (d *Dir) StopEvicting() error {
+	d.evicting.Lock()
+	defer d.evicting.Unlock()
+	base := d.Base()
+	if d.origin.Limit == 0 || base.Final {
+		return nil
+	}
+	base.Final = true
+	return d.storeBase(base)
+}
+
+// Sizes are the numbers of blocks in the main forks that the nodes have at a base.
+type Sizes map[pg.RelFileLocator]pg.BlockNumber
+
+// of returns the number of blocks in one file. It is 0 for other forks than the main one.
+func (z Sizes) of(s segment) pg.BlockNumber {
+	if s.Fork != pg.MainFork {
+		return 0
+	}
+	blocks, _ := segmentBlocks(z[s.RelFileLocator], s.number)
+	return blocks
+}
+
+// Move describes a later base in the same history.
+type Move struct {
+	To    Base
+	Sizes Sizes // at To
+	// Changed lists, in ascending order, at least those blocks of main forks that differ between the two bases.
+	Changed map[pg.RelFileLocator][]pg.BlockNumber
+}
+
+// invalid calls fn for the ranges of a file that may read differently at the new base: the changed blocks, and all
+// beyond the new size. Changes are not known for other forks than the main one, so those are invalid as a whole.
+func (m *Move) invalid(s segment, fn func(first, end pg.BlockNumber) error) error {
+	size := m.Sizes.of(s)
+	changed := m.Changed[s.RelFileLocator]
+	start, _ := slices.BinarySearch(changed, s.first())
+	end, _ := slices.BinarySearch(changed, s.first()+size)
+	for first, n := range runs(changed[start:end]) {
+		first -= s.first()
+		if err := fn(first, first+n); err != nil {
+			return err
+		}
+	}
+	return fn(size, pg.SegmentBlocks)
+}
+
+// Advance moves the base. Remote pages that would read differently there become local first, so the contents of the
+// files are preserved for any new base. Few pages need that if it is the redo pointer of the server's last checkpoint,
+// because the server has written all that changed before.
+//
+// The nodes must retain both bases until Advance succeeds. No read uses the old one after that.
+func (d *Dir) Advance(ctx context.Context, m Move) error {
+	d.evicting.Lock()
+	defer d.evicting.Unlock()
+	if err := d.checkEvicting(); err != nil {
+		return err
+	}
+	for _, s := range d.remoteFiles() {
+		err := d.withFile(s, func(f *File) error { return f.prepareMove(ctx, s, &m) })
+		if err != nil {
+			return err
+		}
+	}
+	d.mu.Lock()
+	err := d.settle() // a file that was removed has not been prepared
+	d.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	d.fetching.Lock()
+	defer d.fetching.Unlock()
+	if !d.origin.HintBits {
+		d.kept.invalidate(&m)
+	}
+	return d.storeBase(m.To)
+}
+
+// prepareMove leaves only those pages remote that are valid at the new base, also after a crash.
+func (f *File) prepareMove(ctx context.Context, s segment, m *Move) error {
+	err := m.invalid(s, func(first, end pg.BlockNumber) error {
+		for run := f.nextRun(first, end); run.n > 0; run = f.nextRun(run.end(), end) {
+			if f.dir.atOrigin(run.state) {
+				continue
+			}
+			if err := f.fetch(ctx, run.first, run.n); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return f.syncMap()
+}

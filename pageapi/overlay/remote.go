@@ -1,0 +1,226 @@
+package overlay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"syscall"
+
+	"everpage/pageapi/datadir"
+	"everpage/wal/pg"
+)
+
+// Remote reads the nodes' pages at any base.
+type Remote interface {
+	// ReadPages fills dst with blocks of a fork, as redo produced them. If accept is not nil, it must approve each page,
+	// and other replicas are asked for one that it rejects. accept does not modify the page.
+	ReadPages(ctx context.Context, at Base, fork pg.RelFork, blocks []pg.BlockNumber, dst []byte, accept func(page []byte) bool) error
+}
+
+// atOrigin reports whether remote pages in a state are read at the origin, and not at the base. Hint bits depend on the
+// origin's commit log, so an overlay that has them needs its origin for all pages that were never written.
+func (d *Dir) atOrigin(state byte) bool {
+	return state == pageBase && (d.origin.Limit == 0 || d.origin.HintBits)
+}
+
+// readRun reads the contents of a run of remote pages. d.fetching is held for reading. With cache, the pages may be
+// requested again.
+func (f *File) readRun(ctx context.Context, r run, dst []byte, cache bool) error {
+	d := f.dir
+	request := ctx
+	if d.o.Wait > 0 {
+		var cancel context.CancelFunc
+		request, cancel = context.WithTimeout(ctx, d.o.Wait)
+		defer cancel()
+	}
+	err := f.rebuildRun(request, r, dst, cache)
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	name := d.rels.path(f.seg)
+	d.o.Log.Error("could not read page", "file", name, "block", f.seg.first()+r.first, "blocks", r.n, "lsn", d.Base().LSN, "error", err)
+	return &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: %v", syscall.EIO, err)}
+}
+
+func (f *File) rebuildRun(ctx context.Context, r run, dst []byte, cache bool) error {
+	d := f.dir
+	f.mu.RLock()
+	abandoned := f.gone && f.goneAt != d.Base().LSN
+	f.mu.RUnlock()
+	if abandoned && !d.atOrigin(r.state) {
+		return errors.New("the file was removed, and the base has moved since")
+	}
+	read := func(first pg.BlockNumber, dst []byte) error {
+		if d.atOrigin(r.state) {
+			return datadir.ReadPages(ctx, d.pages, f.seg.RelFork, f.seg.first()+first, d.origin.LSN, d.origin.Checksums, dst)
+		}
+		blocks := make([]pg.BlockNumber, len(dst)/pg.BlockSize)
+		for i := range blocks {
+			blocks[i] = first + pg.BlockNumber(i)
+		}
+		return d.readAtBase(ctx, f.seg, blocks, dst, nil)
+	}
+	var err error
+	if cache && d.atOrigin(r.state) == d.atOrigin(pageBase) { // the cache has the pages of one position
+		err = d.kept.readThrough(f.seg, r.fileBlocks, r.first, dst, read)
+	} else {
+		err = read(r.first, dst)
+	}
+	if err != nil || r.state != pageEvicted {
+		return err
+	}
+	return d.applyDifferences(ctx, f.seg, r.first, dst)
+}
+
+// readAtBase reads the nodes' pages for blocks of a file.
+func (d *Dir) readAtBase(ctx context.Context, s segment, blocks []pg.BlockNumber, dst []byte, accept func([]byte) bool) error {
+	inFork := make([]pg.BlockNumber, len(blocks))
+	for i, block := range blocks {
+		inFork[i] = s.first() + block
+	}
+	base := d.Base()
+	if err := d.o.Remote.ReadPages(ctx, base, s.RelFork, inFork, dst, accept); err != nil {
+		return err
+	}
+	for i, block := range inFork {
+		page := pageAt(dst, i)
+		if !page.IsNew() && page.LSN() > base.LSN {
+			return fmt.Errorf("block %d has LSN %s, which is later than the requested LSN %s", block, page.LSN(), base.LSN)
+		}
+		d.setChecksum(page, block)
+	}
+	return nil
+}
+
+// setChecksum gives a page from the nodes its on-disk form.
+func (d *Dir) setChecksum(page pg.Page, block pg.BlockNumber) {
+	if d.origin.Checksums && !page.IsNew() {
+		page.SetChecksum(block)
+	}
+}
+
+// applyDifferences turns the nodes' pages into those that were evicted. If a result has the wrong hash, the page is
+// requested from each replica, until one has the bytes against which the difference was taken.
+func (d *Dir) applyDifferences(ctx context.Context, s segment, first pg.BlockNumber, pages []byte) error {
+	differences, err := d.differencesOf(s).read(first, len(pages)/pg.BlockSize)
+	if err != nil {
+		return err
+	}
+	for i, diff := range differences {
+		page := pageAt(pages, i)
+		if diff.apply(page) {
+			continue
+		}
+		fits := func(candidate []byte) bool {
+			candidate = slices.Clone(candidate)
+			d.setChecksum(candidate, s.first()+diff.block)
+			return diff.apply(candidate)
+		}
+		if err := d.readAtBase(ctx, s, []pg.BlockNumber{diff.block}, page, fits); err != nil {
+			return fmt.Errorf("could not rebuild evicted block %d: %w", diff.block, err)
+		}
+		if !diff.apply(page) {
+			return fmt.Errorf("could not rebuild evicted block %d: its hash does not match", diff.block)
+		}
+	}
+	return nil
+}
+
+// pageAt returns one page of a buffer.
+func pageAt(pages []byte, i int) pg.Page { return pages[i*pg.BlockSize : (i+1)*pg.BlockSize] }
+
+// remoteFiles lists the files that may have remote pages.
+func (d *Dir) remoteFiles() []segment {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.remoteFilesLocked()
+}
+
+func (d *Dir) remoteFilesLocked() (list []segment) {
+	for _, rel := range d.rels.list {
+		for s := (segment{rel.RelFork, 0}); ; s.number++ {
+			if _, ok := segmentBlocks(rel.Blocks, s.number); !ok {
+				break
+			}
+			if d.ends.of[s] == 0 {
+				list = append(list, s)
+			}
+		}
+	}
+	listed := len(list)
+	for s, kind := range d.ends.of {
+		if kind == mapped {
+			list = append(list, s)
+		}
+	}
+	slices.SortFunc(list[listed:], compareSegments)
+	return list
+}
+
+// withFile calls fn with an open relation file. A file that does not exist, or is removed meanwhile, is no error.
+func (d *Dir) withFile(s segment, fn func(*File) error) error {
+	f, err := d.lookupFile(s)
+	if f == nil {
+		return err
+	}
+	defer d.Release(f)
+	err = f.with(func() error { return fn(f) })
+	if f.isGone() {
+		return nil
+	}
+	return err
+}
+
+// lookupFile returns the File of a segment, which the caller must release. It is nil if there is none.
+func (d *Dir) lookupFile(s segment) (*File, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	name := d.rels.path(s)
+	f, err := d.file(name)
+	if _, _, lives := d.lives(name); !lives && errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return f, err
+}
+
+// RemoteBytes returns the size of the pages that only the nodes have, by tablespace.
+func (d *Dir) RemoteBytes() (map[pg.Oid]int64, error) {
+	remote := map[pg.Oid]int64{}
+	for _, s := range d.remoteFiles() {
+		blocks, err := d.remoteBlocks(s)
+		if err != nil {
+			return nil, err
+		}
+		remote[s.Spc] += int64(blocks) * pg.BlockSize
+	}
+	return remote, nil
+}
+
+func (d *Dir) remoteBlocks(s segment) (pg.BlockNumber, error) {
+	name := d.rels.path(s)
+	d.mu.Lock()
+	untouched := d.files[name] == nil && !d.saved[s] && d.ends.of[s] == 0
+	d.mu.Unlock()
+	if untouched {
+		blocks, _ := d.rels.blocks(s)
+		return blocks, nil
+	}
+	f, err := d.lookupFile(s)
+	if f == nil {
+		return 0, err
+	}
+	defer d.Release(f)
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.pages.remote(), nil
+}
+
+// TotalBytes returns the size of the pages that were remote when the overlay was created.
+func (d *Dir) TotalBytes() (total int64) {
+	for _, rel := range d.rels.list {
+		total += int64(rel.Blocks) * pg.BlockSize
+	}
+	return total
+}
