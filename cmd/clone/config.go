@@ -60,6 +60,11 @@ func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigF
 		for _, from := range s.request.Standby.Settings {
 			s.set(from[0], from[1], map[string]string{"hot_standby": "on"}[from[0]])
 		}
+		if c.Disk > 0 {
+			for _, setting := range SmallStandbySettings(c.Major) {
+				s.set(setting[0], setting[1], "on")
+			}
+		}
 		c.Differences = append(c.Differences, "once promoted, the standby runs the jobs of the primary's extensions, and DROP SUBSCRIPTION there drops the slot on the publisher")
 	}
 	c.Differences = slices.Concat(s.differences(), c.Differences, []string{datadir.NotCopied}, s.cluster.ConfigurationGaps())
@@ -72,6 +77,12 @@ func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigF
 	if c.Writer {
 		s.writer()
 	}
+	if c.Writer && c.Disk > 0 { // only pages from before the last checkpoint can be evicted
+		s.values["max_wal_size"] = fmt.Sprint(min(c.Disk/8, 1<<30)>>20, "MB")
+		s.values["min_wal_size"] = s.values["max_wal_size"]
+		s.values["wal_keep_size"] = fmt.Sprint(min(c.Disk/8, 256<<20)>>20, "MB")
+	}
+	c.wal = walSizesOf(s.values)
 	conf := fmt.Appendf(nil, "# A clone as of %s, made by everpage.\n", c.LSN)
 	for _, name := range slices.Sorted(maps.Keys(s.values)) {
 		conf = append(conf, pg.SettingLine(name, s.values[name])...)

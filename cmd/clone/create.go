@@ -43,6 +43,7 @@ type Request struct {
 	Allowed  Allowed     // paths that its server may use
 	NoHints  bool        // the mount sets no hint bits
 	Lease    time.Duration
+	Disk     int64            // space that a standby or a writer stays within; 0: no limit
 	Shared   bool             // sessions that name its moment share it
 	Once     bool             // one command uses it
 	Standby  *datadir.Standby // it follows the primary from a checkpoint on, whose redo pointer At is; nil: it does not
@@ -89,7 +90,10 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	c = &Clone{
 		Name: r.Name, Phase: Unchecked, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time,
 		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil, Writer: r.writes != 0,
-		Hydrate: r.Standby != nil && !r.Copy, // it is to stay, so it should not depend on the page server
+		Hydrate: r.Standby != nil && !r.Copy && r.Disk == 0, // it is to stay, so it should not depend on the page server
+	}
+	if c.Standby || c.Writer {
+		c.Disk = r.Disk
 	}
 	src, err := client.Snapshot(ctx, r.At)
 	if err != nil {
@@ -118,6 +122,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 		c.Lease = Lease{}
 	}
 	if err != nil {
+		c.unregister(ctx, client)
 		return nil, err
 	}
 	needed, err := c.needs(home)
@@ -160,9 +165,11 @@ func (r *Request) check(ctx context.Context, home Home) (account Account, err er
 // make writes the clone's directory, takes a lease on its pages, and reads its roles and databases.
 func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) error {
 	g, reading := errgroup.WithContext(ctx)
-	g.Go(func() error { // to its end, whatever the others do: one that nobody knows of could not be ended
-		return c.takeLease(ctx, client, home, r.Lease)
-	})
+	if c.Disk == 0 {
+		g.Go(func() error { // to its end, whatever the others do: one that nobody knows of could not be ended
+			return c.takeLease(ctx, client, home, r.Lease)
+		})
+	}
 	g.Go(func() error {
 		tree, err := c.plan(reading, client, src, home, r)
 		if err != nil {
@@ -172,16 +179,38 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		g.Go(func() error { return c.findSuperuser(reading, src) })
 		g.Go(func() error { return c.findDatabases(reading, src) })
 		if c.Mounted {
-			from := overlay.Origin{Servers: r.Servers, Access: r.Access, Source: c.Source, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
-			if err := overlay.Create(reading, tree, from, home.data(c.Name), c.owner()); err != nil {
-				return err
-			}
-			return home.sync(c.Name)
+			return c.writeOverlay(reading, client, tree, home, r)
 		}
 		o := datadir.WriteOptions{Owner: c.owner(), Progress: r.Progress, Every: 200 * time.Millisecond}
 		return errors.Join(datadir.Write(reading, tree, home.data(c.Name), o), disk.Sync(string(home)))
 	})
 	return g.Wait()
+}
+
+// writeOverlay writes the directory of a mounted clone, after checking the space that it will take.
+func (c *Clone) writeOverlay(ctx context.Context, client *pageapi.Client, tree *datadir.Tree, home Home, r Request) error {
+	from := overlay.Origin{Servers: r.Servers, Access: r.Access, Source: c.Source, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
+	if c.Hydrate {
+		if err := datadir.CheckSpace(tree, home.data(c.Name), RoomForWrites); err != nil {
+			return fmt.Errorf("a standby fetches all pages unless --disk limits its size: %w", err)
+		}
+	}
+	if c.Disk > 0 {
+		if err := c.checkDisk(home.dir(c.Name)); err != nil {
+			return err
+		}
+		role := pageapi.MountStandby
+		if c.Writer {
+			role = pageapi.MountBranch
+		}
+		if err := c.register(ctx, client, home, role, tree, &from); err != nil {
+			return err
+		}
+	}
+	if err := overlay.Create(ctx, tree, from, home.data(c.Name), c.owner()); err != nil {
+		return err
+	}
+	return home.sync(c.Name)
 }
 
 // plan describes the clone's directory.

@@ -54,22 +54,27 @@ func (g *growth) excessive(free int64) (grown int64, stop bool) {
 
 // guardDisk stops the clone if it fills the disk while this server runs. running ends with the server.
 func (k *keeper) guardDisk(ctx, running context.Context, server *process) {
+	var reserved int64
+	if k.clone.Standby {
+		reserved = k.clone.Disk
+	}
 	k.watched.Go(func() {
-		if why := awaitExcess(running, k.home, k.name); why != nil {
+		if why := awaitExcess(running, k.home, k.name, reserved); why != nil {
 			server.signal(syscall.SIGQUIT) // the keeper may be busy
 			_ = k.submit(ctx, request{verb: halt, why: why})
 		}
 	})
 }
 
-// awaitExcess returns the reason to stop a clone that is filling the disk; nil when ctx ends.
-func awaitExcess(ctx context.Context, h Home, name string) error {
+// awaitExcess returns the reason to stop a clone that is filling the disk; nil when ctx ends. Growth up to the size that
+// was reserved for it does not count.
+func awaitExcess(ctx context.Context, h Home, name string, reserved int64) error {
 	g := growth{size: func() int64 {
 		n := disk.Used(h.data(name))
 		if info, err := os.Stat(h.log(name)); err == nil {
 			n += info.Size()
 		}
-		return n
+		return max(n, reserved)
 	}}
 	for {
 		pause := longestLook

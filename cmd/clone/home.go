@@ -77,12 +77,21 @@ type Clone struct {
 	// NotIsolated is what the server that was started last can reach, although it should not.
 	NotIsolated []string `json:"not_isolated,omitempty"`
 
+	// Disk is the space that it stays within; 0: it keeps all that it writes or fetches.
+	Disk int64 `json:"disk,omitempty"`
+	// MountID is set if its mount is registered in the cluster. It then has no Lease.
+	MountID string `json:"mount_id,omitempty"`
+	// Dir is set for a mounted restore, which has no server of the supervisor's. Tablespaces are its other mount points.
+	Dir         string   `json:"dir,omitempty"`
+	Tablespaces []string `json:"tablespaces,omitempty"`
+
 	// Phase is the last startup phase that the clone has reached.
 	Phase Phase `json:"phase,omitempty"`
 	// Boot is the kernel's boot ID at the time when an Unsynced clone was made.
 	Boot string `json:"boot,omitempty"`
 
-	first pg.Oid // of the databases, as database names it; known while the clone is made
+	first pg.Oid   // of the databases, as database names it; known while the clone is made
+	wal   walSizes // likewise
 }
 
 // SourceName is the name of the clone's source. Earlier releases knew only the default one, and wrote none.
@@ -284,13 +293,13 @@ func (h Home) names() ([]string, error) {
 	return slices.Clip(names), err
 }
 
-// Reading are the clones that still read pages from a page server. It asks no supervisor.
+// Reading are the clones that still read pages from a page server under a lease. It asks no supervisor.
 func (h Home) Reading() ([]*Clone, error) {
 	names, err := h.names()
 	var list []*Clone
 	for _, name := range names {
 		c, err := h.Get(name)
-		if err == nil && c.Mounted && !overlay.Complete(h.data(name)) { // else it is unfinished, or is being removed
+		if err == nil && c.Mounted && c.MountID == "" && !overlay.Complete(h.data(name)) { // else it is unfinished, or is being removed
 			list = append(list, c)
 		}
 	}
@@ -311,6 +320,9 @@ func (c *Clone) database() string {
 // holder is what the page server calls the clone's lease.
 func (c *Clone) holder() string {
 	host, _ := os.Hostname()
+	if c.Dir != "" {
+		return c.Dir + " on " + host
+	}
 	return fmt.Sprintf("clone %s of %s on %s", c.Name, c.Account.Name, host)
 }
 

@@ -55,8 +55,10 @@ const (
 	remove  verb = "remove"
 	hydrate verb = "hydrate"
 	keep    verb = "keep"
-	allow   verb = "allow" // more paths
-	halt    verb = "halt"  // immediate shutdown, because the disk is filling
+	allow   verb = "allow"   // more paths
+	halt    verb = "halt"    // immediate shutdown, because the disk is filling
+	unmount verb = "unmount" // a mounted restore that has all pages
+	abandon verb = "abandon" // the same, even if it lacks some
 )
 
 type request struct {
@@ -124,8 +126,11 @@ func (k *keeper) run(ctx context.Context) {
 
 // step does the work that is due, and then handles one event.
 func (k *keeper) step(ctx context.Context) {
-	if k.phase.starting() || k.phase == phaseFailed && !time.Now().Before(k.retryAt) {
+	if k.phase.starting() || (k.phase == phaseFailed && !time.Now().Before(k.retryAt)) {
 		_ = k.start(ctx) // it has logged the error, and scheduled a retry
+	}
+	if k.phase == phaseRemoving {
+		return
 	}
 	select { // a client that waits for the start should not wait for the lease as well
 	case r := <-k.requests:
@@ -134,7 +139,9 @@ func (k *keeper) step(ctx context.Context) {
 	default:
 	}
 	k.keepLease(ctx)
-	if ((k.clone.Shared || k.clone.Once) && k.unused(ctx) || k.clone.Writer && k.abandoned()) && k.enter(phaseRemoving, nil) == nil {
+	temporary := k.clone.Shared || k.clone.Once
+	expired := (temporary && k.unused(ctx)) || (k.clone.Writer && k.abandoned())
+	if expired && k.enter(phaseRemoving, nil) == nil {
 		return
 	}
 	select {
@@ -194,7 +201,7 @@ func (k *keeper) submit(ctx context.Context, r request) error {
 	}
 	select {
 	case err := <-answer:
-		if err != nil || r.verb != remove {
+		if err != nil || (r.verb != remove && r.verb != unmount && r.verb != abandon) {
 			return err
 		}
 	case <-ctx.Done():
@@ -209,9 +216,18 @@ func (k *keeper) submit(ctx context.Context, r request) error {
 }
 
 func (k *keeper) handle(ctx context.Context, r request) error {
+	if k.clone.Dir != "" && r.verb != start {
+		return k.handleRestore(ctx, r.verb)
+	}
 	switch r.verb {
 	case start:
-		if k.used = time.Now(); k.phase == phaseRunning {
+		k.used = time.Now()
+		if k.clone.Dir != "" && !k.Mount.alive() { // its exit may not have been handled yet
+			if err := k.exited(exit{of: k.Mount}); err != nil {
+				return err
+			}
+		}
+		if k.phase == phaseRunning {
 			return nil
 		}
 		return k.start(ctx)
@@ -349,7 +365,7 @@ func (k *keeper) stop(ctx context.Context, how syscall.Signal, why error) error 
 	return errors.Join(err, k.enter(phaseStopped, errors.Join(why, err)))
 }
 
-// destroy shuts the clone down, releases its lease and deletes its files.
+// destroy shuts the clone down, releases its lease and deletes its files. Those of a mounted restore are elsewhere.
 func (k *keeper) destroy(ctx context.Context) error {
 	if err := k.stopServer(ctx, syscall.SIGQUIT); err != nil {
 		return err

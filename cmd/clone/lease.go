@@ -106,6 +106,9 @@ func (k *keeper) dropLease(ctx context.Context) {
 // endLease lets the page server remove what only this clone needed. If it does not answer the lease ends by itself.
 func (k *keeper) endLease(ctx context.Context) (ended bool) {
 	k.source.end()
+	if err := k.releaseMount(ctx); err != nil {
+		k.log.Warn("the clone's pages are still retained", "error", err)
+	}
 	l := k.clone.Lease
 	if l.ID == 0 {
 		return true

@@ -42,7 +42,7 @@ var phases = map[Phase]struct {
 }{
 	Unsynced:      {Starting, []Phase{Unchecked, Ready, phaseFailed}},
 	Unchecked:     {Starting, []Phase{Ready, phaseFailed}},
-	Ready:         {Starting, []Phase{phaseRunning, phaseFailed}},
+	Ready:         {Starting, []Phase{phaseRunning, phaseFailed, phaseRemoving}},
 	phaseRunning:  {Running, []Phase{phaseFailed, phaseStopping, phaseStopped, phaseRemoving}},
 	phaseFailed:   {Failed, []Phase{Unsynced, Unchecked, Ready, phaseStopping, phaseStopped, phaseRemoving}},
 	phaseStopping: {Running, []Phase{phaseStopped}},

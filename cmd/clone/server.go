@@ -2,6 +2,7 @@ package clone
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -242,26 +243,36 @@ func (c *Clone) startMount(h Home, program string) (*process, error) {
 		return nil, err
 	}
 	defer out.Close()
-	cmd := command(log, program, "mount", "--overlay", h.data(name), "--at", h.mount(name), "--user", c.Account.Name)
+	where := []string{"--at", h.mount(name), "--user", c.Account.Name}
+	if c.Dir != "" {
+		where = []string{"--at", c.Dir, "--user", fmt.Sprintf("%d:%d", c.Account.UID, c.Account.GID), "--restore"}
+	}
+	cmd := command(log, program, append([]string{"mount", "--overlay", h.data(name)}, where...)...)
 	cmd.Stdout = out
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	p, err := started(cmd)
 	if err != nil {
-		return nil, fmt.Errorf("could not mount clone %q: %s", name, lastLines(h.mountLog(name)))
+		return nil, h.mountError(c)
 	}
 	return p, nil
 }
 
+// mountError explains why a mount process has exited.
+func (h Home) mountError(c *Clone) error {
+	what := cmp.Or(c.Dir, fmt.Sprintf("clone %q", c.Name))
+	return fmt.Errorf("could not mount %s: %s", what, lastLines(h.mountLog(c.Name)))
+}
+
 // awaitMount waits until a mount process serves the clone's data directory.
-func (h Home) awaitMount(ctx context.Context, name string, mount *process) error {
+func (h Home) awaitMount(ctx context.Context, c *Clone, mount *process) error {
 	err := mount.await(ctx, func() bool {
-		output, _ := os.ReadFile(h.mountOutput(name))
+		output, _ := os.ReadFile(h.mountOutput(c.Name))
 		return bytes.HasPrefix(output, []byte("ready\n"))
 	})
 	if errors.Is(err, errExited) {
-		return fmt.Errorf("could not mount clone %q: %s", name, lastLines(h.mountLog(name)))
+		return h.mountError(c)
 	}
 	return err
 }

@@ -32,6 +32,8 @@ type Source struct {
 	Access link.Access `json:"access,omitzero"`
 	// Fingerprint is nil until a node has told it: older releases wrote none, and their nodes tell none.
 	Fingerprint *pageapi.Fingerprint `json:"fingerprint,omitempty"`
+	// Registered says that the overlay's base decides the position. It moves if the overlay has a limit.
+	Registered bool `json:"registered,omitempty"`
 }
 
 const sourceFile = "source.json"
@@ -49,7 +51,7 @@ func (s Source) reload(dir string) (Source, error) {
 	path := filepath.Join(dir, sourceFile)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return s, nil
+		return s.atBase(dir), nil
 	}
 	if err != nil {
 		return s, err
@@ -58,11 +60,28 @@ func (s Source) reload(dir string) (Source, error) {
 	if err := json.Unmarshal(b, &stored); err != nil {
 		return s, fmt.Errorf("%s: %w", path, err)
 	}
-	if stored.position() != s.position() {
+	if stored.position() != s.position() && !stored.Registered {
 		return s, fmt.Errorf("%s describes %s of lineage %d, but the clone is at %s of lineage %d", path, stored.LSN, stored.Branch, s.LSN, s.Branch)
 	}
 	stored.Name = cmp.Or(stored.Name, s.Name)
-	return stored, nil
+	return stored.atBase(dir), nil
+}
+
+// atBase returns the source of a registered mount at its overlay's base. Nothing reads pages for an overlay that is gone or
+// unreadable, so the source is then unchanged.
+func (s Source) atBase(dir string) Source {
+	if !s.Registered {
+		return s
+	}
+	base, err := overlay.ReadBase(filepath.Join(dir, "data"))
+	if err != nil || (base.LSN == s.LSN && s.Fingerprint != nil) {
+		return s
+	}
+	var fingerprint *pageapi.Fingerprint
+	if json.Unmarshal(base.Fingerprint, &fingerprint) == nil {
+		s.Branch, s.LSN, s.Fingerprint = base.Branch, base.LSN, fingerprint
+	}
+	return s
 }
 
 func (s Source) write(dir string) error {
@@ -135,12 +154,13 @@ func (s Source) confirm(ctx context.Context, client *pageapi.Client) (Source, er
 
 // firstSource is the source of a clone as it was made.
 func (c *Clone) firstSource() Source {
-	return Source{Name: c.Source, Branch: c.Branch, LSN: c.LSN, Named: c.Servers, Access: c.Access}
+	return Source{Name: c.Source, Branch: c.Branch, LSN: c.LSN, Named: c.Servers, Access: c.Access, Registered: c.Dir != "" || c.Disk > 0}
 }
 
 // SourceOf reads the source of the clone that an overlay belongs to.
 func SourceOf(dir string, from overlay.Origin) (Source, error) {
-	return Source{Name: from.Source, Branch: from.Branch, LSN: from.LSN, Named: from.Servers, Access: from.Access}.reload(filepath.Join(dir, ".."))
+	first := Source{Name: from.Source, Branch: from.Branch, LSN: from.LSN, Named: from.Servers, Access: from.Access, Registered: from.Registration != nil}
+	return first.reload(filepath.Join(dir, ".."))
 }
 
 // Follow binds a mount's new client to the clone's source and history, and keeps it informed of the cluster's nodes until

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"everpage/pageapi"
+	"everpage/pageapi/overlay"
 	"everpage/wal/retry"
 )
 
@@ -29,7 +30,7 @@ const firstPollWait = time.Second
 // start starts polling, if the clone needs the cluster.
 func (w *sourceWatch) start(ctx context.Context, k *keeper) {
 	c := k.clone
-	if c.Lease.ID == 0 {
+	if c.Lease.ID == 0 && (c.MountID == "" || c.Writer) {
 		return
 	}
 	w.firstPoll()
@@ -49,7 +50,7 @@ func (w *sourceWatch) start(ctx context.Context, k *keeper) {
 			w.report(nil)
 			_ = retry.Sleep(ctx, sourcePoll)
 		}
-		for ; ctx.Err() == nil; _ = retry.Sleep(ctx, sourcePoll) {
+		for ; ctx.Err() == nil && !overlay.Complete(k.home.data(c.Name)); _ = retry.Sleep(ctx, sourcePoll) {
 			moved, err := p.poll(ctx)
 			if ctx.Err() != nil {
 				return

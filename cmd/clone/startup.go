@@ -46,22 +46,11 @@ func (k *keeper) start(life context.Context) error {
 		}
 	})
 
-	var err error
-	if k.clone.Ran && (!k.Server.alive() || !k.Mount.alive()) {
-		k.Server.kill()
-		err = errors.New("the server of a branch is not restarted; the next connection starts a new one")
-	} else {
-		err = k.mount(ctx, life)
+	run := k.startClone
+	if k.clone.Dir != "" {
+		run = k.startRestore
 	}
-	if err == nil && k.phase == Unsynced {
-		err = k.sync()
-	}
-	if err == nil && k.phase == Unchecked {
-		err = k.check(ctx, life)
-	}
-	if err == nil {
-		err = k.open(ctx, life)
-	}
+	err := run(ctx, life)
 	if err == nil {
 		k.failures, k.retryAt = 0, time.Time{}
 		return nil
@@ -71,6 +60,38 @@ func (k *keeper) start(life context.Context) error {
 	k.retryAt = time.Now().Add(pause)
 	k.log.Warn("could not start clone", "error", err, "again_in", pause)
 	return errors.Join(err, k.enter(phaseFailed, err))
+}
+
+func (k *keeper) startClone(ctx, life context.Context) error {
+	if k.clone.Ran && (!k.Server.alive() || !k.Mount.alive()) {
+		k.Server.kill()
+		return errors.New("the server of a branch is not restarted; the next connection starts a new one")
+	}
+	if err := k.mount(ctx, life); err != nil {
+		return err
+	}
+	if k.phase == Unsynced {
+		if err := k.sync(); err != nil {
+			return err
+		}
+	}
+	if k.phase == Unchecked {
+		if err := k.check(ctx, life); err != nil {
+			return err
+		}
+	}
+	return k.open(ctx, life)
+}
+
+// launchMount starts a mount process and records it.
+func (k *keeper) launchMount(life context.Context) error {
+	p, err := k.clone.startMount(k.home, k.program)
+	if err != nil {
+		return err
+	}
+	k.own(p, k.Server)
+	k.watch(life, p)
+	return k.home.putProcesses(k.name, k.processes)
 }
 
 // mount makes the data directory available. It starts a mount process unless one is running or none is needed.
@@ -83,20 +104,14 @@ func (k *keeper) mount(ctx, life context.Context) error {
 			k.endLease(life)
 			return k.change(func(c *Clone) { c.Mounted, c.Hydrate, c.Lease = false, false, Lease{} })
 		}
-		p, err := k.clone.startMount(k.home, k.program)
-		if err != nil {
-			return err
-		}
-		k.own(p, k.Server)
-		k.watch(life, p)
-		if err := k.home.putProcesses(k.name, k.processes); err != nil {
+		if err := k.launchMount(life); err != nil {
 			return err
 		}
 	}
 	if !k.clone.Mounted {
 		return nil
 	}
-	if err := k.home.awaitMount(ctx, k.name, k.Mount); err != nil {
+	if err := k.home.awaitMount(ctx, k.clone, k.Mount); err != nil {
 		return err
 	}
 	if k.clone.Hydrate { // it resumes where it stopped

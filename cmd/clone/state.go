@@ -55,25 +55,44 @@ func (k *keeper) tell(measure bool) State {
 	}
 	server, running := k.Server, k.phase == phaseRunning
 	k.mu.Unlock()
-	if running {
+	if running && s.Dir == "" {
 		s.URI = k.home.URI(s.Clone, s.Clone.database())
 		if server.alive() {
 			s.Connections = connections(server)
 		}
 	}
-	if measure && s.Lease.ID != 0 {
+	if (measure && s.Lease.ID != 0) || (s.Dir != "" && running) {
 		k.source.awaitFirstPoll()
 	}
 	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
-	switch pages, lease := k.source.errs(); {
+	s.addSourceProblem(k.source.errs())
+	s.Problem = cmp.Or(s.Problem, s.IsolationWarning())
+	if s.MountID != "" && !s.Complete {
+		status := k.home.mountStatus(s.Name)
+		s.Fetched, s.Total = status.TotalBytes-status.RemoteBytes, status.TotalBytes
+		s.Problem = cmp.Or(s.Problem, status.Problem)
+	} else if s.Hydrate {
+		s.Fetched, s.Total = k.home.fetched(s.Name)
+	}
+	s.Bytes = k.bytes.Load()
+	if measure || s.Bytes == 0 {
+		s.Bytes = disk.Used(k.home.data(s.Name))
+		k.bytes.Store(s.Bytes)
+	}
+	return s
+}
+
+// addSourceProblem reports the errors of the last poll of the cluster and of the last renewal, or a lease that ends.
+func (s *State) addSourceProblem(pages, lease error) {
+	switch {
 	case s.Complete:
 	case isLost(pages):
 		s.State, s.Problem = Lost, "its pages are lost: "+pages.Error()
-		if ended := s.Lease.Expires; time.Now().After(ended) {
+		if ended := s.Lease.Expires; s.Lease.ID != 0 && time.Now().After(ended) {
 			s.Problem = fmt.Sprintf("its lease expired at %s, and %s", ended.Local().Format(time.DateTime), s.Problem)
 		}
 	case pages != nil && (s.Problem == "" || s.State != Stopped):
-		s.Problem = fmt.Sprintf(`its pages cannot be read now: %v; if the cluster has moved, run "everpage clone start %s --server HOST:PORT"`, pages, s.Name)
+		s.Problem = fmt.Sprintf(`its pages cannot be read now: %v; if the cluster has moved, run "%s --server HOST:PORT"`, pages, s.startCommand())
 	case lease != nil:
 		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("could not renew its lease, which expires at %s: %v", s.Lease.Expires.Local().Format(time.DateTime), lease))
 	}
@@ -82,13 +101,11 @@ func (k *keeper) tell(measure bool) State {
 	} else if l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
 		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease expires at %s; check that the cluster is reachable", l.Expires.Local().Format(time.DateTime)))
 	}
-	s.Problem = cmp.Or(s.Problem, s.IsolationWarning())
-	if s.Hydrate {
-		s.Fetched, s.Total = k.home.fetched(s.Name)
+}
+
+func (c *Clone) startCommand() string {
+	if c.Dir != "" {
+		return "everpage restore " + hint.Quote(c.Dir) + " --remount"
 	}
-	if s.Bytes = k.bytes.Load(); measure || s.Bytes == 0 {
-		s.Bytes = disk.Used(k.home.data(s.Name))
-		k.bytes.Store(s.Bytes)
-	}
-	return s
+	return "everpage clone start " + c.Name
 }

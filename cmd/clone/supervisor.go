@@ -141,8 +141,8 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 }
 
 // protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox. 2: sources.
-// 3: writers.
-const protocol = 3
+// 3: writers. 4: mounted restores and disk limits.
+const protocol = 4
 
 // answer is what the supervisor says to its clients.
 type answer struct {
@@ -172,7 +172,7 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 	}
 	handle("GET /protocol", func(context.Context, *http.Request) ([]State, error) { return nil, nil })
 	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
-	for _, v := range []verb{start, stop, hydrate, keep, allow, remove} {
+	for _, v := range []verb{start, stop, hydrate, keep, allow, remove, unmount, abandon} {
 		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, r *http.Request) ([]State, error) {
 			k, err := s.keeper(life, r.PathValue("name"))
 			if err != nil {
@@ -205,7 +205,9 @@ func (s *Supervisor) list(life context.Context) ([]State, error) {
 			states = append(states, State{Clone: &Clone{Name: name}, State: Unfinished, Problem: err.Error(), Bytes: disk.Used(s.home.data(name))})
 			continue
 		}
-		states = append(states, k.tell(true))
+		if state := k.tell(true); state.Dir == "" {
+			states = append(states, state)
+		}
 	}
 	return states, nil
 }

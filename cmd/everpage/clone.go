@@ -82,11 +82,30 @@ type createdClone struct {
 	Target  resolutionView `json:"target"`
 }
 
+// cloneKind has the flags that choose the kind of a new clone.
+type cloneKind struct {
+	copied, mounted, standby bool
+	primary                  string
+}
+
+func (k cloneKind) check(target pageapi.Target, disk int64) error {
+	switch {
+	case k.copied && k.mounted:
+		return errors.New("--copy and --mount cannot be used together")
+	case k.primary != "" && !k.standby:
+		return errors.New("--primary requires --standby")
+	case k.standby && target != pageapi.Target{}:
+		return errors.New("--standby cannot be used with a target: a standby starts at the latest checkpoint")
+	case disk != 0 && (!k.standby || k.copied):
+		return errors.New("--disk requires --standby, and cannot be used with --copy")
+	}
+	return nil
+}
+
 func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 	var at targetFlags
 	var r clone.Request
-	var copied, mounted, standby bool
-	var primary string
+	var kind cloneKind
 	r.Lease, r.Wait = cloneLease, new(pageWait)
 	c := &cobra.Command{
 		Use:   "create NAME [--lsn L | --time T | --xid X | --name N]",
@@ -120,20 +139,17 @@ clients can also connect to localhost, with the password that their role had at 
 			if err := clone.CheckName(args[0]); err != nil {
 				return usageError{err}
 			}
-			if copied && mounted {
-				return usageError{errors.New("--copy and --mount cannot be used together")}
-			}
 			target, err := at.Parse()
 			if err != nil {
 				return err
 			}
-			if primary != "" && !standby {
-				return usageError{errors.New("--primary requires --standby")}
+			if err := kind.check(target, r.Disk); err != nil {
+				return usageError{err}
 			}
-			if (standby && target != pageapi.Target{}) {
-				return usageError{errors.New("--standby cannot be used with a target: a standby starts at the latest checkpoint")}
+			if r.Disk > 0 && !cmd.Flags().Changed("page-wait") { // an I/O error would shut the standby down
+				*r.Wait = 0
 			}
-			r.Network = r.Network || standby // it has to reach the primary and the page server
+			r.Network = r.Network || kind.standby // it has to reach the primary and the page server
 			if r.Workers > 0 {
 				fmt.Fprintln(cmd.ErrOrStderr(), "warning: with --workers, the primary's extensions also run their background jobs in the clone. These can change its data and, with --allow-network, the data of other servers")
 			}
@@ -148,13 +164,13 @@ clients can also connect to localhost, with the password that their role had at 
 			pos, resolution := point.Position(), &point.Resolution
 			short, cancel := context.WithTimeout(ctx, g.timeout)
 			defer cancel()
-			if err == nil && standby {
-				pos, r.Standby, err = newStandby(short, g, client, primary)
+			if err == nil && kind.standby {
+				pos, r.Standby, err = newStandby(short, g, client, kind.primary)
 			}
 			if err != nil {
 				return err
 			}
-			r.Name, r.At, r.Copy, r.Servers, r.Access = args[0], pos, copied, strings.Split(g.server, ","), g.access
+			r.Name, r.At, r.Copy, r.Servers, r.Access = args[0], pos, kind.copied, strings.Split(g.server, ","), g.access
 			r.Time = point.LastCommit()
 			p := newProgress(os.Stderr, g.quiet)
 			r.Progress = func(d datadir.Progress) {
@@ -186,11 +202,13 @@ clients can also connect to localhost, with the password that their role had at 
 	at.allFlags(c.Flags())
 	f := c.Flags()
 	f.IntVar(&r.Port, "port", 0, "TCP `port` on localhost (default: Unix socket only)")
-	f.BoolVar(&mounted, "mount", false, "fetch each page when it is first read (default)")
+	f.BoolVar(&kind.mounted, "mount", false, "fetch each page when it is first read (default)")
 	values.SpanVar(f, r.Wait, "page-wait", pageWaitUsage)
-	f.BoolVar(&copied, "copy", false, "copy all pages before starting, so that the clone does not depend on the cluster")
-	f.BoolVar(&standby, "standby", false, "create a standby of the primary, which fetches all pages in the background")
-	f.StringVar(&primary, "primary", "", "with --standby: `conninfo` for streaming from the primary (default: fetch WAL from the cluster)")
+	f.BoolVar(&kind.copied, "copy", false, "copy all pages before starting, so that the clone does not depend on the cluster")
+	f.BoolVar(&kind.standby, "standby", false, "create a standby of the primary, which fetches all pages in the background")
+	f.StringVar(&kind.primary, "primary", "", "with --standby: `conninfo` for streaming from the primary (default: fetch WAL from the cluster)")
+	values.SizeVar(f, &r.Disk, "disk", "with --standby: `size` that the standby stays within, instead of fetching all pages")
+	commandLineOnly(f, "disk")
 	f.StringVar(&r.User, "user", "", "`account` that runs the server, if root creates the clone (default postgres)")
 	f.BoolVar(&r.NodeAccount, "allow-node-account", false, nodeAccountUsage)
 	f.StringVar(&r.Bin, "pg-bin", "", "`directory` of the PostgreSQL executables (default: detected from the major version)")
@@ -225,7 +243,13 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	if n := len(v.Unsorted); n > 0 {
 		fmt.Fprintf(w, "note: %d indexes are invalid until REINDEX, because this machine's collation versions differ from the primary's: %s\n", n, strings.Join(v.Unsorted, ", "))
 	}
-	if v.Standby && !v.Complete {
+	if v.Standby && v.LSN < r.LSN {
+		fmt.Fprintf(w, "note: this standby started at the last checkpoint, and is catching up with %s of WAL. It has the target once pg_last_wal_replay_lsn() reaches %s\n",
+			values.Size(r.LSN-v.LSN), r.LSN)
+	}
+	if v.Disk > 0 {
+		fmt.Fprintf(w, "note: this standby stays within %s, and depends on the cluster for its other pages\n", values.Size(v.Disk))
+	} else if v.Standby && !v.Complete {
 		fmt.Fprintf(w, "note: this standby depends on the cluster until it has fetched all pages. Under Patroni, set the tag nofailover until \"everpage clone hydrate %s\" returns\n", v.Name)
 	}
 	for _, n := range slices.Concat(v.Notes, v.Differences) {
@@ -411,8 +435,8 @@ func newCloneSupervise(home homeFunc) *cobra.Command {
 		Use:   "supervise",
 		Short: "Run the supervisor of this account's clones",
 		Long: `Run the supervisor, which starts this account's clones, restarts them after a crash, and renews
-their leases. The other clone commands start it on demand. Run it as a system service to restart
-clones after a reboot.
+their leases. It also keeps the directories of "everpage restore --mount" mounted. Other commands
+start it on demand. Run it as a system service to restart clones and mounts after a reboot.
 
 Clones keep running when the supervisor exits, and the next supervisor adopts them. It can therefore
 be upgraded at any time.`,

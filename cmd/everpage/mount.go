@@ -9,7 +9,6 @@ import (
 	"os/signal"
 	"os/user"
 	"strconv"
-	"sync"
 	"syscall"
 	"time"
 
@@ -17,12 +16,11 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/mountserver"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
-	"everpage/wal/retry"
 )
 
 // pageWait is how long a clone waits for a page while no node answers.
@@ -74,6 +72,8 @@ files open in it.`,
 	f.StringVar(&o.Overlay, "overlay", "", "`directory` that stores what the server writes")
 	f.StringVar(&o.Mountpoint, "at", "", "existing `directory` to use as the mount point")
 	f.StringVar(&account, "user", "", "`account` that runs the server (default: the owner of the overlay)")
+	f.BoolVar(&o.Restore, "restore", false, "the mount point is a directory of the server's account, from \"everpage restore --mount\"")
+	commandLineOnly(f, "restore")
 	// A supervisor of an earlier release that is still running after an upgrade passes these.
 	f.BoolVar(&await, "await", false, "deprecated: wait a few seconds for an overlay that is being created")
 	f.IntVar(&o.Connection, "connection", 0, "deprecated: inherited `descriptor` of /dev/fuse with which the caller mounted the directory")
@@ -86,7 +86,7 @@ func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Op
 	if err != nil {
 		return err
 	}
-	if from.Wait != nil && !flags.Changed("wait") {
+	if from.Wait != nil && (from.Registration != nil || !flags.Changed("wait")) {
 		o.Wait = *from.Wait
 	}
 	source, err := clone.SourceOf(o.Overlay, from)
@@ -104,59 +104,13 @@ func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Op
 	}
 	defer client.Close()
 	defer source.Follow(ctx, client, o.Overlay)()
-	reader := client.Reader(pageapi.Position{Branch: from.Branch, LSN: from.LSN})
-	var pages datadir.BlockReader = reader
-	if from.HintBits {
-		pages = datadir.NewHinter(reader)
-	}
-	fs, err := fusefs.Mount(ctx, pages, o)
-	if err != nil {
-		return err
-	}
 	hydrate := make(chan os.Signal, 1)
 	signal.Notify(hydrate, syscall.SIGUSR1)
 	defer signal.Stop(hydrate)
-	fmt.Println("ready")
-	ctx, cancel := context.WithCancel(ctx)
-	var hydrating sync.WaitGroup
-	hydrating.Go(func() {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-hydrate:
-			}
-			for err := runHydrate(ctx, fs); err != nil && ctx.Err() == nil; err = runHydrate(ctx, fs) {
-				o.Log.Warn("could not fetch all pages; retrying", "error", err)
-				_ = retry.Sleep(ctx, hydrateRetry)
-			}
-		}
-	})
-	err = fs.Wait()
-	cancel()
-	hydrating.Wait()
-	return err
+	return mountserver.Run(ctx, mountserver.Options{Options: o, Origin: from, Client: client, Hydrate: hydrate, Output: os.Stdout})
 }
 
-// hydrateRetry is how long the page servers are left alone after they didn't answer.
-const hydrateRetry = 5 * time.Second
-
-// runHydrate makes all pages local and tells how far it is.
-func runHydrate(ctx context.Context, fs *fusefs.FS) error {
-	var told time.Time
-	err := fs.Hydrate(ctx, func(done, total int64) {
-		if time.Since(told) >= time.Second {
-			told = time.Now()
-			fmt.Println("hydrating", done, total)
-		}
-	})
-	if err == nil {
-		fmt.Println("hydrated")
-	}
-	return err
-}
-
-// serverUser is an account by its name or number, or the owner of a directory.
+// serverUser is an account by its name, its number or UID:GID, or the owner of a directory.
 func serverUser(account, dir string) (uid, gid int, err error) {
 	if account == "" {
 		info, err := os.Stat(dir)
@@ -165,6 +119,9 @@ func serverUser(account, dir string) (uid, gid int, err error) {
 		}
 		st := info.Sys().(*syscall.Stat_t)
 		return int(st.Uid), int(st.Gid), nil
+	}
+	if _, err := fmt.Sscanf(account, "%d:%d", &uid, &gid); err == nil {
+		return uid, gid, nil
 	}
 	u, err := user.Lookup(account)
 	if err != nil {

@@ -18,11 +18,7 @@ import (
 )
 
 func newRestore(g *globals) *cobra.Command {
-	var at targetFlags
-	var mappings []string
-	var allowMissing, scan, inPlace, standby bool
-	var primary string
-	var workers int
+	r := &restore{g: g, at: &targetFlags{}}
 	c := &cobra.Command{
 		Use:   "restore DIR [--lsn L | --time T | --xid X | --name N]",
 		Short: "Write a data directory as of any point in time",
@@ -52,39 +48,77 @@ involved until the standby starts streaming. The standby receives WAL from the s
 specifies, and from Everpage. If the WAL since that checkpoint has been removed, nothing is written;
 run CHECKPOINT on the primary first.
 
+With --mount the command returns as soon as a server can start, whatever the size of the database.
+DIR is a FUSE mount whose data is stored in DIR.everpage. Pages arrive in the background, first those
+that the server is missing. Until all have arrived, reads wait while no node is reachable;
+"everpage status" shows the progress. Afterwards, while the server is stopped, --unmount leaves an
+ordinary directory without copying. After a reboot, "everpage clone supervise" or --remount makes DIR
+available again, and no server can start on it before that.
+
+With --disk a mounted standby does not fetch all pages, but stays within that size until it is
+promoted. The size must exceed four times the primary's max_wal_size.
+
 PostgreSQL does not run as root. If root runs this command, the files are assigned to the owner of
 DIR, or of the directory in which DIR is created.`,
 		Example: `  everpage restore /srv/before-the-accident --time '2026-03-01 12:00:00+00'
   everpage restore /srv/before-the-delete --xid 4711 --before
   everpage restore /srv/postgres-new --time '10 minutes ago' --in-place
   everpage restore /srv/standby --standby --primary 'host=db.example user=replicator'
+  everpage restore /srv/postgres --in-place --mount
+  everpage restore /srv/reports --standby --mount --disk 20GB --primary 'host=db.example'
   everpage restore /srv/copy --lsn 0/16B3740 --tablespace-mapping /mnt/fast=/mnt/copy`,
 		Args: cobra.ExactArgs(1),
-		RunE: g.connected(func(cmd *cobra.Command, args []string, client *pageapi.Client) error {
-			ctx := cmd.Context()
-			r := restore{g: g, client: client, at: &at, dir: args[0], mappings: mappings, allowMissing: allowMissing, scan: scan, inPlace: inPlace, standby: standby, primary: primary, workers: workers}
-			if target, err := at.Parse(); err != nil {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r.dir = args[0]
+			if err := r.checkFlags(); err != nil {
 				return err
-			} else if standby && (inPlace || target != pageapi.Target{}) {
-				return usageError{errors.New("--standby cannot be used with a recovery target or --in-place: a standby starts at the last checkpoint")}
-			} else if primary != "" && !standby {
-				return usageError{errors.New("--primary requires --standby")}
 			}
-			return r.run(ctx, cmd.OutOrStdout())
-		}),
+			if r.remount || r.unmount {
+				return r.manage(cmd)
+			}
+			return g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
+				r.client = client
+				return r.run(cmd.Context(), cmd.OutOrStdout())
+			})(cmd, args)
+		},
 	}
-	at.allFlags(c.Flags())
-	c.Flags().StringArrayVarP(&mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")
-	c.Flags().BoolVar(&allowMissing, "allow-missing", false, "omit damaged indexes, mark them invalid and exit with code 1, instead of writing nothing")
-	c.Flags().BoolVar(&inPlace, "in-place", false, "write a replacement for the primary: keep its addresses, archiving and standbys")
-	c.Flags().BoolVar(&standby, "standby", false, "write a new standby of the primary, without a base backup")
-	c.Flags().StringVar(&primary, "primary", "", "with --standby: `conninfo` with which the standby connects to the primary")
-	c.Flags().BoolVar(&scan, "scan", false, "read all pages first, to report unreadable relations before anything is written")
-	c.Flags().IntVar(&workers, "jobs", 4, "`number` of large files to fetch in parallel; the same number of workers fetch small files")
+	r.at.allFlags(c.Flags())
+	r.mountFlags.flags(c.Flags())
+	c.Flags().StringArrayVarP(&r.mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")
+	c.Flags().BoolVar(&r.allowMissing, "allow-missing", false, "omit damaged indexes, mark them invalid and exit with code 1, instead of writing nothing")
+	c.Flags().BoolVar(&r.inPlace, "in-place", false, "write a replacement for the primary: keep its addresses, archiving and standbys")
+	c.Flags().BoolVar(&r.standby, "standby", false, "write a new standby of the primary, without a base backup")
+	c.Flags().StringVar(&r.primary, "primary", "", "with --standby: `conninfo` with which the standby connects to the primary")
+	c.Flags().BoolVar(&r.scan, "scan", false, "read all pages first, to report unreadable relations before anything is written")
+	c.Flags().IntVar(&r.workers, "jobs", 4, "`number` of large files to fetch in parallel; the same number of workers fetch small files")
 	return c
 }
 
+func (r *restore) checkFlags() error {
+	if err := r.mountFlags.check(r.standby); err != nil {
+		return usageError{err}
+	}
+	target, err := r.at.Parse()
+	if err != nil {
+		return err
+	}
+	hasTarget := target != pageapi.Target{}
+	switch existing := r.remount || r.unmount; {
+	case existing && (hasTarget || r.inPlace || r.standby):
+		return usageError{errors.New("--remount and --unmount cannot be used with a recovery target, --in-place or --standby")}
+	case existing:
+		return nil
+	case r.standby && (r.inPlace || hasTarget):
+		return usageError{errors.New("--standby cannot be used with a recovery target or --in-place: a standby starts at the last checkpoint")}
+	case r.primary != "" && !r.standby:
+		return usageError{errors.New("--primary requires --standby")}
+	}
+	return nil
+}
+
 type restore struct {
+	mountFlags
+	lineage      uint32 // of what is restored
 	release      func() // of the lease of what is restored
 	warning      string // about the target
 	g            *globals
@@ -114,6 +148,7 @@ type restored struct {
 	Seconds   float64  `json:"seconds"`
 	Missing   []string `json:"missing"`
 	Notes     []string `json:"notes"`
+	Mounted   bool     `json:"mounted,omitempty"`
 	StartWith string   `json:"start_with"`
 }
 
@@ -127,27 +162,54 @@ type ending struct {
 
 func (r *restore) run(ctx context.Context, w io.Writer) error {
 	began := time.Now()
-	dir, err := filepath.Abs(r.dir)
+	dir, owner, err := r.prepare(ctx)
 	if err != nil {
 		return err
 	}
-	// Before a timeline is reserved for what cannot be written.
-	if err := datadir.CheckEmpty(dir); err != nil {
-		return err
-	}
-	owner, err := ownerOf(dir)
-	if err != nil {
-		return err
-	}
-	tree, resolution, err := r.plan(ctx, dir)
+	tree, resolution, err := r.plan(ctx, dir, owner)
 	if r.release != nil {
 		defer r.release()
 	}
 	if err != nil {
 		return err
 	}
+	var mountNotes []string
+	if r.mount {
+		mountNotes, err = r.mountTree(ctx, tree, dir, owner)
+	} else {
+		err = r.copyTree(ctx, tree, dir, owner)
+	}
+	if err != nil {
+		return err
+	}
+	v := restored{
+		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,
+		Seconds: time.Since(began).Seconds(), Missing: []string{}, Notes: append([]string{}, tree.Notes...),
+		Warning: r.warning, Mounted: r.mount, StartWith: startCommand(dir, tree.Settings, owner, r.inPlace),
+	}
+	for _, e := range resolution.Around {
+		if e.End <= tree.At {
+			v.Last = &ending{e.Kind, e.XID, e.End, jsonTime(e.Time)}
+		}
+	}
+	v.Notes = append(v.Notes, ownerNote(tree, dir, owner)...)
+	v.Notes = append(v.Notes, mountNotes...)
+	for _, m := range tree.Missing {
+		v.Missing = append(v.Missing, fmt.Sprintf("%s %s (%s): %v", m.Kind, m.Name, m.Path, m.Err))
+	}
+	if err := r.g.print(w, v, func(w io.Writer) error { return printRestored(w, v) }); err != nil {
+		return err
+	}
+	if n := len(v.Missing); n > 0 {
+		return fmt.Errorf("%d damaged indexes were omitted and marked invalid; rebuild them with REINDEX", n)
+	}
+	return nil
+}
+
+// copyTree writes all of a planned directory.
+func (r *restore) copyTree(ctx context.Context, tree *datadir.Tree, dir string, owner owner) error {
 	p := newProgress(os.Stderr, r.g.quiet)
-	err = datadir.Write(ctx, tree, dir, datadir.WriteOptions{
+	err := datadir.Write(ctx, tree, dir, datadir.WriteOptions{
 		Workers: r.workers, Every: 200 * time.Millisecond, Owner: owner.Owner,
 		Progress: func(d datadir.Progress) {
 			p.show("restoring", d.Bytes, d.TotalBytes, fmt.Sprintf("%d of %d files", d.Files, d.TotalFiles))
@@ -169,26 +231,6 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 			return errors.Join(fmt.Errorf("%s is incomplete and must be removed: %w", dir, err), os.Remove(filepath.Join(dir, datadir.ControlPath)))
 		}
 	}
-	v := restored{
-		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,
-		Seconds: time.Since(began).Seconds(), Missing: []string{}, Notes: append([]string{}, tree.Notes...),
-		Warning: r.warning, StartWith: startCommand(dir, tree.Settings, owner, r.inPlace),
-	}
-	for _, e := range resolution.Around {
-		if e.End <= tree.At {
-			v.Last = &ending{e.Kind, e.XID, e.End, jsonTime(e.Time)}
-		}
-	}
-	v.Notes = append(v.Notes, ownerNote(tree, dir, owner)...)
-	for _, m := range tree.Missing {
-		v.Missing = append(v.Missing, fmt.Sprintf("%s %s (%s): %v", m.Kind, m.Name, m.Path, m.Err))
-	}
-	if err := r.g.print(w, v, func(w io.Writer) error { return printRestored(w, v) }); err != nil {
-		return err
-	}
-	if n := len(v.Missing); n > 0 {
-		return fmt.Errorf("%d damaged indexes were omitted and marked invalid; rebuild them with REINDEX", n)
-	}
 	return nil
 }
 
@@ -200,7 +242,11 @@ func (r *restore) scanAll(ctx context.Context, src *pageapi.Snapshot) error {
 }
 
 func printRestored(w io.Writer, v restored) error {
-	fmt.Fprintf(w, "restored PostgreSQL %d at %s to %s: %d files, %s in %.1f s, timeline %d\n", v.Major, v.LSN, v.Dir, v.Files, values.Size(v.Bytes), v.Seconds, v.Timeline)
+	verb := "restored"
+	if v.Mounted {
+		verb = "mounted"
+	}
+	fmt.Fprintf(w, "%s PostgreSQL %d at %s to %s: %d files, %s in %.1f s, timeline %d\n", verb, v.Major, v.LSN, v.Dir, v.Files, values.Size(v.Bytes), v.Seconds, v.Timeline)
 	if v.Last != nil {
 		fmt.Fprintf(w, "the last %s included is transaction %d at %s\n", v.Last.Kind, v.Last.XID, values.Time(pg.Timestamp(v.Last.Time)))
 	}

@@ -13,10 +13,9 @@ import (
 
 // checkRestoreCommand refuses a standby whose owner could not run its restore_command. The server would stop at its
 // first call, or never get WAL from the nodes.
-func checkRestoreCommand(ctx context.Context, g *globals, dir string) error {
-	o, err := ownerOf(dir)
-	if err != nil || o.Owner == nil {
-		return err
+func checkRestoreCommand(ctx context.Context, g *globals, o owner) error {
+	if o.Owner == nil {
+		return nil
 	}
 	program, err := os.Executable()
 	if err != nil {

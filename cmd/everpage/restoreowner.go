@@ -54,7 +54,10 @@ func ownerNote(t *datadir.Tree, dir string, o owner) []string {
 		if u, err := user.LookupId(name); err == nil {
 			name = u.Username
 		}
-		return []string{"all files belong to " + name + ", the owner of " + o.as + "; start the server as that user"}
+		if o.as != "" {
+			name += ", the owner of " + o.as
+		}
+		return []string{"all files belong to " + name + "; start the server as that user"}
 	}
 	paths := []string{hint.Quote(dir)}
 	for _, e := range t.Entries() {

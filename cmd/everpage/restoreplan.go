@@ -18,7 +18,7 @@ import (
 )
 
 // plan resolves the target, reserves a timeline and describes the directory.
-func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi.Resolution, error) {
+func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.Tree, *pageapi.Resolution, error) {
 	targets := map[string]string{}
 	for _, m := range r.mappings {
 		from, to, err := datadir.ParseTablespaceMapping(m)
@@ -28,11 +28,13 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 		targets[filepath.Clean(from)] = to
 	}
 	if r.standby {
-		if err := checkRestoreCommand(ctx, r.g, dir); err != nil {
+		if err := checkRestoreCommand(ctx, r.g, owner); err != nil {
 			return nil, nil, err
 		}
 	}
-	point, err := r.g.targets(r.client, "restore").Resolve(ctx, r.at.Spec)
+	resolver := r.g.targets(r.client, "restore")
+	resolver.RequireLatest = r.inPlace && r.mount
+	point, err := resolver.Resolve(ctx, r.at.Spec)
 	r.warning = point.Warning
 	pos, resolution := point.Position(), &point.Resolution
 	short, cancel := context.WithTimeout(ctx, r.g.timeout)
@@ -52,6 +54,10 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 	src, err := r.client.Snapshot(short, pos)
 	if err != nil {
 		return nil, nil, err
+	}
+	r.lineage = src.Position().Branch
+	if r.disk > 0 {
+		standby.Settings = append(standby.Settings, clone.SmallStandbySettings(src.Major())...)
 	}
 	cluster, err := src.Cluster(short, src.LSN())
 	if err != nil {
@@ -91,6 +97,10 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 
 // newStandby finds where a new standby begins, and tells it where its WAL comes from.
 func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary string) (pageapi.Position, *datadir.Standby, error) {
+	if label := g.currentLabel(ctx); label != "main" {
+		return pageapi.Position{}, nil, fmt.Errorf("%s cannot have a standby, because its WAL is not continuous across its sleeps: "+
+			"omit --standby for a copy of its present state", label)
+	}
 	program, err := os.Executable()
 	if err != nil {
 		return pageapi.Position{}, nil, err

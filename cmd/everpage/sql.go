@@ -24,6 +24,7 @@ import (
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
 // sqlFlags configure the SQL endpoint.
@@ -45,7 +46,32 @@ func (s *sqlFlags) commonFlags(f *pflag.FlagSet) {
 	f.IntVar(&s.branches.Max, "max-branches", 32, "maximum `number` of branches that are awake here at once")
 	s.branches.Idle = 5 * time.Minute
 	values.SpanVar(f, &s.branches.Idle, "branch-idle", "`duration` without sessions after which a branch's server is stopped")
+	f.Var(branchDisk{&s.like.Disk}, "branch-disk", "`size` that the server of each branch stays within, by evicting pages that the nodes have (default: no limit)")
 	f.StringVar(&s.branches.Address, "sql-advertise", "", "`host:port` at which other SQL endpoints reach this one (default: its listen address, or this machine's name)")
+}
+
+// branchDisk is the value of --branch-disk.
+type branchDisk struct{ bytes *int64 }
+
+func (d branchDisk) Type() string { return "size" }
+
+func (d branchDisk) String() string {
+	if *d.bytes == 0 {
+		return ""
+	}
+	return values.Size(*d.bytes)
+}
+
+func (d branchDisk) Set(text string) error {
+	bytes, err := pg.ParseSize(text)
+	if err != nil {
+		return err
+	}
+	if bytes != 0 && bytes < clone.LeastBranchDisk {
+		return fmt.Errorf("must be 0 or at least %s", values.Size(clone.LeastBranchDisk))
+	}
+	*d.bytes = bytes
+	return nil
 }
 
 func (s *sqlFlags) flags(f *pflag.FlagSet) {

@@ -19,13 +19,9 @@ import (
 //
 // Deprecated: Call Mount, and start the server when it has returned.
 func Connect(mountpoint string) (*os.File, error) {
-	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) // os.Open would make it non-blocking
+	fd, err := connect(mountpoint)
 	if err != nil {
-		return nil, fmt.Errorf("FUSE is not available: %w", err)
-	}
-	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0,max_read=%d,default_permissions,allow_other", fd, unix.S_IFDIR, requestBytes)
-	if err := unix.Mount("everpage", mountpoint, "fuse.everpage", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
-		return nil, errors.Join(fmt.Errorf("could not mount %s: %w", mountpoint, err), unix.Close(fd))
+		return nil, fmt.Errorf("could not mount %s: %w", mountpoint, err)
 	}
 	return os.NewFile(uintptr(fd), "/dev/fuse"), nil
 }

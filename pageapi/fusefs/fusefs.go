@@ -11,6 +11,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 
@@ -19,14 +21,19 @@ import (
 
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
 )
 
 // FS is a mounted overlay.
 type FS struct {
 	dir    *overlay.Dir
-	server *fuse.Server
-	served sync.WaitGroup
-	err    error // of the end, once served
+	served sync.WaitGroup // the servers of all mount points, and the functions of Go
+
+	mounted context.Context // ends when the overlay is being unmounted
+	unmount context.CancelFunc
+
+	closing sync.Once
+	err     error // of closing the overlay
 }
 
 const (
@@ -35,23 +42,20 @@ const (
 	maxBackground = 64
 )
 
-// Mount serves the overlay at the mount point, until it is unmounted or ctx is done. It is ready when Mount returns.
+// Mount serves the overlay at the mount point, and its tablespaces at their locations, until one of them is unmounted or
+// ctx is done. It is ready when Mount returns. The caller must call Wait.
 func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, error) {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	dir, err := filepath.Abs(o.Overlay)
-	if err != nil {
-		return nil, err
-	}
-	point, err := filepath.Abs(o.Mountpoint)
-	if err == nil && o.Connection == 0 { // else a look at it would wait for this process
-		point, err = filepath.EvalSymlinks(point) // as the kernel will name it
+	if err == nil && o.Restore { // the server follows the link to the WAL, and may not be able to pass the supervisor's
+		dir, err = filepath.EvalSymlinks(dir)
 	}
 	if err != nil {
 		return nil, err
 	}
-	d, err := overlay.Open(dir, pages, overlay.Options{UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Begun: o.Await > 0})
+	d, err := overlay.Open(dir, pages, overlay.Options{UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Remote: o.Remote, Begun: o.Await > 0})
 	if err != nil {
 		return nil, err
 	}
@@ -59,36 +63,120 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		return nil, errors.Join(err, d.Close())
 	}
 	f := &FS{dir: d}
-	options := &fuse.MountOptions{
-		FsName: "everpage", Name: "everpage", DirectMount: os.Geteuid() == 0, AllowOther: os.Geteuid() == 0, Options: []string{"default_permissions"},
-		MaxWrite: requestBytes, MaxBackground: maxBackground,
-		ExplicitDataCacheControl: true, EnableSymlinkCaching: true, DisableXAttrs: true, DisableReadDirPlus: true, DisableSplice: true, // a pipe is smaller than such a request
-		// Writes that the kernel gathers cost a sixth. It can't have that and files of its own at once.
-		ExtraCapabilities: fuse.CAP_WRITEBACK_CACHE, DisabledCapabilities: fuse.CAP_PASSTHROUGH,
+	f.mounted, f.unmount = context.WithCancel(ctx)
+	if err := f.serveAll(filepath.Join(dir, walDir), o); err != nil {
+		f.unmount()
+		return nil, errors.Join(err, f.Wait())
 	}
-	t := newTree(d, filepath.Join(dir, walDir))
-	at := point
-	if o.Connection != 0 {
-		at, options.DirectMount = fmt.Sprint("/dev/fd/", o.Connection), false
+	return f, nil
+}
+
+// serveAll mounts the data directory last, so that no server starts without its tablespaces.
+func (f *FS) serveAll(wal string, o Options) error {
+	for oid, location := range f.dir.Tablespaces() {
+		if err := f.serve(newTree(f.dir, overlay.TablespaceRoot(oid), oid), location, o); err != nil {
+			return err
+		}
 	}
-	f.server, err = fuse.NewServer(t, at, options)
+	t := newTree(f.dir, ".", pg.DefaultTablespace)
+	t.wal = wal
+	return f.serve(t, o.Mountpoint, o)
+}
+
+// serve mounts one tree.
+func (f *FS) serve(t *tree, point string, o Options) error {
+	point, err := filepath.Abs(point)
+	if err == nil && o.Connection == 0 { // else a look at it would wait for this process
+		point, err = filepath.EvalSymlinks(point) // as the kernel will name it
+	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("could not mount %s: %s: %w", point, mountRequirements(), err), d.Close())
+		return err
+	}
+	t.throttle = o.Throttle
+	server, err := newServer(t, point, o)
+	if err != nil {
+		return fmt.Errorf("could not mount %s: %s: %w", point, mountRequirements(), err)
 	}
 	if err := readAhead(point); err != nil { // a file keeps the one that it was opened with
 		o.Log.Warn("could not set the read-ahead size; sequential scans will be slower", "error", err)
 	}
+	stopDetaching := context.AfterFunc(f.mounted, func() {
+		if IsMounted(point) { // else this would unmount what lies beneath
+			_ = detach(point, 0) // whoever is still there is served to the end
+		}
+	})
 	f.served.Go(func() {
-		f.server.Serve()
+		server.Serve()
 		close(t.space.over)
-		f.err = d.Close()
+		stopDetaching()
+		f.unmount()
 	})
 	f.served.Go(t.warn)
-	if err := errors.Join(closeOnExec(), f.server.WaitMount()); err != nil {
-		return nil, errors.Join(fmt.Errorf("could not mount %s: %w", point, err), Abort(point), f.Wait())
+	if err := errors.Join(closeOnExec(), server.WaitMount()); err != nil {
+		return errors.Join(fmt.Errorf("could not mount %s: %w", point, err), Abort(point))
 	}
-	context.AfterFunc(ctx, func() { _ = detach(point, 0) }) // whoever is still there is served to the end
-	return f, nil
+	return nil
+}
+
+func newServer(t *tree, point string, o Options) (*fuse.Server, error) {
+	root := os.Geteuid() == 0
+	options := &fuse.MountOptions{
+		FsName: "everpage", Name: "everpage", DirectMount: root, Options: []string{"default_permissions"},
+		AllowOther: root || (o.Restore && userMayAllowOther()),
+		MaxWrite:   requestBytes, MaxBackground: maxBackground,
+		ExplicitDataCacheControl: true, DisableXAttrs: true, DisableReadDirPlus: true,
+		EnableSymlinkCaching: o.Throttle == nil, // a Throttle sees each use of the link to the WAL
+		DisableSplice:        true,              // a pipe is smaller than such a request
+		// Writes that the kernel gathers cost a sixth. It can't have that and files of its own at once.
+		ExtraCapabilities: fuse.CAP_WRITEBACK_CACHE, DisabledCapabilities: fuse.CAP_PASSTHROUGH,
+	}
+	connection := o.Connection
+	if root && (o.Restore || t.tablespace != pg.DefaultTablespace) {
+		var err error
+		if connection, err = connectOwned(point, o.Owner); err != nil {
+			return nil, err
+		}
+	}
+	if connection != 0 {
+		point, options.DirectMount = fmt.Sprint("/dev/fd/", connection), false
+	}
+	return fuse.NewServer(t, point, options)
+}
+
+// userMayAllowOther reports whether fusermount3 accepts the option allow_other.
+func userMayAllowOther() bool {
+	conf, _ := os.ReadFile("/etc/fuse.conf")
+	return regexp.MustCompile(`(?m)^\s*user_allow_other\s*(#|$)`).Match(conf)
+}
+
+// connectOwned is connect for a directory of an account, which could replace it by a link to one of the system's.
+func connectOwned(point string, uid int) (int, error) {
+	dir, err := unix.Open(point, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer unix.Close(dir)
+	var st unix.Stat_t
+	if err := unix.Fstat(dir, &st); err != nil {
+		return 0, err
+	}
+	if int(st.Uid) != uid {
+		return 0, fmt.Errorf("it belongs to user %d, not to user %d", st.Uid, uid)
+	}
+	return connect(fmt.Sprint("/proc/self/fd/", dir))
+}
+
+// connect mounts a file system without serving it, and returns the kernel's connection. It requires root.
+func connect(point string) (int, error) {
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) // os.Open would make it non-blocking
+	if err != nil {
+		return 0, fmt.Errorf("FUSE is not available: %w", err)
+	}
+	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0,max_read=%d,default_permissions,allow_other", fd, unix.S_IFDIR, requestBytes)
+	if err := unix.Mount("everpage", point, "fuse.everpage", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
+		return 0, errors.Join(err, unix.Close(fd))
+	}
+	return fd, nil
 }
 
 // mountRequirements explains a failed mount, of which the FUSE library reports only the exit status of fusermount3.
@@ -104,7 +192,17 @@ func mountRequirements() string {
 // Wait blocks until the overlay is unmounted and all writes to it are durable.
 func (f *FS) Wait() error {
 	f.served.Wait()
+	f.closing.Do(func() { f.err = f.dir.Close() })
 	return f.err
+}
+
+// Dir returns the overlay, for use by the functions of Go.
+func (f *FS) Dir() *overlay.Dir { return f.dir }
+
+// Go runs background work, whose context ends when the overlay is being unmounted. The overlay stays open until the work
+// has returned. Go must be called before Wait.
+func (f *FS) Go(work func(context.Context)) {
+	f.served.Go(func() { work(f.mounted) })
 }
 
 // Hydrate makes all pages local while the server keeps running. The overlay is then an ordinary data directory.
@@ -182,6 +280,18 @@ func deviceOf(point string) (device string, err error) {
 		}
 	}
 	return device, err
+}
+
+// IsMounted reports whether an overlay is mounted at a directory, even if its process is dead.
+func IsMounted(point string) bool {
+	device, _ := deviceOf(point)
+	return device != ""
+}
+
+// IsMountPoint reports whether any file system is mounted at an absolute path without symbolic links.
+func IsMountPoint(dir string) (bool, error) {
+	all, err := mounts()
+	return slices.ContainsFunc(all, func(m mount) bool { return m.point == dir }), err
 }
 
 // readAhead lets the kernel read ahead of sequential scans by several requests.

@@ -7,6 +7,7 @@ import (
 	"errors"
 
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/overlay"
 )
 
 var errRequiresLinux = errors.New("mounting a data directory requires Linux")
@@ -25,3 +26,15 @@ func (*FS) Hydrate(context.Context, func(done, total int64)) error { return errR
 
 // Abort fails.
 func Abort(string) error { return errRequiresLinux }
+
+// Dir returns nil.
+func (*FS) Dir() *overlay.Dir { return nil }
+
+// Go does nothing.
+func (*FS) Go(func(context.Context)) {}
+
+// IsMounted returns false.
+func IsMounted(string) bool { return false }
+
+// IsMountPoint fails.
+func IsMountPoint(string) (bool, error) { return false, errRequiresLinux }

@@ -28,9 +28,9 @@ type space struct {
 // look asks for the free space, of which n bytes are about to be used. It tells whether there is enough.
 func (t *tree) look(n uint64) bool {
 	t.space.looked.Store(time.Now().UnixNano())
-	st, err := t.dir.Statfs()
+	st, err := t.dir.StatfsOf(t.tablespace)
 	free := st.Bavail * uint64(st.Bsize)
-	return err != nil || free >= reserve && free-reserve >= n
+	return err != nil || (free >= reserve && free-reserve >= n)
 }
 
 // wrote looks after the free space now and then.

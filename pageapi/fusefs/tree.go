@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
 )
 
 // walDir is a link to the overlay's own directory: the WAL is written at the disk's speed.
@@ -30,7 +31,9 @@ type tree struct {
 	fuse.RawFileSystem // answers all else with "not implemented", which the kernel keeps in mind
 	dir                *overlay.Dir
 	server             *fuse.Server
-	wal                string // where pg_wal leads
+	wal                string   // where pg_wal leads
+	tablespace         pg.Oid   // that is mounted here; the default one for the data directory
+	throttle           Throttle // may be nil
 	space              space
 	sweep              sweep
 
@@ -49,9 +52,9 @@ type node struct {
 	file    *overlay.File // of a regular file
 }
 
-func newTree(d *overlay.Dir, wal string) *tree {
-	root := &node{id: fuse.FUSE_ROOT_ID, path: ".", lookups: 1}
-	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, wal: wal, last: fuse.FUSE_ROOT_ID,
+func newTree(d *overlay.Dir, rootPath string, tablespace pg.Oid) *tree {
+	root := &node{id: fuse.FUSE_ROOT_ID, path: rootPath, lookups: 1}
+	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, tablespace: tablespace, last: fuse.FUSE_ROOT_ID,
 		nodes: map[uint64]*node{root.id: root}, names: map[string]*node{}, lists: map[uint64][]overlay.Name{}, space: space{over: make(chan struct{}, 1)}}
 }
 
@@ -243,9 +246,12 @@ func (t *tree) Link(<-chan struct{}, *fuse.LinkIn, string, *fuse.EntryOut) fuse.
 }
 
 // Readlink implements fuse.RawFileSystem.
-func (t *tree) Readlink(_ <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
+func (t *tree) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
 	p := t.path(h.NodeId)
 	if p == walDir {
+		if t.throttle != nil {
+			t.throttle.OpenWAL(cancel, h.Pid)
+		}
 		return []byte(t.wal), fuse.OK
 	}
 	target, err := t.dir.Readlink(p)
@@ -337,6 +343,9 @@ func (t *tree) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadRe
 // Write implements fuse.RawFileSystem.
 func (t *tree) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	defer t.wrote()
+	if t.throttle != nil {
+		t.throttle.Write(len(data), bulky(t.path(in.NodeId)))
+	}
 	n, err := t.node(in.NodeId).file.WriteAt(data, int64(in.Offset))
 	return uint32(n), status(err)
 }
@@ -421,7 +430,7 @@ func (t *tree) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 
 // StatFs implements fuse.RawFileSystem.
 func (t *tree) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	st, err := t.dir.Statfs()
+	st, err := t.dir.StatfsOf(t.tablespace)
 	out.FromStatfsT(&st)
 	return status(err)
 }

@@ -1,0 +1,171 @@
+package clone
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/overlay"
+	"everpage/wal/disk"
+	"everpage/wal/pg"
+)
+
+// A mounted restore, or a clone with a disk limit, has no lease that its keeper renews. It is registered in the cluster
+// under a MountID, and its mount process reports there: see cmd/internal/mountserver.
+
+// RoomForWrites is the space that stays free beside the pages and the WAL of a server that fetches all pages.
+const RoomForWrites = lowSpace
+
+// MountStatus is what the process of a registered mount last wrote for its supervisor.
+type MountStatus struct {
+	RemoteBytes int64  `json:"remote_bytes"`
+	TotalBytes  int64  `json:"total_bytes"`
+	Problem     string `json:"problem,omitempty"`
+	Released    bool   `json:"released,omitempty"` // the cluster no longer retains its pages
+}
+
+const mountStatusFile = "mount.json"
+
+// Write stores the status in the directory of the clone that an overlay belongs to.
+func (s MountStatus) Write(overlayDir string) error {
+	content, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	return disk.Swap(filepath.Join(overlayDir, "..", mountStatusFile), content)
+}
+
+// mountStatus is zero until the mount has written one.
+func (h Home) mountStatus(name string) (s MountStatus) {
+	content, _ := os.ReadFile(filepath.Join(h.dir(name), mountStatusFile))
+	_ = json.Unmarshal(content, &s)
+	return s
+}
+
+// register records where a new mount's pages are, has the cluster retain them, and completes the overlay's origin.
+func (c *Clone) register(ctx context.Context, client *pageapi.Client, home Home, role pageapi.MountRole, tree *datadir.Tree, origin *overlay.Origin) error {
+	source, err := c.firstSource().confirm(ctx, client)
+	if err != nil {
+		return err
+	}
+	if err := source.write(home.dir(c.Name)); err != nil {
+		return err
+	}
+	if origin.Fingerprint, err = json.Marshal(source.Fingerprint); err != nil {
+		return err
+	}
+	c.MountID = rand.Text()
+	origin.Limit = c.Disk
+	origin.Registration = &overlay.Registration{ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max}
+	if role == pageapi.MountBranch { // its epoch retains the origin, and it should wake quickly
+		return nil
+	}
+	m := c.registration()
+	m.Role, m.History = role, role == pageapi.MountStandby
+	m.RemoteBytes, m.TotalBytes, m.LimitBytes = tree.Bytes, tree.Bytes, c.Disk
+	return client.ReportMount(ctx, m)
+}
+
+// registration identifies a registered mount.
+func (c *Clone) registration() pageapi.Mount {
+	return pageapi.Mount{ID: c.MountID, Holder: c.holder(), Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}}
+}
+
+// unregister undoes register after a creation has failed. If no node responds, doctor reports the silent mount.
+func (c *Clone) unregister(ctx context.Context, client *pageapi.Client) {
+	if c.MountID == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaseWait)
+	defer cancel()
+	_ = client.ReleaseMount(ctx, c.registration())
+}
+
+// releaseMount ends the registration of a mount whose process has exited.
+func (k *keeper) releaseMount(ctx context.Context) error {
+	if k.clone.MountID == "" || k.home.mountStatus(k.name).Released {
+		return nil
+	}
+	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
+		return client.ReleaseMount(ctx, k.clone.registration())
+	})
+	if err != nil {
+		return fmt.Errorf(`could not release its pages in the cluster (%w); "everpage doctor" will show how to end the lease`, err)
+	}
+	return MountStatus{Released: true}.Write(k.home.data(k.name))
+}
+
+// walSizes are the settings that decide how much WAL a server keeps, in bytes.
+type walSizes struct{ max, keep int64 }
+
+func walSizesOf(settings map[string]string) walSizes {
+	return walSizes{max: megabytesSetting(settings["max_wal_size"], 1<<30), keep: megabytesSetting(settings["wal_keep_size"], 0)}
+}
+
+// megabytesSetting returns the bytes of a setting whose default unit is the megabyte.
+func megabytesSetting(value string, standard int64) int64 {
+	if n, err := strconv.ParseFloat(strings.TrimSpace(value), 64); err == nil {
+		return int64(n * (1 << 20))
+	}
+	if n, err := pg.ParseSize(value); err == nil {
+		return n
+	}
+	return standard
+}
+
+// leastDisk is the smallest limit within which a server can stay. The WAL and the changed pages of two checkpoint
+// cycles take max_wal_size each, and as much again is needed when a checkpoint is late.
+func (w walSizes) leastDisk() int64 { return 3*w.max + max(w.max, w.keep) + 64<<20 }
+
+// LeastBranchDisk is the smallest limit for the server of a branch, whose max_wal_size is derived from its limit.
+const LeastBranchDisk = 256 << 20
+
+// checkDisk refuses a limit that the server cannot stay within, or that the file system of dir cannot provide.
+func (c *Clone) checkDisk(dir string) error {
+	if c.Writer { // it is an upper bound that few branches reach
+		return checkHoles(dir)
+	}
+	if least := c.wal.leastDisk(); c.Disk < least {
+		return fmt.Errorf("--disk %s is too small for the primary's max_wal_size of %s and wal_keep_size of %s: specify at least %dMB, or reduce these settings",
+			pg.PrettySize(c.Disk), pg.PrettySize(c.wal.max), pg.PrettySize(c.wal.keep), (least+1<<20-1)>>20)
+	}
+	free, err := disk.Free(dir)
+	if err != nil {
+		return err
+	}
+	if needed := c.Disk + lowSpace/2; int64(free) < needed {
+		return fmt.Errorf("not enough disk space: --disk %s and the mount's reserve need %s, but %s are free in %s",
+			pg.PrettySize(c.Disk), pg.PrettySize(needed), pg.PrettySize(free), filepath.Dir(dir))
+	}
+	return checkHoles(dir)
+}
+
+// checkHoles fails on a file system that cannot deallocate parts of a file.
+func checkHoles(dir string) error {
+	f, err := os.CreateTemp(dir, "holes")
+	if err != nil {
+		return err
+	}
+	if err = disk.PunchHole(f, 0, pg.BlockSize); err != nil {
+		err = fmt.Errorf("a disk limit requires a file system that can punch holes, such as ext4, XFS, Btrfs or ZFS: %s: %w", dir, err)
+	}
+	return errors.Join(err, f.Close(), os.Remove(f.Name()))
+}
+
+// SmallStandbySettings returns the settings of a standby with a disk limit. Replay takes pages from the images in the
+// WAL, so prefetching would only load the nodes. The mount reads the standby's progress from its process titles.
+func SmallStandbySettings(major pg.Major) [][2]string {
+	settings := [][2]string{{"update_process_title", "on"}}
+	if major >= 15 {
+		settings = append(settings, [2]string{"recovery_prefetch", "off"})
+	}
+	return settings
+}

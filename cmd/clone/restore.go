@@ -1,0 +1,280 @@
+package clone
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"everpage/cluster/link"
+	"everpage/cmd/internal/hint"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/fusefs"
+	"everpage/pageapi/overlay"
+	"everpage/wal/disk"
+)
+
+// A mounted restore is a data directory, DIR, on which the user runs a server. To the supervisor it is a clone without a
+// server, whose entry in the home only refers to the data. That is in the overlay DIR.everpage, which in the end is
+// renamed to DIR. The overlay has all that is needed to make the entry again.
+
+// OverlayOf returns the directory that stores the data of a mounted restore.
+func OverlayOf(dir string) string { return dir + ".everpage" }
+
+// restoreName returns the name of a mounted restore's entry.
+func restoreName(dir string) string { return fmt.Sprintf("restore-%.8x", sha256.Sum256([]byte(dir))) }
+
+// markerFile is all that DIR contains while nothing is mounted on it. Patroni and the entry points of containers would
+// initialize an empty directory. The marker is written once the overlay is durable.
+const markerFile = "NOT_MOUNTED"
+
+// Restore describes a data directory that is to be mounted.
+type Restore struct {
+	Dir     string // absolute, without symbolic links
+	Account Account
+	Servers []string
+	Access  link.Access
+	Role    pageapi.MountRole
+	Disk    int64 // limit of a standby; 0: all pages are fetched
+}
+
+// CheckRestore fails if a new restore cannot be mounted at a directory.
+func (c *Client) CheckRestore(dir string) error {
+	if err := canMount(); err != nil {
+		return fmt.Errorf("cannot mount on this machine: %w; without --mount, all pages are copied first", err)
+	}
+	quoted := hint.Quote(dir)
+	if _, err := c.home.Get(restoreName(dir)); err == nil || hasMarker(dir) {
+		return fmt.Errorf(`%s is a mounted restore already: "everpage restore %s --remount" mounts it, and "everpage restore %[2]s --unmount --force" gives it up`, dir, quoted)
+	}
+	if err := datadir.CheckEmpty(dir); err != nil {
+		return err
+	}
+	if datadir.CheckEmpty(OverlayOf(dir)) != nil {
+		return fmt.Errorf("%s is left from an earlier restore: delete it, or specify another directory", OverlayOf(dir))
+	}
+	isPoint, err := fusefs.IsMountPoint(dir)
+	if isPoint {
+		return fmt.Errorf("%s is a mount point, but the data must be stored beside it on the same file system: specify a subdirectory, such as %s", dir, hint.Quote(dir+"/data"))
+	}
+	return err
+}
+
+func hasMarker(dir string) bool {
+	_, err := os.Lstat(filepath.Join(dir, markerFile))
+	return err == nil
+}
+
+func (r Restore) entry() *Clone {
+	return &Clone{
+		Name: restoreName(r.Dir), Dir: r.Dir, Phase: Ready, Created: time.Now().Truncate(time.Second), Mounted: true,
+		Servers: r.Servers, Access: r.Access, Account: r.Account, Disk: r.Disk,
+	}
+}
+
+// MountRestore writes the overlay of a tree of a lineage and mounts it. It returns the registration once a server can
+// start. After an error nothing is left but empty directories.
+func (c *Client) MountRestore(ctx context.Context, pages *pageapi.Client, r Restore, lineage uint32, tree *datadir.Tree) (pageapi.Mount, error) {
+	entry := r.entry()
+	entry.Source = cmp.Or(pages.Source(), pageapi.DefaultSource)
+	entry.Branch, entry.LSN, entry.Major, entry.Timeline = lineage, tree.At, tree.Major, tree.Timeline
+	entry.Tablespaces = slices.Sorted(maps.Values(tree.Tablespaces()))
+	entry.wal = walSizesOf(tree.Settings)
+	if err := entry.prepareRestore(tree); err != nil {
+		return pageapi.Mount{}, err
+	}
+	lock, err := c.makeEntry(ctx, entry)
+	if err != nil {
+		return pageapi.Mount{}, err
+	}
+	defer lock.Close()
+	if err := datadir.CheckEmpty(OverlayOf(r.Dir)); err != nil { // a concurrent command was faster
+		return pageapi.Mount{}, errors.Join(err, c.home.removeFiles(entry.Name))
+	}
+	if err := entry.writeRestore(ctx, pages, c.home, r.Role, tree); err != nil {
+		entry.unregister(ctx, pages)
+		return pageapi.Mount{}, errors.Join(err, c.home.removeFiles(entry.Name), entry.deleteUnused())
+	}
+	if _, err := c.one(ctx, entry.Name, start); err != nil {
+		if _, undoErr := c.one(context.WithoutCancel(ctx), entry.Name, abandon); undoErr != nil {
+			return pageapi.Mount{}, errors.Join(err, undoErr)
+		}
+		return pageapi.Mount{}, errors.Join(err, entry.deleteUnused())
+	}
+	return entry.registration(), nil
+}
+
+// prepareRestore checks the locations and their space, and creates the mount point.
+func (c *Clone) prepareRestore(tree *datadir.Tree) error {
+	for _, location := range c.Tablespaces {
+		if err := datadir.CheckEmpty(location); err != nil {
+			return fmt.Errorf("tablespace: %w", err)
+		}
+		if inside, err := filepath.Rel(c.Dir, location); err == nil && filepath.IsLocal(inside) {
+			return fmt.Errorf("a tablespace cannot be mounted at %s, inside of the data directory: map it elsewhere", location)
+		}
+	}
+	if c.Disk == 0 {
+		if err := datadir.CheckSpace(tree, c.Dir, c.wal.max+RoomForWrites); err != nil {
+			return fmt.Errorf("%w (this includes max_wal_size and room for writes; a standby can stay smaller with --disk)", err)
+		}
+	}
+	if err := c.owner().Claim(c.Dir); err != nil {
+		return err
+	}
+	if c.Disk == 0 {
+		return nil
+	}
+	return c.owner().Do(func() error { return c.checkDisk(c.Dir) })
+}
+
+// makeEntry creates the directory of a restore's entry, without clone.json, or takes over one that an interrupted command
+// has left. Other commands cannot do the same until the returned file is closed.
+func (c *Client) makeEntry(ctx context.Context, entry *Clone) (*os.File, error) {
+	if err := c.replaceOutdated(ctx); err != nil {
+		return nil, err
+	}
+	if err := makePassable(c.home.dir(entry.Name)); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	lock, err := os.Open(c.home.dir(entry.Name))
+	if err != nil {
+		return nil, err
+	}
+	lockErr := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	if _, err := c.home.Get(entry.Name); lockErr != nil || !errors.Is(err, errUnfinished) {
+		return nil, errors.Join(fmt.Errorf("another command is mounting %s", entry.Dir), lock.Close())
+	}
+	if err := os.Symlink(OverlayOf(entry.Dir), c.home.data(entry.Name)); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return lock, nil
+}
+
+// writeRestore makes the overlay durable, then the marker, and then the entry.
+func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Home, role pageapi.MountRole, tree *datadir.Tree) error {
+	origin := overlay.Origin{Servers: c.Servers, Access: c.Access, Source: c.Source, Branch: c.Branch, Wait: new(time.Duration(0))}
+	if err := c.register(ctx, pages, home, role, tree, &origin); err != nil {
+		return err
+	}
+	if err := overlay.Create(ctx, tree, origin, OverlayOf(c.Dir), c.owner()); err != nil {
+		return err
+	}
+	for _, dir := range append([]string{OverlayOf(c.Dir)}, c.Tablespaces...) {
+		if err := disk.SyncAll(dir); err != nil {
+			return err
+		}
+		if err := disk.Sync(filepath.Dir(dir)); err != nil {
+			return err
+		}
+	}
+	text := fmt.Appendf(nil, "The data of this directory is in %s. To mount it, run:\n\n  everpage restore %s --remount --clones %s\n",
+		OverlayOf(c.Dir), hint.Quote(c.Dir), hint.Quote(string(home)))
+	if err := c.owner().Do(func() error { return disk.Replace(filepath.Join(c.Dir, markerFile), text) }); err != nil {
+		return err
+	}
+	return home.putEntry(c)
+}
+
+func (h Home) putEntry(c *Clone) error {
+	if err := h.put(c); err != nil {
+		return err
+	}
+	return disk.Sync(string(h))
+}
+
+// deleteUnused deletes the files of a restore that has failed, before any server could use them.
+func (c *Clone) deleteUnused() error {
+	err := c.owner().Do(func() error {
+		var errs []error
+		for _, dir := range append([]string{OverlayOf(c.Dir)}, c.Tablespaces...) {
+			entries, _ := os.ReadDir(dir) // it may not have been created
+			for _, e := range entries {
+				errs = append(errs, os.RemoveAll(filepath.Join(dir, e.Name())))
+			}
+		}
+		return errors.Join(errs...)
+	})
+	_ = syscall.Rmdir(OverlayOf(c.Dir)) // an empty one is no obstacle
+	return errors.Join(err, c.removeMarker())
+}
+
+func (c *Clone) removeMarker() error {
+	err := c.owner().Do(func() error { return os.Remove(filepath.Join(c.Dir, markerFile)) })
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// ErrNotMounted indicates that a directory is not a mounted restore, or no longer.
+var ErrNotMounted = errors.New("is not a mounted restore")
+
+// FindRestore returns the name of the mounted restore at r.Dir. If the home has lost the entry, as when a disk is moved to
+// another machine or container, it is made again from the overlay, with the account and the nodes of r.
+func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err error) {
+	entry := r.entry()
+	if _, err := c.home.Get(entry.Name); err == nil {
+		return entry.Name, c.replaceOutdated(ctx)
+	}
+	if overlay.CheckClosed(OverlayOf(r.Dir)) != nil {
+		return "", fmt.Errorf("%s is not supervised in %s: run the command as the user, and with the --clones, that mounted it", r.Dir, c.home)
+	}
+	if err := entry.clearRestore(ctx); err != nil {
+		return "", err
+	}
+	if !hasMarker(r.Dir) {
+		return "", fmt.Errorf("%s %w", r.Dir, ErrNotMounted)
+	}
+	origin, err := overlay.ReadOrigin(OverlayOf(r.Dir))
+	if err != nil {
+		return "", err
+	}
+	if origin.Registration == nil {
+		return "", fmt.Errorf("%s belongs to a clone", OverlayOf(r.Dir))
+	}
+	entry.Source, entry.Branch, entry.LSN, entry.Major = origin.Source, origin.Branch, origin.LSN, origin.Major
+	entry.MountID, entry.Disk = origin.Registration.ID, origin.Limit
+	entry.Tablespaces = slices.Sorted(maps.Values(origin.Tablespaces))
+	entry.Servers = slices.Concat(r.Servers, origin.Servers)
+	lock, err := c.makeEntry(ctx, entry)
+	if err != nil {
+		return "", err
+	}
+	defer lock.Close()
+	if err := entry.firstSource().write(c.home.dir(entry.Name)); err != nil {
+		return "", err
+	}
+	return entry.Name, c.home.putEntry(entry)
+}
+
+// Unmount turns a mounted restore that has all pages into an ordinary directory. With force, one that lacks pages is
+// given up: its files stay in the overlay, but the cluster no longer retains the rest. No server may be running on it.
+func (c *Client) Unmount(ctx context.Context, name string, force bool) (State, error) {
+	if force {
+		return c.one(ctx, name, abandon)
+	}
+	return c.one(ctx, name, unmount)
+}
+
+// ClearEmptied ends a mounted restore whose files have all been deleted, as Patroni does before it creates a replica
+// again. It does nothing for any other directory.
+func (c *Client) ClearEmptied(ctx context.Context, dir string) error {
+	entry, err := c.home.Get(restoreName(dir))
+	if err != nil || !overlay.Emptied(OverlayOf(dir)) {
+		return nil
+	}
+	if _, err := c.one(ctx, entry.Name, abandon); err != nil {
+		return err
+	}
+	return overlay.DeleteEmptied(OverlayOf(dir), entry.Account.UID)
+}

@@ -1,0 +1,253 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/values"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/overlay"
+)
+
+// mountFlags are the flags of restore that concern a mounted directory.
+type mountFlags struct {
+	mount, remount, unmount, force bool
+
+	disk   int64
+	clones string
+}
+
+func (m *mountFlags) flags(f *pflag.FlagSet) {
+	f.BoolVar(&m.mount, "mount", false, "return as soon as a server can start, and fetch the pages in the background")
+	values.SizeVar(f, &m.disk, "disk", "with --standby --mount: `size` that the standby stays within, by reading other pages from the nodes")
+	f.BoolVar(&m.remount, "remount", false, "make sure that a directory restored with --mount is available, and show its progress")
+	f.BoolVar(&m.unmount, "unmount", false, "turn a mounted directory that has all pages into an ordinary one; its server must be stopped")
+	f.BoolVar(&m.force, "force", false, "with --unmount: give up a directory that lacks pages, with all that was written to it")
+	f.StringVar(&m.clones, "clones", defaultClones(), "`directory` of the supervisor that keeps directories mounted")
+	commandLineOnly(f, "mount", "disk", "remount", "unmount", "force")
+}
+
+// commandLineOnly keeps flags from being read from the environment or the configuration file.
+func commandLineOnly(f *pflag.FlagSet, names ...string) {
+	for _, name := range names {
+		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"}) // the flag exists
+	}
+}
+
+func (m *mountFlags) check(standby bool) error {
+	switch {
+	case m.mount && m.remount, m.mount && m.unmount, m.remount && m.unmount:
+		return errors.New("only one of --mount, --remount and --unmount can be used")
+	case m.force && !m.unmount:
+		return errors.New("--force requires --unmount")
+	case m.disk != 0 && (!m.mount || !standby):
+		return errors.New("--disk requires --standby and --mount: a primary must be able to hold all of its pages")
+	}
+	return nil
+}
+
+func (m *mountFlags) home() (clone.Home, error) {
+	path, err := filepath.Abs(m.clones)
+	return clone.Home(path), err
+}
+
+// realPath returns the absolute path of a directory without symbolic links, as the kernel names a mount point. The
+// directory need not exist, and may be a mount whose process is dead.
+func realPath(dir string) (string, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+	if resolved, err := filepath.EvalSymlinks(dir); err == nil || dir == filepath.Dir(dir) {
+		return resolved, err
+	}
+	parent, err := realPath(filepath.Dir(dir))
+	return filepath.Join(parent, filepath.Base(dir)), err
+}
+
+// describeMount returns the directory that is to be mounted for an owner.
+func (r *restore) describeMount(dir string, o owner) clone.Restore {
+	m := clone.Restore{Dir: dir, Servers: strings.Split(r.g.server, ","), Access: r.g.access, Role: pageapi.MountCopy, Disk: r.disk}
+	m.Account = clone.Account{UID: os.Geteuid(), GID: os.Getegid()}
+	if o.Owner != nil {
+		m.Account = clone.Account{UID: o.UID, GID: o.GID}
+	}
+	switch {
+	case r.inPlace:
+		m.Role = pageapi.MountPrimary
+	case r.standby:
+		m.Role = pageapi.MountStandby
+	}
+	return m
+}
+
+// prepare checks the directory before a timeline is reserved for it, and returns its path and owner.
+func (r *restore) prepare(ctx context.Context) (dir string, o owner, err error) {
+	if dir, err = realPath(r.dir); err != nil {
+		return "", o, err
+	}
+	err = supervised(r.home, func(s *clone.Client) error {
+		if err := s.ClearEmptied(ctx, dir); err != nil {
+			return err
+		}
+		if r.mount {
+			return s.CheckRestore(dir)
+		}
+		if dir, err = filepath.Abs(r.dir); err != nil {
+			return err
+		}
+		return datadir.CheckEmpty(dir)
+	})
+	if err != nil {
+		return "", o, err
+	}
+	o, err = ownerOf(dir)
+	if err != nil || o.Owner != nil || !r.mount || os.Geteuid() != 0 {
+		return dir, o, err
+	}
+	account, err := clone.AccountOf("") // a mount's owner cannot be changed afterwards
+	if err != nil {
+		return "", o, fmt.Errorf("PostgreSQL cannot run as root: create %s first, for the account that will run the server", dir)
+	}
+	return dir, owner{Owner: &datadir.Owner{UID: account.UID, GID: account.GID}}, nil
+}
+
+// storeWait bounds the wait for the object store. A lost primary must come back even while that is away.
+const storeWait = 10 * time.Second
+
+// mountTree mounts a planned directory, and returns what the user must know about it.
+func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string, o owner) (notes []string, err error) {
+	var registration pageapi.Mount
+	err = supervised(r.home, func(s *clone.Client) error {
+		registration, err = s.MountRestore(ctx, r.client, r.describeMount(dir, o), r.lineage, tree)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	command := "everpage restore " + hint.Quote(dir)
+	if r.clones != defaultClones() {
+		command += " --clones " + hint.Quote(r.clones)
+	}
+	notes = append(notes, fmt.Sprintf("the data is stored in %s; after a reboot, the supervisor's service mounts it again, and so does: %s --remount", clone.OverlayOf(dir), command))
+	if r.disk > 0 {
+		return append(notes, fmt.Sprintf("the standby stays within %s and always depends on the nodes; under Patroni, set its tags nofailover and nosync", values.Size(r.disk))), nil
+	}
+	notes = append(notes, fmt.Sprintf(`the server depends on the nodes for as long as "everpage status" lists it; after that, stop it at any time and run: %s --unmount`, command))
+	if r.standby { // it has nothing that its primary lacks
+		return notes, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, storeWait)
+	defer cancel()
+	switch err := r.client.AwaitMountStored(ctx, registration); {
+	case errors.Is(err, pageapi.ErrNoObjectStore):
+		notes = append(notes, "the cluster has no object store, so the pages that have not arrived are only on the nodes")
+	case err != nil && !overlay.Complete(clone.OverlayOf(dir)):
+		warning := fmt.Sprintf("the server would not yet survive the loss of all nodes: %v", err)
+		fmt.Fprintln(os.Stderr, "warning:", warning)
+		r.warning = strings.TrimPrefix(r.warning+"; "+warning, "; ")
+	}
+	return notes, nil
+}
+
+// mountedDirectory is what --remount and --unmount print.
+type mountedDirectory struct {
+	Dir     string   `json:"dir"`
+	State   string   `json:"state"`
+	Fetched int64    `json:"fetched,omitempty"`
+	Total   int64    `json:"total,omitempty"`
+	Problem string   `json:"problem,omitempty"`
+	Left    []string `json:"left,omitempty"` // directories of an abandoned restore
+}
+
+// The states of a mountedDirectory.
+const (
+	directoryDependent = "dependent" // mounted, and some pages are only on the nodes
+	directoryComplete  = "complete"  // mounted, with all pages
+	directoryOrdinary  = "ordinary"
+	directoryAbandoned = "abandoned"
+)
+
+// manage runs --remount and --unmount, which need no node. Both succeed on an ordinary data directory, so that they can
+// stay in a unit file.
+func (r *restore) manage(cmd *cobra.Command) error {
+	dir, err := realPath(r.dir)
+	if err != nil {
+		return err
+	}
+	o, err := ownerOf(clone.OverlayOf(dir))
+	if err != nil {
+		return err
+	}
+	var state clone.State
+	err = supervised(r.home, func(s *clone.Client) error {
+		name, err := s.FindRestore(cmd.Context(), r.describeMount(dir, o))
+		if err != nil {
+			return err
+		}
+		if r.unmount {
+			state, err = s.Unmount(cmd.Context(), name, r.force)
+			return err
+		}
+		redirectClone(cmd, r.g, r.home, name)
+		state, err = s.Start(cmd.Context(), name)
+		return err
+	})
+	_, ended := errors.AsType[*clone.NotFoundError](err) // the supervisor has just moved it into place
+	unknown := ended || errors.Is(err, clone.ErrNotMounted)
+	_, overlayErr := os.Lstat(clone.OverlayOf(dir))
+	v := mountedDirectory{Dir: dir}
+	switch {
+	case unknown && overlay.Complete(dir):
+		v.State = directoryOrdinary
+	case unknown:
+		return pageapi.Errorf(pageapi.NotFound, "%s is neither a mounted restore nor a data directory", dir)
+	case err != nil:
+		return err
+	case errors.Is(overlayErr, fs.ErrNotExist) && overlay.Complete(dir):
+		v.State, v.Problem = directoryOrdinary, strings.Join(state.Notes, "; ")
+	case r.unmount:
+		v.State, v.Problem = directoryAbandoned, strings.Join(state.Notes, "; ")
+		v.Left = []string{clone.OverlayOf(dir)}
+		for _, location := range state.Tablespaces {
+			v.Left = append(v.Left, filepath.Join(location, ".everpage"))
+		}
+	case state.Complete:
+		v.State = directoryComplete
+	case state.State == clone.Lost:
+		return pageapi.Errorf(pageapi.OutOfWindow, "%s is mounted, but %s", dir, state.Problem)
+	default:
+		v.State, v.Fetched, v.Total, v.Problem = directoryDependent, state.Fetched, state.Total, state.Problem
+	}
+	return r.g.print(cmd.OutOrStdout(), v, v.print)
+}
+
+func (v mountedDirectory) print(w io.Writer) error {
+	text := map[string]string{
+		directoryDependent: "is mounted and depends on the nodes",
+		directoryComplete:  "is mounted and has all pages",
+		directoryOrdinary:  "is an ordinary data directory",
+		directoryAbandoned: "was given up; no server can start on what is left, which you can delete: " + strings.Join(v.Left, ", "),
+	}[v.State]
+	if v.Total > 0 {
+		text += fmt.Sprintf(" for %s of %s", values.Size(v.Total-v.Fetched), values.Size(v.Total))
+	}
+	if v.Problem != "" {
+		text += "\nwarning: " + v.Problem
+	}
+	_, err := fmt.Fprintln(w, v.Dir, text)
+	return err
+}

@@ -1,0 +1,154 @@
+package mountserver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"everpage/pageapi"
+	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
+)
+
+// listTimeout bounds a listing of relations or of changed blocks.
+const listTimeout = 10 * time.Minute
+
+var (
+	errNodesBehind = errors.New("the nodes have not received the server's WAL; check that they follow its primary")
+	errDiverged    = errors.New("the server has replayed WAL that is not in the history that the nodes follow; create it again")
+)
+
+// goal is a position in the server's WAL that the base should move to. It comes from pg_control, which a superuser can
+// write. So it is only a hint: overlay.Dir.Advance is correct for any position.
+type goal struct {
+	lsn      pg.LSN
+	timeline pg.TimelineID
+}
+
+// endOfWAL stands for all WAL that the nodes have.
+const endOfWAL = pg.LSN(math.MaxUint64)
+
+func lastCheckpoint(c pg.ControlFile) goal { return goal{c.Copy.Redo, c.Copy.Timeline} }
+
+// lastWrite is not earlier than any page that the server has written.
+func lastWrite(c pg.ControlFile) goal {
+	if c.MinRecoveryPoint == 0 { // it is not in recovery
+		return goal{endOfWAL, c.Copy.Timeline}
+	}
+	return goal{c.MinRecoveryPoint, c.MinRecoveryTimeline}
+}
+
+// advance moves the base to a goal, or as close to it as the nodes have come.
+func (e *evictor) advance(ctx context.Context, goalOf func(pg.ControlFile) goal) error {
+	control, err := e.control()
+	if err != nil { // the next pass reads it again
+		return nil
+	}
+	e.budget.segmentSize.Store(int64(control.WALSegmentSize))
+	from := positionOf(e.dir.Base())
+	want := goalOf(control)
+	if want.lsn <= from.LSN || e.role() == pageapi.MountPrimary {
+		return nil
+	}
+	to, fingerprint, err := e.chooseBase(ctx, from, want)
+	if want.lsn == endOfWAL && errors.Is(err, errNodesBehind) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if err := e.reporter.retain(ctx, to); err != nil {
+		return err
+	}
+	move, err := e.describeMove(ctx, from, to, fingerprint)
+	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
+		return fmt.Errorf("%w; create it again", err)
+	}
+	if err != nil {
+		return err
+	}
+	if err := e.dir.Advance(ctx, move); err != nil {
+		return err
+	}
+	e.Client.Bind(to, fingerprint)
+	e.sizes = move.Sizes
+	e.exhaustedAt = time.Time{}
+	return nil
+}
+
+// chooseBase returns the next base. A standby follows main through failovers, and a branch stays on its lineage.
+func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want goal) (to pageapi.Position, fp pageapi.Fingerprint, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var latest pageapi.Position
+	if e.role() == pageapi.MountBranch {
+		latest.Branch = from.Branch
+	}
+	line, err := e.Client.Line(ctx, latest)
+	if err != nil {
+		return to, fp, err
+	}
+	to = pageapi.Position{Branch: line.Branch, LSN: min(want.lsn, line.End)}
+	switch { // the position of a switch belongs to both timelines
+	case line.History.TimelineAt(to.LSN-1) > want.timeline:
+		return to, fp, errDiverged
+	case to.LSN <= from.LSN, line.History.TimelineAt(to.LSN) < want.timeline:
+		return to, fp, errNodesBehind
+	}
+	if to.Branch != from.Branch {
+		old, err := e.Client.Line(ctx, from)
+		if err != nil {
+			return to, fp, err
+		}
+		if old.History.TimelineAt(from.LSN-1) != line.History.TimelineAt(from.LSN-1) {
+			return to, fp, errDiverged
+		}
+	}
+	fp, err = e.Client.Fingerprint(ctx, to)
+	return to, fp, err
+}
+
+// describeMove asks the nodes what changed between two positions.
+func (e *evictor) describeMove(ctx context.Context, from, to pageapi.Position, fingerprint pageapi.Fingerprint) (move overlay.Move, err error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	move.To = overlay.Base{Branch: to.Branch, LSN: to.LSN}
+	if move.To.Fingerprint, err = json.Marshal(fingerprint); err != nil {
+		return move, err
+	}
+	if move.Sizes, err = e.sizesAt(ctx, to); err != nil {
+		return move, err
+	}
+	move.Changed = map[pg.RelFileLocator][]pg.BlockNumber{}
+	err = e.Client.ChangedBlocks(ctx, to, from.LSN, nil, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
+		move.Changed[file] = blocks
+		return nil
+	})
+	if err != nil {
+		return move, err
+	}
+	return move, e.checkContinues(ctx, to.Branch, fingerprint.Cluster)
+}
+
+// checkContinues fails unless a lineage has the history of the base, and the cluster is still the one that was asked
+// first. A cluster that was recovered, or a lineage that reuses a timeline's number, may have other WAL at that LSN.
+func (e *evictor) checkContinues(ctx context.Context, lineage uint32, cluster string) error {
+	base := e.dir.Base()
+	var want pageapi.Fingerprint
+	if err := json.Unmarshal(base.Fingerprint, &want); err != nil {
+		return err
+	}
+	got, err := e.Client.Fingerprint(ctx, pageapi.Position{Branch: lineage, LSN: base.LSN})
+	switch {
+	case err != nil:
+		return err
+	case got.Cluster != cluster:
+		return errors.New("the cluster was replaced meanwhile")
+	case got.SystemID != want.SystemID, got.State != want.State:
+		return errDiverged
+	}
+	return nil
+}

@@ -1,0 +1,206 @@
+// Package mountserver is the process that serves one mounted data directory: "everpage mount".
+//
+// The mount of an ordinary clone only reads pages, and its supervisor holds the lease. A registered mount, which is a
+// mounted restore or has a disk limit, retains its own pages by reporting to the cluster. It passes through up to three
+// stages, in this order:
+//
+//  1. Evicting, if it has a limit: it stays within that until its server is promoted.
+//  2. Hydrating: it fetches all pages, provided that they fit.
+//  3. Complete: it releases its pages in the cluster, and needs no node any more.
+package mountserver
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+	"time"
+
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/fusefs"
+	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+)
+
+// Options configures [Run].
+type Options struct {
+	fusefs.Options
+	Origin  overlay.Origin
+	Client  *pageapi.Client  // is bound to the overlay's source
+	Hydrate <-chan os.Signal // receives when all pages are to be fetched
+	Output  io.Writer        // gets the lines that the supervisor reads
+}
+
+// server is a mounted overlay.
+type server struct {
+	Options
+	dir      *overlay.Dir
+	reporter *reporter // nil unless the mount is registered
+}
+
+// Run mounts an overlay and serves it until it is unmounted. The end of ctx unmounts it.
+func Run(ctx context.Context, o Options) error {
+	var pages datadir.BlockReader
+	switch reader := o.Client.Reader(pageapi.Position{Branch: o.Origin.Branch, LSN: o.Origin.LSN}); {
+	case o.Origin.HintBits:
+		pages = datadir.NewHinter(reader)
+	case o.Origin.Registration != nil:
+		pages = patientReader{reader}
+	default:
+		pages = reader
+	}
+	var limit *budget
+	if o.Origin.Limit > 0 {
+		limit = newBudget(o.Origin.Limit)
+		o.Remote, o.Throttle = remote{o.Client}, limit
+	}
+	fs, err := fusefs.Mount(ctx, pages, o.Options)
+	if err != nil {
+		return err
+	}
+	s := &server{Options: o, dir: fs.Dir()}
+	fmt.Fprintln(o.Output, "ready")
+	fs.Go(func(ctx context.Context) {
+		if o.Origin.Registration != nil {
+			s.runRegistered(ctx, limit)
+			return
+		}
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-o.Hydrate:
+				s.hydrate(ctx)
+			}
+		}
+	})
+	return fs.Wait()
+}
+
+// runRegistered takes a registered mount through its stages.
+func (s *server) runRegistered(ctx context.Context, limit *budget) {
+	s.reporter = newReporter(s)
+	reporting, stopReporting := context.WithCancel(ctx)
+	var reports sync.WaitGroup
+	reports.Go(func() { s.reporter.run(reporting) })
+	if limit != nil {
+		s.evictUntilPromoted(ctx, limit)
+	}
+	s.hydrate(ctx)
+	stopReporting()
+	reports.Wait()
+	if ctx.Err() == nil {
+		s.reporter.release(ctx)
+	}
+}
+
+// controlPoll is how often pg_control is checked for a promotion.
+const controlPoll = 500 * time.Millisecond
+
+// evictUntilPromoted is the first stage. A primary never evicts: a recovery of the cluster can lose the newest WAL, and
+// with it a recent base. A replica or the server of a branch can then be created again, but a primary cannot.
+func (s *server) evictUntilPromoted(ctx context.Context, limit *budget) {
+	defer limit.lift()
+	if s.dir.Base().Final || s.role() == pageapi.MountPrimary {
+		s.stopEvicting()
+		return
+	}
+	evicting, stop := context.WithCancel(ctx)
+	defer stop()
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		defer stop()
+		for s.role() != pageapi.MountPrimary {
+			select {
+			case <-evicting.Done():
+				return
+			case <-s.Hydrate:
+				return
+			case <-time.After(controlPoll):
+			}
+		}
+	})
+	(&evictor{server: s, budget: limit}).run(evicting)
+	watching.Wait()
+	if ctx.Err() == nil {
+		s.Log.Info("eviction has ended; fetching all pages")
+		s.stopEvicting()
+	}
+}
+
+func (s *server) stopEvicting() {
+	if err := s.dir.StopEvicting(); err != nil { // hydration tries again
+		s.Log.Error("could not record the end of eviction", "error", err)
+	}
+}
+
+// control reads the server's pg_control. That fails if the server is just writing it.
+func (s *server) control() (pg.ControlFile, error) {
+	_, f, err := s.dir.Lookup(datadir.ControlPath)
+	if err != nil {
+		return pg.ControlFile{}, err
+	}
+	if f == nil {
+		return pg.ControlFile{}, fmt.Errorf("%s is not a regular file", datadir.ControlPath)
+	}
+	defer s.dir.Release(f)
+	content := make([]byte, pg.ControlFileSize)
+	if _, err := f.ReadAt(content, 0); err != nil {
+		return pg.ControlFile{}, err
+	}
+	return pg.ReadControl(content)
+}
+
+// role returns what the server is now. Standbys are promoted, and primaries become standbys.
+func (s *server) role() pageapi.MountRole {
+	first := pageapi.MountRole(s.Origin.Registration.Role)
+	if first != pageapi.MountPrimary && first != pageapi.MountStandby {
+		return first
+	}
+	control, err := s.control()
+	switch {
+	case err != nil:
+		return first
+	case control.State == pg.DBInArchiveRecovery, control.State == pg.DBShutdownedInRecovery:
+		return pageapi.MountStandby
+	}
+	return pageapi.MountPrimary
+}
+
+// remote implements overlay.Remote.
+type remote struct{ client *pageapi.Client }
+
+func (r remote) ReadPages(ctx context.Context, at overlay.Base, fork pg.RelFork, blocks []pg.BlockNumber, dst []byte, accept func([]byte) bool) error {
+	return patiently(ctx, func() error {
+		return r.client.Reader(positionOf(at)).ReadPages(ctx, fork, blocks, dst, accept)
+	})
+}
+
+func positionOf(base overlay.Base) pageapi.Position {
+	return pageapi.Position{Branch: base.Branch, LSN: base.LSN}
+}
+
+type patientReader struct{ reader *pageapi.Reader }
+
+func (r patientReader) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
+	return patiently(ctx, func() error { return r.reader.ReadBlocks(ctx, fork, first, at, dst) })
+}
+
+// A Reader waits for as long as no node responds. Nodes that are starting or being recovered may also refuse a read that
+// they will serve soon, and an I/O error shuts a standby down. So a refusal counts only once it has lasted.
+const (
+	refusalAttempts = 60
+	refusalPause    = 500 * time.Millisecond
+)
+
+func patiently(ctx context.Context, read func() error) error {
+	for attempt := 1; ; attempt++ {
+		err := read()
+		if err == nil || attempt == refusalAttempts || retry.Sleep(ctx, refusalPause) != nil {
+			return err
+		}
+	}
+}

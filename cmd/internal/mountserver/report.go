@@ -1,0 +1,190 @@
+package mountserver
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"everpage/cmd/clone"
+	"everpage/pageapi"
+	"everpage/pageapi/overlay"
+	"everpage/wal/retry"
+)
+
+const (
+	reportEvery     = 5 * time.Second // while something changes
+	reportIdleEvery = time.Minute
+	requestTimeout  = 10 * time.Second
+	// branchRetention is how long the pages of a branch's server are retained after its last report. Such a server is
+	// never restarted. Other mounts keep their pages until they release them.
+	branchRetention = time.Hour
+)
+
+// reporter tells the cluster where a registered mount's pages are, and tells both it and the supervisor how the mount is.
+type reporter struct {
+	server *server
+	urgent chan struct{} // the problem has changed
+
+	sending sync.Mutex       // keeps the reports in order
+	next    pageapi.Position // that the base may have moved to
+	sent    pageapi.Mount
+	sentAt  time.Time
+
+	mu      sync.Mutex
+	remote  int64
+	used    int64
+	problem error
+}
+
+func newReporter(s *server) *reporter {
+	return &reporter{server: s, urgent: make(chan struct{}, 1), remote: s.dir.TotalBytes()}
+}
+
+// setProblem records a lasting failure, or with nil its end. The reporter may be nil.
+func (r *reporter) setProblem(err error) {
+	if r == nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if (err == nil) != (r.problem == nil) {
+		signal(r.urgent)
+	}
+	r.problem = err
+}
+
+// clearProblem ends a problem of one kind.
+func (r *reporter) clearProblem(kind error) {
+	r.mu.Lock()
+	matches := errors.Is(r.problem, kind)
+	r.mu.Unlock()
+	if matches {
+		r.setProblem(nil)
+	}
+}
+
+func (r *reporter) setUsed(bytes int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.used = bytes
+}
+
+// signal makes a channel with a buffer of one ready.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// run reports until ctx ends.
+func (r *reporter) run(ctx context.Context) {
+	failing := false
+	for ctx.Err() == nil && !overlay.Complete(r.server.Overlay) {
+		r.measure()
+		r.writeStatus(false)
+		err := r.send(ctx)
+		if err != nil && !failing && ctx.Err() == nil {
+			r.server.Log.Warn("could not report to the cluster; retrying", "error", err)
+		}
+		failing = err != nil
+		select {
+		case <-ctx.Done():
+		case <-r.urgent:
+		case <-time.After(reportEvery):
+		}
+	}
+}
+
+func (r *reporter) measure() {
+	byTablespace, err := r.server.dir.RemoteBytes()
+	if err != nil { // hydration and eviction report it
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.remote = 0
+	for _, bytes := range byTablespace {
+		r.remote += bytes
+	}
+}
+
+// describe returns the mount as it is now, without Next.
+func (r *reporter) describe() pageapi.Mount {
+	s := r.server
+	base := s.dir.Base()
+	m := pageapi.Mount{ID: s.Origin.Registration.ID, Holder: s.Origin.Registration.Holder, Role: s.role(), Pos: positionOf(base)}
+	m.History = !base.Final && (m.Role == pageapi.MountStandby || m.Role == pageapi.MountBranch)
+	if m.Role == pageapi.MountBranch {
+		m.For = branchRetention
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	m.RemoteBytes, m.TotalBytes = r.remote, max(r.remote, s.dir.TotalBytes())
+	if !base.Final {
+		m.UsedBytes, m.LimitBytes = r.used, s.Origin.Limit
+	}
+	if r.problem != nil {
+		m.Problem = r.problem.Error()
+	}
+	return m
+}
+
+func (r *reporter) writeStatus(released bool) {
+	m := r.describe()
+	status := clone.MountStatus{RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, Problem: m.Problem, Released: released}
+	if err := status.Write(r.server.Overlay); err != nil {
+		r.server.Log.Warn("could not write the mount's status", "error", err)
+	}
+}
+
+// retain makes the cluster retain a later position as well, until the base has reached it.
+func (r *reporter) retain(ctx context.Context, next pageapi.Position) error {
+	r.sending.Lock()
+	r.next = next
+	r.sending.Unlock()
+	return r.send(ctx)
+}
+
+// send reports to the cluster, unless that has recently heard the same.
+func (r *reporter) send(ctx context.Context) error {
+	r.sending.Lock()
+	defer r.sending.Unlock()
+	m := r.describe()
+	if m.LimitBytes > 0 && r.next.LSN > m.Pos.LSN {
+		m.Next = r.next
+	}
+	if m == r.sent && time.Since(r.sentAt) < reportIdleEvery {
+		return nil
+	}
+	// A request that is canceled may still take effect, even after the release.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+	defer cancel()
+	if err := r.server.Client.ReportMount(ctx, m); err != nil {
+		if m.Next != r.sent.Next { // the base does not move there, and it may be why the report was refused
+			r.next = r.sent.Next
+		}
+		r.sentAt = time.Time{}
+		return err
+	}
+	r.sent, r.sentAt = m, time.Now()
+	return nil
+}
+
+// release ends the registration of a mount that has all pages.
+func (r *reporter) release(ctx context.Context) {
+	r.setProblem(nil)
+	r.measure()
+	r.writeStatus(false)
+	for ctx.Err() == nil {
+		short, cancel := context.WithTimeout(ctx, requestTimeout)
+		err := r.server.Client.ReleaseMount(short, r.describe())
+		cancel()
+		if err == nil {
+			r.writeStatus(true)
+			return
+		}
+		_ = retry.Sleep(ctx, reportEvery)
+	}
+}
