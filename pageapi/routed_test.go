@@ -608,6 +608,28 @@ func TestChunksWithReplicasOfTheirOwn(t *testing.T) {
 	}
 }
 
+// A page that the caller rejects is requested from another replica.
+func TestARejectedPageIsReplacedByAnotherReplicas(t *testing.T) {
+	a, b := newFakeNode(t, nil), newFakeNode(t, nil)
+	m := placement.Single(placement.Node{Name: "a", Address: a.address}, 64, 16)
+	m.Nodes = append(m.Nodes, placement.Node{Name: "b", Address: b.address})
+	for i := range m.Replicas {
+		m.Replicas[i] = []int{0, 1}
+	}
+	a.shardMap.Store(m)
+	b.shardMap.Store(m)
+	reader := newTestClient(t, a.address).Reader(Position{LSN: 500})
+	read := func(accept func([]byte) bool) error {
+		return reader.ReadPages(t.Context(), testRel, []pg.BlockNumber{1}, make([]byte, pg.BlockSize), accept)
+	}
+	if err := read(func([]byte) bool { return a.reads.Load() > 0 && b.reads.Load() > 0 }); err != nil {
+		t.Errorf("with one acceptable replica: %v", err)
+	}
+	if err := read(func([]byte) bool { return false }); CodeOf(err) != Corrupt {
+		t.Errorf("with none: %v", err)
+	}
+}
+
 // Damage on the way from one replica is noticed, and another one asked.
 func TestADamagedAnswerIsReplacedByAnotherReplicas(t *testing.T) {
 	bad := newFakeNode(t, func(a *pagesAnswer) {

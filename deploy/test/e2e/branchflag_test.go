@@ -31,6 +31,7 @@ func TestCommandsOnABranch(t *testing.T) {
 	refused(t, n, 3, []string{`branch "nope" does not exist`}, "changes", "--branch", "nope")
 	refused(t, n, 3, []string{"is a source, not a branch"}, "changes", "--branch", "default")
 	refused(t, n, 2, []string{`belongs to source "default"`}, "changes", "--branch", "dev", "--source", "billing")
+	refused(t, n, 1, []string{"branch dev cannot have a standby"}, "restore", t.TempDir(), "--standby", "--branch", "dev")
 	refused(t, n, 2, []string{"applies only to sources"}, "detach", "--branch", "dev")
 	refused(t, n, 2, []string{"cannot change its parent"}, "branch", "reset", "dev", "--branch", "other")
 
