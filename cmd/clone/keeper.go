@@ -216,17 +216,12 @@ func (k *keeper) submit(ctx context.Context, r request) error {
 }
 
 func (k *keeper) handle(ctx context.Context, r request) error {
-	if k.clone.Dir != "" && r.verb != start {
+	if k.clone.Dir != "" {
 		return k.handleRestore(ctx, r.verb)
 	}
 	switch r.verb {
 	case start:
 		k.used = time.Now()
-		if k.clone.Dir != "" && !k.Mount.alive() { // its exit may not have been handled yet
-			if err := k.exited(exit{of: k.Mount}); err != nil {
-				return err
-			}
-		}
 		if k.phase == phaseRunning {
 			return nil
 		}

@@ -111,3 +111,6 @@ func (p *process) waitPidfd(ctx context.Context) error {
 	// The descriptor becomes readable at the exit. alive also detects that the ID was reused before it was opened.
 	return raw.Read(func(uintptr) bool { return !p.alive() })
 }
+
+// openPath opens a file without accessing it.
+const openPath = unix.O_PATH

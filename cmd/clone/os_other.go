@@ -20,3 +20,5 @@ func (*process) wait(context.Context) error    { return errRequiresLinux }
 func (*Clone) warm(context.Context, Home)      {}
 
 func (*Clone) prefetch(context.Context, datadir.BlockReader) (wait func()) { return func() {} }
+
+const openPath = 0

@@ -34,7 +34,7 @@ func OverlayOf(dir string) string { return dir + ".everpage" }
 func restoreName(dir string) string { return fmt.Sprintf("restore-%.8x", sha256.Sum256([]byte(dir))) }
 
 // markerFile is all that DIR contains while nothing is mounted on it. Patroni and the entry points of containers would
-// initialize an empty directory. The marker is written once the overlay is durable.
+// initialize an empty directory.
 const markerFile = "NOT_MOUNTED"
 
 // Restore describes a data directory that is to be mounted.
@@ -53,25 +53,31 @@ func (c *Client) CheckRestore(dir string) error {
 		return fmt.Errorf("cannot mount on this machine: %w; without --mount, all pages are copied first", err)
 	}
 	quoted := hint.Quote(dir)
-	if _, err := c.home.Get(restoreName(dir)); err == nil || hasMarker(dir) {
+	if _, err := c.home.Get(restoreName(dir)); err == nil || overlay.Usable(OverlayOf(dir)) {
 		return fmt.Errorf(`%s is a mounted restore already: "everpage restore %s --remount" mounts it, and "everpage restore %[2]s --unmount --force" gives it up`, dir, quoted)
 	}
 	if err := datadir.CheckEmpty(dir); err != nil {
 		return err
 	}
 	if datadir.CheckEmpty(OverlayOf(dir)) != nil {
-		return fmt.Errorf("%s is left from an earlier restore: delete it, or specify another directory", OverlayOf(dir))
+		return fmt.Errorf("%s is not empty: delete it if it is left from a restore that was interrupted or given up, or specify another directory", OverlayOf(dir))
 	}
-	isPoint, err := fusefs.IsMountPoint(dir)
-	if isPoint {
-		return fmt.Errorf("%s is a mount point, but the data must be stored beside it on the same file system: specify a subdirectory, such as %s", dir, hint.Quote(dir+"/data"))
-	}
-	return err
+	return checkRenamable(dir)
 }
 
-func hasMarker(dir string) bool {
-	_, err := os.Lstat(filepath.Join(dir, markerFile))
-	return err == nil
+// checkRenamable fails unless the overlay can take the place of a directory on which it is not mounted.
+func checkRenamable(dir string) error {
+	for _, path := range []string{dir, OverlayOf(dir)} {
+		isPoint, err := fusefs.IsMountPoint(path)
+		if err != nil {
+			return err
+		}
+		if _, err := os.Readlink(path); err == nil || isPoint {
+			return fmt.Errorf("%s is a mount point or a link, but the data is stored in %s and finally renamed to %s: "+
+				"use a subdirectory of the file system that is to hold the data", path, OverlayOf(dir), dir)
+		}
+	}
+	return nil
 }
 
 func (r Restore) entry() *Clone {
@@ -160,7 +166,7 @@ func (c *Client) makeEntry(ctx context.Context, entry *Clone) (*os.File, error) 
 	return lock, nil
 }
 
-// writeRestore makes the overlay durable, then the marker, and then the entry.
+// writeRestore makes the overlay durable, and then the entry.
 func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Home, role pageapi.MountRole, tree *datadir.Tree) error {
 	origin := overlay.Origin{Servers: c.Servers, Access: c.Access, Source: c.Source, Branch: c.Branch, Wait: new(time.Duration(0))}
 	if err := c.register(ctx, pages, home, role, tree, &origin); err != nil {
@@ -177,9 +183,7 @@ func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Ho
 			return err
 		}
 	}
-	text := fmt.Appendf(nil, "The data of this directory is in %s. To mount it, run:\n\n  everpage restore %s --remount --clones %s\n",
-		OverlayOf(c.Dir), hint.Quote(c.Dir), hint.Quote(string(home)))
-	if err := c.owner().Do(func() error { return disk.Replace(filepath.Join(c.Dir, markerFile), text) }); err != nil {
+	if err := overlay.MarkUsable(OverlayOf(c.Dir), c.Account.UID); err != nil {
 		return err
 	}
 	return home.putEntry(c)
@@ -208,6 +212,23 @@ func (c *Clone) deleteUnused() error {
 	return errors.Join(err, c.removeMarker())
 }
 
+// placeMarker creates the mount point and its marker, unless they exist.
+func (c *Clone) placeMarker(home Home) error {
+	marker := filepath.Join(c.Dir, markerFile)
+	if _, err := os.Lstat(marker); err == nil {
+		return nil
+	}
+	if err := c.owner().Claim(c.Dir); err != nil {
+		return err
+	}
+	text := fmt.Appendf(nil, "The data of this directory is in %s. To mount it, run:\n\n  everpage restore %s --remount --clones %s\n",
+		OverlayOf(c.Dir), hint.Quote(c.Dir), hint.Quote(string(home)))
+	if err := c.owner().Do(func() error { return os.WriteFile(marker, text, 0o600) }); err != nil {
+		return err
+	}
+	return disk.Sync(c.Dir)
+}
+
 func (c *Clone) removeMarker() error {
 	err := c.owner().Do(func() error { return os.Remove(filepath.Join(c.Dir, markerFile)) })
 	if errors.Is(err, fs.ErrNotExist) {
@@ -229,10 +250,7 @@ func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err e
 	if overlay.CheckClosed(OverlayOf(r.Dir)) != nil {
 		return "", fmt.Errorf("%s is not supervised in %s: run the command as the user, and with the --clones, that mounted it", r.Dir, c.home)
 	}
-	if err := entry.clearRestore(ctx); err != nil {
-		return "", err
-	}
-	if !hasMarker(r.Dir) {
+	if !overlay.Usable(OverlayOf(r.Dir)) {
 		return "", fmt.Errorf("%s %w", r.Dir, ErrNotMounted)
 	}
 	origin, err := overlay.ReadOrigin(OverlayOf(r.Dir))
@@ -246,6 +264,7 @@ func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err e
 	entry.MountID, entry.Disk = origin.Registration.ID, origin.Limit
 	entry.Tablespaces = slices.Sorted(maps.Values(origin.Tablespaces))
 	entry.Servers = slices.Concat(r.Servers, origin.Servers)
+	entry.Access = cmp.Or(r.Access, origin.Access)
 	lock, err := c.makeEntry(ctx, entry)
 	if err != nil {
 		return "", err

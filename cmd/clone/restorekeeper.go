@@ -1,12 +1,14 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -36,10 +38,16 @@ func (k *keeper) startRestore(ctx, life context.Context) error {
 		if err := k.home.pidFile(k.name).removeTorn(); err != nil {
 			return err
 		}
-		if c.hasAllPages() {
+		if c.hasAllPages() && checkRenamable(c.Dir) == nil {
 			return k.endRestore(life)
 		}
+		if !c.hasOverlay() {
+			return fmt.Errorf("could not mount %s: its data is not in %s; check that the file system is mounted", c.Dir, OverlayOf(c.Dir))
+		}
 		if err := c.checkMountPoint(); err != nil {
+			return err
+		}
+		if err := c.placeMarker(k.home); err != nil {
 			return err
 		}
 		if err := k.launchMount(life); err != nil {
@@ -52,9 +60,62 @@ func (k *keeper) startRestore(ctx, life context.Context) error {
 	return k.enter(phaseRunning, nil)
 }
 
-// handleRestore handles all requests but start.
+// remount makes sure that the directory is available. After an unmount from outside, the mount process goes on for as
+// long as files are open in it.
+func (k *keeper) remount(ctx context.Context) error {
+	if point := k.clone.unmountedPoint(); point != "" && k.Mount.alive() {
+		if len(k.clone.serverProcesses()) > 0 {
+			return fmt.Errorf("%s was unmounted under a running server: stop the server, and it is mounted again", point)
+		}
+		if err := k.Mount.end(ctx, unmountPatience, syscall.SIGTERM); err != nil {
+			return err
+		}
+	}
+	if !k.Mount.alive() { // its exit may not have been handled yet
+		if err := k.exited(exit{of: k.Mount}); err != nil {
+			return err
+		}
+	}
+	if k.phase == phaseRunning {
+		return nil
+	}
+	return k.start(ctx)
+}
+
+// unmountedPoint returns a directory that should be mounted but is not. It ignores dropped tablespaces.
+func (c *Clone) unmountedPoint() string {
+	points := []string{c.Dir}
+	links := filepath.Join(OverlayOf(c.Dir), "pg_tblspc")
+	entries, _ := os.ReadDir(links)
+	for _, e := range entries {
+		if location, _ := os.Readlink(filepath.Join(links, e.Name())); slices.Contains(c.Tablespaces, location) {
+			points = append(points, location)
+		}
+	}
+	for _, point := range points {
+		if !fusefs.IsMounted(followLink(point)) {
+			return point
+		}
+	}
+	return ""
+}
+
+// followLink resolves a tablespace's location that is a link. Unlike filepath.EvalSymlinks, it works on a dead mount.
+func followLink(location string) string {
+	f, err := os.OpenFile(location, openPath, 0)
+	if err != nil {
+		return location
+	}
+	defer f.Close()
+	resolved, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", f.Fd()))
+	return cmp.Or(resolved, location)
+}
+
 func (k *keeper) handleRestore(ctx context.Context, v verb) error {
 	c := k.clone
+	if v == start {
+		return k.remount(ctx)
+	}
 	if v != unmount && v != abandon {
 		return fmt.Errorf(`%q is not a clone, but the data directory %s: see "everpage restore %s --unmount"`, c.Name, c.Dir, hint.Quote(c.Dir))
 	}
@@ -89,39 +150,62 @@ func (k *keeper) incompleteError() error {
 		k.clone.Dir, pg.PrettySize(status.RemoteBytes), reason)
 }
 
-// endRestore ends the supervision of a directory that is not mounted. If it has all pages, they are moved into place.
+// endRestore ends the supervision of a directory that is not mounted. There are three cases:
+//
+//   - It has all pages, and is moved into place.
+//   - It lacks pages, and is abandoned.
+//   - Its overlay is not there. That may have been moved and be in use, so its pages stay retained.
 func (k *keeper) endRestore(ctx context.Context) error {
-	finish := k.clone.removeMarker
-	if k.clone.hasAllPages() {
-		finish = k.clone.moveIntoPlace
+	c := k.clone
+	var err, unreleased error
+	switch {
+	case c.hasAllPages():
+		err = k.moveIntoPlace()
+	case c.hasOverlay():
+		err = overlay.Abandon(OverlayOf(c.Dir), c.Account.UID)
+	default:
+		unreleased = fmt.Errorf(`%s was not found, so the cluster still retains its pages; if it was deleted, "everpage doctor" will show how to end the lease`, OverlayOf(c.Dir))
 	}
-	if err := finish(); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := c.removeMarker(); err != nil {
 		return err
 	}
 	k.source.end()
+	if unreleased == nil {
+		unreleased = k.releaseMount(ctx)
+	}
 	var notes []string
-	if err := k.releaseMount(ctx); err != nil {
-		k.log.Warn("the directory was unmounted", "dir", k.clone.Dir, "error", err)
-		notes = append(notes, err.Error())
+	if unreleased != nil {
+		k.log.Warn("the directory is no longer supervised", "dir", c.Dir, "problem", unreleased)
+		notes = append(notes, unreleased.Error())
 	}
 	k.own(nil, nil)
 	return k.enter(phaseRemoving, nil, func(c *Clone) { c.MountID, c.Notes = "", notes })
 }
 
-// hasAllPages reports whether a restore is complete, either in its overlay or already in its place.
-func (c *Clone) hasAllPages() bool { return overlay.Complete(OverlayOf(c.Dir)) || c.inPlace() }
+// hasOverlay reports whether the overlay beside DIR is the one that the entry was made for.
+func (c *Clone) hasOverlay() bool {
+	origin, err := overlay.ReadOrigin(OverlayOf(c.Dir))
+	return err == nil && origin.Registration != nil && origin.Registration.ID == c.MountID
+}
 
-func (c *Clone) inPlace() bool {
-	_, err := os.Lstat(OverlayOf(c.Dir))
-	return errors.Is(err, fs.ErrNotExist) && !fusefs.IsMounted(c.Dir) && overlay.Complete(c.Dir)
+// hasAllPages reports whether a restore is complete. Mounted is cleared before its overlay starts to disappear.
+func (c *Clone) hasAllPages() bool {
+	return !c.Mounted || (c.hasOverlay() && overlay.Complete(OverlayOf(c.Dir)))
 }
 
 // moveIntoPlace makes a complete overlay an ordinary directory at DIR. It can be repeated after a crash.
-func (c *Clone) moveIntoPlace() error {
-	if c.inPlace() {
+func (k *keeper) moveIntoPlace() error {
+	c := k.clone
+	if _, err := os.Lstat(OverlayOf(c.Dir)); errors.Is(err, fs.ErrNotExist) && overlay.Complete(c.Dir) {
 		return nil
 	}
-	if err := c.checkMountPoint(); err != nil {
+	if err := errors.Join(checkRenamable(c.Dir), c.checkMountPoint()); err != nil {
+		return err
+	}
+	if err := k.change(func(c *Clone) { c.Mounted = false }); err != nil {
 		return err
 	}
 	if err := overlay.Dissolve(OverlayOf(c.Dir), c.Account.UID); err != nil {
@@ -131,7 +215,7 @@ func (c *Clone) moveIntoPlace() error {
 		return err
 	}
 	if err := syscall.Rename(OverlayOf(c.Dir), c.Dir); err != nil { // os.Rename does not replace a directory
-		return fmt.Errorf("could not rename %s to %s: %w", OverlayOf(c.Dir), c.Dir, err)
+		return errors.Join(fmt.Errorf("could not rename %s to %s: %w", OverlayOf(c.Dir), c.Dir, err), c.placeMarker(k.home))
 	}
 	return disk.Sync(filepath.Dir(c.Dir))
 }
@@ -139,7 +223,7 @@ func (c *Clone) moveIntoPlace() error {
 // checkMountPoint fails if somebody has put files into DIR while nothing was mounted there.
 func (c *Clone) checkMountPoint() error {
 	entries, err := os.ReadDir(c.Dir)
-	if err != nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, e := range entries {
@@ -167,8 +251,12 @@ func (c *Clone) clearRestore(ctx context.Context) error {
 		}
 		awaitReaped(ctx, servers)
 	}
-	for _, point := range append([]string{c.Dir}, c.Tablespaces...) {
-		if err := fusefs.Abort(point); err != nil {
+	points := []string{c.Dir}
+	if c.hasOverlay() { // else it may have been moved, and serve the same tablespaces from there
+		points = append(points, c.Tablespaces...)
+	}
+	for _, point := range points {
+		if err := fusefs.Abort(followLink(point)); err != nil {
 			return err
 		}
 	}
@@ -189,7 +277,6 @@ func awaitReaped(ctx context.Context, killed []*process) {
 // serverProcesses finds the processes of a server on a mounted restore: those that work in the mount, or have its WAL
 // open. It accesses no file in the mount.
 func (c *Clone) serverProcesses() (found []*process) {
-	mounted := fusefs.IsMounted(c.Dir)
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {
 		name, _ := os.ReadFile(dir + "/comm")
@@ -201,8 +288,7 @@ func (c *Clone) serverProcesses() (found []*process) {
 		if err != nil {
 			continue
 		}
-		workDir, _ := os.Readlink(dir + "/cwd")
-		if (mounted && workDir == c.Dir) || hasOpenBelow(dir, OverlayOf(c.Dir)) {
+		if fusefs.WorksIn(pid, c.Dir) || hasOpenBelow(dir, OverlayOf(c.Dir)) {
 			found = append(found, &process{PID: pid, Start: start})
 		}
 	}
@@ -213,7 +299,13 @@ func (c *Clone) serverProcesses() (found []*process) {
 func hasOpenBelow(proc, dir string) bool {
 	descriptors, _ := filepath.Glob(proc + "/fd/*")
 	for _, descriptor := range descriptors {
-		if target, _ := os.Readlink(descriptor); strings.HasPrefix(target, dir+"/") {
+		target, _ := os.Readlink(descriptor)
+		if !strings.HasPrefix(target, dir+"/") {
+			continue
+		}
+		theirs, theirErr := os.Stat(descriptor)
+		ours, ourErr := os.Stat(target)
+		if theirErr == nil && ourErr == nil && os.SameFile(theirs, ours) {
 			return true
 		}
 	}

@@ -45,7 +45,7 @@ pages while the server keeps running: it prints "hydrating DONE TOTAL", in bytes
 "hydrated" when the overlay has become an ordinary data directory.
 
 On SIGTERM it unmounts the directory. It exits once the directory is unmounted and no process has
-files open in it.`,
+files open in it. With --restore the directory stays mounted for as long as it is in use.`,
 		Example: `  everpage mount --overlay /var/lib/everpage-clones/test/data --at /var/lib/everpage-clones/test/mnt`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -221,10 +221,7 @@ func (r *restore) manage(cmd *cobra.Command) error {
 		v.State, v.Problem = directoryOrdinary, strings.Join(state.Notes, "; ")
 	case r.unmount:
 		v.State, v.Problem = directoryAbandoned, strings.Join(state.Notes, "; ")
-		v.Left = []string{clone.OverlayOf(dir)}
-		for _, location := range state.Tablespaces {
-			v.Left = append(v.Left, filepath.Join(location, ".everpage"))
-		}
+		v.Left = leftovers(state.Clone)
 	case state.Complete:
 		v.State = directoryComplete
 	case state.State == clone.Lost:
@@ -235,13 +232,28 @@ func (r *restore) manage(cmd *cobra.Command) error {
 	return r.g.print(cmd.OutOrStdout(), v, v.print)
 }
 
+// leftovers lists the directories of an abandoned restore. Without its overlay, those of tablespaces may still be in use.
+func leftovers(c *clone.Clone) []string {
+	if _, err := os.Lstat(clone.OverlayOf(c.Dir)); err != nil {
+		return nil
+	}
+	left := []string{clone.OverlayOf(c.Dir)}
+	for _, location := range c.Tablespaces {
+		left = append(left, filepath.Join(location, ".everpage"))
+	}
+	return left
+}
+
 func (v mountedDirectory) print(w io.Writer) error {
 	text := map[string]string{
 		directoryDependent: "is mounted and depends on the nodes",
 		directoryComplete:  "is mounted and has all pages",
 		directoryOrdinary:  "is an ordinary data directory",
-		directoryAbandoned: "was given up; no server can start on what is left, which you can delete: " + strings.Join(v.Left, ", "),
+		directoryAbandoned: "was given up",
 	}[v.State]
+	if len(v.Left) > 0 {
+		text += "; no server can start on what is left, which you can delete: " + strings.Join(v.Left, ", ")
+	}
 	if v.Total > 0 {
 		text += fmt.Sprintf(" for %s of %s", values.Size(v.Total-v.Fetched), values.Size(v.Total))
 	}

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -29,11 +30,14 @@ type FS struct {
 	dir    *overlay.Dir
 	served sync.WaitGroup // the servers of all mount points, and the functions of Go
 
-	mounted context.Context // ends when the overlay is being unmounted
+	wanted  context.Context // ends when the data directory should be unmounted
 	unmount context.CancelFunc
+	mounted context.Context // ends when it has been, and its last file is closed
+	ended   context.CancelFunc
 
-	closing sync.Once
-	err     error // of closing the overlay
+	starting sync.Mutex // keeps Go from adding to served during Wait
+	closing  sync.Once
+	err      error // of closing the overlay
 }
 
 const (
@@ -43,7 +47,7 @@ const (
 )
 
 // Mount serves the overlay at the mount point, and its tablespaces at their locations, until one of them is unmounted or
-// ctx is done. It is ready when Mount returns. The caller must call Wait.
+// ctx is done. It is ready when Mount returns.
 func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, error) {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
@@ -63,11 +67,14 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		return nil, errors.Join(err, d.Close())
 	}
 	f := &FS{dir: d}
-	f.mounted, f.unmount = context.WithCancel(ctx)
+	f.wanted, f.unmount = context.WithCancel(ctx)
+	f.mounted, f.ended = context.WithCancel(context.WithoutCancel(ctx))
 	if err := f.serveAll(filepath.Join(dir, walDir), o); err != nil {
 		f.unmount()
+		f.ended()
 		return nil, errors.Join(err, f.Wait())
 	}
+	context.AfterFunc(f.mounted, func() { _ = f.Wait() }) // it closes the overlay, and keeps the error
 	return f, nil
 }
 
@@ -100,22 +107,45 @@ func (f *FS) serve(t *tree, point string, o Options) error {
 	if err := readAhead(point); err != nil { // a file keeps the one that it was opened with
 		o.Log.Warn("could not set the read-ahead size; sequential scans will be slower", "error", err)
 	}
-	stopDetaching := context.AfterFunc(f.mounted, func() {
-		if IsMounted(point) { // else this would unmount what lies beneath
-			_ = detach(point, 0) // whoever is still there is served to the end
+	isTablespace := t.tablespace != pg.DefaultTablespace
+	until := f.wanted
+	if isTablespace {
+		until = f.mounted
+	}
+	stopUnmounting := context.AfterFunc(until, func() {
+		if o.Restore && !isTablespace {
+			f.unmountWhenIdle(point)
+		} else if IsMounted(point) { // else this would unmount what lies beneath
+			_ = unmount(point, unix.MNT_DETACH) // whoever is still there is served to the end
 		}
 	})
 	f.served.Go(func() {
 		server.Serve()
 		close(t.space.over)
-		stopDetaching()
-		f.unmount()
+		stopUnmounting()
+		if !isTablespace {
+			f.ended()
+		}
+		if !isTablespace || f.dir.HasTablespace(t.tablespace) {
+			f.unmount()
+		}
 	})
 	f.served.Go(t.warn)
 	if err := errors.Join(closeOnExec(), server.WaitMount()); err != nil {
 		return errors.Join(fmt.Errorf("could not mount %s: %w", point, err), Abort(point))
 	}
 	return nil
+}
+
+// unmountWhenIdle waits for the user's server to stop, which also uses absolute paths.
+func (f *FS) unmountWhenIdle(point string) {
+	for IsMounted(point) && unmount(point, 0) != nil {
+		select {
+		case <-f.mounted.Done():
+			return
+		case <-time.After(time.Second):
+		}
+	}
 }
 
 func newServer(t *tree, point string, o Options) (*fuse.Server, error) {
@@ -191,6 +221,9 @@ func mountRequirements() string {
 
 // Wait blocks until the overlay is unmounted and all writes to it are durable.
 func (f *FS) Wait() error {
+	<-f.mounted.Done()
+	f.starting.Lock()
+	defer f.starting.Unlock()
 	f.served.Wait()
 	f.closing.Do(func() { f.err = f.dir.Close() })
 	return f.err
@@ -199,10 +232,14 @@ func (f *FS) Wait() error {
 // Dir returns the overlay, for use by the functions of Go.
 func (f *FS) Dir() *overlay.Dir { return f.dir }
 
-// Go runs background work, whose context ends when the overlay is being unmounted. The overlay stays open until the work
-// has returned. Go must be called before Wait.
+// Go runs background work, whose context ends when the overlay is unmounted. The overlay stays open until the work
+// has returned. It does nothing after the unmount.
 func (f *FS) Go(work func(context.Context)) {
-	f.served.Go(func() { work(f.mounted) })
+	f.starting.Lock()
+	defer f.starting.Unlock()
+	if f.mounted.Err() == nil {
+		f.served.Go(func() { work(f.mounted) })
+	}
 }
 
 // Hydrate makes all pages local while the server keeps running. The overlay is then an ordinary data directory.
@@ -228,19 +265,23 @@ func Abort(mountpoint string) error {
 		// The kernel aborts the connection first. An ordinary user asks it to by a file.
 		_, minor, _ := strings.Cut(device, ":")
 		_ = os.WriteFile("/sys/fs/fuse/connections/"+minor+"/abort", []byte("1"), 0)
-		if err := detach(point, unix.MNT_FORCE); err != nil {
+		if err := unmount(point, unix.MNT_DETACH|unix.MNT_FORCE); err != nil {
 			return fmt.Errorf("could not unmount %s: %w", point, err)
 		}
 	}
 }
 
-// detach takes a mount out of the tree of files. Files that are open stay so.
-func detach(point string, flags int) error {
-	err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW|flags)
+// unmount takes a mount out of the tree of files. With MNT_DETACH it may be busy, and open files stay usable.
+func unmount(point string, flags int) error {
+	err := unix.Unmount(point, unix.UMOUNT_NOFOLLOW|flags)
 	if !errors.Is(err, unix.EPERM) {
 		return err
 	}
-	out, err := exec.Command("fusermount3", "-u", "-z", point).CombinedOutput()
+	option := "-u"
+	if flags&unix.MNT_DETACH != 0 {
+		option = "-uz"
+	}
+	out, err := exec.Command("fusermount3", option, point).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("fusermount3: %w: %s", err, strings.TrimSpace(string(out)))
 	}
@@ -252,8 +293,10 @@ type mount struct {
 	point, device string // the device as MAJOR:MINOR; "" if it is none of ours
 }
 
-func mounts() (all []mount, err error) {
-	b, err := os.ReadFile("/proc/thread-self/mountinfo")
+func mounts() ([]mount, error) { return mountsOf("thread-self") }
+
+func mountsOf(process string) (all []mount, err error) {
+	b, err := os.ReadFile("/proc/" + process + "/mountinfo")
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) > 4 {
@@ -286,6 +329,15 @@ func deviceOf(point string) (device string, err error) {
 func IsMounted(point string) bool {
 	device, _ := deviceOf(point)
 	return device != ""
+}
+
+// WorksIn reports whether the working directory of a process is the overlay that is mounted at point. In a container, the
+// overlay may have another path, and that path may be another directory.
+func WorksIn(pid int, point string) bool {
+	device, _ := deviceOf(point)
+	workDir, _ := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid))
+	seen, _ := mountsOf(fmt.Sprint(pid))
+	return device != "" && slices.Contains(seen, mount{point: workDir, device: device})
 }
 
 // IsMountPoint reports whether any file system is mounted at an absolute path without symbolic links.

@@ -38,3 +38,6 @@ func IsMounted(string) bool { return false }
 
 // IsMountPoint fails.
 func IsMountPoint(string) (bool, error) { return false, errRequiresLinux }
+
+// WorksIn returns false.
+func WorksIn(int, string) bool { return false }

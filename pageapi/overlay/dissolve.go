@@ -17,7 +17,7 @@ func Dissolve(dir string, uid int) error {
 		return fmt.Errorf("%s does not have all pages", dir)
 	}
 	if _, err := os.Lstat(path.Join(dir, originFile)); !errors.Is(err, fs.ErrNotExist) {
-		if err := revealFiles(dir, uid); err != nil {
+		if err := revealFiles(dir, uid, true); err != nil {
 			return err
 		}
 	}
@@ -35,7 +35,40 @@ func Dissolve(dir string, uid int) error {
 	return d.syncDir(".")
 }
 
-func revealFiles(dir string, uid int) error {
+// MarkUsable records that a new overlay is durable, so that it may be mounted after a crash.
+func MarkUsable(dir string, uid int) error {
+	d, err := openOwned(dir, uid)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+	return replaceFile(d, usableFile, nil)
+}
+
+// Usable reports whether MarkUsable was called, and Abandon was not.
+func Usable(dir string) bool {
+	_, err := os.Lstat(path.Join(dir, usableFile))
+	return err == nil
+}
+
+// Abandon records that an overlay's remote pages are given up. It deletes no data. The overlay must not be open.
+func Abandon(dir string, uid int) error {
+	if err := revealFiles(dir, uid, false); err != nil {
+		return err
+	}
+	d, err := openOwned(dir, uid)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+	if err := ignoreMissing(d.remove(usableFile)); err != nil {
+		return err
+	}
+	return d.syncDir(metaDir)
+}
+
+// revealFiles calls revealTablespace for all tablespaces.
+func revealFiles(dir string, uid int, complete bool) error {
 	origin, err := ReadOrigin(dir)
 	if err != nil {
 		return err
@@ -51,9 +84,12 @@ func revealFiles(dir string, uid int) error {
 	}
 	defer d.close()
 	for oid, location := range origin.Tablespaces {
-		err := revealTablespace(location, uid)
+		err := revealTablespace(location, origin.Major, uid, complete)
+		if !complete {
+			err = ignoreMissing(err)
+		}
 		if err != nil && !dropped(d, oid, err) {
-			return fmt.Errorf("tablespace %d: %w", oid, err)
+			return fmt.Errorf("tablespace %d in %s: %w", oid, location, err)
 		}
 	}
 	return nil
@@ -72,13 +108,10 @@ func Emptied(dir string) bool {
 	return err == nil
 }
 
-// DeleteEmptied deletes what is left of an overlay for which Emptied holds. The overlay must not be open.
+// DeleteEmptied deletes what is left of an abandoned overlay for which Emptied holds. The overlay must not be open.
 func DeleteEmptied(dir string, uid int) error {
 	if !Emptied(dir) {
 		return fmt.Errorf("%s is not empty", dir)
-	}
-	if err := revealFiles(dir, uid); err != nil {
-		return err
 	}
 	d, err := openOwned(dir, uid)
 	if err != nil {

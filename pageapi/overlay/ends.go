@@ -23,19 +23,20 @@ type ends struct {
 	file  file
 	size  int64
 	dirty bool
-	err   error // of the first sync that failed: nobody knows what the disk has since
+	err   error       // of the first sync that failed: nobody knows what the disk has since
+	fail  func(error) // is told of err
 	of    map[segment]end
 }
 
 const endRecord = 24
 
 // openEnds reads the log, up to a record that was not written whole.
-func openEnds(d disk, name string) (*ends, error) {
+func openEnds(d disk, name string, fail func(error)) (*ends, error) {
 	f, err := d.open(name, os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
-	e := &ends{file: f, of: map[segment]end{}}
+	e := &ends{file: f, fail: fail, of: map[segment]end{}}
 	b, err := readFile(d, name)
 	for ; err == nil && len(b) >= endRecord; b = b[endRecord:] {
 		s, kind, ok := decodeEnd(b[:endRecord])
@@ -46,7 +47,10 @@ func openEnds(d disk, name string) (*ends, error) {
 		e.size += endRecord
 	}
 	if err == nil && len(b) > 0 {
-		err = errors.Join(f.Truncate(e.size), f.Sync())
+		err = f.Truncate(e.size)
+	}
+	if err == nil && (e.size > 0 || len(b) > 0) { // a process that was killed may not have synced its last records
+		err = f.Sync()
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -94,6 +98,9 @@ func (e *ends) sync() error {
 	if e.dirty && e.err == nil {
 		e.err = e.file.Sync()
 		e.dirty = false
+	}
+	if e.err != nil {
+		e.fail(e.err)
 	}
 	return e.err
 }

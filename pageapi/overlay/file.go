@@ -572,6 +572,10 @@ func (f *File) sync(dataOnly bool) error {
 	}
 	if err := flush(); err != nil {
 		f.failed = fmt.Errorf("could not fsync %s, so its contents on disk are unknown until the overlay is mounted again: %w", name, err)
+		f.mu.Lock()
+		f.dirty = true // the File must not be dropped, or reads would return older pages and the next Sync would succeed
+		f.mu.Unlock()
+		f.dir.fail(f.failed)
 		return f.failed
 	}
 	if now == nil {

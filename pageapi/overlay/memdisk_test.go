@@ -21,6 +21,7 @@ type memDisk struct {
 	time int // counts changes of directories
 	free int // of 100 bytes
 
+	syncErr    error  // of each file
 	beforeSync func() // of a file; nil: nothing
 }
 
@@ -290,6 +291,9 @@ func (f *memFile) Sync() error {
 	}
 	f.d.mu.Lock()
 	defer f.d.mu.Unlock()
+	if f.d.syncErr != nil {
+		return f.d.syncErr
+	}
 	f.n.synced = append([]byte(nil), f.n.data...)
 	return nil
 }

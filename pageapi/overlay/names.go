@@ -76,6 +76,9 @@ func (d *Dir) file(p string) (*File, error) {
 
 // load reads the map of a file's pages. What the overlay's file has beyond it was not synced.
 func (f *File) load() error {
+	if err := f.dir.syncFoundMap(f.seg); err != nil {
+		return err
+	}
 	b, err := readFile(f.dir.disk, mapName(f.seg))
 	if err != nil {
 		return err
@@ -104,6 +107,23 @@ func (f *File) load() error {
 	}
 	f.pages, f.made = m, true
 	return errors.Join(err, local.Close())
+}
+
+// syncFoundMap syncs a map of an earlier process, which may have been killed while saving it. d.mu is held.
+func (d *Dir) syncFoundMap(s segment) error {
+	if !d.found[s] {
+		return nil
+	}
+	f, err := d.disk.open(mapName(s), os.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	delete(d.found, s)
+	return nil
 }
 
 // Release releases a File that Lookup or Create returned.

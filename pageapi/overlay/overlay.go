@@ -37,6 +37,7 @@ import (
 const (
 	metaDir       = ".everpage"
 	originFile    = metaDir + "/origin.json"
+	usableFile    = metaDir + "/usable"
 	baseFile      = metaDir + "/base.json"
 	relationsFile = metaDir + "/relations"
 	endsFile      = metaDir + "/ends"
@@ -207,6 +208,9 @@ type Dir struct {
 	ctx    context.Context // of page reads
 	cancel context.CancelFunc
 
+	intact context.Context // ends with the first failed fsync
+	fail   context.CancelCauseFunc
+
 	opened opened
 	kept   kept
 	misses *misses
@@ -224,6 +228,7 @@ type Dir struct {
 	files    map[string]*File
 	ends     *ends
 	saved    map[segment]bool   // have a map on disk
+	found    map[segment]bool   // had one when the overlay was opened, and were not loaded since
 	leftover map[string]segment // were removed, but for their files; by path
 	hidden   atomic.Bool        // pg_control is in the folder that only this package knows
 }
@@ -284,9 +289,11 @@ func open(disk disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir,
 		d.o.Log = slog.New(slog.DiscardHandler)
 	}
 	d.kept = kept{disk: disk, added: keptLookAfter, capacity: math.MaxInt64}
+	d.found = map[segment]bool{}
 	d.misses = newMisses()
 	d.indexSize = pg.SegmentBlocks * entrySize
 	d.ctx, d.cancel = context.WithCancel(context.Background())
+	d.intact, d.fail = context.WithCancelCause(context.Background())
 	if err := d.load(); err != nil {
 		return nil, errors.Join(err, d.release())
 	}
@@ -317,16 +324,21 @@ func (d *Dir) load() (err error) {
 		return err
 	}
 	d.base.Store(&base)
-	if d.ends, err = openEnds(d.disk, endsFile); err != nil {
+	if d.ends, err = openEnds(d.disk, endsFile, d.fail); err != nil {
 		return err
 	}
 	maps, err := d.disk.readDir(pagesDir)
 	if err != nil {
 		return err
 	}
+	if len(maps) > 0 || base.LSN != d.origin.LSN { // a process that was killed may not have synced their names
+		if err := errors.Join(d.disk.syncDir(pagesDir), d.disk.syncDir(metaDir)); err != nil {
+			return err
+		}
+	}
 	for _, m := range maps {
 		if s, ok := parseMapName(m.Name); ok {
-			d.saved[s] = true
+			d.saved[s], d.found[s] = true, true
 		}
 	}
 	for s, kind := range d.ends.of {
@@ -347,6 +359,10 @@ func (d *Dir) load() (err error) {
 	}
 	return d.settle()
 }
+
+// Intact returns a context that ends when an fsync has failed. Some files cannot be synced from then on, until the overlay
+// is opened again.
+func (d *Dir) Intact() context.Context { return d.intact }
 
 // Close persists in-memory state and closes the overlay. No File may be in use.
 func (d *Dir) Close() error {

@@ -58,26 +58,43 @@ func hideTablespace(location string, major pg.Major, uid, gid int) error {
 	return d.rename(name, path.Join(metaDir, name))
 }
 
-// revealTablespace undoes hideTablespace. It can be repeated.
-func revealTablespace(location string, uid int) error {
+// revealTablespace undoes hideTablespace, and can be repeated. Unless complete, the sparse files of the server's own major
+// version stay hidden. Others may be there after pg_upgrade.
+func revealTablespace(location string, major pg.Major, uid int, complete bool) error {
 	d, err := openOwned(location, uid)
 	if err != nil {
 		return err
 	}
 	defer d.close()
+	own := major.TablespaceVersionDir()
 	names, err := d.readDir(metaDir)
-	if err != nil {
-		return ignoreMissing(err)
+	if errors.Is(err, fs.ErrNotExist) { // either that was done, or the tablespace's disk is not mounted
+		_, err = d.lstat(own)
+		return err
 	}
+	if err != nil {
+		return err
+	}
+	empty := true
 	for _, n := range names {
-		if err := d.rename(path.Join(metaDir, n.Name), n.Name); err != nil {
+		if n.Name == own && !complete {
+			empty = false
+		} else if err := d.rename(path.Join(metaDir, n.Name), n.Name); err != nil {
 			return err
 		}
 	}
-	if err := d.remove(metaDir); err != nil {
-		return err
+	if empty {
+		if err := d.remove(metaDir); err != nil {
+			return err
+		}
 	}
 	return d.syncDir(".")
+}
+
+// HasTablespace reports whether a tablespace has not been dropped.
+func (d *Dir) HasTablespace(oid pg.Oid) bool {
+	_, err := d.disk.lstat(tablespaceLink(oid))
+	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // dropped reports whether a tablespace no longer exists, given the error of opening its location.

@@ -41,7 +41,7 @@ type server struct {
 	reporter *reporter // nil unless the mount is registered
 }
 
-// Run mounts an overlay and serves it until it is unmounted. The end of ctx unmounts it.
+// Run mounts an overlay and serves it until it is unmounted. The end of ctx unmounts it. The process must exit afterwards.
 func Run(ctx context.Context, o Options) error {
 	var pages datadir.BlockReader
 	switch reader := o.Client.Reader(pageapi.Position{Branch: o.Origin.Branch, LSN: o.Origin.LSN}); {
@@ -77,7 +77,17 @@ func Run(ctx context.Context, o Options) error {
 			}
 		}
 	})
-	return fs.Wait()
+	if o.Origin.Registration == nil {
+		return fs.Wait()
+	}
+	unmounted := make(chan error, 1)
+	go func() { unmounted <- fs.Wait() }()
+	select {
+	case err := <-unmounted:
+		return err
+	case <-s.dir.Intact().Done(): // the process exits, and its successor starts from what is durable
+		return context.Cause(s.dir.Intact())
+	}
 }
 
 // runRegistered takes a registered mount through its stages.

@@ -101,13 +101,13 @@ func (s *restoreMountScene) entry() string {
 	return filepath.Base(entries[0])
 }
 
-func (s *restoreMountScene) killMount() {
+func (s *restoreMountScene) signalMount(signal syscall.Signal) {
 	s.Helper()
 	mount, _, err := s.clones.Processes(s.entry())
 	if err != nil || mount == 0 {
 		s.Fatalf("no mount process: %v", err)
 	}
-	s.must(syscall.Kill(mount, syscall.SIGKILL))
+	s.must(syscall.Kill(mount, signal))
 }
 
 func (s *restoreMountScene) digest(server *pgtest.Server) string {
@@ -131,12 +131,17 @@ func TestRestoreMountInPlace(t *testing.T) {
 	refused(t, s.node, 1, []string{"mounted restore already"}, s.command("--in-place", "--mount")...)
 	refused(t, s.node, 1, []string{"is not a clone"}, "clone", "rm", s.entry(), "--force", "--clones", s.clones.Dir)
 
+	// Neither a mistaken path nor SIGTERM takes the files from a running server.
+	tablespaces, _ := filepath.Glob(s.dir + ".tablespaces/*")
+	refused(t, s.node, 3, []string{"neither a mounted restore"}, "restore", tablespaces[0], "--remount", "--clones", s.clones.Dir)
+	s.signalMount(syscall.SIGTERM)
 	s.awaitComplete()
+	server.MustSQL(t, "postgres", "checkpoint")
 	s.node.Kill9()
 	refused(t, s.node, 1, []string{"a server is running"}, s.command("--unmount", "--force")...)
-	s.must(server.Stop(t.Context(), pgtest.Fast))
 	stored, err := os.Stat(clone.OverlayOf(s.dir))
 	s.must(err)
+	s.must(server.Stop(t.Context(), pgtest.Fast))
 	s.expect("ordinary", "--unmount")
 	s.expect("ordinary", "--remount")
 	if now, err := os.Stat(s.dir); err != nil || !os.SameFile(stored, now) {
@@ -180,23 +185,34 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 	})
 
 	// The server does not outlive its mount.
-	s.killMount()
+	s.signalMount(syscall.SIGKILL)
 	eventually(t, "the server is gone", func() (bool, string) { return !standby.Running(), "it is running" })
 	s.expect("dependent", "--remount")
 	s.must(standby.StartAgain(t.Context()))
 	follows()
 
-	// The disk is moved to a machine whose supervisor does not know it.
+	// After a reboot its disk is late, and another cluster lies beneath. Even giving it up keeps its pages then.
 	s.must(standby.Kill9(t.Context()))
 	_ = s.clones.KillSupervisor() // it reports the signal
-	s.killMount()
+	s.signalMount(syscall.SIGKILL)
 	eventually(t, "the mount has exited", func() (bool, string) { return overlay.CheckClosed(clone.OverlayOf(s.dir)) == nil, "" })
 	s.must(fusefs.Abort(s.dir))
-	s.must(os.RemoveAll(filepath.Join(s.clones.Dir, s.entry())))
 	if standby.StartAgain(t.Context()) == nil {
 		t.Fatal("a server has started on a directory that is not mounted")
 	}
+	s.must(os.Rename(clone.OverlayOf(s.dir), s.dir+".late"))
+	s.must(os.Mkdir(s.dir+"/global", 0o700))
+	s.must(os.WriteFile(s.dir+"/global/pg_control", nil, 0o600))
 	s.must(s.clones.Supervise())
+	refused(t, s.node, 1, []string{"check that the file system is mounted"}, s.command("--remount")...)
+	s.must(os.RemoveAll(s.dir))
+	s.expect("abandoned", "--unmount", "--force")
+	if status := s.node.Must(t, "status"); !strings.Contains(status, s.dir) {
+		t.Fatalf("the lease is gone:\n%s", status)
+	}
+
+	// The overlay alone is enough to mount it again.
+	s.must(os.Rename(s.dir+".late", clone.OverlayOf(s.dir)))
 	s.expect("dependent", "--remount")
 	s.must(standby.StartAgain(t.Context()))
 	follows()
@@ -205,7 +221,7 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 	standby.MustSQL(t, "postgres", "select pg_promote()", "delete from t where i > 19000")
 	promoted := s.digest(standby)
 	s.awaitComplete()
-	s.killMount()
+	s.signalMount(syscall.SIGKILL)
 	eventually(t, "the server is gone", func() (bool, string) { return !standby.Running(), "it is running" })
 	s.expect("ordinary", "--remount")
 	s.must(standby.StartAgain(t.Context()))
