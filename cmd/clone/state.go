@@ -46,7 +46,8 @@ func (c *Clone) named() string {
 // leaseWarning is how long before the end of a lease its clone's state tells of it.
 const leaseWarning = 24 * time.Hour
 
-// tell describes the clone for people. It may be called by any goroutine. Without measure the size is the one measured last: with many files that takes longer than a start.
+// tell describes the clone for people. It may be called by any goroutine. Without measure the size is the one measured
+// last: with many files that takes longer than a start.
 func (k *keeper) tell(measure bool) State {
 	k.mu.Lock()
 	s := State{Clone: k.clone, State: phases[k.phase].state}

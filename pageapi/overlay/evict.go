@@ -17,7 +17,8 @@ const evictionBatch = 4096
 type recentUse [pg.SegmentBlocks / rangePages / 64]atomic.Uint64
 
 func (u *recentUse) set(block pg.BlockNumber) {
-	if n := block / rangePages; block < pg.SegmentBlocks {
+	if block < pg.SegmentBlocks {
+		n := block / rangePages
 		u[n/64].Or(1 << (n % 64))
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
@@ -293,8 +294,10 @@ func TestSyncWhileAFileIsDetached(t *testing.T) {
 		m.disk.beforeSync = func() {
 			m.disk.beforeSync = nil
 			go func() { detached <- m.dir.detach([]*File{f}) }()
-			for slices.Contains(m.dir.remoteFiles(), s) {
-				runtime.Gosched()
+			select {
+			case err := <-detached:
+				detached <- err
+			case <-time.After(100 * time.Millisecond): // it waits for this Sync, as it should
 			}
 		}
 		m.must(f.Sync(true))

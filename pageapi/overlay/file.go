@@ -309,8 +309,8 @@ func (f *File) lockWithLocalEdges(offsets ...int64) error {
 	}
 }
 
-// grows is called before a file may become longer. After a loss of power it may end within a page that is at the page servers. What is behind the end is zero from now on,
-// so that page has to be local.
+// grows is called before a file may become longer. After a loss of power it may end within a page that is at the page
+// servers. What is behind the end is zero from now on, so that page has to be local.
 func (f *File) grows(size int64) error {
 	f.mu.RLock()
 	m := f.pages

@@ -374,7 +374,8 @@ func TestDirectoryBesideAModel(t *testing.T) {
 	}
 }
 
-// TestFileThatEndsWithinAPage: after a loss of power a file may end within a page of the page servers. What that page has behind the end is gone, however the file grows.
+// TestFileThatEndsWithinAPage: after a loss of power a file may end within a page of the page servers. What that page
+// has behind the end is gone, however the file grows.
 func TestFileThatEndsWithinAPage(t *testing.T) {
 	const p, end = "base/5/16384", 4*pg.BlockSize + pg.BlockSize/2
 	r := randtest.New(t)

@@ -182,7 +182,8 @@ func (d *Dir) List(dir string, remote bool) (names []Name, err error) {
 	return names, nil
 }
 
-// free makes a name free for something new: a file of the page servers that had it must not come back after a crash, nor take the new one with it. d.mu is held.
+// free makes a name free for something new: a file of the page servers that had it must not come back after a crash,
+// nor take the new one with it. d.mu is held.
 func (d *Dir) free(p string) error {
 	s, ok := d.rels.segmentOf(p)
 	if !ok || d.ends.of[s] != removed {

@@ -44,7 +44,8 @@ type server struct {
 // Run mounts an overlay and serves it until it is unmounted. The end of ctx unmounts it. The process must exit afterwards.
 func Run(ctx context.Context, o Options) error {
 	var pages datadir.BlockReader
-	switch reader := o.Client.Reader(pageapi.Position{Branch: o.Origin.Branch, LSN: o.Origin.LSN}); {
+	reader := o.Client.Reader(pageapi.Position{Branch: o.Origin.Branch, LSN: o.Origin.LSN})
+	switch {
 	case o.Origin.HintBits:
 		pages = datadir.NewHinter(reader)
 	case o.Origin.Registration != nil:

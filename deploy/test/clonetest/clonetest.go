@@ -238,8 +238,9 @@ func (r *run) killNode(ctx context.Context) error {
 	return r.node.StartAgain(ctx)
 }
 
-// losePower takes the power from the clones' disk, ends all processes, and starts the supervisor anew, as a machine does that comes back. Another clone is being
-// made at that moment: it is either there afterwards or it is not, and its name can be used again.
+// losePower takes the power from the clones' disk, ends all processes, and starts the supervisor anew, as a machine
+// does that comes back. Another clone is being made at that moment: it is either there afterwards or it is not, and its
+// name can be used again.
 func (r *run) losePower(ctx context.Context) error {
 	creating, stop := context.WithCancel(ctx)
 	defer stop()
