@@ -85,6 +85,8 @@ type accidentRound struct {
 	remedies []string        // if a conflict is expected: flags of the printed commands to follow, by preference
 	kept     []string        // what the report must list as kept
 	lost     *generatedTable // if a refusal is expected: the table whose amounts were rounded
+
+	twinAtUndo string // SQL that the twin gets after all good work
 }
 
 func (s *accidentScene) newRound(t *testing.T, database string) *accidentRound {
@@ -244,7 +246,7 @@ func (r *accidentRound) check(twice bool) {
 	if v.Code != 0 {
 		r.Fatalf("exit code %d: %s", v.Code, v.Stderr)
 	}
-	r.wantSame("the database differs from its twin", r.dump(r.primary), r.dump(r.twins))
+	r.compareWithTwin()
 	for _, name := range r.kept {
 		if !strings.Contains(strings.Join(v.Kept, "\n"), name) {
 			r.Errorf("the report does not say that %s stays: %q", name, v.Kept)
@@ -269,6 +271,13 @@ func (r *accidentRound) check(twice bool) {
 			r.Errorf("the sequence of %s is behind its rows", t.name)
 		}
 	}
+}
+
+func (r *accidentRound) compareWithTwin() {
+	if r.twinAtUndo != "" {
+		r.twinOnly(r.twinAtUndo)
+	}
+	r.wantSame("the database differs from its twin", r.dump(r.primary), r.dump(r.twins))
 }
 
 // printed returns the report's command that has the first of the words.

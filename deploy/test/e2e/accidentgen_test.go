@@ -240,7 +240,12 @@ update $t set wider = amount; alter table $t drop amount; alter table $t rename 
 		r.accident("drop table t2_low cascade")
 	},
 	"drop_column": func(r *accidentRound) {
-		r.migrate(r.anyTable().sql("alter table $t drop %s cascade", oneOf(r.random, "mood", "amount", "email", "peer_id")),
+		t, column := r.anyTable(), oneOf(r.random, "mood", "amount", "email", "peer_id")
+		if column == "amount" { // a nullable column returns as NULL in newer rows, despite its default
+			r.twinOnly(t.sql("alter table $t alter amount drop default"))
+			r.twinAtUndo = t.sql("alter table $t alter amount set default 0.25")
+		}
+		r.migrate(t.sql("alter table $t drop %s cascade", column),
 			r.anyTable().sql("alter table $t drop %s", oneOf(r.random, "phone", "body", "score")))
 	},
 	"drop_view":      func(r *accidentRound) { r.accident(r.anyTable().sql("drop view $t_view cascade")) },

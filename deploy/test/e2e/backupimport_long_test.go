@@ -307,7 +307,7 @@ func (f *backupFixture) undoAccident() {
 	if report.Code != 0 {
 		f.Fatalf("exit code %d: %s", report.Code, report.Stderr)
 	}
-	f.wantSame("the database differs from its twin", f.dump(f.primary), f.dump(f.twins))
+	f.compareWithTwin()
 	if f.value("select count(*) from pg_replication_slots") != "0" || f.logged("replication connection") != streams {
 		f.Error("the primary got a replication slot or connection")
 	}
