@@ -36,8 +36,10 @@ type Writer struct {
 }
 
 // StartWriter starts a writer at a position. Its WAL begins with the next segment, on a timeline that is either the one at
-// the position or the next.
-func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi.Position, timeline pg.TimelineID) (_ *Writer, err error) {
+// the position or the next. freeSpace has the contents of the free space maps that it starts with.
+func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi.Position, timeline pg.TimelineID,
+	freeSpace map[pg.RelFork][]byte,
+) (_ *Writer, err error) {
 	r := p.Like
 	r.Name = fmt.Sprintf("branch-%d-%s", at.Branch, strings.ToLower(rand.Text()[:8]))
 	r.At, r.writes, r.Network, r.Supervisor = at, timeline, false, p.Supervisor
@@ -50,6 +52,9 @@ func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi
 		err = fmt.Errorf("the server would be on timeline %d instead of %d", w.Timeline, timeline)
 	}
 	if err == nil {
+		err = w.addForks(freeSpace)
+	}
+	if err == nil {
 		_, err = p.Supervisor.StartNew(ctx, w.Clone)
 	}
 	if err != nil {
@@ -57,6 +62,27 @@ func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi
 		return nil, err
 	}
 	return w, nil
+}
+
+// addForks writes forks that the cluster does not supply, before the server starts.
+func (w *Writer) addForks(forks map[pg.RelFork][]byte) error {
+	data, err := os.OpenRoot(w.pool.Home.data(w.Name))
+	if err != nil {
+		return err
+	}
+	defer data.Close()
+	for fork, content := range forks {
+		path := w.Major.RelationPath(fork, 0)
+		if err := data.WriteFile(path, content, 0o600); err != nil {
+			return err
+		}
+		if owner := w.owner(); owner != nil {
+			if err := data.Lchown(path, owner.UID, owner.GID); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func lockWriter(h Home, name string) (*os.File, error) {

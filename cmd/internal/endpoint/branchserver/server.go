@@ -118,7 +118,8 @@ func (s *server) run(forget func()) {
 	<-s.life.Done()
 
 	why := context.Cause(s.life)
-	if errors.Is(why, errSleep) && isClosed(s.ready) {
+	orderly := errors.Is(why, errSleep) && isClosed(s.ready)
+	if orderly {
 		s.briefly("could not flush the branch's WAL; asynchronous commits may be lost", s.flush)
 	}
 	stopStreaming()
@@ -130,12 +131,16 @@ func (s *server) run(forget func()) {
 			return err
 		})
 	}
+	if orderly { // after the epoch, so that other endpoints need not wait, and the history gets no checkpoint
+		s.briefly("could not save the branch's free space maps; its tables may grow", s.saveFreeSpace)
+	}
 	forget()
 	close(s.asleep)
 	s.log.Info("the branch's server has stopped", "reason", why)
 	if s.writer != nil {
 		s.briefly("could not delete the branch's server", s.writer.Close)
 	}
+	s.host.freeSpace().Expire(time.Now())
 	helpers.Wait()
 	if s.serverLog != nil {
 		s.serverLog.Close()
@@ -168,7 +173,11 @@ func (s *server) briefly(warning string, step func(context.Context) error) {
 func (s *server) start(ctx context.Context) (_ *pgconn.PgConn, err error) {
 	b := s.granted.Branch
 	at := pageapi.Position{Branch: b.Number, LSN: pg.LSN(s.granted.BaseLsn)}
-	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, at, s.granted.Timeline); err != nil {
+	freeSpace, err := s.loadFreeSpace(ctx, at)
+	if err != nil {
+		s.log.Warn("could not load the branch's free space maps; its tables may grow", "error", err)
+	}
+	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, at, s.granted.Timeline, freeSpace); err != nil {
 		return nil, fmt.Errorf("could not start the server of branch %q: %w", b.Name, err)
 	}
 	config, err := s.writer.Config()
