@@ -204,7 +204,7 @@ func RefuseMounted(leases []Lease, affected func(Lease) bool) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return refuse("this would remove pages that these mounts have not fetched: %s; add --force if their data may be lost", someOf(names))
+	return refuse("this would remove pages that these mounts have not fetched: %s; add --abandon-mounts if their data may be lost", someOf(names))
 }
 
 // keepingMounts applies a change of branches, and refuses it if it ends the lease of a protected mount without force.

@@ -333,6 +333,7 @@ output connects to the default server, which may be the primary.`,
 }
 
 func newBranchRemove(g *globals) *cobra.Command {
+	var abandon bool
 	var ifExists bool
 	c := &cobra.Command{
 		Use:   "rm NAME",
@@ -347,7 +348,7 @@ working. A branch that has branches of its own cannot be deleted.`,
 				return usageError{err}
 			}
 			_, err := g.callBranch(cmd.Context(), args[0], func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
-				return service.RemoveBranch(ctx, &pb.RemoveBranchRequest{})
+				return service.RemoveBranch(ctx, &pb.RemoveBranchRequest{Force: abandon})
 			})
 			if err != nil && (!ifExists || pageapi.CodeOf(err) != pageapi.NotFound) {
 				return err
@@ -365,5 +366,6 @@ working. A branch that has branches of its own cannot be deleted.`,
 		},
 	}
 	c.Flags().BoolVar(&ifExists, "if-exists", false, "succeed if the branch does not exist")
+	abandonMountsFlag(c, &abandon)
 	return c
 }

@@ -53,7 +53,7 @@ script runs again. Branches that were made from it keep their data.
 				if script != "" {
 					return service.ReplaceBranchInit(ctx, req)
 				}
-				return service.ResetBranch(ctx, &pb.ResetBranchRequest{At: req.At})
+				return service.ResetBranch(ctx, &pb.ResetBranchRequest{At: req.At, Force: req.Force})
 			})
 			if err != nil {
 				return err
@@ -81,10 +81,12 @@ script runs again. Branches that were made from it keep their data.
 		c.Flags().Lookup(name).Annotations = map[string][]string{values.CommandLineOnly: {}}
 	}
 	f.endpointFlag(c)
+	abandonMountsFlag(c, &req.Force)
 	return c
 }
 
 func newBranchRestore(g *globals) *cobra.Command {
+	var abandon bool
 	f := &branchFlags{globals: g}
 	c := &cobra.Command{
 		Use:   "restore NAME [TARGET]",
@@ -98,7 +100,7 @@ and its children are unaffected. The command prints another that takes the resto
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
-			if len(args) == 1 && !f.at.HasPoint() || g.branch != "" {
+			if (len(args) == 1 && !f.at.HasPoint()) || g.branch != "" {
 				return usageError{errors.New("specify a target in the branch's own history, such as a time or a restore point")}
 			}
 			b, err := f.find(ctx, args)
@@ -114,7 +116,7 @@ and its children are unaffected. The command prints another that takes the resto
 			}
 			var resp *pb.RestoreBranchResponse
 			b, err = g.callBranch(ctx, b.Name, func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (_ *pb.Branch, err error) {
-				resp, err = service.RestoreBranch(ctx, &pb.RestoreBranchRequest{At: at})
+				resp, err = service.RestoreBranch(ctx, &pb.RestoreBranchRequest{At: at, Force: abandon})
 				return resp.GetBranch(), err
 			})
 			if err != nil {
@@ -129,6 +131,7 @@ and its children are unaffected. The command prints another that takes the resto
 	f.at.allFlags(c.Flags())
 	c.Flags().Lookup("branch").Usage = "`number` of a lineage that an earlier restore of the branch has superseded"
 	f.endpointFlag(c)
+	abandonMountsFlag(c, &abandon)
 	return c
 }
 

@@ -135,6 +135,7 @@ func descendants(ctx context.Context, c *pageapi.Client, number uint32) (out []*
 }
 
 func newHistoryDrop(g *globals) *cobra.Command {
+	var abandon bool
 	var yes bool
 	c := &cobra.Command{
 		Use:   "drop LINEAGE",
@@ -186,7 +187,7 @@ and "everpage history undrop" cancels the deletion.`,
 					return err
 				}
 			}
-			if _, err := admin.DropHistory(cmd.Context(), &pb.DropHistoryRequest{Branch: branch}); err != nil {
+			if _, err := admin.DropHistory(cmd.Context(), &pb.DropHistoryRequest{Branch: branch, Force: abandon}); err != nil {
 				return pageapi.CallError(address, err)
 			}
 			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
@@ -199,6 +200,7 @@ and "everpage history undrop" cancels the deletion.`,
 		},
 	}
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	abandonMountsFlag(c, &abandon)
 	return c
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/retain"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -58,14 +59,15 @@ take, and estimate the same for 30 days later, at the WAL rate of the last week.
 }
 
 func newEndLease(g *globals) *cobra.Command {
-	return &cobra.Command{
+	var force bool
+	cmd := &cobra.Command{
 		Use:   "end-lease NUMBER",
 		Short: "Release a lease, so that its history can be deleted",
 		Long: `Release a lease, so that garbage collection can delete the history that it retains.
 "everpage status" lists the leases. Only the owner of a lease or an admin can release it.
 
 Use this for a clone whose machine no longer exists. A clone that is still running can lose the
-pages that it has not fetched yet.`,
+pages that it has not fetched yet. The lease of a mounted data directory requires --force.`,
 		Example: "  everpage retention end-lease 12",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -75,10 +77,27 @@ pages that it has not fetched yet.`,
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				_, err := c.Lease(ctx, pageapi.Lease{ID: id}, 0)
-				return err
+				if !force || pageapi.CodeOf(err) != pageapi.Denied {
+					return err
+				}
+				admin, address, err := c.Admin(ctx)
+				if err != nil {
+					return err
+				}
+				_, err = admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Lease: id})
+				return pageapi.CallError(address, err)
 			})
 		},
 	}
+	cmd.Flags().BoolVar(&force, "force", false, "release the lease even if it belongs to a mounted data directory, which then loses data")
+	cmd.Flags().Lookup("force").Annotations = map[string][]string{values.CommandLineOnly: {}}
+	return cmd
+}
+
+// abandonMountsFlag adds the flag of the commands that can remove the pages of mounts.
+func abandonMountsFlag(cmd *cobra.Command, abandon *bool) {
+	cmd.Flags().BoolVar(abandon, "abandon-mounts", false, "proceed even if mounted data directories lose the pages that they have not fetched")
+	cmd.Flags().Lookup("abandon-mounts").Annotations = map[string][]string{values.CommandLineOnly: {}}
 }
 
 // withBackup runs fn with the service around the store of a node.

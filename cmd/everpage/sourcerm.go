@@ -25,6 +25,7 @@ type sourceRemovalView struct {
 }
 
 func newSourceRemove(g *globals) *cobra.Command {
+	var abandon bool
 	var yes, force, undo bool
 	c := &cobra.Command{
 		Use:   "rm NAME",
@@ -49,7 +50,7 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 				return usageError{errors.New("--force cannot be used with --undo")}
 			}
 			g.source = "" // a removed source cannot be addressed
-			before, err := removeSource(ctx, g, &pb.RemoveSourceRequest{Name: name, Undo: undo, DryRun: !undo})
+			before, err := removeSource(ctx, g, &pb.RemoveSourceRequest{Name: name, Undo: undo, DryRun: !undo, Force: abandon})
 			if err != nil {
 				return err
 			}
@@ -73,7 +74,7 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 					return err
 				}
 			}
-			after, err := removeSource(ctx, g, &pb.RemoveSourceRequest{Name: name})
+			after, err := removeSource(ctx, g, &pb.RemoveSourceRequest{Name: name, Force: abandon})
 			if err != nil {
 				printDetached(os.Stderr, detached)
 				return err
@@ -91,6 +92,7 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	c.Flags().BoolVar(&force, "force", false, "detach even if the nodes are synchronous standbys of the primary; its commits will then hang")
 	c.Flags().BoolVar(&undo, "undo", false, "restore a source that was removed within the last 24 hours")
+	abandonMountsFlag(c, &abandon)
 	return c
 }
 

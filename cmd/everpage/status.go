@@ -24,7 +24,7 @@ func newStatus(g *globals) *cobra.Command {
 		Use:   "status",
 		Short: "Show the nodes, the attached primary and the replication lag",
 		Long: `Show the nodes and their resource usage, the attached primary, the progress of the initial import,
-how far WAL ingest lags behind the primary, the active leases, and any warnings.
+how far WAL ingest lags behind the primary, the active leases and mounts, and any warnings.
 
 If the cluster has several sources and --source is not set, a table of all of them follows.
 
@@ -92,11 +92,14 @@ type leaseView struct {
 	Owner   string    `json:"owner,omitempty"`
 	Moment  bool      `json:"moment"`
 	Expires time.Time `json:"expires,omitzero"`
+
+	Mount *leaseMountView `json:"mount,omitempty"`
 }
 
 func leasesJSON(st *pb.StatusResponse) (list []leaseView) {
 	for _, l := range st.Leases {
 		v := leaseView{ID: l.Lease, Branch: l.Branch, LSN: pg.LSN(l.Lsn), Holder: l.Holder, Owner: l.Owner, Moment: l.Moment}
+		v.Mount = leaseMountJSON(l.Mount)
 		if l.ExpiresUs != 0 {
 			v.Expires = pg.Timestamp(l.ExpiresUs).Time()
 		}
@@ -254,6 +257,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	add("records", strconv.FormatUint(f.Records, 10))
 	for _, l := range leasesJSON(st) {
 		add(fmt.Sprint("lease ", l.ID), leaseText(l))
+		if l.Mount != nil {
+			add("mounted "+l.Mount.Role, l.Mount.text(l.Holder))
+		}
 	}
 	for _, warning := range f.Warnings {
 		rows = append(rows, []string{"warning", warning})

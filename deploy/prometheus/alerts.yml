@@ -228,3 +228,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} needs a newer release"
           description: 'The other nodes, or the primary{{ with $labels.source }} of source {{ . }}{{ end }}, write data in a format that this release does not support.'
+      - alert: EverpageMountAtRisk
+        expr: max by (job, source, holder) (everpage_mount_failed) == 1 or max by (job, source, holder) (everpage_mount_unstored_seconds{role="primary"}) > 60
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the mount {{ $labels.holder }} is failing, or would not survive the loss of all nodes'
+          description: Its server depends on the nodes. `everpage doctor` shows the cause.
+      - alert: EverpageMountSilent
+        expr: min by (job, source, holder, lease) (everpage_mount_silent_seconds) > 600
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the mount {{ $labels.holder }} has stopped reporting'
+          description: Its pages are retained until its lease ends. `everpage doctor` shows how to mount it again, or end the lease.

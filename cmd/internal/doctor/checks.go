@@ -49,6 +49,9 @@ func nodes(r *Report) (list []Fault) {
 // tooManyConnections is PostgreSQL's error code, which nodes of all releases pass on in the message of a check.
 const tooManyConnections = "SQLSTATE 53300"
 
+const ifLost = `; if the primary is lost, fence it as "The primary is lost" (docs/lost-primary.md) describes, then run: ` +
+	"everpage restore DIR --in-place --mount"
+
 // primary tells whether WAL comes in, and what of the primary's settings is wrong.
 func primary(r *Report) (list []Fault) {
 	f := r.Status.GetFollow()
@@ -69,7 +72,7 @@ func primary(r *Report) (list []Fault) {
 	for _, c := range r.Primary {
 		// That few walsenders and slots are free says something before attach only: the nodes use them now.
 		occupied := c.Name == "max_wal_senders" || c.Name == "max_replication_slots" ||
-			f.GetState() == "streaming" && strings.Contains(c.Message, tooManyConnections)
+			(f.GetState() == "streaming" && strings.Contains(c.Message, tooManyConnections))
 		if c.Level == "error" && !occupied {
 			cure := strings.ReplaceAll(c.Remedy, "\n", " ")
 			if c.Name == "wal_level" {
@@ -86,12 +89,12 @@ func primary(r *Report) (list []Fault) {
 		list = append(list, Fault{
 			Fault: "the node cannot connect to the " + server,
 			Cause: r.PrimaryError,
-			Cure:  "start the " + server + " if it is down; if its address or the password has changed, run: " + attach,
+			Cure:  "start the " + server + " if it is down; if its address or the password has changed, run: " + attach + ifLost,
 		})
 	}
 	// The others wait while one node takes the base backup.
 	importing := slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" || n.FollowState == "catching up" })
-	if len(list) == 0 && (f.GetState() == "stopped" || f.GetState() == "waiting" && !(importing && f.GetConsistentLsn() == 0)) {
+	if len(list) == 0 && (f.GetState() == "stopped" || (f.GetState() == "waiting" && !(importing && f.GetConsistentLsn() == 0))) {
 		list = append(list, Fault{
 			Fault: "no WAL is being received from the " + server,
 			Cause: f.Message,
@@ -299,7 +302,9 @@ func damage(r *Report) (list []Fault) {
 func leases(r *Report) (list []Fault) {
 	for _, b := range r.Retention.GetBranches() {
 		begins := max(b.PlannedLsn, b.AppliedLsn)
-		if b.OldestLeaseLsn != 0 && b.OldestLeaseLsn < begins {
+		// A mount may begin below a horizon that is only planned.
+		ofMount := slices.ContainsFunc(r.Status.GetLeases(), func(l *pb.LeaseStatus) bool { return l.Mount != nil && l.Lsn == b.OldestLeaseLsn })
+		if b.OldestLeaseLsn != 0 && b.OldestLeaseLsn < begins && !ofMount {
 			list = append(list, Fault{
 				Fault: fmt.Sprintf("history of lineage %d before %s is due for garbage collection, but a lease requires it from %s on", b.Branch, pg.LSN(begins), pg.LSN(b.OldestLeaseLsn)),
 				Cause: "the lease was acquired while the horizon was advancing. Its pages are retained until it ends",

@@ -115,6 +115,7 @@ func checks(r *Report) []check {
 		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil, ofSource},
 		{"duties", "no other background duty is failing, and no node warns", nodeWarnings, dutiesUnchecked, nil, ofSource},
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
+		{"mounts", "all mounts report, and no primary depends on the nodes", mounts, nil, hasMounts, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
 		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},

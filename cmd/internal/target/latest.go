@@ -33,6 +33,9 @@ func (r *Resolver) lookUpCurrent(ctx context.Context, s Spec) (Point, error) {
 	if err == nil && p.AtEnd && p.Branch == r.latest.Branch && p.LSN < r.latest.LSN { // a slower node has answered
 		if p.Reading.At.IsZero() {
 			p.LSN, p.Around = r.latest.LSN, r.latest.Around
+		} else if r.RequireLatest {
+			return p, pageapi.Errorf(pageapi.Unavailable, "the node with the latest WAL did not respond; "+
+				"try again, or accept the loss of later commits with --lsn %s", p.LSN)
 		} else {
 			r.latest = &Point{Resolution: p.Resolution}
 			r.latest.Stale = "the node with the latest WAL did not respond"

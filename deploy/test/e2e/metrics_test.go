@@ -44,6 +44,8 @@ func TestMetrics_Slow(t *testing.T) {
 	}
 	// Only named sources have these; see TestViewsOfTwoSources_Slow.
 	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_source_") })
+	// Only mounts have these; see TestMountLeaseOfALostPrimary_Slow.
+	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_mount_") })
 	eventually(t, "every metric of the alert rules and the dashboard is there", func() (bool, string) {
 		text := ask(t, http, "/metrics", 200, "everpage_following 1")
 		for _, name := range wanted {

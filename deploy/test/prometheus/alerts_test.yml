@@ -441,3 +441,15 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="EverpageDestructiveTransaction", source="billing", kind="drop"}', value: 1}
+  - name: one mount fails, one is silent, and one is healthy
+    interval: 1m
+    input_series:
+      - {series: 'everpage_mount_failed{job="everpage", instance="node1", lease="1", holder="a", role="primary"}', values: '1x20'}
+      - {series: 'everpage_mount_silent_seconds{job="everpage", instance="node1", lease="2", holder="b", role="copy"}', values: '0+60x20'}
+      - {series: 'everpage_mount_silent_seconds{job="everpage", instance="node1", lease="3", holder="c", role="standby"}', values: '50x20'}
+    promql_expr_test:
+      - expr: count by (alertname, holder) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="EverpageMountAtRisk", holder="a"}', value: 1}
+          - {labels: '{alertname="EverpageMountSilent", holder="b"}', value: 1}

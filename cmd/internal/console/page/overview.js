@@ -2,7 +2,7 @@
 import { act, ask, command, count, h, lsn, moment, put, s, seconds, sentence, size, span } from './dom.js';
 import { incidents } from './incidents.js';
 
-const urgent = ['sources', 'archive', 'damage', 'slots', 'primary', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'duties', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
+const urgent = ['sources', 'archive', 'damage', 'slots', 'primary', 'mounts', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'duties', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
 const kept = 120; // seconds that the chart shows
 
 export default function overview(root, { every, signal }) {

@@ -297,7 +297,7 @@ func (s *Service) RemoveBranch(ctx context.Context, r *pb.RemoveBranchRequest) (
 	if r.CreatedUs != 0 && r.CreatedUs != b.CreatedUS {
 		return nil, status.Errorf(codes.FailedPrecondition, "branch %q was replaced concurrently", b.Name)
 	}
-	if _, err := s.Cluster.Propose(ctx, &command.DropNamedBranch{Branch: b.Number}); err != nil {
+	if _, err := s.Cluster.Propose(ctx, &command.DropNamedBranch{Branch: b.Number, Force: fsm.Forced(s.Cluster.State(), r.Force)}); err != nil {
 		return nil, s.Status(err)
 	}
 	if now := s.Cluster.State().Named.Name(b.Name); now != nil && now.Password == b.Password {

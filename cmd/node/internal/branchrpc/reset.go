@@ -9,12 +9,13 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 // successor returns a command that gives a branch a new lineage. A revoked branch gets a new password with it.
-func successor(b *command.NamedBranch) *command.PutNamedBranch {
-	c := &command.PutNamedBranch{NamedBranch: *b, Replaces: b.Number}
+func (s *Service) successor(b *command.NamedBranch, force bool) *command.PutNamedBranch {
+	c := &command.PutNamedBranch{NamedBranch: *b, Replaces: b.Number, Force: fsm.Forced(s.Cluster.State(), force)}
 	c.Number, c.Epochs, c.Backup, c.RestoredUS = 0, nil, nil, 0
 	if b.Revoked {
 		c.Revoked, c.Password = false, rand.Text()
@@ -31,7 +32,7 @@ func (s *Service) ResetBranch(ctx context.Context, r *pb.ResetBranchRequest) (*p
 	if err != nil {
 		return nil, err
 	}
-	return s.reset(ctx, b, successor(b), r.At)
+	return s.reset(ctx, b, s.successor(b, r.Force), r.At)
 }
 
 // ReplaceBranchInit implements pb.BranchServiceServer.
@@ -43,7 +44,7 @@ func (s *Service) ReplaceBranchInit(ctx context.Context, r *pb.ReplaceBranchInit
 	if r.Init == "" {
 		return nil, status.Error(codes.InvalidArgument, "the script is empty")
 	}
-	c := successor(b)
+	c := s.successor(b, r.Force)
 	c.Init, c.KeepLargeObjects, c.Masked = r.Init, r.KeepLargeObjects, b.Masked || !b.Restricted
 	if err := checkScript(&c.NamedBranch); err != nil {
 		return nil, err
@@ -93,7 +94,7 @@ func (s *Service) RestoreBranch(ctx context.Context, r *pb.RestoreBranchRequest)
 	if err := s.RequireRestoreFormat(ctx, "restore a branch"); err != nil {
 		return nil, err
 	}
-	c := successor(b)
+	c := s.successor(b, r.Force)
 	c.Parent, c.Fork, c.RestoredUS = s.Cluster.State().Keeper(at.Branch, at.LSN), at.LSN, time.Now().UnixMicro()
 	restored, err := s.put(ctx, c)
 	return &pb.RestoreBranchResponse{Branch: restored, Previous: b.Number}, err

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/host"
@@ -181,7 +182,8 @@ func (f *feed) dropOwnSlot(ctx context.Context) {
 func (f *feed) exchange(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilTick(exchangeEvery)) == nil {
 		fetching := !f.host.StreamsDirectly() && f.st.Until == 0
-		if f.receiver.Status().State == stream.Streaming || fetching || f.spool.Written() == 0 {
+		streaming := f.receiver.Status().State == stream.Streaming && !f.behindSuccessor()
+		if streaming || fetching || f.spool.Written() == 0 {
 			continue
 		}
 		err := f.fill(ctx)
@@ -194,6 +196,14 @@ func (f *feed) exchange(ctx context.Context) error {
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// behindSuccessor reports whether a new primary was mounted beyond this node's WAL. The connection to the lost one may
+// take a minute to time out.
+func (f *feed) behindSuccessor() bool {
+	return slices.ContainsFunc(f.cluster.State().Leases, func(l fsm.Lease) bool {
+		return l.Mount.Role == command.MountPrimary && l.Branch == f.st.Branch && l.LSN > f.spool.Durable()
+	})
 }
 
 // refusedWait is the delay before reconnecting to a rejected server.

@@ -58,6 +58,7 @@ type Host struct {
 	obstacle atomic.Pointer[string]           // why the node has not left
 	needed   atomic.Bool                      // the node is not chosen, but commits would hang without it
 	seen     atomic.Pointer[command.Standbys] // synchronous_standby_names as last read by this node
+	handover handover
 
 	// Only Run's goroutine uses the remaining fields.
 	activity   stream.Activity // as of the last checkCommits
@@ -206,8 +207,18 @@ func (h *Host) checkHandedOver(ctx context.Context, s *cluster.State) error {
 	return nil
 }
 
-// Warnings explains why a node that should leave is still a host.
+// Warnings returns what the user should know about this host and the primary's commits.
 func (h *Host) Warnings(s *cluster.State) []string {
+	warnings := h.whyStaying(s)
+	watching := s.Follow.Conninfo != "" && s.Follow.Kind == pg.KindPrimary && (s.Source.ID == "" || h.Cluster.IsLeader())
+	if watching && h.handover.lapsed.Load() {
+		warnings = append(warnings, lapsedWarning)
+	}
+	return warnings
+}
+
+// whyStaying explains why a node that should leave is still a host.
+func (h *Host) whyStaying(s *cluster.State) []string {
 	if text := h.obstacle.Load(); text != nil {
 		return []string{*text}
 	}

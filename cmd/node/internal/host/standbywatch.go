@@ -46,19 +46,23 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 	if !reports {
 		h.forgetDuties()
 	}
-	if !reports && s.Source.ID != "" || !h.standbysDue(s, reports) {
+	if (!reports && s.Source.ID != "") || !h.standbysDue(s, reports) {
 		return
 	}
 	setting, known := h.readStandbys(ctx, s)
 	if reports {
 		var certain, possible error
-		if err := h.checkCommits(ctx, s, setting); h.activity.CommitsWait {
+		err := h.checkCommits(ctx, s, setting)
+		if h.activity.CommitsWait {
 			certain = err
 		} else {
 			possible = err
 		}
 		duties.Report(duty.Commits, "", certain)
 		duties.Report(duty.Housekeeping, optionalCommits, possible)
+	}
+	if known {
+		h.watchHandover(s, reports)
 	}
 	if known && s.Source.ID == "" { // stand in for a chosen node that does not stream
 		h.needed.Store(h.standbys(s).Any > 0 && !h.Chosen(s, c.ID()) && h.MayStopStreaming(ctx) != nil)

@@ -24,9 +24,11 @@ import (
 )
 
 const (
-	askTimeout      = 3 * time.Second // for each question to the primary
-	maxSessions     = 2               // on the primary at a time
-	maxInProgress   = 10_000          // transactions in one question
+	askTimeout      = 3 * time.Second        // for each question to the primary
+	lostTimeout     = 500 * time.Millisecond // for a connection to a primary that is presumed lost
+	lostFor         = 5 * time.Second        // for which such a failure stands
+	maxSessions     = 2                      // on the primary at a time
+	maxInProgress   = 10_000                 // transactions in one question
 	compareInterval = 250 * time.Millisecond
 	pollInterval    = 2 * time.Millisecond
 )
@@ -53,6 +55,7 @@ type Waiter struct {
 	log       *slog.Logger
 	sessions  chan struct{}
 	standby   atomic.Pointer[Standby]
+	lost      atomic.Pointer[time.Time] // when WaitUnlessLost last found no primary
 }
 
 // New returns a Waiter. It connects to the primary only for the duration of a question.
@@ -74,6 +77,25 @@ func (w *Waiter) Wait(ctx context.Context) error {
 		}
 	}
 	return w.awaitPrimary(ctx)
+}
+
+// WaitUnlessLost is Wait for a caller who is replacing the primary, and should not be held up by its silence.
+func (w *Waiter) WaitUnlessLost(ctx context.Context) error {
+	if f := w.state().Follow; f.Conninfo != "" && f.Kind != pg.KindReplay {
+		probing, cancel := context.WithTimeout(ctx, lostTimeout)
+		defer cancel()
+		if err := w.ask(probing, func(context.Context, *stream.Conn) error { return nil }, stream.SQL, stream.Replication); err != nil {
+			w.lost.Store(new(time.Now()))
+			return err
+		}
+	}
+	return w.Wait(ctx)
+}
+
+// SeemsLost reports whether WaitUnlessLost has just found no primary.
+func (w *Waiter) SeemsLost() bool {
+	at := w.lost.Load()
+	return at != nil && time.Since(*at) < lostFor
 }
 
 func (w *Waiter) awaitPrimary(ctx context.Context) error {

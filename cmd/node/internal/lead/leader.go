@@ -74,7 +74,8 @@ type leader struct {
 	planned map[uint32]plannedHorizon // by branch
 	horizon time.Time                 // of the last look at where history is to begin
 
-	stuck stuck // of archiving
+	mounts mountClock
+	stuck  stuck // of archiving
 }
 
 type leaseSeen struct {
@@ -114,8 +115,8 @@ func (l *leader) duties(ctx context.Context) error {
 	if s.ID == "" {
 		return nil
 	}
-	return errors.Join(l.importer(ctx, s), l.plan(ctx, s), l.recordSize(ctx, s), l.expire(ctx, s), l.moveHorizons(ctx, s), l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.raiseFormat(ctx, s),
-		l.transferIfStoreDown(ctx, s))
+	return errors.Join(l.importer(ctx, s), l.plan(ctx, s), l.recordSize(ctx, s), l.expire(ctx, s), l.moveHorizons(ctx, s),
+		l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.ageMounts(ctx, s), l.raiseFormat(ctx, s), l.transferIfStoreDown(ctx, s))
 }
 
 // downFor is how long a node has been away, 0 if it is there. A node that was never seen counts from when this node began to lead.

@@ -3,6 +3,7 @@ package metrics
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -80,6 +81,14 @@ var help = map[string]string{
 	"everpage_duty_failing_seconds":           "Time for which a background duty has been failing; 0 if its last attempt succeeded.",
 	"everpage_duty_success_timestamp_seconds": "Unix time of a background duty's last success. Absent if none is known.",
 
+	"everpage_mount_remote_bytes":     "Pages of a mounted data directory that only the nodes have.",
+	"everpage_mount_size_bytes":       "All pages of a mounted data directory at its creation.",
+	"everpage_mount_used_bytes":       "Disk space used by a mount. Absent without --disk.",
+	"everpage_mount_limit_bytes":      "The size limit of a mount. Absent without --disk.",
+	"everpage_mount_silent_seconds":   "Time since a mount last reported. Present for as long as it depends on the nodes.",
+	"everpage_mount_unstored_seconds": "Time for which the object store has lacked a mount's lease or history; otherwise 0.",
+	"everpage_mount_failed":           "1 while a mount reports a lasting failure, or has lost the history that it needs.",
+
 	"everpage_nodes":                "Nodes in the cluster.",
 	"everpage_nodes_away":           "Nodes that are unreachable from this node.",
 	"everpage_missing_replicas":     "Missing shard replicas, summed over all shards.",
@@ -117,6 +126,9 @@ func newCollector(home *rpc.Services) *collector {
 			labels = []string{"stage"}
 		case "everpage_duty_fault", "everpage_duty_failing_seconds", "everpage_duty_success_timestamp_seconds":
 			labels = []string{"duty"}
+		}
+		if strings.HasPrefix(name, "everpage_mount_") {
+			labels = mountLabels
 		}
 		c.plain[name] = prometheus.NewDesc(name, text, labels, nil)
 		c.labelled[name] = prometheus.NewDesc(name, text, append(labels, "source"), nil)
@@ -219,6 +231,7 @@ func (c *collector) scrapeSource(services *rpc.Services) *scrape {
 	s.history(services)
 	s.duties(services.Duties())
 	s.objectStore(services)
+	s.mounts(services)
 	return s
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	"everpage/cmd/internal/branchquorum"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/peer"
@@ -72,7 +73,7 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 		if len(b.Epochs) > 0 {
 			active = append(active, b.Number)
 		}
-		if l.outlived(b) && now.Sub(l.since) >= l.opt.Grace && len(s.Named.Children(b.Name)) == 0 {
+		if l.outlived(b) && now.Sub(l.since) >= l.opt.Grace && len(s.Named.Children(b.Name)) == 0 && !mounted(s, b) {
 			l.opt.Log.Info("deleting an expired branch", "name", b.Name)
 			l.propose(ctx, b, &command.DropNamedBranch{Branch: b.Number})
 		}
@@ -141,4 +142,12 @@ func (l *leader) propose(ctx context.Context, b *command.NamedBranch, c command.
 	if _, overtaken := errors.AsType[*cluster.RejectedError](err); err != nil && !overtaken && ctx.Err() == nil {
 		l.failed = fmt.Errorf("branch %q: %w", b.Name, err)
 	}
+}
+
+// mounted reports whether a mount reads from one of a branch's lineages, which postpones its deletion.
+func mounted(s *cluster.State, b *command.NamedBranch) bool {
+	return slices.ContainsFunc(s.Leases, func(l fsm.Lease) bool {
+		of := s.Named.Number(l.Branch)
+		return l.Protected() && of != nil && of.Name == b.Name
+	})
 }

@@ -60,7 +60,7 @@ func (o *Objects) storeMounts(ctx context.Context, s *fsm.State) error {
 
 func (o *Objects) storeMount(ctx context.Context, s *fsm.State, l fsm.Lease) error {
 	state, failure := backupOf(s, l.Position(), func(b *fsm.Branch, from pg.LSN) (pg.LSN, error) { return o.archivedFrom(ctx, s, b, from) })
-	if state == command.LacksHistory && l.Protected() {
+	if state != command.LacksLease && l.Protected() { // a first backup waits for the archive too
 		o.opt.Archive.Hurry()
 	}
 	if state == command.LacksLease {
@@ -95,7 +95,8 @@ func backupOf(s *fsm.State, at command.Position, archived func(b *fsm.Branch, fr
 			return command.LacksBase, nil
 		}
 		from := max(b.Fork, b.Begin)
-		if metadata, _ := s.Manifest(b.Number, placement.Metadata); layers != 0 {
+		if layers != 0 {
+			metadata, _ := s.Manifest(b.Number, placement.Metadata)
 			from = max(from, metadata.LSN) // where a recovery begins to replay
 		}
 		if ReachesFork(from, needed) {

@@ -14,6 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
@@ -197,8 +198,7 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 			}
 			continue
 		}
-		due := (b.Open() == nil && p.Readable >= b.End) || time.Since(behind[b.Number]) >= min(o.opt.Every, time.Minute) ||
-			slices.ContainsFunc(s.Named, func(c *command.NamedBranch) bool { return c.Parent == b.Number && c.Fork > b.BackedUp() })
+		due := (b.Open() == nil && p.Readable >= b.End) || time.Since(behind[b.Number]) >= min(o.opt.Every, time.Minute) || awaited(s, b)
 		if failed[b.Number] = u.failed[b.Number]; !all && (!due || time.Since(failed[b.Number]) < namedRetry) {
 			reported[b.Subject()] = succeeded[b.Subject()] || !failed[b.Number].IsZero()
 			continue
@@ -213,6 +213,12 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// awaited reports whether a child or a mount needs more of a branch than the object store has.
+func awaited(s *cluster.State, b *command.NamedBranch) bool {
+	return slices.ContainsFunc(s.Named, func(c *command.NamedBranch) bool { return c.Parent == b.Number && c.Fork > b.BackedUp() }) ||
+		slices.ContainsFunc(s.Leases, func(l fsm.Lease) bool { return l.Protected() && l.Branch == b.Number && l.LSN > b.BackedUp() })
 }
 
 // unmerged is how many layers stay when the next one is written. Each is larger than all that follow it, so their number,

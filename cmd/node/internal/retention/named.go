@@ -6,6 +6,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	"everpage/wal/pg"
 )
 
@@ -17,6 +18,11 @@ func (r *Retention) namedTargets(s *cluster.State, newest time.Time) (out []Targ
 		t := Target{Branch: b.Number, LSN: want}
 		if b.Superseded() { // a restore can be taken back
 			t.LSN = min(t.LSN, b.End)
+		}
+		for _, l := range s.Leases {
+			if fsm.MountHolds(s, l, b.Number) {
+				t.lower(l.LSN, holdOf(l), describeLease(l)+", which requires "+l.LSN.String())
+			}
 		}
 		if lease := s.OldestLease(b.Number); lease != 0 {
 			t.lower(lease, heldByLease, "a lease, which requires "+lease.String())

@@ -156,11 +156,7 @@ func (r *Retention) retained(s *cluster.State, branch uint32, newest time.Time) 
 // hold lowers a target to what is needed or not yet safe elsewhere.
 func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[string]map[uint32]pg.LSN, gone func(id string) time.Duration) {
 	if l := holdingLease(s, b); l != nil {
-		kind := heldByLease
-		if l.IsMount() { // it holds history only for a limited time
-			kind = heldOnPurpose
-		}
-		t.lower(l.LSN, kind, describeLease(*l)+", which requires "+l.LSN.String())
+		t.lower(l.LSN, holdOf(*l), describeLease(*l)+", which requires "+l.LSN.String())
 	}
 	// The record that awaits a repair may be in an ancestor.
 	if _, isAncestor := s.MainLeft(b.Number); isAncestor || b.Number == s.Main {
@@ -205,6 +201,14 @@ func holdingLease(s *cluster.State, b fsm.Branch) (oldest *fsm.Lease) {
 		}
 	}
 	return oldest
+}
+
+// holdOf classifies a lease. A mount holds history only for a limited time, so it is no cause for a warning.
+func holdOf(l fsm.Lease) holdKind {
+	if l.IsMount() {
+		return heldOnPurpose
+	}
+	return heldByLease
 }
 
 func describeLease(l fsm.Lease) string {
@@ -272,4 +276,10 @@ func (r *Retention) Silence(id string) time.Duration {
 		return 0
 	}
 	return max(time.Since(since), 1)
+}
+
+// Readable returns the end of a lineage's history on this node.
+func (r *Retention) Readable(branch uint32) pg.LSN {
+	p, _ := r.store.Progress(branch)
+	return p.Readable
 }

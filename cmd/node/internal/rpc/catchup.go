@@ -58,7 +58,11 @@ func (n *Services) catchUpBranch(ctx context.Context, branch uint32, wait time.D
 func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale string, err error) {
 	waiting, cancel := context.WithTimeout(ctx, t.CatchUp)
 	defer cancel()
-	reason := n.opt.Latest.Wait(waiting)
+	wait := n.opt.Latest.Wait
+	if t.RequireLatest {
+		wait = n.opt.Latest.WaitUnlessLost
+	}
+	reason := wait(waiting)
 	if reason == nil {
 		return "", nil
 	}
@@ -66,11 +70,44 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 	if replay, ok := errors.AsType[*pageapi.ReplayError](err); ok && replay.Growing && !t.AwaitReplay {
 		err = nil // a node that lags behind a busy primary may never be done
 	}
+	if err == nil && t.RequireLatest {
+		err = n.checkNewest(ctx)
+	}
 	if n.objects.EndsEarly(n.cluster.State().Main) {
 		doubts = append(doubts, endsEarly)
 	}
 	return strings.Join(append([]string{reason.Error()}, doubts...), ", and "), err
 }
+
+// checkNewest fails unless every other host confirms that it has no more of main's WAL than this node has replayed.
+func (n *Services) checkNewest(ctx context.Context) error {
+	main := n.cluster.State().Main
+	end, unknown := n.peers.Newest(ctx, n.cluster, main)
+	if n.follow.LocalReplay(main).Replayed < end {
+		ctx, cancel := context.WithTimeout(ctx, replayWait)
+		defer cancel()
+		if n.store.Wait(ctx, main, end) != nil {
+			return replayError(follow.Replay{Branch: main, Replayed: n.pages.Readable(main), End: end}, false)
+		}
+	}
+	if len(unknown) == 0 {
+		return nil
+	}
+	return pageapi.Errorf(pageapi.Unavailable, "later commits may be on nodes that cannot be reached, or are still starting: %s; "+
+		"try again when they run, or accept the loss of such commits with --lsn %s", strings.Join(unknown, ", "), n.pages.Readable(main))
+}
+
+// refreshFiles captures the primary's configuration files, but does not wait long for a primary that is being replaced.
+func (n *Services) refreshFiles(ctx context.Context, branch uint32, at pg.LSN) (current bool) {
+	if n.opt.Latest.SeemsLost() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, lostFilesWait)
+		defer cancel()
+	}
+	return n.follow.Config.Refresh(ctx, branch, at)
+}
+
+const lostFilesWait = 100 * time.Millisecond
 
 // replayWait is how long a call waits for a replay before it reports the progress to the client.
 const replayWait = time.Second

@@ -33,7 +33,7 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 		}
 		held := c.State().Lease(lease.ID)
 		// A cluster that was recovered from the object store gives the same numbers again.
-		if held == nil || lease.Pos.LSN != 0 && lease.Pos.LSN != held.LSN {
+		if held == nil || (lease.Pos.LSN != 0 && lease.Pos.LSN != held.LSN) {
 			if d <= 0 {
 				return lease, nil
 			}
@@ -55,12 +55,13 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 	lease.Pos.Branch = l.n.pages.branch(lease.Pos.Branch)
 	if lease.ID == 0 {
 		p, ok := l.n.store.Progress(lease.Pos.Branch)
+		atPoint := lease.Moment && c.State().IsPoint(lease.Pos.Branch, lease.Pos.LSN)
 		switch {
 		case !ok:
 			return lease, noData(lease.Pos.Branch)
 		case lease.Pos.LSN == 0:
 			lease.Pos.LSN = p.Readable
-		case p.Consistent == 0 || lease.Pos.LSN < l.n.store.Oldest(lease.Pos.Branch) && !(lease.Moment && c.State().IsPoint(lease.Pos.Branch, lease.Pos.LSN)):
+		case p.Consistent == 0 || (lease.Pos.LSN < l.n.store.Oldest(lease.Pos.Branch) && !atPoint):
 			return lease, tooOld(lease.Pos, l.n.store.Oldest(lease.Pos.Branch))
 		}
 	}
@@ -119,6 +120,9 @@ const leaseWarning = 24 * time.Hour
 func addLeases(resp *pb.StatusResponse, s *fsm.State, now time.Time) {
 	for _, l := range s.Leases {
 		x := &pb.LeaseStatus{Lease: l.Number, Branch: l.Branch, Lsn: uint64(l.LSN), Holder: l.Holder, Owner: l.Owner, Moment: l.Moment}
+		if fsm.HistoryOfMount(s, l) == fsm.HistoryHeld {
+			x.Moment = false
+		}
 		resp.Leases = append(resp.Leases, x)
 		if l.ExpiresUS == 0 {
 			continue

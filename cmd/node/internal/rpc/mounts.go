@@ -184,8 +184,9 @@ func checkUnmounted(l *fsm.Lease, d time.Duration) error {
 	if l.IsMount() && d > 0 {
 		return pageapi.Errorf(pageapi.Invalid, "lease %d belongs to the mount %s, and only that can renew it", l.Number, l.Holder)
 	}
-	if err := fsm.RefuseMounted([]fsm.Lease{*l}, func(fsm.Lease) bool { return true }); err != nil {
-		return pageapi.Errorf(pageapi.Denied, "%w", err)
+	if l.Protected() {
+		return pageapi.Errorf(pageapi.Denied, "lease %d keeps the pages that the mounted %s %s has not fetched; add --force if its data may be lost",
+			l.Number, l.Mount.Role, l.Holder)
 	}
 	return nil
 }

@@ -60,7 +60,8 @@ func (n *Services) progress() *pb.NodeProgress {
 	p := &pb.NodeProgress{
 		Id: n.cluster.ID(), Version: n.opt.Version, UptimeSeconds: uint64(time.Since(n.opt.Started).Seconds()),
 		StoreBytes: st.DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool)), RssBytes: rss(),
-		FollowState: follow.State, FollowMessage: follow.Message, Warnings: slices.Concat(follow.Warnings, n.cluster.Warnings()), Collecting: collectingToWire(n.retention.Status()), RedoVersion: redo.Version,
+		FollowState: follow.State, FollowMessage: follow.Message, Warnings: slices.Concat(follow.Warnings, n.cluster.Warnings()),
+		Collecting: collectingToWire(n.retention.Status()), RedoVersion: redo.Version,
 	}
 	if free, err := disk.Free(n.opt.Data); err == nil {
 		p.DiskFreeBytes = free
@@ -82,6 +83,10 @@ func (n *Services) progress() *pb.NodeProgress {
 		}
 		if spool := n.follow.Files.Spool(b); spool != nil {
 			bp.SpoolDurable = uint64(spool.Durable())
+		} else if b == n.cluster.State().Main {
+			r := n.follow.LocalReplay(b) // the spool may just have been opened
+			bp.SpoolDurable = uint64(r.End)
+			bp.UnopenedWal = r.Partial
 		}
 		p.Branches = append(p.Branches, bp)
 	}

@@ -101,7 +101,7 @@ func newServices(opt Options) *Services {
 		isMain:        b.isMain,
 		state:         n.cluster.State,
 		files:         n.follow.Config.At,
-		askForFiles:   n.follow.Config.Refresh,
+		askForFiles:   n.refreshFiles,
 		catchUp:       n.catchUp,
 		checkReplayed: n.checkReplayed,
 	}

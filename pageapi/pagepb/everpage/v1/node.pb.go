@@ -657,6 +657,7 @@ type BranchProgress struct {
 	Stored          uint64                 `protobuf:"varint,6,opt,name=stored,proto3" json:"stored,omitempty"`
 	UnredoneStart   uint64                 `protobuf:"varint,8,opt,name=unredone_start,json=unredoneStart,proto3" json:"unredone_start,omitempty"`       // first record with unknown effects beyond pages; 0: none
 	UnredoneVersion uint32                 `protobuf:"varint,9,opt,name=unredone_version,json=unredoneVersion,proto3" json:"unredone_version,omitempty"` // the redo version that failed on it
+	UnopenedWal     bool                   `protobuf:"varint,10,opt,name=unopened_wal,json=unopenedWal,proto3" json:"unopened_wal,omitempty"`            // main's spool is not open, and has records beyond readable
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -731,6 +732,13 @@ func (x *BranchProgress) GetUnredoneVersion() uint32 {
 		return x.UnredoneVersion
 	}
 	return 0
+}
+
+func (x *BranchProgress) GetUnopenedWal() bool {
+	if x != nil {
+		return x.UnopenedWal
+	}
+	return false
 }
 
 type FetchWALRequest struct {
@@ -1573,14 +1581,16 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\rlocal_history\x18\x12 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\x12\x17\n" +
 	"\awal_gap\x18\x13 \x01(\bR\x06walGap\x12&\n" +
 	"\x0fmay_restore_wal\x18\x14 \x01(\bR\rmayRestoreWalJ\x04\b\x02\x10\x03J\x04\b\t\x10\n" +
-	"R\x04nameR\rapplied_index\"\x84\x02\n" +
+	"R\x04nameR\rapplied_index\"\xa7\x02\n" +
 	"\x0eBranchProgress\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +
 	"\rspool_durable\x18\x04 \x01(\x04R\fspoolDurable\x12\x1a\n" +
 	"\breadable\x18\x05 \x01(\x04R\breadable\x12\x16\n" +
 	"\x06stored\x18\x06 \x01(\x04R\x06stored\x12%\n" +
 	"\x0eunredone_start\x18\b \x01(\x04R\runredoneStart\x12)\n" +
-	"\x10unredone_version\x18\t \x01(\rR\x0funredoneVersionJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04J\x04\b\a\x10\bR\btimelineR\vspool_firstR\x06shards\"q\n" +
+	"\x10unredone_version\x18\t \x01(\rR\x0funredoneVersion\x12!\n" +
+	"\funopened_wal\x18\n" +
+	" \x01(\bR\vunopenedWalJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04J\x04\b\a\x10\bR\btimelineR\vspool_firstR\x06shards\"q\n" +
 	"\x0fFetchWALRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x1a\n" +
 	"\btimeline\x18\x02 \x01(\rR\btimeline\x12\x12\n" +

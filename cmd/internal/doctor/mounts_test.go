@@ -1,0 +1,41 @@
+package doctor
+
+import (
+	"strings"
+	"testing"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func TestMountFaults(t *testing.T) {
+	replica := &pb.MountReport{Role: "standby", RemoteBytes: 900, TotalBytes: 1000, UsedBytes: 100, LimitBytes: 200}
+	primary := &pb.MountReport{Role: "primary", RemoteBytes: 750, TotalBytes: 1000}
+	for _, c := range []struct {
+		mount   *pb.MountStatus
+		text    string // of the first finding; empty if there is none
+		warning bool
+	}{
+		{&pb.MountStatus{Report: replica, History: "held", SilentSeconds: 70, Unstored: "WAL", UnstoredSeconds: 5}, "", false},
+		{&pb.MountStatus{Report: &pb.MountReport{Role: "branch"}, SilentSeconds: 700}, "", false},
+		{&pb.MountStatus{Report: primary}, "(25%)", true},
+		{&pb.MountStatus{Report: primary, Unstored: "WAL", UnstoredSeconds: 90}, "still lacks WAL", false},
+		{&pb.MountStatus{Report: &pb.MountReport{Role: "copy", Problem: "the rest does not fit"}}, "does not fit", false},
+		{&pb.MountStatus{Report: replica, SilentSeconds: 700}, "end-lease 7 --force", true},
+		{&pb.MountStatus{Report: replica, History: "released"}, "24 hours", true},
+		{&pb.MountStatus{Report: replica, History: "lost"}, "has expired", false},
+	} {
+		found := mountFaults(&pb.LeaseStatus{Lease: 7, Holder: "/srv/pg on db1", Mount: c.mount})
+		if (len(found) == 0) != (c.text == "") {
+			t.Errorf("%v: found %+v", c.mount, found)
+		} else if c.text != "" && (found[0].warning != c.warning || !strings.Contains(found[0].Cause+found[0].Cure, c.text)) {
+			t.Errorf("%v: found %+v, want %q", c.mount, found[0], c.text)
+		}
+	}
+}
+
+func TestUnreachablePrimaryPointsToTheGuide(t *testing.T) {
+	found := primary(&Report{PrimaryError: "connection refused"})
+	if len(found) != 1 || !strings.Contains(found[0].Cure, "lost-primary.md") {
+		t.Errorf("found %+v", found)
+	}
+}
