@@ -183,13 +183,13 @@ func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Ho
 			return err
 		}
 	}
-	if err := overlay.MarkUsable(OverlayOf(c.Dir), c.Account.UID); err != nil {
-		return err
-	}
 	return home.putEntry(c)
 }
 
 func (h Home) putEntry(c *Clone) error {
+	if err := overlay.MarkUsable(OverlayOf(c.Dir), c.Account.UID, string(h)); err != nil {
+		return err
+	}
 	if err := h.put(c); err != nil {
 		return err
 	}
@@ -247,11 +247,8 @@ func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err e
 	if _, err := c.home.Get(entry.Name); err == nil {
 		return entry.Name, c.replaceOutdated(ctx)
 	}
-	if overlay.CheckClosed(OverlayOf(r.Dir)) != nil {
-		return "", fmt.Errorf("%s is not supervised in %s: run the command as the user, and with the --clones, that mounted it", r.Dir, c.home)
-	}
-	if !overlay.Usable(OverlayOf(r.Dir)) {
-		return "", fmt.Errorf("%s %w", r.Dir, ErrNotMounted)
+	if err := r.checkUnsupervised(); err != nil {
+		return "", err
 	}
 	origin, err := overlay.ReadOrigin(OverlayOf(r.Dir))
 	if err != nil {
@@ -274,6 +271,23 @@ func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err e
 		return "", err
 	}
 	return entry.Name, c.home.putEntry(entry)
+}
+
+// checkUnsupervised fails unless there is a restore that no other supervisor looks after.
+func (r Restore) checkUnsupervised() error {
+	other, err := overlay.SupervisorOf(OverlayOf(r.Dir), r.Account.UID)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("%s %w", r.Dir, ErrNotMounted)
+	case errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf("run the command as the user who mounted %s: %w", r.Dir, err)
+	case err != nil:
+		return err
+	}
+	if _, err := os.Lstat(Home(other).spec(restoreName(r.Dir))); err == nil || overlay.CheckClosed(OverlayOf(r.Dir)) != nil {
+		return fmt.Errorf("%s has another supervisor: run the command as the user who mounted it, with --clones %s", r.Dir, hint.Quote(other))
+	}
+	return nil
 }
 
 // Unmount turns a mounted restore that has all pages into an ordinary directory. With force, one that lacks pages is

@@ -17,6 +17,7 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -172,6 +173,9 @@ clients can also connect to localhost, with the password that their role had at 
 			}
 			r.Name, r.At, r.Copy, r.Servers, r.Access = args[0], pos, kind.copied, strings.Split(g.server, ","), g.access
 			r.Time = point.LastCommit()
+			if kind.standby {
+				r.Time = lastCommitAt(short, client, pos)
+			}
 			p := newProgress(os.Stderr, g.quiet)
 			r.Progress = func(d datadir.Progress) {
 				p.show("copying", d.Bytes, d.TotalBytes, fmt.Sprintf("%d of %d files", d.Files, d.TotalFiles))
@@ -219,6 +223,15 @@ clients can also connect to localhost, with the password that their role had at 
 	f.BoolVar(&r.NoHints, "no-hint-bits", false, "serve pages exactly as redo produced them; the server then sets hint bits itself, so reads cause writes")
 	values.SpanVar(f, &r.Lease, "lease", "`duration` for which the cluster retains the clone's pages if this machine stops renewing the lease")
 	return c
+}
+
+// lastCommitAt returns the time of the last commit at a position, or zero if it is not known.
+func lastCommitAt(ctx context.Context, client *pageapi.Client, pos pageapi.Position) time.Time {
+	found, err := client.Resolve(ctx, pageapi.Target{Branch: pos.Branch, LSN: pos.LSN})
+	if err != nil {
+		return time.Time{}
+	}
+	return target.Point{Resolution: *found}.LastCommit()
 }
 
 // allowFlags name the paths that a clone's server may use.

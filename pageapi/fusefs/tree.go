@@ -343,11 +343,16 @@ func (t *tree) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadRe
 // Write implements fuse.RawFileSystem.
 func (t *tree) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	defer t.wrote()
-	if t.throttle != nil {
-		t.throttle.Write(len(data), bulky(t.path(in.NodeId)))
-	}
+	t.admit(in.NodeId, len(data))
 	n, err := t.node(in.NodeId).file.WriteAt(data, int64(in.Offset))
 	return uint32(n), status(err)
+}
+
+// admit returns when a file may take so many more bytes.
+func (t *tree) admit(id uint64, bytes int) {
+	if t.throttle != nil {
+		t.throttle.Write(bytes, bulky(t.path(id)))
+	}
 }
 
 // Writev implements fuse.RawFileSystem: a large request comes in parts, whose bounds are not those of pages.
@@ -372,6 +377,7 @@ func (t *tree) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
 	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE != 0 {
 		return fuse.Status(syscall.EOPNOTSUPP)
 	}
+	t.admit(in.NodeId, int(in.Length))
 	if !t.look(in.Length) {
 		return fuse.Status(syscall.ENOSPC)
 	}

@@ -35,20 +35,31 @@ func Dissolve(dir string, uid int) error {
 	return d.syncDir(".")
 }
 
-// MarkUsable records that a new overlay is durable, so that it may be mounted after a crash.
-func MarkUsable(dir string, uid int) error {
+// MarkUsable records that a new overlay is durable, so that it may be mounted after a crash, and who is to do that.
+func MarkUsable(dir string, uid int, supervisor string) error {
 	d, err := openOwned(dir, uid)
 	if err != nil {
 		return err
 	}
 	defer d.close()
-	return replaceFile(d, usableFile, nil)
+	return replaceFile(d, usableFile, []byte(supervisor))
 }
 
 // Usable reports whether MarkUsable was called, and Abandon was not.
 func Usable(dir string) bool {
 	_, err := os.Lstat(path.Join(dir, usableFile))
 	return err == nil
+}
+
+// SupervisorOf returns what MarkUsable was given last.
+func SupervisorOf(dir string, uid int) (string, error) {
+	d, err := openOwned(dir, uid)
+	if err != nil {
+		return "", err
+	}
+	defer d.close()
+	supervisor, err := readFile(d, usableFile)
+	return string(supervisor), err
 }
 
 // Abandon records that an overlay's remote pages are given up. It deletes no data. The overlay must not be open.

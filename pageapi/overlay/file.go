@@ -38,6 +38,8 @@ type File struct {
 	goneAt  pg.LSN                  // the base when it lost its name; Advance does not preserve its pages
 	victims map[pg.BlockNumber]bool // pages that are being evicted, and have not been written meanwhile
 	recent  recentUse
+
+	pristine atomic.Bool // it has the origin's contents, which no crash can lose
 }
 
 func (f *File) isGone() bool {
@@ -265,6 +267,7 @@ func (f *File) readMissing(dst []byte, offset int64, r run) error {
 
 // WriteAt implements io.WriterAt. A partial write to a remote page fetches the page first.
 func (f *File) WriteAt(p []byte, offset int64) (int, error) {
+	f.pristine.Store(false)
 	if err := f.hold(); err != nil {
 		return 0, err
 	}
@@ -434,6 +437,7 @@ func (f *File) make() error {
 
 // Truncate sets the file's size. Truncated pages read as zeros if the file grows again.
 func (f *File) Truncate(size int64) error {
+	f.pristine.Store(false)
 	return f.with(func() error {
 		if err := f.grows(size); err != nil {
 			return err
@@ -483,6 +487,7 @@ func (f *File) Chown(uid, gid int) error {
 
 // change changes attributes. Only a file of the overlay has its own.
 func (f *File) change(fn func() error) error {
+	f.pristine.Store(false)
 	return f.with(func() error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -504,6 +509,7 @@ func (f *File) with(fn func() error) error {
 
 // Allocate reserves space for a part of the file, and extends it unless keepSize is set.
 func (f *File) Allocate(offset, n int64, keepSize bool) error {
+	f.pristine.Store(false)
 	return f.with(func() error { return f.allocate(offset, n, keepSize) })
 }
 
@@ -533,6 +539,14 @@ func (f *File) allocate(offset, n int64, keepSize bool) error {
 // Sync makes all writes durable: first the pages, then the map that marks them as local. After a failure to persist
 // pages, every Sync fails until the overlay is reopened, which restores the state of the last successful one.
 func (f *File) Sync(dataOnly bool) error {
+	if f.pristine.Load() { // a server in recovery syncs every file at its start, and need not wait for hydration
+		return nil
+	}
+	return f.syncAll(dataOnly)
+}
+
+// syncAll is Sync for fetched pages as well.
+func (f *File) syncAll(dataOnly bool) error {
 	f.syncing.Lock()
 	defer f.syncing.Unlock()
 	if f.failed != nil {

@@ -122,7 +122,7 @@ func (f *File) complete(ctx context.Context, fetched func(bytes int64)) error {
 		}
 		fetched(int64(n) * pg.BlockSize)
 	}
-	return f.Sync(true)
+	return f.syncAll(true)
 }
 
 // detach records that files whose pages are all local and durable no longer need the page servers, and releases them.

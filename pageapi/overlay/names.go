@@ -59,6 +59,7 @@ func (d *Dir) file(p string) (*File, error) {
 				return nil, &fs.PathError{Op: "open", Path: p, Err: err}
 			}
 		}
+		f.pristine.Store(!f.made)
 		d.files[p] = f
 		return f, nil
 	}

@@ -375,7 +375,7 @@ func (d *Dir) Close() error {
 	d.mu.Unlock()
 	var errs []error
 	for _, f := range files {
-		errs = append(errs, f.Sync(true))
+		errs = append(errs, f.syncAll(true))
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,8 +1,11 @@
 package mountserver
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
+
+	"everpage/wal/disk"
 )
 
 // The shares of a mount's limit, in percent. What lies above evictAbove absorbs the growth until the next checkpoint.
@@ -11,7 +14,8 @@ const (
 	evictAbove      = 55
 	overtakeAbove   = 65 // the base moves beyond the last checkpoint
 	delayWALAbove   = 75
-	delayPagesAbove = 88
+	delayPagesAbove = 85
+	growthPerPass   = 1 // above that, while nothing can be evicted
 	cacheShare      = 20
 	leastCacheShare = 3
 	unreplayedShare = 8 // WAL that a standby has received, but not replayed
@@ -33,7 +37,7 @@ type budget struct {
 	limit    int64
 	pressure chan struct{} // the server waits for a pass
 
-	used        atomic.Int64  // as last measured
+	used        atomic.Int64  // as last measured, without the WAL
 	written     atomic.Int64  // since then
 	active      atomic.Bool   // the server has written since the evictor last looked
 	last        atomic.Int32  // an outcome
@@ -41,17 +45,38 @@ type budget struct {
 	startup     atomic.Uint32 // ID of a standby's startup process
 
 	titleOf func(pid uint32) string
+	wal     walGauge
 }
 
-func newBudget(limit int64) *budget {
-	return &budget{limit: limit, pressure: make(chan struct{}, 1), titleOf: processTitle}
+func newBudget(limit int64, walDir string) *budget {
+	return &budget{limit: limit, pressure: make(chan struct{}, 1), titleOf: processTitle, wal: walGauge{dir: walDir}}
+}
+
+// walGauge follows the size of the WAL, which is written beside the mount.
+type walGauge struct {
+	dir string
+
+	mu    sync.Mutex
+	bytes int64
+	due   time.Time
+}
+
+// size returns a recent measurement, or with fresh a new one.
+func (g *walGauge) size(fresh bool) int64 {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if began := time.Now(); fresh || began.After(g.due) {
+		g.bytes = disk.Used(g.dir)
+		g.due = began.Add(min(pauseAfter(time.Since(began), 2*delayPoll), time.Second))
+	}
+	return g.bytes
 }
 
 func (b *budget) share(percent int64) int64 { return b.limit / 100 * percent }
 
 // measured records a measurement that began when so many bytes were written.
 func (b *budget) measured(used, written int64) {
-	b.used.Store(used)
+	b.used.Store(used - b.wal.size(true))
 	b.written.Add(-written)
 }
 
@@ -59,12 +84,14 @@ func (b *budget) passed(o outcome) { b.last.Store(int32(o)) }
 func (b *budget) lift()            { b.passed(lifted) }
 func (b *budget) outcome() outcome { return outcome(b.last.Load()) }
 
-func (b *budget) above(percent int64) bool { return b.used.Load()+b.written.Load() > b.share(percent) }
+func (b *budget) above(percent int64) bool {
+	return b.used.Load()+b.written.Load()+b.wal.size(false) > b.share(percent)
+}
 
 const (
 	delayPoll = 20 * time.Millisecond
 	// longestPageDelay bounds the delay of one write, because a process that waits for it cannot be killed.
-	longestPageDelay = 2 * time.Second
+	longestPageDelay = 15 * time.Second
 	// checkpointDelay is the delay of each access to pg_wal while only a checkpoint can free space. That needs more WAL.
 	checkpointDelay = 500 * time.Millisecond
 	// longestReplayDelay bounds that of the startup process, which has to finish before a promotion.
@@ -74,10 +101,13 @@ const (
 // Write implements fusefs.Throttle.
 func (b *budget) Write(bytes int, bulk bool) {
 	b.active.Store(true)
-	b.written.Add(int64(bytes))
 	b.delay(nil, func(waited time.Duration) bool {
-		return bulk && waited < longestPageDelay && b.outcome() != exhausted && b.pressed(delayPagesAbove)
+		if !bulk || waited >= longestPageDelay || !b.pressed(delayPagesAbove) {
+			return false
+		}
+		return b.outcome() != exhausted || b.written.Load() > b.share(growthPerPass)
 	})
+	b.written.Add(int64(bytes))
 }
 
 // OpenWAL implements fusefs.Throttle. PostgreSQL has no setting that keeps a standby from receiving WAL faster than it
@@ -88,6 +118,7 @@ func (b *budget) OpenWAL(cancel <-chan struct{}, pid uint32) {
 		return
 	}
 	b.active.Store(true)
+	b.wal.size(b.above(evictAbove))
 	full := func(waited time.Duration) bool {
 		return b.pressed(delayWALAbove) && (b.outcome() != exhausted || waited < checkpointDelay)
 	}

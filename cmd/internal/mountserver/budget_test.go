@@ -1,6 +1,7 @@
 package mountserver
 
 import (
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -49,7 +50,7 @@ func TestWhoWaitsAtTheWAL(t *testing.T) {
 		"the limit no longer holds": {far, 120, lifted, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			b := newBudget(1 << 30)
+			b := newBudget(1<<30, t.TempDir())
 			b.titleOf = func(pid uint32) string { return titles[pid] }
 			b.segmentSize.Store(16 << 20)
 			b.OpenWAL(nil, startup)
@@ -64,4 +65,25 @@ func TestWhoWaitsAtTheWAL(t *testing.T) {
 			}
 		})
 	}
+}
+
+// WAL that arrives during a long pass counts at once, and a pass that freed nothing admits only a little.
+func TestWritesWaitNearTheLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		b := newBudget(1<<20, dir)
+		b.measured(b.share(50), 0)
+		b.passed(exhausted)
+		if err := os.WriteFile(dir+"/segment", make([]byte, b.share(40)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		for _, want := range []time.Duration{0, longestPageDelay} {
+			began := time.Now()
+			b.Write(int(b.share(2)), true)
+			if waited := time.Since(began); waited != want {
+				t.Errorf("waited %s, want %s", waited, want)
+			}
+		}
+	})
 }

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -55,7 +56,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	var limit *budget
 	if o.Origin.Limit > 0 {
-		limit = newBudget(o.Origin.Limit)
+		limit = newBudget(o.Origin.Limit, filepath.Join(o.Overlay, "pg_wal"))
 		o.Remote, o.Throttle = remote{o.Client}, limit
 	}
 	fs, err := fusefs.Mount(ctx, pages, o.Options)

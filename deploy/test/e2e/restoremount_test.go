@@ -200,6 +200,7 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 	if standby.StartAgain(t.Context()) == nil {
 		t.Fatal("a server has started on a directory that is not mounted")
 	}
+	refused(t, s.node, 1, []string{"another supervisor"}, "restore", s.dir, "--remount", "--clones", t.TempDir())
 	s.must(os.Rename(clone.OverlayOf(s.dir), s.dir+".late"))
 	s.must(os.Mkdir(s.dir+"/global", 0o700))
 	s.must(os.WriteFile(s.dir+"/global/pg_control", nil, 0o600))
