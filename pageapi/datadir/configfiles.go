@@ -254,10 +254,10 @@ func (r *confReader) confsIn(dir string) (names []string) {
 
 func (r *confReader) pathExists(p string) bool { return r.exists != nil && r.exists(p) }
 
-// tlsIncomplete tells whether TLS is on and a file that it needs is not there. A server does not start then.
-func (r *confReader) tlsIncomplete() bool {
+// missingTLSFiles lists the files without which the server would not start, if TLS is on.
+func (r *confReader) missingTLSFiles() (missing []string) {
 	if isOff(r.settings["ssl"]) {
-		return false
+		return nil
 	}
 	for name, standard := range map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key", "ssl_ca_file": "", "ssl_crl_file": "",
 		"ssl_dh_params_file": ""} {
@@ -265,13 +265,17 @@ func (r *confReader) tlsIncomplete() bool {
 		if !set {
 			p = standard
 		}
-		if p == "" {
-			continue
+		exists := r.files[path.Clean(p)] != nil
+		if path.IsAbs(p) {
+			exists = r.pathExists(p)
 		}
-		if path.IsAbs(p) && !r.pathExists(p) || !path.IsAbs(p) && r.files[path.Clean(p)] == nil {
-			return true
+		if p != "" && !exists {
+			missing = append(missing, p)
 		}
 	}
-	dir := r.settings["ssl_crl_dir"]
-	return dir != "" && !r.pathExists(dir)
+	if dir := r.settings["ssl_crl_dir"]; dir != "" && !r.pathExists(dir) {
+		missing = append(missing, dir)
+	}
+	slices.Sort(missing)
+	return missing
 }

@@ -201,8 +201,10 @@ func (r *confReader) standbyIsolation() (out []override) {
 
 // tls switches TLS off if the server would not start with it, and notes files that stay in the source's data directory.
 func (r *confReader) tls() []override {
-	if r.tlsIncomplete() {
-		return []override{{"ssl", "off", "a required file is missing: private keys and files outside of the source's data directory are never copied"}}
+	if missing := r.missingTLSFiles(); len(missing) > 0 {
+		why := fmt.Sprintf("a required file is missing (%s): private keys and files outside of the source's data directory are never copied",
+			pg.Text(strings.Join(missing, ", ")))
+		return []override{{"ssl", "off", why}}
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.settings)) {
 		if _, inside := r.belowData(r.settings[name]); inside && strings.HasPrefix(name, "ssl_") && !isOff(r.settings["ssl"]) {
