@@ -146,8 +146,12 @@ container-test: ## build the image, run it, and run a cluster on a Kubernetes of
 	@deploy/test/package/container.sh
 
 .PHONY: patroni
-patroni: ## follow two servers under Patroni through a switchover and a failover; as root, some minutes
+patroni: ## let Patroni mount replicas, and follow it through a switchover, a reboot and a failover; as root, some minutes
 	@deploy/test/package/patroni.sh
+
+.PHONY: reboot-test
+reboot-test: ## replace a lost primary with a mount under systemd, reboot, and kill the mount; as root, some minutes
+	@deploy/test/package/lost-primary.sh
 
 .PHONY: servers
 servers: ## fetch the PostgreSQL and S3 servers and the backup tools that tests run against
@@ -162,7 +166,7 @@ clean-cache: ## delete the servers, tools, earlier releases and recorded WAL tha
 ##@ Benchmarks
 
 .PHONY: bench
-bench: optimized servers ## measure everything into docs/performance.md, about 70 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
+bench: optimized servers ## measure everything into docs/performance.md, about 85 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
 	$(OPTIMIZING_GO) run ./deploy/test/bench -against deploy/test/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-growth

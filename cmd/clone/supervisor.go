@@ -1,21 +1,18 @@
 package clone
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 	"sync"
-	"syscall"
 	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
 
 	"everpage/wal/disk"
 )
@@ -40,18 +37,11 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 	if err := home.make(); err != nil {
 		return err
 	}
-	lock, err := os.OpenFile(filepath.Join(string(home), "supervisor.lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := home.lockSupervisor(ctx, !untilIdle)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		pid, _ := io.ReadAll(lock)
-		return fmt.Errorf("a supervisor is already running in %s as process %s (%w): stop it first; its clones keep running", home, bytes.TrimSpace(pid), err)
-	}
-	if err := errors.Join(lock.Truncate(0), writePID(lock)); err != nil {
-		return err
-	}
 	if err := os.Remove(home.control()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -61,6 +51,11 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 	}
 	if err := os.Chmod(home.control(), 0o600); err != nil {
 		return errors.Join(err, listener.Close())
+	}
+	if !untilIdle { // commands of later units now find this supervisor; its children must not inherit systemd's socket
+		if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
+			log.Warn("could not notify systemd", "error", err)
+		}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	s := &Supervisor{home: home, program: program, log: log, keepers: map[string]*keeper{}}
@@ -93,12 +88,6 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 		return err
 	}
 	return nil
-}
-
-// writePID tells people whom to stop.
-func writePID(f *os.File) error {
-	_, err := fmt.Fprintln(f, os.Getpid())
-	return err
 }
 
 // waitIdle returns when ctx ends, or when there has been no clone for a while.

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -59,6 +60,18 @@ func defaultClones() string {
 		return "everpage-clones"
 	}
 	return filepath.Join(home, ".local", "state", "everpage", "clones")
+}
+
+// supervisorService names the service that supervises this account's directory of clones.
+func supervisorService(clones string) string {
+	account, err := user.Current()
+	switch {
+	case err != nil, clones != defaultClones():
+		return "the supervisor's service"
+	case os.Geteuid() == 0:
+		return "everpage-clones.service (if enabled)"
+	}
+	return "everpage-clones@" + account.Username + ".service (if enabled)"
 }
 
 type homeFunc func() (clone.Home, error)

@@ -142,7 +142,7 @@ func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string,
 	if r.clones != defaultClones() {
 		command += " --clones " + hint.Quote(r.clones)
 	}
-	notes = append(notes, fmt.Sprintf("the data is stored in %s; after a reboot, the supervisor's service mounts it again, and so does: %s --remount", clone.OverlayOf(dir), command))
+	notes = append(notes, fmt.Sprintf("the data is stored in %s; after a reboot, %s mounts it again, and so does: %s --remount", clone.OverlayOf(dir), supervisorService(r.clones), command))
 	if r.disk > 0 {
 		return append(notes, fmt.Sprintf("the standby stays within %s and always depends on the nodes; under Patroni, set its tags nofailover and nosync", values.Size(r.disk))), nil
 	}

@@ -5,6 +5,7 @@
 # RELEASE is the version to publish, such as 0.2.0. Without it the files are named after the commit.
 # PLATFORMS lists what to build for, such as "linux/arm64 darwin/arm64" (default: this machine).
 # EVERPAGE_DIST names another directory than dist.
+# EVERPAGE_BINARY names a program that is already built, for tests. Only an uncompressed Debian package is then made.
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/../.."
@@ -26,7 +27,15 @@ work=$(mktemp -d "$(realpath "$dist")/.build.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
 # This machine's binary reports the version, and generates the manual pages for all platforms.
-build_for "$host" "$work/host" "$release"
+if [ -z "${EVERPAGE_BINARY:-}" ]; then
+	build_for "$host" "$work/host" "$release"
+elif [ -z "$release" ]; then
+	cp "$EVERPAGE_BINARY" "$work/host"
+	export DPKG_DEB_COMPRESSOR_TYPE=none
+else
+	echo "build.sh: a release must be built from source: unset EVERPAGE_BINARY" >&2
+	exit 1
+fi
 version=$("$work/host" version -o json | sed -n 's/^  "version": "\(.*\)",$/\1/p')
 [ -n "$version" ] || { echo "build.sh: could not read the version of the binary" >&2; exit 1; }
 # To Debian 0.2.0~dev... is older than 0.2.0. Builds between releases are sorted by the time of their commit.
@@ -72,7 +81,7 @@ for platform in $platforms; do
 		binary=$dir/everpage
 		build_for "$platform" "$binary" "$release"
 	fi
-	tarball
+	[ -n "${EVERPAGE_BINARY:-}" ] || tarball
 	[ "$os" != linux ] || debian_package
 done
 

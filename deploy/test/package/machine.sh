@@ -51,14 +51,24 @@ boot() {
 	tools
 	base
 	step "start a machine"
-	local began=$SECONDS h
+	local h
 	for h in /sys/fs/cgroup/systemd /sys/fs/cgroup/unified /sys/fs/cgroup; do
 		[ -e "$h/cgroup.procs" ] && mkdir "$h/${work##*/}" 2>/dev/null && groups+=("$h/${work##*/}")
 	done
+	if [ -n "${rebootable:-}" ]; then
+		mkdir "$work"/{changes,scratch,root}
+		mount -t overlay overlay -o "lowerdir=$root,upperdir=$work/changes,workdir=$work/scratch" "$work/root"
+	fi
+	power_on
+}
+
+power_on() {
+	local began=$SECONDS disk=(--volatile=overlay --directory="$root")
+	[ -z "${rebootable:-}" ] || disk=(--directory="$work/root")
 	(
 		for g in "${groups[@]}"; do echo "$BASHPID" >"$g/cgroup.procs"; done
-		exec systemd-nspawn --quiet --boot --register=no --keep-unit --private-network --volatile=overlay --link-journal=no --machine="${work##*.}" \
-			--bind=/dev/fuse --bind-ro="$work:/packages" --directory="$root" >"$work/console" 2>&1 </dev/null
+		exec systemd-nspawn --quiet --boot --register=no --keep-unit --private-network --link-journal=no --machine="${work##*.}" \
+			--bind=/dev/fuse --bind-ro="$work:/packages:norbind" "${disk[@]}" >"$work/console" 2>&1 </dev/null
 	) &
 	container=$!
 	until init=$(pgrep -P "$container") && inside systemctl is-system-running 2>/dev/null | grep -Eq 'running|degraded'; do
@@ -70,6 +80,17 @@ boot() {
 journal() { inside journalctl --no-pager -n 40 -u "everpage*"; }
 halt() { kill "$container"; } # it shuts the machine down
 
+# restart_machine shuts the container down and starts it again. Set rebootable=yes before boot, so that it keeps its files.
+restart_machine() {
+	halt
+	wait "$container"
+	for g in "${groups[@]}"; do
+		find "$g" -depth -type d -exec rmdir {} \;
+		mkdir "$g"
+	done
+	power_on
+}
+
 tidy() {
 	code=$?
 	trap - EXIT
@@ -79,6 +100,7 @@ tidy() {
 		wait "$container" 2>/dev/null || true
 	fi
 	for g in "${groups[@]}"; do find "$g" -depth -type d -exec rmdir {} \; ; done
+	! mountpoint -q "$work/root" || umount "$work/root"
 	rm -rf "$work"
 	exit "$code"
 }
