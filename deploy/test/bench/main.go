@@ -51,13 +51,17 @@ type sizes struct {
 	spreadSources int           // on six nodes
 
 	manyBranches int // that sleep, and wakes of one
+
+	mount mountSizes
 }
 
 var (
 	full = sizes{runs: 5, smallScale: 5, smallWAL: 512 << 20, imageScale: 40, imageWAL: 1 << 30, nodeScale: 140, nodeWAL: 2 << 30, lostScale: 70, readSeconds: 5, cloneScale: 100, cloneRelations: 30_000,
-		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9, jobTransactions: 10_000, share: 1, idleSources: 50, idleFor: 50 * time.Second, spreadSources: 12, manyBranches: 1000}
+		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9, jobTransactions: 10_000, share: 1, idleSources: 50, idleFor: 50 * time.Second, spreadSources: 12, manyBranches: 1000,
+		mount: mountSizes{orders: 2_000_000, largeOrders: 20_000_000, duration: time.Minute}}
 	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, readSeconds: 2, cloneScale: 20, cloneRelations: 3000,
-		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6, jobTransactions: 500, share: 0.1, idleSources: 10, idleFor: 10 * time.Second, spreadSources: 4, manyBranches: 20}
+		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6, jobTransactions: 500, share: 0.1, idleSources: 10, idleFor: 10 * time.Second, spreadSources: 4, manyBranches: 20,
+		mount: mountSizes{orders: 20_000, largeOrders: 200_000, duration: 6 * time.Second}}
 )
 
 // part is a group of measurements that can be run, and is stored, on its own.
@@ -80,6 +84,7 @@ var parts = []part{
 	{name: "rereplicate", title: "Re-replication", run: (*bench).rereplicate},
 	{name: "sources", title: "Many sources", run: (*bench).sources},
 	{name: "clones", title: "Clones", run: (*bench).clones},
+	{name: "mounts", title: "Primaries and replicas on mounts", run: (*bench).mounts},
 	{name: "rows", title: "Changes and undo", run: (*bench).rows},
 	{name: "job", title: "A runaway job", run: (*bench).job},
 	{name: "import", title: "Importing a backup", run: (*bench).importBackup},
@@ -126,7 +131,7 @@ func exit(err error) {
 func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, rows, job, "+
+	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, mounts, rows, job, "+
 		"import, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, import and files (default 1, 0.1 with -quick)")
@@ -140,6 +145,7 @@ func run(ctx context.Context) (err error) {
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
 	page := flag.String("page", "", "Markdown file to generate from the results in -out")
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
+	mount := mountFlags()
 	flag.Parse()
 	switch {
 	case *page != "" && *out == "":
@@ -173,6 +179,7 @@ func run(ctx context.Context) (err error) {
 	if *runs > 0 {
 		b.runs = *runs
 	}
+	b.mount = mount.or(b.mount)
 	b.share = cmp.Or(*share, b.share)
 	if b.self, err = os.Executable(); err != nil {
 		return err
@@ -192,6 +199,7 @@ func run(ctx context.Context) (err error) {
 	if b.everpage, err = b.install(ctx, *binary); err != nil {
 		return err
 	}
+	info.WithoutProfile = builtWithoutProfile(b.everpage)
 
 	err = b.measure(ctx, info, chosen)
 	err = errors.Join(err, b.report.write(os.Stdout))

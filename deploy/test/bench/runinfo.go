@@ -8,6 +8,8 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,6 +33,8 @@ type runInfo struct {
 	LoadStart string    `json:"load_start"` // load averages before the run
 	Runs      int       `json:"runs"`
 	Seed      int64     `json:"seed"`
+
+	WithoutProfile bool `json:"without_profile,omitempty"` // the binary lacks profile-guided optimization
 }
 
 // describeRun describes a run of the given binary, or of this checkout if binary is empty.
@@ -78,7 +82,15 @@ func (r runInfo) revision() string {
 	if r.Modified {
 		commit += " (modified)"
 	}
+	if r.WithoutProfile {
+		commit += ", built without the profile"
+	}
 	return commit
+}
+
+func builtWithoutProfile(binary string) bool {
+	info, err := buildinfo.ReadFile(binary)
+	return err == nil && !slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool { return s.Key == "-pgo" })
 }
 
 // git returns the output of a git command, or "" outside a repository.
