@@ -31,7 +31,7 @@ var guides = []string{
 }
 
 // separateGuides are sequences of pages that run on machines of their own, after the first steps of getting-started.
-var separateGuides = [][]string{{"sources"}, {"branches", "masking", "developers"}}
+var separateGuides = [][]string{{"sources"}, {"branches", "masking", "developers"}, {"replicas", "lost-primary"}}
 
 // otherPages are the remaining pages of docs/, with what tests their commands instead.
 var otherPages = map[string]string{
@@ -72,6 +72,7 @@ func (e examples) replace(text string) string {
 		"10 minutes ago", e.time,
 		"10min_ago", strings.ReplaceAll(e.time, " ", "_"),
 		"yesterday 14:00", e.time,
+		"/usr/share/doc/everpage/deploy/systemd", "/usr/local/bin/units",
 		"https://s3.example", "http://s3.example",
 	}
 	for example, value := range e.shown {
@@ -95,6 +96,12 @@ var situations = map[string][]command{
 	"docs/branches.md#start-the-sql-endpoint": { // as docs/cluster.md does
 		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
 	},
+	"docs/replicas.md#create-a-replica": {
+		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
+	},
+	"docs/lost-primary.md#1-fence-the-old-primary": { // so the new primary commits only if the node follows it
+		{prompt: "db$", text: `psql -c "ALTER SYSTEM SET synchronous_standby_names = node1"; pg_ctlcluster 15 main restart; psql -c 'CREATE TABLE last ()'`},
+	},
 	"docs/branches.md#create-and-use-a-branch": {
 		{prompt: "node1#", text: "timeout 60 sh -c 'until pg_isready -q -h 10.0.0.5 -p 5433; do sleep 0.1; done'"},
 	},
@@ -109,7 +116,7 @@ var situations = map[string][]command{
 
 var (
 	// report matches commands that change nothing, and whose output may take a while to reach the shown state.
-	report = regexp.MustCompile(`^(everpage (status|info|doctor|\w+ list)\b|curl |psql .*-c ['"]SELECT (count|pg_is|\w+,))`)
+	report = regexp.MustCompile(`^(everpage (status|info|doctor|\w+ list|restore \S+ --remount)\b|curl |psql .*-c ['"]SELECT (count|pg_is|\w+,))`)
 	// inBackground matches the end of a command that keeps running, and ready what such a command prints first.
 	inBackground = regexp.MustCompile(` &( +#.*)?$`)
 	ready        = regexp.MustCompile(`node is up|can ask the past|http://127`)
@@ -313,7 +320,7 @@ func TestGuides_Slow(t *testing.T) {
 	for _, names := range separateGuides {
 		t.Run(names[0], func(t *testing.T) {
 			t.Parallel()
-			r := newReader(t, bin, "db", "node1")
+			r := newReader(t, bin, "db", "db2", "node1")
 			r.preparePrimary()
 			r.must("node1#", "systemctl start everpage")
 			r.must("node1#", "everpage attach 'postgresql://replicator:secret@db.example/postgres' --wait")

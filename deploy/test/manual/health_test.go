@@ -25,6 +25,8 @@ var trueFaults = map[string][]string{
 	"security":        {nodeDown},
 	"restores":        {notStreaming},
 	"failover":        {notStreaming, "no longer needed"},
+	"replicas":        {notStreaming},
+	"lost-primary":    {notStreaming, "no longer needed"},
 	"upgrading":       {nodeDown, notStreaming, "no longer needed"},
 	"troubleshooting": {nodeDown, notStreaming, "no longer needed", newBackup},
 }
