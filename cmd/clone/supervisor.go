@@ -12,8 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/coreos/go-systemd/v22/daemon"
-
 	"everpage/wal/disk"
 )
 
@@ -31,9 +29,10 @@ type Supervisor struct {
 // idle is how long a supervisor stays that has no clones.
 const idle = time.Minute
 
-// Supervise runs the supervisor of a home until ctx ends, or with untilIdle until there has been no clone for a while. program is this binary, which mounts. The clones go on
-// without a supervisor, and the next one finds them.
-func Supervise(ctx context.Context, home Home, program string, untilIdle bool, log *slog.Logger) error {
+// Supervise runs the supervisor of a home until ctx ends, or with untilIdle until there has been no clone for a while.
+// program is this binary, which mounts. ready is called once clients can connect. The clones go on without a supervisor,
+// and the next one finds them.
+func Supervise(ctx context.Context, home Home, program string, untilIdle bool, ready func(), log *slog.Logger) error {
 	if err := home.make(); err != nil {
 		return err
 	}
@@ -52,11 +51,7 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 	if err := os.Chmod(home.control(), 0o600); err != nil {
 		return errors.Join(err, listener.Close())
 	}
-	if !untilIdle { // commands of later units now find this supervisor; its children must not inherit systemd's socket
-		if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
-			log.Warn("could not notify systemd", "error", err)
-		}
-	}
+	ready()
 	ctx, cancel := context.WithCancel(ctx)
 	s := &Supervisor{home: home, program: program, log: log, keepers: map[string]*keeper{}}
 	defer s.running.Wait()

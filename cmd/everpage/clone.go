@@ -477,7 +477,12 @@ be upgraded at any time.`,
 			if err != nil {
 				return err
 			}
-			return clone.Supervise(cmd.Context(), h, program, untilIdle, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+			ready := func() {
+				if !untilIdle { // one that a command has started does not speak for that command's unit
+					notifyReady()
+				}
+			}
+			return clone.Supervise(cmd.Context(), h, program, untilIdle, ready, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 		},
 	}
 	c.Flags().BoolVar(&untilIdle, "until-idle", false, "exit after one minute without clones, as when started on demand")

@@ -45,3 +45,8 @@ func tellSystemd(ctx context.Context, n node.Running) error {
 }
 
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
+
+// notifyReady tells systemd, if it started this process, that later units can start. Children do not inherit its socket.
+func notifyReady() {
+	_, _ = daemon.SdNotify(true, daemon.SdNotifyReady) // if it gets lost, systemd reports a timeout
+}
