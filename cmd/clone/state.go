@@ -19,7 +19,8 @@ type State struct {
 	URI         string `json:"uri,omitempty"`
 	Bytes       int64  `json:"bytes"` // of its data on disk
 	Connections int    `json:"connections"`
-	Complete    bool   `json:"complete"` // all pages are in its directory
+	Complete    bool   `json:"complete"`             // all pages are in its directory
+	Unreadable  bool   `json:"unreadable,omitempty"` // the last poll of the cluster did not find its pages
 	// Fetched are the bytes of pages that are looked after while all are fetched, of Total.
 	Fetched int64 `json:"fetched,omitempty"`
 	Total   int64 `json:"total,omitempty"`
@@ -85,6 +86,7 @@ func (k *keeper) tell(measure bool) State {
 
 // addSourceProblem reports the errors of the last poll of the cluster and of the last renewal, or a lease that ends.
 func (s *State) addSourceProblem(pages, lease error) {
+	s.Unreadable = pages != nil && !s.Complete
 	switch {
 	case s.Complete:
 	case isLost(pages):

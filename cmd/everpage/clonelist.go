@@ -82,10 +82,10 @@ func checkCloneSource(g *globals, home homeFunc, name string) error {
 
 // redirectClone points a clone at the nodes of --server, if that flag names any. The environment and the configuration
 // file set the flag for all commands, so a cluster without the clone's history causes a warning only.
-func redirectClone(cmd *cobra.Command, g *globals, home homeFunc, name string) {
+func redirectClone(cmd *cobra.Command, g *globals, home homeFunc, name string) (redirected bool) {
 	h, err := home()
 	if err != nil || !cmd.Flags().Changed("server") {
-		return
+		return false
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), g.timeout)
 	defer cancel()
@@ -93,6 +93,7 @@ func redirectClone(cmd *cobra.Command, g *globals, home homeFunc, name string) {
 	if _, missing := errors.AsType[*clone.NotFoundError](err); err != nil && !missing {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: could not switch clone %s to %s, so it keeps its servers: %v\n", name, g.server, err)
 	}
+	return err == nil
 }
 
 func printClones(w io.Writer, list []clone.State) error {

@@ -49,11 +49,11 @@ specifies, and from Everpage. If the WAL since that checkpoint has been removed,
 run CHECKPOINT on the primary first.
 
 With --mount the command returns as soon as a server can start, whatever the size of the database.
-DIR is a FUSE mount whose data is stored in DIR.everpage. Pages arrive in the background, first those
-that the server is missing. Until all have arrived, reads wait while no node is reachable;
+DIR is a FUSE mount whose data is stored in DIR.everpage. Pages arrive in the background, first
+those that the server is missing. Until all have arrived, reads wait while no node is reachable;
 "everpage status" shows the progress. Afterwards, while the server is stopped, --unmount leaves an
-ordinary directory without copying. After a reboot, "everpage clone supervise" or --remount makes DIR
-available again, and no server can start on it before that.
+ordinary directory without copying. After a reboot, "everpage clone supervise" or --remount makes
+DIR available again, and no server can start on it before that.
 
 With --disk a mounted standby does not fetch all pages, but stays within that size until it is
 promoted. The size must exceed four times the primary's max_wal_size.

@@ -20,6 +20,7 @@ import (
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
+	"everpage/wal/retry"
 )
 
 // mountFlags are the flags of restore that concern a mounted directory.
@@ -202,8 +203,7 @@ func (r *restore) manage(cmd *cobra.Command) error {
 			state, err = s.Unmount(cmd.Context(), name, r.force)
 			return err
 		}
-		redirectClone(cmd, r.g, r.home, name)
-		state, err = s.Start(cmd.Context(), name)
+		state, err = r.mountAgain(cmd, s, name)
 		return err
 	})
 	_, ended := errors.AsType[*clone.NotFoundError](err) // the supervisor has just moved it into place
@@ -230,6 +230,19 @@ func (r *restore) manage(cmd *cobra.Command) error {
 		v.State, v.Fetched, v.Total, v.Problem = directoryDependent, state.Fetched, state.Total, state.Problem
 	}
 	return r.g.print(cmd.OutOrStdout(), v, v.print)
+}
+
+// mountAgain makes a restore available. If --server has its pages, it waits for the supervisor to notice that too.
+func (r *restore) mountAgain(cmd *cobra.Command, s *clone.Client, name string) (clone.State, error) {
+	redirected := redirectClone(cmd, r.g, r.home, name)
+	noticing, cancel := context.WithTimeout(cmd.Context(), 10*time.Second)
+	defer cancel()
+	for {
+		state, err := s.Start(cmd.Context(), name)
+		if err != nil || !redirected || !state.Unreadable || retry.Sleep(noticing, 200*time.Millisecond) != nil {
+			return state, err
+		}
+	}
 }
 
 // leftovers lists the directories of an abandoned restore. Without its overlay, those of tablespaces may still be in use.
