@@ -72,7 +72,11 @@ func (g *walGauge) size(fresh bool) int64 {
 	return g.bytes
 }
 
-func (b *budget) share(percent int64) int64 { return b.limit / 100 * percent }
+// share returns a part of the limit, after setting two WAL segments aside. They appear at once and cannot be delayed: the
+// one that was admitted last, and the one that a checkpoint preallocates.
+func (b *budget) share(percent int64) int64 {
+	return (b.limit - min(2*b.segmentSize.Load(), b.limit/4)) / 100 * percent
+}
 
 // measured records a measurement that began when so many bytes were written.
 func (b *budget) measured(used, written int64) {

@@ -41,6 +41,7 @@ type evictor struct {
 func (e *evictor) run(ctx context.Context) {
 	defer e.reporter.setProblem(nil)
 	e.dir.LimitCache(e.budget.share(cacheShare))
+	_, _ = e.measure() // the first pass may take long, and reports the error
 	for ctx.Err() == nil {
 		outcome, err := e.pass(ctx)
 		e.budget.passed(outcome)
