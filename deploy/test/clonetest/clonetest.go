@@ -44,7 +44,7 @@ type run struct {
 	Options
 	random *rand.Rand
 	node   *nodetest.Node
-	disk   *disk
+	disk   *Disk
 	clones *nodetest.Clones
 	uri    string
 	facts  string // digest of what nobody changes
@@ -88,11 +88,11 @@ func Run(ctx context.Context, o Options) (res *Result, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, os.Remove(home)) }()
-	if r.disk, err = newDisk(ctx, o.Dir, home); err != nil {
+	if r.disk, err = NewDisk(ctx, o.Dir, home, diskBytes); err != nil {
 		return nil, err
 	}
 	defer func() {
-		err = errors.Join(err, r.disk.killAll(), r.disk.unmount(context.WithoutCancel(ctx)), os.Remove(r.disk.image)) // after a failure processes may be left
+		err = errors.Join(err, r.disk.killAll(), r.disk.Unmount(context.WithoutCancel(ctx)), os.Remove(r.disk.image)) // after a failure processes may be left
 	}()
 	if r.clones, err = nodetest.StartClonesIn(home, r.node); err != nil {
 		return nil, err
@@ -252,7 +252,7 @@ func (r *run) losePower(ctx context.Context) error {
 		return err
 	}
 	acknowledged := r.ledger.Len()
-	if err := r.disk.cut(); err != nil {
+	if err := r.disk.Cut(); err != nil {
 		return err
 	}
 	stop()
@@ -264,7 +264,7 @@ func (r *run) losePower(ctx context.Context) error {
 	if err := r.discardCommitsAfter(ctx, acknowledged); err != nil {
 		return err
 	}
-	if err := errors.Join(r.disk.unmount(ctx), r.disk.mount(ctx)); err != nil {
+	if err := errors.Join(r.disk.Unmount(ctx), r.disk.Mount(ctx)); err != nil {
 		return err
 	}
 	if b, err := os.ReadFile(unsynced); err == nil && len(b) > 0 {

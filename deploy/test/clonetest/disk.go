@@ -14,31 +14,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// disk is an ext4 file system of its own, in a file. It can lose its power: whatever was not synced by then, and not written by chance, is gone. Making one takes root.
-type disk struct {
+// Disk is an ext4 file system of its own, in a file. It can lose its power: whatever was not synced by then, and not written by chance, is gone. Making one takes root.
+type Disk struct {
 	image, dir string
 }
 
 const diskBytes = 2 << 30 // the file is sparse
 
-// newDisk makes a disk and mounts it at dir. The image lies in a directory on another file system.
-func newDisk(ctx context.Context, images, dir string) (*disk, error) {
-	d := &disk{image: filepath.Join(images, "clones.ext4"), dir: dir}
+// NewDisk makes a disk and mounts it at dir. The image lies in a directory on another file system.
+func NewDisk(ctx context.Context, images, dir string, bytes int64) (*Disk, error) {
+	d := &Disk{image: filepath.Join(images, "clones.ext4"), dir: dir}
 	f, err := os.Create(d.image)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(f.Truncate(diskBytes), f.Close()); err != nil {
+	if err := errors.Join(f.Truncate(bytes), f.Close()); err != nil {
 		return nil, err
 	}
 	if err := command(ctx, "mkfs.ext4", "-q", d.image); err != nil {
 		return nil, err
 	}
-	return d, d.mount(ctx)
+	return d, d.Mount(ctx)
 }
 
-// mount makes the disk's files visible. ext4 writes its journal every five seconds by itself; here only a sync does.
-func (d *disk) mount(ctx context.Context) error {
+// Mount makes the disk's files visible. ext4 writes its journal every five seconds by itself; here only a sync does.
+func (d *Disk) Mount(ctx context.Context) error {
 	if err := command(ctx, "mount", "-o", "loop,commit=600", d.image, d.dir); err != nil {
 		return err
 	}
@@ -51,8 +51,8 @@ const (
 	noLogFlush   = 2
 )
 
-// cut takes the power away. From now on every write fails.
-func (d *disk) cut() error {
+// Cut takes the power away. From now on every write fails.
+func (d *Disk) Cut() error {
 	f, err := os.Open(d.dir)
 	if err != nil {
 		return err
@@ -60,8 +60,8 @@ func (d *disk) cut() error {
 	return errors.Join(unix.IoctlSetPointerInt(int(f.Fd()), ext4Shutdown, noLogFlush), f.Close())
 }
 
-// unmount takes the disk away with all that is mounted on it. No process may use it any more.
-func (d *disk) unmount(ctx context.Context) error {
+// Unmount takes the disk away with all that is mounted on it. No process may use it any more.
+func (d *Disk) Unmount(ctx context.Context) error {
 	mounts, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func command(ctx context.Context, name string, args ...string) error {
 }
 
 // killAll kills every process whose command line names the disk, with all that they started, until there is none: they start others meanwhile.
-func (d *disk) killAll() error {
+func (d *Disk) killAll() error {
 	return eventually("killed processes are gone", func() error {
 		pids, err := d.users()
 		if err != nil || len(pids) == 0 {
@@ -107,7 +107,7 @@ func (d *disk) killAll() error {
 }
 
 // users are the processes that killAll kills.
-func (d *disk) users() (pids []int, err error) {
+func (d *Disk) users() (pids []int, err error) {
 	parents, err := parentsOf()
 	if err != nil {
 		return nil, err

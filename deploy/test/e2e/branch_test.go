@@ -27,16 +27,24 @@ type sqlEndpoint struct {
 	args []string
 	log  string
 
+	binary  string
 	wrapper []string  // a command that runs the binary
 	cmd     *exec.Cmd // nil while it is stopped
 }
 
 func newEndpoint(t *testing.T, n *nodetest.Node, args ...string) *sqlEndpoint {
 	t.Helper()
-	d := &sqlEndpoint{t: t, home: newCloneHome(t, n), port: freePort(t), log: filepath.Join(t.TempDir(), "endpoint.log")}
+	return newEndpointIn(t, n, newCloneHome(t, n), everpage, args...)
+}
+
+// newEndpointIn is newEndpoint with given clones and a given binary.
+func newEndpointIn(t *testing.T, n *nodetest.Node, home cloneHome, binary string, args ...string) *sqlEndpoint {
+	t.Helper()
+	d := &sqlEndpoint{t: t, home: home, binary: binary, port: freePort(t), log: filepath.Join(t.TempDir(), "endpoint.log")}
 	d.args = append([]string{"sql", "--listen", d.address(), "--clones", d.home.Dir, "--server", n.Address()}, args...)
 	t.Cleanup(func() {
-		if d.stop(syscall.SIGTERM); t.Failed() {
+		d.stop(syscall.SIGTERM)
+		if t.Failed() {
 			b, _ := os.ReadFile(d.log)
 			t.Logf("the endpoint at %s:\n%s", d.address(), b[max(0, len(b)-8000):])
 		}
@@ -55,7 +63,7 @@ func (d *sqlEndpoint) start() {
 	}
 	defer log.Close()
 	before, _ := os.ReadFile(d.log)
-	line := slices.Concat(d.wrapper, []string{everpage}, d.args)
+	line := slices.Concat(d.wrapper, []string{d.binary}, d.args)
 	d.cmd = exec.Command(line[0], line[1:]...)
 	d.cmd.Stderr = log
 	if err := d.cmd.Start(); err != nil {

@@ -41,6 +41,7 @@ var (
 	copyCode   = []string{"pageapi", "cmd/clone"}
 	rowCode    = []string{"cmd/internal/rows", "pageapi/mvcc", "pageapi/pgcatalog", "wal/heap"}
 	branchCode = []string{"cmd/internal/endpoint", "cmd/internal/branchquorum", "cmd/node/internal/named", "cmd/node/internal/branchrpc"}
+	mountCode  = []string{"cmd/clone", "cmd/internal/mountserver", "pageapi/overlay", "pageapi/fusefs"}
 	importCode = []string{"cmd/internal/replay", "cmd/internal/restorecmd", "cmd/everpage/internal/backupimport", "cmd/everpage/internal/pgbackrest"}
 )
 
@@ -244,6 +245,20 @@ var shares = []share{
 			"TestDutiesFailInTurn",
 		},
 		slice: []string{"-primary-steps=25"},
+	},
+	{
+		name: "lost-primary", suite: "mounts", minutes: 4, covers: mountCode,
+		tests: []string{"TestLostPrimaryIsMounted", "TestLostPrimaryAndNodesAreMounted", "TestMountedPrimaryUnderFaults"},
+		slice: []string{"-mount-fault-rounds=1"},
+	},
+	{
+		name: "disk-limits", suite: "mounts", minutes: 4, covers: mountCode,
+		tests: []string{"TestSmallReplica", "TestBranchStaysWithinItsDisk"},
+		slice: []string{"-replica-mb=512"},
+	},
+	{
+		name: "eviction", suite: "mounts", minutes: 3, covers: mountCode,
+		tests: []string{"TestEvictionKeepsAnswers/$major", "TestEvictionNeedsDifferences"},
 	},
 	{
 		name: "import-faults", suite: "imports", minutes: 2, covers: importCode,
