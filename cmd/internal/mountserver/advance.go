@@ -60,14 +60,15 @@ func (e *evictor) advance(ctx context.Context, goalOf func(pg.ControlFile) goal)
 	if err != nil {
 		return err
 	}
-	if err := e.reporter.retain(ctx, to); err != nil {
-		return err
-	}
-	move, err := e.describeMove(ctx, from, to, fingerprint)
+	move, fingerprint, err := e.affordableMove(ctx, from, to, fingerprint)
 	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
 		return fmt.Errorf("%w; create it again", err)
 	}
 	if err != nil {
+		return err
+	}
+	to = positionOf(move.To)
+	if err := e.reporter.retain(ctx, to); err != nil {
 		return err
 	}
 	if err := e.dir.Advance(ctx, move); err != nil {
@@ -109,6 +110,31 @@ func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want go
 	}
 	fp, err = e.Client.Fingerprint(ctx, to)
 	return to, fp, err
+}
+
+// maxHalvings bounds how often a move is shortened, so that the base always advances.
+const maxHalvings = 5
+
+// affordableMove describes a move toward a position, and returns the fingerprint of its end. A move fetches the changed
+// pages that have not been written yet, and many wait in the kernel while writes are delayed. So it is halved until
+// those fit.
+func (e *evictor) affordableMove(ctx context.Context, from, to pageapi.Position, fp pageapi.Fingerprint) (overlay.Move, pageapi.Fingerprint, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	for halvings := 0; ; halvings++ {
+		move, err := e.describeMove(ctx, from, to, fp)
+		if err != nil || halvings == maxHalvings {
+			return move, fp, err
+		}
+		cost, err := e.dir.MoveCost(move)
+		if err != nil || cost <= e.budget.share(moveShare) {
+			return move, fp, err
+		}
+		to.LSN -= (to.LSN - from.LSN) / 2
+		if fp, err = e.Client.Fingerprint(ctx, to); err != nil {
+			return move, fp, err
+		}
+	}
 }
 
 // describeMove asks the nodes what changed between two positions.

@@ -16,6 +16,7 @@ const (
 	delayWALAbove   = 75
 	delayPagesAbove = 85
 	growthPerPass   = 1 // above that, while nothing can be evicted
+	moveShare       = 5 // pages that one move of the base fetches
 	cacheShare      = 20
 	leastCacheShare = 3
 	unreplayedShare = 8 // WAL that a standby has received, but not replayed
