@@ -30,14 +30,23 @@ type FS struct {
 	dir    *overlay.Dir
 	served sync.WaitGroup // the servers of all mount points, and the functions of Go
 
-	wanted  context.Context // ends when the data directory should be unmounted
-	unmount context.CancelFunc
-	mounted context.Context // ends when it has been, and its last file is closed
-	ended   context.CancelFunc
+	wanted  *period // ends when the data directory should be unmounted
+	mounted *period // ends when it has been, and its last file is closed
 
 	starting sync.Mutex // keeps Go from adding to served during Wait
 	closing  sync.Once
 	err      error // of closing the overlay
+}
+
+// period is a context with the function that ends it.
+type period struct {
+	context.Context
+	end context.CancelFunc
+}
+
+func newPeriod(parent context.Context) *period {
+	ctx, end := context.WithCancel(parent)
+	return &period{ctx, end}
 }
 
 const (
@@ -66,12 +75,10 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	if err := awaitFinished(ctx, d, o.Await); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	f := &FS{dir: d}
-	f.wanted, f.unmount = context.WithCancel(ctx)
-	f.mounted, f.ended = context.WithCancel(context.WithoutCancel(ctx))
+	f := &FS{dir: d, wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx))}
 	if err := f.serveAll(filepath.Join(dir, walDir), o); err != nil {
-		f.unmount()
-		f.ended()
+		f.wanted.end()
+		f.mounted.end()
 		return nil, errors.Join(err, f.Wait())
 	}
 	context.AfterFunc(f.mounted, func() { _ = f.Wait() }) // it closes the overlay, and keeps the error
@@ -124,10 +131,10 @@ func (f *FS) serve(t *tree, point string, o Options) error {
 		close(t.space.over)
 		stopUnmounting()
 		if !isTablespace {
-			f.ended()
+			f.mounted.end()
 		}
 		if !isTablespace || f.dir.HasTablespace(t.tablespace) {
-			f.unmount()
+			f.wanted.end()
 		}
 	})
 	f.served.Go(t.warn)

@@ -157,6 +157,16 @@ func (f *File) evict(ctx context.Context, s segment, blocks []pg.BlockNumber) (i
 	return len(evicted), f.deallocate(evicted)
 }
 
+// victims is a set of a file's blocks.
+type victims [pg.SegmentBlocks]bool
+
+// spare removes a range from the set, which may be nil.
+func (v *victims) spare(first, end pg.BlockNumber) {
+	if v != nil {
+		clear(v[min(first, pg.SegmentBlocks):min(end, pg.SegmentBlocks)])
+	}
+}
+
 // chooseVictims starts to watch local pages for writes, and makes the page map cover them. It returns a copy of the map.
 //
 // It waits for the fetches that are under way. One of them may have seen such a page while it was last remote, and would
@@ -176,7 +186,7 @@ func (f *File) chooseVictims(s segment, blocks []pg.BlockNumber) (*pageMap, erro
 	}
 	f.pages.coverFile()
 	f.dirty = true
-	f.victims = map[pg.BlockNumber]bool{}
+	f.victims = new(victims)
 	for _, block := range blocks {
 		if int64(block+1)*pg.BlockSize <= f.pages.size {
 			f.victims[block] = true

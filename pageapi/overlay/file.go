@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -35,8 +34,8 @@ type File struct {
 	pages *pageMap // nil: all is local
 	dirty bool     // pages are not as in durable
 
-	goneAt  pg.LSN                  // the base when it lost its name; Advance does not preserve its pages
-	victims map[pg.BlockNumber]bool // pages that are being evicted, and have not been written meanwhile
+	goneAt  pg.LSN   // the base when it lost its name; Advance does not preserve its pages
+	victims *victims // pages that are being evicted, and have not been written meanwhile
 	recent  recentUse
 
 	pristine atomic.Bool // it has the origin's contents, which no crash can lose
@@ -335,9 +334,7 @@ func (f *File) wrote(offset, n int64) {
 	if m == nil {
 		return
 	}
-	for b := blockAt(offset); b < pagesOf(offset+n); b++ {
-		delete(f.victims, b)
-	}
+	f.victims.spare(blockAt(offset), pagesOf(offset+n))
 	m.size = max(m.size, offset+n)
 	for b := pagesOf(offset); int64(b+1)*pg.BlockSize <= offset+n && b < m.limit; b++ {
 		m.state[b] = pageLocal
@@ -463,7 +460,7 @@ func (f *File) Truncate(size int64) error {
 			return err
 		}
 		f.pages.truncate(size)
-		maps.DeleteFunc(f.victims, func(b pg.BlockNumber, _ bool) bool { return b >= blockAt(size) })
+		f.victims.spare(blockAt(size), pg.SegmentBlocks)
 		f.dirty = true
 		return nil
 	})
