@@ -119,23 +119,20 @@ func TestClone(t *testing.T) {
 
 	comesBack := func(what string, pid int) {
 		t.Helper()
+		_, before := h.processes(t, "a")
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the clone after its "+what+" was killed", func() (bool, string) {
+			_, server := h.processes(t, "a") // first, since the old server may answer once more
 			got, err := pgtest.Query(t.Context(), c.URI, "select count(*) from orders where what = 'changed'")
-			_, server := h.processes(t, "a")
-			return got == "10" && server != pid, fmt.Sprintf("%q, error: %v", got, err)
+			return got == "10" && server != before, fmt.Sprintf("%q, error: %v", got, err)
 		})
 	}
 	_, server := h.processes(t, "a")
 	comesBack("server", server)
-	mount, before := h.processes(t, "a")
+	mount, _ := h.processes(t, "a")
 	comesBack("mount", mount)
-	eventually(t, "another server after the mount", func() (bool, string) {
-		_, server := h.processes(t, "a")
-		return server != before, fmt.Sprint(server)
-	})
 
 	_, server = h.processes(t, "a")
 	if err := errors.Join(h.KillSupervisor(), h.Supervise()); err != nil {
