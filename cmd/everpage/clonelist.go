@@ -110,7 +110,7 @@ func printClones(w io.Writer, list []clone.State) error {
 		if c.State == clone.Lost {
 			kept = "lost"
 		} else if !c.Complete && c.MountID != "" {
-			kept = "it is deleted"
+			kept = "no expiry"
 		} else if !c.Complete {
 			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04") + " (" + leaseKeeps(c.Lease.Moment) + ")"
 		}

@@ -53,7 +53,8 @@ func (d *Dir) Evict(ctx context.Context, sizes Sizes, bytes int64) (freed int64,
 		return cmp.Or(cmp.Compare(used[b], used[a]), compareSegments(a, b))
 	})
 	sweep := sweep{wanted: bytes}
-	for _, sweep.spareRecent = range []bool{true, false} {
+	for round := range 2 {
+		sweep.spareRecent = round == 0
 		for _, s := range largestFirst {
 			err := d.withFile(s, func(f *File) error { return sweep.visit(ctx, f, s, sizes.of(s)) })
 			if err != nil || sweep.freed >= bytes {

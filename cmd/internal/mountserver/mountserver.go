@@ -23,7 +23,6 @@ import (
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
-	"everpage/wal/retry"
 )
 
 // Options configures [Run].
@@ -39,6 +38,7 @@ type Options struct {
 type server struct {
 	Options
 	dir      *overlay.Dir
+	nodes    *remote
 	reporter *reporter // nil unless the mount is registered
 }
 
@@ -46,24 +46,25 @@ type server struct {
 func Run(ctx context.Context, o Options) error {
 	var pages datadir.BlockReader
 	reader := o.Client.Reader(pageapi.Position{Branch: o.Origin.Branch, LSN: o.Origin.LSN})
+	nodes := &remote{client: o.Client, origin: reader}
 	switch {
 	case o.Origin.HintBits:
 		pages = datadir.NewHinter(reader)
 	case o.Origin.Registration != nil:
-		pages = patientReader{reader}
+		pages = nodes
 	default:
 		pages = reader
 	}
 	var limit *budget
 	if o.Origin.Limit > 0 {
 		limit = newBudget(o.Origin.Limit, filepath.Join(o.Overlay, "pg_wal"))
-		o.Remote, o.Throttle = remote{o.Client}, limit
+		o.Remote, o.Throttle = nodes, limit
 	}
 	fs, err := fusefs.Mount(ctx, pages, o.Options)
 	if err != nil {
 		return err
 	}
-	s := &server{Options: o, dir: fs.Dir()}
+	s := &server{Options: o, dir: fs.Dir(), nodes: nodes}
 	fmt.Fprintln(o.Output, "ready")
 	fs.Go(func(ctx context.Context) {
 		if o.Origin.Registration != nil {
@@ -180,39 +181,4 @@ func (s *server) role() pageapi.MountRole {
 		return pageapi.MountStandby
 	}
 	return pageapi.MountPrimary
-}
-
-// remote implements overlay.Remote.
-type remote struct{ client *pageapi.Client }
-
-func (r remote) ReadPages(ctx context.Context, at overlay.Base, fork pg.RelFork, blocks []pg.BlockNumber, dst []byte, accept func([]byte) bool) error {
-	return patiently(ctx, func() error {
-		return r.client.Reader(positionOf(at)).ReadPages(ctx, fork, blocks, dst, accept)
-	})
-}
-
-func positionOf(base overlay.Base) pageapi.Position {
-	return pageapi.Position{Branch: base.Branch, LSN: base.LSN}
-}
-
-type patientReader struct{ reader *pageapi.Reader }
-
-func (r patientReader) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
-	return patiently(ctx, func() error { return r.reader.ReadBlocks(ctx, fork, first, at, dst) })
-}
-
-// A Reader waits for as long as no node responds. Nodes that are starting or being recovered may also refuse a read that
-// they will serve soon, and an I/O error shuts a standby down. So a refusal counts only once it has lasted.
-const (
-	refusalAttempts = 60
-	refusalPause    = 500 * time.Millisecond
-)
-
-func patiently(ctx context.Context, read func() error) error {
-	for attempt := 1; ; attempt++ {
-		err := read()
-		if err == nil || attempt == refusalAttempts || retry.Sleep(ctx, refusalPause) != nil {
-			return err
-		}
-	}
 }

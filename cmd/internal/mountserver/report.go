@@ -1,6 +1,7 @@
 package mountserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -125,8 +126,8 @@ func (r *reporter) describe() pageapi.Mount {
 	if !base.Final {
 		m.UsedBytes, m.LimitBytes = r.used, s.Origin.Limit
 	}
-	if r.problem != nil {
-		m.Problem = r.problem.Error()
+	if problem := cmp.Or(s.nodes.problem(), r.problem); problem != nil {
+		m.Problem = problem.Error()
 	}
 	return m
 }

@@ -164,12 +164,16 @@ func (n *Services) MountStatus(s *fsm.State, l fsm.Lease) *pb.MountStatus {
 		return nil
 	}
 	m := l.Mount
+	history := fsm.HistoryOfMount(s, l)
+	if m.LimitBytes == 0 && history != fsm.HistoryHeld { // it never moves, and held the history only for its start
+		history = fsm.HistoryUnneeded
+	}
 	st := &pb.MountStatus{
 		Report: &pb.MountReport{
 			Role: m.Role, NextBranch: m.Next.Branch, NextLsn: uint64(m.Next.LSN), Problem: m.Problem,
 			RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, UsedBytes: m.UsedBytes, LimitBytes: m.LimitBytes,
 		},
-		History:       string(fsm.HistoryOfMount(s, l)),
+		History:       string(history),
 		SilentSeconds: max(0, time.Since(time.UnixMicro(m.ReportedUS)).Seconds()),
 	}
 	if n.objects != nil && l.Protected() && m.Backup != command.MountStored {

@@ -1,0 +1,95 @@
+package overlay
+
+import "fmt"
+
+// Sync makes all writes durable: first the pages, then the map that marks them as local. After a failure to persist
+// pages, every Sync fails until the overlay is reopened, which restores the state of the last successful one.
+func (f *File) Sync(dataOnly bool) error {
+	if f.pristine.Load() { // a server in recovery syncs every file at its start, and need not wait for hydration
+		return nil
+	}
+	return f.syncAll(dataOnly)
+}
+
+// syncAll is Sync for fetched pages as well.
+func (f *File) syncAll(dataOnly bool) error {
+	f.syncing.Lock()
+	defer f.syncing.Unlock()
+	if f.failed != nil {
+		return f.failed
+	}
+	return f.with(func() error { return f.sync(dataOnly) })
+}
+
+// syncMap is Sync if the page map has changed. The file is in use.
+func (f *File) syncMap() error {
+	f.syncing.Lock()
+	defer f.syncing.Unlock()
+	f.mu.RLock()
+	dirty := f.dirty
+	f.mu.RUnlock()
+	if f.failed != nil || !dirty {
+		return f.failed
+	}
+	return f.sync(true)
+}
+
+func (f *File) sync(dataOnly bool) error {
+	f.mu.Lock()
+	local, name := f.local, f.path
+	var now *pageMap
+	if f.pages != nil && f.made && !f.gone && (f.dirty || f.durable == nil) {
+		now = f.pages.clone()
+		f.dirty = false
+	}
+	f.mu.Unlock()
+	if local == nil {
+		return nil
+	}
+	flush := local.Sync
+	if dataOnly {
+		flush = local.syncData
+	}
+	if err := flush(); err != nil {
+		f.failed = fmt.Errorf("could not fsync %s, so its contents on disk are unknown until the overlay is mounted again: %w", name, err)
+		f.mu.Lock()
+		f.dirty = true // the File must not be dropped, or reads would return older pages and the next Sync would succeed
+		f.mu.Unlock()
+		f.dir.fail(f.failed)
+		return f.failed
+	}
+	if now == nil {
+		return nil
+	}
+	err := f.saveMap(now, name)
+	if err == nil {
+		return nil
+	}
+	f.durable = nil // a part of it may have been written
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.gone { // the map was deleted with the file
+		return nil
+	}
+	f.dirty = true
+	return err
+}
+
+// saveMap makes the map durable that tells of synced pages.
+func (f *File) saveMap(m *pageMap, name string) error {
+	if f.durable == nil {
+		if err := syncParent(f.dir.disk, name); err != nil {
+			return err
+		}
+	}
+	if err := m.save(f.dir.disk, mapName(f.seg), f.durable); err != nil {
+		return err
+	}
+	if f.durable == nil {
+		f.dir.mu.Lock()
+		f.dir.saved[f.seg] = true
+		f.dir.mu.Unlock()
+	}
+	f.durable = m
+	return nil
+}
