@@ -149,6 +149,8 @@ func TestMountLeaseFollowsAFailover_Slow(t *testing.T) {
 	c := newClient(t, n)
 	m := pageapi.Mount{ID: "m", Holder: "/srv/pg on db2", Role: pageapi.MountStandby, History: true}
 	m.Pos = pageapi.Position{Branch: 1, LSN: caughtUp(t, n, p.primary)}
+	// After the base backup, that position can be behind a segment's header, with no record yet. The fork must follow it.
+	p.primary.MustSQL(t, "postgres", "insert into t values (0)")
 	reportMount(t, n, m)
 	if err := c.AwaitMountStored(ctx, m); !errors.Is(err, pageapi.ErrNoObjectStore) {
 		t.Errorf("without an object store: %v", err)

@@ -118,6 +118,17 @@ func TestLeaseHoldsHistoryAcrossAFork(t *testing.T) {
 	}
 }
 
+func TestLeaseAtTheEndOfAnOutlivedLineageIsNamed(t *testing.T) {
+	r, s, _ := restoredHistory(t)
+	s.Horizons = []fsm.Horizon{{Branch: 2, Planned: 10_000, Applied: 10_000}}
+	s.Leases = []fsm.Lease{{Branch: 1, LSN: 2100, Holder: "undo"}}
+	target := Target{Branch: 1, LSN: 2100, Outlived: true}
+	r.hold(&target, s, s.Branches[0], nil, nil)
+	if target.LSN != 2100 || !strings.Contains(target.HeldBy, "the lease of undo") {
+		t.Errorf("the target is %+v", target)
+	}
+}
+
 func TestStoppedHorizonIsReported(t *testing.T) {
 	x := stalls{duties: &duty.Board{}, patience: time.Hour, since: map[pending]time.Time{}}
 	now := time.Now().Add(-oneDay)

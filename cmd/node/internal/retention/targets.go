@@ -156,7 +156,12 @@ func (r *Retention) retained(s *cluster.State, branch uint32, newest time.Time) 
 // hold lowers a target to what is needed or not yet safe elsewhere.
 func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[string]map[uint32]pg.LSN, gone func(id string) time.Duration) {
 	if l := holdingLease(s, b); l != nil {
-		t.lower(l.LSN, holdOf(*l), describeLease(*l)+", which requires "+l.LSN.String())
+		// A lease at the very end of an outlived lineage lets the horizon move, but keeps the lineage from expiring.
+		if l.LSN < t.LSN || t.Outlived {
+			t.LSN = min(t.LSN, l.LSN)
+			t.hold = holdOf(*l)
+			t.HeldBy = describeLease(*l) + ", which requires " + l.LSN.String()
+		}
 	}
 	// The record that awaits a repair may be in an ancestor.
 	if _, isAncestor := s.MainLeft(b.Number); isAncestor || b.Number == s.Main {
