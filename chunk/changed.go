@@ -89,11 +89,12 @@ type changeSearch struct {
 	s   *Store
 	fn  func(pg.RelFileLocator, pg.BlockNumber, uint32) error
 
-	r      *reader
-	it     iterator // skips table blocks without a version in the current part
-	parts  []branchPart
-	chunks []placement.Chunk          // to search
-	blocks map[placement.Chunk]uint32 // maximum size of each chunk during the range
+	r        *reader
+	it       iterator // skips table blocks without a version in the current part
+	parts    []branchPart
+	chunks   []placement.Chunk          // to search
+	blocks   map[placement.Chunk]uint32 // maximum size of each chunk during the range
+	numbered map[pg.Oid]int             // how many of the files have each number
 }
 
 // branchPart is the part (after, at] of the range that one lineage or ancestor stores.
@@ -152,7 +153,9 @@ func (x *changeSearch) findChunks() error {
 			return err
 		}
 	}
+	x.numbered = map[pg.Oid]int{}
 	for _, file := range files {
+		x.numbered[file.Rel]++
 		if err := x.addFile(pg.RelFork{RelFileLocator: file, Fork: pg.MainFork}); err != nil {
 			return err
 		}
@@ -248,7 +251,7 @@ func (x *changeSearch) listed(part branchPart) (*blocklist.Union, error) {
 
 func (x *changeSearch) search(part branchPart) error {
 	listed, err := x.listed(part)
-	if err == nil && listed == nil && x.skipsLookups(part) {
+	if err == nil && listed == nil && x.skipsLookups(part) && part.at-part.after >= 2*listReach {
 		// The newest WAL has no list yet, which need not cost a scan of the whole range.
 		older, newest := part, part
 		older.at, newest.after = part.at-listReach, part.at-listReach
@@ -319,14 +322,16 @@ func (x *changeSearch) searchSource(part branchPart, k placement.Chunk, notHere 
 // skipsLookups reports whether all listed blocks count as changed. Few candidates of a long range lie outside it, and a
 // lookup costs nearly as much as the read that it could save.
 func (x *changeSearch) skipsLookups(part branchPart) bool {
-	const longRange = 2 * listReach
+	const longRange = 16 << 20
 	return len(x.Files) > 0 && part.at-part.after >= longRange
 }
 
 // searchListed reports those of the candidate blocks that may have a version in the part.
 func (x *changeSearch) searchListed(part branchPart, key pg.PageKey, blocks iter.Seq[pg.BlockNumber]) error {
+	// The lists do not distinguish databases, and copies of a template share their file numbers.
+	skip := x.skipsLookups(part) && x.numbered[key.Rel] == 1
 	for key.Block = range blocks {
-		if x.skipsLookups(part) {
+		if skip {
 			if err := x.fn(key.RelFileLocator, key.Block, 1); err != nil {
 				return err
 			}

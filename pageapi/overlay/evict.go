@@ -252,25 +252,30 @@ func (f *File) markEvicted(differences []difference) (evicted []pg.BlockNumber) 
 }
 
 // deallocate frees the space of those blocks that are still evicted. It lets writes pass between the holes.
-func (f *File) deallocate(blocks []pg.BlockNumber) error {
-	for first, n := range runs(blocks) {
-		if err := f.punchRemote(first, first+n); err != nil {
-			return err
-		}
+func (f *File) deallocate(blocks []pg.BlockNumber) (err error) {
+	for len(blocks) > 0 && err == nil {
+		blocks, err = f.punchNext(blocks)
 	}
-	return nil
+	return err
 }
 
-func (f *File) punchRemote(first, end pg.BlockNumber) error {
+// punchNext punches one hole for the first of some ascending blocks, and returns those that remain. Each call costs the
+// file system a transaction, so the hole extends over the remote pages in between, which take no space anyway.
+func (f *File) punchNext(blocks []pg.BlockNumber) (rest []pg.BlockNumber, err error) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	if f.gone { // its map was not saved, and a crash may bring the file back
-		return nil
+		return nil, nil
 	}
-	for r := f.pages.next(first, end); r.n > 0; r = f.pages.next(r.end(), end) {
-		if err := f.local.punch(int64(r.first)*pg.BlockSize, int64(r.n)*pg.BlockSize); err != nil {
-			return err
-		}
+	first := blocks[0]
+	end := first
+	for end < first+rangePages && f.pages.isRemote(end) {
+		end++
 	}
-	return nil
+	covered, _ := slices.BinarySearch(blocks, end)
+	if covered == 0 {
+		return blocks[1:], nil
+	}
+	n := blocks[covered-1] + 1 - first
+	return blocks[covered:], f.local.punch(int64(first)*pg.BlockSize, int64(n)*pg.BlockSize)
 }

@@ -1,11 +1,14 @@
 package mountserver
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"time"
 
 	"everpage/pageapi"
@@ -149,7 +152,9 @@ func (e *evictor) describeMove(ctx context.Context, from, to pageapi.Position, f
 		return move, err
 	}
 	move.Changed = map[pg.RelFileLocator][]pg.BlockNumber{}
-	err = e.Client.ChangedBlocks(ctx, to, from.LSN, nil, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
+	// For given files, the nodes look up single blocks only where several files of one request have the same number.
+	files := slices.SortedFunc(maps.Keys(move.Sizes), func(a, b pg.RelFileLocator) int { return cmp.Compare(a.Rel, b.Rel) })
+	err = e.Client.ChangedBlocks(ctx, to, from.LSN, files, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
 		move.Changed[file] = blocks
 		return nil
 	})
