@@ -152,7 +152,6 @@ func (f *File) readLocal(dst []byte, offset int64) error {
 // caller cannot cancel it, because any signal to a server's process would do so.
 func (f *File) readMissing(dst []byte, offset int64, r run) error {
 	first, n := r.first, r.n
-	f.dir.misses.add(f.seg, first)
 	from, to := int64(first)*pg.BlockSize-offset, int64(first+n)*pg.BlockSize-offset // in dst
 	part := dst[max(from, 0):min(to, int64(len(dst)))]
 	pages := part

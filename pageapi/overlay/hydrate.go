@@ -28,6 +28,7 @@ func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) err
 	if err := d.StopEvicting(); err != nil {
 		return err
 	}
+	d.hydrating.Store(true)
 	d.kept.setCapacity(0) // it would store the same pages again
 	todo := d.remoteFiles()
 	var total, done int64

@@ -28,27 +28,28 @@ const keptCached = 1 << 30 / pg.BlockSize
 // keptAfter is how many bytes are read before any are kept. A server reads so much to start, and has those pages in its own buffers.
 const keptAfter = 4 << 20
 
-// kept caches pages of the page servers that were read once. The kernel evicts them at will, and a page server takes
+// kept caches pages of the page servers that were fetched. The kernel evicts them at will, and a page server takes
 // much longer than a disk. They are no part of the overlay: their file has no name, is never synced, and goes with the
 // process. A page in it changes only when the base moves, during which nothing is read. Without a sync nobody hears of a
 // write that the disk refused, so each page has a checksum.
 type kept struct {
 	disk disk
 
-	mu       sync.Mutex
-	file     file // nil: none was kept yet, or there is no space
-	size     int64
-	stored   int64          // bytes written to the file
-	capacity int64          // of stored; a cache that reaches it starts again
-	skip     int64          // bytes that are still to pass before any are kept
-	added    int64          // since the space was looked at
-	read     pg.BlockNumber // since the kernel was told to drop them
-	drop     chan struct{}  // has watch tell it
-	full     bool
-	closed   bool // for good
-	regions  map[segment]*region
-	over     chan struct{} // ends watch; nil: it does not run
-	watched  sync.WaitGroup
+	mu         sync.Mutex
+	file       file // nil: none was kept yet, or there is no space
+	size       int64
+	stored     int64          // bytes written to the file
+	capacity   int64          // of stored; a cache that reaches it starts again
+	skip       int64          // bytes that are still to pass before any are kept
+	added      int64          // since the space was looked at
+	read       pg.BlockNumber // since the kernel was told to drop them
+	drop       chan struct{}  // has watch tell it
+	overflowed bool           // it has had to start again
+	full       bool
+	closed     bool // for good
+	regions    map[segment]*region
+	over       chan struct{} // ends watch; nil: it does not run
+	watched    sync.WaitGroup
 }
 
 // region is the place of one file's pages.
@@ -146,6 +147,7 @@ func (k *kept) claim(s segment, blocks, from, end pg.BlockNumber) (r *region, fi
 		k.look()
 	}
 	if k.stored+bytes > k.capacity {
+		k.overflowed = true
 		k.forget()
 	}
 	if k.full || (k.file == nil && k.make() != nil) {
@@ -206,6 +208,21 @@ func (k *kept) setCapacity(bytes int64) {
 	if k.stored > bytes {
 		k.forget()
 	}
+}
+
+// starting reports whether the first keptAfter bytes are still being read.
+func (k *kept) starting() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.skip > 0
+}
+
+// hasSpare reports whether there is space for a range that nobody has asked for. Half of the capacity is reserved for
+// pages that were read. After an overflow there is none, since such ranges would be discarded before they paid off.
+func (k *kept) hasSpare() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return !k.closed && !k.full && !k.overflowed && k.stored+rangePages*pg.BlockSize <= k.capacity/2
 }
 
 func (k *kept) used() int64 {

@@ -211,9 +211,10 @@ type Dir struct {
 	intact context.Context // ends with the first failed fsync
 	fail   context.CancelCauseFunc
 
-	opened opened
-	kept   kept
-	misses *misses
+	opened    opened
+	kept      kept
+	misses    *misses
+	hydrating atomic.Bool
 
 	// evicting is held while pages are evicted, the base moves, or a relation's file is renamed.
 	evicting    sync.Mutex

@@ -52,26 +52,38 @@ func (f *File) rebuildRun(ctx context.Context, r run, dst []byte, cache bool) er
 	if abandoned && !d.atOrigin(r.state) {
 		return errors.New("the file was removed, and the base has moved since")
 	}
-	read := func(first pg.BlockNumber, dst []byte) error {
-		if d.atOrigin(r.state) {
-			return datadir.ReadPages(ctx, d.pages, f.seg.RelFork, f.seg.first()+first, d.origin.LSN, d.origin.Checksums, dst)
-		}
-		blocks := make([]pg.BlockNumber, len(dst)/pg.BlockSize)
-		for i := range blocks {
-			blocks[i] = first + pg.BlockNumber(i)
-		}
-		return d.readAtBase(ctx, f.seg, blocks, dst, nil)
-	}
 	var err error
-	if cache && d.atOrigin(r.state) == d.atOrigin(pageBase) { // the cache has the pages of one position
-		err = d.kept.readThrough(f.seg, r.fileBlocks, r.first, dst, read)
+	if cache && d.cacheable(r.state) {
+		err = d.kept.readThrough(f.seg, r.fileBlocks, r.first, dst, func(first pg.BlockNumber, dst []byte) error {
+			if err := f.readRemote(ctx, r.state, first, dst); err != nil {
+				return err
+			}
+			f.missed(ctx, first, pagesOf(int64(len(dst))))
+			return nil
+		})
 	} else {
-		err = read(r.first, dst)
+		err = f.readRemote(ctx, r.state, r.first, dst)
 	}
 	if err != nil || r.state != pageEvicted {
 		return err
 	}
 	return d.applyDifferences(ctx, f.seg, r.first, dst)
+}
+
+// cacheable reports whether remote pages in a state pass through the cache, which has the pages of one position.
+func (d *Dir) cacheable(state byte) bool { return d.atOrigin(state) == d.atOrigin(pageBase) }
+
+// readRemote reads the nodes' pages at the position that belongs to a state.
+func (f *File) readRemote(ctx context.Context, state byte, first pg.BlockNumber, dst []byte) error {
+	d := f.dir
+	if d.atOrigin(state) {
+		return datadir.ReadPages(ctx, d.pages, f.seg.RelFork, f.seg.first()+first, d.origin.LSN, d.origin.Checksums, dst)
+	}
+	blocks := make([]pg.BlockNumber, len(dst)/pg.BlockSize)
+	for i := range blocks {
+		blocks[i] = first + pg.BlockNumber(i)
+	}
+	return d.readAtBase(ctx, f.seg, blocks, dst, nil)
 }
 
 // readAtBase reads the nodes' pages for blocks of a file.
