@@ -51,6 +51,7 @@ type branchState struct {
 	dropped bool
 	dirty   bool // progress or coverage changed since the last freeze
 	waiting []waiter
+	demand  demand
 
 	coverDirty map[format.CoverKey]bool // coverage that changed since the last freeze
 
@@ -143,6 +144,7 @@ func (s *Store) Wait(ctx context.Context, branch uint32, lsn pg.LSN) error {
 		return ErrClosed
 	}
 	b.waiting = append(b.waiting, w)
+	b.demand.raise()
 	s.mu.Unlock()
 	select {
 	case <-w.done:

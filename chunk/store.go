@@ -72,6 +72,7 @@ type Store struct {
 	passes        passes
 	retained      atomic.Pointer[map[uint32]*retainedTree] // see SetRetained
 	independent   independentCounts
+	shardWrites   []atomic.Uint64
 
 	compactions compactions.Scheduler
 	compacting  compactions.Running
@@ -185,16 +186,17 @@ func Open(opt Options) (_ *Store, err error) {
 		return nil, err
 	}
 	s := &Store{
-		opt:       opt,
-		chunks:    chunks{opt.SegmentBlocks, opt.Shards},
-		log:       opt.Logger,
-		resources: opt.Shared.acquire(&opt),
-		active:    &flushable{},
-		retry:     make(chan struct{}, 1),
-		compacted: make(chan struct{}, 1),
-		replaced:  make(chan struct{}, 1),
-		quit:      make(chan struct{}),
-		dropping:  map[shardOf]bool{},
+		opt:         opt,
+		chunks:      chunks{opt.SegmentBlocks, opt.Shards},
+		log:         opt.Logger,
+		resources:   opt.Shared.acquire(&opt),
+		active:      &flushable{},
+		shardWrites: make([]atomic.Uint64, opt.Shards),
+		retry:       make(chan struct{}, 1),
+		compacted:   make(chan struct{}, 1),
+		replaced:    make(chan struct{}, 1),
+		quit:        make(chan struct{}),
+		dropping:    map[shardOf]bool{},
 	}
 	defer func() {
 		if err == nil {

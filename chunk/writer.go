@@ -240,6 +240,8 @@ type recentChunk struct {
 	first  pg.BlockNumber
 	blocks uint32
 	prefix format.Prefix // of one of its pages
+	shard  placement.Shard
+	writes uint64 // not yet added to Store.shardWrites
 }
 
 // chunkOf finds a page's chunk. The result is valid until the next call.
@@ -257,7 +259,8 @@ func (w *Writer) chunkOf(key *pg.PageKey) *recentChunk {
 	if w.cover.shards != nil {
 		kept = w.cover.keeps(shard) || w.cover.chunks[chunk].Owned
 	}
-	*c = recentChunk{w.cover, kept, key.RelFork, chunk.Segment * blocks, blocks, format.PagePrefix(w.b.num, shard, *key)}
+	w.publishWrites(c)
+	*c = recentChunk{w.cover, kept, key.RelFork, chunk.Segment * blocks, blocks, format.PagePrefix(w.b.num, shard, *key), shard, 0}
 	return c
 }
 
@@ -278,6 +281,7 @@ func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte
 		w.listed.Add(key.Rel, key.Block)
 	}
 	c := w.chunkOf(key)
+	c.countWrite(kind)
 	if !c.kept {
 		return nil
 	}
@@ -485,6 +489,9 @@ func (w *Writer) Commit(p Progress) error {
 	}
 	if err := w.gathered(); err != nil {
 		return err
+	}
+	for i := range w.recent {
+		w.publishWrites(&w.recent[i])
 	}
 	if err := w.s.commit(w.b, p, &w.counted); err != nil {
 		return w.fail(err)

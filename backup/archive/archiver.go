@@ -1,12 +1,12 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -25,7 +25,7 @@ type Spool interface {
 	WaitDurable(ctx context.Context, at pg.LSN) error
 }
 
-// Options configures an Archiver. Log, Advance and FromPeers are optional.
+// Options configures an Archiver. Log and the functions are optional.
 type Options struct {
 	Store   store.Store
 	ID      ID
@@ -39,6 +39,10 @@ type Options struct {
 	// FromPeers returns a sequential source for a range of WAL that is in neither the store nor this spool. done
 	// releases the source. It returns ErrNowhere if no node can have the WAL.
 	FromPeers func(ctx context.Context, from, to pg.LSN) (src wal.Source, done func(), err error)
+	// Helpers lists the nodes that take turns at whole segments, always in the same order. It requires Delegate.
+	Helpers func() []string
+	// Delegate calls Help on one of them.
+	Delegate func(ctx context.Context, helper string, start pg.LSN, await func() error) (uploaded int64, err error)
 }
 
 // ErrNowhere indicates that missing WAL is permanently lost.
@@ -80,6 +84,10 @@ type Archiver struct {
 	pieces    []string
 	deletions errgroup.Group // of the pieces of earlier segments
 	hurry     chan struct{}
+
+	failures     helperFailures
+	helperDelay  atomic.Int64  // nanoseconds by which helpers bring the next upload forward
+	helperDelays time.Duration // spent on helpers since the archive was last less than a segment behind
 }
 
 // New creates an Archiver.
@@ -94,6 +102,7 @@ func New(opt Options) *Archiver {
 		opt.FromPeers = func(context.Context, pg.LSN, pg.LSN) (wal.Source, func(), error) { return nil, nil, ErrNowhere }
 	}
 	a := &Archiver{opt: opt, hurry: make(chan struct{}, 1)}
+	a.failures.of = map[string]helperFailure{}
 	a.deletions.SetLimit(maxDeletions)
 	return a
 }
@@ -285,15 +294,23 @@ func (a *Archiver) copy(ctx context.Context, src wal.Source, from, to pg.LSN) er
 	return nil
 }
 
+// untilDue returns how long new WAL may still wait. Time that was spent on a helper does not extend that.
+func (a *Archiver) untilDue() time.Duration {
+	return a.opt.Every - time.Since(a.Status().Moved) - time.Duration(a.helperDelay.Load())
+}
+
 // gather waits until a segment is whole or the newest WAL is due, and tells whether it is.
 func (a *Archiver) gather(ctx context.Context, spool Spool, end pg.LSN) (bool, error) {
 	a.update(func(s *Status) { s.Durable = spool.Durable() })
 	size := a.opt.ID.SegmentSize
 	boundary := size.Start(size.Number(end) + 1)
+	if spool.Durable() < boundary {
+		a.helperDelays = 0
+	}
 	if fork, _, _ := a.opt.History.Range(a.opt.History.Timeline); end < fork && fork < boundary {
 		return true, nil // the start of the segment comes from the parent timeline, and may be long overdue
 	}
-	due, cancel := context.WithTimeout(ctx, a.opt.Every-time.Since(a.Status().Moved))
+	due, cancel := context.WithTimeout(ctx, a.untilDue())
 	hurried := false
 	watching := make(chan struct{})
 	go func() {
@@ -335,44 +352,9 @@ func (a *Archiver) upload(ctx context.Context, spool Spool, due bool) error {
 	if err := a.put(ctx, spool.DurableWAL(), end, durable); err != nil {
 		return err
 	}
+	a.helperDelay.Store(0)
+	a.helperDelays = 0
 	return a.moved(ctx, durable)
-}
-
-// advanceEvery is how often Options.Advance is called while the archive catches up. Each call costs the primary an fsync.
-const advanceEvery = time.Second
-
-// uploadSegments uploads the whole segments up to an LSN. They are stored in order, so that a crash leaves no gap, and
-// the next one is compressed meanwhile.
-func (a *Archiver) uploadSegments(ctx context.Context, spool Spool, to pg.LSN) error {
-	id, tli, size := a.opt.ID, a.opt.History.Timeline, pg.LSN(a.opt.ID.SegmentSize)
-	g, running := errgroup.WithContext(ctx)
-	g.SetLimit(2)
-	stored, advanced := make(chan struct{}), time.Now()
-	close(stored)
-	for start := id.SegmentSize.Floor(a.Status().End); start < to && running.Err() == nil; start += size {
-		turn, done := stored, make(chan struct{})
-		stored = done
-		put := func(h head, body store.Body) error {
-			select {
-			case <-turn:
-			case <-running.Done():
-				return context.Cause(running)
-			}
-			if err := a.putObject(ctx, h, body); err != nil {
-				return err
-			}
-			a.deletePieces(ctx, id.segmentName(tli, id.SegmentSize.Number(start)))
-			defer close(done)
-			if start+size < to && time.Since(advanced) < advanceEvery {
-				a.update(func(s *Status) { s.End, s.Moved = start+size, time.Now() })
-				return nil
-			}
-			advanced = time.Now()
-			return a.moved(ctx, start+size)
-		}
-		g.Go(func() error { return assemble(a.opt.Dir, id, tli, spool.DurableWAL(), start, start+size, put) })
-	}
-	return cmp.Or(g.Wait(), context.Cause(ctx))
 }
 
 func (a *Archiver) moved(ctx context.Context, end pg.LSN) error {
@@ -396,11 +378,7 @@ func (a *Archiver) putObject(ctx context.Context, h head, body store.Body) error
 	if !whole {
 		name = id.pieceName(tli, number, id.SegmentSize.Offset(from), id.SegmentSize.Offset(from)+uint32(to-from), h.crc)
 	}
-	err := a.opt.Store.Put(ctx, name, body)
-	if errors.Is(err, store.ErrExists) {
-		err = a.same(ctx, name, h)
-	}
-	if err != nil {
+	if err := a.putOnce(ctx, name, h, body); err != nil {
 		return err
 	}
 	if !whole {
@@ -418,13 +396,13 @@ func (a *Archiver) putObject(ctx context.Context, h head, body store.Body) error
 	return nil
 }
 
-// same holds an object that is there already against what we would have written: an attempt whose answer was lost, or another node's.
-func (a *Archiver) same(ctx context.Context, name string, want head) error {
-	first, err := store.ReadAll(ctx, a.opt.Store, name, 0, headSize)
-	if err != nil {
+// putOnce stores an object. If it exists, from another node or an attempt whose response was lost, it must have the same
+// WAL.
+func (a *Archiver) putOnce(ctx context.Context, name string, want head, body store.Body) error {
+	if err := a.opt.Store.Put(ctx, name, body); !errors.Is(err, store.ErrExists) {
 		return err
 	}
-	h, err := decodeHead(name, first)
+	h, err := a.readHead(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -432,4 +410,12 @@ func (a *Archiver) same(ctx context.Context, name string, want head) error {
 		return fmt.Errorf("%w: %s; use another --store for this cluster", ErrDiverged, name)
 	}
 	return nil
+}
+
+func (a *Archiver) readHead(ctx context.Context, name string) (head, error) {
+	first, err := store.ReadAll(ctx, a.opt.Store, name, 0, headSize)
+	if err != nil {
+		return head{}, err
+	}
+	return decodeHead(name, first)
 }

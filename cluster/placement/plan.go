@@ -4,8 +4,9 @@ import "fmt"
 
 // Load is the cost of one replica to its node.
 type Load struct {
-	Bytes uint64
-	Work  uint64 // versions written and pages read per second, or any other uniform measure
+	Bytes  uint64
+	Work   uint64 // pages read per second, or any other uniform measure
+	Writes uint64 // versions written per second
 }
 
 // Usage holds measured loads. Missing entries count as zero; with none, replicas are balanced by count.
@@ -87,8 +88,8 @@ func (m Move) Apply(l *Layout) (*Layout, error) {
 }
 
 // Plan returns moves toward the desired layout: every place has the wanted number of replicas, on active nodes, spread
-// over all zones, and balanced by count, bytes and work. Call it again whenever the layout or the usage changes; it
-// infers the moves in flight from the layout.
+// over all zones, and balanced by count, bytes, work and writes. Call it again whenever the layout or the usage
+// changes; it infers the moves in flight from the layout.
 //
 // Plan is deterministic. Each rebalancing move reduces the sum of squares of the nodes' loads, so plans converge under
 // constant usage. Differences within the policy's slack cause no moves, so small fluctuations are ignored. No place

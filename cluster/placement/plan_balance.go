@@ -11,7 +11,7 @@ func (p *planner) balance() {
 		return // every node has every place
 	}
 	at := p.placesByNode()
-	for _, d := range []int{byBytes, byWork, byCount} {
+	for _, d := range []int{byWrites, byBytes, byWork, byCount} {
 		if p.mean[d] == 0 {
 			continue
 		}
@@ -30,7 +30,7 @@ func (p *planner) balance() {
 				done[from] = true
 				continue
 			}
-			p.add(&p.places[place], to, from, [...]string{"more replicas than on others", "more bytes than on others", "more work than on others"}[d])
+			p.add(&p.places[place], to, from, "more "+[dimensions]string{"replicas", "bytes", "work", "writes"}[d]+" than on others")
 		}
 	}
 }
@@ -60,13 +60,17 @@ func (p *planner) heaviest(d int, done []bool) int {
 }
 
 // slack is how far two nodes may differ in a dimension. Bytes are what moving costs, so that they alone justify it soonest.
-func (p *planner) slack(d int) float64 { return p.policy.Slack * p.mean[d] * [...]float64{2, 1, 2}[d] }
+func (p *planner) slack(d int) float64 {
+	return p.policy.Slack * p.mean[d] * [dimensions]float64{2, 1, 2, 2}[d]
+}
 
 // bestMove is the place whose move away from a node evens loads out most for its size, and where it goes; -1 if none is worth it. A place that looks like what
 // the one node has too much of is better than a large one: it makes the loads alike in all dimensions at once, and nothing has to move again.
 func (p *planner) bestMove(d, from int, places, targets []int) (place, to int) {
 	place, to = -1, -1
-	slack, best := p.slack(d), 1e-9
+	slack := p.slack(d)
+	// A move that trades one imbalance for a nearly equal one would be reversed by the next fluctuation.
+	best := max(p.policy.Slack/3, 1e-9)
 	for _, i := range places {
 		pl := &p.places[i]
 		if pl.touched {

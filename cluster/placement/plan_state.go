@@ -11,11 +11,12 @@ const (
 	byCount = iota
 	byBytes
 	byWork
+	byWrites
 	dimensions
 )
 
 // weights of the dimensions against each other. The number of places matters least where bytes and work are known.
-var weights = [dimensions]float64{0.25, 1, 1}
+var weights = [dimensions]float64{0.25, 1, 1, 1}
 
 type load [dimensions]float64
 
@@ -79,7 +80,7 @@ func newPlanner(l *Layout, u Usage, policy Policy) *planner {
 	p.places = make([]planPlace, 0, len(l.Shards)+len(l.Chunks))
 	flat := make([]planReplica, 0, (len(l.Shards)+len(l.Chunks))*(p.want+1)) // one allocation for nearly all
 	add := func(place Place, a Assignment, of Load) {
-		pl := planPlace{place: place, epoch: a.Epoch, load: load{1, float64(of.Bytes), float64(of.Work)}}
+		pl := planPlace{place: place, epoch: a.Epoch, load: load{1, float64(of.Bytes), float64(of.Work), float64(of.Writes)}}
 		from := len(flat)
 		for _, r := range a.Replicas {
 			n, member := index[r.Node]

@@ -10,9 +10,9 @@ import (
 	"everpage/deploy/test/randtest"
 )
 
-// TestPlanProperties does at random what happens to clusters, in the midst of moves. Whatever it is: every planned move is one that the transitions accept, the
-// last complete replica that is on a node which is there is never taken away, plans for the same input are the same, and when nothing happens any more they come
-// to an end with all rules kept.
+// TestPlanProperties changes a cluster at random in the midst of moves. Every planned move must be a valid transition, the
+// last complete replica on a live node must stay, and plans must be deterministic. Once nothing changes, they must end
+// with all rules kept.
 func TestPlanProperties(t *testing.T) {
 	randtest.Rapid(t)
 	rapid.Check(t, func(t *rapid.T) {
@@ -25,13 +25,17 @@ func TestPlanProperties(t *testing.T) {
 		policy.MinBytes, policy.MinWork = 1, 1
 		loads := func() {
 			for i := range u.Shards {
-				u.Shards[i] = Load{rapid.Uint64Range(0, 1000).Draw(t, "bytes"), rapid.Uint64Range(0, 100).Draw(t, "work")}
+				u.Shards[i] = Load{
+					rapid.Uint64Range(0, 1000).Draw(t, "bytes"),
+					rapid.Uint64Range(0, 100).Draw(t, "work"),
+					rapid.Uint64Range(0, 100).Draw(t, "writes"),
+				}
 			}
 			clear(u.Chunks)
 			for range rapid.IntRange(0, 3).Draw(t, "chunks") {
 				c := chunkNamed(fmt.Sprintf("%d.0", rapid.IntRange(1, 6).Draw(t, "chunk")))
 				of := u.Shards[ShardOf(c, uint32(shards))]
-				u.Chunks[c] = Load{rapid.Uint64Range(0, of.Bytes).Draw(t, "chunk's bytes"), rapid.Uint64Range(0, of.Work).Draw(t, "chunk's work")}
+				u.Chunks[c] = Load{rapid.Uint64Range(0, of.Bytes).Draw(t, "chunk's bytes"), rapid.Uint64Range(0, of.Work).Draw(t, "chunk's work"), 0}
 			}
 		}
 		loads()
@@ -71,7 +75,8 @@ func TestPlanProperties(t *testing.T) {
 			case 0:
 				loads()
 			case 1:
-				l.Members = append(l.Members[:len(l.Members):len(l.Members)], Member{ID: fmt.Sprint("n", len(l.Members)), Zone: fmt.Sprint("z", len(l.Members)%zones), State: Active})
+				n := len(l.Members)
+				l.Members = append(l.Members[:n:n], Member{ID: fmt.Sprint("n", n), Zone: fmt.Sprint("z", n%zones), State: Active})
 			default:
 				m := rapid.IntRange(0, len(l.Members)-1).Draw(t, "node")
 				must(l.With(l.Members[m].ID, rapid.SampledFrom([]NodeState{Active, Active, Draining, Dead}).Draw(t, "state"), false))

@@ -38,9 +38,9 @@ func TestScripts(t *testing.T) {
 				for _, line := range lines(d.Input) {
 					f := strings.Fields(line)
 					if f[0] == "chunk" {
-						s.u.Chunks[chunkNamed(f[1])] = Load{number(f[2]), number(f[3])}
+						s.u.Chunks[chunkNamed(f[1])] = Load{Bytes: number(f[2]), Work: number(f[3])}
 					} else {
-						s.u.Shards[number(f[0])] = Load{number(f[1]), number(f[2])}
+						s.u.Shards[number(f[0])] = Load{Bytes: number(f[1]), Work: number(f[2])}
 					}
 				}
 				return "ok"

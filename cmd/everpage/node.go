@@ -42,9 +42,10 @@ the node with "everpage serve --join". To take one out, drain it and then remove
 		Long: `List the nodes of the cluster. ROLE is a node's role in Raft. SHARDS is the number of complete shard
 replicas on the node, and JOINING the number that it is still receiving. INGEST is the state of its
 WAL stream. DURABLE and READABLE are the LSNs up to which it has flushed WAL and can serve pages.
+WRITES is the share of the recent page changes that it stores, and SIZE the size of its page store.
 
-In a cluster with named sources, SHARDS and JOINING count the replicas of all sources, and SOURCES
-the named sources that a node hosts. The other columns are about the source default. With --source,
+In a cluster with named sources, SHARDS, JOINING and SIZE cover all sources, and SOURCES counts the
+named sources that a node hosts. The other columns are about the source default. With --source,
 only that source's nodes and figures are listed.`,
 		Example: `  everpage node list
   everpage node list -o json`,
@@ -130,6 +131,7 @@ type nodeView struct {
 	Voter    bool     `json:"voter"`
 	Full     uint32   `json:"full_shards"`
 	Joining  uint32   `json:"joining_shards"`
+	Writes   float64  `json:"write_share"`
 	Follow   string   `json:"follow,omitempty"`
 	Message  string   `json:"message,omitempty"`
 	Durable  pg.LSN   `json:"durable_lsn"`
@@ -169,8 +171,10 @@ func (v *nodesView) countSources(sources []*pb.SourceStatus) {
 
 func nodeJSON(n *pb.NodeStatus) nodeView {
 	return nodeView{
-		Name: n.Name, ID: n.Id, Address: n.Address, Zone: n.Zone, State: n.State, Alive: n.Alive, Leader: n.Leader, Voter: n.Voter, Full: n.FullShards, Joining: n.JoiningShards,
-		Follow: n.FollowState, Message: n.FollowMessage, Durable: pg.LSN(n.DurableLsn), Readable: pg.LSN(n.ReadableLsn), Version: n.Version, Uptime: n.UptimeSeconds,
+		Name: n.Name, ID: n.Id, Address: n.Address, Zone: n.Zone, State: n.State, Alive: n.Alive, Leader: n.Leader, Voter: n.Voter,
+		Full: n.FullShards, Joining: n.JoiningShards, Writes: n.WriteShare,
+		Follow: n.FollowState, Message: n.FollowMessage, Durable: pg.LSN(n.DurableLsn), Readable: pg.LSN(n.ReadableLsn),
+		Version: n.Version, Uptime: n.UptimeSeconds,
 		Store: n.StoreBytes, Spool: n.SpoolBytes, Free: n.DiskFreeBytes, Memory: n.RssBytes, Warnings: append([]string{}, n.Warnings...),
 	}
 }
@@ -188,13 +192,20 @@ func printNodes(w io.Writer, v nodesView) error {
 		if n.Leader {
 			part = "leader"
 		}
-		rows = append(rows, []string{n.Name, n.Address, n.Zone, state, part, strconv.Itoa(int(n.Full)), strconv.Itoa(int(n.Joining)), n.Follow, n.Durable.String(), n.Readable.String()})
+		rows = append(rows, []string{
+			n.Name, n.Address, n.Zone, state, part, strconv.Itoa(int(n.Full)), strconv.Itoa(int(n.Joining)),
+			n.Follow, n.Durable.String(), n.Readable.String(),
+		})
 	}
 	if len(v.Nodes) > 0 && v.Nodes[0].Sources != nil {
 		rows[0] = append(rows[0], "SOURCES")
 		for i, n := range v.Nodes {
 			rows[i+1] = append(rows[i+1], strconv.Itoa(len(n.Sources)))
 		}
+	}
+	rows[0] = append(rows[0], "WRITES", "SIZE")
+	for i, n := range v.Nodes {
+		rows[i+1] = append(rows[i+1], fmt.Sprintf("%.0f%%", 100*n.Writes), pg.PrettySize(int64(n.Store)))
 	}
 	return columns(w, rows...)
 }

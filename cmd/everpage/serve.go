@@ -152,7 +152,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	f.IntVar(&c.Replicas, "replicas", 0, "`number` of replicas of each shard; used only when the cluster is created (default: one per node, at most 3)")
 	f.Uint32Var(&c.Shards, "shards", c.Shards, "`number` of shards; used only when the cluster is created")
 	values.SizeVar(f, &c.CacheBytes, "cache", "`size` of the page store's block cache")
-	values.SizeVar(f, &c.SpoolKeep, "wal-keep-size", "`size` of recent WAL to keep in addition to what a restart needs")
+	values.SizeVar(f, &c.SpoolKeep, "wal-keep-size", "`size` of recent WAL to keep in addition to what a restart needs; a node without a slot may keep less of the archived WAL")
 	f.StringVar(&c.RestoreCommand, "restore-command", "", "shell `command` that copies WAL file %f from your archive to %p; used when a primary has removed WAL that the history needs")
 	f.StringArrayVar(&restoreCommands, "source-restore-command", nil, "`NAME=COMMAND` overrides --restore-command for one source; an empty command means none (can be repeated)")
 	f.StringVar(&c.Store, "store", "", "`URL` of the object store for backups and WAL: s3://BUCKET/PREFIX[?endpoint=…] or file:///DIRECTORY")

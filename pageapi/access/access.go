@@ -129,15 +129,16 @@ var Table = map[string]Rule{
 	"BranchService/PollEpoch":         {Roles: node, Scope: BetweenNodes},
 	"BranchService/FetchBranch":       {Roles: node, Scope: BetweenNodes},
 
-	"NodeService/Join":          {Roles: node, Scope: WholeCluster},
-	"NodeService/Propose":       {Roles: node, Scope: WholeCluster},
-	"NodeService/State":         {Roles: node, Scope: BetweenNodes},
-	"NodeService/FetchWAL":      {Roles: node, Scope: BetweenNodes},
-	"NodeService/FetchLayer":    {Roles: node, Scope: BetweenNodes},
-	"NodeService/FetchSmall":    {Roles: node, Scope: BetweenNodes},
-	"NodeService/FetchVersions": {Roles: node, Scope: BetweenNodes},
-	"NodeService/Usage":         {Roles: node, Scope: BetweenNodes},
-	"NodeService/FetchSecrets":  {Roles: []pki.Role{pki.Node, pki.Nobody}, Changes: true, Secret: true, Scope: WholeCluster}, // a new node has nothing but its token
+	"NodeService/Join":           {Roles: node, Scope: WholeCluster},
+	"NodeService/Propose":        {Roles: node, Scope: WholeCluster},
+	"NodeService/State":          {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchWAL":       {Roles: node, Scope: BetweenNodes},
+	"NodeService/ArchiveSegment": {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchLayer":     {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchSmall":     {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchVersions":  {Roles: node, Scope: BetweenNodes},
+	"NodeService/Usage":          {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchSecrets":   {Roles: []pki.Role{pki.Node, pki.Nobody}, Changes: true, Secret: true, Scope: WholeCluster}, // a new node has nothing but its token
 }
 
 // DeniedError indicates that the caller may not call a method.

@@ -13,6 +13,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/peer"
 	"everpage/cmd/node/internal/slotkeeper"
 	"everpage/wal"
@@ -22,8 +23,8 @@ import (
 )
 
 // This file archives WAL and advances the hold slot, which makes the primary retain WAL until it is archived. Every
-// node has an archiver for each open spool, but only the leader runs them. The hold slot is never advanced beyond the
-// archive, except during a base backup (see backupstream.go).
+// node has an archiver for each open spool. Only the leader runs them, and the others help it (see archivehelp.go). The
+// hold slot is never advanced beyond the archive, except during a base backup (see backupstream.go).
 //
 // Archiver.mu guards only the map. holdKeeper.mu is held during calls to the primary; the two are never held together.
 
@@ -32,6 +33,7 @@ type Archiver struct {
 	env
 	inUse  func() uint32 // returns the lineage that is being followed
 	status *reporter
+	host   *host.Host
 	keeper *slotkeeper.Keeper
 	hold   atomic.Pointer[holdKeeper] // of the latest call of run
 
@@ -114,7 +116,7 @@ func (x *Archiver) ForgetCoveredGaps() {
 }
 
 // trimLimit returns the LSN up to which archiving permits trimming the spool. A node that is not the leader retains the
-// WAL that a recovery would need.
+// WAL that a recovery would need, unless Follower.retainedWAL exempts it.
 func (x *Archiver) trimLimit(branch uint32) pg.LSN {
 	if x.opt.Objects == nil {
 		return ^pg.LSN(0)
@@ -150,6 +152,10 @@ func (x *Archiver) run(ctx context.Context, st target, spool *wal.Spool) error {
 	defer x.hold.CompareAndSwap(hold, nil)
 	a, unregister := x.register(st, archive.Options{
 		Advance: hold.advance,
+		Helpers: x.helpers,
+		Delegate: func(ctx context.Context, address string, start pg.LSN, await func() error) (int64, error) {
+			return x.peers.ArchiveSegment(ctx, address, st.Branch, st.Timeline, start, await)
+		},
 		FromPeers: func(ctx context.Context, from, to pg.LSN) (wal.Source, func(), error) {
 			return x.walFromPeers(ctx, st, from, to)
 		},

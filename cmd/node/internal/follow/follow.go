@@ -151,7 +151,7 @@ func New(opt Options) (*Follower, error) {
 			return primaryconf.Primary{Conninfo: st.Conninfo, Identity: st.identity(), Branch: st.Branch}, ok
 		},
 	})
-	f.Archiver = &Archiver{env: e, inUse: f.control.inUse, status: f.status, keeper: keeper, by: map[uint32]*archive.Archiver{}}
+	f.Archiver = &Archiver{env: e, inUse: f.control.inUse, status: f.status, host: f.Host, keeper: keeper, by: map[uint32]*archive.Archiver{}}
 	f.Attacher = &Attacher{env: e, control: f.control, status: f.status, slots: f.Slots, host: f.Host, current: f.Status}
 	f.Files = Files{env: e, spools: f.spools, current: f.Status}
 	f.imports = &imports{env: e, control: f.control, status: f.status, slots: f.Slots, spools: f.spools, announced: f.Config.Trigger}
@@ -313,7 +313,7 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return w.receiveOrFetch(ctx) })
 	g.Go(func() error { return f.ingester.run(ctx, spooled, pending, w.receiver.Notify) })
-	g.Go(func() error { return w.flushAndTrim(ctx, f.Archiver.trimLimit) })
+	g.Go(func() error { return w.flushAndTrim(ctx, f.retainedWAL) })
 	g.Go(func() error { return f.Archiver.run(ctx, st, w.spool) })
 	if st.Until == 0 {
 		g.Go(func() error { return f.tails.run(ctx, st.Branch) })

@@ -154,8 +154,8 @@ const (
 )
 
 // flushAndTrim flushes the page store when ingest is idle or slow. A memtable is otherwise flushed only when it is full,
-// and the horizon cannot pass it. It also trims the spool, retaining this source's share of Options.SpoolKeep.
-func (w *lineageWAL) flushAndTrim(ctx context.Context, limit func(branch uint32) pg.LSN) error {
+// and the horizon cannot pass it. It also trims the spool, as far as retained permits.
+func (w *lineageWAL) flushAndTrim(ctx context.Context, retained func(ctx context.Context, branch uint32) retainedWAL) error {
 	tick := time.NewTicker(w.opt.Duties.Scale(flushEvery))
 	defer tick.Stop()
 	var seen, flushed pg.LSN
@@ -185,18 +185,41 @@ func (w *lineageWAL) flushAndTrim(ctx context.Context, limit func(branch uint32)
 			durable, _ = w.store.Durable(w.st.Branch)
 		}
 		seen = progress.Resume
-		done, archived := durable.Resume, limit(w.st.Branch)
+		done := durable.Resume
 		if from, held := progress.RereadFrom(); held {
 			done = min(done, from)
 		}
-		keep := pg.LSN(w.opt.spoolKeep())
-		if done <= keep || archived == 0 {
+		r := retained(ctx, w.st.Branch)
+		if done <= pg.LSN(r.bytes) || r.from == 0 {
 			continue
 		}
-		if _, err := w.spool.Trim(min(done-keep, archived-1)); err != nil { // recovery also reads the last page before
+		if _, err := w.spool.Trim(min(done-pg.LSN(r.bytes), r.from-1)); err != nil { // recovery also reads the last page before
 			return err
 		}
 	}
+}
+
+// retainedWAL is what a spool keeps in addition to the WAL that a restart needs.
+type retainedWAL struct {
+	from  pg.LSN // all WAL from here on, for the archive
+	bytes uint64 // so much before the page store's durable LSN, for peers and standbys
+}
+
+// keepWithoutSlot limits Options.SpoolKeep on a node without a slot.
+const keepWithoutSlot = 64 << 20
+
+// retainedWAL returns what this node keeps of a lineage. Lagging peers and standbys get WAL from the nodes with slots or
+// from the archive, so any other node needs only what the archive lacks. Without an archive, or if only one node has a slot,
+// it keeps as much as those, because it may have the only other copy.
+func (f *Follower) retainedWAL(ctx context.Context, branch uint32) retainedWAL {
+	r := retainedWAL{f.Archiver.trimLimit(branch), f.opt.spoolKeep()}
+	if f.opt.Objects == nil || f.opt.Direct < 2 || f.Host.StreamsDirectly() || f.cluster.IsLeader() {
+		return r
+	}
+	if archived := f.Archiver.completeAtLeader(ctx, branch); archived != 0 {
+		return retainedWAL{archived, min(r.bytes, keepWithoutSlot)}
+	}
+	return r
 }
 
 // meter measures a rate in bytes per second.

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"everpage/cmd/node/internal/duty"
-	"everpage/wal/pg"
 )
 
 // WAL that waits for the archive counts towards SpoolKeep.
@@ -16,11 +15,13 @@ func TestSpoolIsTrimmedToTheArchive(t *testing.T) {
 	if err := w.store.Flush(); err != nil || w.f.IngestLag() != 0 {
 		t.Fatalf("ingest lags by %d bytes: %v", w.f.IngestLag(), err)
 	}
-	spooled := *w.f.feeding.Load().lineageWAL
-	spooled.opt = &Options{SpoolKeep: 2 << 20, Duties: spooled.opt.Duties}
+	spooled := w.f.feeding.Load().lineageWAL
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	err := spooled.flushAndTrim(ctx, func(uint32) pg.LSN { cancel(); return w.wal.Base() + 2<<20 })
+	err := spooled.flushAndTrim(ctx, func(context.Context, uint32) retainedWAL {
+		cancel()
+		return retainedWAL{from: w.wal.Base() + 2<<20, bytes: 2 << 20}
+	})
 	if got, want := spooled.spool.First(), w.wal.Base()+1<<20; got != want {
 		t.Errorf("the spool starts at %s, want %s: %v", got, want, err)
 	}

@@ -109,20 +109,28 @@ func (w *lineageWAL) seed() error {
 func (w *lineageWAL) fill(ctx context.Context) error {
 	var errs []error
 	for _, address := range peer.Others(w.cluster) {
-		errs = append(errs, w.fillFrom(ctx, address, false))
+		errs = append(errs, w.fillFrom(ctx, address))
 	}
 	return errors.Join(errs...)
 }
 
-// fillFrom appends the WAL of one peer. With follow, it continues as the peer receives more.
-func (w *lineageWAL) fillFrom(ctx context.Context, address string, follow bool) error {
+// fillFrom appends the WAL that one peer has now.
+func (w *lineageWAL) fillFrom(ctx context.Context, address string) error {
+	return w.copyFrom(ctx, address, nil)
+}
+
+var errPaused = errors.New("the stream of WAL is paused")
+
+// copyFrom appends the WAL of one peer. If follow is not nil, it continues as the peer receives more. It calls follow
+// whenever it has caught up, and returns errPaused if that says no.
+func (w *lineageWAL) copyFrom(ctx context.Context, address string, follow func() bool) error {
 	at, err := w.spool.Sync()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r, err := w.peers.WAL(ctx, address, w.st.Branch, w.spool.Timeline(), cmp.Or(at, w.first), follow)
+	r, err := w.peers.WAL(ctx, address, w.st.Branch, w.spool.Timeline(), cmp.Or(at, w.first), follow != nil)
 	if err != nil {
 		return err
 	}
@@ -138,11 +146,14 @@ func (w *lineageWAL) fillFrom(ctx context.Context, address string, follow bool) 
 		if err := w.spool.Append(r.At, r.Bytes); err != nil {
 			return fmt.Errorf("WAL of node %s: %w", address, err)
 		}
-		if r.At+pg.LSN(len(r.Bytes)) < r.Durable && !follow {
+		if r.At+pg.LSN(len(r.Bytes)) < r.Durable {
 			continue
 		}
 		if _, err := w.spool.Sync(); err != nil {
 			return err
+		}
+		if follow != nil && !follow() {
+			return errPaused
 		}
 	}
 }

@@ -13,7 +13,6 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/peer"
 	"everpage/wal"
@@ -21,16 +20,11 @@ import (
 	"everpage/wal/stream"
 )
 
-// This file receives WAL from the primary or from peers, and handles the errors of streaming. WAL is never skipped: a
-// gap is filled from elsewhere, or the lineage is copied or imported again. A node that streams from peers drops its
-// slot only after it has caught up with one of them.
+// This file receives WAL from the primary, and handles the errors of streaming. WAL is never skipped: a gap is filled from
+// elsewhere, or the lineage is copied or imported again.
 
-const (
-	// exchangeEvery is the interval at which nodes poll each other for WAL while the primary sends none.
-	exchangeEvery = time.Second
-	// slotsEvery is the interval between attempts to drop an unneeded slot.
-	slotsEvery = 5 * time.Second
-)
+// exchangeEvery is the interval at which nodes poll each other for WAL while the primary sends none.
+const exchangeEvery = time.Second
 
 // feed receives the WAL of one lineage into its spool.
 type feed struct {
@@ -75,14 +69,6 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 	return g.Wait()
 }
 
-// directAt reports whether the node at an address is chosen to stream from the primary.
-func (f *feed) directAt(address string) bool {
-	s := f.cluster.State()
-	return slices.ContainsFunc(s.Nodes, func(n fsm.Node) bool {
-		return f.cluster.PageAddress(n.ID) == address && f.host.Chosen(s, n.ID)
-	})
-}
-
 // watchDirect returns a context that is canceled when the node should switch between the primary and its peers. It
 // never ends a stream that commits need.
 func (f *feed) watchDirect(ctx context.Context, direct bool) (context.Context, func()) {
@@ -120,62 +106,6 @@ func (f *feed) receiveDirectly(ctx context.Context) error {
 		return nil
 	}
 	return err
-}
-
-// fetchFromPeers streams from peers until this node should stream from the primary.
-func (f *feed) fetchFromPeers(ctx context.Context) error {
-	watched, stop := f.watchDirect(ctx, false)
-	defer stop()
-	var slot errgroup.Group
-	defer slot.Wait()
-	caughtUp := false
-	for watched.Err() == nil {
-		for _, address := range peer.Others(f.cluster) {
-			f.status.set(StateStreaming, "from node "+address)
-			err := f.fillFrom(watched, address, false)
-			if err == nil && !caughtUp {
-				caughtUp = true
-				slot.Go(func() error { f.dropOwnSlot(watched); return nil })
-			}
-			if err == nil && f.directAt(address) { // two indirect nodes could wait for each other
-				err = f.fillFrom(watched, address, true)
-			}
-			if spoolErr := f.spool.Err(); spoolErr != nil {
-				return spoolErr
-			}
-			if watched.Err() != nil {
-				break
-			}
-			if err != nil {
-				f.status.set(stateWaiting, err.Error())
-			}
-		}
-		_ = retry.Sleep(watched, exchangeEvery) // the loop ends with watched
-	}
-	slot.Wait()
-	// Streaming from the primary requires a slot.
-	if ctx.Err() == nil && f.host.StreamsDirectly() {
-		if err := f.slots.ensure(ctx, f.st); err != nil {
-			f.status.warn("could not create the replication slot: " + err.Error())
-		}
-	}
-	return ctx.Err()
-}
-
-// dropOwnSlot drops this node's slot, which would retain WAL indefinitely while the node streams from peers.
-func (f *feed) dropOwnSlot(ctx context.Context) {
-	subject := "drop the unneeded slot " + f.st.Slot
-	defer f.opt.Duties.Forget(duty.Maintain, subject)
-	for {
-		err := DropSlot(ctx, fsm.LeftSlot{Slot: f.st.Slot, Conninfo: f.st.Conninfo}, f.st.identity())
-		if err == nil || ctx.Err() != nil {
-			return
-		}
-		f.opt.Duties.Report(duty.Maintain, subject, err)
-		if retry.Sleep(ctx, slotsEvery) != nil {
-			return
-		}
-	}
 }
 
 // exchange fetches WAL from peers while the primary sends none.
@@ -263,7 +193,7 @@ func (f *feed) recreateSlot(ctx context.Context, reason error) (again bool, err 
 	var errs []error
 	if !promoted { // peers have what the primary has removed; one response suffices
 		for _, address := range peer.Others(f.cluster) {
-			err := f.fillFrom(ctx, address, false)
+			err := f.fillFrom(ctx, address)
 			if err == nil {
 				errs = nil
 				break

@@ -120,7 +120,7 @@ func (w *lineageWAL) nextIsGone(ctx context.Context, ahead []peerPosition) bool 
 	}
 	before := w.spool.Durable()
 	for _, p := range ahead {
-		if p.starting || !peer.LacksWAL(w.fillFrom(ctx, p.address, false)) {
+		if p.starting || !peer.LacksWAL(w.fillFrom(ctx, p.address)) {
 			return false
 		}
 	}

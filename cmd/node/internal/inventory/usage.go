@@ -32,7 +32,7 @@ const (
 	sampledChunks, reportedChunks = 4096, 32
 )
 
-// Usage is what this node's shards cost it: bytes on disk, and pages read.
+// Usage is what this node's shards cost it: bytes on disk, and pages read and written.
 type Usage struct {
 	store         *chunk.Store
 	segmentBlocks uint32
@@ -46,6 +46,7 @@ type Usage struct {
 	seen   []uint64                   // reads at that time
 	rates  []float64
 	hotter map[placement.Chunk]float64
+	writes writeRates
 	bytes  []uint64
 	huge   []chunk.ChunkUsage // the largest, by size
 }
@@ -58,8 +59,17 @@ func NewUsage(store *chunk.Store) *Usage {
 }
 
 func newUsage(shards, segmentBlocks uint32) *Usage {
-	return &Usage{segmentBlocks: segmentBlocks, reads: make([]atomic.Uint64, shards), seen: make([]uint64, shards), rates: make([]float64, shards), bytes: make([]uint64, shards),
-		hot: map[placement.Chunk]uint64{}, hotter: map[placement.Chunk]float64{}, at: time.Now()}
+	return &Usage{
+		segmentBlocks: segmentBlocks,
+		reads:         make([]atomic.Uint64, shards),
+		hot:           map[placement.Chunk]uint64{},
+		at:            time.Now(),
+		seen:          make([]uint64, shards),
+		rates:         make([]float64, shards),
+		hotter:        map[placement.Chunk]float64{},
+		writes:        writeRates{counts: make([]uint64, shards), rates: make([]float64, shards)},
+		bytes:         make([]uint64, shards),
+	}
 }
 
 // Read counts the read of a page.
@@ -76,14 +86,15 @@ func (u *Usage) Read(key pg.PageKey) {
 	}
 }
 
-// look brings the rates up to a time.
-func (u *Usage) look(now time.Time) {
+// look brings the rates up to a time, at which the shards have had so many writes.
+func (u *Usage) look(now time.Time, writes []uint64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	seconds := now.Sub(u.at).Seconds()
 	if seconds <= 0 {
 		return
 	}
+	u.writes.update(writes, now.Sub(u.at))
 	u.at = now
 	weight := 1 - math.Exp(-seconds/readsOver.Seconds())
 	for i := range u.rates {
@@ -92,7 +103,8 @@ func (u *Usage) look(now time.Time) {
 		u.seen[i] = n
 	}
 	for c := range u.hotter {
-		if u.hotter[c] -= weight * u.hotter[c]; u.hotter[c] < 1 {
+		u.hotter[c] -= weight * u.hotter[c]
+		if u.hotter[c] < 1 {
 			delete(u.hotter, c)
 		}
 	}
@@ -114,9 +126,10 @@ func (u *Usage) Measure(ctx context.Context, duties *duty.Board) error {
 		case <-time.After(wait):
 		}
 		began := time.Now()
-		u.look(began)
+		u.look(began, u.store.ShardWrites())
 		now := u.store.Stats().DiskBytes
-		if wait = duties.Scale(UsageEvery); max(now, size)-min(now, size) < leastChange && began.Sub(measured) < measureAnew {
+		wait = duties.Scale(UsageEvery)
+		if max(now, size)-min(now, size) < leastChange && began.Sub(measured) < measureAnew {
 			continue
 		}
 		measured, size = began, now
@@ -148,8 +161,9 @@ func (u *Usage) Report() map[placement.Place]placement.Load {
 	defer u.mu.Unlock()
 	out := map[placement.Place]placement.Load{}
 	for i := range u.bytes {
-		if u.bytes[i] > 0 || u.rates[i] >= 1 {
-			out[placement.Place{Shard: placement.Shard(i)}] = placement.Load{Bytes: u.bytes[i], Work: uint64(u.rates[i])}
+		load := placement.Load{Bytes: u.bytes[i], Work: uint64(u.rates[i]), Writes: uint64(u.writes.rates[i])}
+		if load != (placement.Load{}) {
+			out[placement.Place{Shard: placement.Shard(i)}] = load
 		}
 	}
 	add := func(c placement.Chunk, bytes uint64) {

@@ -15,7 +15,7 @@ func TestUsageOfReads(t *testing.T) {
 	for range 64 * sampled {
 		u.Read(hot)
 	}
-	u.look(u.at.Add(10 * time.Minute))
+	u.look(u.at.Add(10*time.Minute), make([]uint64, 8))
 	rate := placement.Load{Work: uint64(64 * sampled / 600)}
 	c := placement.ChunkOf(hot, 131072)
 	shard := placement.ShardOf(c, 8)
@@ -23,7 +23,7 @@ func TestUsageOfReads(t *testing.T) {
 	if got := u.Report(); !maps.Equal(got, want) {
 		t.Fatalf("report %v, want %v", got, want)
 	}
-	u.look(u.at.Add(time.Hour))
+	u.look(u.at.Add(time.Hour), make([]uint64, 8))
 	if got := u.Report(); len(got) != 0 {
 		t.Fatalf("nothing was read for an hour: %v", got)
 	}

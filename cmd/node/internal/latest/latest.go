@@ -203,12 +203,14 @@ func (w *Waiter) inProgress(ctx context.Context, p stream.WALEnd, xids iter.Seq[
 	return open, nil
 }
 
-// readable returns main and its latest LSN. Both are 0 until main has followed the primary to its timeline.
+// readable returns main and its latest LSN. Both are 0 until main has followed the primary to its timeline. All
+// waits poll it, so it also keeps the node from batching WAL.
 func (w *Waiter) readable(p stream.WALEnd) (uint32, pg.LSN) {
 	main := w.state().Branch(0)
 	if main == nil || main.Timeline != p.Timeline {
 		return 0, 0
 	}
+	w.store.Demand(main.Number)
 	progress, _ := w.store.Progress(main.Number)
 	return main.Number, progress.Readable
 }

@@ -17,6 +17,8 @@ const (
 	// What is measured is told to the plan in steps, so that what hardly matters moves nothing.
 	bytesStep = 1 << 20
 	workStep  = 200
+	// minWrites is the rate of writes, over all shards, below which they are no reason for a move.
+	minWrites = 500
 )
 
 // planPolicy is how the leader plans.
@@ -27,7 +29,7 @@ func planPolicy() placement.Policy {
 	return p
 }
 
-// plan proposes the next steps towards as many replicas as are wanted, over all zones, evenly by number, bytes and reads.
+// plan proposes the next steps towards as many replicas as are wanted, over all zones, evenly by number, bytes, reads and writes.
 func (l *leader) plan(ctx context.Context, s *cluster.State) error {
 	b := s.Branch(0)
 	if s.Follow.Importer != "" || b != nil && !b.Imported {
@@ -70,11 +72,11 @@ func commandOf(m placement.Move) command.Command {
 	panic("a move of kind " + string(m.Kind))
 }
 
-// usageOf puts what the nodes say together: of bytes what the replica with the most has, of reads the share of one replica.
+// usageOf puts what the nodes say together: of bytes and writes the most that any reports, of reads the share of one replica.
 func usageOf(s *cluster.State, answers []map[placement.Place]placement.Load) placement.Usage {
 	u := placement.Usage{Shards: make([]placement.Load, len(s.Map)), Chunks: map[placement.Chunk]placement.Load{}}
 	sum := func(load, x placement.Load) placement.Load {
-		return placement.Load{Bytes: max(load.Bytes, x.Bytes), Work: load.Work + x.Work}
+		return placement.Load{Bytes: max(load.Bytes, x.Bytes), Work: load.Work + x.Work, Writes: max(load.Writes, x.Writes)}
 	}
 	for _, places := range answers {
 		for p, load := range places {
@@ -85,8 +87,17 @@ func usageOf(s *cluster.State, answers []map[placement.Place]placement.Load) pla
 			}
 		}
 	}
+	var writes uint64
+	for _, load := range u.Shards {
+		writes += load.Writes
+	}
 	steps := func(load placement.Load, a placement.Assignment) placement.Load {
-		return placement.Load{Bytes: (load.Bytes + bytesStep - 1) / bytesStep * bytesStep, Work: load.Work / uint64(max(1, len(a.Serving()))) / workStep * workStep}
+		load.Bytes = (load.Bytes + bytesStep - 1) / bytesStep * bytesStep
+		load.Work = load.Work / uint64(max(1, len(a.Serving()))) / workStep * workStep
+		if writes < minWrites {
+			load.Writes = 0
+		}
+		return load
 	}
 	for i := range u.Shards {
 		u.Shards[i] = steps(u.Shards[i], s.Map[i])

@@ -137,7 +137,8 @@ func (p *Peers) Usage(ctx context.Context, c *cluster.Cluster) (out []map[placem
 	}) {
 		places := map[placement.Place]placement.Load{}
 		for _, x := range answer {
-			places[placement.Place{Shard: placement.Shard(x.Shard), Chunk: pageapi.ChunkFromWire(x.Rel, x.Segment)}] = placement.Load{Bytes: x.Bytes, Work: x.Reads}
+			place := placement.Place{Shard: placement.Shard(x.Shard), Chunk: pageapi.ChunkFromWire(x.Rel, x.Segment)}
+			places[place] = placement.Load{Bytes: x.Bytes, Work: x.Reads, Writes: x.Writes}
 		}
 		out = append(out, places)
 	}

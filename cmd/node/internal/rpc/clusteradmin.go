@@ -33,7 +33,8 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 	n.opt.Latest.Describe(resp.Follow)
 	progress := n.nodesProgress(ctx)
 	if p := progress[s.Follow.Importer]; s.Follow.Importer != n.cluster.ID() && p.GetFollowState() == follow.StateStopped { // all wait for that node
-		resp.Follow.State, resp.Follow.Message = p.FollowState, fmt.Sprintf("node %s is taking the base backup: %s", s.Node(s.Follow.Importer).Name, p.FollowMessage)
+		resp.Follow.State = p.FollowState
+		resp.Follow.Message = fmt.Sprintf("node %s is taking the base backup: %s", s.Node(s.Follow.Importer).Name, p.FollowMessage)
 	}
 	voters := map[string]bool{}
 	if servers, err := n.cluster.Servers(); err == nil {
@@ -43,17 +44,20 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 	}
 	replicas := n.Replicas()
 	resp.MissingReplicas, resp.JoiningReplicas = uint32(replicas.Missing), uint32(replicas.Joining)
+	writes := n.opt.Usage.WriteShares(s.Map)
 	for _, x := range s.Nodes {
 		alive, _ := n.cluster.Alive(x.ID)
 		ns := &pb.NodeStatus{
-			Name: x.Name, Address: x.PageAddress, Id: x.ID, Zone: x.Zone, State: string(x.State), Alive: alive, Leader: x.ID == n.cluster.Leader(), Voter: voters[x.ID],
-			FullShards: replicas.full[x.ID], JoiningShards: replicas.joining[x.ID],
+			Name: x.Name, Address: x.PageAddress, Id: x.ID, Zone: x.Zone, State: string(x.State),
+			Alive: alive, Leader: x.ID == n.cluster.Leader(), Voter: voters[x.ID],
+			FullShards: replicas.full[x.ID], JoiningShards: replicas.joining[x.ID], WriteShare: writes[x.ID],
 		}
 		if ns.Leader {
 			resp.Leader = x.Name
 		}
 		if p := progress[x.ID]; p != nil {
-			ns.Version, ns.UptimeSeconds, ns.StoreBytes, ns.SpoolBytes, ns.DiskFreeBytes, ns.RssBytes = p.Version, p.UptimeSeconds, p.StoreBytes, p.SpoolBytes, p.DiskFreeBytes, p.RssBytes
+			ns.Version, ns.UptimeSeconds = p.Version, p.UptimeSeconds
+			ns.StoreBytes, ns.SpoolBytes, ns.DiskFreeBytes, ns.RssBytes = p.StoreBytes, p.SpoolBytes, p.DiskFreeBytes, p.RssBytes
 			ns.FollowState, ns.FollowMessage, ns.Warnings = p.FollowState, p.FollowMessage, p.Warnings
 			ns.Collecting, ns.Budget, ns.LocalHistory, ns.Health = p.Collecting, p.Budget, p.LocalHistory, p.Health
 			for _, b := range p.Branches {

@@ -129,7 +129,7 @@ func (w *pieces) flush() error {
 func (s *nodeService) Usage(context.Context, *pb.UsageRequest) (*pb.UsageResponse, error) {
 	resp := &pb.UsageResponse{}
 	for p, load := range s.n.opt.Usage.Report() {
-		x := &pb.PlaceUsage{Shard: uint32(p.Shard), Bytes: load.Bytes, Reads: load.Work}
+		x := &pb.PlaceUsage{Shard: uint32(p.Shard), Bytes: load.Bytes, Reads: load.Work, Writes: load.Writes}
 		if p.Chunk != (placement.Chunk{}) {
 			x.Rel, x.Segment = pageapi.RelToWire(p.Chunk.RelFork), p.Chunk.Segment
 		}

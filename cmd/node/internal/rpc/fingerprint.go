@@ -70,27 +70,17 @@ func (f fingerprints) Fingerprint(ctx context.Context, want pageapi.Position, wa
 	for _, field := range fields {
 		b = binary.LittleEndian.AppendUint64(b, field)
 	}
-	return pageapi.Fingerprint{SystemID: file.SystemID, State: xxhash.Sum64(b), WAL: f.hashWAL(at, from)}, nil
+	return pageapi.Fingerprint{SystemID: file.SystemID, State: xxhash.Sum64(b), WAL: f.hashWAL(ctx, at, from)}, nil
 }
 
 // fingerprintWAL is how many bytes of WAL a fingerprint covers at most.
 const fingerprintWAL = 8192
 
-// hashWAL hashes the WAL from an LSN up to a position. It returns 0 if the spool does not have all of it.
-func (f fingerprints) hashWAL(at pageapi.Position, from pg.LSN) uint64 {
+// hashWAL hashes the WAL from an LSN up to a position. It returns 0 if that is no longer at hand.
+func (f fingerprints) hashWAL(ctx context.Context, at pageapi.Position, from pg.LSN) uint64 {
 	b := make([]byte, at.LSN-from)
-	if len(b) > 0 {
-		spool := f.n.follow.Files.Spool(at.Branch)
-		if spool == nil || spool.First() == 0 || spool.First() > from || spool.Durable() < at.LSN {
-			return 0
-		}
-		for done := 0; done < len(b); {
-			n, err := spool.ReadWAL(b[done:], from+pg.LSN(done))
-			if err != nil {
-				return 0
-			}
-			done += n
-		}
+	if len(b) > 0 && !f.n.follow.ReadRecent(ctx, at.Branch, b, from) {
+		return 0
 	}
 	return max(1, xxhash.Sum64(b))
 }

@@ -78,6 +78,7 @@ func (n *Services) progress() *pb.NodeProgress {
 		progress, _ := n.store.Progress(b)
 		durable, _ := n.store.Durable(b)
 		bp := &pb.BranchProgress{Branch: b, Readable: uint64(progress.Readable), Stored: uint64(durable.Resume)}
+		bp.Archived = uint64(n.follow.Archiver.Complete(b))
 		if from, held := progress.RereadFrom(); held {
 			bp.UnredoneStart, bp.UnredoneVersion = uint64(from), uint32(progress.Unredone.Version)
 		}

@@ -1598,6 +1598,7 @@ type NodeStatus struct {
 	Budget        *DiskBudget            `protobuf:"bytes,23,opt,name=budget,proto3" json:"budget,omitempty"` // absent: unlimited
 	Health        *NodeHealth            `protobuf:"bytes,24,opt,name=health,proto3" json:"health,omitempty"`
 	LocalHistory  *LocalHistory          `protobuf:"bytes,25,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"` // absent: the node keeps all history locally
+	WriteShare    float64                `protobuf:"fixed64,26,opt,name=write_share,json=writeShare,proto3" json:"write_share,omitempty"`     // fraction of the recent page changes that concern its shards
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1805,6 +1806,13 @@ func (x *NodeStatus) GetLocalHistory() *LocalHistory {
 		return x.LocalHistory
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetWriteShare() float64 {
+	if x != nil {
+		return x.WriteShare
+	}
+	return 0
 }
 
 type FollowStatus struct {
@@ -5924,7 +5932,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x04wait\x18\x03 \x01(\bR\x04wait\"F\n" +
 	"\rMountResponse\x12\x19\n" +
 	"\bno_store\x18\x01 \x01(\bR\anoStore\x12\x1a\n" +
-	"\bunstored\x18\x02 \x01(\tR\bunstored\"\xcd\x06\n" +
+	"\bunstored\x18\x02 \x01(\tR\bunstored\"\xee\x06\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -5958,7 +5966,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"collecting\x12/\n" +
 	"\x06budget\x18\x17 \x01(\v2\x17.everpage.v1.DiskBudgetR\x06budget\x12/\n" +
 	"\x06health\x18\x18 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\x12>\n" +
-	"\rlocal_history\x18\x19 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\"\xca\x05\n" +
+	"\rlocal_history\x18\x19 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\x12\x1f\n" +
+	"\vwrite_share\x18\x1a \x01(\x01R\n" +
+	"writeShare\"\xca\x05\n" +
 	"\fFollowStatus\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +

@@ -658,6 +658,7 @@ type BranchProgress struct {
 	UnredoneStart   uint64                 `protobuf:"varint,8,opt,name=unredone_start,json=unredoneStart,proto3" json:"unredone_start,omitempty"`       // first record with unknown effects beyond pages; 0: none
 	UnredoneVersion uint32                 `protobuf:"varint,9,opt,name=unredone_version,json=unredoneVersion,proto3" json:"unredone_version,omitempty"` // the redo version that failed on it
 	UnopenedWal     bool                   `protobuf:"varint,10,opt,name=unopened_wal,json=unopenedWal,proto3" json:"unopened_wal,omitempty"`            // main's spool is not open, and has records beyond readable
+	Archived        uint64                 `protobuf:"varint,11,opt,name=archived,proto3" json:"archived,omitempty"`                                     // end of the archive, if the node leads and knows of no gap
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -739,6 +740,13 @@ func (x *BranchProgress) GetUnopenedWal() bool {
 		return x.UnopenedWal
 	}
 	return false
+}
+
+func (x *BranchProgress) GetArchived() uint64 {
+	if x != nil {
+		return x.Archived
+	}
+	return 0
 }
 
 type FetchWALRequest struct {
@@ -869,6 +877,110 @@ func (x *FetchWALResponse) GetDurable() uint64 {
 	return 0
 }
 
+type ArchiveSegmentRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
+	Timeline      uint32                 `protobuf:"varint,2,opt,name=timeline,proto3" json:"timeline,omitempty"`
+	Start         uint64                 `protobuf:"varint,3,opt,name=start,proto3" json:"start,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArchiveSegmentRequest) Reset() {
+	*x = ArchiveSegmentRequest{}
+	mi := &file_everpage_v1_node_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArchiveSegmentRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArchiveSegmentRequest) ProtoMessage() {}
+
+func (x *ArchiveSegmentRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArchiveSegmentRequest.ProtoReflect.Descriptor instead.
+func (*ArchiveSegmentRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ArchiveSegmentRequest) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *ArchiveSegmentRequest) GetTimeline() uint32 {
+	if x != nil {
+		return x.Timeline
+	}
+	return 0
+}
+
+func (x *ArchiveSegmentRequest) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+type ArchiveSegmentResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	UploadedBytes uint64                 `protobuf:"varint,1,opt,name=uploaded_bytes,json=uploadedBytes,proto3" json:"uploaded_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArchiveSegmentResponse) Reset() {
+	*x = ArchiveSegmentResponse{}
+	mi := &file_everpage_v1_node_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArchiveSegmentResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArchiveSegmentResponse) ProtoMessage() {}
+
+func (x *ArchiveSegmentResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArchiveSegmentResponse.ProtoReflect.Descriptor instead.
+func (*ArchiveSegmentResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ArchiveSegmentResponse) GetUploadedBytes() uint64 {
+	if x != nil {
+		return x.UploadedBytes
+	}
+	return 0
+}
+
 type FetchLayerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
@@ -883,7 +995,7 @@ type FetchLayerRequest struct {
 
 func (x *FetchLayerRequest) Reset() {
 	*x = FetchLayerRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[10]
+	mi := &file_everpage_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -895,7 +1007,7 @@ func (x *FetchLayerRequest) String() string {
 func (*FetchLayerRequest) ProtoMessage() {}
 
 func (x *FetchLayerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[10]
+	mi := &file_everpage_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,7 +1020,7 @@ func (x *FetchLayerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchLayerRequest.ProtoReflect.Descriptor instead.
 func (*FetchLayerRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FetchLayerRequest) GetBranch() uint32 {
@@ -962,7 +1074,7 @@ type FetchLayerResponse struct {
 
 func (x *FetchLayerResponse) Reset() {
 	*x = FetchLayerResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[11]
+	mi := &file_everpage_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1086,7 @@ func (x *FetchLayerResponse) String() string {
 func (*FetchLayerResponse) ProtoMessage() {}
 
 func (x *FetchLayerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[11]
+	mi := &file_everpage_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1099,7 @@ func (x *FetchLayerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchLayerResponse.ProtoReflect.Descriptor instead.
 func (*FetchLayerResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FetchLayerResponse) GetData() []byte {
@@ -1006,7 +1118,7 @@ type FetchSmallRequest struct {
 
 func (x *FetchSmallRequest) Reset() {
 	*x = FetchSmallRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[12]
+	mi := &file_everpage_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1130,7 @@ func (x *FetchSmallRequest) String() string {
 func (*FetchSmallRequest) ProtoMessage() {}
 
 func (x *FetchSmallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[12]
+	mi := &file_everpage_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1143,7 @@ func (x *FetchSmallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSmallRequest.ProtoReflect.Descriptor instead.
 func (*FetchSmallRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FetchSmallRequest) GetBranch() uint32 {
@@ -1050,7 +1162,7 @@ type FetchSmallResponse struct {
 
 func (x *FetchSmallResponse) Reset() {
 	*x = FetchSmallResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[13]
+	mi := &file_everpage_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1062,7 +1174,7 @@ func (x *FetchSmallResponse) String() string {
 func (*FetchSmallResponse) ProtoMessage() {}
 
 func (x *FetchSmallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[13]
+	mi := &file_everpage_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1075,7 +1187,7 @@ func (x *FetchSmallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSmallResponse.ProtoReflect.Descriptor instead.
 func (*FetchSmallResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FetchSmallResponse) GetData() []byte {
@@ -1097,7 +1209,7 @@ type FetchVersionsRequest struct {
 
 func (x *FetchVersionsRequest) Reset() {
 	*x = FetchVersionsRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[14]
+	mi := &file_everpage_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1221,7 @@ func (x *FetchVersionsRequest) String() string {
 func (*FetchVersionsRequest) ProtoMessage() {}
 
 func (x *FetchVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[14]
+	mi := &file_everpage_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1234,7 @@ func (x *FetchVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchVersionsRequest.ProtoReflect.Descriptor instead.
 func (*FetchVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FetchVersionsRequest) GetBranch() uint32 {
@@ -1163,7 +1275,7 @@ type FetchVersionsResponse struct {
 
 func (x *FetchVersionsResponse) Reset() {
 	*x = FetchVersionsResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[15]
+	mi := &file_everpage_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1175,7 +1287,7 @@ func (x *FetchVersionsResponse) String() string {
 func (*FetchVersionsResponse) ProtoMessage() {}
 
 func (x *FetchVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[15]
+	mi := &file_everpage_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1188,7 +1300,7 @@ func (x *FetchVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchVersionsResponse.ProtoReflect.Descriptor instead.
 func (*FetchVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FetchVersionsResponse) GetHere() bool {
@@ -1216,7 +1328,7 @@ type StoredVersion struct {
 
 func (x *StoredVersion) Reset() {
 	*x = StoredVersion{}
-	mi := &file_everpage_v1_node_proto_msgTypes[16]
+	mi := &file_everpage_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1340,7 @@ func (x *StoredVersion) String() string {
 func (*StoredVersion) ProtoMessage() {}
 
 func (x *StoredVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[16]
+	mi := &file_everpage_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1353,7 @@ func (x *StoredVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredVersion.ProtoReflect.Descriptor instead.
 func (*StoredVersion) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StoredVersion) GetLsn() uint64 {
@@ -1266,7 +1378,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[17]
+	mi := &file_everpage_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1390,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[17]
+	mi := &file_everpage_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1403,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 type UsageResponse struct {
@@ -1303,7 +1415,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[18]
+	mi := &file_everpage_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1315,7 +1427,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[18]
+	mi := &file_everpage_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1328,7 +1440,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *UsageResponse) GetPlaces() []*PlaceUsage {
@@ -1344,15 +1456,16 @@ type PlaceUsage struct {
 	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Rel           *RelFork               `protobuf:"bytes,2,opt,name=rel,proto3" json:"rel,omitempty"` // of the chunk; absent: the shard
 	Segment       uint32                 `protobuf:"varint,3,opt,name=segment,proto3" json:"segment,omitempty"`
-	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // on disk, over all lineages
-	Reads         uint64                 `protobuf:"varint,5,opt,name=reads,proto3" json:"reads,omitempty"` // pages read per second
+	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`   // on disk, over all lineages
+	Reads         uint64                 `protobuf:"varint,5,opt,name=reads,proto3" json:"reads,omitempty"`   // pages read per second
+	Writes        uint64                 `protobuf:"varint,6,opt,name=writes,proto3" json:"writes,omitempty"` // page versions per second in busy periods, also of shards that the node does not have
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlaceUsage) Reset() {
 	*x = PlaceUsage{}
-	mi := &file_everpage_v1_node_proto_msgTypes[19]
+	mi := &file_everpage_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1477,7 @@ func (x *PlaceUsage) String() string {
 func (*PlaceUsage) ProtoMessage() {}
 
 func (x *PlaceUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[19]
+	mi := &file_everpage_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1490,7 @@ func (x *PlaceUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceUsage.ProtoReflect.Descriptor instead.
 func (*PlaceUsage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlaceUsage) GetShard() uint32 {
@@ -1415,6 +1528,13 @@ func (x *PlaceUsage) GetReads() uint64 {
 	return 0
 }
 
+func (x *PlaceUsage) GetWrites() uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
 type FetchSecretsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // of a new node
@@ -1425,7 +1545,7 @@ type FetchSecretsRequest struct {
 
 func (x *FetchSecretsRequest) Reset() {
 	*x = FetchSecretsRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[20]
+	mi := &file_everpage_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +1557,7 @@ func (x *FetchSecretsRequest) String() string {
 func (*FetchSecretsRequest) ProtoMessage() {}
 
 func (x *FetchSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[20]
+	mi := &file_everpage_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +1570,7 @@ func (x *FetchSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretsRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FetchSecretsRequest) GetToken() string {
@@ -1476,7 +1596,7 @@ type FetchSecretsResponse struct {
 
 func (x *FetchSecretsResponse) Reset() {
 	*x = FetchSecretsResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	mi := &file_everpage_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1608,7 @@ func (x *FetchSecretsResponse) String() string {
 func (*FetchSecretsResponse) ProtoMessage() {}
 
 func (x *FetchSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	mi := &file_everpage_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1621,7 @@ func (x *FetchSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretsResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FetchSecretsResponse) GetSecrets() []byte {
@@ -1581,7 +1701,7 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\rlocal_history\x18\x12 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\x12\x17\n" +
 	"\awal_gap\x18\x13 \x01(\bR\x06walGap\x12&\n" +
 	"\x0fmay_restore_wal\x18\x14 \x01(\bR\rmayRestoreWalJ\x04\b\x02\x10\x03J\x04\b\t\x10\n" +
-	"R\x04nameR\rapplied_index\"\xa7\x02\n" +
+	"R\x04nameR\rapplied_index\"\xc3\x02\n" +
 	"\x0eBranchProgress\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +
 	"\rspool_durable\x18\x04 \x01(\x04R\fspoolDurable\x12\x1a\n" +
@@ -1590,7 +1710,8 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x0eunredone_start\x18\b \x01(\x04R\runredoneStart\x12)\n" +
 	"\x10unredone_version\x18\t \x01(\rR\x0funredoneVersion\x12!\n" +
 	"\funopened_wal\x18\n" +
-	" \x01(\bR\vunopenedWalJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04J\x04\b\a\x10\bR\btimelineR\vspool_firstR\x06shards\"q\n" +
+	" \x01(\bR\vunopenedWal\x12\x1a\n" +
+	"\barchived\x18\v \x01(\x04R\barchivedJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04J\x04\b\a\x10\bR\btimelineR\vspool_firstR\x06shards\"q\n" +
 	"\x0fFetchWALRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x1a\n" +
 	"\btimeline\x18\x02 \x01(\rR\btimeline\x12\x12\n" +
@@ -1599,7 +1720,13 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x10FetchWALResponse\x12\x0e\n" +
 	"\x02at\x18\x01 \x01(\x04R\x02at\x12\x10\n" +
 	"\x03wal\x18\x02 \x01(\fR\x03wal\x12\x18\n" +
-	"\adurable\x18\x03 \x01(\x04R\adurable\"\xa3\x01\n" +
+	"\adurable\x18\x03 \x01(\x04R\adurable\"a\n" +
+	"\x15ArchiveSegmentRequest\x12\x16\n" +
+	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x1a\n" +
+	"\btimeline\x18\x02 \x01(\rR\btimeline\x12\x14\n" +
+	"\x05start\x18\x03 \x01(\x04R\x05start\"?\n" +
+	"\x16ArchiveSegmentResponse\x12%\n" +
+	"\x0euploaded_bytes\x18\x01 \x01(\x04R\ruploadedBytes\"\xa3\x01\n" +
 	"\x11FetchLayerRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x0e\n" +
@@ -1626,24 +1753,26 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\x0e\n" +
 	"\fUsageRequest\"@\n" +
 	"\rUsageResponse\x12/\n" +
-	"\x06places\x18\x01 \x03(\v2\x17.everpage.v1.PlaceUsageR\x06places\"\x90\x01\n" +
+	"\x06places\x18\x01 \x03(\v2\x17.everpage.v1.PlaceUsageR\x06places\"\xa8\x01\n" +
 	"\n" +
 	"PlaceUsage\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12&\n" +
 	"\x03rel\x18\x02 \x01(\v2\x14.everpage.v1.RelForkR\x03rel\x12\x18\n" +
 	"\asegment\x18\x03 \x01(\rR\asegment\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05reads\x18\x05 \x01(\x04R\x05reads\";\n" +
+	"\x05reads\x18\x05 \x01(\x04R\x05reads\x12\x16\n" +
+	"\x06writes\x18\x06 \x01(\x04R\x06writes\";\n" +
 	"\x13FetchSecretsRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\"0\n" +
 	"\x14FetchSecretsResponse\x12\x18\n" +
-	"\asecrets\x18\x01 \x01(\fR\asecrets2\xaa\x05\n" +
+	"\asecrets\x18\x01 \x01(\fR\asecrets2\x87\x06\n" +
 	"\vNodeService\x12;\n" +
 	"\x04Join\x12\x18.everpage.v1.JoinRequest\x1a\x19.everpage.v1.JoinResponse\x12D\n" +
 	"\aPropose\x12\x1b.everpage.v1.ProposeRequest\x1a\x1c.everpage.v1.ProposeResponse\x12>\n" +
 	"\x05State\x12\x19.everpage.v1.StateRequest\x1a\x1a.everpage.v1.StateResponse\x12I\n" +
-	"\bFetchWAL\x12\x1c.everpage.v1.FetchWALRequest\x1a\x1d.everpage.v1.FetchWALResponse0\x01\x12O\n" +
+	"\bFetchWAL\x12\x1c.everpage.v1.FetchWALRequest\x1a\x1d.everpage.v1.FetchWALResponse0\x01\x12[\n" +
+	"\x0eArchiveSegment\x12\".everpage.v1.ArchiveSegmentRequest\x1a#.everpage.v1.ArchiveSegmentResponse(\x01\x12O\n" +
 	"\n" +
 	"FetchLayer\x12\x1e.everpage.v1.FetchLayerRequest\x1a\x1f.everpage.v1.FetchLayerResponse0\x01\x12O\n" +
 	"\n" +
@@ -1664,72 +1793,76 @@ func file_everpage_v1_node_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_node_proto_rawDescData
 }
 
-var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_everpage_v1_node_proto_goTypes = []any{
-	(*JoinRequest)(nil),           // 0: everpage.v1.JoinRequest
-	(*JoinResponse)(nil),          // 1: everpage.v1.JoinResponse
-	(*ProposeRequest)(nil),        // 2: everpage.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 3: everpage.v1.ProposeResponse
-	(*StateRequest)(nil),          // 4: everpage.v1.StateRequest
-	(*StateResponse)(nil),         // 5: everpage.v1.StateResponse
-	(*NodeProgress)(nil),          // 6: everpage.v1.NodeProgress
-	(*BranchProgress)(nil),        // 7: everpage.v1.BranchProgress
-	(*FetchWALRequest)(nil),       // 8: everpage.v1.FetchWALRequest
-	(*FetchWALResponse)(nil),      // 9: everpage.v1.FetchWALResponse
-	(*FetchLayerRequest)(nil),     // 10: everpage.v1.FetchLayerRequest
-	(*FetchLayerResponse)(nil),    // 11: everpage.v1.FetchLayerResponse
-	(*FetchSmallRequest)(nil),     // 12: everpage.v1.FetchSmallRequest
-	(*FetchSmallResponse)(nil),    // 13: everpage.v1.FetchSmallResponse
-	(*FetchVersionsRequest)(nil),  // 14: everpage.v1.FetchVersionsRequest
-	(*FetchVersionsResponse)(nil), // 15: everpage.v1.FetchVersionsResponse
-	(*StoredVersion)(nil),         // 16: everpage.v1.StoredVersion
-	(*UsageRequest)(nil),          // 17: everpage.v1.UsageRequest
-	(*UsageResponse)(nil),         // 18: everpage.v1.UsageResponse
-	(*PlaceUsage)(nil),            // 19: everpage.v1.PlaceUsage
-	(*FetchSecretsRequest)(nil),   // 20: everpage.v1.FetchSecretsRequest
-	(*FetchSecretsResponse)(nil),  // 21: everpage.v1.FetchSecretsResponse
-	nil,                           // 22: everpage.v1.StateResponse.SourcesEntry
-	(*Collecting)(nil),            // 23: everpage.v1.Collecting
-	(*DiskBudget)(nil),            // 24: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),            // 25: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),          // 26: everpage.v1.LocalHistory
-	(*RelFork)(nil),               // 27: everpage.v1.RelFork
-	(*SourceHost)(nil),            // 28: everpage.v1.SourceHost
+	(*JoinRequest)(nil),            // 0: everpage.v1.JoinRequest
+	(*JoinResponse)(nil),           // 1: everpage.v1.JoinResponse
+	(*ProposeRequest)(nil),         // 2: everpage.v1.ProposeRequest
+	(*ProposeResponse)(nil),        // 3: everpage.v1.ProposeResponse
+	(*StateRequest)(nil),           // 4: everpage.v1.StateRequest
+	(*StateResponse)(nil),          // 5: everpage.v1.StateResponse
+	(*NodeProgress)(nil),           // 6: everpage.v1.NodeProgress
+	(*BranchProgress)(nil),         // 7: everpage.v1.BranchProgress
+	(*FetchWALRequest)(nil),        // 8: everpage.v1.FetchWALRequest
+	(*FetchWALResponse)(nil),       // 9: everpage.v1.FetchWALResponse
+	(*ArchiveSegmentRequest)(nil),  // 10: everpage.v1.ArchiveSegmentRequest
+	(*ArchiveSegmentResponse)(nil), // 11: everpage.v1.ArchiveSegmentResponse
+	(*FetchLayerRequest)(nil),      // 12: everpage.v1.FetchLayerRequest
+	(*FetchLayerResponse)(nil),     // 13: everpage.v1.FetchLayerResponse
+	(*FetchSmallRequest)(nil),      // 14: everpage.v1.FetchSmallRequest
+	(*FetchSmallResponse)(nil),     // 15: everpage.v1.FetchSmallResponse
+	(*FetchVersionsRequest)(nil),   // 16: everpage.v1.FetchVersionsRequest
+	(*FetchVersionsResponse)(nil),  // 17: everpage.v1.FetchVersionsResponse
+	(*StoredVersion)(nil),          // 18: everpage.v1.StoredVersion
+	(*UsageRequest)(nil),           // 19: everpage.v1.UsageRequest
+	(*UsageResponse)(nil),          // 20: everpage.v1.UsageResponse
+	(*PlaceUsage)(nil),             // 21: everpage.v1.PlaceUsage
+	(*FetchSecretsRequest)(nil),    // 22: everpage.v1.FetchSecretsRequest
+	(*FetchSecretsResponse)(nil),   // 23: everpage.v1.FetchSecretsResponse
+	nil,                            // 24: everpage.v1.StateResponse.SourcesEntry
+	(*Collecting)(nil),             // 25: everpage.v1.Collecting
+	(*DiskBudget)(nil),             // 26: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),             // 27: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),           // 28: everpage.v1.LocalHistory
+	(*RelFork)(nil),                // 29: everpage.v1.RelFork
+	(*SourceHost)(nil),             // 30: everpage.v1.SourceHost
 }
 var file_everpage_v1_node_proto_depIdxs = []int32{
 	6,  // 0: everpage.v1.StateResponse.progress:type_name -> everpage.v1.NodeProgress
-	22, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
+	24, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
 	7,  // 2: everpage.v1.NodeProgress.branches:type_name -> everpage.v1.BranchProgress
-	23, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
-	24, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
-	25, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
-	26, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
-	27, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
-	27, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
-	16, // 9: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
-	19, // 10: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
-	27, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
-	28, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
+	25, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
+	26, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
+	27, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
+	28, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
+	29, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
+	29, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
+	18, // 9: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
+	21, // 10: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
+	29, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
+	30, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
 	0,  // 13: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
 	2,  // 14: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
 	4,  // 15: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
 	8,  // 16: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
-	10, // 17: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
-	12, // 18: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
-	14, // 19: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
-	17, // 20: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
-	20, // 21: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
-	1,  // 22: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
-	3,  // 23: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
-	5,  // 24: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
-	9,  // 25: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
-	11, // 26: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
-	13, // 27: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
-	15, // 28: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
-	18, // 29: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
-	21, // 30: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
-	22, // [22:31] is the sub-list for method output_type
-	13, // [13:22] is the sub-list for method input_type
+	10, // 17: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
+	12, // 18: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
+	14, // 19: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
+	16, // 20: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
+	19, // 21: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
+	22, // 22: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
+	1,  // 23: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
+	3,  // 24: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
+	5,  // 25: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
+	9,  // 26: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
+	11, // 27: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
+	13, // 28: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
+	15, // 29: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
+	17, // 30: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
+	20, // 31: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
+	23, // 32: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
+	23, // [23:33] is the sub-list for method output_type
+	13, // [13:23] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
 	13, // [13:13] is the sub-list for extension extendee
 	0,  // [0:13] is the sub-list for field type_name
@@ -1748,7 +1881,7 @@ func file_everpage_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_node_proto_rawDesc), len(file_everpage_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

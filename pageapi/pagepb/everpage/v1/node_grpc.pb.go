@@ -18,15 +18,16 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	NodeService_Join_FullMethodName          = "/everpage.v1.NodeService/Join"
-	NodeService_Propose_FullMethodName       = "/everpage.v1.NodeService/Propose"
-	NodeService_State_FullMethodName         = "/everpage.v1.NodeService/State"
-	NodeService_FetchWAL_FullMethodName      = "/everpage.v1.NodeService/FetchWAL"
-	NodeService_FetchLayer_FullMethodName    = "/everpage.v1.NodeService/FetchLayer"
-	NodeService_FetchSmall_FullMethodName    = "/everpage.v1.NodeService/FetchSmall"
-	NodeService_FetchVersions_FullMethodName = "/everpage.v1.NodeService/FetchVersions"
-	NodeService_Usage_FullMethodName         = "/everpage.v1.NodeService/Usage"
-	NodeService_FetchSecrets_FullMethodName  = "/everpage.v1.NodeService/FetchSecrets"
+	NodeService_Join_FullMethodName           = "/everpage.v1.NodeService/Join"
+	NodeService_Propose_FullMethodName        = "/everpage.v1.NodeService/Propose"
+	NodeService_State_FullMethodName          = "/everpage.v1.NodeService/State"
+	NodeService_FetchWAL_FullMethodName       = "/everpage.v1.NodeService/FetchWAL"
+	NodeService_ArchiveSegment_FullMethodName = "/everpage.v1.NodeService/ArchiveSegment"
+	NodeService_FetchLayer_FullMethodName     = "/everpage.v1.NodeService/FetchLayer"
+	NodeService_FetchSmall_FullMethodName     = "/everpage.v1.NodeService/FetchSmall"
+	NodeService_FetchVersions_FullMethodName  = "/everpage.v1.NodeService/FetchVersions"
+	NodeService_Usage_FullMethodName          = "/everpage.v1.NodeService/Usage"
+	NodeService_FetchSecrets_FullMethodName   = "/everpage.v1.NodeService/FetchSecrets"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -43,13 +44,16 @@ type NodeServiceClient interface {
 	State(ctx context.Context, in *StateRequest, opts ...grpc.CallOption) (*StateResponse, error)
 	// FetchWAL streams durable WAL out of the node's spool.
 	FetchWAL(ctx context.Context, in *FetchWALRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchWALResponse], error)
+	// ArchiveSegment compresses the WAL segment that the first request names, and stores it in the archive when a second,
+	// empty request arrives.
+	ArchiveSegment(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ArchiveSegmentRequest, ArchiveSegmentResponse], error)
 	// FetchLayer streams all versions of one shard or chunk that are complete for an LSN interval, as a layer.
 	FetchLayer(ctx context.Context, in *FetchLayerRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchLayerResponse], error)
 	// FetchSmall streams the unsharded data that every node keeps: sizes, metadata, the commit index and progress.
 	FetchSmall(ctx context.Context, in *FetchSmallRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchSmallResponse], error)
 	// FetchVersions returns the versions needed to reconstruct a page, for a node that does not have them yet.
 	FetchVersions(ctx context.Context, in *FetchVersionsRequest, opts ...grpc.CallOption) (*FetchVersionsResponse, error)
-	// Usage returns the size and read load of the node's shards.
+	// Usage returns the size and load of the node's shards.
 	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (*UsageResponse, error)
 	// FetchSecrets returns the cluster's secrets to a member, or to a new node with a join token.
 	FetchSecrets(ctx context.Context, in *FetchSecretsRequest, opts ...grpc.CallOption) (*FetchSecretsResponse, error)
@@ -112,9 +116,22 @@ func (c *nodeServiceClient) FetchWAL(ctx context.Context, in *FetchWALRequest, o
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeService_FetchWALClient = grpc.ServerStreamingClient[FetchWALResponse]
 
+func (c *nodeServiceClient) ArchiveSegment(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ArchiveSegmentRequest, ArchiveSegmentResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &NodeService_ServiceDesc.Streams[1], NodeService_ArchiveSegment_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ArchiveSegmentRequest, ArchiveSegmentResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type NodeService_ArchiveSegmentClient = grpc.ClientStreamingClient[ArchiveSegmentRequest, ArchiveSegmentResponse]
+
 func (c *nodeServiceClient) FetchLayer(ctx context.Context, in *FetchLayerRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchLayerResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &NodeService_ServiceDesc.Streams[1], NodeService_FetchLayer_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &NodeService_ServiceDesc.Streams[2], NodeService_FetchLayer_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +150,7 @@ type NodeService_FetchLayerClient = grpc.ServerStreamingClient[FetchLayerRespons
 
 func (c *nodeServiceClient) FetchSmall(ctx context.Context, in *FetchSmallRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchSmallResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &NodeService_ServiceDesc.Streams[2], NodeService_FetchSmall_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &NodeService_ServiceDesc.Streams[3], NodeService_FetchSmall_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -194,13 +211,16 @@ type NodeServiceServer interface {
 	State(context.Context, *StateRequest) (*StateResponse, error)
 	// FetchWAL streams durable WAL out of the node's spool.
 	FetchWAL(*FetchWALRequest, grpc.ServerStreamingServer[FetchWALResponse]) error
+	// ArchiveSegment compresses the WAL segment that the first request names, and stores it in the archive when a second,
+	// empty request arrives.
+	ArchiveSegment(grpc.ClientStreamingServer[ArchiveSegmentRequest, ArchiveSegmentResponse]) error
 	// FetchLayer streams all versions of one shard or chunk that are complete for an LSN interval, as a layer.
 	FetchLayer(*FetchLayerRequest, grpc.ServerStreamingServer[FetchLayerResponse]) error
 	// FetchSmall streams the unsharded data that every node keeps: sizes, metadata, the commit index and progress.
 	FetchSmall(*FetchSmallRequest, grpc.ServerStreamingServer[FetchSmallResponse]) error
 	// FetchVersions returns the versions needed to reconstruct a page, for a node that does not have them yet.
 	FetchVersions(context.Context, *FetchVersionsRequest) (*FetchVersionsResponse, error)
-	// Usage returns the size and read load of the node's shards.
+	// Usage returns the size and load of the node's shards.
 	Usage(context.Context, *UsageRequest) (*UsageResponse, error)
 	// FetchSecrets returns the cluster's secrets to a member, or to a new node with a join token.
 	FetchSecrets(context.Context, *FetchSecretsRequest) (*FetchSecretsResponse, error)
@@ -225,6 +245,9 @@ func (UnimplementedNodeServiceServer) State(context.Context, *StateRequest) (*St
 }
 func (UnimplementedNodeServiceServer) FetchWAL(*FetchWALRequest, grpc.ServerStreamingServer[FetchWALResponse]) error {
 	return status.Error(codes.Unimplemented, "method FetchWAL not implemented")
+}
+func (UnimplementedNodeServiceServer) ArchiveSegment(grpc.ClientStreamingServer[ArchiveSegmentRequest, ArchiveSegmentResponse]) error {
+	return status.Error(codes.Unimplemented, "method ArchiveSegment not implemented")
 }
 func (UnimplementedNodeServiceServer) FetchLayer(*FetchLayerRequest, grpc.ServerStreamingServer[FetchLayerResponse]) error {
 	return status.Error(codes.Unimplemented, "method FetchLayer not implemented")
@@ -326,6 +349,13 @@ func _NodeService_FetchWAL_Handler(srv interface{}, stream grpc.ServerStream) er
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeService_FetchWALServer = grpc.ServerStreamingServer[FetchWALResponse]
+
+func _NodeService_ArchiveSegment_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(NodeServiceServer).ArchiveSegment(&grpc.GenericServerStream[ArchiveSegmentRequest, ArchiveSegmentResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type NodeService_ArchiveSegmentServer = grpc.ClientStreamingServer[ArchiveSegmentRequest, ArchiveSegmentResponse]
 
 func _NodeService_FetchLayer_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(FetchLayerRequest)
@@ -440,6 +470,11 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "FetchWAL",
 			Handler:       _NodeService_FetchWAL_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "ArchiveSegment",
+			Handler:       _NodeService_ArchiveSegment_Handler,
+			ClientStreams: true,
 		},
 		{
 			StreamName:    "FetchLayer",

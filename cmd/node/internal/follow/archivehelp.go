@@ -1,0 +1,78 @@
+package follow
+
+import (
+	"context"
+	"fmt"
+
+	"everpage/backup/archive"
+	"everpage/cluster/command"
+	"everpage/wal"
+	"everpage/wal/pg"
+)
+
+// This file connects the leader's archiver with those of the other nodes.
+
+// helpers returns the addresses of the nodes that archive whole segments. The nodes with slots have more to do already,
+// so they are spared if there are as many others. A node of an older release refuses at once.
+func (x *Archiver) helpers() []string {
+	s := x.cluster.State()
+	var all, withoutSlot []string
+	for _, n := range s.Nodes {
+		if alive, _ := x.cluster.Alive(n.ID); !alive || n.State != command.Active {
+			continue
+		}
+		address := x.cluster.PageAddress(n.ID)
+		if n.ID == x.cluster.ID() {
+			address = archive.Self
+		}
+		all = append(all, address)
+		if !x.host.Chosen(s, n.ID) {
+			withoutSlot = append(withoutSlot, address)
+		}
+	}
+	if 2*len(withoutSlot) >= len(all) {
+		return withoutSlot
+	}
+	return all
+}
+
+// Help archives one segment of a lineage for the leader, as archive.Archiver.Help does, once the spool has all of it.
+func (x *Archiver) Help(ctx context.Context, branch uint32, spool *wal.Spool, start pg.LSN, await func() error) (uploaded int64, err error) {
+	x.mu.Lock()
+	a := x.by[branch]
+	x.mu.Unlock()
+	if a == nil {
+		return 0, fmt.Errorf("node %s does not archive lineage %d", x.opt.Node, branch)
+	}
+	if err := spool.WaitDurable(ctx, start+pg.LSN(spool.SegmentSize())-1); err != nil {
+		return 0, err
+	}
+	return a.Help(ctx, spool.DurableWAL(), start, await)
+}
+
+// Complete returns the LSN up to which the archive has a lineage's WAL without a gap. It is 0 unless this node leads.
+func (x *Archiver) Complete(branch uint32) pg.LSN {
+	st, ok := x.StatusOf(branch)
+	if !ok || !x.cluster.IsLeader() || len(st.Gaps) > 0 || st.Err != nil {
+		return 0
+	}
+	return st.End
+}
+
+// completeAtLeader returns the leader's result of Complete, or 0 if it does not respond.
+func (x *Archiver) completeAtLeader(ctx context.Context, branch uint32) pg.LSN {
+	leader := x.cluster.Leader()
+	if leader == "" {
+		return 0
+	}
+	progress, err := x.peers.ProgressAt(ctx, x.cluster.PageAddress(leader))
+	if err != nil || progress.GetId() != leader {
+		return 0
+	}
+	for _, b := range progress.Branches {
+		if b.Branch == branch {
+			return pg.LSN(b.Archived)
+		}
+	}
+	return 0
+}

@@ -1,0 +1,71 @@
+package e2e
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"testing"
+)
+
+type nodeShare struct {
+	Name, Address, Message string
+	Writes                 float64 `json:"write_share"`
+	Spool                  int64   `json:"spool_bytes"`
+}
+
+// Of four nodes, two have slots. Each of the others has its own feeder, shares the archiving, and keeps no archived WAL.
+func TestNodesShareTheWAL_Slow(t *testing.T) {
+	t.Parallel()
+	s := newSmallSegmentPrimary(t)
+	nodes := newCluster(t, 4, "--store", "file://"+t.TempDir(), "--direct", "2", "--wal-keep-size", "1MB", "--backup-every", "1h")
+	nodes[0].Must(t, "cluster", "set", "replicas", "1")
+	attach(t, nodes[0], s)
+	eventually(t, "the first backup is complete", func() (bool, string) {
+		r := nodes[0].Run(t.Context(), "backup", "now")
+		return r.Code == 0, r.Stderr
+	})
+	uploaded := func() (bytes []uint64) {
+		for _, n := range nodes[2:] {
+			b, err := n.Backups(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			bytes = append(bytes, b.Uploaded)
+		}
+		return bytes
+	}
+	before := uploaded()
+	eventually(t, "the nodes without slots upload WAL", func() (bool, string) {
+		// These records change no page, so only the archive grows.
+		s.MustSQL(t, "postgres", `select pg_logical_emit_message(true, 'filler', string_agg(sha512(random()::text::bytea), ''))
+			from generate_series(1, 65536) i group by i / 1024`)
+		caughtUp(t, nodes[3], s)
+		now := uploaded()
+		for i := range now {
+			if now[i] < before[i]+3<<20 {
+				return false, fmt.Sprint(before, now)
+			}
+		}
+		return true, ""
+	})
+
+	list := func() []nodeShare {
+		var list struct{ Nodes []nodeShare }
+		if err := nodes[0].JSON(t.Context(), &list, "node", "list"); err != nil {
+			t.Fatal(err)
+		}
+		return list.Nodes
+	}
+	s.MustSQL(t, "postgres", randomTable("t", 1000))
+	eventually(t, "each node has its own feeder", func() (bool, string) {
+		s.MustSQL(t, "postgres", "insert into t values (0)") // a node returns to its feeder when that receives WAL
+		l := list()
+		return strings.HasSuffix(l[2].Message, l[0].Address) && strings.HasSuffix(l[3].Message, l[1].Address), fmt.Sprintf("%+v", l)
+	})
+	eventually(t, "the spools are small, and the shares add up", func() (bool, string) {
+		l := list()
+		writes := l[0].Writes + l[1].Writes + l[2].Writes + l[3].Writes
+		return max(l[2].Spool, l[3].Spool) <= 4<<20 && math.Abs(writes-1) < 1e-6, fmt.Sprintf("%+v", l)
+	})
+	nodes[0].Must(t, "verify")
+}
