@@ -22,7 +22,7 @@ func (r *run) blackout(ctx context.Context) error {
 	if err := r.primary.Kill9(ctx); err != nil {
 		return err
 	}
-	for _, i := range r.random.Perm(nodeCount) {
+	for _, i := range r.random.Perm(r.o.nodes) {
 		r.cluster.Nodes[i].Kill9()
 		if err := r.pause(ctx, r.between(0, 300)); err != nil {
 			return err
@@ -32,7 +32,7 @@ func (r *run) blackout(ctx context.Context) error {
 	if err := r.pause(ctx, r.between(0, 1000)); err != nil {
 		return err
 	}
-	for _, i := range r.random.Perm(nodeCount) {
+	for _, i := range r.random.Perm(r.o.nodes) {
 		if err := r.cluster.Nodes[i].StartAgain(ctx); err != nil {
 			return err
 		}

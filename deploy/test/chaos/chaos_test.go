@@ -18,11 +18,12 @@ func TestChaos_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		replicas int
-		kinds    []string
+		shape
+		kinds []string
 	}{
-		{3, []string{"kill", "partition-out", "primary"}},
-		{2, []string{"leader-in-move"}},
+		{shapes[0], []string{"kill", "partition-out", "primary"}},
+		{shapes[1], []string{"leader-in-move"}},
+		{shapes[2], []string{"kill-archivers"}},
 	} {
 		dir, err := os.MkdirTemp("", "everpage-chaos-")
 		if err != nil {
@@ -32,7 +33,9 @@ func TestChaos_Slow(t *testing.T) {
 			t.Fatal(err)
 		}
 		const seed = 1
-		outcomes, err := chaos(t.Context(), options{binary: binary, dir: filepath.Clean(dir), seed: seed, kinds: c.kinds, injections: 1, replicas: c.replicas, shards: 16, logf: t.Logf})
+		outcomes, err := chaos(t.Context(), options{
+			binary: binary, dir: filepath.Clean(dir), seed: seed, kinds: c.kinds, injections: 1, shape: c.shape, shards: 16, logf: t.Logf,
+		})
 		if err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}

@@ -13,6 +13,8 @@ import (
 // faults are the kinds: each injects one, and heals it.
 var faults = map[string]func(*run, context.Context) error{
 	"kill":            (*run).kill,
+	"kill-archivers":  (*run).killArchivers,
+	"kill-feeder":     (*run).killFeeder,
 	"pause":           (*run).stopped,
 	"partition":       func(r *run, ctx context.Context) error { return r.cut(ctx, "drop", "drop") },
 	"partition-in":    func(r *run, ctx context.Context) error { return r.cut(ctx, "drop", "") },
@@ -28,26 +30,46 @@ var faults = map[string]func(*run, context.Context) error{
 	"leader-in-move":  (*run).leaderInMove,
 }
 
-// kindsFor are the kinds that a cluster of three nodes with so many replicas can have, in the order in which they are injected.
-func kindsFor(replicas int) []string {
-	if replicas < nodeCount {
+// shape is the size of a cluster.
+type shape struct{ nodes, replicas int }
+
+var shapes = []shape{{nodeCount, nodeCount}, {nodeCount, nodeCount - 1}, {largeCount, nodeCount}}
+
+// kindsFor are the kinds that a cluster can have, in the order in which they are injected.
+func kindsFor(s shape) []string {
+	if s.nodes == largeCount {
+		return []string{"kill-archivers", "kill-feeder", "pause", "partition", "blackout", "promotion"}
+	}
+	if s.replicas < nodeCount {
 		return []string{"leader-in-move", "kill", "partition"}
 	}
-	return []string{"kill", "pause", "partition", "partition-in", "partition-out", "slow-link", "full-disk", "slow-disk", "rolling-restart", "primary", "blackout", "promotion", "wipe"}
+	return []string{
+		"kill", "pause", "partition", "partition-in", "partition-out", "slow-link", "full-disk", "slow-disk", "rolling-restart",
+		"primary", "blackout", "promotion", "wipe",
+	}
 }
 
 // lossy is a bad link: a fifth of all packets is lost. (netem's delays are not in every kernel; a lost packet delays what comes behind it by 200 ms and more.)
 const lossy = "numgen random mod 10 < 2 drop"
 
-func (r *run) victim() int { return r.random.IntN(nodeCount) }
+func (r *run) victim() int { return r.random.IntN(r.o.nodes) }
 
-func (r *run) kill(ctx context.Context) error {
-	n := r.cluster.Nodes[r.victim()]
-	n.Kill9()
-	if err := r.pause(ctx, r.between(200, 4000)); err != nil {
-		return err
+func (r *run) kill(ctx context.Context) error { return r.killSome(ctx, r.victim()) }
+
+// killSome kills one node after another, and then starts them again.
+func (r *run) killSome(ctx context.Context, nodes ...int) error {
+	for _, i := range nodes {
+		r.cluster.Nodes[i].Kill9()
+		if err := r.pause(ctx, r.between(200, 4000)); err != nil {
+			return err
+		}
 	}
-	return n.StartAgain(ctx)
+	for _, i := range nodes {
+		if err := r.cluster.Nodes[i].StartAgain(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // stopped has a node sleep for longer than the others wait for it. What it says when it wakes up must still be right.

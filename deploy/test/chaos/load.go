@@ -23,6 +23,9 @@ func (r *run) startLoad(ctx context.Context) {
 	r.load = &load{Clients: ledger.NewClients(ctx)}
 	r.load.Pgbench(r.primary, "-R", "40")
 	r.load.Go(dial, pause, r.load.sampleFlushed)
+	if r.archives() {
+		r.load.Go(dial, pause, fillWAL)
+	}
 	r.load.Go(dial, pause, r.ledger.Record(func(ctx context.Context, conn *pgx.Conn, c *ledger.Commit) error {
 		// Time out in the client: if the server cancels the wait for the nodes, it reports success with a warning.
 		ctx, cancel := context.WithTimeout(ctx, patience)

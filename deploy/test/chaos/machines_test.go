@@ -106,7 +106,7 @@ func newMachines(t *testing.T, nodes int) *run {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &run{o: options{binary: binary, dir: dir, replicas: nodeCount, shards: 8, logf: t.Logf}, branch: 1}
+	r := &run{o: options{binary: binary, dir: dir, shape: shapes[0], shards: 8, logf: t.Logf}, branch: 1}
 	t.Cleanup(func() {
 		if err := r.close(); err != nil {
 			t.Error(err)

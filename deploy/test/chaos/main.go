@@ -23,7 +23,8 @@ import (
 func main() {
 	binary := flag.String("binary", "bin/everpage", "the everpage binary")
 	injections := flag.Int("injections", 20, "of each kind of fault")
-	fewer := flag.Int("fewer", 5, "of each kind with two replicas")
+	fewer := flag.Int("fewer", 5, "of each kind that is repeated with two replicas or on seven nodes")
+	nodes := flag.Int("nodes", 0, "only clusters of this size: 3 or 7")
 	seed := flag.Uint64("seed", uint64(time.Now().UnixNano()%1_000_000), "of all that is random")
 	kinds := flag.String("kinds", "", "only these, separated by commas")
 	shards := flag.Int("shards", 64, "of each cluster")
@@ -43,7 +44,7 @@ func main() {
 	case *pageOnly:
 		err = to.writePage()
 	default:
-		o := options{binary: *binary, seed: *seed, shards: *shards, commit: commit(ctx)}
+		o := options{binary: *binary, seed: *seed, shards: *shards, commit: commit(ctx), shape: shape{nodes: *nodes}}
 		err = errors.Join(runAll(ctx, o, *injections, *fewer, *kinds, to, *resume), to.writePage())
 	}
 	if err != nil {
@@ -62,7 +63,8 @@ func commit(ctx context.Context) string {
 	return strings.TrimSpace(string(out))
 }
 
-// runAll injects all kinds of fault into clusters with three and with two replicas. A cluster that did not survive one is left as it is; another goes on with the next.
+// runAll injects all kinds of fault into clusters of each shape, or of the size in the options. A cluster that did not
+// survive one is left as it is; another goes on with the next.
 func runAll(ctx context.Context, o options, injections, fewer int, only string, to files, resume bool) error {
 	var err error
 	if o.binary, err = filepath.Abs(o.binary); err != nil {
@@ -82,12 +84,16 @@ func runAll(ctx context.Context, o options, injections, fewer int, only string, 
 	record := func(out outcome) error { return errors.Join(journal.add(out), published.add(out)) }
 	o.logf = func(format string, args ...any) { fmt.Printf(format+"\n", args...) }
 	bad, all := 0, 0
-	for _, replicas := range []int{nodeCount, nodeCount - 1} {
-		for _, b := range plan(replicas, injections, fewer, only) {
-			o.replicas, o.injections = replicas, b.injections
+	chosen := slices.DeleteFunc(slices.Clone(shapes), func(s shape) bool { return o.nodes != 0 && s.nodes != o.nodes })
+	if len(chosen) == 0 {
+		return fmt.Errorf("-nodes must be %d or %d", nodeCount, largeCount)
+	}
+	for _, s := range chosen {
+		for _, b := range plan(s, injections, fewer, only) {
+			o.shape, o.injections = s, b.injections
 			o.kinds = nil
 			for _, k := range b.kinds {
-				if !resume || !journal.has(k, replicas, b.injections) {
+				if !resume || !journal.has(k, s, b.injections) {
 					o.kinds = append(o.kinds, k)
 				}
 			}
@@ -125,7 +131,7 @@ func oneCluster(ctx context.Context, o options, record func(outcome) error) ([]o
 		return nil, err
 	}
 	o.dir = dir
-	fmt.Printf("%d replicas, seed %d, in %s\n", o.replicas, o.seed, dir)
+	fmt.Printf("%d nodes, %d replicas, seed %d, in %s\n", o.nodes, o.replicas, o.seed, dir)
 	var kept error
 	o.each = func(out outcome) { kept = errors.Join(kept, record(out)) }
 	outcomes, err := chaos(ctx, o)
@@ -141,13 +147,13 @@ type batch struct {
 	kinds      []string
 }
 
-// plan tells which kinds are injected how often with so many replicas: those that only fewer replicas can have as often as all others, those repeated there less.
-func plan(replicas, injections, fewer int, only string) []batch {
+// plan tells which kinds are injected how often into a cluster. Those that the first shape has too are injected less.
+func plan(s shape, injections, fewer int, only string) []batch {
 	first, again := batch{injections: injections}, batch{injections: fewer}
-	for _, k := range kindsFor(replicas) {
+	for _, k := range kindsFor(s) {
 		switch {
 		case only != "" && !slices.Contains(strings.Split(only, ","), k):
-		case replicas < nodeCount && slices.Contains(kindsFor(nodeCount), k):
+		case s != shapes[0] && slices.Contains(kindsFor(shapes[0]), k):
 			again.kinds = append(again.kinds, k)
 		default:
 			first.kinds = append(first.kinds, k)

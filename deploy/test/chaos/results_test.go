@@ -19,10 +19,10 @@ func TestPageIsCurrent(t *testing.T) {
 	if string(got) != page(published.outcomes) {
 		t.Error("docs/internals/chaos-results.md does not match results.json: run make reports")
 	}
-	for _, replicas := range []int{nodeCount, nodeCount - 1} {
-		for _, kind := range kindsFor(replicas) {
-			if !published.has(kind, replicas, 1) {
-				t.Errorf("results.json has no passed run of %s with %d replicas", kind, replicas)
+	for _, s := range shapes {
+		for _, kind := range kindsFor(s) {
+			if !published.has(kind, s, 1) {
+				t.Errorf("results.json has no passed run of %s on %+v", kind, s)
 			}
 		}
 	}
@@ -32,9 +32,9 @@ func TestPageIsCurrent(t *testing.T) {
 func TestJournalKeepsLatestOutcome(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal.json")
 	for _, o := range []outcome{
-		{Kind: "kill", Replicas: 3, Injections: 20},
-		{Kind: "pause", Replicas: 3, Injections: 20},
-		{Kind: "kill", Replicas: 3, Injections: 20, Lost: 1},
+		{Kind: "kill", Nodes: 3, Replicas: 3, Injections: 20},
+		{Kind: "pause", Nodes: 3, Replicas: 3, Injections: 20},
+		{Kind: "kill", Nodes: 3, Replicas: 3, Injections: 20, Lost: 1},
 	} {
 		j, err := openJournal(path)
 		if err != nil {
@@ -48,7 +48,7 @@ func TestJournalKeepsLatestOutcome(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(j.outcomes) != 2 || j.has("kill", 3, 20) || !j.has("pause", 3, 20) || j.has("pause", 3, 21) {
+	if len(j.outcomes) != 2 || j.has("kill", shapes[0], 20) || !j.has("pause", shapes[0], 20) || j.has("pause", shapes[0], 21) {
 		t.Errorf("outcomes: %+v", j.outcomes)
 	}
 	if text := page(j.outcomes); strings.Count(text, "| FAILED |") != 1 || strings.Count(text, "| passed |") != 1 {

@@ -26,22 +26,25 @@ type options struct {
 	seed       uint64
 	kinds      []string
 	injections int // of each kind
-	replicas   int
-	shards     int
-	commit     string
-	logf       func(format string, args ...any)
-	each       func(outcome) // is told of each kind; nil: nobody
+	shape
+	shards int
+	commit string
+	logf   func(format string, args ...any)
+	each   func(outcome) // is told of each kind; nil: nobody
 }
 
 const (
-	nodeCount = 3
-	patience  = 2 * time.Minute
+	nodeCount  = 3 // of a small cluster, and those with slots in a large one
+	largeCount = 7
+	patience   = 2 * time.Minute
 )
 
 // outcome is what happened under one kind of fault.
 type outcome struct {
 	Kind                 string
+	Nodes                int
 	Replicas, Injections int
+	Archived             int `json:",omitempty"` // WAL records that were read back from the archive
 	Read, Compared       int
 	Wrong, Errors        []string
 	Gap, CommitGap       time.Duration
@@ -56,6 +59,8 @@ type outcome struct {
 	Commit               string // of the code, where it is known
 	Cores                int
 }
+
+func (o *outcome) shape() shape { return shape{o.Nodes, o.Replicas} }
 
 // ok tells whether nothing was wrong, lost or without an answer.
 func (o *outcome) ok() bool {
@@ -116,7 +121,7 @@ func chaos(ctx context.Context, o options) (outcomes []outcome, err error) {
 }
 
 func (r *run) start(ctx context.Context) (err error) {
-	if r.net, err = newNetwork(ctx, os.Getpid()%10000, nodeCount); err != nil {
+	if r.net, err = newNetwork(ctx, os.Getpid()%10000, r.o.nodes); err != nil {
 		return err
 	}
 	r.primary, err = pgtest.Start(ctx, r.server("primary"))
@@ -153,17 +158,23 @@ func (r *run) start(ctx context.Context) (err error) {
 		return err
 	}
 	r.branch = 1
+	args := []string{"--dead-after", "30s", "--spool-keep", fmt.Sprint(128 << 20), "--run", fmt.Sprint(8 << 20)}
+	if r.archives() {
+		args = append(args, "--store", "file://"+r.objects())
+	}
 	var certified error
-	r.cluster, err = nodetest.StartCluster(ctx, nodeCount, nodetest.Config{
+	r.cluster, err = nodetest.StartCluster(ctx, r.o.nodes, nodetest.Config{
 		Binary: r.o.binary, Data: filepath.Join(r.o.dir, "nodes"), Env: []string{certificateEnv + "="},
-		Args: []string{"--shards", fmt.Sprint(r.o.shards), "--replicas", fmt.Sprint(r.o.replicas), "--dead-after", "30s", "--spool-keep", fmt.Sprint(128 << 20), "--run", fmt.Sprint(8 << 20)},
+		Args: args,
 	}, func(i int, c *nodetest.Config) {
 		r.place(i, c)
 		if i == 1 {
 			certified = r.certificates(ctx, c.Args[len(c.Args)-1])
 		}
-		if i > 0 { // these act only when the cluster is made
-			c.Args = append([]string{"--dead-after", "30s", "--spool-keep", fmt.Sprint(128 << 20), "--run", fmt.Sprint(8 << 20), "--token-file", r.token()}, c.Args[len(c.Args)-4:]...)
+		if i == 0 { // these act only when the cluster is made
+			c.Args = append(c.Args, "--shards", fmt.Sprint(r.o.shards), "--replicas", fmt.Sprint(r.o.replicas))
+		} else {
+			c.Args = append(c.Args, "--token-file", r.token())
 		}
 	})
 	if err := errors.Join(certified, err); err != nil {
@@ -205,11 +216,15 @@ func (r *run) place(i int, c *nodetest.Config) {
 
 // server says how a primary runs, and what may become one.
 func (r *run) server(name string) pgtest.Config {
+	initdb := []string{"--data-checksums"}
+	if r.archives() {
+		initdb = append(initdb, "--wal-segsize=1")
+	}
 	return pgtest.Config{
-		Dir: filepath.Join(r.o.dir, name), InitdbArgs: []string{"--data-checksums"}, Args: []string{"-c", "listen_addresses=127.0.0.1," + r.net.host()},
+		Dir: filepath.Join(r.o.dir, name), InitdbArgs: initdb, Args: []string{"-c", "listen_addresses=127.0.0.1," + r.net.host()},
 		HBA: []string{"host all all " + r.net.subnet + ".0/24 trust", "host replication all " + r.net.subnet + ".0/24 trust"},
-		Settings: map[string]string{"wal_level": "replica", "max_wal_senders": "20", "max_replication_slots": "20", "shared_buffers": "32MB", "max_wal_size": "256MB",
-			"autovacuum_naptime": "1s", "wal_sender_timeout": "5s"},
+		Settings: map[string]string{"wal_level": "replica", "max_wal_senders": "20", "max_replication_slots": "20", "shared_buffers": "32MB",
+			"max_wal_size": "256MB", "autovacuum_naptime": "1s", "wal_sender_timeout": "5s"},
 	}
 }
 
@@ -267,7 +282,10 @@ func (r *run) close() error {
 // one injects one kind of fault, and holds all that can be known afterwards against the primary.
 func (r *run) one(ctx context.Context, kind string) (out outcome) {
 	began := time.Now()
-	out = outcome{Kind: kind, Replicas: r.o.replicas, Seed: r.o.seed, Shards: r.o.shards, Day: time.Now().UTC().Format(time.DateOnly), Commit: r.o.commit, Cores: runtime.NumCPU()}
+	out = outcome{
+		Kind: kind, Nodes: r.o.nodes, Replicas: r.o.replicas, Seed: r.o.seed, Shards: r.o.shards,
+		Day: time.Now().UTC().Format(time.DateOnly), Commit: r.o.commit, Cores: runtime.NumCPU(),
+	}
 	r.readers.tally()
 	r.ledger.ResetGap()
 	inject := faults[kind]
@@ -387,13 +405,19 @@ func (r *run) compare(ctx context.Context, out *outcome) error {
 	if err := r.primary.Stop(ctx, pgtest.Fast); err != nil {
 		return err
 	}
-	final, err := r.cluster.Nodes[r.random.IntN(nodeCount)].CompareStopped(bounded, r.primary.DataDir())
+	final, err := r.cluster.Nodes[r.victim()].CompareStopped(bounded, r.primary.DataDir())
 	if err != nil {
 		return err
 	}
 	out.Final = int(final.Final.Pages)
 	if !final.OK() {
-		out.Wrong = append(out.Wrong, fmt.Sprintf("the stopped primary differs: %d mismatches, %d damaged; the first: %+v", final.Mismatches, final.Damaged, final.Found[:min(3, len(final.Found))]))
+		out.Wrong = append(out.Wrong, fmt.Sprintf("the stopped primary differs: %d mismatches, %d damaged; the first: %+v",
+			final.Mismatches, final.Damaged, final.Found[:min(3, len(final.Found))]))
+	}
+	if r.archives() {
+		if out.Archived, err = r.checkArchive(bounded); err != nil {
+			return fmt.Errorf("the archive: %w", err)
+		}
 	}
 	if err := r.primary.StartAgain(ctx); err != nil {
 		return err
