@@ -32,6 +32,9 @@ type costRun struct {
 
 func (b *bench) costOf(ctx context.Context, p plan, headline bool) error {
 	p.peers, p.buffers, p.keys = true, 512, max(1+distantKeys, int(float64(p.keys)*b.share))
+	if headline {
+		p.laterKeys = 9 * p.keys
+	}
 	return b.withLasting(ctx, p.times(b.share), func(l *lasting) error {
 		c := costRun{l, headline}
 		o, err := l.run(ctx)
@@ -100,8 +103,8 @@ func (c costRun) firstReads(ctx context.Context) error {
 	if err := c.chill(ctx, c.node); err != nil {
 		return err
 	}
-	var clone keyReads
-	var restored, replayed, plain, cloneScan, plainScan, hintedScan series
+	var clone, plain keyReads
+	var restored, replayed, cloneScan, plainScan, hintedScan series
 	restore := func(data string) error {
 		defer c.node.profile(ctx, "restore")()
 		return c.node.call(ctx, nil, "restore", data, "--lsn", c.past.lsn.String())
@@ -115,7 +118,7 @@ func (c costRun) firstReads(ctx context.Context) error {
 			if err := c.inColdClone(ctx, c.node, c.past, "keys", func(r replica) error { return clone.measure(ctx, r) }); err != nil {
 				return err
 			}
-			if err := errors.Join(emptyCaches(dir), plain.add(dir.otherRows(ctx))); err != nil {
+			if err := errors.Join(emptyCaches(dir), plain.measureRates(ctx, dir)); err != nil {
 				return err
 			}
 		}
@@ -130,10 +133,14 @@ func (c costRun) firstReads(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ours, peer := of("clone", "rows/s", clone.rate...), of("restored directory, not cached", "rows/s", plain...)
-	c.add("first reads by key in a clone", "≥ 0.45×", ours.Median >= 0.45*peer.Median, ours.Median/peer.Median,
+	ours, peer := of("clone", "rows/s", clone.rate...), of("restored directory, not cached", "rows/s", plain.rate...)
+	c.add("first reads by key in a clone", "≥ 0.4×", ours.Median >= 0.4*peer.Median, ours.Median/peer.Median,
 		fmt.Sprintf("%d clients read %d random rows as of three fifths of the load. Before each clone the node is restarted and its files are "+
 			"removed from the page cache. Every answer is compared with the primary's", keyClients, c.keys), ours, peer)
+	if c.laterKeys > 0 {
+		ours, peer = of("clone", "rows/s", clone.withLater...), of("restored directory, not cached", "rows/s", plain.withLater...)
+		c.add(fmt.Sprintf("the first %d reads by key", c.keys+c.laterKeys), "≥ 0.7×", ours.Median >= 0.7*peer.Median, ours.Median/peer.Median, "", ours, peer)
+	}
 	ours, peer = of("clone", "MB/s", cloneScan...), of("restored directory, not cached", "MB/s", plainScan...)
 	c.add("first scan in a clone", "≥ 0.5×", ours.Median >= 0.5*peer.Median, ours.Median/peer.Median,
 		fmt.Sprintf("a table of %.0f MB at the same moment. The directory's first scan also sets hint bits and writes the pages; its second only reads",

@@ -73,9 +73,9 @@ func (r replica) firstRow(ctx context.Context) (float64, error) {
 	return time.Since(r.began).Seconds(), err
 }
 
-// otherRows reads all keys but the first, and returns the reads per second.
+// otherRows reads all keys but the first and the later ones, and returns the reads per second.
 func (r replica) otherRows(ctx context.Context) (float64, error) {
-	return r.byKey(ctx, 1, len(r.moment.keys), keyClients)
+	return r.byKey(ctx, 1, len(r.moment.keys)-r.moment.later, keyClients)
 }
 
 // scan reads the main table, and returns MB/s.
@@ -171,13 +171,26 @@ func (s *series) add(value float64, err error) error {
 }
 
 // keyReads are the first reads by key of several clones.
-type keyReads struct{ firstRow, rate series }
+type keyReads struct {
+	firstRow        series
+	rate, withLater series // reads per second
+}
 
 func (k *keyReads) measure(ctx context.Context, r replica) error {
 	if err := k.firstRow.add(r.firstRow(ctx)); err != nil {
 		return err
 	}
-	return k.rate.add(r.otherRows(ctx))
+	return k.measureRates(ctx, r)
+}
+
+func (k *keyReads) measureRates(ctx context.Context, r replica) error {
+	began := time.Now()
+	if err := k.rate.add(r.otherRows(ctx)); err != nil || r.moment.later == 0 {
+		return err
+	}
+	all := len(r.moment.keys)
+	_, err := r.byKey(ctx, all-r.moment.later, all, keyClients)
+	return k.withLater.add(float64(all-1)/time.Since(began).Seconds(), err)
 }
 
 // storeDelay is added to each request to the distant object store.

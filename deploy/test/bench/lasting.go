@@ -25,6 +25,7 @@ type plan struct {
 	transactions int  // in each round
 	rate         int  // upper limit of transactions per second; 0: none
 	keys         int  // number of reads by key
+	laterKeys    int  // number of further reads by key, in the same server
 	buffers      int  // shared_buffers of the primary and the standby, in MB
 	peers        bool // a standby and pgBackRest follow the primary, too
 	nodeArgs     []string
@@ -64,6 +65,7 @@ type moment struct {
 	scan   string
 	keys   []int64 // random row numbers
 	hashes []int64 // of those rows
+	later  int     // how many of them are read last
 	digest string  // of all tables; only the past moment has it
 }
 
@@ -315,7 +317,8 @@ func (l *lasting) record(ctx context.Context) (m moment, err error) {
 		return m, err
 	}
 	random := rand.New(rand.NewPCG(uint64(l.seed), uint64(m.lsn)))
-	for range l.keys {
+	m.later = l.laterKeys
+	for range l.keys + l.laterKeys {
 		m.keys = append(m.keys, 1+random.Int64N(int64(l.tableRows)))
 	}
 	m.hashes, err = l.readKeys(ctx, l.primary, m.keys, keyClients)

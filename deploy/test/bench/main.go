@@ -81,6 +81,8 @@ var parts = []part{
 	{name: "small", title: "A burst of small records", run: func(b *bench, ctx context.Context) error { return b.recovery(ctx, smallRecords) }},
 	{name: "images", title: "A burst of page images", run: func(b *bench, ctx context.Context) error { return b.recovery(ctx, imageHeavy) }},
 	{name: "node", title: "Cached pages", run: (*bench).node},
+	{name: "spread", title: "More nodes", run: (*bench).spread},
+	{name: "latency", title: "The latency of commits", run: (*bench).latency},
 	{name: "rereplicate", title: "Re-replication", run: (*bench).rereplicate},
 	{name: "sources", title: "Many sources", run: (*bench).sources},
 	{name: "clones", title: "Clones", run: (*bench).clones},
@@ -107,6 +109,7 @@ type bench struct {
 	fixtures string // directory that keeps the large node of the part files, or empty
 
 	shopLoad        workload
+	onlyLayout      int  // of the part spread; 0: all
 	largeScale      int  // pgbench scale of the large part
 	measureUncached bool // also measure clones whose pages are not in memory
 }
@@ -131,10 +134,10 @@ func exit(err error) {
 func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, mounts, rows, job, "+
-		"import, branches, scale, files, large (default: all but growth, scale, files and large)")
+	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, spread, latency, rereplicate, "+
+		"sources, clones, mounts, rows, job, import, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
-	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, import and files (default 1, 0.1 with -quick)")
+	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, spread, import and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
 	fixtures := flag.String("fixtures", "", "`directory` that keeps the large node of the part files for later runs")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
@@ -145,6 +148,7 @@ func run(ctx context.Context) (err error) {
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
 	page := flag.String("page", "", "Markdown file to generate from the results in -out")
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
+	onlyLayout := flag.Int("layout", 0, "`number` of the only cluster to measure in the part spread, from 1")
 	mount := mountFlags()
 	flag.Parse()
 	switch {
@@ -169,7 +173,7 @@ func run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures}
+	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, onlyLayout: *onlyLayout}
 	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err
 	}
