@@ -286,7 +286,7 @@ func (l *limiter) count(ctx context.Context, s *quota.Stream, m any) error {
 	if n < countedAnswer {
 		return nil
 	}
-	if err := s.Take(ctx, int64(n), roomWait); err != nil {
+	if err := s.TakeResponse(ctx, int64(n), roomWait); err != nil {
 		return toGRPC(Errorf(Exhausted, "%w", err))
 	}
 	l.answers.Store(m, counted{s, n})

@@ -184,19 +184,29 @@ func (s *Stream) End(gone bool) {
 
 // Take reserves n bytes for the stream. It fails with ErrExhausted if wait elapses or ctx is done first.
 func (s *Stream) Take(ctx context.Context, n int64, wait time.Duration) error {
-	q := s.conn.q
+	return s.await(ctx, claim{s: s, n: n}, wait)
+}
+
+// TakeResponse is Take for a response that is about to be sent. A stream that holds working memory may always have one
+// under way if the bytes are free. Otherwise such streams could wait for each other's memory, and none would finish.
+func (s *Stream) TakeResponse(ctx context.Context, n int64, wait time.Duration) error {
+	return s.await(ctx, claim{s: s, n: n, response: true}, wait)
+}
+
+func (s *Stream) await(ctx context.Context, wanted claim, wait time.Duration) error {
+	q, n := s.conn.q, wanted.n
 	q.mu.Lock()
 	s.conn.active()
 	if n > q.limits.Bytes || s.conn.at == nil {
 		q.mu.Unlock()
 		return fmt.Errorf("%w: %d bytes were requested, and the limit is %d", ErrExhausted, n, q.limits.Bytes)
 	}
-	if s.fits(n) {
+	if s.fits(n) || wanted.unblocks() {
 		s.take(n)
 		q.mu.Unlock()
 		return nil
 	}
-	w := &claim{s, n, make(chan struct{})}
+	w := &claim{s, n, wanted.response, make(chan struct{})}
 	s.conn.wait(w)
 	q.mu.Unlock()
 	timeout := time.NewTimer(wait)
@@ -220,9 +230,16 @@ func (s *Stream) Take(ctx context.Context, n int64, wait time.Duration) error {
 
 // claim waits for bytes.
 type claim struct {
-	s       *Stream
-	n       int64
-	granted chan struct{}
+	s        *Stream
+	n        int64
+	response bool
+	granted  chan struct{}
+}
+
+// unblocks reports whether a claim is granted out of turn, as TakeResponse explains.
+func (w *claim) unblocks() bool {
+	q := w.s.conn.q
+	return w.response && w.s.bytes > 0 && w.s.sent == 0 && w.n <= q.limits.Bytes-q.bytes
 }
 
 func (c *Conn) wait(w *claim) {
@@ -266,7 +283,8 @@ func (q *Quota) grant() {
 		}
 		c := q.waiting.Front().Value.(*Conn)
 		q.waiting.MoveToBack(c.waits)
-		if w := c.claims[0]; c.at == nil || w.s.fits(w.n) {
+		w := c.claims[max(0, slices.IndexFunc(c.claims, (*claim).unblocks))]
+		if c.at == nil || w.s.fits(w.n) || w.unblocks() {
 			w.s.take(w.n)
 			close(w.granted)
 			c.forget(w)

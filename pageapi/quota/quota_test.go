@@ -195,3 +195,32 @@ func TestAllIsFreeInTheEnd(t *testing.T) {
 		t.Errorf("%+v, %d wait", got, q.waiting.Len())
 	}
 }
+
+// Seven clients hold nearly all memory for their work, and wait for more. They must be able to send, and so to finish.
+func TestHoldersOfMemoryCanRespond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const work, response = 128 << 10, 4 << 10
+		q := New(limits())
+		var holders []*Stream
+		for range 7 {
+			s := open(t, q.Connect(func() {}))
+			if err := now(s, work); err != nil {
+				t.Fatal(err)
+			}
+			holders = append(holders, s)
+		}
+		s := holders[0]
+		go open(t, s.conn).Take(t.Context(), 2*work, time.Hour)
+		synctest.Wait()
+		for range 3 {
+			if err := s.TakeResponse(t.Context(), response, time.Second); err != nil {
+				t.Fatal(err)
+			}
+			if used := q.Usage().Bytes; used != 7*work+response {
+				t.Fatalf("%d bytes are in use", used)
+			}
+			s.Send(response)
+			time.AfterFunc(time.Millisecond, func() { s.Free(response) })
+		}
+	})
+}
