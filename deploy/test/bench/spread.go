@@ -201,15 +201,26 @@ func (r *spreadRun) drain(ctx context.Context) (wal float64, cpu []float64, err 
 			return 0, nil, err
 		}
 	}
-	var idle errgroup.Group
-	for _, pid := range pids {
-		idle.Go(func() error { return waitIdle(ctx, pid, 2*time.Second) })
-	}
-	if err := idle.Wait(); err != nil {
+	if err := r.awaitIdle(ctx); err != nil {
 		return 0, nil, err
 	}
 	cpu, err = cpuSeconds(pids...)
 	return float64(at), cpu, err
+}
+
+// awaitIdle waits for the nodes' compactions. It leaves out the leader, which Raft keeps from ever looking idle.
+func (r *spreadRun) awaitIdle(ctx context.Context) error {
+	members, err := r.all[1].Members(ctx)
+	if err != nil {
+		return err
+	}
+	var idle errgroup.Group
+	for i, n := range r.all {
+		if i == 0 || !members[i-1].Leader {
+			idle.Go(func() error { return waitIdle(ctx, n.Pid(), 2*time.Second) })
+		}
+	}
+	return idle.Wait()
 }
 
 func (r *spreadRun) measureCPU(ctx context.Context) error {

@@ -71,7 +71,8 @@ func TestEveryMethodCanBeRouted(t *testing.T) {
 	}
 	for _, service := range services {
 		for _, s := range service.desc.Streams {
-			if s.ClientStreams && s.StreamName != "GetPages" && s.StreamName != "AppendWAL" { // only the node that it names accepts the latter
+			// These are never forwarded.
+			if s.ClientStreams && s.StreamName != "GetPages" && s.StreamName != "AppendWAL" && s.StreamName != "ArchiveSegment" {
 				t.Errorf("%s has a stream of requests, which routeStream does not support", s.StreamName)
 			}
 		}
