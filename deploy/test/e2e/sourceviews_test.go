@@ -60,7 +60,7 @@ func TestViewsOfTwoSources_Slow(t *testing.T) {
 	shows(t, n, 0, "status -o json", `"slot": "everpage_main_node1"`, `"source": "default"`, `"name": "billing"`)
 	shows(t, n, 0, "info", `^lineage +1 \(main\)`, `^billing +streaming +20\d\d-.* 30d `)
 	shows(t, n, 0, "du", `^total history`, `^billing +streaming .*( [1-9]\d* [kM]B +){2}[1-9]\d* [kM]B$`)
-	shows(t, n, 0, "node list", ` SOURCES$`, `^node1 .* 1$`)
+	shows(t, n, 0, "node list", ` SOURCES +WRITES +SIZE$`, `^node1 .* 1 +\d+% +\d+ [kM]B$`)
 	lacks(shows(t, n, 0, "status --source billing", `^source +billing$`, `^slot +everpage_main_billing_node1$`), "default")
 	metrics("everpage_following 1", `everpage_following{source="billing"} 1`, `everpage_source_running{source="billing"} 1`, `everpage_source_hosts_up{source="billing"} 1`)
 	lacks(ask(t, http, "/metrics", 200, "everpage_leader 1"), `everpage_leader{`)
