@@ -32,7 +32,7 @@ func TestSourcesListedByOtherNodes(t *testing.T) {
 			shows(t, n, 0, command, `\ASOURCE +STATE .*\nbilling +streaming .*\nshop +streaming .*\n\z`)
 		}
 	}
-	shows(t, nodes[0], 0, "node list", ` SOURCES$`, ` 0$`, ` 8 +0 .* 1$`)
+	shows(t, nodes[0], 0, "node list", ` SOURCES +WRITES `, ` 0 +\d+% `, ` 8 +0 .* 1 +\d+% `)
 
 	nodes[i].Kill9()
 	n := nodes[(i+1)%len(nodes)]
