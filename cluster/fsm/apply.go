@@ -31,6 +31,9 @@ func (s *State) Apply(index uint64, c command.Command) (*State, any, error) {
 	next := *s
 	next.Index = index
 	result, err := next.carryOut(c)
+	if err == nil && next.NextBranch < s.NextBranch { // it has wrapped around
+		err = refuse("lineage numbers are exhausted")
+	}
 	if err != nil {
 		unchanged := *s
 		unchanged.Index = index
