@@ -40,6 +40,7 @@ var otherPages = map[string]string{
 	"gaps":         "TestGapIsClosedFromTheArchive_Slow",
 	"clocks":       "TestOneCommitInTheFuture_Slow and the tests of cmd/node/internal/clocks",
 	"disasters":    "TestDrill_Slow, TestNodeSetBack_Slow and TestYearOfOperation",
+	"scaling":      "TestNodesShareTheWAL_Slow",
 	"CONTRIBUTING": "CI",
 	"page-api":     "the examples and tests of pageapi",
 	"commands":     "generated from the help",
