@@ -77,7 +77,7 @@ func (f *File) put(ctx context.Context, name string, body Body) (err error) {
 		return err
 	}
 	if _, err := os.Lstat(f.path(name)); err == nil {
-		return fs.ErrExist
+		return f.syncExisting(name)
 	}
 	w, err := f.createTemporary()
 	if err != nil {
@@ -96,10 +96,23 @@ func (f *File) put(ctx context.Context, name string, body Body) (err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := os.Link(tmp, f.path(name)); err != nil {
+	err = os.Link(tmp, f.path(name))
+	if errors.Is(err, fs.ErrExist) {
+		return f.syncExisting(name)
+	}
+	if err != nil {
 		return err
 	}
 	return syncTo(dir, f.root)
+}
+
+// syncExisting returns fs.ErrExist once an object's name is durable. Callers rely on the object from then on, and its
+// writer may have died before it synced the directory.
+func (f *File) syncExisting(name string) error {
+	if err := syncTo(filepath.Dir(f.path(name)), f.root); err != nil {
+		return err
+	}
+	return fs.ErrExist
 }
 
 // syncTo fsyncs a directory and those above it, up to root.
