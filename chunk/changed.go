@@ -319,10 +319,12 @@ func (x *changeSearch) searchSource(part branchPart, k placement.Chunk, notHere 
 	return x.report(k, notHere.Key.Block, notHere.Key.Block+x.blocks[k])
 }
 
+// longRange is the amount of WAL from which a search for certain files trusts the lists.
+const longRange = 16 << 20
+
 // skipsLookups reports whether all listed blocks count as changed. Few candidates of a long range lie outside it, and a
 // lookup costs nearly as much as the read that it could save.
 func (x *changeSearch) skipsLookups(part branchPart) bool {
-	const longRange = 16 << 20
 	return len(x.Files) > 0 && part.at-part.after >= longRange
 }
 

@@ -54,6 +54,12 @@ func (m *model) changes(after, at pg.LSN) (must, may map[pg.PageKey]bool) {
 	return must, may
 }
 
+// trustsLists reports whether a query may take blocks from the stored lists without a lookup. Those reach beyond the
+// range, and know only the numbers of files.
+func trustsLists(q ChangeQuery) bool {
+	return len(q.Files) > 0 && q.At-q.After >= longRange
+}
+
 // sameChanges compares the answer to a query with the model. It returns the store's error.
 func (x *world) sameChanges(q ChangeQuery) error {
 	x.t.Helper()
@@ -65,7 +71,9 @@ func (x *world) sameChanges(q ChangeQuery) error {
 	err := x.s.ChangedBlocks(context.Background(), q, func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) error {
 		for i := range n {
 			k := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: first + i}
-			if delete(must, k); !asked(k) || !may[k] && !q.WholeChunks {
+			delete(must, k)
+			allowed := may[k] || q.WholeChunks || trustsLists(q)
+			if !asked(k) || !allowed {
 				x.t.Fatalf("%s is listed as changed in (%s, %s]", k, q.After, q.At)
 			}
 		}
