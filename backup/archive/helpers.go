@@ -23,6 +23,8 @@ const (
 	helperTimeout = 5 * time.Second
 	// minHelperTime is how much of Options.Every must remain for a segment to be given to a helper.
 	minHelperTime = time.Second
+	// lastingFailures is more consecutive failures of a helper than one restart of it causes.
+	lastingFailures = 4
 )
 
 // Self stands for the running Archiver in Options.Helpers.
@@ -42,6 +44,7 @@ type helperFailures struct {
 type helperFailure struct {
 	count   int
 	retryAt time.Time
+	err     error
 }
 
 func (f *helperFailures) record(helper string, err error) {
@@ -52,13 +55,31 @@ func (f *helperFailures) record(helper string, err error) {
 		return
 	}
 	count := f.of[helper].count + 1
-	f.of[helper] = helperFailure{count, time.Now().Add(helperBackoff.After(count))}
+	f.of[helper] = helperFailure{count, time.Now().Add(helperBackoff.After(count)), err}
 }
 
 func (f *helperFailures) excludes(helper string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return time.Now().Before(f.of[helper].retryAt)
+}
+
+// FailingHelpers returns the last errors of the helpers that are passed over after repeated failures, or nil.
+func (a *Archiver) FailingHelpers() error {
+	if a.opt.Helpers == nil {
+		return nil
+	}
+	helpers := a.opt.Helpers()
+	a.failures.mu.Lock()
+	defer a.failures.mu.Unlock()
+	var errs []error
+	for _, helper := range helpers {
+		f := a.failures.of[helper]
+		if f.count >= lastingFailures && time.Now().Before(f.retryAt) {
+			errs = append(errs, fmt.Errorf("the node at %s has failed %d times in a row: %v", helper, f.count, f.err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // helpers lists those that may be asked now.

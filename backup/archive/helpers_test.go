@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -127,4 +128,30 @@ func TestHelpersDoNotDelayTheArchive(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestHelperThatKeepsFailingIsReported(t *testing.T) {
+	b := someWAL(rand.New(rand.NewPCG(1, 1)), 12<<20)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSpool(b)
+		opt := options(t, store.NewMemory(), b)
+		calls := withHelpers(&opt, s, "other store", "good")
+		run(t, opt, s, func(a *archive.Archiver) {
+			for round := pg.LSN(1); round <= 4; round++ {
+				time.Sleep(time.Hour)
+				s.grow(min(b.End(), b.Base()+round*(3<<20)))
+				time.Sleep(time.Second)
+				if err := a.FailingHelpers(); (err != nil) != (round == 4) {
+					t.Fatalf("after %d failures: %v", calls("other store"), err)
+				}
+			}
+			if text := a.FailingHelpers().Error(); !strings.Contains(text, "other store") || strings.Contains(text, "good") {
+				t.Error(text)
+			}
+			time.Sleep(time.Hour)
+			if err := a.FailingHelpers(); err != nil {
+				t.Errorf("when it may be tried again: %v", err)
+			}
+		})
+	})
 }

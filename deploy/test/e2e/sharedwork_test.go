@@ -5,6 +5,9 @@ import (
 	"math"
 	"strings"
 	"testing"
+
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 )
 
 type nodeShare struct {
@@ -17,13 +20,52 @@ type nodeShare struct {
 func TestNodesShareTheWAL_Slow(t *testing.T) {
 	t.Parallel()
 	s := newSmallSegmentPrimary(t)
-	nodes := newCluster(t, 4, "--store", "file://"+t.TempDir(), "--direct", "2", "--wal-keep-size", "1MB", "--backup-every", "1h")
+	args := []string{"--store", "file://" + t.TempDir(), "--direct", "2", "--wal-keep-size", "1MB", "--backup-every", "1h"}
+	nodes := newCluster(t, 4, args...)
 	nodes[0].Must(t, "cluster", "set", "replicas", "1")
 	attach(t, nodes[0], s)
 	eventually(t, "the first backup is complete", func() (bool, string) {
 		r := nodes[0].Run(t.Context(), "backup", "now")
 		return r.Code == 0, r.Stderr
 	})
+	awaitSharedArchiving(t, nodes, s)
+
+	list := func() []nodeShare {
+		var list struct{ Nodes []nodeShare }
+		if err := nodes[0].JSON(t.Context(), &list, "node", "list"); err != nil {
+			t.Fatal(err)
+		}
+		return list.Nodes
+	}
+	s.MustSQL(t, "postgres", randomTable("t", 1000))
+	eventually(t, "each node has its own feeder", func() (bool, string) {
+		s.MustSQL(t, "postgres", "insert into t values (0)") // a node returns to its feeder when that receives WAL
+		l := list()
+		return strings.HasSuffix(l[2].Message, l[0].Address) && strings.HasSuffix(l[3].Message, l[1].Address), fmt.Sprintf("%+v", l)
+	})
+	eventually(t, "the spools are small, and the shares add up", func() (bool, string) {
+		l := list()
+		writes := l[0].Writes + l[1].Writes + l[2].Writes + l[3].Writes
+		return max(l[2].Spool, l[3].Spool) <= 4<<20 && math.Abs(writes-1) < 1e-6, fmt.Sprintf("%+v", l)
+	})
+	nodes[0].Must(t, "verify")
+
+	// A recovery replays the segments that they have archived, and its nodes share the work again.
+	for _, n := range nodes {
+		n.Kill9()
+	}
+	nodes[0] = newNode(t, append([]string{"--recover"}, args...)...)
+	caughtUp(t, nodes[0], s)
+	for i := 1; i < len(nodes); i++ {
+		nodes[i] = joinNode(t, fmt.Sprint("node", i+1), nodes[0], args...)
+	}
+	awaitSharedArchiving(t, nodes, s)
+	nodes[0].Must(t, "verify")
+}
+
+// awaitSharedArchiving writes WAL until the last two of four nodes have archived some.
+func awaitSharedArchiving(t *testing.T, nodes []*nodetest.Node, s *pgtest.Server) {
+	t.Helper()
 	uploaded := func() (bytes []uint64) {
 		for _, n := range nodes[2:] {
 			b, err := n.Backups(t.Context())
@@ -48,24 +90,4 @@ func TestNodesShareTheWAL_Slow(t *testing.T) {
 		}
 		return true, ""
 	})
-
-	list := func() []nodeShare {
-		var list struct{ Nodes []nodeShare }
-		if err := nodes[0].JSON(t.Context(), &list, "node", "list"); err != nil {
-			t.Fatal(err)
-		}
-		return list.Nodes
-	}
-	s.MustSQL(t, "postgres", randomTable("t", 1000))
-	eventually(t, "each node has its own feeder", func() (bool, string) {
-		s.MustSQL(t, "postgres", "insert into t values (0)") // a node returns to its feeder when that receives WAL
-		l := list()
-		return strings.HasSuffix(l[2].Message, l[0].Address) && strings.HasSuffix(l[3].Message, l[1].Address), fmt.Sprintf("%+v", l)
-	})
-	eventually(t, "the spools are small, and the shares add up", func() (bool, string) {
-		l := list()
-		writes := l[0].Writes + l[1].Writes + l[2].Writes + l[3].Writes
-		return max(l[2].Spool, l[3].Spool) <= 4<<20 && math.Abs(writes-1) < 1e-6, fmt.Sprintf("%+v", l)
-	})
-	nodes[0].Must(t, "verify")
 }

@@ -6,6 +6,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -34,6 +35,25 @@ func (x *Archiver) helpers() []string {
 		return withoutSlot
 	}
 	return all
+}
+
+// reportHelpers warns of the nodes that keep failing to archive their segments.
+func (x *Archiver) reportHelpers() {
+	const task = "sharing the archiving of WAL"
+	const remedy = "check that node's log, release and --store; the others do its part, and it is tried again within 30 minutes"
+	branch := x.inUse()
+	x.mu.Lock()
+	a := x.by[branch]
+	x.mu.Unlock()
+	var err error
+	if a != nil && x.cluster.IsLeader() {
+		err = a.FailingHelpers()
+	}
+	if err == nil {
+		x.opt.Duties.Forget(duty.Housekeeping, task)
+		return
+	}
+	x.opt.Duties.Report(duty.Housekeeping, task, duty.WithRemedy(err, remedy))
 }
 
 // Help archives one segment of a lineage for the leader, as archive.Archiver.Help does, once the spool has all of it.

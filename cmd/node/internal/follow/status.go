@@ -210,6 +210,7 @@ func (f *Follower) WatchDuties(ctx context.Context) error {
 		}
 		before = s.State
 		f.Archiver.reportTails()
+		f.Archiver.reportHelpers()
 	}
 	return context.Cause(ctx)
 }
