@@ -251,3 +251,31 @@ func TestChangedBlocksUpToNow(t *testing.T) {
 		t.Errorf("the search loaded %d table blocks", loaded)
 	}
 }
+
+// The lists of a long range know only the numbers of files, which the copies of a template share.
+func TestChangedBlocksOfFilesWithOneNumber(t *testing.T) {
+	const blocks, quiet, busy = 1000, 5, 6
+	opt := testOptions(vfs.NewMem())
+	opt.MemtableBytes, opt.testListStep = 8<<20, 1<<20
+	s, w := openWriter(t, opt)
+	lsn := func(i uint32) pg.LSN { return pg.LSN(i+1) << 16 }
+	for i := range uint32(2 * blocks) {
+		if err := w.Delta(testPage(quiet+i/blocks, i%blocks), lsn(i), Origin{}, BaseInit, make([]byte, 8)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	end := lsn(2*blocks - 1)
+	if err := w.Commit(Progress{Start: lsn(0), Consistent: lsn(0), Readable: end, Resume: end}); err != nil {
+		t.Fatal(err)
+	}
+	files := []pg.RelFileLocator{testPage(quiet, 0).RelFileLocator, testPage(busy, 0).RelFileLocator}
+	q := ChangeQuery{Branch: testBranch, After: lsn(blocks), At: lsn(blocks) + 2*longRange, Files: files}
+	listed := map[pg.Oid]uint32{}
+	err := s.ChangedBlocks(t.Context(), q, func(file pg.RelFileLocator, _ pg.BlockNumber, n uint32) error {
+		listed[file.DB] += n
+		return nil
+	})
+	if err != nil || listed[quiet] != 0 || listed[busy] == 0 {
+		t.Errorf("blocks by database: %v, %v", listed, err)
+	}
+}
