@@ -109,9 +109,10 @@ type bench struct {
 	fixtures string // directory that keeps the large node of the part files, or empty
 
 	shopLoad        workload
-	onlyLayout      int  // of the part spread; 0: all
-	largeScale      int  // pgbench scale of the large part
-	measureUncached bool // also measure clones whose pages are not in memory
+	onlyLayout      int    // of the part spread; 0: all
+	beside          string // another binary for that part's single node
+	largeScale      int    // pgbench scale of the large part
+	measureUncached bool   // also measure clones whose pages are not in memory
 }
 
 func main() {
@@ -148,6 +149,7 @@ func run(ctx context.Context) (err error) {
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
 	page := flag.String("page", "", "Markdown file to generate from the results in -out")
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
+	beside := flag.String("beside", "", "in the part spread, compare only one node with a node of this other `binary`")
 	onlyLayout := flag.Int("layout", 0, "`number` of the only cluster to measure in the part spread, from 1")
 	mount := mountFlags()
 	flag.Parse()
@@ -173,7 +175,7 @@ func run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, onlyLayout: *onlyLayout}
+	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, onlyLayout: *onlyLayout, beside: *beside}
 	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err
 	}

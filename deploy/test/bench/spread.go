@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -79,6 +80,10 @@ type spreadRun struct {
 
 // spread measures how the cost of one primary is shared among the nodes of a cluster.
 func (b *bench) spread(ctx context.Context) error {
+	if b.beside != "" {
+		r := &spreadRun{bench: b, layout: layout{nodes: 1, replicas: 1}, dir: filepath.Join(b.work, "spread")}
+		return r.run(ctx)
+	}
 	var runs []func(context.Context) error
 	for i, l := range layouts {
 		if b.onlyLayout == 0 || b.onlyLayout == i+1 {
@@ -128,15 +133,17 @@ func (r *spreadRun) startNodes(ctx context.Context) error {
 	for i := range r.nodes + 1 {
 		name := fmt.Sprintf("node%02d", i)
 		args := []string{"--node", name, "--store", "file://" + filepath.Join(r.dir, fmt.Sprint("objects", min(i, 1)))}
+		binary := r.everpage
 		switch i {
 		case 0:
+			binary = cmp.Or(r.beside, binary)
 			args = append(args, "--cluster", "single")
 		case 1:
 			args = append(args, "--replicas", strconv.Itoa(r.replicas))
 		default:
 			args = append(args, "--join", r.all[1].Address())
 		}
-		n, err := r.serve(ctx, r.everpage, filepath.Join(r.dir, name), nil, args...)
+		n, err := r.serve(ctx, binary, filepath.Join(r.dir, name), nil, args...)
 		if err != nil {
 			return err
 		}
@@ -216,7 +223,7 @@ func (r *spreadRun) awaitIdle(ctx context.Context) error {
 	}
 	var idle errgroup.Group
 	for i, n := range r.all {
-		if i == 0 || !members[i-1].Leader {
+		if i == 0 || r.nodes == 1 || !members[i-1].Leader {
 			idle.Go(func() error { return waitIdle(ctx, n.Pid(), 2*time.Second) })
 		}
 	}
