@@ -151,7 +151,7 @@ func CheckBranchName(name string) error {
 }
 
 var (
-	branchLabel    = regexp.MustCompile(`^[a-z][A-Za-z0-9_./+@-]{0,199}$`)
+	branchLabel    = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_./+@-]{0,199}$`)
 	labelSeparator = regexp.MustCompile(`[./+@]+`)
 )
 
@@ -159,7 +159,7 @@ var (
 // itself. Identifiers are stored, so the mapping must never change.
 func BranchID(name string) (string, error) {
 	if !branchLabel.MatchString(name) {
-		return "", fmt.Errorf("invalid branch name %.80q: start with one of a-z, and use at most 200 ASCII letters, digits and characters of _-./+@", name)
+		return "", fmt.Errorf("invalid branch name %.80q: start with a letter, and use at most 200 ASCII letters, digits and characters of _-./+@", name)
 	}
 	id := labelSeparator.ReplaceAllString(strings.ToLower(name), "-")
 	if !sourceName.MatchString(id) { // too long

@@ -268,7 +268,7 @@ func TestBranchLifecycle(t *testing.T) {
 		refused(t, n, 1, []string{"already exists"}, create("dev")...)
 		refused(t, n, 1, []string{"name of a source"}, create("default")...)
 		refused(t, n, 1, []string{"dev"}, "attach", newPrimary(t).URI("postgres"), "--source", "dev")
-		refused(t, n, 2, []string{"invalid branch name"}, create("Dev/1")...)
+		refused(t, n, 2, []string{"invalid branch name"}, create("1/dev")...)
 		refused(t, n, 3, []string{`"nobody" does not exist`}, create("x", "--from", "nobody")...)
 		refused(t, n, 3, []string{`"nothing" does not exist`}, create("x", "--dbname", "nothing")...)
 		refused(t, n, 1, []string{"line 2", `"nothing" does not exist`, "was not created"}, create("x", "--init", scriptFile(t, "select 1;\ntable nothing"))...)

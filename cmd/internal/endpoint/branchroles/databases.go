@@ -14,7 +14,7 @@ import (
 )
 
 // replaceDatabases drops the databases other than config's and template0. Tools need postgres and template1, so it leaves
-// these empty, and runs prepare in them.
+// these empty but for the extensions of template1, and runs prepare in them.
 func replaceDatabases(ctx context.Context, config *pgconn.Config, major pg.Major, prepare string) error {
 	conn, err := connect(ctx, config, config.Database)
 	if err != nil {
@@ -36,11 +36,9 @@ func replaceDatabases(ctx context.Context, config *pgconn.Config, major pg.Major
 			continue
 		}
 		g.Go(func() error {
-			err := prepareEmpty(ctx, config, name, major, prepare) // creating a database takes far longer
+			err := prepareEmpty(ctx, config, name, major, nil, prepare) // creating a database takes far longer
 			if errors.Is(err, errNotEmpty) {
-				if err = recreate(ctx, config, name); err == nil {
-					err = prepareEmpty(ctx, config, name, major, prepare)
-				}
+				err = replaceDatabase(ctx, config, name, major, prepare)
 			}
 			if err != nil {
 				return fmt.Errorf("could not replace database %q with a copy of template0: %w", name, err)
@@ -51,10 +49,25 @@ func replaceDatabases(ctx context.Context, config *pgconn.Config, major pg.Major
 	return g.Wait()
 }
 
+// replaceDatabase recreates postgres or template1. Test runners copy the latter, so it gets its extensions again.
+func replaceDatabase(ctx context.Context, config *pgconn.Config, name string, major pg.Major, prepare string) (err error) {
+	var extensions []string
+	if name == "template1" {
+		extensions, err = extensionsOf(ctx, config, name)
+		if err != nil {
+			return err
+		}
+	}
+	if err := recreate(ctx, config, name); err != nil {
+		return err
+	}
+	return prepareEmpty(ctx, config, name, major, extensions, prepare)
+}
+
 var errNotEmpty = errors.New("it is not an empty database")
 
-// prepareEmpty runs prepare in a database that has no user-defined objects, or returns errNotEmpty.
-func prepareEmpty(ctx context.Context, config *pgconn.Config, name string, major pg.Major, prepare string) error {
+// prepareEmpty creates extensions and runs prepare in a database that has no user-defined objects, or returns errNotEmpty.
+func prepareEmpty(ctx context.Context, config *pgconn.Config, name string, major pg.Major, extensions []string, prepare string) error {
 	conn, err := connect(ctx, config, name)
 	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
 		return fmt.Errorf("%w: %w", errNotEmpty, err)
@@ -72,6 +85,9 @@ func prepareEmpty(ctx context.Context, config *pgconn.Config, name string, major
 		return err
 	} else if len(rows) > 0 {
 		return errNotEmpty
+	}
+	if err := createExtensions(ctx, conn, extensions); err != nil {
+		return err
 	}
 	return session.Exec(ctx, conn, prepare)
 }

@@ -156,6 +156,7 @@ func TestConfineRemovesPrivileges_Slow(t *testing.T) {
 	onEachMajor(t, []string{"application", "privileged"}, func(s server) {
 		s.MustSQL(s.t, "postgres", "CREATE DATABASE hr IS_TEMPLATE true", "GRANT EXECUTE ON FUNCTION pg_read_file(text) TO PUBLIC")
 		s.MustSQL(s.t, "hr", "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false)")
+		s.MustSQL(s.t, "template1", "CREATE SCHEMA ext", "CREATE EXTENSION hstore SCHEMA ext", "CREATE EXTENSION dblink")
 		s.MustSQL(s.t, "template1", "CREATE TABLE salaries ()", "ALTER ROLE postgres NOLOGIN")
 		s.check(Confine(s.t.Context(), s.config("dba"), Branch{Login: "dev", Major: s.major, HasParentBranch: true}))
 		for _, user := range []string{"dev", "postgres", "dba"} {
@@ -163,7 +164,9 @@ func TestConfineRemovesPrivileges_Slow(t *testing.T) {
 		}
 		s.want("app", "shop", "SELECT lo_get(4711)", "42704", "GRANT pg_read_server_files TO web", denied, "SELECT pg_create_physical_replication_slot('x')", denied)
 		s.want("dev", "template1", "TABLE salaries", "42P01", "SELECT array_agg(datname ORDER BY datname) FROM pg_database", "{postgres,shop,template0,template1}")
-		s.want("dev", "postgres", "SELECT pg_read_file('PG_VERSION')", denied)
+		s.want("dev", "postgres", "SELECT pg_read_file('PG_VERSION')", denied, "CREATE DATABASE test", "")
+		s.want("dev", "test", "SELECT ext.akeys('a=>1')", "{a}", "SELECT dblink_get_connections() IS NULL", "t",
+			"SELECT has_function_privilege('dblink_connect_u(text)', 'EXECUTE')", "f")
 		s.want(Superuser, "shop", "CREATE ROLE admin SUPERUSER; GRANT pg_read_server_files TO app", "") // as an admin's branch might
 		s.check(Confine(s.t.Context(), s.config(Superuser), Branch{Login: "again", Major: s.major, HasParentBranch: true}))
 		s.checkGuards("again")

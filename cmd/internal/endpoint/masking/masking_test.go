@@ -83,3 +83,19 @@ func TestRun_Slow(t *testing.T) {
 		})
 	}
 }
+
+func TestScriptForPsqlIsExplained(t *testing.T) {
+	config, err := pgconn.ParseConfig(pgtest.New(t, pgtest.Config{}).URI("postgres"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for script, want := range map[string]string{
+		"COPY public.t (id) FROM stdin;\n1\n\\.\n": "rows of COPY FROM stdin",
+		"\\restrict key\nSELECT 1":                 "backslash commands",
+		"SELECT 'ä';\nSELECT (":                    "line 2",
+	} {
+		if err := RunScript(t.Context(), config, script); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", script, err, want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package masking
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -34,13 +35,7 @@ func RunScript(ctx context.Context, config *pgconn.Config, script string) error 
 		case *pgproto3.CopyInResponse:
 			conn.Frontend().Send(&pgproto3.CopyFail{Message: "a script cannot contain data"})
 		case *pgproto3.ErrorResponse:
-			if failure = pgconn.ErrorResponseToPgError(m); m.Position > 0 {
-				before := []rune(script)
-				failure = fmt.Errorf("line %d: %w", 1+strings.Count(string(before[:min(int(m.Position)-1, len(before))]), "\n"), failure)
-				if int(m.Position) <= len(before) && before[m.Position-1] == '\\' {
-					failure = fmt.Errorf("%w; the script must be plain SQL, without psql's backslash commands", failure)
-				}
-			}
+			failure = explain(script, pgconn.ErrorResponseToPgError(m))
 		case *pgproto3.ReadyForQuery:
 			ready = true
 		}
@@ -57,4 +52,27 @@ func RunScript(ctx context.Context, config *pgconn.Config, script string) error 
 		return errOpenTransaction
 	}
 	return nil
+}
+
+// copyFromStdin matches the line after which pg_dump writes the rows of a table.
+var copyFromStdin = regexp.MustCompile(`(?im)^\s*COPY\s.*\sFROM\s+stdin\b`)
+
+// explain adds the line to an error of a script, and a remedy if the script was written for psql.
+func explain(script string, e *pgconn.PgError) error {
+	if e.Position <= 0 {
+		return e
+	}
+	const syntaxError = "42601"
+	const remedy = `run such a file afterwards, with "everpage branch exec NAME -- psql -f FILE"`
+	text := []rune(script)
+	at := min(int(e.Position)-1, len(text))
+	before := string(text[:at])
+	err := fmt.Errorf("line %d: %w", 1+strings.Count(before, "\n"), e)
+	switch {
+	case e.Code == syntaxError && copyFromStdin.MatchString(before):
+		return fmt.Errorf("%w; the script cannot contain the rows of COPY FROM stdin, which only psql sends: %s", err, remedy)
+	case at < len(text) && text[at] == '\\':
+		return fmt.Errorf("%w; the script must be plain SQL, without psql's backslash commands: %s", err, remedy)
+	}
+	return err
 }
