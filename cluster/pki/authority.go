@@ -95,6 +95,31 @@ func (a Authority) IssueFor(who Identity, public crypto.PublicKey, life time.Dur
 	for _, source := range who.Sources {
 		units = append(units, sourceUnit+source)
 	}
+	until := now.Add(life)
+	t := &x509.Certificate{
+		SerialNumber: serial(), Subject: pkix.Name{Organization: []string{organisation}, OrganizationalUnit: units, CommonName: name},
+		NotBefore: now.Add(-skew), NotAfter: until, KeyUsage: x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	if who.shown != nil {
+		t.Subject.SerialNumber = revocableSerial(who.shown)
+		if until.After(who.shown.NotAfter) {
+			t.NotAfter = who.shown.NotAfter
+		}
+	}
+	if role == Node {
+		t.ExtKeyUsage = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+		// Stock TLS clients verify a DNS name. Once there is one, they ignore the common name, so that is repeated.
+		t.DNSNames = []string{ServerName}
+		if hostName.MatchString(name) {
+			t.DNSNames = append(t.DNSNames, name)
+		}
+	}
+	return a.sign(t, public)
+}
+
+// sign creates a certificate from a template. It expires no later than the authority.
+func (a Authority) sign(t *x509.Certificate, public crypto.PublicKey) (*x509.Certificate, error) {
 	parent, err := x509.ParseCertificate(a.Certificate)
 	if err != nil {
 		return nil, err
@@ -103,26 +128,8 @@ func (a Authority) IssueFor(who Identity, public crypto.PublicKey, life time.Dur
 	if err != nil {
 		return nil, err
 	}
-	until := now.Add(life)
-	if until.After(parent.NotAfter) {
-		until = parent.NotAfter
-	}
-	t := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{Organization: []string{organisation}, OrganizationalUnit: units, CommonName: name},
-		NotBefore: now.Add(-skew), NotAfter: until, KeyUsage: x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
-	}
-	if who.shown != nil {
-		if t.Subject.SerialNumber = revocableSerial(who.shown); until.After(who.shown.NotAfter) {
-			t.NotAfter = who.shown.NotAfter
-		}
-	}
-	if role == Node {
-		t.ExtKeyUsage = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
-		// Stock TLS clients verify a DNS name. Once there is one, they ignore the common name, so that is repeated.
-		if t.DNSNames = []string{ServerName}; hostName.MatchString(name) {
-			t.DNSNames = append(t.DNSNames, name)
-		}
+	if t.NotAfter.After(parent.NotAfter) {
+		t.NotAfter = parent.NotAfter
 	}
 	der, err := x509.CreateCertificate(rand.Reader, t, parent, public, key)
 	if err != nil {

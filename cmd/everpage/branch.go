@@ -141,7 +141,7 @@ func (f *branchFlags) findUsable(ctx context.Context, args []string) (*pb.Branch
 func (g *globals) listBranches(ctx context.Context) (all []*pb.Branch, err error) {
 	of := *g
 	if command.CheckSourceName(of.source) != nil { // it is empty, or branchID is about to resolve it
-		of.source, of.wholeCluster, of.others = "", true, nil
+		of = *g.ofCluster()
 	}
 	err = of.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
 		service, address, err := pageapi.Branches(ctx, c)
@@ -201,7 +201,7 @@ const keepLargeObjectsUsage = "with --init, keep the source's large objects in t
 
 func newBranchCreate(g *globals) *cobra.Command {
 	f, req := &branchFlags{globals: g}, &pb.CreateBranchRequest{}
-	var from, script string
+	var from, script, database string
 	var ttl time.Duration
 	c := &cobra.Command{
 		Use:   "create NAME [TARGET]",
@@ -231,6 +231,7 @@ that it has replaced are erased, so the script can mask data for developers.`,
 			if req.Init, err = branchinit.ReadScript(script); err != nil {
 				return usageError{fmt.Errorf("--init: %w", err)}
 			}
+			req.Database = cmp.Or(database, req.Database)
 			req.Name, req.TtlSeconds = args[0], uint64(ttl/time.Second)
 			b, err := g.callBranch(ctx, cmp.Or(from, g.source), func(_ context.Context, c *pageapi.Client, service pb.BranchServiceClient) (_ *pb.Branch, err error) {
 				if req.At, err = f.point(ctx, c); err != nil {
@@ -272,6 +273,8 @@ that it has replaced are erased, so the script can mask data for developers.`,
 	c.Flags().StringVar(&from, "from", "", "`name` of the branch to start from; it takes precedence over --source and --branch")
 	c.Flags().StringVar(&script, "init", "", "`file` with SQL to run before anybody is let in")
 	c.Flags().StringVar(&req.Database, "dbname", "", "`database` of the connection string and of --init (default: that of --from, or the only one besides postgres)")
+	c.Flags().StringVar(&database, "database", "", "`name` of that database, as in other commands; it takes precedence over --dbname")
+	commandLineOnly(c.Flags(), "database")
 	c.Flags().BoolVar(&req.KeepLargeObjects, "keep-large-objects", false, keepLargeObjectsUsage)
 	values.SpanVar(c.Flags(), &ttl, "ttl", "`duration` after which the branch expires, counted from its last reset (default: never)")
 	return c
@@ -310,25 +313,37 @@ changes take on each node, without those that are still in memory.`,
 }
 
 func newBranchURL(g *globals) *cobra.Command {
+	var verify verifyFlags
 	f := &branchFlags{globals: g}
 	c := &cobra.Command{
 		Use:   "url NAME",
 		Short: "Print the connection string of a branch",
 		Long: `Print the connection string of a branch. It contains the password, and stays the same after a reset.
 To run a client, use "everpage branch exec": if this command fails, a client that is given its empty
-output connects to the default server, which may be the primary.`,
-		Example: `  everpage branch url pr-17`,
-		Args:    cobra.ExactArgs(1),
+output connects to the default server, which may be the primary.
+
+The plain string leaves encryption to the client, and node-postgres then uses none. With
+--verify-with, the string requires TLS and names a file with the cluster's CA, which is written.`,
+		Example: `  everpage branch url pr-17
+  everpage branch url pr-17 --verify-with jdbc --root-cert everpage-ca.crt`,
+		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := verify.check(cmd); err != nil {
+				return err
+			}
 			b, err := f.findUsable(cmd.Context(), args)
 			if err != nil {
 				return err
 			}
-			v := branchlist.New(b, f.endpoint)
+			v, err := verify.describe(cmd.Context(), g, b, f.endpoint)
+			if err != nil {
+				return err
+			}
 			return f.printf(cmd.OutOrStdout(), v, "%s\n", v.URL)
 		},
 	}
 	f.endpointFlag(c)
+	verify.flags(c)
 	return c
 }
 

@@ -18,6 +18,7 @@ import (
 )
 
 func newBranchExec(g *globals) *cobra.Command {
+	var verify verifyFlags
 	f := &branchFlags{globals: g}
 	c := &cobra.Command{
 		Use:   "exec NAME -- COMMAND [ARGUMENT …]",
@@ -25,6 +26,7 @@ func newBranchExec(g *globals) *cobra.Command {
 		Long: `Run a command with DATABASE_URL, PGHOST, PGPORT, PGUSER, PGPASSWORD and PGDATABASE set for a branch.
 If the branch cannot be found or used, the command is not run, so it never falls back to its default
 server. Variables that would select another server, such as PGHOSTADDR and PGSERVICE, are removed.
+--verify-with changes DATABASE_URL as in "branch url", and sets PGSSLMODE and PGSSLROOTCERT.
 
 The command replaces this process: it receives the signals, and its exit status is the result.`,
 		Example: `  everpage branch exec dev -- psql
@@ -35,6 +37,9 @@ The command replaces this process: it receives the signals, and its exit status 
 			if cmd.ArgsLenAtDash() != 1 || len(args) < 2 {
 				return usageError{errors.New(`specify one branch, then "--", then the command`)}
 			}
+			if err := verify.check(cmd); err != nil {
+				return err
+			}
 			b, err := f.findUsable(cmd.Context(), args[:1])
 			if err != nil {
 				return err
@@ -43,32 +48,41 @@ The command replaces this process: it receives the signals, and its exit status 
 			if err != nil {
 				return err
 			}
+			host, port, _ := net.SplitHostPort(f.endpoint) // it has been checked
+			host = cmp.Or(host, "localhost")               // to libpq, an empty value means the default server
+			port = cmp.Or(port, "5433")
+			v, err := verify.describe(cmd.Context(), g, b, net.JoinHostPort(host, port))
+			if err != nil {
+				return err
+			}
 			if err := cmd.Context().Err(); err != nil {
 				return err
 			}
-			err = syscall.Exec(program, args[1:], branchEnvironment(os.Environ(), b, f.endpoint))
+			err = syscall.Exec(program, args[1:], branchEnvironment(os.Environ(), b, v, host, port))
 			return fmt.Errorf("could not run %s: %w", program, err)
 		},
 	}
 	f.endpointFlag(c)
+	verify.flags(c)
 	return c
 }
 
 // redirectingVariables select a server in spite of PGHOST and PGPORT. Debian's wrappers read PGCLUSTER, and pg_ctl PGDATA.
 var redirectingVariables = []string{"PGHOSTADDR", "PGSERVICE", "PGCLUSTER", "PGDATA"}
 
-// branchEnvironment returns an environment in which clients connect to a branch. endpoint is a valid HOST:PORT.
-func branchEnvironment(inherited []string, b *pb.Branch, endpoint string) (env []string) {
-	host, port, _ := net.SplitHostPort(endpoint)
-	host = cmp.Or(host, "localhost") // to libpq, an empty value means the default server
-	port = cmp.Or(port, "5433")
+// branchEnvironment returns an environment in which clients connect to a branch.
+func branchEnvironment(inherited []string, b *pb.Branch, v branchlist.Branch, host, port string) (env []string) {
 	set := map[string]string{
-		"DATABASE_URL": branchlist.New(b, net.JoinHostPort(host, port)).URL,
+		"DATABASE_URL": v.URL,
 		"PGHOST":       host,
 		"PGPORT":       port,
 		"PGUSER":       b.Login,
 		"PGPASSWORD":   b.Password,
 		"PGDATABASE":   b.Database,
+	}
+	if v.RootCert != "" {
+		set["PGSSLMODE"] = "verify-full"
+		set["PGSSLROOTCERT"] = v.RootCert
 	}
 	for _, entry := range inherited {
 		name, _, _ := strings.Cut(entry, "=")

@@ -251,6 +251,13 @@ func (g *globals) withClient(ctx context.Context, fn func(context.Context, *page
 	return fn(ctx, c)
 }
 
+// ofCluster returns a copy that selects no source.
+func (g *globals) ofCluster() *globals {
+	of := *g
+	of.source, of.wholeCluster, of.others = "", true, nil
+	return &of
+}
+
 // print writes v as JSON, or calls table.
 func (g *globals) print(w io.Writer, v any, table func(w io.Writer) error) error {
 	if g.output == "json" {

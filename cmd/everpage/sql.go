@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -31,6 +30,8 @@ import (
 type sqlFlags struct {
 	cloneFlags
 	cert, key  string
+	hosts      []string // for the certificate of the cluster's CA
+	requireTLS bool
 	nodeCert   string
 	hba        string
 	maxServers int
@@ -48,6 +49,8 @@ func (s *sqlFlags) commonFlags(f *pflag.FlagSet) {
 	values.SpanVar(f, &s.branches.Idle, "branch-idle", "`duration` without sessions after which a branch's server is stopped")
 	f.Var(branchDisk{&s.like.Disk}, "branch-disk", "`size` that the server of each branch stays within, by evicting pages that the nodes have (default: no limit)")
 	f.StringVar(&s.branches.Address, "sql-advertise", "", "`host:port` at which other SQL endpoints reach this one (default: its listen address, or this machine's name)")
+	f.StringSliceVar(&s.hosts, "sql-host", nil, "further `names` or addresses for the endpoint's certificate, such as a load balancer's")
+	f.BoolVar(&s.requireTLS, "sql-require-tls", false, "refuse clients that connect without TLS")
 }
 
 // branchDisk is the value of --branch-disk.
@@ -76,7 +79,7 @@ func (d branchDisk) Set(text string) error {
 
 func (s *sqlFlags) flags(f *pflag.FlagSet) {
 	s.commonFlags(f)
-	f.StringVar(&s.cert, "tls-cert", "", "PEM `file` with the server certificate presented to clients (default: a self-signed one, generated at each start)")
+	f.StringVar(&s.cert, "tls-cert", "", "PEM `file` with the server certificate presented to clients (default: one from the cluster's CA)")
 	f.StringVar(&s.key, "tls-key", "", "PEM `file` with the private key (default: the file of --tls-cert)")
 	f.StringVar(&s.nodeCert, "node-cert", "", "`file` with the client certificate presented to nodes; not needed for a node on this machine (default: the file of --tls-cert, if it contains the key)")
 }
@@ -85,7 +88,7 @@ func (s *sqlFlags) flags(f *pflag.FlagSet) {
 func (s *sqlFlags) serveFlags(serve *pflag.FlagSet) {
 	f := pflag.NewFlagSet("sql", pflag.ContinueOnError)
 	s.commonFlags(f)
-	f.StringVar(&s.cert, "sql-tls-cert", "", "PEM `file` with the server certificate presented to clients (default: the node's certificate)")
+	f.StringVar(&s.cert, "sql-tls-cert", "", "PEM `file` with the server certificate presented to clients (default: that of --tls-cert, or one from the cluster's CA)")
 	f.StringVar(&s.key, "sql-tls-key", "", "PEM `file` with the private key (default: the file of --sql-tls-cert)")
 	f.VisitAll(func(flag *pflag.Flag) { flag.Usage = "with --sql: " + flag.Usage })
 	serve.AddFlagSet(f)
@@ -188,7 +191,7 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 		cluster.CloneFlags = " --clones " + hint.Quote(home)
 	}
 	defer cluster.Close()
-	certificates, err := s.certificates()
+	given, err := s.givenCertificate()
 	if err != nil {
 		return usageError{err}
 	}
@@ -204,10 +207,8 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	}
 	defer host.Close()
 	log.Info("clients can ask the past", "listen", listener.Addr())
-	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{
-		Backend: cluster, Log: log,
-		TLS: &tls.Config{GetCertificate: certificates, NextProtos: []string{"postgresql"}},
-	})
+	issued := s.issuedCertificate(g, log, listener.Addr(), address, host.Address)
+	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{Backend: cluster, Log: log, TLS: endpointTLS(ctx, given, issued), RequireTLS: s.requireTLS})
 }
 
 // advertisedAddress is where other endpoints reach one that listens at an address.

@@ -101,6 +101,9 @@ var Table = map[string]Rule{
 	"AdminService/RemoveSource":      {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},
 
+	"AdminService/IssueEndpointCertificate": {Roles: endpoint, Changes: true, Secret: true, Scope: WholeCluster},
+	"AdminService/ListAuthorities":          {Roles: anyClient, Scope: WholeCluster},
+
 	"BackupService/Backups":        {Roles: status},
 	"BackupService/BackupNow":      {Roles: forwarded, Changes: true, PerHost: true}, // a node that joins under a disk budget calls it
 	"BackupService/SetRetention":   {Roles: forwarded, Changes: true},

@@ -57,6 +57,20 @@ func TestBranchesUnderRealClients(t *testing.T) {
 		}
 	}
 
+	t.Run("verifying clients", func(t *testing.T) {
+		rootCert := filepath.Join(t.TempDir(), "the ca.crt")
+		run := func(client string, command ...string) string {
+			args := []string{"exec", "pr-1", "--tls-cert", certificate, "--verify-with", client, "--root-cert", rootCert, "--"}
+			return d.branch(n, append(args, command...)...)
+		}
+		if got := run("node-postgres", "env", "NODE_PATH="+tools+"/node_modules", "node", apps+"/url/verified.js"); got != "true 100" {
+			t.Errorf("node-postgres: %s", got)
+		}
+		if got := run("jdbc", "java", "-cp", "/usr/share/java/postgresql.jar", apps+"/url/Count.java"); got != "100" {
+			t.Errorf("JDBC: %s", got)
+		}
+	})
+
 	t.Run("logins of a developer", func(t *testing.T) {
 		mustQuery(t, pr, "create database extra")
 		mustQuery(t, pr, "select pg_create_restore_point('past'), txid_current()")

@@ -119,6 +119,9 @@ func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 		"BackupService/DiskUsage":         &pb.DiskUsageRequest{Branch: branch},
 		"BackupService/Retention":         &pb.RetentionRequest{Costs: true},
 		"BackupService/ListPoints":        &pb.ListPointsRequest{},
+
+		"AdminService/IssueEndpointCertificate": &pb.IssueEndpointCertificateRequest{Request: csr, Hosts: []string{"localhost"}},
+		"AdminService/ListAuthorities":          &pb.ListAuthoritiesRequest{},
 	}
 }
 

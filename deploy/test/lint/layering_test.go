@@ -144,6 +144,7 @@ var may = map[string][]string{
 	"chunk/internal/notable":             {"redo", "wal", "wal/pg"},
 	"cmd/internal/branchquorum":          {"cluster/command", "wal/pg"},
 	"cmd/internal/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/internal/endpoint/servercert":   {"cluster/pki"},
 	"cmd/internal/endpoint/freespace":    {"pageapi", "wal/disk", "wal/pg"},
 	"cmd/internal/rows/changelist":       rows,
 	"cmd/internal/rows/episode":          {"wal/pg"},

@@ -34,6 +34,7 @@ type Branch struct {
 	Bytes      uint64     `json:"bytes"`
 	StoreBytes uint64     `json:"store_bytes"`
 	URL        string     `json:"url,omitempty"`
+	RootCert   string     `json:"root_cert,omitempty"` // the file of the CA that URL names
 
 	Label            string   `json:"label,omitempty"` // the name as it was given, if that differs from the identifier in Name
 	Masking          string   `json:"masking"`         // none, privileges or erased; unspecified if the node is older

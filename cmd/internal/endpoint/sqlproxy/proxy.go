@@ -44,7 +44,9 @@ type Config struct {
 	Backend
 	// TLS must choose the certificate by GetCertificate, or channel binding is not offered.
 	TLS *tls.Config
-	Log *slog.Logger
+	// RequireTLS refuses sessions in clear text. Cancel requests are exempt, since most clients cannot encrypt them.
+	RequireTLS bool
+	Log        *slog.Logger
 }
 
 // Backend provides the sources and branches of a cluster.
@@ -114,6 +116,9 @@ type Proxy struct {
 	prefetch atomic.Pointer[source]
 }
 
+var errClearText = &refusal{codeAuthorization, "this endpoint requires TLS",
+	`Set sslmode. For a branch, "everpage branch url NAME --verify-with libpq" prints a connection string that does.`}
+
 // startupWait is how long a client may take to log in, as authentication_timeout.
 const startupWait = 60 * time.Second
 
@@ -156,6 +161,9 @@ func (p *Proxy) serve(ctx context.Context, conn net.Conn) error {
 	s, err := p.begin(ctx, conn)
 	if s == nil || err != nil {
 		return err
+	}
+	if p.RequireTLS && !s.encrypted {
+		return s.refuse(errClearText)
 	}
 	want, err := parseWanted(s.parameters)
 	if err != nil {

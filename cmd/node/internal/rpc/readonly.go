@@ -30,7 +30,7 @@ func (c *call) allowedReadOnly() bool {
 	switch request := c.request.(type) {
 	case *pb.ReserveTimelineRequest: // the owner would not know the timeline of a restore in place, and use it again
 		return request.LeaseSeconds == 0
-	case *pb.IssueCertificateRequest, *pb.RevokeCertificateRequest, *pb.ReportProofRequest, *pb.ConfirmKeyCopyRequest:
+	case *pb.IssueCertificateRequest, *pb.IssueEndpointCertificateRequest, *pb.RevokeCertificateRequest, *pb.ReportProofRequest, *pb.ConfirmKeyCopyRequest:
 		return true
 	case *pb.JoinRequest, *pb.ReportMountRequest, *pb.ReleaseMountRequest, *pb.CheckMountRequest:
 		return false

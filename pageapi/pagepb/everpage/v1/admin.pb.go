@@ -5806,6 +5806,138 @@ func (x *WriteBucket) GetLastUs() int64 {
 	return 0
 }
 
+type IssueEndpointCertificateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Request       []byte                 `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"` // PKCS #10, DER
+	Hosts         []string               `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"`     // names and IP addresses; for a reader, the names of nodes are omitted
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IssueEndpointCertificateRequest) Reset() {
+	*x = IssueEndpointCertificateRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IssueEndpointCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IssueEndpointCertificateRequest) ProtoMessage() {}
+
+func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IssueEndpointCertificateRequest.ProtoReflect.Descriptor instead.
+func (*IssueEndpointCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *IssueEndpointCertificateRequest) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *IssueEndpointCertificateRequest) GetHosts() []string {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
+type ListAuthoritiesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAuthoritiesRequest) Reset() {
+	*x = ListAuthoritiesRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAuthoritiesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAuthoritiesRequest) ProtoMessage() {}
+
+func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAuthoritiesRequest.ProtoReflect.Descriptor instead.
+func (*ListAuthoritiesRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
+}
+
+type ListAuthoritiesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Authorities   [][]byte               `protobuf:"bytes,1,rep,name=authorities,proto3" json:"authorities,omitempty"` // trusted CA certificates, DER
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAuthoritiesResponse) Reset() {
+	*x = ListAuthoritiesResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAuthoritiesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAuthoritiesResponse) ProtoMessage() {}
+
+func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAuthoritiesResponse.ProtoReflect.Descriptor instead.
+func (*ListAuthoritiesResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *ListAuthoritiesResponse) GetAuthorities() [][]byte {
+	if x != nil {
+		return x.Authorities
+	}
+	return nil
+}
+
 var File_everpage_v1_admin_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_admin_proto_rawDesc = "" +
@@ -6289,7 +6421,13 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\tstart_lsn\x18\x06 \x01(\x04R\bstartLsn\x12\x17\n" +
 	"\aend_lsn\x18\a \x01(\x04R\x06endLsn\x12\x19\n" +
 	"\bfirst_us\x18\b \x01(\x10R\afirstUs\x12\x17\n" +
-	"\alast_us\x18\t \x01(\x10R\x06lastUs2\xe2\x13\n" +
+	"\alast_us\x18\t \x01(\x10R\x06lastUs\"Q\n" +
+	"\x1fIssueEndpointCertificateRequest\x12\x18\n" +
+	"\arequest\x18\x01 \x01(\fR\arequest\x12\x14\n" +
+	"\x05hosts\x18\x02 \x03(\tR\x05hosts\"\x18\n" +
+	"\x16ListAuthoritiesRequest\";\n" +
+	"\x17ListAuthoritiesResponse\x12 \n" +
+	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xb1\x15\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
@@ -6316,7 +6454,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"ListChunks\x12\x1e.everpage.v1.ListChunksRequest\x1a\x1f.everpage.v1.ListChunksResponse\x12J\n" +
 	"\tMoveChunk\x12\x1d.everpage.v1.MoveChunkRequest\x1a\x1e.everpage.v1.MoveChunkResponse\x12J\n" +
 	"\tMakeToken\x12\x1d.everpage.v1.MakeTokenRequest\x1a\x1e.everpage.v1.MakeTokenResponse\x12_\n" +
-	"\x10IssueCertificate\x12$.everpage.v1.IssueCertificateRequest\x1a%.everpage.v1.IssueCertificateResponse\x12_\n" +
+	"\x10IssueCertificate\x12$.everpage.v1.IssueCertificateRequest\x1a%.everpage.v1.IssueCertificateResponse\x12o\n" +
+	"\x18IssueEndpointCertificate\x12,.everpage.v1.IssueEndpointCertificateRequest\x1a%.everpage.v1.IssueCertificateResponse\x12\\\n" +
+	"\x0fListAuthorities\x12#.everpage.v1.ListAuthoritiesRequest\x1a$.everpage.v1.ListAuthoritiesResponse\x12_\n" +
 	"\x10ListCertificates\x12$.everpage.v1.ListCertificatesRequest\x1a%.everpage.v1.ListCertificatesResponse\x12b\n" +
 	"\x11RevokeCertificate\x12%.everpage.v1.RevokeCertificateRequest\x1a&.everpage.v1.RevokeCertificateResponse\x12V\n" +
 	"\rRotateSecrets\x12!.everpage.v1.RotateSecretsRequest\x1a\".everpage.v1.RotateSecretsResponse\x12P\n" +
@@ -6341,102 +6481,105 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_everpage_v1_admin_proto_goTypes = []any{
-	(*ActivityRequest)(nil),           // 0: everpage.v1.ActivityRequest
-	(*ActivityResponse)(nil),          // 1: everpage.v1.ActivityResponse
-	(*KindActivity)(nil),              // 2: everpage.v1.KindActivity
-	(*RelationActivity)(nil),          // 3: everpage.v1.RelationActivity
-	(*WALAmounts)(nil),                // 4: everpage.v1.WALAmounts
-	(*AttachRequest)(nil),             // 5: everpage.v1.AttachRequest
-	(*AttachResponse)(nil),            // 6: everpage.v1.AttachResponse
-	(*Preflight)(nil),                 // 7: everpage.v1.Preflight
-	(*DetachRequest)(nil),             // 8: everpage.v1.DetachRequest
-	(*DropHistoryRequest)(nil),        // 9: everpage.v1.DropHistoryRequest
-	(*DropHistoryResponse)(nil),       // 10: everpage.v1.DropHistoryResponse
-	(*DetachResponse)(nil),            // 11: everpage.v1.DetachResponse
-	(*ForgetServerRequest)(nil),       // 12: everpage.v1.ForgetServerRequest
-	(*ForgetServerResponse)(nil),      // 13: everpage.v1.ForgetServerResponse
-	(*StatusRequest)(nil),             // 14: everpage.v1.StatusRequest
-	(*StatusResponse)(nil),            // 15: everpage.v1.StatusResponse
-	(*LeaseStatus)(nil),               // 16: everpage.v1.LeaseStatus
-	(*MountReport)(nil),               // 17: everpage.v1.MountReport
-	(*MountStatus)(nil),               // 18: everpage.v1.MountStatus
-	(*ReportMountRequest)(nil),        // 19: everpage.v1.ReportMountRequest
-	(*ReleaseMountRequest)(nil),       // 20: everpage.v1.ReleaseMountRequest
-	(*CheckMountRequest)(nil),         // 21: everpage.v1.CheckMountRequest
-	(*MountResponse)(nil),             // 22: everpage.v1.MountResponse
-	(*NodeStatus)(nil),                // 23: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),              // 24: everpage.v1.FollowStatus
-	(*StandbyStatus)(nil),             // 25: everpage.v1.StandbyStatus
-	(*RepairRequest)(nil),             // 26: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),            // 27: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),           // 28: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),               // 29: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),              // 30: everpage.v1.InfoResponse
-	(*Proof)(nil),                     // 31: everpage.v1.Proof
-	(*ReportProofRequest)(nil),        // 32: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),       // 33: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                // 34: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),              // 35: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                // 36: everpage.v1.LostCommit
-	(*CheckRequest)(nil),              // 37: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),             // 38: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),    // 39: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),   // 40: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),           // 41: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),          // 42: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),        // 43: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),       // 44: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),            // 45: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),           // 46: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),         // 47: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),        // 48: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                 // 49: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),              // 50: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),          // 51: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),         // 52: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),         // 53: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),        // 54: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),         // 55: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                 // 56: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),        // 57: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                 // 58: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),          // 59: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),         // 60: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),          // 61: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),         // 62: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),   // 63: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),  // 64: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),   // 65: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 66: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),               // 67: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),  // 68: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 69: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),      // 70: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),     // 71: everpage.v1.RotateSecretsResponse
-	(*ListNotableRequest)(nil),        // 72: everpage.v1.ListNotableRequest
-	(*ListNotableResponse)(nil),       // 73: everpage.v1.ListNotableResponse
-	(*LSNRange)(nil),                  // 74: everpage.v1.LSNRange
-	(*NotableTransaction)(nil),        // 75: everpage.v1.NotableTransaction
-	(*NotableFile)(nil),               // 76: everpage.v1.NotableFile
-	(*LogicalMessage)(nil),            // 77: everpage.v1.LogicalMessage
-	(*ListWritesRequest)(nil),         // 78: everpage.v1.ListWritesRequest
-	(*ListWritesResponse)(nil),        // 79: everpage.v1.ListWritesResponse
-	(*CommitWrites)(nil),              // 80: everpage.v1.CommitWrites
-	(*WriteBucket)(nil),               // 81: everpage.v1.WriteBucket
-	nil,                               // 82: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                               // 83: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                // 84: everpage.v1.Collecting
-	(*DiskBudget)(nil),                // 85: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                // 86: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),              // 87: everpage.v1.LocalHistory
-	(*RelFork)(nil),                   // 88: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),          // 89: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),        // 90: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),       // 91: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),       // 92: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),      // 93: everpage.v1.RemoveSourceResponse
+	(*ActivityRequest)(nil),                 // 0: everpage.v1.ActivityRequest
+	(*ActivityResponse)(nil),                // 1: everpage.v1.ActivityResponse
+	(*KindActivity)(nil),                    // 2: everpage.v1.KindActivity
+	(*RelationActivity)(nil),                // 3: everpage.v1.RelationActivity
+	(*WALAmounts)(nil),                      // 4: everpage.v1.WALAmounts
+	(*AttachRequest)(nil),                   // 5: everpage.v1.AttachRequest
+	(*AttachResponse)(nil),                  // 6: everpage.v1.AttachResponse
+	(*Preflight)(nil),                       // 7: everpage.v1.Preflight
+	(*DetachRequest)(nil),                   // 8: everpage.v1.DetachRequest
+	(*DropHistoryRequest)(nil),              // 9: everpage.v1.DropHistoryRequest
+	(*DropHistoryResponse)(nil),             // 10: everpage.v1.DropHistoryResponse
+	(*DetachResponse)(nil),                  // 11: everpage.v1.DetachResponse
+	(*ForgetServerRequest)(nil),             // 12: everpage.v1.ForgetServerRequest
+	(*ForgetServerResponse)(nil),            // 13: everpage.v1.ForgetServerResponse
+	(*StatusRequest)(nil),                   // 14: everpage.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 15: everpage.v1.StatusResponse
+	(*LeaseStatus)(nil),                     // 16: everpage.v1.LeaseStatus
+	(*MountReport)(nil),                     // 17: everpage.v1.MountReport
+	(*MountStatus)(nil),                     // 18: everpage.v1.MountStatus
+	(*ReportMountRequest)(nil),              // 19: everpage.v1.ReportMountRequest
+	(*ReleaseMountRequest)(nil),             // 20: everpage.v1.ReleaseMountRequest
+	(*CheckMountRequest)(nil),               // 21: everpage.v1.CheckMountRequest
+	(*MountResponse)(nil),                   // 22: everpage.v1.MountResponse
+	(*NodeStatus)(nil),                      // 23: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),                    // 24: everpage.v1.FollowStatus
+	(*StandbyStatus)(nil),                   // 25: everpage.v1.StandbyStatus
+	(*RepairRequest)(nil),                   // 26: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),                  // 27: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),                 // 28: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),                     // 29: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),                    // 30: everpage.v1.InfoResponse
+	(*Proof)(nil),                           // 31: everpage.v1.Proof
+	(*ReportProofRequest)(nil),              // 32: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),             // 33: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                      // 34: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),                    // 35: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                      // 36: everpage.v1.LostCommit
+	(*CheckRequest)(nil),                    // 37: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),                   // 38: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),          // 39: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),         // 40: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),                 // 41: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),                // 42: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),              // 43: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),             // 44: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),                  // 45: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),                 // 46: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),               // 47: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),              // 48: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                       // 49: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),                    // 50: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),                // 51: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),               // 52: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),               // 53: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),              // 54: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),               // 55: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                       // 56: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),              // 57: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                       // 58: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),                // 59: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),               // 60: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),                // 61: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),               // 62: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),         // 63: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 64: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),         // 65: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),        // 66: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),                     // 67: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),        // 68: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),       // 69: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),            // 70: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),           // 71: everpage.v1.RotateSecretsResponse
+	(*ListNotableRequest)(nil),              // 72: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),             // 73: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                        // 74: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),              // 75: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),                     // 76: everpage.v1.NotableFile
+	(*LogicalMessage)(nil),                  // 77: everpage.v1.LogicalMessage
+	(*ListWritesRequest)(nil),               // 78: everpage.v1.ListWritesRequest
+	(*ListWritesResponse)(nil),              // 79: everpage.v1.ListWritesResponse
+	(*CommitWrites)(nil),                    // 80: everpage.v1.CommitWrites
+	(*WriteBucket)(nil),                     // 81: everpage.v1.WriteBucket
+	(*IssueEndpointCertificateRequest)(nil), // 82: everpage.v1.IssueEndpointCertificateRequest
+	(*ListAuthoritiesRequest)(nil),          // 83: everpage.v1.ListAuthoritiesRequest
+	(*ListAuthoritiesResponse)(nil),         // 84: everpage.v1.ListAuthoritiesResponse
+	nil,                                     // 85: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                                     // 86: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                      // 87: everpage.v1.Collecting
+	(*DiskBudget)(nil),                      // 88: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                      // 89: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),                    // 90: everpage.v1.LocalHistory
+	(*RelFork)(nil),                         // 91: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),                // 92: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 93: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 94: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),             // 95: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 96: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -6451,10 +6594,10 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	18, // 9: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
 	17, // 10: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
 	17, // 11: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
-	84, // 12: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	85, // 13: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	86, // 14: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	87, // 15: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	87, // 12: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	88, // 13: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	89, // 14: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	90, // 15: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
 	25, // 16: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
 	28, // 17: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
 	34, // 18: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
@@ -6463,13 +6606,13 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	36, // 21: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
 	28, // 22: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
 	35, // 23: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	82, // 24: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	83, // 25: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	85, // 24: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	86, // 25: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
 	49, // 26: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
 	50, // 27: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	88, // 28: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	91, // 28: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
 	56, // 29: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	88, // 30: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	91, // 30: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
 	58, // 31: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
 	56, // 32: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
 	50, // 33: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
@@ -6505,50 +6648,54 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	59, // 63: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
 	61, // 64: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
 	63, // 65: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	65, // 66: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	68, // 67: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	70, // 68: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	32, // 69: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 70: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	72, // 71: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	78, // 72: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	89, // 73: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	90, // 74: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	91, // 75: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,  // 76: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 77: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 78: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	15, // 79: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	30, // 80: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	40, // 81: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	22, // 82: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	22, // 83: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	22, // 84: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	42, // 85: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	44, // 86: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	38, // 87: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	27, // 88: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	46, // 89: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	48, // 90: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	52, // 91: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	54, // 92: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	13, // 93: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	57, // 94: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	60, // 95: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	62, // 96: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	64, // 97: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	66, // 98: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	69, // 99: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	71, // 100: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	33, // 101: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 102: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	73, // 103: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	79, // 104: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,  // 105: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	92, // 106: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	93, // 107: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	76, // [76:108] is the sub-list for method output_type
-	44, // [44:76] is the sub-list for method input_type
+	82, // 66: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	83, // 67: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	65, // 68: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	68, // 69: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	70, // 70: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	32, // 71: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 72: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	72, // 73: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	78, // 74: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	92, // 75: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	93, // 76: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	94, // 77: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,  // 78: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 79: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 80: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	15, // 81: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	30, // 82: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	40, // 83: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	22, // 84: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	22, // 85: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	22, // 86: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	42, // 87: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	44, // 88: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	38, // 89: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	27, // 90: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	46, // 91: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	48, // 92: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	52, // 93: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	54, // 94: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	13, // 95: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	57, // 96: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	60, // 97: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	62, // 98: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	64, // 99: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	64, // 100: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	84, // 101: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	66, // 102: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	69, // 103: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	71, // 104: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	33, // 105: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 106: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	73, // 107: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	79, // 108: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,  // 109: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	95, // 110: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	96, // 111: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	78, // [78:112] is the sub-list for method output_type
+	44, // [44:78] is the sub-list for method input_type
 	44, // [44:44] is the sub-list for extension type_name
 	44, // [44:44] is the sub-list for extension extendee
 	0,  // [0:44] is the sub-list for field type_name
@@ -6568,7 +6715,7 @@ func file_everpage_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   84,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -18,38 +18,40 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AdminService_Attach_FullMethodName            = "/everpage.v1.AdminService/Attach"
-	AdminService_Detach_FullMethodName            = "/everpage.v1.AdminService/Detach"
-	AdminService_DropHistory_FullMethodName       = "/everpage.v1.AdminService/DropHistory"
-	AdminService_Status_FullMethodName            = "/everpage.v1.AdminService/Status"
-	AdminService_Info_FullMethodName              = "/everpage.v1.AdminService/Info"
-	AdminService_ReserveTimeline_FullMethodName   = "/everpage.v1.AdminService/ReserveTimeline"
-	AdminService_ReportMount_FullMethodName       = "/everpage.v1.AdminService/ReportMount"
-	AdminService_ReleaseMount_FullMethodName      = "/everpage.v1.AdminService/ReleaseMount"
-	AdminService_CheckMount_FullMethodName        = "/everpage.v1.AdminService/CheckMount"
-	AdminService_ReadTail_FullMethodName          = "/everpage.v1.AdminService/ReadTail"
-	AdminService_ReadWALFile_FullMethodName       = "/everpage.v1.AdminService/ReadWALFile"
-	AdminService_Check_FullMethodName             = "/everpage.v1.AdminService/Check"
-	AdminService_Repair_FullMethodName            = "/everpage.v1.AdminService/Repair"
-	AdminService_SetNode_FullMethodName           = "/everpage.v1.AdminService/SetNode"
-	AdminService_ListShards_FullMethodName        = "/everpage.v1.AdminService/ListShards"
-	AdminService_MoveShard_FullMethodName         = "/everpage.v1.AdminService/MoveShard"
-	AdminService_SetCluster_FullMethodName        = "/everpage.v1.AdminService/SetCluster"
-	AdminService_ForgetServer_FullMethodName      = "/everpage.v1.AdminService/ForgetServer"
-	AdminService_ListChunks_FullMethodName        = "/everpage.v1.AdminService/ListChunks"
-	AdminService_MoveChunk_FullMethodName         = "/everpage.v1.AdminService/MoveChunk"
-	AdminService_MakeToken_FullMethodName         = "/everpage.v1.AdminService/MakeToken"
-	AdminService_IssueCertificate_FullMethodName  = "/everpage.v1.AdminService/IssueCertificate"
-	AdminService_ListCertificates_FullMethodName  = "/everpage.v1.AdminService/ListCertificates"
-	AdminService_RevokeCertificate_FullMethodName = "/everpage.v1.AdminService/RevokeCertificate"
-	AdminService_RotateSecrets_FullMethodName     = "/everpage.v1.AdminService/RotateSecrets"
-	AdminService_ReportProof_FullMethodName       = "/everpage.v1.AdminService/ReportProof"
-	AdminService_Activity_FullMethodName          = "/everpage.v1.AdminService/Activity"
-	AdminService_ListNotable_FullMethodName       = "/everpage.v1.AdminService/ListNotable"
-	AdminService_ListWrites_FullMethodName        = "/everpage.v1.AdminService/ListWrites"
-	AdminService_AddSource_FullMethodName         = "/everpage.v1.AdminService/AddSource"
-	AdminService_ListSources_FullMethodName       = "/everpage.v1.AdminService/ListSources"
-	AdminService_RemoveSource_FullMethodName      = "/everpage.v1.AdminService/RemoveSource"
+	AdminService_Attach_FullMethodName                   = "/everpage.v1.AdminService/Attach"
+	AdminService_Detach_FullMethodName                   = "/everpage.v1.AdminService/Detach"
+	AdminService_DropHistory_FullMethodName              = "/everpage.v1.AdminService/DropHistory"
+	AdminService_Status_FullMethodName                   = "/everpage.v1.AdminService/Status"
+	AdminService_Info_FullMethodName                     = "/everpage.v1.AdminService/Info"
+	AdminService_ReserveTimeline_FullMethodName          = "/everpage.v1.AdminService/ReserveTimeline"
+	AdminService_ReportMount_FullMethodName              = "/everpage.v1.AdminService/ReportMount"
+	AdminService_ReleaseMount_FullMethodName             = "/everpage.v1.AdminService/ReleaseMount"
+	AdminService_CheckMount_FullMethodName               = "/everpage.v1.AdminService/CheckMount"
+	AdminService_ReadTail_FullMethodName                 = "/everpage.v1.AdminService/ReadTail"
+	AdminService_ReadWALFile_FullMethodName              = "/everpage.v1.AdminService/ReadWALFile"
+	AdminService_Check_FullMethodName                    = "/everpage.v1.AdminService/Check"
+	AdminService_Repair_FullMethodName                   = "/everpage.v1.AdminService/Repair"
+	AdminService_SetNode_FullMethodName                  = "/everpage.v1.AdminService/SetNode"
+	AdminService_ListShards_FullMethodName               = "/everpage.v1.AdminService/ListShards"
+	AdminService_MoveShard_FullMethodName                = "/everpage.v1.AdminService/MoveShard"
+	AdminService_SetCluster_FullMethodName               = "/everpage.v1.AdminService/SetCluster"
+	AdminService_ForgetServer_FullMethodName             = "/everpage.v1.AdminService/ForgetServer"
+	AdminService_ListChunks_FullMethodName               = "/everpage.v1.AdminService/ListChunks"
+	AdminService_MoveChunk_FullMethodName                = "/everpage.v1.AdminService/MoveChunk"
+	AdminService_MakeToken_FullMethodName                = "/everpage.v1.AdminService/MakeToken"
+	AdminService_IssueCertificate_FullMethodName         = "/everpage.v1.AdminService/IssueCertificate"
+	AdminService_IssueEndpointCertificate_FullMethodName = "/everpage.v1.AdminService/IssueEndpointCertificate"
+	AdminService_ListAuthorities_FullMethodName          = "/everpage.v1.AdminService/ListAuthorities"
+	AdminService_ListCertificates_FullMethodName         = "/everpage.v1.AdminService/ListCertificates"
+	AdminService_RevokeCertificate_FullMethodName        = "/everpage.v1.AdminService/RevokeCertificate"
+	AdminService_RotateSecrets_FullMethodName            = "/everpage.v1.AdminService/RotateSecrets"
+	AdminService_ReportProof_FullMethodName              = "/everpage.v1.AdminService/ReportProof"
+	AdminService_Activity_FullMethodName                 = "/everpage.v1.AdminService/Activity"
+	AdminService_ListNotable_FullMethodName              = "/everpage.v1.AdminService/ListNotable"
+	AdminService_ListWrites_FullMethodName               = "/everpage.v1.AdminService/ListWrites"
+	AdminService_AddSource_FullMethodName                = "/everpage.v1.AdminService/AddSource"
+	AdminService_ListSources_FullMethodName              = "/everpage.v1.AdminService/ListSources"
+	AdminService_RemoveSource_FullMethodName             = "/everpage.v1.AdminService/RemoveSource"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -100,6 +102,10 @@ type AdminServiceClient interface {
 	MakeToken(ctx context.Context, in *MakeTokenRequest, opts ...grpc.CallOption) (*MakeTokenResponse, error)
 	// IssueCertificate signs a certificate: with the caller's own role, or with any if an administrator asks.
 	IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
+	// IssueEndpointCertificate signs a short-lived server certificate for an SQL endpoint. It has no privileges at nodes.
+	IssueEndpointCertificate(ctx context.Context, in *IssueEndpointCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
+	// ListAuthorities returns the certificates with which SQL clients verify an endpoint.
+	ListAuthorities(ctx context.Context, in *ListAuthoritiesRequest, opts ...grpc.CallOption) (*ListAuthoritiesResponse, error)
 	ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (*ListCertificatesResponse, error)
 	RevokeCertificate(ctx context.Context, in *RevokeCertificateRequest, opts ...grpc.CallOption) (*RevokeCertificateResponse, error)
 	// RotateSecrets rotates the certificate authority or the gossip key.
@@ -374,6 +380,26 @@ func (c *adminServiceClient) IssueCertificate(ctx context.Context, in *IssueCert
 	return out, nil
 }
 
+func (c *adminServiceClient) IssueEndpointCertificate(ctx context.Context, in *IssueEndpointCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(IssueCertificateResponse)
+	err := c.cc.Invoke(ctx, AdminService_IssueEndpointCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ListAuthorities(ctx context.Context, in *ListAuthoritiesRequest, opts ...grpc.CallOption) (*ListAuthoritiesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListAuthoritiesResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListAuthorities_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (*ListCertificatesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListCertificatesResponse)
@@ -522,6 +548,10 @@ type AdminServiceServer interface {
 	MakeToken(context.Context, *MakeTokenRequest) (*MakeTokenResponse, error)
 	// IssueCertificate signs a certificate: with the caller's own role, or with any if an administrator asks.
 	IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error)
+	// IssueEndpointCertificate signs a short-lived server certificate for an SQL endpoint. It has no privileges at nodes.
+	IssueEndpointCertificate(context.Context, *IssueEndpointCertificateRequest) (*IssueCertificateResponse, error)
+	// ListAuthorities returns the certificates with which SQL clients verify an endpoint.
+	ListAuthorities(context.Context, *ListAuthoritiesRequest) (*ListAuthoritiesResponse, error)
 	ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error)
 	RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error)
 	// RotateSecrets rotates the certificate authority or the gossip key.
@@ -614,6 +644,12 @@ func (UnimplementedAdminServiceServer) MakeToken(context.Context, *MakeTokenRequ
 }
 func (UnimplementedAdminServiceServer) IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method IssueCertificate not implemented")
+}
+func (UnimplementedAdminServiceServer) IssueEndpointCertificate(context.Context, *IssueEndpointCertificateRequest) (*IssueCertificateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method IssueEndpointCertificate not implemented")
+}
+func (UnimplementedAdminServiceServer) ListAuthorities(context.Context, *ListAuthoritiesRequest) (*ListAuthoritiesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListAuthorities not implemented")
 }
 func (UnimplementedAdminServiceServer) ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListCertificates not implemented")
@@ -1041,6 +1077,42 @@ func _AdminService_IssueCertificate_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_IssueEndpointCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(IssueEndpointCertificateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).IssueEndpointCertificate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_IssueEndpointCertificate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).IssueEndpointCertificate(ctx, req.(*IssueEndpointCertificateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ListAuthorities_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListAuthoritiesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListAuthorities(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListAuthorities_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListAuthorities(ctx, req.(*ListAuthoritiesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_ListCertificates_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListCertificatesRequest)
 	if err := dec(in); err != nil {
@@ -1303,6 +1375,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "IssueCertificate",
 			Handler:    _AdminService_IssueCertificate_Handler,
+		},
+		{
+			MethodName: "IssueEndpointCertificate",
+			Handler:    _AdminService_IssueEndpointCertificate_Handler,
+		},
+		{
+			MethodName: "ListAuthorities",
+			Handler:    _AdminService_ListAuthorities_Handler,
 		},
 		{
 			MethodName: "ListCertificates",
