@@ -20,14 +20,21 @@ import (
 
 // Client talks to the supervisor of a home, and starts it if there is none.
 type Client struct {
-	// Warnings is told of the first clone that starts without full isolation. It is standard error at first.
+	// Warnings is told of the first clone that starts without full isolation, and of each unrequested copy. It is
+	// standard error at first.
 	Warnings io.Writer
 
-	warned  sync.Once
+	warned, warnedOfNetwork sync.Once
+
 	home    Home
 	program string
 	http    http.Client
 }
+
+// supervisorError is an error with which the supervisor has responded.
+type supervisorError string
+
+func (e supervisorError) Error() string { return string(e) }
 
 // NewClient makes a client. program is this binary, which is the supervisor, too.
 func NewClient(home Home, program string) *Client {
@@ -103,7 +110,7 @@ func (c *Client) call(ctx context.Context, method, path string, body []byte) ([]
 	case a.NotFound != "":
 		return nil, &NotFoundError{a.NotFound}
 	case a.Error != "":
-		return nil, errors.New(a.Error)
+		return nil, supervisorError(a.Error)
 	}
 	return a.Clones, nil
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"os/user"
 	"path/filepath"
 	"slices"
@@ -50,25 +49,15 @@ type Request struct {
 	Progress func(datadir.Progress)
 
 	Wait        *time.Duration // for a page, before the server gets an I/O error; 0: no limit; nil: the default
-	NodeAccount bool           // the server may run as the account of a node
+	MustMount   bool           // fail on a machine that cannot mount, instead of copying
+	Isolation   Isolation
+	NodeAccount bool // the server may run as the account of a node
 
 	Supervisor *Client // will start the clone
 
-	writes pg.TimelineID // it is a Writer on this timeline; 0: it is not
+	whyCopied string        // why it cannot be mounted, if that is the reason for Copy
+	writes    pg.TimelineID // it is a Writer on this timeline; 0: it is not
 }
-
-// NoMountError says why a clone can't be mounted here, and what a copy of it would take.
-type NoMountError struct {
-	Why   error
-	Bytes int64 // of all files
-	Free  int64 // where the clones are
-}
-
-func (e *NoMountError) Error() string {
-	return fmt.Sprintf(`cannot mount clones on this machine: %v; use "everpage clone create --copy" to write all pages to disk instead`, e.Why)
-}
-
-func (e *NoMountError) Unwrap() error { return e.Why }
 
 // Create makes a durable clone, which a supervisor can then start. What an error leaves behind is removed.
 func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (c *Clone, err error) {
@@ -76,7 +65,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	if err != nil {
 		return nil, err
 	}
-	if err := r.Supervisor.replaceOutdated(ctx); err != nil {
+	if err := r.adapt(ctx); err != nil {
 		return nil, err
 	}
 	if err := home.makeDirs(r.Name, account); err != nil {
@@ -225,14 +214,10 @@ func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		o.Reason = ancestry.BranchReason(fingerprint.Cluster, r.At.Branch)
 	}
 	tree, err := client.PlanDirectory(ctx, src, o, 0)
-	if err != nil || !c.Mounted {
+	if err != nil || r.whyCopied == "" {
 		return tree, err
 	}
-	if why := canMount(); why != nil {
-		free, _ := disk.Free(string(home))
-		return nil, &NoMountError{Why: why, Bytes: tree.Bytes, Free: int64(free)}
-	}
-	return tree, nil
+	return tree, r.announceCopy(tree, home)
 }
 
 // owner is whom the clone's files are given to; nil: whoever writes them.
@@ -380,19 +365,4 @@ func (r *Request) checkAccount(ctx context.Context, a Account) error {
 	return fmt.Errorf("a clone must not run as %s: a node runs as that account, so the clone's superusers could read and change its files; "+
 		"use another account (as root, specify one with --user), or accept the risk with --allow-node-account, "+
 		"or for all commands of this shell with: export EVERPAGE_ALLOW_NODE_ACCOUNT=true", a.Name)
-}
-
-// canMount tells why file systems can't be mounted here; nil: they can.
-func canMount() error {
-	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0) // fusermount3 opens it with the rights of its user, too
-	if err != nil {
-		return fmt.Errorf("FUSE is not available: %w", err)
-	}
-	f.Close()
-	if os.Geteuid() != 0 {
-		if _, err := exec.LookPath("fusermount3"); err != nil {
-			return errors.New("users other than root require fusermount3 (Debian: package fuse3)")
-		}
-	}
-	return nil
 }

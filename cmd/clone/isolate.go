@@ -58,9 +58,13 @@ func (a Allowed) checked(home Home) (b Allowed, err error) {
 	return b, err
 }
 
+// runsSandbox is set in a program that can be started again as a sandbox's helper.
+var runsSandbox bool
+
 // RunSandbox must be called first in main. If the command line is that of a server's sandbox, it runs that to its end.
 // notify subscribes to signals.
 func RunSandbox(args []string, notify func(chan<- os.Signal, ...os.Signal)) (status int, ran bool) {
+	runsSandbox = true
 	if !sandbox.IsHelper(args) {
 		return 0, false
 	}
@@ -161,8 +165,7 @@ func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error)
 	l.Process, err = sandbox.Start(ctx, c.sandboxOf(ctx, h, true), log)
 	if why, ok := errors.AsType[*sandbox.UnavailableError](err); ok {
 		if !c.Network {
-			return l, fmt.Errorf("this machine cannot isolate the clone (%w). Its superusers could reach: the network; %s. "+
-				"Allow this account to create namespaces, or accept the risk with --allow-network", why, strings.Join(sandbox.NotIsolatedWithoutNamespaces(), "; "))
+			return l, noSandboxError(why.Error())
 		}
 		fmt.Fprintln(log, "LOG:  starting without namespaces:", why)
 		l.private = c.Phase == Unchecked

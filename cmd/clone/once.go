@@ -47,13 +47,8 @@ func (p *Pool) Ready(ctx context.Context, major pg.Major) error {
 	if _, err := r.check(ctx, p.Home); err != nil {
 		return err
 	}
-	if _, err := FindServer(ctx, major, r.Bin); err != nil {
-		return err
-	}
-	if why := canMount(); why != nil {
-		return fmt.Errorf("cannot mount clones on this machine: %w", why)
-	}
-	return nil
+	_, err := FindServer(ctx, major, r.Bin)
+	return err
 }
 
 // config is how the clone's superuser connects.

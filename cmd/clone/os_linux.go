@@ -114,3 +114,16 @@ func (p *process) waitPidfd(ctx context.Context) error {
 
 // openPath opens a file without accessing it.
 const openPath = unix.O_PATH
+
+// mayGainMountPrivilege fails if neither a program that root starts nor a setuid fusermount3 could get CAP_SYS_ADMIN.
+func mayGainMountPrivilege() error {
+	bounded, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_ADMIN, 0, 0, 0)
+	if err == nil && bounded == 0 {
+		return errors.New("FUSE is not available without the capability CAP_SYS_ADMIN")
+	}
+	forbidden, err := unix.PrctlRetInt(unix.PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0)
+	if err == nil && forbidden == 1 && os.Geteuid() != 0 {
+		return errors.New("FUSE is not available: no_new_privs is set, so fusermount3 cannot gain its privileges")
+	}
+	return nil
+}

@@ -22,3 +22,5 @@ func (*Clone) warm(context.Context, Home)      {}
 func (*Clone) prefetch(context.Context, datadir.BlockReader) (wait func()) { return func() {} }
 
 const openPath = 0
+
+func mayGainMountPrivilege() error { return errRequiresLinux }

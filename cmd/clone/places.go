@@ -103,6 +103,9 @@ func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release 
 	defer time.AfterFunc(turnWait, unlock).Stop()
 	r := p.Like
 	r.At, r.Time, r.Shared, r.Supervisor = d.At, d.Last, true, p.Supervisor
+	if d.Untrusted {
+		r.Isolation = SandboxMandatory
+	}
 	err = errTaken
 	for n := 1; errors.Is(err, errTaken); n++ {
 		r.Name = v.prefix() + strconv.Itoa(n)

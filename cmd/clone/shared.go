@@ -57,6 +57,7 @@ type Demand struct {
 	At             pageapi.Position
 	Last           time.Time // of the last commit before it
 	Role, Database string
+	Untrusted      bool   // the session is a developer's, so the clone must have its sandbox
 	Account        string // that the limits count in place of Role; may be empty
 	Restrict       string // SQL that a superuser runs in the database before any session begins; may be empty
 }

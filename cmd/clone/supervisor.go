@@ -125,7 +125,7 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 }
 
 // protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox. 2: sources.
-// 3: writers. 4: mounted restores and disk limits.
+// 3: writers. 4: mounted restores, disk limits and the queries for features.
 const protocol = 4
 
 // answer is what the supervisor says to its clients.
@@ -155,6 +155,8 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 		})
 	}
 	handle("GET /protocol", func(context.Context, *http.Request) ([]State, error) { return nil, nil })
+	handle("GET /features/"+string(mounting), func(context.Context, *http.Request) ([]State, error) { return nil, canMount() })
+	handle("GET /features/"+string(isolating), func(ctx context.Context, _ *http.Request) ([]State, error) { return nil, canIsolate(ctx) })
 	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
 	for _, v := range []verb{start, stop, hydrate, keep, allow, remove, unmount, abandon} {
 		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, r *http.Request) ([]State, error) {

@@ -36,13 +36,17 @@ type Writer struct {
 }
 
 // StartWriter starts a writer at a position. Its WAL begins with the next segment, on a timeline that is either the one at
-// the position or the next. freeSpace has the contents of the free space maps that it starts with.
+// the position or the next. freeSpace has the contents of the free space maps that it starts with. untrusted is as in
+// Demand.
 func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi.Position, timeline pg.TimelineID,
-	freeSpace map[pg.RelFork][]byte,
+	freeSpace map[pg.RelFork][]byte, untrusted bool,
 ) (_ *Writer, err error) {
 	r := p.Like
 	r.Name = fmt.Sprintf("branch-%d-%s", at.Branch, strings.ToLower(rand.Text()[:8]))
 	r.At, r.writes, r.Network, r.Supervisor = at, timeline, false, p.Supervisor
+	if untrusted {
+		r.Isolation = SandboxMandatory
+	}
 	w := &Writer{pool: p}
 	if w.Clone, err = Create(ctx, pages, p.Home, r); err != nil {
 		return nil, err

@@ -83,6 +83,7 @@ history can be resumed, and fails if attaching would fail.`,
 			} else {
 				printWarnings(os.Stderr, resp.Checks)
 			}
+			warnOfLacks(cmd.Context(), cmd.ErrOrStderr())
 			if dryRun {
 				return failedChecks(resp.Checks)
 			}

@@ -120,6 +120,7 @@ func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 	var at targetFlags
 	var r clone.Request
 	var kind cloneKind
+	var noSandbox bool
 	r.Lease, r.Wait = cloneLease, new(pageWait)
 	c := &cobra.Command{
 		Use:   "create NAME [--lsn L | --time T | --xid X | --name N]",
@@ -136,7 +137,7 @@ jobs are disabled, and its server runs in a sandbox. The sandbox contains only t
 and processes, the PostgreSQL installation, and the system's programs and libraries. --allow-read
 and --allow-write add paths. Foreign tables and extensions such as dblink have no network access
 unless --allow-network is specified. A machine that cannot create the sandbox runs only clones with
---allow-network or --standby, and the command reports what is not isolated.
+--allow-no-sandbox, --allow-network or --standby, and the command reports what is not isolated.
 
 The clone inherits the primary's settings for sessions, queries and locks. The command prints every
 setting that differs.
@@ -162,6 +163,10 @@ clients can also connect to localhost, with the password that their role had at 
 			}
 			if r.Disk > 0 && !cmd.Flags().Changed("page-wait") { // an I/O error would shut the standby down
 				*r.Wait = 0
+			}
+			r.MustMount = kind.mounted
+			if noSandbox {
+				r.Isolation = clone.SandboxOptional
 			}
 			r.Network = r.Network || kind.standby // it has to reach the primary and the page server
 			if r.Workers > 0 {
@@ -201,9 +206,6 @@ clients can also connect to localhost, with the password that their role had at 
 				r.Supervisor = s
 				made, err := clone.Create(ctx, client, h, r)
 				p.done()
-				if none, ok := errors.AsType[*clone.NoMountError](err); ok {
-					return fmt.Errorf("cannot mount clones on this machine: %w; use --copy to write all %s to disk instead (%s available)", none.Why, values.Size(none.Bytes), values.Size(none.Free))
-				}
 				if err != nil {
 					return err
 				}
@@ -219,7 +221,7 @@ clients can also connect to localhost, with the password that their role had at 
 	at.allFlags(c.Flags())
 	f := c.Flags()
 	f.IntVar(&r.Port, "port", 0, "TCP `port` on localhost (default: Unix socket only)")
-	f.BoolVar(&kind.mounted, "mount", false, "fetch each page when it is first read (default)")
+	f.BoolVar(&kind.mounted, "mount", false, "fetch each page when it is first read (default, if this machine has FUSE)")
 	values.SpanVar(f, r.Wait, "page-wait", pageWaitUsage)
 	f.BoolVar(&kind.copied, "copy", false, "copy all pages before starting, so that the clone does not depend on the cluster")
 	f.BoolVar(&kind.standby, "standby", false, "create a standby of the primary, which fetches all pages in the background")
@@ -232,6 +234,7 @@ clients can also connect to localhost, with the password that their role had at 
 	f.IntVar(&r.Workers, "workers", 0, "`number` of background workers for parallel queries and extensions; also enables the jobs of extensions such as pg_cron")
 	f.StringSliceVar(&r.Without, "without", nil, "preloaded `libraries` of the primary to omit from the clone")
 	f.BoolVar(&r.Network, "allow-network", false, "allow the clone to connect to other servers, for example through foreign tables")
+	f.BoolVar(&noSandbox, "allow-no-sandbox", false, noSandboxUsage)
 	allowFlags(f, &r.Allowed)
 	f.BoolVar(&r.NoHints, "no-hint-bits", false, "serve pages exactly as redo produced them; the server then sets hint bits itself, so reads cause writes")
 	values.SpanVar(f, &r.Lease, "lease", "`duration` for which the cluster retains the clone's pages if this machine stops renewing the lease")

@@ -52,6 +52,9 @@ To use a browser on another machine, choose a port with --port and forward it wi
 			if f := cmd.Flag("allow-node-account"); f.Changed { // for the views that start clones
 				_ = os.Setenv("EVERPAGE_ALLOW_NODE_ACCOUNT", f.Value.String()) // it fails only for an invalid name
 			}
+			if f := cmd.Flag("allow-no-sandbox"); f.Changed {
+				_ = os.Setenv("EVERPAGE_ALLOW_NO_SANDBOX", f.Value.String())
+			}
 			l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(port))))
 			if err != nil {
 				return err
@@ -70,6 +73,7 @@ To use a browser on another machine, choose a port with --port and forward it wi
 	}
 	c.Flags().Uint16Var(&port, "port", 0, "`port` to listen on (default: any free port)")
 	c.Flags().Bool("allow-node-account", false, nodeAccountUsage)
+	c.Flags().Bool("allow-no-sandbox", false, noSandboxUsage)
 	sql.endpointFlag(c)
 	return c
 }

@@ -42,6 +42,7 @@ changed.` + checksHelp,
 			if err != nil {
 				return err
 			}
+			results = append(results, diagnoseMachine(cmd.Context())...)
 			v, faults := doctorJSON(results)
 			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printDoctor(w, results) }); err != nil || v.Healthy {
 				return err
@@ -51,6 +52,18 @@ changed.` + checksHelp,
 	}
 	cmd.Flags().StringVar(&clones, "clones", defaultClones(), "`directory` that holds this account's clones")
 	return cmd
+}
+
+// diagnoseMachine warns of what this machine lacks for clones. It has no result otherwise, since it starts no server.
+func diagnoseMachine(ctx context.Context) []doctor.Result {
+	r := doctor.Result{Name: "this machine"}
+	for _, lack := range clone.Lacks(ctx) {
+		r.Warnings = append(r.Warnings, doctor.Fault{Check: r.Name, Fault: lack.Effect, Cause: lack.Cause, Cure: lack.Remedy})
+	}
+	if len(r.Warnings) == 0 {
+		return nil
+	}
+	return []doctor.Result{r}
 }
 
 type doctorView struct {

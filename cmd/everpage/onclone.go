@@ -1,6 +1,9 @@
 package main
 
 import (
+	"context"
+	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -14,8 +17,9 @@ import (
 
 // cloneFlags say what all clones that a command makes have in common.
 type cloneFlags struct {
-	home string
-	like clone.Request
+	home      string
+	like      clone.Request
+	noSandbox bool
 }
 
 func (c *cloneFlags) flags(f *pflag.FlagSet) {
@@ -26,7 +30,10 @@ func (c *cloneFlags) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.like.Network, "allow-network", false, "allow the clones to connect to other servers, for example through foreign tables")
 	f.StringArrayVar(&c.like.Allowed.Read, "allow-read", nil, "`path` that the clones may read, for example for file_fdw (can be repeated)")
 	f.BoolVar(&c.like.NodeAccount, "allow-node-account", false, nodeAccountUsage)
+	f.BoolVar(&c.noSandbox, "allow-no-sandbox", false, noSandboxUsage)
 }
+
+const noSandboxUsage = "if this machine cannot create the sandbox, as in an ordinary container, run clones without it; they can then reach the network"
 
 const nodeAccountUsage = "allow a clone to run under the node's operating system account; its superusers can then read and change the node's files"
 
@@ -42,9 +49,19 @@ func (c *cloneFlags) connect(g *globals) (*pageapi.Client, *clone.Pool, error) {
 	}
 	like := c.like
 	like.Servers, like.Access, like.Lease = strings.Split(g.server, ","), g.access, cloneLease
+	if c.noSandbox {
+		like.Isolation = clone.SandboxOptional
+	}
 	client, err := g.client()
 	return client, &clone.Pool{Home: clone.Home(home), Supervisor: clone.NewClient(clone.Home(home), program), Pages: client, Like: like}, err
 }
 
 // cloneLease is how long the page server keeps a clone's pages while the clone's machine is away.
 const cloneLease = 7 * 24 * time.Hour
+
+// warnOfLacks says what this machine lacks for clones, before an accident makes that urgent.
+func warnOfLacks(ctx context.Context, w io.Writer) {
+	for _, lack := range clone.Lacks(ctx) {
+		fmt.Fprintf(w, "warning: this machine: %s (%s)\n", lack.Effect, lack.Cause)
+	}
+}

@@ -100,6 +100,10 @@ func (d *demo) startServers() error {
 	if err := os.Setenv("EVERPAGE_SERVER", d.cluster.Addresses()); err != nil {
 		return err
 	}
+	// The demo's own database is harmless, so it also runs in a container that cannot create the sandbox.
+	if err := os.Setenv("EVERPAGE_ALLOW_NO_SANDBOX", "true"); err != nil {
+		return err
+	}
 	return os.Setenv("EVERPAGE_CLONES", clones.Dir)
 }
 

@@ -283,7 +283,8 @@ func TestCloneSeesOnlyItself_Slow(t *testing.T) {
 	t.Run("without namespaces", func(t *testing.T) {
 		o := newCloneOwner(t, n, s, nil, "setpriv", "--bounding-set", "-sys_admin")
 		out, err := o.command("create", "a", "--copy").CombinedOutput()
-		if text := string(out); err == nil || !strings.Contains(text, "cannot isolate") || !strings.Contains(text, "shared memory") || !strings.Contains(text, "--allow-network") {
+		text := string(out)
+		if err == nil || !strings.Contains(text, "cannot isolate") || !strings.Contains(text, "shared memory") || !strings.Contains(text, "--allow-no-sandbox") {
 			t.Fatalf("a clone that cannot be isolated: %s; error: %v", out, err)
 		}
 		_, warning := o.must(t, "create", "a", "--copy", "--allow-network")

@@ -41,6 +41,7 @@ var otherPages = map[string]string{
 	"clocks":       "TestOneCommitInTheFuture_Slow and the tests of cmd/node/internal/clocks",
 	"disasters":    "TestDrill_Slow, TestNodeSetBack_Slow and TestYearOfOperation",
 	"scaling":      "TestNodesShareTheWAL_Slow",
+	"containers":   "TestInAnOrdinaryContainer_Slow",
 	"sql-tls":      "TestEndpointCanBeVerified_Slow and TestBranchesUnderRealClients",
 	"CONTRIBUTING": "CI",
 	"page-api":     "the examples and tests of pageapi",

@@ -23,7 +23,11 @@ func (r *request) enterRoot(v view) (err error) {
 		return fmt.Errorf("stop the propagation of mounts: %w", err)
 	}
 	if !r.Network {
-		if err := loopbackUp(); err != nil {
+		err := loopbackUp()
+		if refused(err) {
+			return &UnavailableError{"cannot bring up the loopback interface of a new namespace: " + err.Error()}
+		}
+		if err != nil {
 			return fmt.Errorf("bring up the loopback interface: %w", err)
 		}
 	}

@@ -64,7 +64,8 @@ func (s *source) Rights(ctx context.Context, m sqlproxy.Moment, database pg.Oid)
 func (s *source) Open(ctx context.Context, d sqlproxy.Demand) (*sqlproxy.Server, error) {
 	pool := s.cluster.Pool
 	c, release, err := pool.Open(ctx, clone.Demand{
-		Source: s.name, Pages: s.client, At: positionOf(d.Moment), Last: d.Last, Role: d.Role, Account: d.Account, Database: d.Database, Restrict: d.Restrict,
+		Source: s.name, Pages: s.client, At: positionOf(d.Moment), Last: d.Last,
+		Role: d.Role, Account: d.Account, Untrusted: d.Untrusted, Database: d.Database, Restrict: d.Restrict,
 	})
 	if err != nil {
 		return nil, err

@@ -177,7 +177,7 @@ func (s *server) start(ctx context.Context) (_ *pgconn.PgConn, err error) {
 	if err != nil {
 		s.log.Warn("could not load the branch's free space maps; its tables may grow", "error", err)
 	}
-	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, at, s.granted.Timeline, freeSpace); err != nil {
+	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, at, s.granted.Timeline, freeSpace, b.Restricted); err != nil {
 		return nil, fmt.Errorf("could not start the server of branch %q: %w", b.Name, err)
 	}
 	config, err := s.writer.Config()

@@ -198,6 +198,7 @@ func (v *visit) demand() (d Demand, notes []string) {
 	d = Demand{Moment: v.moment, Role: v.role.Name, Database: v.database.Name}
 	if v.branch != nil {
 		d.Account = v.branch.Account
+		d.Untrusted = v.branch.Restricted
 	}
 	if v.today.mayHaveLost(v.role.Oid, v.then) {
 		r := v.today.restriction(v.then)

@@ -87,6 +87,7 @@ type Demand struct {
 	Moment
 	Role, Database string
 	Account        string // see Branch.Account; empty for a source
+	Untrusted      bool   // the moment is of a developer's branch
 	// Restrict is SQL that a superuser must have run in the database before any session begins. It may be empty.
 	Restrict string
 }
