@@ -4,7 +4,7 @@
 // the machines that they name. A machine is a set of Linux namespaces with its own address, processes, /etc and
 // /var/lib (see testdata/machine.sh), so the tests need root. The guides run in the order of the list "guides", each on
 // the state that the previous one left. With -v the tests print every command and its output, and -last-guide stops
-// the guides early.
+// the guides early. TestTutorial_Slow runs the tutorial as root, as an ordinary user, and without FUSE and namespaces.
 //
 // Two kinds of fenced block are run:
 //

@@ -35,6 +35,7 @@ var separateGuides = [][]string{{"sources"}, {"branches", "masking", "developers
 
 // otherPages are the remaining pages of docs/, with what tests their commands instead.
 var otherPages = map[string]string{
+	"tutorial":     "TestTutorial_Slow",
 	"install":      "make package-test and the tests of deploy/test/package",
 	"import":       "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",
 	"gaps":         "TestGapIsClosedFromTheArchive_Slow",
@@ -136,6 +137,7 @@ type reader struct {
 	attached bool              // node1 follows the primary
 	pasted   bool              // each command follows the previous one at once
 	rootless bool              // an ordinary account runs the commands of node1
+	noDoctor bool              // the cluster's health is not checked after each command
 }
 
 func (r *reader) follow(path string) {
@@ -280,9 +282,14 @@ func (r *reader) compare(c command, out string) error {
 	return nil
 }
 
+// newBareReader starts machines on which nothing runs.
+func newBareReader(t *testing.T, bin string, machines ...string) *reader {
+	return &reader{network: newNetwork(t, bin, machines...), examples: examples{shown: map[string]string{}}, exports: map[string]string{}}
+}
+
 // newReader starts machines, with PostgreSQL and the database shop on db as Debian sets them up.
 func newReader(t *testing.T, bin string, machines ...string) *reader {
-	r := &reader{network: newNetwork(t, bin, machines...), examples: examples{shown: map[string]string{}}, exports: map[string]string{}}
+	r := newBareReader(t, bin, machines...)
 	r.must("db#", "pg_createcluster 15 main --start -o listen_addresses='*' -- --no-sync")
 	r.must("db$", "psql -v ON_ERROR_STOP=1 -f /usr/local/bin/shop.sql")
 	r.must("db$", "echo 'host all app,postgres 10.0.0.0/24 scram-sha-256' >>/etc/postgresql/15/main/pg_hba.conf; pg_ctlcluster 15 main reload")
@@ -313,6 +320,21 @@ func TestREADME(t *testing.T) {
 			r := newReader(t, bin, "db", "node1")
 			r.pasted, r.rootless = true, rootless
 			r.follow("README.md")
+		})
+	}
+}
+
+// The tutorial creates its own server and data, so it starts on an empty machine.
+func TestTutorial_Slow(t *testing.T) {
+	bin := machinePrograms(t)
+	for _, name := range []string{"root", "rootless", "container"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newBareReader(t, bin, "node1")
+			r.noDoctor = true
+			r.rootless = name == "rootless"
+			r.unprivileged = name == "container"
+			r.follow("docs/tutorial.md")
 		})
 	}
 }
@@ -387,7 +409,7 @@ func machinePrograms(t *testing.T) string {
 
 // No block of a guide escapes TestGuides_Slow unnoticed, and no page does.
 func TestEveryBlockIsRunOrExempt(t *testing.T) {
-	paths := []string{"README.md"}
+	paths := []string{"README.md", "docs/tutorial.md"}
 	for _, path := range repositoryFiles(t) {
 		name := strings.TrimSuffix(filepath.Base(path), ".md")
 		switch {

@@ -33,7 +33,7 @@ var trueFaults = map[string][]string{
 
 // checkHealth runs doctor right after a command of a guide. It must report no fault that the guide has not caused.
 func (r *reader) checkHealth(path string, c command) {
-	if r.pasted || !strings.Contains(c.text, "everpage") || report.MatchString(c.text) {
+	if r.pasted || r.noDoctor || !strings.Contains(c.text, "everpage") || report.MatchString(c.text) {
 		return
 	}
 	type fault struct{ Fault, Cause string }

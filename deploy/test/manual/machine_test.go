@@ -26,6 +26,8 @@ type network struct {
 	dir  string
 	bin  string
 	pids map[string]string // of each machine's first process
+
+	unprivileged bool // commands can neither mount nor create namespaces, as in an ordinary container
 }
 
 // newNetwork starts the machines. bin is their /usr/local/bin. They end with the test.
@@ -87,6 +89,9 @@ func (n *network) shell(ctx context.Context, prompt, script string) *exec.Cmd {
 		n.t.Fatalf("the prompt %s names no machine", prompt)
 	}
 	args, user, home := []string{"--target", pid, "--mount", "--net", "--pid", "--uts", "--ipc"}, "root", "/root"
+	if n.unprivileged {
+		args = append(args, "setpriv", "--bounding-set", "-sys_admin,-net_admin")
+	}
 	if strings.HasSuffix(prompt, "$") {
 		user, home = "postgres", "/var/lib/postgresql"
 		args = append(args, "setpriv", "--reuid", user, "--regid", user, "--init-groups")
