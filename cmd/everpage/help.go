@@ -89,8 +89,10 @@ func helpTopics() []*cobra.Command {
 	return []*cobra.Command{{
 		Use:   "environment",
 		Short: "Environment variables",
-		Long: `Every flag can also be set in the environment or in a YAML configuration file (--config). The
-command line overrides the environment, which overrides the file.
+		Long: `Most flags can also be set in the environment or in a YAML configuration file (--config). The
+command line overrides the environment, which overrides the file. Some flags that delete data or
+change what a command does, such as --abandon-mounts and the --mount of "everpage restore", are
+read only from the command line.
 
 A flag's variable is its name in upper case, with underscores for dashes and the prefix EVERPAGE_:
 --wal-keep-size is EVERPAGE_WAL_KEEP_SIZE. Its key in the file is its name without the leading

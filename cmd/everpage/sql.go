@@ -145,7 +145,7 @@ Clients authenticate with the current password of their role, even where pg_hba.
 trust. Entries with other methods (cert, ldap, gss) reject the connection. --hba specifies rules to
 use instead of the primary's.
 
-The first connection to a target creates a clone, which takes about a second. Later connections
+The first connection to a target creates a clone, usually within a second. Later connections
 share that clone until a session writes to it. The clone is deleted five minutes after its last
 connection, or 24 hours after it if the clone was written to.`,
 		Example: `  everpage sql

@@ -15,6 +15,7 @@ var (
 	subcommand   = regexp.MustCompile(`^[a-z][a-z-]*$`)
 	longFlag     = regexp.MustCompile(`^--[a-z][a-z0-9-]*`)
 	flagRow      = regexp.MustCompile("(?m)^\\| `(?:-\\w, )?(--[a-z0-9-]+)")
+	sharedFlags  = regexp.MustCompile(`(?m)^\[Shared flags\].*`)
 	sectionStart = regexp.MustCompile(`(?m)^##+ `)
 )
 
@@ -47,6 +48,9 @@ func (h commandTree) check(arguments []string) error {
 	for _, m := range flagRow.FindAllStringSubmatch(h[name]+h["Global flags"], -1) {
 		flags = append(flags, m[1])
 	}
+	for _, m := range codeSpan.FindAllStringSubmatch(sharedFlags.FindString(h[name]), -1) {
+		flags = append(flags, m[1])
+	}
 	for _, word := range arguments {
 		if flag := longFlag.FindString(word); flag != "" && !slices.Contains(flags, flag) {
 			return fmt.Errorf("the command %q has no flag %s", name, flag)
@@ -59,7 +63,7 @@ func (h commandTree) check(arguments []string) error {
 func TestCommandsExist(t *testing.T) {
 	reference := readFile(t, "docs/commands.md")
 	h := newCommandTree(reference)
-	for _, wrong := range []string{"nothing", "clone nothing", "clone list --nothing", "clone create x --time-zone=UTC"} {
+	for _, wrong := range []string{"nothing", "clone nothing", "clone list --nothing", "clone list --xid", "clone create x --time-zone=UTC"} {
 		if h.check(strings.Fields(wrong)) == nil {
 			t.Errorf("everpage %s was accepted", wrong)
 		}
