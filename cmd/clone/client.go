@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -25,6 +26,7 @@ type Client struct {
 	Warnings io.Writer
 
 	warned, warnedOfNetwork sync.Once
+	copying                 atomic.Int64 // the size of the copies that are being written
 
 	home    Home
 	program string

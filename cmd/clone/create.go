@@ -114,6 +114,9 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 		c.unregister(ctx, client)
 		return nil, err
 	}
+	if r.Copy { // its server is given a limited time from then to start
+		c.Created = time.Now().Truncate(time.Second)
+	}
 	needed, err := c.needs(home)
 	if err != nil {
 		return nil, err
@@ -170,10 +173,25 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		if c.Mounted {
 			return c.writeOverlay(reading, client, tree, home, r)
 		}
-		o := datadir.WriteOptions{Owner: c.owner(), Progress: r.Progress, Every: 200 * time.Millisecond}
-		return errors.Join(datadir.Write(reading, tree, home.data(c.Name), o), disk.Sync(string(home)))
+		return c.writeCopy(reading, tree, home, r)
 	})
 	return g.Wait()
+}
+
+// writeCopy writes the directory of a clone with all its pages.
+func (c *Clone) writeCopy(ctx context.Context, tree *datadir.Tree, home Home, r Request) error {
+	r.Supervisor.copying.Add(tree.Bytes)
+	defer r.Supervisor.copying.Add(-tree.Bytes)
+	if r.whyCopied != "" {
+		if err := r.announceCopy(tree, home); err != nil {
+			return err
+		}
+	}
+	o := datadir.WriteOptions{Owner: c.owner(), Progress: r.Progress, Every: 200 * time.Millisecond}
+	if err := datadir.Write(ctx, tree, home.data(c.Name), o); err != nil {
+		return err
+	}
+	return disk.Sync(string(home))
 }
 
 // writeOverlay writes the directory of a mounted clone, after checking the space that it will take.
@@ -213,11 +231,7 @@ func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		}
 		o.Reason = ancestry.BranchReason(fingerprint.Cluster, r.At.Branch)
 	}
-	tree, err := client.PlanDirectory(ctx, src, o, 0)
-	if err != nil || r.whyCopied == "" {
-		return tree, err
-	}
-	return tree, r.announceCopy(tree, home)
+	return client.PlanDirectory(ctx, src, o, 0)
 }
 
 // owner is whom the clone's files are given to; nil: whoever writes them.

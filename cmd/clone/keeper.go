@@ -282,8 +282,8 @@ func (k *keeper) unused(ctx context.Context) bool {
 	if idle < unusedFor || k.home.checkNotFollowed(k.name) != nil {
 		return false
 	}
-	if k.clone.Once {
-		return true
+	if k.clone.Once { // its command may be waiting for the copy of another clone
+		return k.abandoned()
 	}
 	if k.phase == phaseRunning {
 		if written, err := k.home.written(ctx, k.clone); err == nil && !written {

@@ -28,6 +28,9 @@ const (
 	SandboxMandatory                  // it is refused, because its users are not trusted
 )
 
+// ErrMachine marks a refusal for which this machine is the reason, and not the history.
+var ErrMachine = errors.New("this machine")
+
 // Lack is something that clones need, and that this machine or account does not provide.
 type Lack struct {
 	Effect, Cause, Remedy string
@@ -83,7 +86,7 @@ func canIsolate(ctx context.Context) error {
 		return nil
 	}
 	defer discard.Close()
-	p, err := sandbox.Start(ctx, sandbox.Spec{Args: []string{"probe"}}, discard)
+	p, err := sandbox.Start(ctx, sandbox.Spec{Args: []string{os.DevNull}}, discard) // it is never released
 	if why, ok := errors.AsType[*sandbox.UnavailableError](err); ok {
 		return why
 	}
@@ -159,15 +162,17 @@ func (r *Request) adaptIsolation(ctx context.Context) error {
 }
 
 func noSandboxError(why string) error {
-	return fmt.Errorf("this machine cannot isolate the clone (%s). Accept that with --allow-no-sandbox, or %s. "+
+	return fmt.Errorf("%w cannot isolate the clone (%s). Accept that with --allow-no-sandbox, or %s. "+
 		"Without the sandbox, the clone's superusers and triggers could reach: the network; %s",
-		why, allowNamespaces, strings.Join(sandbox.NotIsolatedWithoutNamespaces(), "; "))
+		ErrMachine, why, allowNamespaces, strings.Join(sandbox.NotIsolatedWithoutNamespaces(), "; "))
 }
 
-// announceCopy checks the space for a copy that the user has not asked for, and says what it costs.
+// announceCopy checks the space for a copy that the user has not asked for, and says what it costs. Space is also
+// left for the client's other copies that are under way.
 func (r *Request) announceCopy(tree *datadir.Tree, home Home) error {
-	if err := datadir.CheckSpace(tree, home.data(r.Name), RoomForWrites); err != nil {
-		return fmt.Errorf("all databases must be copied (%s), but there is %w; name another directory with --clones", r.whyCopied, err)
+	others := r.Supervisor.copying.Load() - tree.Bytes
+	if err := datadir.CheckSpace(tree, home.data(r.Name), RoomForWrites+others); err != nil {
+		return fmt.Errorf("%w must copy all databases (%s), but there is %w; name another directory with --clones", ErrMachine, r.whyCopied, err)
 	}
 	free, err := disk.Free(string(home))
 	if err != nil {

@@ -30,6 +30,11 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 		return err
 	}
 	defer func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }()
+	lock, err := lockInUse(p.Home, c.Name)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
 	config, err := p.Home.config(c)
 	if err != nil {
 		return err

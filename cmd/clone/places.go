@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"everpage/cmd/internal/session"
+	"everpage/pageapi/datadir"
 )
 
 // DefaultMaxServers is how many shared clones may run at once.
@@ -23,7 +24,7 @@ const DefaultMaxServers = 50
 const (
 	// keptPerServer bounds the clones of a role, running or stopped, as a multiple of the limit of servers.
 	keptPerServer = 2
-	// addWait bounds how long a session may take to make room and create a clone.
+	// addWait bounds how long a session may take to make room and create a clone, unless a copy is making progress.
 	addWait = 5 * time.Minute
 	// turnWait is how long others wait for that creation, which takes longer if the nodes of its source do not respond.
 	turnWait = 5 * time.Second
@@ -93,8 +94,10 @@ func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release 
 		p.adding.Unlock()
 	})
 	defer unlock()
-	ctx, cancel := context.WithTimeout(ctx, addWait)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timeout := time.AfterFunc(addWait, func() { cancel(context.DeadlineExceeded) })
+	defer timeout.Stop()
 	if err := p.makeRoom(ctx, d.user()); err != nil {
 		return nil, nil, err
 	}
@@ -103,6 +106,7 @@ func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release 
 	defer time.AfterFunc(turnWait, unlock).Stop()
 	r := p.Like
 	r.At, r.Time, r.Shared, r.Supervisor = d.At, d.Last, true, p.Supervisor
+	r.Progress = func(datadir.Progress) { timeout.Reset(addWait) }
 	if d.Untrusted {
 		r.Isolation = SandboxMandatory
 	}

@@ -155,7 +155,7 @@ func (p *Pool) Open(ctx context.Context, d Demand) (c *Clone, release func(), er
 		}
 	}
 	ctx = context.WithoutCancel(ctx) // others wait for it, too
-	if c, release, err = p.find(ctx, v, d.user()); errors.Is(err, fs.ErrNotExist) {
+	if c, release, err = p.find(ctx, v, d); errors.Is(err, fs.ErrNotExist) {
 		c, release, err = p.make(ctx, v, d)
 	}
 	if err != nil {
@@ -226,7 +226,7 @@ func (p *Pool) shared() (list []*Clone, err error) {
 }
 
 // find returns an existing clone, or fs.ErrNotExist.
-func (p *Pool) find(ctx context.Context, v variant, role string) (*Clone, func(), error) {
+func (p *Pool) find(ctx context.Context, v variant, d Demand) (*Clone, func(), error) {
 	all, err := p.shared()
 	if err != nil {
 		return nil, nil, err
@@ -236,7 +236,10 @@ func (p *Pool) find(ctx context.Context, v variant, role string) (*Clone, func()
 		if err != nil || c.Alone || c.Stopped || !c.isAt(v.source, v.at) || readSharing(p.Home, c.Name).Restriction != v.restriction {
 			continue
 		}
-		release, err := p.use(c.Name, role)
+		if d.Untrusted && c.Network { // an earlier release has made it
+			continue
+		}
+		release, err := p.use(c.Name, d.user())
 		if errors.Is(err, errRetired) {
 			continue
 		}

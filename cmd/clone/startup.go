@@ -63,7 +63,8 @@ func (k *keeper) start(life context.Context) error {
 }
 
 func (k *keeper) startClone(ctx, life context.Context) error {
-	if k.clone.Ran && (!k.Server.alive() || !k.Mount.alive()) {
+	mountLost := k.clone.Mounted && !k.Mount.alive()
+	if k.clone.Ran && (!k.Server.alive() || mountLost) {
 		k.Server.kill()
 		return errors.New("the server of a branch is not restarted; the next connection starts a new one")
 	}

@@ -52,7 +52,7 @@ func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi
 		return nil, err
 	}
 	w.Unlogged = w.unlogged // StartNew reloads the clone
-	if w.lock, err = lockWriter(p.Home, r.Name); err == nil && w.Timeline != timeline {
+	if w.lock, err = lockInUse(p.Home, r.Name); err == nil && w.Timeline != timeline {
 		err = fmt.Errorf("the server would be on timeline %d instead of %d", w.Timeline, timeline)
 	}
 	if err == nil {
@@ -89,7 +89,8 @@ func (w *Writer) addForks(forks map[pg.RelFork][]byte) error {
 	return nil
 }
 
-func lockWriter(h Home, name string) (*os.File, error) {
+// lockInUse keeps the supervisor from removing a writer or a command's clone, until the file is closed.
+func lockInUse(h Home, name string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(h.dir(name), "writer.lock"), os.O_CREATE|os.O_RDONLY, 0o600)
 	if err != nil {
 		return nil, err
@@ -100,9 +101,9 @@ func lockWriter(h Home, name string) (*os.File, error) {
 	return f, nil
 }
 
-// abandoned reports whether the process that started a writer has let go of it.
+// abandoned reports whether the process that started the clone has let go of it.
 func (k *keeper) abandoned() bool {
-	f, err := lockWriter(k.home, k.name)
+	f, err := lockInUse(k.home, k.name)
 	if err == nil {
 		f.Close()
 	}

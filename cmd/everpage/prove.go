@@ -123,6 +123,7 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 	})
 	if err != nil && !checked {
 		_, missing := errors.AsType[*clone.MissingLibraryError](err)
+		missing = missing || errors.Is(err, clone.ErrMachine)
 		code := pageapi.CodeOf(err)
 		if started || missing || ctx.Err() != nil || code == pageapi.Unavailable || code == pageapi.OutOfWindow { // the horizon has moved on
 			return err // which says nothing about the history

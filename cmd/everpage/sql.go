@@ -208,7 +208,7 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	defer host.Close()
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	issued := s.issuedCertificate(g, log, listener.Addr(), address, host.Address)
-	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{Backend: cluster, Log: log, TLS: endpointTLS(ctx, given, issued), RequireTLS: s.requireTLS})
+	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{Backend: cluster, Log: log, TLS: s.endpointTLS(ctx, given, issued), RequireTLS: s.requireTLS})
 }
 
 // advertisedAddress is where other endpoints reach one that listens at an address.

@@ -37,13 +37,7 @@ func (s *sqlFlags) givenCertificate() (chooseCertificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	return func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-		c := current()
-		if pki.IssuedByCluster(c.Leaf) { // a client's, for the nodes
-			return nil, nil
-		}
-		return c, nil
-	}, nil
+	return func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current(), nil }, nil
 }
 
 // certificateOfNode returns the certificate of the node in this process, if that is an organization's or the client
@@ -82,14 +76,19 @@ func (s *sqlFlags) issuedCertificate(g *globals, log *slog.Logger, listening net
 	return &servercert.Cache{Issue: issue, Log: log}
 }
 
-// endpointTLS presents the given certificate, or else the issued one, or else a self-signed one.
-func endpointTLS(ctx context.Context, given chooseCertificate, issued *servercert.Cache) *tls.Config {
+// endpointTLS presents the given certificate, or else the issued one, the node's or a self-signed one.
+func (s *sqlFlags) endpointTLS(ctx context.Context, given chooseCertificate, issued *servercert.Cache) *tls.Config {
 	choose := func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		if c, err := given(hello); err != nil || c != nil {
 			return c, err
 		}
 		if c := issued.Get(ctx); c != nil {
 			return c, nil
+		}
+		if s.node != nil {
+			if c, err := s.node.Certificate(hello); err != nil || c != nil {
+				return c, err
+			}
 		}
 		c, err := sqlproxy.SelfSigned()
 		return &c, err

@@ -175,14 +175,24 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 		}
 		return cmd
 	}
-	supervisor := as("clone", "supervise")
-	if err := supervisor.Start(); err != nil {
-		t.Fatal(err)
+	supervise := func(env ...string) (stop func()) {
+		supervisor := as("clone", "supervise")
+		supervisor.Env = append(supervisor.Env, env...)
+		if err := supervisor.Start(); err != nil {
+			t.Fatal(err)
+		}
+		stop = sync.OnceFunc(func() {
+			_ = supervisor.Process.Signal(syscall.SIGTERM)
+			_ = supervisor.Wait()
+		})
+		t.Cleanup(stop)
+		eventually(t, "the supervisor listens", func() (bool, string) {
+			conn, err := net.Dial("unix", filepath.Join(dir, "clones", "supervisor.sock"))
+			return err == nil && conn.Close() == nil, fmt.Sprint(err)
+		})
+		return stop
 	}
-	t.Cleanup(func() {
-		_ = supervisor.Process.Signal(syscall.SIGTERM)
-		_ = supervisor.Wait()
-	})
+	stopSupervisor := supervise()
 	run := func(args ...string) string {
 		t.Helper()
 		out, err := as(args...).Output()
@@ -203,13 +213,17 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 	run("clone", "start", "a")
 	want(t, uri, "select count(*) from orders", "990")
 
-	// Without fusermount3 the command offers to copy.
+	run("clone", "rm", "a")
+
+	// A supervisor without fusermount3 gets a copy.
+	stopSupervisor()
+	supervise("PATH=" + dir)
 	without := as("clone", "create", "b", "--allow-network", "--pg-bin", c.Bin)
-	without.Env, without.Stderr = append(without.Env, "PATH="+dir), nil
-	if out, err := without.CombinedOutput(); err == nil || !regexp.MustCompile(`package fuse3.*--copy to write all [1-9].* to disk instead \([1-9].* available\)`).Match(out) {
+	without.Stderr = nil
+	if out, err := without.CombinedOutput(); err != nil || !regexp.MustCompile(`copying [1-9].* where [1-9].* are free.*package fuse3`).Match(out) {
 		t.Errorf("clone create without fusermount3: %s, error: %v", out, err)
 	}
-	run("clone", "rm", "a")
+	run("clone", "rm", "b")
 	if mounts, err := os.ReadFile("/proc/self/mountinfo"); err != nil || strings.Contains(string(mounts), dir) {
 		t.Errorf("a removed clone is still mounted; %v", err)
 	}

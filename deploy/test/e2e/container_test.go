@@ -41,6 +41,8 @@ func TestInAnOrdinaryContainer_Slow(t *testing.T) {
 	if out := expect(false, "Accept that with --allow-no-sandbox", "undo", "--xid", xid); strings.Contains(out, "copying") {
 		t.Errorf("it copied before it refused:\n%s", out)
 	}
+	expect(false, "Accept that with --allow-no-sandbox", "prove")
+	expect(true, "", "doctor") // the history is not at fault
 	expect(false, "cannot mount", "clone", "create", "a", "--mount", "--allow-no-sandbox")
 	expect(true, "note: copying", "undo", "--xid", xid, "--allow-no-sandbox", "--into", s.URI("postgres"), "--apply")
 	want(t, s.URI("postgres"), "select sum(quantity) from orders", "200")

@@ -19,7 +19,7 @@ func TestEndpointCanBeVerified_Slow(t *testing.T) {
 	n, s := newNode(t), newPrimary(t)
 	attach(t, n, s)
 	reader, readerFile := limitedCertificate(t, n, "reader")
-	d := newEndpoint(t, n, "--sql-require-tls", "--sql-host", "branches.example", "--tls-cert", readerFile)
+	d := newEndpoint(t, n, "--sql-require-tls", "--sql-host", "branches.example", "--node-cert", readerFile)
 	plain := d.branch(n, "create", "PR-17", "--database", "postgres", "--init", scriptFile(t, "select 1"))
 	queryFails(t, plain+"?sslmode=disable", "select", "requires TLS")
 

@@ -63,7 +63,7 @@ func explain(script string, e *pgconn.PgError) error {
 		return e
 	}
 	const syntaxError = "42601"
-	const remedy = `run such a file afterwards, with "everpage branch exec NAME -- psql -f FILE"`
+	const remedy = `use INSERT, or load the rows afterwards with "everpage branch exec NAME -- psql -f FILE"`
 	text := []rune(script)
 	at := min(int(e.Position)-1, len(text))
 	before := string(text[:at])
@@ -72,7 +72,7 @@ func explain(script string, e *pgconn.PgError) error {
 	case e.Code == syntaxError && copyFromStdin.MatchString(before):
 		return fmt.Errorf("%w; the script cannot contain the rows of COPY FROM stdin, which only psql sends: %s", err, remedy)
 	case at < len(text) && text[at] == '\\':
-		return fmt.Errorf("%w; the script must be plain SQL, without psql's backslash commands: %s", err, remedy)
+		return fmt.Errorf("%w; the script must be plain SQL, without psql's backslash commands", err)
 	}
 	return err
 }
