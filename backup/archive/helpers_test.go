@@ -139,6 +139,8 @@ func TestHelperThatKeepsFailingIsReported(t *testing.T) {
 		run(t, opt, s, func(a *archive.Archiver) {
 			for round := pg.LSN(1); round <= 4; round++ {
 				time.Sleep(time.Hour)
+				s.grow(b.Base() + (round-1)*(3<<20) + 8192) // the first WAL after a pause is due at once
+				time.Sleep(time.Second)
 				s.grow(min(b.End(), b.Base()+round*(3<<20)))
 				time.Sleep(time.Second)
 				if err := a.FailingHelpers(); (err != nil) != (round == 4) {
