@@ -130,7 +130,8 @@ func (h *Host) MayStopStreaming(ctx context.Context) error {
 	if s.Node(h.Cluster.ID()) == nil { // its removal was checked, or forced
 		return nil
 	}
-	return h.CheckStandbys(ctx, func(n fsm.Node) bool { return !h.Chosen(s, n.ID) })
+	// A newly read setting can make this node a chosen one during the check, but the caller would still stop.
+	return h.CheckStandbys(ctx, func(n fsm.Node) bool { return n.ID == h.Cluster.ID() || !h.Chosen(s, n.ID) })
 }
 
 // Chosen reports whether a node is selected to stream from the primary. The nodes that commits may wait for are
