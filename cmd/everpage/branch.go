@@ -253,9 +253,10 @@ that it has replaced are erased, so the script can mask data for developers.`,
 				err = branchinit.Open(ctx, b, f.endpoint, f.timeout)
 			}
 			if err != nil {
-				_, left := g.callBranch(context.WithoutCancel(ctx), b.Name, func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
+				remove := func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
 					return service.RemoveBranch(ctx, &pb.RemoveBranchRequest{CreatedUs: b.CreatedUs})
-				})
+				}
+				_, left := g.callBranch(context.WithoutCancel(ctx), b.Name, remove)
 				if left != nil {
 					return fmt.Errorf("%w\nnobody is let into the branch, but it could not be removed: %v", err, left)
 				}

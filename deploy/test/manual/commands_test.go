@@ -37,7 +37,7 @@ func newCommandTree(reference string) commandTree {
 func (h commandTree) check(arguments []string) error {
 	name := "everpage"
 	for i, word := range arguments {
-		if !subcommand.MatchString(word) || i > 0 && !strings.Contains(h[name], "| Subcommand |") {
+		if !subcommand.MatchString(word) || (i > 0 && !strings.Contains(h[name], "| Subcommand |")) {
 			break
 		}
 		if name += " " + word; h[name] == "" {

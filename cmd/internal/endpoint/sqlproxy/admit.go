@@ -202,7 +202,8 @@ func (v *visit) demand() (d Demand, notes []string) {
 	}
 	if v.today.mayHaveLost(v.role.Oid, v.then) {
 		r := v.today.restriction(v.then)
-		if d.Restrict = r.SQL; r.SQL != "" {
+		d.Restrict = r.SQL
+		if r.SQL != "" {
 			notes = append([]string{"privileges were revoked after the target: ownership, privileges and policies are limited to those that still apply"}, r.Notes...)
 		}
 	}
