@@ -112,10 +112,22 @@ func TestUnused(t *testing.T) {
 		{Clone{Once: true}, phaseFailed, time.Hour, true},
 		{Clone{Once: true}, phaseFailed, time.Minute, false},
 	} {
-		k := &keeper{clone: &c.clone, phase: c.phase, used: time.Now().Add(-c.idle)}
+		k := &keeper{home: Home(t.TempDir()), clone: &c.clone, phase: c.phase, used: time.Now().Add(-c.idle)}
 		if got := k.unused(t.Context()); got != c.unused {
 			t.Errorf("%+v, idle for %s: unused is %t", c.clone, c.idle, got)
 		}
+	}
+}
+
+func TestCloneOfARunningCommandIsKept(t *testing.T) {
+	k := &keeper{home: Home(t.TempDir()), clone: &Clone{Once: true}, used: time.Now().Add(-time.Hour)}
+	lock, err := lockInUse(k.home, k.name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	if k.unused(t.Context()) {
+		t.Error("it has expired")
 	}
 }
 
