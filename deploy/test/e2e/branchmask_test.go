@@ -157,7 +157,8 @@ func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 			return true
 		})
 		slices.Sort(allowed)
-		if !slices.Equal(allowed, []string{"CreateBranch", "GetShardMap", "ListBranches", "ResolveTarget"}) {
+		// ListAuthorities returns only public certificates, which a developer needs to verify the SQL endpoint.
+		if !slices.Equal(allowed, []string{"CreateBranch", "GetShardMap", "ListAuthorities", "ListBranches", "ResolveTarget"}) {
 			t.Errorf("a developer may call %v", allowed)
 		}
 	})
