@@ -247,12 +247,25 @@ func (s *settings) databases(ctx context.Context) error {
 		all = slices.DeleteFunc(all, func(d pgcatalog.Database) bool { return d.Name == m.Database })
 	}
 	if len(all) == 0 {
-		return fmt.Errorf("no database of the clone would accept connections: %s", strings.Join(c.Notes, "; "))
+		return fmt.Errorf("no database of the clone would accept connections: %s", DescribeMissingLocales(missing))
 	}
 	if !slices.ContainsFunc(all, func(d pgcatalog.Database) bool { return d.Name == "template1" }) {
 		c.Reachable = all[0].Name
 	}
 	return nil
+}
+
+// DescribeMissingLocales names each locale once, with the first database that needs it.
+func DescribeMissingLocales(missing []datadir.MissingLocale) string {
+	var list []string
+	seen := map[string]bool{}
+	for _, m := range missing {
+		if !seen[m.Locale] {
+			seen[m.Locale] = true
+			list = append(list, fmt.Sprintf("locale %q of database %q", m.Locale, m.Database))
+		}
+	}
+	return fmt.Sprintf("this machine lacks %s, which locale-gen or localedef installs", strings.Join(list, " and "))
 }
 
 // Locales returns a function that tells whether this machine has a locale. If the machine cannot list its locales, all

@@ -15,16 +15,19 @@ import (
 
 	"everpage/cmd/everpage/internal/backupimport"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/replay"
 	"everpage/cmd/internal/restorecmd"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 type importFlags struct {
 	backupimport.Options
 	from, to string
+	dryRun   bool
 }
 
 func newImport(g *globals) *cobra.Command {
@@ -35,29 +38,33 @@ func newImport(g *globals) *cobra.Command {
 		Long: `Make a history from a base backup that ended before the accident, and the WAL archived since. A
 temporary standby replays them on a private copy, and the nodes follow it. This requires PostgreSQL
 of the backup's major version, and space for the copy. The backup and the archive are only read, and
-the primary is never contacted.
+without --primary the primary is never contacted.
 
-DIR is a backup in plain or tar format, or one in Barman's catalog. --pgbackrest instead restores
-the newest backup that ended before --from. The default is 24 hours before --to or now, or else the
-oldest backup.
+DIR is a backup in plain or tar format, one of Barman or barman-cloud, or a disk snapshot.
+--pgbackrest instead restores the newest backup that ended before --from. The default is 24 hours
+before --to or now, or else the oldest backup.
+
+Before it copies anything, the command tries the archive, the executables and the disk space, and
+prints its plan. If several timelines have commits of their own, it lists them and stops, unless
+--timeline or --primary decides.
 
 The source must have no history, or one that was imported: running the command again continues where
 that ends. A later "everpage attach" also continues it, and ends --follow. If the archive has a hole
 or a damaged segment, the history ends there and the command fails.`,
 		Example: `  everpage import /backups/base --restore-command 'cp /backups/wal/%f %p'
   everpage import --pgbackrest main --from 'yesterday 14:00'
+  everpage import --pgbackrest main --primary 'host=db.example user=replicator' --dry-run
   everpage import --pgbackrest billing --source billing --follow`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := o.complete(args); err != nil {
 				return usageError{err}
 			}
-			o.Command = func(source, set string) string { return importCommand(cmd, args, source, set) }
-			r, err := runImport(cmd.Context(), g, o.Options)
-			if r == nil {
-				return err
+			o.Command = func(v backupimport.Variant) string { return importCommand(cmd, args, v) }
+			if o.dryRun {
+				return planImport(cmd, g, o.Options)
 			}
-			return errors.Join(err, g.printf(cmd.OutOrStdout(), r, "%s", g.hint(describeImport(r))))
+			return runImport(cmd, g, o.Options)
 		},
 	}
 	f := c.Flags()
@@ -69,16 +76,47 @@ or a damaged segment, the history ends there and the command fails.`,
 	f.StringVar(&o.from, "from", "", "`time` that the history must reach back to, with --pgbackrest")
 	f.StringVar(&o.to, "to", "", "`time` or LSN at which the history ends (default: the end of the archive)")
 	f.BoolVar(&o.Replay.Follow, "follow", false, "keep importing WAL as it is archived")
-	f.Uint32Var(&o.Replay.Timeline, "timeline", 0, "`number` of the timeline to follow (default: the newest)")
+	f.Uint32Var(&o.Replay.Timeline, "timeline", 0, "`number` of the timeline to follow (default: the one that has all commits)")
+	f.StringVar(&o.Replay.Primary, "primary", "", "`conninfo` of a replication connection to the primary, to get its timeline and the WAL that is not archived yet")
+	f.BoolVar(&o.Replay.Snapshot, "snapshot", false, "DIR is an atomic snapshot of a running server's disks, including pg_wal")
+	f.BoolVar(&o.KeepCopy, "keep-copy", false, "keep the temporary copy, so that the next import need not copy the backup again")
+	f.BoolVar(&o.dryRun, "dry-run", false, "print the plan, and import nothing")
 	f.StringVar(&o.Replay.Dir, "work-dir", "", "empty `directory` for the temporary copy (default: in /var/lib for root, else in ~/.local/state/everpage)")
 	f.StringVar(&o.Listen, "listen", "", "`host[:port]` of this machine to which remote nodes connect, with TLS (default: loopback)")
 	f.StringVar(&o.Replay.Bin, "pg-bin", "", "`directory` of the PostgreSQL executables (default: located by major version)")
 	f.StringVar(&o.Replay.User, "user", "", "`account` that runs the temporary standby, when root runs this command (default: postgres)")
 	f.StringVar(&o.Replay.Libraries, "preload", "", "`libraries` with custom WAL resource managers (default: those that the backup preloads)")
-	for _, name := range []string{"listen", "restore-command"} { // a node has settings of these names
+	// Other commands have settings of these names, and a snapshot is a claim about one directory.
+	for _, name := range []string{"listen", "restore-command", "primary", "dry-run", "keep-copy", "snapshot"} {
 		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"})
 	}
 	return c
+}
+
+// checkCombination refuses flags that contradict each other.
+func (o *importFlags) checkCombination() error {
+	r := &o.Replay
+	switch stanza := o.Stanza.Name != ""; {
+	case stanza == (r.Backup != ""):
+		return errors.New("specify either the directory of a base backup or --pgbackrest STANZA")
+	case stanza && r.RestoreCommand != "":
+		return errors.New("--restore-command cannot be used with --pgbackrest")
+	case stanza && r.Snapshot:
+		return errors.New("--snapshot cannot be used with --pgbackrest")
+	case !stanza && (o.from != "" || o.Set != "" || o.Stanza.Repo != 0):
+		return errors.New("--from, --set and --repo require --pgbackrest; the history of a directory begins where its backup ends")
+	case o.from != "" && o.Set != "":
+		return errors.New("--from cannot be used with --set")
+	case r.Follow && o.to != "":
+		return errors.New("--follow cannot be used with --to")
+	case r.Primary != "" && r.Follow:
+		return errors.New(`--follow cannot be used with --primary; to follow the primary, run "everpage attach" after the import`)
+	case r.Primary != "" && r.Timeline != 0:
+		return errors.New("--timeline cannot be used with --primary, which decides the timeline")
+	case !stanza && (r.Follow || r.RestoreCommand != ""):
+		return restorecmd.Check(r.RestoreCommand)
+	}
+	return nil
 }
 
 // complete checks the flags, and fills in the options that derive from them.
@@ -86,30 +124,33 @@ func (o *importFlags) complete(args []string) (err error) {
 	if len(args) > 0 {
 		o.Replay.Backup = args[0]
 	}
-	switch stanza := o.Stanza.Name != ""; {
-	case stanza == (o.Replay.Backup != ""):
-		return errors.New("specify either the directory of a base backup or --pgbackrest STANZA")
-	case stanza && o.Replay.RestoreCommand != "":
-		return errors.New("--restore-command cannot be used with --pgbackrest")
-	case !stanza && (o.from != "" || o.Set != "" || o.Stanza.Repo != 0):
-		return errors.New("--from, --set and --repo require --pgbackrest; the history of a directory begins where its backup ends")
-	case o.from != "" && o.Set != "":
-		return errors.New("--from cannot be used with --set")
-	case o.Replay.Follow && o.to != "":
-		return errors.New("--follow cannot be used with --to")
-	case !stanza && (o.Replay.Follow || o.Replay.RestoreCommand != ""):
-		err = restorecmd.Check(o.Replay.RestoreCommand)
-	case o.Stanza.Config != "":
-		o.Stanza.Config, err = filepath.Abs(o.Stanza.Config)
+	if err := o.checkCombination(); err != nil {
+		return err
+	}
+	if o.Replay.Primary != "" {
+		if err := stream.CheckConninfo(o.Replay.Primary); err != nil {
+			return fmt.Errorf("--primary: %w", err)
+		}
+	}
+	if o.Stanza.Config != "" {
+		if o.Stanza.Config, err = filepath.Abs(o.Stanza.Config); err != nil {
+			return err
+		}
 	}
 	to := &o.Replay.To
-	if to.LSN, _ = pg.ParseLSN(o.to); to.LSN == 0 {
-		err = errors.Join(err, parseImportTime("--to", o.to, &to.Time))
+	to.LSN, _ = pg.ParseLSN(o.to) // otherwise it is a time
+	if to.LSN == 0 {
+		if err := parseImportTime("--to", o.to, &to.Time); err != nil {
+			return err
+		}
 	}
-	if err = errors.Join(err, parseImportTime("--from", o.from, &o.From)); err == nil && !to.Time.IsZero() && o.From.After(to.Time) {
+	if err := parseImportTime("--from", o.from, &o.From); err != nil {
+		return err
+	}
+	if !to.Time.IsZero() && o.From.After(to.Time) {
 		return errors.New("--from is later than --to")
 	}
-	return err
+	return nil
 }
 
 func parseImportTime(flag, text string, t *time.Time) error {
@@ -130,20 +171,45 @@ func parseImportTime(flag, text string, t *time.Time) error {
 	return nil
 }
 
-func runImport(ctx context.Context, g *globals, o backupimport.Options) (_ *backupimport.Result, err error) {
-	if err = awaitNode(ctx, g); err == nil {
-		err = g.pinSource(ctx)
-	}
+func planImport(cmd *cobra.Command, g *globals, o backupimport.Options) error {
+	var plan *backupimport.Plan
+	err := withImportClients(cmd.Context(), g, o, func(o backupimport.Options) (err error) {
+		plan, err = backupimport.DryRun(cmd.Context(), o)
+		return err
+	})
 	if err != nil {
-		return nil, err
+		return err
+	}
+	return g.printf(cmd.OutOrStdout(), plan, "%snothing was imported; run the command without --dry-run\n", plan)
+}
+
+func runImport(cmd *cobra.Command, g *globals, o backupimport.Options) error {
+	var r *backupimport.Result
+	err := withImportClients(cmd.Context(), g, o, func(o backupimport.Options) (err error) {
+		r, err = backupimport.Run(cmd.Context(), o)
+		return err
+	})
+	if r == nil {
+		return err
+	}
+	return errors.Join(err, g.printf(cmd.OutOrStdout(), r, "%s", g.hint(describeImport(r))))
+}
+
+// withImportClients calls fn with the options that need the cluster or the terminal filled in.
+func withImportClients(ctx context.Context, g *globals, o backupimport.Options, fn func(backupimport.Options) error) (err error) {
+	if err := awaitNode(ctx, g); err != nil {
+		return err
+	}
+	if err := g.pinSource(ctx); err != nil {
+		return err
 	}
 	o.Source, o.Timeout = cmp.Or(g.source, pageapi.DefaultSource), g.timeout
 	if o.Client, err = g.clientFor(o.Source); err != nil {
-		return nil, err
+		return err
 	}
 	defer o.Client.Close()
 	if o.Cluster, err = g.clientFor(pageapi.DefaultSource); err != nil {
-		return nil, err
+		return err
 	}
 	defer o.Cluster.Close()
 	// The name is the same for each run, so that one removes what a killed one left.
@@ -165,25 +231,33 @@ func runImport(ctx context.Context, g *globals, o backupimport.Options) (_ *back
 		p.done()
 		fmt.Fprintln(os.Stderr, g.hint(text))
 	}
-	if o.Stanza.Name == "" && o.Replay.RestoreCommand == "" {
+	if o.Stanza.Name == "" && o.Replay.RestoreCommand == "" && o.Replay.Primary == "" {
 		o.Note("without --restore-command, only the WAL in the backup is imported")
 	}
-	return backupimport.Run(ctx, o)
+	return fn(o)
 }
 
-// importCommand implements backupimport.Options.Command.
-func importCommand(cmd *cobra.Command, args []string, source, set string) string {
-	line := "everpage import --source " + source
+// importCommand implements backupimport.Options.Command. It does not repeat a password.
+func importCommand(cmd *cobra.Command, args []string, v backupimport.Variant) string {
+	line := "everpage import --source " + v.Source
 	for _, arg := range args {
 		line += " " + hint.Quote(arg)
 	}
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		if f.Name != "source" && (set == "" || f.Name != "from" && f.Name != "set") {
-			line += " --" + f.Name + "=" + hint.Quote(f.Value.String())
+		value := f.Value.String()
+		switch {
+		case f.Name == "source", v.Set != "" && (f.Name == "from" || f.Name == "set"):
+		case f.Name == "primary" && len(stream.ConninfoSecrets(value)) > 0:
+			line += " --primary=CONNINFO"
+		default:
+			line += " --" + f.Name + "=" + hint.Quote(value)
 		}
 	})
-	if set != "" {
-		line += " --set=" + set
+	if v.Set != "" {
+		line += " --set=" + v.Set
+	}
+	if v.Snapshot {
+		line += " --snapshot"
 	}
 	return line
 }
@@ -199,10 +273,11 @@ func describeImport(r *backupimport.Result) string {
 	switch r.End {
 	case backupimport.EndArchive:
 		if r.EndProbed {
-			text += "the archive cannot be listed, so a long hole is not ruled out: " + restorecmd.Probed + "\n" +
+			text += "the archive cannot be listed, so a long hole is not ruled out: " + replay.Probed + "\n" +
 				"compare the end of the history with the newest WAL that your backup tool reports\n"
 		}
-		text += "if the accident was later, it may not be archived yet: run SELECT pg_switch_wal() on the primary, then this command again\n"
+		text += "if the accident was later, it may not be archived yet: run this command again with --primary CONNINFO,\n" +
+			"or after SELECT pg_switch_wal() on the primary\n"
 	case backupimport.EndHole:
 		text += "if the accident was after the hole, import a backup from after it into a new --source\n"
 	case backupimport.EndAttach:

@@ -126,12 +126,16 @@ func Databases(ctx context.Context, src Source, at pg.LSN) (list []Database, err
 func Locales(ctx context.Context, src Source, at pg.LSN) (map[string][]string, error) {
 	locales := map[string][]string{}
 	return locales, scanShared(ctx, src, at, oidPgDatabase, databaseSize, func(major pg.Major, t heapTuple) error {
-		locales[nameAt(t.data[4:])] = databaseLocales(major, t.data)
+		locales[nameAt(t.data[4:])] = LocalesOfRow(major, t.data)
 		return nil
 	})
 }
 
-func databaseLocales(major pg.Major, row []byte) (locales []string) {
+// LocalesOfRow returns datcollate and datctype from the data of a pg_database tuple, as far as they can be read.
+func LocalesOfRow(major pg.Major, row []byte) (locales []string) {
+	if len(row) < databaseSize(major) {
+		return nil
+	}
 	if major < 15 {
 		return []string{nameAt(row[76:]), nameAt(row[76+64:])}
 	}

@@ -155,4 +155,22 @@ func (p *Plan) standby(ctx context.Context, sql *Conn, o PlanOptions) {
 		}
 	}
 	p.add(n)
+	if o.Kind == pg.KindStandby && sql != nil {
+		p.standbyOfArchive(ctx, sql)
+	}
+}
+
+// standbyOfArchive warns that a standby which does not stream supplies only the WAL that it has replayed.
+func (p *Plan) standbyOfArchive(ctx context.Context, sql *Conn) {
+	r, err := ReadRecovery(ctx, sql)
+	if err != nil || r.Streams { // the node repeats the query, and reports its failure
+		return
+	}
+	delay, err := sql.show(ctx, "recovery_min_apply_delay")
+	if err != nil || delay == "0" {
+		return
+	}
+	p.add(Need{What: "recovery_min_apply_delay", State: Advised, Have: delay,
+		Why: "the standby does not stream, so the history is as delayed as its replay; " +
+			`to reach a later accident, stop the standby and give its directory and restore command to "everpage import"`})
 }

@@ -16,62 +16,96 @@ import (
 type backup struct {
 	dir     string
 	control pg.ControlFile
-	label   stream.BackupLabel // derived from control if the server was shut down
+	label   stream.BackupLabel // derived from control if there is no backup_label
+	minimum Position           // replay must reach it; zero if only the label decides
+	// snapshot indicates the files of a running server without a backup_label.
+	snapshot bool
+}
+
+const controlFile = "global/pg_control"
+
+// sameFiles reports whether two inspections found the same pg_control and backup_label.
+func (b *backup) sameFiles(other *backup) bool {
+	return b.control == other.control && b.label == other.label
 }
 
 // endsWithRecord reports whether an XLOG_BACKUP_END record marks consistency, rather than the minimum recovery point.
 func (b *backup) endsWithRecord() bool { return b.label.From == "primary" }
-
-var barmanStatus = regexp.MustCompile(`(?m)^status=(\w+)`)
 
 // locate returns the directory that has a backup's files. In Barman's catalog, that is a subdirectory.
 func locate(dir string) (string, error) {
 	if _, err := os.ReadDir(dir); err != nil {
 		return "", fmt.Errorf("could not read the backup: %w", err)
 	}
-	if exists(dir, "backup.info") && exists(dir, "data") || exists(dir, "data/backup_label") && !exists(dir, "PG_VERSION") {
+	inCatalog := exists(dir, barmanInfo) && exists(dir, "data")
+	if inCatalog || (exists(dir, "data/backup_label") && !exists(dir, "PG_VERSION")) {
 		dir = filepath.Join(dir, "data")
 	}
 	dir = resolve(dir)
-	info, _ := os.ReadFile(filepath.Join(dir, "../backup.info"))
-	if m := barmanStatus.FindStringSubmatch(string(info)); m != nil && m[1] != "DONE" && m[1] != "WAITING_FOR_WALS" {
-		return "", fmt.Errorf("the Barman backup in %s is incomplete: its status is %s", dir, m[1])
+	for _, parent := range []string{dir, filepath.Dir(dir)} {
+		if info, err := readBarmanInfo(parent); err == nil {
+			return dir, info.checkComplete(dir)
+		}
 	}
 	return dir, nil
 }
 
-func inspect(dir string) (*backup, error) {
-	content, err := os.ReadFile(filepath.Join(dir, "global/pg_control"))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, errors.New("not a complete base backup: global/pg_control is missing")
-	} else if err != nil {
+// inspect reads a data directory. It accepts a running server's files only if the user says that they are a snapshot.
+func inspect(dir string, snapshot bool) (*backup, error) {
+	control, err := readIfExists(dir, controlFile)
+	if err != nil {
 		return nil, err
 	}
-	b := &backup{dir: dir}
-	c := &b.control
-	if *c, err = pg.ReadControl(content); err != nil {
-		return nil, err
-	}
-	if inUse(dir, ".") {
+	if control != nil && inUse(dir, ".") {
 		return nil, errors.New("not a base backup: a server is running in this directory")
 	}
-	switch content, err = os.ReadFile(filepath.Join(dir, "backup_label")); {
-	case err == nil:
-		b.label, err = stream.ParseBackupLabel(content)
-	case !errors.Is(err, fs.ErrNotExist):
-	case c.State != pg.DBShutdowned && c.State != pg.DBShutdownedInRecovery || c.BackupStart != 0:
-		err = errors.New("not a base backup: backup_label is missing, and the server was not shut down cleanly")
-	default:
-		b.label, err = stream.BackupLabel{Start: c.Copy.Redo, Checkpoint: c.CheckPoint, Timeline: c.Copy.Timeline}, nil
+	label, err := readIfExists(dir, "backup_label")
+	if err != nil {
+		return nil, err
 	}
-	switch {
-	case b.label.Incremental:
-		err = errors.New("the backup is incremental: reconstruct a full backup with pg_combinebackup, and import that")
-	case c.WALLevel == pg.WALLevelMinimal:
-		err = errMinimal
+	b, err := parseBackup(control, label, snapshot)
+	if err != nil {
+		return nil, err
 	}
-	return b, err
+	b.dir = dir
+	if b.snapshot {
+		return b, b.findSnapshotEnd()
+	}
+	return b, nil
 }
+
+// parseBackup takes the content of pg_control and of backup_label, or nil for a file that is missing.
+func parseBackup(control, label []byte, snapshot bool) (*backup, error) {
+	if control == nil {
+		return nil, errors.New("not a complete base backup: global/pg_control is missing")
+	}
+	c, err := pg.ReadControl(control)
+	if err != nil {
+		return nil, err
+	}
+	if c.WALLevel == pg.WALLevelMinimal {
+		return nil, errMinimal
+	}
+	b := &backup{control: c, minimum: Position{LSN: c.MinRecoveryPoint, Timeline: c.MinRecoveryTimeline}}
+	if label != nil {
+		b.label, err = stream.ParseBackupLabel(label)
+		if err == nil && b.label.Incremental {
+			err = errIncremental
+		}
+		return b, err
+	}
+	if c.BackupStart != 0 {
+		return nil, errors.New("not a base backup: backup_label is missing, and the server had not finished recovering from a backup")
+	}
+	b.label = stream.BackupLabel{Start: c.Copy.Redo, Checkpoint: c.CheckPoint, Timeline: c.Copy.Timeline}
+	b.snapshot = c.State != pg.DBShutdowned && c.State != pg.DBShutdownedInRecovery
+	if b.snapshot && !snapshot {
+		return nil, ErrNoLabel
+	}
+	return b, nil
+}
+
+var errIncremental = errors.New("the backup is incremental: reconstruct a full backup with pg_combinebackup, and import that")
 
 var errMinimal = errors.New(`the server ran with wal_level = "minimal", whose WAL cannot be replayed: use a backup from after it was raised`)
 

@@ -1,8 +1,6 @@
 package replay
 
 import (
-	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,7 +10,6 @@ import (
 	"strings"
 
 	"everpage/pageapi/datadir"
-	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -48,7 +45,7 @@ func (s *server) arguments(needs requirements) []string {
 	for i, name := range limitNames {
 		set(name, fmt.Sprint(needs.limits[i]))
 	}
-	set("unix_socket_directories", s.work.alias+"/run")
+	set("unix_socket_directories", s.work.socketDir()+"/run")
 	set("recovery_target_timeline", fmt.Sprint(needs.timeline))
 	set("min_wal_size", fmt.Sprint(2*(s.control.WALSegmentSize>>20)))
 	set("wal_log_hints", fmt.Sprint(s.control.WALLogHints))
@@ -75,7 +72,7 @@ func (s *server) arguments(needs requirements) []string {
 // configure writes the server's own configuration files. They are outside the data directory, so a base backup of the
 // server has the user's instead.
 func (s *server) configure() (err error) {
-	if s.roles, err = replicationRoles(s.work.path("data/global")); err != nil {
+	if s.roles, err = replicationRoles(s.work.path("data")); err != nil {
 		return fmt.Errorf("could not read the roles of the backup: %w", err)
 	}
 	var ident strings.Builder
@@ -89,40 +86,6 @@ func (s *server) configure() (err error) {
 		err = errors.Join(err, os.WriteFile(s.work.path(name), []byte(content), 0o644), os.Chmod(s.work.path(name), 0o644))
 	}
 	return err
-}
-
-// replicationRoles returns the roles that may be able to connect for replication, superusers first. Visibility is
-// unknown before recovery, so every version of a row of pg_authid counts.
-func replicationRoles(global string) ([]string, error) {
-	const pgAuthid, rolsuper, rolcanlogin, rolreplication = 1260, 68, 72, 73
-	relMap, err := os.ReadFile(filepath.Join(global, "pg_filenode.map"))
-	var content []byte
-	for pair := range slices.Chunk(relMap, 8) {
-		if len(pair) == 8 && binary.LittleEndian.Uint32(pair) == pgAuthid {
-			content, err = os.ReadFile(filepath.Join(global, fmt.Sprint(binary.LittleEndian.Uint32(pair[4:]))))
-		}
-	}
-	var superusers, others []string
-	for page := range slices.Chunk(pg.Page(content), pg.BlockSize) {
-		for item := 1; len(page) == pg.BlockSize && page.Valid() && item <= page.ItemCount(); item++ {
-			var row []byte
-			if tuple, err := heap.TupleAt(page, pg.OffsetNumber(item)); err == nil {
-				row, _ = tuple.Data()
-			}
-			if len(row) <= rolreplication || row[rolcanlogin] == 0 {
-				continue
-			}
-			if name, _, _ := bytes.Cut(row[4:rolsuper], []byte{0}); row[rolsuper] != 0 {
-				superusers = append(superusers, string(name))
-			} else if row[rolreplication] != 0 {
-				others = append(others, string(name))
-			}
-		}
-	}
-	if err == nil && len(superusers)+len(others) == 0 {
-		err = errors.New("no superuser or replication role can log in")
-	}
-	return append(superusers, others...), err
 }
 
 // preloaded returns shared_preload_libraries from the configuration files in a data directory.

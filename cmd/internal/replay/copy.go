@@ -40,6 +40,7 @@ type copyPlan struct {
 	tablespaces []string // OIDs
 	size        int64
 	version     fs.FileInfo // of PG_VERSION, whose owner is the backup's
+	snapshot    bool
 }
 
 type copyEntry struct {
@@ -49,7 +50,7 @@ type copyEntry struct {
 }
 
 func planCopy(b *backup) (*copyPlan, error) {
-	p := &copyPlan{}
+	p := &copyPlan{snapshot: b.snapshot}
 	dirs, err := b.tablespaces()
 	if err == nil {
 		p.version, err = os.Lstat(filepath.Join(b.dir, "PG_VERSION"))
@@ -103,14 +104,14 @@ func (p *copyPlan) run(ctx context.Context, w *workDir, end pg.LSN, report func(
 		if running.Err() != nil {
 			break
 		}
-		copying.Go(func() error { return e.copy(w, end, stat(p.version)) })
+		copying.Go(func() error { return p.copy(e, w, end) })
 		progress.Copied += e.info.Size()
 		report(progress)
 	}
 	return cmp.Or(copying.Wait(), context.Cause(ctx), w.linkTablespaces())
 }
 
-func (e copyEntry) copy(w *workDir, end pg.LSN, owner *syscall.Stat_t) error {
+func (p *copyPlan) copy(e copyEntry, w *workDir, end pg.LSN) error {
 	if e.info.IsDir() {
 		return w.mkdirs(e.to)
 	}
@@ -119,24 +120,47 @@ func (e copyEntry) copy(w *workDir, end pg.LSN, owner *syscall.Stat_t) error {
 		return err
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err != nil || (e.linked || !os.SameFile(info, e.info)) && !mayRead(owner, stat(info)) {
-		return cmp.Or(err, fmt.Errorf("%s leads to a file that the owner of the backup may not read", e.from))
-	}
-	if err := w.write(e.to, f, e.info.Size()); err != nil || !e.linked || !mainFork.MatchString(e.to) {
+	info, err := f.Stat()
+	if err != nil {
 		return err
 	}
-	// The link may lead to a stopped server, or to one on another machine. Redo would silently skip its newer pages.
-	pages := bufio.NewReaderSize(io.NewSectionReader(f, 0, e.info.Size()), 16*pg.BlockSize)
+	elsewhere := e.linked || !os.SameFile(info, e.info)
+	if elsewhere && !mayRead(stat(p.version), stat(info)) {
+		return fmt.Errorf("%s leads to a file that the owner of the backup may not read", e.from)
+	}
+	if err := w.write(e.to, f, e.info.Size()); err != nil {
+		return err
+	}
+	// A link may lead to a stopped server, or to one on another machine. A snapshot may be of several volumes that were
+	// not frozen together. Redo would silently skip their newer pages.
+	if (!e.linked && !p.snapshot) || !mainFork.MatchString(e.to) {
+		return nil
+	}
+	newer, err := findNewerPage(io.NewSectionReader(f, 0, e.info.Size()), end)
+	switch {
+	case err != nil:
+		return fmt.Errorf("could not read %s: %w", e.from, err)
+	case newer == 0:
+		return nil
+	case p.snapshot:
+		return fmt.Errorf("the snapshot is not atomic: %s was modified at %s, after the snapshot's WAL ends", e.from, newer)
+	}
+	return fmt.Errorf("%s is not part of the backup: it was modified at %s, after the backup ended", e.from, newer)
+}
+
+// findNewerPage returns the LSN of a page that is later than end, or 0.
+func findNewerPage(file *io.SectionReader, end pg.LSN) (pg.LSN, error) {
+	pages := bufio.NewReaderSize(file, 16*pg.BlockSize)
 	page := make(pg.Page, pg.BlockSize)
-	for range e.info.Size() / pg.BlockSize {
+	for range file.Size() / pg.BlockSize {
 		if _, err := io.ReadFull(pages, page); err != nil {
-			return fmt.Errorf("could not read %s: %w", e.from, err)
+			return 0, err
 		}
 		if page.Valid() && page.LSN() > end {
-			return fmt.Errorf("%s is not part of the backup: it was modified at %s, after the backup ended", e.from, page.LSN())
+			return page.LSN(), nil
 		}
 	}
-	return nil
+	return 0, nil
 }
 
 func mayRead(user, file *syscall.Stat_t) bool {
@@ -167,7 +191,7 @@ func (w *workDir) linkTablespaces() error {
 func (w *workDir) adopt(b *backup) error {
 	dirs, err := b.tablespaces()
 	for oid, dir := range dirs {
-		if !within(dir, w.dir) || !exists(dir) {
+		if !within(dir, w.path("")) || !exists(dir) {
 			return fmt.Errorf("tablespace %s is missing from the backup", oid)
 		}
 	}
@@ -179,8 +203,8 @@ func (w *workDir) adopt(b *backup) error {
 			err = errors.Join(err, os.Rename(w.path("data/"+name), w.path(name)))
 		}
 	}
-	return errors.Join(err, filepath.WalkDir(w.dir, func(path string, e fs.DirEntry, err error) error {
-		if err == nil && e.Type() == fs.ModeSymlink && (!exists(path) || !within(path, w.dir)) {
+	return errors.Join(err, filepath.WalkDir(w.path(""), func(path string, e fs.DirEntry, err error) error {
+		if err == nil && e.Type() == fs.ModeSymlink && (!exists(path) || !within(path, w.path(""))) {
 			return fmt.Errorf("the restored link %s leads out of the work directory", path)
 		}
 		return err
@@ -193,5 +217,5 @@ func (w *workDir) makeStandby() error {
 	for _, name := range requiredDirs {
 		err = errors.Join(err, w.mkdirs("data/"+name))
 	}
-	return errors.Join(err, w.chown("data"), w.chown("tablespaces"), w.chown("run"), os.Chmod(w.dir, 0o711))
+	return errors.Join(err, w.chown("data"), w.chown("tablespaces"), w.chown("run"), os.Chmod(w.path(""), 0o711))
 }

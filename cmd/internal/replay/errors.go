@@ -37,6 +37,12 @@ type CommandError struct{ Err error }
 func (e *CommandError) Error() string { return "could not read the archive: " + e.Err.Error() }
 func (e *CommandError) Unwrap() error { return e.Err }
 
+// PrimaryError indicates that the primary could not be read.
+type PrimaryError struct{ Err error }
+
+func (e *PrimaryError) Error() string { return "could not read from the primary: " + e.Err.Error() }
+func (e *PrimaryError) Unwrap() error { return e.Err }
+
 // SpaceError indicates that the file system of the work directory is too full.
 type SpaceError struct {
 	Dir        string

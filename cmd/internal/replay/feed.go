@@ -19,13 +19,12 @@ type feed struct {
 	options *Options
 	work    *workDir
 	backup  *backup
-	archive archive
+	archive *archive
 	size    wal.SegmentSize
 	pgWAL   *os.Root
-	noted   map[string]bool
+	note    func(format string, args ...any)
 
 	history wal.History
-	probed  pg.TimelineID // the newest timeline that was considered
 
 	reader    *wal.Reader
 	segments  map[uint64]*segment // those that are not completely published
@@ -40,6 +39,7 @@ type segment struct {
 	candidates []candidate
 	file       *os.File // of candidates[0], if it is open
 	damage     error    // the first that was found
+	unfinished bool     // the restore command has returned a file whose WAL ends early
 }
 
 type candidate struct {
@@ -55,14 +55,6 @@ var (
 	errNotOpen = errors.New("the segment is not open")
 	errEnd     = errors.New("no more WAL is available")
 )
-
-// note reports each message once.
-func (f *feed) note(format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); !f.noted[text] && f.options.Note != nil {
-		f.noted[text] = true
-		f.options.Note(text)
-	}
-}
 
 // ReadWAL implements wal.Source.
 func (f *feed) ReadWAL(p []byte, at pg.LSN) (int, error) {
@@ -108,15 +100,24 @@ func (f *feed) accept(rec *wal.Record) {
 
 func (f *feed) unread() { f.reader.Seek(f.position.LSN) }
 
+// candidates returns the files for a segment: the newest timeline's first, and the primary's last.
 func (f *feed) candidates(number uint64) (list []candidate) {
-	end := f.size.Start(number + 1)
-	for _, tli := range slices.Backward(f.timelines(f.size.Start(number), end)) {
-		_, left, _ := f.history.Range(tli)
+	segmentEnd := f.size.Start(number + 1)
+	timelines := f.timelines(f.size.Start(number), segmentEnd)
+	for _, tli := range slices.Backward(timelines) {
+		end := segmentEnd
+		if _, left, _ := f.history.Range(tli); left != 0 {
+			end = min(end, left)
+		}
 		for _, partial := range []bool{false, true} {
 			for _, origin := range f.archive.origins {
-				list = append(list, candidate{wal.Segment{Timeline: tli, Number: number, Partial: partial}, origin, min(end, cmp.Or(left, end))})
+				list = append(list, candidate{wal.Segment{Timeline: tli, Number: number, Partial: partial}, origin, end})
 			}
 		}
+	}
+	if f.archive.primary != nil {
+		newest := wal.Segment{Timeline: timelines[len(timelines)-1], Number: number, Partial: true}
+		list = append(list, candidate{newest, fromPrimary, segmentEnd})
 	}
 	return list
 }
@@ -132,21 +133,15 @@ func (f *feed) open(ctx context.Context) error {
 	g := f.segments[f.current]
 	for ; len(g.candidates) > 0; g.candidates = g.candidates[1:] {
 		c := g.candidates[0]
-		file, err := f.archive.open(ctx, c.origin, c.Name(f.size))
-		_, damaged := errors.AsType[*DamagedError](err)
-		_, failed := errors.AsType[*CommandError](err)
+		file, err := f.archive.openSegment(ctx, c.origin, c.Segment)
 		switch {
-		case errors.Is(err, restorecmd.ErrMissing), failed && c.Partial: // some tools reject the name
-		case damaged:
+		case errors.Is(err, restorecmd.ErrMissing):
+		case errors.As(err, new(*DamagedError)):
 			g.damage = cmp.Or(g.damage, err)
 		case err != nil:
 			return err
 		default:
 			g.file = file
-			h, ours := pageHeader(file, 0), f.backup.control.SystemID
-			if h.Long() && h.SegmentSize.Valid() && h.SystemID != ours {
-				return &OtherSystemError{c.Name(f.size), h.SystemID, ours}
-			}
 			return nil
 		}
 	}
@@ -173,8 +168,8 @@ func (f *feed) discard(cause error) error {
 		return cause
 	case !f.unwritten(g, max(corrupt.LSN, f.size.Start(c.Number))):
 		g.damage = cmp.Or[error](g.damage, &DamagedError{c.Name(f.size), cause.Error()})
-	case c.archived() && !f.options.Follow && !returnsPartial.MatchString(f.options.RestoreCommand):
-		g.damage = cmp.Or[error](g.damage, &DamagedError{c.Name(f.size), fmt.Sprint("it has only zeros after ", corrupt.LSN)})
+	case c.archived():
+		g.unfinished = true
 	}
 	err := errors.Join(f.publish(f.position.LSN), g.file.Close())
 	g.file, g.candidates = nil, g.candidates[1:]
@@ -182,21 +177,27 @@ func (f *feed) discard(cause error) error {
 	return err
 }
 
-// unwritten reports whether a file has no WAL from an LSN on. A restore command may return pg_receivewal's partial
-// segment under the full name, padded with zeros. A server's own segment may have the remains of a recycled one.
+// unwritten reports whether a file has no WAL from an LSN on, as in a segment that is still being written. Its later pages
+// have zeros or the remains of a recycled segment. A page is always written whole, so one that was copied at rest ends
+// in zeros; one in a backup may be torn. The primary sends nothing but WAL.
 func (f *feed) unwritten(g *segment, from pg.LSN) bool {
 	c := g.candidates[0]
-	if c.archived() {
-		rest := make([]byte, c.end-from)
-		_, err := g.file.ReadAt(rest, int64(f.size.Offset(from)))
-		return err == nil && !slices.ContainsFunc(rest, func(b byte) bool { return b != 0 })
+	if c.origin == fromPrimary {
+		return false
 	}
-	for page := from&^(pg.BlockSize-1) + pg.BlockSize; page < c.end; page += pg.BlockSize {
-		if pageHeader(g.file, f.size.Offset(page)).Address == page {
+	written := func(page pg.LSN) bool { return pageHeader(g.file, f.size.Offset(page)).Address == page }
+	page := from &^ (pg.BlockSize - 1)
+	for later := page + pg.BlockSize; later < c.end; later += pg.BlockSize {
+		if written(later) {
 			return false
 		}
 	}
-	return true
+	if !c.archived() || (from == page && !written(page)) {
+		return true
+	}
+	rest := make([]byte, page+pg.BlockSize-from)
+	_, err := g.file.ReadAt(rest, int64(f.size.Offset(from)))
+	return err == nil && !slices.ContainsFunc(rest, func(b byte) bool { return b != 0 })
 }
 
 // refetch publishes what was accepted and closes all files, so that the archive is asked again.
@@ -220,35 +221,30 @@ func (f *feed) segmentOf(number uint64) wal.Segment {
 	return wal.Segment{Timeline: f.history.TimelineAt(f.size.Start(number+1) - 1), Number: number}
 }
 
-// checkCommand verifies that the restore command, if any, returns the last segment again, or one next to the backup.
-func (f *feed) checkCommand(ctx context.Context) error {
-	if f.options.RestoreCommand == "" {
-		return nil
-	} else if f.archive.known != "" {
-		return f.archive.check(ctx, f.archive.known)
-	}
-	name := func(number uint64) string { return f.segmentOf(number).Name(f.size) }
-	first := f.size.Number(f.backup.label.Start)
-	return f.archive.check(ctx, name(first), name(f.current+1), name(first-1))
-}
-
 // explainEnd returns errEnd if the WAL really ends in the current segment, and otherwise why it could not be read.
 func (f *feed) explainEnd(ctx context.Context) error {
 	g := f.segmentOf(f.current)
-	if err := f.archive.findHole(ctx, g); err != nil {
+	if p := f.archive.primary; p != nil {
+		return cmp.Or(p.findHole(g, f.size), errEnd)
+	}
+	unfinished := f.segments[f.current] != nil && f.segments[f.current].unfinished
+	if err := f.archive.findHole(ctx, g, unfinished); err != nil {
 		return err
 	}
-	if err := f.checkCommand(ctx); err != nil {
+	if err := f.archive.recheck(ctx); err != nil {
 		return err
 	}
 	if begin, _, _ := f.history.Range(f.history.Timeline); begin > f.position.LSN+wal.LongPageHeaderSize {
 		return &HoleError{g.Name(f.size), fmt.Sprintf("timeline %d, which begins at %s,", f.history.Timeline, begin)}
 	}
 	// The history file of a short-lived timeline may never have been archived.
-	for tli := f.probed + 2; tli <= f.probed+3 && f.options.Timeline == 0; tli++ {
-		if h, err := f.loadHistory(ctx, tli); err == nil && f.backup.precedes(h) {
-			return &HoleError{wal.HistoryName(f.probed + 1), wal.HistoryName(tli)}
+	for tli := f.archive.probed + 2; tli <= f.archive.probed+3 && !f.pinned(); tli++ {
+		if h, err := f.loadHistory(ctx, tli); err == nil && f.backup.outline().precedes(h) {
+			return &HoleError{wal.HistoryName(f.archive.probed + 1), wal.HistoryName(tli)}
 		}
+	}
+	if unfinished && !f.options.Follow {
+		f.note("segment %s is unfinished: it has no WAL after %s", g.Name(f.size), f.position.LSN)
 	}
 	return errEnd
 }

@@ -12,7 +12,6 @@ import (
 	"hash"
 	"hash/crc32"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -36,28 +35,62 @@ type manifestFile struct {
 	Algorithm      string `json:"Checksum-Algorithm"`
 }
 
-// verifyCopy compares the copy with the backup_manifest of pg_basebackup or Barman. Redo notices neither a missing
-// file nor a truncated one.
+type walRange struct {
+	Timeline pg.TimelineID
+	Start    pg.LSN `json:"Start-LSN"`
+	End      pg.LSN `json:"End-LSN"`
+}
+
+// manifest is the backup_manifest of pg_basebackup or Barman.
+type manifest struct {
+	Files  []manifestFile
+	Ranges []walRange `json:"WAL-Ranges"` // Barman writes none
+}
+
+// readManifest returns an empty manifest if the backup has none.
+func readManifest(dir string) (m manifest, err error) {
+	content, err := readIfExists(dir, "backup_manifest")
+	if err == nil && content != nil {
+		err = json.Unmarshal(content, &m)
+	}
+	if err != nil {
+		return manifest{}, fmt.Errorf("could not read %s: %w", filepath.Join(dir, "backup_manifest"), err)
+	}
+	return m, nil
+}
+
+// beginsAt reports whether the manifest is of the backup that starts at an LSN. A server keeps the manifest of the backup
+// that it was made from, and so does a copy of its files.
+func (m manifest) beginsAt(start pg.LSN) bool {
+	return slices.ContainsFunc(m.Ranges, func(r walRange) bool { return r.Start == start })
+}
+
+func (m manifest) end() Position {
+	last := slices.MaxFunc(m.Ranges, func(a, b walRange) int { return cmp.Compare(a.End, b.End) })
+	return Position{LSN: last.End, Timeline: last.Timeline}
+}
+
+func (m manifest) size() (sum int64) {
+	for _, f := range m.Files {
+		sum += f.Size
+	}
+	return sum
+}
+
+// verifyCopy compares the copy with its manifest. Redo notices neither a missing file nor a truncated one.
 func (s *Standby) verifyCopy(ctx context.Context, b *backup) error {
-	type walRange struct {
-		Start pg.LSN `json:"Start-LSN"`
+	m, err := readManifest(s.options.Backup)
+	if err != nil {
+		return err
 	}
-	var m struct {
-		Files  []manifestFile
-		Ranges []walRange `json:"WAL-Ranges"` // Barman writes none
-	}
-	path, data := filepath.Join(s.options.Backup, "backup_manifest"), s.work.path("data")
-	if content, err := os.ReadFile(path); !errors.Is(err, fs.ErrNotExist) {
-		if err = cmp.Or(err, json.Unmarshal(content, &m)); err != nil {
-			return fmt.Errorf("could not read %s: %w", path, err)
-		}
-	}
-	// A server keeps the manifest of the backup that it was made from, and so does a copy of its files.
+	path := filepath.Join(s.options.Backup, "backup_manifest")
+	data := s.work.path("data")
 	isLabel := func(f manifestFile) bool {
 		return f.Path == "backup_label" && f.Checksum != "" && f.verify(data) == nil
 	}
-	if b.label.From == "" || !slices.Contains(m.Ranges, walRange{b.label.Start}) && !slices.ContainsFunc(m.Files, isLabel) {
-		s.feed.note("the backup has no backup_manifest of its own, so its files are not verified")
+	own := m.beginsAt(b.label.Start) || slices.ContainsFunc(m.Files, isLabel)
+	if b.label.From == "" || !own {
+		s.note("the backup has no backup_manifest of its own, so its files are not verified")
 		return nil
 	}
 	for _, f := range m.Files {

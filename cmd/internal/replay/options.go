@@ -10,22 +10,26 @@ import (
 	"everpage/wal/pg"
 )
 
-// Options specifies a replay. Its functions may be nil, and are called on the goroutine that calls Start or Replay.
+// Options specifies a replay. Its functions may be nil, and are called on the goroutine that calls the Standby.
 type Options struct {
-	// Dir is the work directory, which Close removes. It must be absent, empty, or left over from an earlier replay. The
-	// server's account must be able to traverse its parents.
+	// Dir is the work directory. It must be absent, empty, or left over from an earlier replay. The server's account must
+	// be able to traverse its parents.
 	Dir string
 
-	// Backup is a data directory, the output of pg_basebackup in tar format, or a backup in Barman's catalog.
+	// Backup is a data directory, a backup in Barman's catalog, or the tar files of pg_basebackup or barman-cloud.
 	Backup string
-	// Restore is the alternative to Backup. It writes about RestoreSize bytes into two empty directories.
-	Restore     func(ctx context.Context, data, tablespaces string) error
-	RestoreSize int64
-	// Check can refuse the backup. It is called as early as the format allows, with the size of the copy.
-	Check func(control pg.ControlFile, size int64) error
+	// Snapshot asserts that a Backup without a backup_label is an atomic snapshot of a running server's files.
+	Snapshot bool
+	// Repository is the alternative to Backup.
+	Repository *Repository
+	// CheckEnd can refuse the backup by the point at which it is consistent. It is called before a directory is copied.
+	CheckEnd func(Position) error
+	// Resume is the end of the history that the replay is to continue, or 0. It decides whether a kept copy is usable.
+	Resume pg.LSN
 
-	RestoreCommand string        // if empty, only the WAL in the backup is replayed
-	Timeline       pg.TimelineID // 0: the newest that descends from the backup
+	RestoreCommand string        // if empty, the archive is not read
+	Primary        string        // a connection string; that server decides the timeline, and supplies the last WAL
+	Timeline       pg.TimelineID // 0: it is chosen by the archive's commits
 	To             Target
 	Follow         bool // wait for more WAL at the end of the archive
 
@@ -35,6 +39,19 @@ type Options struct {
 
 	Progress func(Progress) // called often
 	Note     func(string)   // receives what the user should know
+}
+
+// Repository has the backups of one database system, which another program restores.
+type Repository struct {
+	SystemID    uint64
+	Major       pg.Major
+	LastSegment string    // the greatest name in the archive
+	Backups     []Outline // at least one, oldest first
+
+	// Choose selects one of the backups from which the chosen timeline descends.
+	Choose func([]Outline) (Outline, error)
+	// Restore writes a backup into two empty directories, and verifies it.
+	Restore func(ctx context.Context, b Outline, data, tablespaces string) error
 }
 
 // Target is where replay ends. The zero value is the end of the archive.

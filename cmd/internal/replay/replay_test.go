@@ -62,22 +62,41 @@ func (p site) sh(script string) string {
 	return string(out)
 }
 
-// insert adds 1000 rows, and archives their segment.
-func (p site) insert() (segment string) {
-	segment = p.sql("insert into t select generate_series(1, 1000)", "select pg_walfile_name(pg_switch_wal())")[0][0]
+// commit runs a statement, and archives its segment.
+func (p site) commit(statement string) (segment string) {
+	segment = p.sql(statement, "select pg_walfile_name(pg_switch_wal())")[0][0]
 	p.ok(p.WaitTrue(p.Context(), "select pg_stat_file('"+p.dir+"/archive/"+segment+"', true)::text is not null"))
 	return segment
 }
 
-func (p site) start(o Options) (*Standby, error) {
-	o.Dir, o.Backup = filepath.Join(p.dir, cmp.Or(o.Dir, "work")), filepath.Join(p.dir, cmp.Or(o.Backup, "backup"))
+// insert adds 1000 rows, and archives their segment.
+func (p site) insert() (segment string) {
+	return p.commit("insert into t select generate_series(1, 1000)")
+}
+
+func (p site) bin() string { return must(pgtest.Fetch(p.Context(), p.Major())) }
+
+func (p site) prepare(o Options) (*Standby, error) {
+	o.Dir = filepath.Join(p.dir, cmp.Or(o.Dir, "work"))
+	o.Backup = filepath.Join(p.dir, cmp.Or(o.Backup, "backup"))
 	o.RestoreCommand = "cd " + p.dir + "; " + cmp.Or(o.RestoreCommand, "ln archive/%f %p")
-	o.Bin = must(pgtest.Fetch(p.Context(), p.Major()))
-	s, err := Start(p.Context(), o)
+	o.Bin = cmp.Or(o.Bin, p.bin())
+	s, err := Prepare(p.Context(), o)
 	if err == nil {
 		p.Cleanup(func() { p.ok(s.Close()) })
 	}
 	return s, err
+}
+
+func (p site) start(o Options) (*Standby, error) {
+	s, err := p.prepare(o)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.Start(p.Context()); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
 }
 
 func (p site) query(s *Standby, sql string) string {
@@ -158,8 +177,10 @@ func TestEnds(t *testing.T) {
 	p.expect(after(middle, "exit 1"), 1000, "has a hole")
 	p.expect(after(last, overwrite+"9000"), 2001, "is damaged")
 	p.expect(after(last, "truncate -s 9000 %p"), 2001, "is damaged")
-	p.expect(after(last, "truncate -s 8K %p; truncate -s 1M %p"), 2001, "only zeros")
-	p.expect(after(last, "truncate -s 8K %p; truncate -s 1M %p; : --partial"), 2001, "")
+	const unfinished = "truncate -s 8K %p; truncate -s 1M %p"
+	p.expect(after(last, unfinished), 2001, "")
+	p.expect(after(middle, unfinished), 1001, "has a hole")
+	p.expect(after(last, overwrite+"9000; truncate -s 16K %p; truncate -s 1M %p"), 2001, "is damaged")
 	p.sh("cp archive/" + last + " archive/000000010000000900000000")
 	p.expect(Options{RestoreCommand: "ln " + p.dir + "/archive/%f %p"}, 3001, "has a hole")
 	p.sh("printf '1 0/F00000\\n2 0/F00100\\n' >archive/00000003.history")
@@ -188,7 +209,7 @@ func TestBackups_Slow(t *testing.T) {
 	}
 	standby := must(p.Standby(t.Context(), "s", pgtest.Config{}))
 	p.ok(standby.Basebackup(t.Context(), p.dir+"/standby"), standby.Close())
-	p.insert()
+	last := p.insert()
 	p.sh(`cp -a backup.tablespaces barman; cp -a backup barman/data; rm -r barman/data/pg_tblspc/* barman/data/pg_wal barman/data/*.conf
 		echo status=DONE >barman/backup.info`)
 	for _, backup := range []string{"none", "gzip", "lz4", "zstd", "standby", "barman", "barman/data"} {
@@ -208,9 +229,18 @@ func TestBackups_Slow(t *testing.T) {
 		p.expect(Options{Backup: backup}, -1, message)
 	}
 	p.expect(Options{Dir: "archive"}, -1, "not empty")
-	restore := func(_ context.Context, data, _ string) error { p.sh("cp -a backup/. " + data); return nil }
-	p.expect(Options{Restore: restore}, -1, "missing from the backup")
-	p.expect(Options{Restore: restore, RestoreSize: 1 << 60}, -1, "not enough disk space")
+	plain := must(inspect(p.dir+"/backup", false))
+	repository := &Repository{
+		SystemID: plain.control.SystemID, Major: plain.control.Major, LastSegment: last, Backups: []Outline{plain.outline()},
+		Choose: func(usable []Outline) (Outline, error) { return usable[0], nil },
+	}
+	repository.Restore = func(_ context.Context, _ Outline, data, _ string) error {
+		p.sh("cp -a backup/. " + data)
+		return nil
+	}
+	p.expect(Options{Repository: repository}, -1, "missing from the backup")
+	repository.Backups[0].Size = 1 << 60
+	p.expect(Options{Repository: repository}, -1, "not enough disk space")
 
 	p.sql("alter system set wal_level = minimal", "alter system set max_wal_senders = 0", "alter system set archive_mode = off")
 	p.ok(p.Stop(t.Context(), pgtest.Fast))
@@ -257,13 +287,23 @@ func TestFollowThroughFailover_Slow(t *testing.T) {
 
 func TestKilled_Slow(t *testing.T) {
 	if dir := os.Getenv("REPLAY_SITE"); dir != "" {
-		must(Start(t.Context(), Options{Dir: dir + "/work", Backup: dir + "/backup", Bin: must(pgtest.Fetch(t.Context(), pgtest.DefaultMajor))}))
+		s := must(Prepare(t.Context(), Options{Dir: dir + "/work", Backup: dir + "/backup", Bin: must(pgtest.Fetch(t.Context(), pgtest.DefaultMajor))}))
+		if err := s.Start(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 		t.Fatal(syscall.Kill(os.Getpid(), syscall.SIGKILL))
 	}
 	p := newSite(t, 0)
 	p.insert()
-	p.sh("REPLAY_SITE=" + p.dir + " " + must(os.Executable()) + " -test.run=TestKilled || test -d work/data")
+	p.sh("REPLAY_SITE=" + p.dir + " " + must(os.Executable()) + " -test.run=TestKilled || test -d work/copy/data")
 	p.expect(Options{}, 1000, "") // a surviving server would hold the lock
+}
+
+func TestProbes(t *testing.T) {
+	list := probes(wal.Segment{Timeline: 1, Number: 100}, farProbes)
+	if len(list) > 60 || list[nearProbes-1].Number != 100+nearProbes || list[len(list)-1].Number < 100+100_000 {
+		t.Errorf("the probes are not what Probed says: %v", list)
+	}
 }
 
 func TestPatchSkipsPageHeaders(t *testing.T) {

@@ -99,6 +99,23 @@ func (s *server) stop() {
 	s.process, s.conn = nil, nil
 }
 
+// shutDown performs a fast shutdown, which ends with a restartpoint.
+func (s *server) shutDown(ctx context.Context) error {
+	if s.process == nil {
+		return errors.New("the temporary standby is not running")
+	}
+	defer s.stop()
+	if err := s.process.Signal(syscall.SIGINT); err != nil {
+		return fmt.Errorf("could not stop the temporary standby: %w", err)
+	}
+	select {
+	case <-s.exited:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("could not stop the temporary standby: %w", context.Cause(ctx))
+	}
+}
+
 // wake makes the startup process look for WAL, and WAL senders send what was replayed. Otherwise they wait for timeouts.
 func (s *server) wake() error {
 	err := s.move(autoConf, autoConfAside)
@@ -139,7 +156,7 @@ func (s *server) connect(ctx context.Context) error {
 		}
 	}
 	for ; ; s.roles = s.roles[1:] {
-		config, err := pgconn.ParseConfig(s.conninfo(s.work.alias+"/run") + " target_session_attrs=any")
+		config, err := pgconn.ParseConfig(s.conninfo(s.work.socketDir()+"/run") + " target_session_attrs=any")
 		if err != nil {
 			return err
 		}
@@ -160,14 +177,22 @@ func (s *server) explain(ctx context.Context, err error) error {
 	return fmt.Errorf("could not query the temporary standby: %w", err)
 }
 
+// replayed returns the end of the last replayed record. Canceling the query would close the connection, which an
+// interrupted replay still needs.
+func (s *server) replayed(ctx context.Context) (pg.LSN, error) {
+	query, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
+	results, err := s.conn.Exec(query, "IDENTIFY_SYSTEM").ReadAll()
+	if err != nil {
+		return 0, s.explain(ctx, err)
+	}
+	return pg.ParseLSN(string(results[0].Rows[0][2]))
+}
+
 // await calls done with the end of the last replayed record until it returns true or fails.
 func (s *server) await(ctx context.Context, done func(replayed pg.LSN) (bool, error)) error {
 	for delay := 2 * time.Millisecond; ; delay = min(2*delay, 50*time.Millisecond) {
-		results, err := s.conn.Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
-		if err != nil {
-			return s.explain(ctx, err)
-		}
-		replayed, err := pg.ParseLSN(string(results[0].Rows[0][2]))
+		replayed, err := s.replayed(ctx)
 		if err != nil {
 			return err
 		}

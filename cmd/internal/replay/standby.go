@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"path/filepath"
-	"slices"
-	"strings"
+	"fmt"
 	"time"
 
 	"everpage/redo"
@@ -29,8 +27,15 @@ const (
 type Standby struct {
 	options Options
 	work    *workDir
-	feed    feed
-	server  server
+	archive *archive
+	noted   map[string]bool
+
+	plan      Plan
+	directory *directory // nil if the backup has to be unpacked
+	origin    keptCopy   // where the copy comes from
+
+	feed   feed
+	server server
 
 	// What the accepted records have shown.
 	needs             requirements
@@ -42,24 +47,25 @@ type Standby struct {
 }
 
 // Conninfo returns the connection string for a role that may replicate. The server may accept no SQL connections.
-func (s *Standby) Conninfo() string { return s.server.conninfo(s.work.alias) }
+func (s *Standby) Conninfo() string { return s.server.conninfo(s.work.socketDir()) }
 
-// Control returns the backup's control file.
-func (s *Standby) Control() pg.ControlFile { return s.server.control }
+// note reports each message once.
+func (s *Standby) note(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !s.noted[text] && s.options.Note != nil {
+		s.noted[text] = true
+		s.options.Note(text)
+	}
+}
 
 // Position returns how far the server has replayed, unless it has failed or the last call was canceled.
 func (s *Standby) Position() Position { return s.feed.position }
 
-// ListsArchive reports whether the search for a hole sees all segments, instead of probing for some.
-func (s *Standby) ListsArchive() bool {
-	a := &s.feed.archive
-	return a.command.Text == "" || a.known != "" && slices.ContainsFunc(a.dirs, func(dir string) bool {
-		paths, _ := filepath.Glob(strings.TrimSuffix(dir, "%f") + a.known + "*")
-		return paths != nil
-	})
+// EndIsCertain reports whether the search for a hole knows the last segment, instead of probing for some.
+func (s *Standby) EndIsCertain() bool {
+	return s.archive.primary != nil || s.archive.listed(s.feed.history.Timeline)
 }
 
-// Close stops the server and removes the work directory.
+// Close stops the server and removes the work directory, unless that has a kept copy.
 func (s *Standby) Close() error {
 	if s.work == nil {
 		return nil
@@ -70,7 +76,7 @@ func (s *Standby) Close() error {
 	if s.feed.pgWAL != nil {
 		_ = s.feed.pgWAL.Close()
 	}
-	return s.work.remove()
+	return s.work.release()
 }
 
 // Advance replays the records that end at or before an LSN, regardless of the target.
@@ -81,6 +87,12 @@ func (s *Standby) Advance(ctx context.Context, lsn pg.LSN) error {
 // Replay replays up to the target or the end of the archive. If received is not nil, it returns how much WAL the client
 // has, and replay stays close to that.
 func (s *Standby) Replay(ctx context.Context, received func() pg.LSN) error {
+	if p := s.archive.primary; p != nil { // it has gone on while the backup was copied
+		p.end = 0
+		if err := s.feed.refetch(); err != nil {
+			return s.withSpace(err)
+		}
+	}
 	return s.withSpace(s.replay(ctx, s.options.To, s.options.Follow, received))
 }
 
@@ -125,8 +137,9 @@ func (s *Standby) replay(ctx context.Context, to Target, follow bool, received f
 		case errors.Is(err, errEnd):
 			return nil
 		case inArchive && failing.IsZero(): // always try twice: the segment may have arrived meanwhile
-			if failing = time.Now(); follow {
-				s.feed.note("%v; retrying for %s", err, grace)
+			failing = time.Now()
+			if follow {
+				s.note("%v; retrying for %s", err, grace)
 			}
 		case !follow || time.Since(failing) >= grace:
 			return err
@@ -148,7 +161,7 @@ func Serves(err error) bool {
 
 // gracePeriod reports whether err is a fault of the archive, and how long it may persist while following.
 func gracePeriod(err error) (time.Duration, bool) {
-	if errors.As(err, new(*CommandError)) {
+	if errors.As(err, new(*CommandError)) || errors.As(err, new(*PrimaryError)) {
 		return commandGrace, true
 	}
 	if errors.As(err, new(*HoleError)) || errors.As(err, new(*DamagedError)) || errors.As(err, new(*OtherSystemError)) {
@@ -160,7 +173,7 @@ func gracePeriod(err error) (time.Duration, bool) {
 // run feeds the server until an error, which may be errEnd or errTarget.
 func (s *Standby) run(ctx context.Context, to Target, received func() pg.LSN) error {
 	f := &s.feed
-	err := f.selectTimeline(ctx, Replaying)
+	err := f.followNewTimelines(ctx)
 	for err == nil {
 		complete, published := f.position.LSN, f.published
 		switch err = s.step(ctx, to, Replaying); {

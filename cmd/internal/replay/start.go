@@ -1,98 +1,53 @@
 package replay
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 
-	"everpage/cmd/clone"
-	"everpage/cmd/internal/restorecmd"
 	"everpage/wal"
-	"everpage/wal/disk"
 )
 
-// Start copies a backup, and replays it to the first point at which the server accepts connections. Until the first
-// call of Advance or Replay, a base backup of the server has the user's configuration files. The caller must Close the
-// Standby. After an error, nothing is left behind.
-func Start(ctx context.Context, o Options) (*Standby, error) {
-	account, err := clone.AccountOf(o.User)
-	if err == nil && o.RestoreCommand != "" {
-		err = restorecmd.Check(o.RestoreCommand)
-	}
-	if err == nil && o.Restore == nil {
-		if within(o.Dir, o.Backup) || within(o.Backup, o.Dir) {
-			return nil, fmt.Errorf("work directory %s and backup %s must not contain each other", o.Dir, o.Backup)
-		}
-		o.Backup, err = locate(o.Backup)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if o.Progress == nil {
-		o.Progress = func(Progress) {}
-	}
-	s := &Standby{options: o, original: patch{}, inPlace: patch{}}
-	if s.work, err = lockWorkDir(ctx, o.Dir, account); err != nil {
-		return nil, err
-	}
-	if err := s.start(ctx); err != nil {
-		return nil, errors.Join(s.withSpace(err), s.Close())
-	}
-	return s, nil
-}
+// Start copies the backup, and replays it to the first point at which the server accepts connections. Until the first
+// call of Advance or Replay, a base backup of the server has the user's configuration files.
+func (s *Standby) Start(ctx context.Context) error { return s.withSpace(s.start(ctx)) }
 
 func (s *Standby) start(ctx context.Context) error {
-	o, w := &s.options, s.work
-	if err := w.reset(ctx); err != nil {
-		return err
-	}
-	b, plan, err := s.obtain(ctx)
+	b, err := s.obtain(ctx)
 	if err != nil {
-		return fmt.Errorf("%s: %w", cmp.Or(o.Backup, "could not restore the backup"), err)
+		return fmt.Errorf("%s: %w", s.origin.Backup, err)
 	}
 	c := b.control
-	s.server = server{work: w, control: c, libraries: cmp.Or(o.Libraries, preloaded(b.dir))}
+	if system := systemOf(c); system != s.plan.System {
+		return fmt.Errorf("the archive is of a different database system: its system identifier is %d, but the backup's is %d",
+			s.plan.System.ID, system.ID)
+	}
+	s.server = server{work: s.work, control: c, bin: s.plan.Bin, libraries: s.options.Libraries}
+	if s.server.libraries == "" {
+		s.server.libraries = preloaded(b.dir)
+	}
 	s.needs.limits = [...]int32{max(20, c.MaxConnections), c.MaxWorkerProcesses, max(32, c.MaxWALSenders), c.MaxPreparedXacts, c.MaxLocksPerXact}
-	bin, err := clone.FindServer(ctx, c.Major, o.Bin)
-	if err != nil {
+	if err := s.noteLocales(b.dir); err != nil {
 		return err
 	}
-	s.server.bin = resolve(bin)
-	walParent, pending := w.dir, int64(0)
-	if plan != nil {
-		walParent, pending = b.dir, plan.size
-	}
-	if err = w.checkSpace(pending + window); err == nil && o.Check != nil {
-		err = o.Check(c, pending+disk.Length(w.dir))
-	}
-	if err != nil {
-		return err
-	}
-	// WAL comes first, so that a wrong command or target is reported before a long copy.
-	if err := s.openFeed(ctx, b, walParent); err != nil {
+	// WAL comes first, so that a gap in it is reported before a directory is copied.
+	if err := s.openFeed(ctx, b); err != nil {
 		return err
 	}
 	if err := s.readUntilConsistent(ctx, b); err != nil {
 		return err
 	}
-	if plan != nil {
-		if err := plan.run(ctx, w, s.Position().LSN, o.Progress); err != nil {
-			return err
-		}
-		if now, err := inspect(b.dir); err != nil || *now != *b {
-			return errors.Join(fmt.Errorf("%s changed while it was copied", b.dir), err)
-		}
-	}
-	if o.Restore == nil { // pgBackRest verifies what it restores
-		if err := s.verifyCopy(ctx, b); err != nil {
+	if !s.plan.Kept {
+		s.origin.Consistent = s.Position().LSN
+		if err := s.completeCopy(ctx, b); err != nil {
 			return err
 		}
 	}
-	if err := cmp.Or(s.server.configure(), w.makeStandby()); err != nil {
+	if err := s.server.configure(); err != nil {
+		return err
+	}
+	if err := s.work.makeStandby(); err != nil {
 		return err
 	}
 	s.report(Recovering)
@@ -102,62 +57,83 @@ func (s *Standby) start(ctx context.Context) error {
 	return s.server.move(autoConfAside, autoConf)
 }
 
-// obtain restores or extracts the backup into the work directory, or returns the plan for copying it.
-func (s *Standby) obtain(ctx context.Context) (b *backup, plan *copyPlan, err error) {
-	o, w := &s.options, s.work
-	restore, size := o.Restore, o.RestoreSize
-	if tars, total := listTars(o.Backup); restore == nil && tars != nil {
-		size, restore = total, func(ctx context.Context, _, _ string) error {
-			progress := Progress{Phase: Copying, Total: total}
-			for _, path := range tars {
-				if err := w.extract(ctx, path, func(n int64) { progress.Copied += n; o.Progress(progress) }); err != nil {
-					return fmt.Errorf("could not extract %s: %w", filepath.Base(path), err)
-				}
-			}
-			return w.linkTablespaces()
+// obtain returns the backup as a data directory. That is in the work directory, unless completeCopy is to copy it.
+func (s *Standby) obtain(ctx context.Context) (*backup, error) {
+	w := s.work
+	if s.plan.Kept {
+		if err := w.reopenKept(); err != nil {
+			return nil, err
 		}
+		s.archive.origins = append(s.archive.origins, w.path(replayedWAL))
+		return s.adopt()
 	}
-	if restore == nil {
-		if b, err = inspect(o.Backup); err == nil {
-			plan, err = planCopy(b)
-		}
-		return b, plan, err
+	if err := w.resetCopy(); err != nil {
+		return nil, err
 	}
-	if err = w.checkSpace(size + window); err == nil {
-		err = restore(ctx, w.path("data"), w.path("tablespaces"))
+	if s.directory != nil {
+		return s.directory.backup, nil
 	}
-	if err == nil {
-		b, err = inspect(w.path("data"))
+	if err := s.unpack(ctx); err != nil {
+		return nil, err
 	}
-	if err == nil {
-		err = w.adopt(b)
-	}
-	return b, nil, err
+	return s.adopt()
 }
 
-func (s *Standby) openFeed(ctx context.Context, b *backup, walParent string) error {
-	w, f, size := s.work, &s.feed, wal.SegmentSize(b.control.WALSegmentSize)
-	*f = feed{
-		options: &s.options, work: w, backup: b, size: size, noted: map[string]bool{}, segments: map[uint64]*segment{},
-		position: Position{LSN: b.label.Start, Timeline: b.label.Timeline}, published: size.Floor(b.label.Start),
+func (s *Standby) unpack(ctx context.Context) error {
+	if r := s.options.Repository; r != nil {
+		return r.Restore(ctx, s.plan.Backup, s.work.path("data"), s.work.path("tablespaces"))
 	}
-	f.archive.command = restorecmd.Command{Text: s.options.RestoreCommand, Dir: w.alias + "/fetch", WorkDir: ".", SegmentSize: size}
-	if s.options.RestoreCommand != "" {
-		f.archive.origins = []string{fromCommand}
-		f.archive.dirs = append(commandDir.FindAllString(s.options.RestoreCommand, -1), filepath.Join(s.options.Backup, barmanArchive))
-	}
-	for _, name := range walDirs {
-		f.archive.origins = append(f.archive.origins, filepath.Join(walParent, name))
-	}
-	control, err := os.ReadFile(filepath.Join(b.dir, "global/pg_control")) // pgBackRest selects the archive by it
-	if err = cmp.Or(err, w.write("fetch/global/pg_control", bytes.NewReader(control), 0), w.mkdirs("fetch/pg_wal", "data/pg_wal")); err != nil {
-		return err
-	}
-	if f.pgWAL, err = os.OpenRoot(w.path("data/pg_wal")); err != nil {
-		return err
-	}
-	f.reader, err = wal.NewReader(f, wal.ReaderOptions{SegmentSize: size, Major: b.control.Major, SystemID: b.control.SystemID, History: &f.history, Growing: true})
+	return s.work.extract(ctx, listTars(s.options.Backup), s.options.Progress)
+}
+
+// adopt takes over a backup that is in the work directory.
+func (s *Standby) adopt() (*backup, error) {
+	b, err := inspect(s.work.path("data"), false)
 	if err != nil {
+		return nil, err
+	}
+	s.archive.addWALDirs(s.work.path(""))
+	return b, s.work.adopt(b)
+}
+
+// completeCopy copies a directory, now that its end is known, and verifies the copy.
+func (s *Standby) completeCopy(ctx context.Context, b *backup) error {
+	if check := s.options.CheckEnd; check != nil {
+		if err := check(s.Position()); err != nil {
+			return err
+		}
+	}
+	if s.directory != nil {
+		if err := s.directory.files.run(ctx, s.work, s.Position().LSN, s.options.Progress); err != nil {
+			return err
+		}
+		now, err := inspect(b.dir, s.options.Snapshot)
+		if err != nil || !now.sameFiles(b) {
+			return errors.Join(fmt.Errorf("%s changed while it was copied", b.dir), err)
+		}
+	}
+	if s.options.Repository != nil { // it verifies what it restores
+		return nil
+	}
+	return s.verifyCopy(ctx, b)
+}
+
+func (s *Standby) openFeed(ctx context.Context, b *backup) (err error) {
+	system := s.plan.System
+	f := &s.feed
+	*f = feed{
+		options: &s.options, work: s.work, backup: b, archive: s.archive, note: s.note,
+		size: system.SegmentSize, segments: map[uint64]*segment{},
+		position: Position{LSN: b.label.Start, Timeline: b.label.Timeline}, published: system.SegmentSize.Floor(b.label.Start),
+	}
+	if err := s.work.mkdirs("data/pg_wal"); err != nil {
+		return err
+	}
+	if f.pgWAL, err = os.OpenRoot(s.work.path("data/pg_wal")); err != nil {
+		return err
+	}
+	options := wal.ReaderOptions{SegmentSize: f.size, Major: system.Major, SystemID: system.ID, History: &f.history, Growing: true}
+	if f.reader, err = wal.NewReader(f, options); err != nil {
 		return err
 	}
 	f.unread()
@@ -166,7 +142,11 @@ func (s *Standby) openFeed(ctx context.Context, b *backup, walParent string) err
 
 // readUntilConsistent accepts the WAL that the server needs before it accepts connections.
 func (s *Standby) readUntilConsistent(ctx context.Context, b *backup) error {
-	f, to := &s.feed, s.options.To
+	f := &s.feed
+	to := s.options.To
+	if s.plan.Kept && s.options.Resume != 0 { // it is within the history, which the target does not shorten
+		to = Target{}
+	}
 	if !to.Time.IsZero() && to.Time.Unix() < b.control.Copy.Time {
 		return &EarlyTargetError{to}
 	}
@@ -183,23 +163,28 @@ func (s *Standby) readUntilConsistent(ctx context.Context, b *backup) error {
 		}
 		return nil
 	}
-	// Only the end of the backup shows which timelines descend from it.
+	// The plan may have known only a lower bound of the backup's end, so the backup's own timeline is read up to that.
 	const consistency = "to make the backup consistent"
-	err := read(consistency, func() bool { return s.backupEnded || !b.endsWithRecord() })
-	if err == nil {
-		err = f.selectTimeline(ctx, Recovering)
+	if err := read(consistency, func() bool { return s.backupEnded || !b.endsWithRecord() }); err != nil {
+		return err
 	}
-	if err == nil {
-		err = read(consistency, func() bool { return f.previous >= b.label.Checkpoint && f.position.LSN >= b.control.MinRecoveryPoint })
+	if !f.descends(s.plan.History) {
+		return fmt.Errorf("timeline %d does not descend from the backup, which is on timeline %d: specify --timeline %[2]d",
+			s.plan.History.Timeline, f.position.Timeline)
 	}
-	if err == nil && !s.snapshots.ready {
-		const why = "because a transaction with more than 64 subtransactions was running during the backup"
-		if err = read(why, func() bool { return s.snapshots.ready }); err == nil {
-			f.note("the backup can be read only from %s on, %s", f.position, why)
-		}
+	if err := f.follow(ctx, s.plan.History); err != nil {
+		return err
 	}
-	if err == nil && f.archive.known == "" {
-		err = f.checkCommand(ctx)
+	if err := read(consistency, func() bool { return f.previous >= b.label.Checkpoint && f.position.LSN >= b.minimum.LSN }); err != nil {
+		return err
 	}
-	return err
+	if s.snapshots.ready {
+		return nil
+	}
+	const why = "because a transaction with more than 64 subtransactions was running during the backup"
+	if err := read(why, func() bool { return s.snapshots.ready }); err != nil {
+		return err
+	}
+	s.note("the backup can be read only from %s on, %s", f.position, why)
+	return nil
 }

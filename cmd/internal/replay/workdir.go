@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"syscall"
 	"time"
 
@@ -20,12 +21,14 @@ import (
 
 const (
 	lockFile = "everpage-import.lock" // also marks the directory as safe to remove
+	copyDir  = "copy"                 // has the server and its files
+	fetchDir = "fetch"                // is the data directory of the restore command
 	// minFree is never used up, because production or a node may share the file system.
 	minFree = 64 << 20
 )
 
 // plainPath matches what fits in a socket address, and needs no quoting in a shell or a connection string.
-var plainPath = regexp.MustCompile(`^[\w/.-]{1,88}$`)
+var plainPath = regexp.MustCompile(`^[\w/.-]{1,83}$`)
 
 // workDir is the only directory that a replay writes.
 type workDir struct {
@@ -35,7 +38,10 @@ type workDir struct {
 	account clone.Account // of the server
 }
 
-func (w *workDir) path(name string) string { return filepath.Join(w.dir, name) }
+// path returns the path of a file of the copy.
+func (w *workDir) path(name string) string { return filepath.Join(w.dir, copyDir, name) }
+
+func (w *workDir) socketDir() string { return w.alias + "/" + copyDir }
 
 // resolve returns an absolute path without links. The last components need not exist.
 func resolve(path string) string {
@@ -65,20 +71,21 @@ func stat(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t
 // lockWorkDir creates a work directory, or takes over an abandoned one.
 func lockWorkDir(ctx context.Context, dir string, account clone.Account) (*workDir, error) {
 	w := &workDir{dir: resolve(dir), account: account}
-	if w.alias = w.dir; !plainPath.MatchString(w.dir) {
+	w.alias = w.dir
+	if !plainPath.MatchString(w.dir) {
 		w.alias = fmt.Sprintf("/tmp/everpage-import-%.8x", sha256.Sum256([]byte(w.dir)))
 	}
 	if err := os.MkdirAll(w.dir, 0o711); err != nil {
 		return nil, err
 	}
-	if entries, err := os.ReadDir(w.dir); err != nil || len(entries) > 0 && !exists(w.dir, lockFile) {
+	if entries, err := os.ReadDir(w.dir); err != nil || (len(entries) > 0 && !exists(w.dir, lockFile)) {
 		return nil, errors.Join(err, fmt.Errorf("work directory %s is not empty", dir))
 	}
 	if info, err := os.Stat(w.dir); err != nil || int(stat(info).Uid) != os.Geteuid() {
 		return nil, errors.Join(err, fmt.Errorf("work directory %s belongs to another user", dir))
 	}
 	var err error
-	if w.lock, err = os.OpenFile(w.path(lockFile), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600); err != nil {
+	if w.lock, err = os.OpenFile(filepath.Join(w.dir, lockFile), os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600); err != nil {
 		return nil, err
 	}
 	// The server inherits the lock, and takes a moment to exit after its parent was killed.
@@ -96,21 +103,62 @@ func lockWorkDir(ctx context.Context, dir string, account clone.Account) (*workD
 	}
 }
 
-// reset replaces any leftovers with empty directories.
-func (w *workDir) reset(ctx context.Context) error {
-	err := errors.Join(w.clear(), w.mkdirs("data", "tablespaces", "run"), os.Chmod(w.dir, 0o711), os.Chmod(w.path("run"), 0o711))
-	if err == nil && w.alias != w.dir {
-		err = os.Symlink(w.dir, w.alias)
-	}
-	if err != nil {
+// prepare creates what the restore command needs. It leaves the copy of an earlier replay.
+func (w *workDir) prepare(ctx context.Context) error {
+	if err := w.clear(copyDir, keptFile); err != nil {
 		return err
 	}
+	if w.alias != w.dir {
+		if err := os.Symlink(w.dir, w.alias); err != nil {
+			return err
+		}
+	}
+	fetch := filepath.Join(w.dir, fetchDir)
+	for dir, mode := range map[string]fs.FileMode{w.dir: 0o711, fetch: 0o755, fetch + "/global": 0o755, fetch + "/pg_wal": 0o700} {
+		if err := mkdirWithMode(dir, mode); err != nil {
+			return err
+		}
+	}
 	probe := exec.CommandContext(ctx, "/bin/sh", "-c", ":")
-	probe.Dir, probe.SysProcAttr = w.dir, processAttributes(w.account)
+	probe.Dir = w.dir
+	probe.SysProcAttr = processAttributes(w.account)
 	if errors.Is(probe.Run(), fs.ErrPermission) {
 		return fmt.Errorf("user %s, who runs the temporary standby, cannot access %s: choose another work directory", w.account.Name, w.dir)
 	}
-	return os.Chmod(w.dir, 0o700) // until makeStandby: the owner of restored files could replace them with links
+	return nil
+}
+
+// mkdirWithMode ignores the umask.
+func mkdirWithMode(dir string, mode fs.FileMode) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return os.Chmod(dir, mode)
+}
+
+// shareFetchDir lets the server's account write the destination of the restore command.
+func (w *workDir) shareFetchDir() error {
+	return os.Lchown(filepath.Join(w.dir, fetchDir, "pg_wal"), w.account.UID, w.account.GID)
+}
+
+// resetCopy replaces any earlier copy with empty directories.
+func (w *workDir) resetCopy() error {
+	if err := w.forgetKept(); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(w.path("")); err != nil {
+		return err
+	}
+	return w.makeCopyDirs()
+}
+
+// makeCopyDirs closes the copy to other accounts until makeStandby: the owner of restored files could replace them with
+// links.
+func (w *workDir) makeCopyDirs() error {
+	if err := w.mkdirs("data", "tablespaces"); err != nil {
+		return err
+	}
+	return mkdirWithMode(w.path("run"), 0o711)
 }
 
 func (w *workDir) mkdirs(names ...string) (err error) {
@@ -152,25 +200,29 @@ func (w *workDir) checkSpace(n int64) error {
 	return nil
 }
 
-// clear removes everything but the lock file, so that an interrupted removal leaves the directory marked.
-func (w *workDir) clear() error {
+// clear removes all but some entries and the lock file, so that an interrupted removal leaves the directory marked.
+func (w *workDir) clear(except ...string) error {
 	if target, _ := os.Readlink(w.alias); target == w.dir {
-		_ = os.Remove(w.alias) // if it belongs to another user, reset fails
+		_ = os.Remove(w.alias) // if it belongs to another user, prepare fails
 	}
 	entries, err := os.ReadDir(w.dir)
 	for _, e := range entries {
-		if e.Name() != lockFile {
-			err = errors.Join(err, os.RemoveAll(w.path(e.Name())))
+		if e.Name() != lockFile && !slices.Contains(except, e.Name()) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(w.dir, e.Name())))
 		}
 	}
 	return err
 }
 
-func (w *workDir) remove() error {
+// release unlocks the directory, and removes it unless it has a kept copy.
+func (w *workDir) release() error {
 	defer w.lock.Close()
+	if exists(w.dir, keptFile) {
+		return w.clear(copyDir, keptFile)
+	}
 	if err := w.clear(); err != nil {
 		return err
 	}
 	defer os.Remove(w.dir) // fails for a mount point
-	return os.Remove(w.path(lockFile))
+	return os.Remove(filepath.Join(w.dir, lockFile))
 }

@@ -3,6 +3,7 @@
 package restorecmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,17 +33,30 @@ func (e *Error) Error() string {
 	return strings.TrimSuffix(fmt.Sprintf("the restore command failed for %s: %s: %s", e.File, e.Reason, e.Output), ": ")
 }
 
+// DestinationDenied reports whether the command says that it may not write %p.
+func (e *Error) DestinationDenied() bool {
+	for line := range strings.Lines(e.Output) {
+		if strings.Contains(line, filepath.Dir(destination)) && strings.Contains(line, "Permission denied") {
+			return true
+		}
+	}
+	return false
+}
+
 // Command is a restore_command. Calls that share a Dir must not overlap.
 type Command struct {
 	Text        string
-	Dir         string // absolute working directory, with pg_wal; pgBackRest also needs global/pg_control
-	WorkDir     string // if set, the command runs there instead, and %p is absolute, so Dir must need no quoting
-	SegmentSize wal.SegmentSize
+	Dir         string              // absolute working directory, with pg_wal; pgBackRest also needs global/pg_control
+	WorkDir     string              // if set, the command runs there instead, and %p is absolute, so Dir must need no quoting
+	SegmentSize wal.SegmentSize     // 0 accepts a segment of any size
 	User        *syscall.Credential // nil means the current user
 }
 
 // destination is the value of %p. It is relative, so it needs no quoting whatever Dir is.
 const destination = "pg_wal/RECOVERYXLOG"
+
+// smallestSegment is the size that allows the most names.
+const smallestSegment wal.SegmentSize = 1 << 20
 
 // noRestartPoint is the value of %r. No segment precedes it, so a command that cleans up the archive deletes nothing.
 const noRestartPoint = "000000000000000000000000"
@@ -64,7 +78,7 @@ func environment(dir string) []string {
 // Fetch restores a segment or a timeline history file, and returns it open and already unlinked. The error is
 // ErrMissing if the archive lacks it, and an *Error if the command failed.
 func (c Command) Fetch(ctx context.Context, name string) (*os.File, error) {
-	g, notSegment := wal.ParseSegmentName(name, c.SegmentSize)
+	g, notSegment := wal.ParseSegmentName(name, cmp.Or(c.SegmentSize, smallestSegment))
 	if _, notHistory := wal.ParseHistoryName(name); notSegment != nil && notHistory != nil {
 		return nil, notSegment
 	}
@@ -81,7 +95,7 @@ func (c Command) Fetch(ctx context.Context, name string) (*os.File, error) {
 		switch info, err := os.Stat(path); {
 		case err != nil || info.Size() == 0:
 			e.Reason += ", but it wrote nothing to %p"
-		case notSegment == nil && info.Size() != int64(c.SegmentSize) && !g.Partial:
+		case notSegment == nil && c.SegmentSize != 0 && info.Size() != int64(c.SegmentSize) && !g.Partial:
 			e.WrongSize, e.Reason = true, fmt.Sprintf("the file has %d bytes, expected %d", info.Size(), c.SegmentSize)
 			return nil, e
 		default:
@@ -131,26 +145,4 @@ func (t *tail) Write(p []byte) (int, error) {
 	*t = append(*t, p...)
 	*t = (*t)[max(0, len(*t)-maxOutput):]
 	return len(p), nil
-}
-
-// Probed describes what Later has established when it returns ErrMissing.
-const Probed = "it lacks the next 8 segments, and samples of the next 100000"
-
-// Later looks for a segment of the same timeline after a missing one, which proves a hole. It returns ErrMissing if it
-// finds none. A restore command cannot list the archive, so Later tries the next 8 segments and then increases the
-// distance by a quarter at a time. Unless it is among the candidates, Later can miss WAL that is shorter than a quarter
-// of the hole before it.
-func (c Command) Later(ctx context.Context, missing wal.Segment, candidates ...wal.Segment) (wal.Segment, error) {
-	var probes []wal.Segment
-	for distance := uint64(1); distance <= 125_000; distance += max(1, distance/4) {
-		probes = append(probes, wal.Segment{Timeline: missing.Timeline, Number: missing.Number + distance})
-	}
-	for _, g := range append(probes, candidates...) {
-		if f, err := c.Fetch(ctx, g.Name(c.SegmentSize)); err == nil {
-			return g, f.Close()
-		} else if !errors.Is(err, ErrMissing) {
-			return g, err
-		}
-	}
-	return wal.Segment{}, ErrMissing
 }

@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-
-	"everpage/wal"
 )
 
 const segment = "000000010000000000000011"
@@ -29,12 +27,14 @@ func TestFetch(t *testing.T) {
 			`cp /%f %p`, `gunzip </%f.gz >%p`, `cat %f.gz | gunzip >%p`, `cat %f.x | cat >%p`, `test -f /%f`, `exit 74`,
 			`echo "P00   INFO: unable to find %f in the archive"; exit 1`,
 			`echo "ERROR: WAL file '%f' not found in server 'a'"; echo "ERROR: Remote 'barman get-wal' command has failed!"; exit 1`,
+			`echo "curl: (22) The requested URL returned error: 404 Not Found"; exit 22`, `echo "ERROR 404: Not Found."; exit 8`,
 		},
 		"failed": {
 			`true`, `head -c 9 %f >%p`, `gunzip <%f >%p`, `cp %f /dev/full`, `no-such-tool %f`, `kill -9 $$`, `exit 2`,
 			`cp "/no such/%f" %p`, `gunzip </no-such/%f.gz >%p`, `seq 99999; exit 1`,
 			`echo "Permission denied"; cp /%f %p`, `echo "ERROR: Bucket b does not exist"; exit 1`,
 			`echo "WARN: repo2: [HostConnectError]"; exit 1`, `echo "ERROR: [055]: %f: No such file"; exit 55`,
+			`echo "curl: (22) The requested URL returned error: 403"; exit 22`,
 		},
 	} {
 		for _, text := range texts {
@@ -49,11 +49,18 @@ func TestFetch(t *testing.T) {
 	}
 }
 
-func TestLater(t *testing.T) {
-	for number, want := range map[uint64]error{0x02: nil, 0x07: nil, 0x10: nil, 0x12: ErrMissing} {
-		if _, err := command(t, "cp %f %p").Later(t.Context(), wal.Segment{Timeline: 1, Number: number}); !errors.Is(err, want) {
-			t.Errorf("after segment %d: got %v, want %v", number, err, want)
-		}
+// Barman keeps segments in subdirectories. The shell passes a pattern on if it matches nothing.
+func TestPatternInTheDirectory(t *testing.T) {
+	dir := t.TempDir()
+	c := command(t, "cp "+dir+"/*/%f %p")
+	if _, err := c.Fetch(t.Context(), segment); !errors.As(err, new(*Error)) {
+		t.Errorf("without a subdirectory: %v", err)
+	}
+	if err := os.Mkdir(dir+"/0000000100000000", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Fetch(t.Context(), segment); !errors.Is(err, ErrMissing) {
+		t.Errorf("with one: %v", err)
 	}
 }
 

@@ -45,6 +45,8 @@ func TestBackupToolsAreImported(t *testing.T) {
 		"barman":             {tool: barmanTool{"barman", "postgres"}, config: standard, kind: "update", tablespaces: true, debian: true},
 		"barman-rsync": {tool: barmanTool{"postgres", "local-rsync"}, config: standard, kind: "truncate",
 			incremental: true, tablespaces: true, failover: true},
+		"barman-cloud-files":  {tool: &barmanCloudTool{compression: "--gzip"}, config: standard, kind: "delete", tablespaces: true, failover: true},
+		"barman-cloud-bucket": {tool: &barmanCloudTool{compression: "--bzip2", remote: true}, config: standard, kind: "update", failover: true},
 	})
 }
 

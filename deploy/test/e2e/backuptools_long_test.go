@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/s3test"
 )
 
 // backupTool keeps backups and WAL in the directory "repo" of a fixture. Its configuration, locks and logs are in the
@@ -138,6 +139,47 @@ func (b barmanTool) prepareImport(f *backupFixture) string {
 	f.mustShell("cd /; " + b.program(f) + " archive-wal main")
 	id := strings.Fields(f.mustShell(b.program(f) + " list-backups main --minimal"))[0]
 	return f.guide("import /var/lib/barman", "/var/lib/barman", f.path("repo"), "20260301T020000", id, "barman ", b.program(f)+" ")
+}
+
+// barmanCloudTool is barman-cloud with an S3 server, whose objects are also files.
+type barmanCloudTool struct {
+	compression string
+	remote      bool // WAL is fetched from the server
+	s3          *s3test.Server
+}
+
+const barmanCloudServer = "s3://backups/prod main"
+
+// command returns the start of a command line for one of the programs, without its destination.
+func (b *barmanCloudTool) command(name string) string {
+	return fmt.Sprintf("env %s barman-cloud-%s --endpoint-url %s", strings.Join(b.s3.Env(), " "), name, b.s3.Endpoint())
+}
+
+func (b *barmanCloudTool) archiveCommand(f *backupFixture) string {
+	b.s3 = s3test.New(f.T, f.path("repo"))
+	f.must(b.s3.Bucket("backups"))
+	return b.command("wal-archive") + " --gzip " + barmanCloudServer + " %p"
+}
+
+func (*barmanCloudTool) configure(*backupFixture) {}
+
+// backUp splits the data into several archives.
+func (b *barmanCloudTool) backUp(f *backupFixture) {
+	f.asPostgres("%s %s --immediate-checkpoint --max-archive-size 2MB -h 127.0.0.1 -p %d -U postgres %s",
+		b.command("backup"), b.compression, f.primary.Port(), barmanCloudServer)
+}
+
+func (b *barmanCloudTool) prepareImport(f *backupFixture) string {
+	files := b.s3.Path("backups", "prod/main")
+	backups, err := filepath.Glob(files + "/base/*/data_0001.tar.*")
+	if err != nil || len(backups) != 1 {
+		f.Fatalf("want one split backup, got %q: %v", backups, err)
+	}
+	id := filepath.Base(filepath.Dir(backups[0]))
+	if b.remote {
+		return f.guide("barman-cloud-wal-restore", "/var/tmp/main", files, "20260301T020000", id, "barman-cloud-wal-restore", b.command("wal-restore"))
+	}
+	return f.guide("gunzip", "/var/tmp/main", files, "20260301T020000", id)
 }
 
 // basebackupTool is pg_basebackup, with cp for the archive.

@@ -97,12 +97,30 @@ func TestImportChoosesAndConfinesPgBackRest(t *testing.T) {
 		t.Error("pgBackRest wrote outside the work directory")
 	}
 
+	a.importsWithFaultyRepositories(n, args)
+
 	a.check(os.Unsetenv("PGBACKREST_PG1_PATH"))
 	next := "00000002" + segment[len(segment)-16:]
 	shell(fmt.Sprintf(`printf '1\t%s\tfork\n' > 00000002.history; cp %s/%s %s
 		for f in 00000002*; do pgbackrest --stanza=main --config=$PWD/plain archive-push $PWD/$f; done`, fork, a.WALDir(), segment[len(segment)-24:], next))
-	text := a.imports(n.Source("second"), 0, "target", beforeHole, append(args, "--from=now", "--to="+beforeHole.String())...)
+	text := a.imports(n.Source("second"), 0, "target", beforeHole, append(args, "--from=now", "--to="+beforeHole.String(), "--timeline=2")...)
 	if a.runSuggested(text); strings.Count(text, "ignoring backup") != 1 {
 		t.Errorf("one backup is on an abandoned timeline:\n%s", text)
+	}
+}
+
+// importsWithFaultyRepositories plans with a third repository that lacks the stanza, and with a wrong passphrase.
+func (a *archivedServer) importsWithFaultyRepositories(n *nodetest.Node, args []string) {
+	plan := func(setting string) (string, error) {
+		cmd := exec.Command(everpage, append(args, "--dry-run", "--server", n.Address())...)
+		cmd.Env = append(cmd.Environ(), setting)
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	if out, err := plan("PGBACKREST_REPO3_PATH=" + a.t.TempDir()); err != nil || !strings.Contains(out, "ignoring repository 3") {
+		a.t.Errorf("a repository without the stanza: %v\n%s", err, out)
+	}
+	if out, err := plan("PGBACKREST_REPO1_CIPHER_PASS=wrong"); err == nil || !strings.Contains(out, "repo1-cipher-pass") {
+		a.t.Errorf("a wrong passphrase: %v\n%s", err, out)
 	}
 }

@@ -152,7 +152,7 @@ func TestImportIsInterrupted_Slow(t *testing.T) {
 			cmd := a.follow(n, "")
 			eventually(t, "state "+state, func() (bool, string) {
 				f, _ := n.Status(t.Context())
-				_, err := os.Stat(a.path("work/data/base"))
+				_, err := os.Stat(a.path("work/copy/data/base"))
 				out, _ := os.ReadFile(a.path("log"))
 				return err == nil && regexp.MustCompile(state).MatchString(f.State), string(out)
 			})

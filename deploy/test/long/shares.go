@@ -265,7 +265,7 @@ var shares = []share{
 		tests: []string{"TestImportIsDurable", "TestImportChoosesAndConfinesPgBackRest"},
 	},
 	{
-		name: "backup-tools", suite: "imports", minutes: 5, covers: importCode,
+		name: "backup-tools", suite: "imports", minutes: 7, covers: importCode,
 		tests: []string{"TestBackupToolsAreImported", "TestBackupsOfEachMajor/$major"},
 	},
 	{

@@ -2,19 +2,13 @@ package backupimport
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"everpage/cmd/clone"
 	"everpage/cmd/everpage/internal/pgbackrest"
-	"everpage/cmd/internal/replay"
 	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal"
-	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
 
@@ -70,58 +64,4 @@ func (o *Options) choose(list []*pgbackrest.Backup, history *pb.BranchInfo, now 
 		return chosen, nil
 	}
 	return last, nil
-}
-
-// usePgBackRest chooses a backup, checks what can be checked before the restore, and directs the replay to it.
-func (j *job) usePgBackRest(ctx context.Context) error {
-	list, err := j.Stanza.List(ctx, j.Replay.Timeline, j.Note)
-	if err != nil {
-		return err
-	}
-	b, err := j.choose(list, j.history, time.Now())
-	if err != nil {
-		return err
-	}
-	if b.System.Major < pg.MajorFirst || b.System.Major > pg.MajorLast {
-		return fmt.Errorf("backup %s is not of PostgreSQL %s", b.Label, pg.MajorRange())
-	}
-	_, err = clone.FindServer(ctx, b.System.Major, j.Replay.Bin)
-	if err = errors.Join(err, j.checkSpace(b.Info.Size)); err != nil {
-		return err
-	}
-	j.Note(fmt.Sprintf("restoring backup %s of repository %d (%s), which ended at %s",
-		b.Label, b.Database.Repo, values.Size(b.Info.Size), formatTime(b.End())))
-	if i := slices.Index(list, b); i > 0 && j.history == nil {
-		j.Note("if the accident was earlier, run: " + j.Command(j.unusedSource(), list[i-1].Label))
-	}
-	if b.System.Upgraded {
-		j.Note("the stanza was upgraded after this backup, so the history will end at the upgrade")
-	}
-	j.result.Backup, j.archiveMax = b.Label, b.System.ArchiveMax
-	j.Replay.RestoreCommand, j.Replay.RestoreSize = j.Stanza.RestoreCommand(), b.Info.Size
-	j.Replay.Restore = func(ctx context.Context, data, tablespaces string) error {
-		done := make(chan error)
-		go func() { done <- j.Stanza.Restore(ctx, b, data, tablespaces) }()
-		for {
-			select {
-			case err := <-done:
-				return err
-			case <-time.After(2 * time.Second):
-				j.Progress("restoring the backup", disk.Length(data)+disk.Length(tablespaces), b.Info.Size, "")
-			}
-		}
-	}
-	return nil
-}
-
-// findHole compares the apparent end of an archive with its last segment, if that is known. Replay itself probes the
-// nearest segments, which may hold just the beginning of a long record, and notices later timelines.
-func findHole(end replay.Position, archiveMax string, size wal.SegmentSize) error {
-	const probed = 8
-	last, err := wal.ParseSegmentName(archiveMax, size)
-	if err != nil || last.Timeline != end.Timeline || last.Number <= size.Number(end.LSN)+probed {
-		return nil
-	}
-	missing := wal.Segment{Timeline: end.Timeline, Number: size.Number(end.LSN-1) + 1}
-	return &replay.HoleError{Missing: missing.Name(size), Later: archiveMax}
 }

@@ -1,6 +1,6 @@
 // Package backupimport makes a history from a base backup and a WAL archive: it attaches a temporary standby to a
-// source while the standby replays them. It keeps no state. A later run makes a new copy, and resumes where the
-// source's history ends.
+// source while the standby replays them. It keeps no state but, on request, the standby's copy. A later run resumes
+// where the source's history ends.
 package backupimport
 
 import (
@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +17,7 @@ import (
 
 	"everpage/cmd/everpage/internal/backups"
 	"everpage/cmd/everpage/internal/pgbackrest"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/replay"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -26,21 +28,29 @@ import (
 
 // Options specifies an import. Its functions are called on the goroutine that calls Run.
 type Options struct {
-	Replay replay.Options    // Run sets its functions
+	Replay replay.Options    // Run sets its functions, its Repository and Resume
 	Stanza pgbackrest.Stanza // if it has a name, it supplies the backup and the archive
 	From   time.Time         // selects the stanza's newest backup that ended by then
 	Set    string            // selects a backup of the stanza by its label
 	Listen string            // where the nodes connect; empty for loopback
+	// KeepCopy leaves the standby's copy of the backup in the work directory, for a later import.
+	KeepCopy bool
 
 	Source          string
 	Client, Cluster *pageapi.Client // of Source, which need not exist, and of the default source
 	Timeout         time.Duration   // of short requests
 	Attach          func(context.Context, *pb.AttachRequest) error
 
-	// Command returns the user's command line with another source and, unless set is empty, another backup.
-	Command  func(source, set string) string
+	Command  func(Variant) string // returns the user's command line with changes
 	Progress func(step string, done, total int64, detail string)
 	Note     func(string)
+}
+
+// Variant describes an import to suggest.
+type Variant struct {
+	Source   string
+	Set      string // replaces --from and --set, unless it is empty
+	Snapshot bool   // adds --snapshot
 }
 
 // End is why an import ended.
@@ -49,6 +59,7 @@ type End string
 // The values of End.
 const (
 	EndArchive     End = "archive"
+	EndPrimary     End = "primary" // the end of the primary's WAL
 	EndTarget      End = "target"
 	EndHole        End = "hole"
 	EndFailure     End = "failure"
@@ -58,49 +69,82 @@ const (
 
 // Result describes the source's history after an import. The times are those of its first and last commit.
 type Result struct {
-	Source     string `json:"source"`
-	Backup     string `json:"backup"`
-	Resumed    bool   `json:"resumed"`
-	End        End    `json:"end"`
-	EndProbed  bool   `json:"end_probed,omitempty"` // EndArchive is not certain: the archive could not be listed
-	OldestLSN  pg.LSN `json:"oldest_lsn"`
-	NewestLSN  pg.LSN `json:"newest_lsn"`
-	OldestTime string `json:"oldest_time,omitempty"`
-	NewestTime string `json:"newest_time,omitempty"`
+	Source     string        `json:"source"`
+	Backup     string        `json:"backup"`
+	Resumed    bool          `json:"resumed"`
+	End        End           `json:"end"`
+	EndProbed  bool          `json:"end_probed,omitempty"` // EndArchive is not certain: the archive could not be listed
+	Timeline   pg.TimelineID `json:"timeline"`
+	OldestLSN  pg.LSN        `json:"oldest_lsn"`
+	NewestLSN  pg.LSN        `json:"newest_lsn"`
+	OldestTime string        `json:"oldest_time,omitempty"`
+	NewestTime string        `json:"newest_time,omitempty"`
+	KeptCopy   string        `json:"kept_copy,omitempty"` // the work directory, if it has one
 }
 
 type job struct {
 	Options
 	relay   *relay
 	standby *replay.Standby
-	abort   context.CancelCauseFunc // ends the replay, but lets the nodes catch up
 
 	sources    []*pb.SourceStatus
 	history    *pb.BranchInfo // before this run; nil if there was none
 	status     atomic.Pointer[pb.StatusResponse]
-	archiveMax string
+	plan       Plan
+	earlierSet string          // the backup before the chosen one
+	replaying  bool            // the nodes have their base backup
 	followed   replay.Position // the last end of the archive that Follow has reached
 	result     Result
 }
 
+// newJob starts a relay that runs until ctx ends.
+func newJob(ctx context.Context, o Options) (*job, error) {
+	r, err := startRelay(ctx, o.Listen)
+	if err != nil {
+		return nil, err
+	}
+	return &job{Options: o, relay: r}, nil
+}
+
 // Run imports. It returns both a result and an error if the history is usable, but ends early.
-func Run(ctx context.Context, o Options) (_ *Result, err error) {
-	j := &job{Options: o, result: Result{Source: o.Source, Backup: o.Replay.Backup}}
+func Run(ctx context.Context, o Options) (*Result, error) {
 	cleanup, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	if j.relay, err = startRelay(cleanup, o.Listen); err != nil {
+	j, err := newJob(cleanup, o)
+	if err != nil {
 		return nil, err
 	}
-	if err = j.start(ctx); err == nil {
-		defer func() { err = errors.Join(err, j.standby.Close()) }()
-		err = j.attach(ctx)
+	var r *Result
+	err = j.start(ctx)
+	if err == nil {
+		r, err = j.run(ctx, cleanup)
+		if j.KeepCopy {
+			err = errors.Join(err, j.keepCopy(cleanup))
+		}
 	}
-	if occupied, ok := errors.AsType[occupiedError](err); ok {
-		return nil, fmt.Errorf("%w; import into a new source:\n  %s", occupied, j.Command(j.unusedSource(), ""))
-	} else if err != nil {
+	err = j.withRemedy(err)
+	if j.standby != nil {
+		err = errors.Join(err, j.standby.Close())
+	}
+	return r, err
+}
+
+// start makes and prints the plan, and then starts the standby.
+func (j *job) start(ctx context.Context) error {
+	if err := j.makePlan(ctx); err != nil {
+		return err
+	}
+	j.Note(strings.TrimSuffix(j.plan.String(), "\n"))
+	j.noteEarlierSet()
+	return j.standby.Start(ctx)
+}
+
+// run has the nodes follow the standby until its replay ends.
+func (j *job) run(ctx, cleanup context.Context) (*Result, error) {
+	if err := j.attach(ctx); err != nil {
 		return nil, err
 	}
-	err = j.ingest(ctx)
+	err := j.ingest(ctx)
 	if failure := j.detach(cleanup); failure != nil {
 		return nil, errors.Join(err, fmt.Errorf("could not detach the temporary standby; run the command again: %w", failure))
 	}
@@ -109,30 +153,26 @@ func Run(ctx context.Context, o Options) (_ *Result, err error) {
 		return nil, cmp.Or(err, failure, errors.New("the source has no readable history"))
 	}
 	r := &j.result
-	r.Resumed, r.OldestLSN, r.NewestLSN = j.history != nil, pg.LSN(h.OldestLsn), pg.LSN(h.NewestLsn)
+	r.Source = j.Source
+	r.Backup = j.plan.Backup
+	r.Resumed = j.history != nil
+	r.Timeline = h.Timeline
+	r.OldestLSN = pg.LSN(h.OldestLsn)
+	r.NewestLSN = pg.LSN(h.NewestLsn)
 	if h.OldestTimeUs != nil && h.NewestTimeUs != nil {
-		r.OldestTime, r.NewestTime = values.Time(pg.Timestamp(*h.OldestTimeUs)), values.Time(pg.Timestamp(*h.NewestTimeUs))
+		r.OldestTime = values.Time(pg.Timestamp(*h.OldestTimeUs))
+		r.NewestTime = values.Time(pg.Timestamp(*h.NewestTimeUs))
 	}
 	return r, err
 }
 
-// start runs the checks, and then starts the standby.
-func (j *job) start(ctx context.Context) (err error) {
-	if err = j.survey(ctx); err == nil {
-		err = j.checkRelay(ctx)
+func (j *job) keepCopy(ctx context.Context) error {
+	if err := j.standby.Keep(ctx); err != nil {
+		return fmt.Errorf("could not keep the copy: %w", err)
 	}
-	if err == nil && j.Stanza.Name != "" {
-		err = j.usePgBackRest(ctx)
-	}
-	if err != nil {
-		return err
-	}
-	j.Replay.Note, j.Replay.Progress = j.Note, j.replayProgress
-	j.Replay.Check = func(c pg.ControlFile, size int64) error {
-		return cmp.Or(j.checkBackup(c, c.CheckPoint), j.checkSpace(size))
-	}
-	j.standby, err = replay.Start(ctx, j.Replay)
-	return err
+	j.result.KeptCopy = j.plan.WorkDir
+	j.Note(fmt.Sprintf("the copy is kept for the next import; to free its space, run: rm -r %s", hint.Quote(j.plan.WorkDir)))
+	return nil
 }
 
 // attach brings the standby to the end of the history, if there is one, and attaches it.
@@ -140,15 +180,14 @@ func (j *job) attach(ctx context.Context) error {
 	if err := j.survey(ctx); err != nil { // the copy may have taken hours
 		return err
 	}
-	if h, start := j.history, j.standby.Position().LSN; h != nil {
-		if err := j.checkBackup(j.standby.Control(), start); err != nil {
+	if j.plan.UsesKeptCopy && j.plan.ResumeLSN != 0 && j.history == nil {
+		return errors.New("the source's history was deleted meanwhile: run the command again")
+	}
+	if h := j.history; h != nil {
+		if err := j.checkEnd(j.standby.Position()); err != nil {
 			return err
 		}
-		if j.Stanza.Name == "" && h.HorizonLsn == 0 && start+pg.BlockSize < pg.LSN(h.OldestLsn) {
-			return errEarlier
-		}
 		end := pg.LSN(h.NewestLsn)
-		j.Note(fmt.Sprintf("extending the imported history, which ends at %s", end))
 		if offset := end % pg.BlockSize; offset <= wal.LongPageHeaderSize { // the archive may not have that page yet
 			end -= offset
 		}
@@ -191,13 +230,13 @@ func (j *job) ingest(ctx context.Context) error {
 		return j.persist(attached, j.followed)
 	case ctx.Err() != nil:
 		j.result.End = EndInterrupted
-		return errors.New("interrupted; run the command again to continue")
+		return errors.Join(errors.New("interrupted; run the command again to continue"), j.catchUpWithCopy(attached))
 	case err == nil && j.Replay.To == replay.Target{}, errors.As(err, new(*replay.UnreachedError)):
 		j.result.End = EndArchive
-		if hole := j.findHole(j.standby.Position()); hole != nil {
-			j.result.End, err = EndHole, hole
+		if j.Replay.Primary != "" {
+			j.result.End = EndPrimary
 		}
-		j.result.EndProbed = j.archiveMax == "" && !j.standby.ListsArchive()
+		j.result.EndProbed = !j.standby.EndIsCertain()
 	case err == nil:
 		j.result.End = EndTarget
 	case errors.As(err, new(*replay.HoleError)):
@@ -212,16 +251,27 @@ func (j *job) ingest(ctx context.Context) error {
 	return err
 }
 
+// catchUpWithCopy lets the nodes get what an interrupted standby has, because a kept copy must not be ahead of the history.
+func (j *job) catchUpWithCopy(ctx context.Context) error {
+	if !j.KeepCopy || !j.replaying {
+		return nil
+	}
+	end := j.standby.Position()
+	if err := j.standby.Advance(ctx, end.LSN); err != nil {
+		return err
+	}
+	return j.awaitReplicas(ctx, end.LSN, end.Timeline)
+}
+
 // replay waits for the nodes' base backup, which must precede all further WAL, and then replays the archive.
 func (j *job) replay(ctx context.Context) error {
-	ctx, j.abort = context.WithCancelCause(ctx)
-	defer j.abort(nil)
 	err := j.await(ctx, func(st *pb.StatusResponse) bool {
 		f := st.Follow
 		j.Progress("importing the pages", int64(f.ImportBytesDone), int64(f.ImportBytesTotal), f.Message)
 		return f.ConsistentLsn != 0 && f.ReadableLsn >= f.ConsistentLsn && j.announced(ctx)
 	})
 	if err == nil {
+		j.replaying = true
 		err = j.standby.Replay(ctx, func() pg.LSN {
 			f := j.status.Load().Follow
 			return pg.LSN(max(f.DurableLsn, f.ReadableLsn))
@@ -249,10 +299,6 @@ func (j *job) persist(ctx context.Context, end replay.Position) error {
 	return nil
 }
 
-func (j *job) findHole(end replay.Position) error {
-	return findHole(end, j.archiveMax, wal.SegmentSize(j.standby.Control().WALSegmentSize))
-}
-
 func (j *job) replayProgress(p replay.Progress) {
 	switch p.Phase {
 	case replay.Copying:
@@ -260,9 +306,7 @@ func (j *job) replayProgress(p replay.Progress) {
 	case replay.Recovering, replay.Replaying:
 		j.Progress("replaying", 0, 0, p.Position.String())
 	case replay.Waiting:
-		if hole := j.findHole(p.Position); hole != nil {
-			j.abort(hole)
-		} else if j.followed.LSN == 0 {
+		if j.followed.LSN == 0 {
 			j.Note(fmt.Sprintf(`following the archive from %s; "everpage changes" works meanwhile`, p.Position))
 		}
 		j.followed = p.Position

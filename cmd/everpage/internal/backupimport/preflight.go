@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/cmd/internal/replay"
 	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -24,10 +25,11 @@ type occupiedError string
 func (e occupiedError) Error() string { return string(e) }
 
 const (
-	errOccupied    occupiedError = "the source already has a history"
-	errOtherSystem               = errOccupied + ", of a different database system"
-	errEarlier                   = errOccupied + ", which cannot be extended back to this backup"
-	errLater                     = errOccupied + ", which ends before this backup"
+	errOccupied      occupiedError = "the source already has a history"
+	errOtherSystem                 = errOccupied + ", of a different database system"
+	errEarlier                     = errOccupied + ", which cannot be extended back to this backup"
+	errLater                       = errOccupied + ", which ends before this backup"
+	errOtherTimeline               = errOccupied + ", which has left this timeline"
 )
 
 func (j *job) hasSource(name string) bool {
@@ -122,14 +124,30 @@ func (j *job) checkSpace(size int64) error {
 	return nil
 }
 
-// checkBackup refuses a backup that cannot extend the history. end is its end, or a lower bound of that.
-func (j *job) checkBackup(control pg.ControlFile, end pg.LSN) error {
-	switch h := j.history; {
+// checkHistory refuses a plan that cannot extend the history. end is that of the backup, or a lower bound of it.
+func (j *job) checkHistory(end pg.LSN) error {
+	h, p := j.history, j.standby.Plan()
+	switch {
 	case h == nil:
-	case control.SystemID != cmp.Or(h.SystemIdentifier, control.SystemID):
+	case p.System.ID != cmp.Or(h.SystemIdentifier, p.System.ID):
 		return errOtherSystem
 	case end > pg.LSN(h.NewestLsn):
 		return errLater
+	case p.History.TimelineAt(pg.LSN(h.NewestLsn)) < h.Timeline: // nodes never go back to an earlier timeline
+		return errOtherTimeline
+	}
+	return nil
+}
+
+// checkEnd repeats checkHistory with the true end of the backup. It also refuses one that ends before the history begins,
+// since the user would not get that part; choose has done so for pgBackRest.
+func (j *job) checkEnd(end replay.Position) error {
+	if err := j.checkHistory(end.LSN); err != nil {
+		return err
+	}
+	h := j.history
+	if h != nil && j.Stanza.Name == "" && h.HorizonLsn == 0 && end.LSN+pg.BlockSize < pg.LSN(h.OldestLsn) {
+		return errEarlier
 	}
 	return nil
 }

@@ -1,10 +1,12 @@
 package pgbackrest
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"time"
@@ -23,8 +25,8 @@ type database struct {
 type Backup struct {
 	Label     string
 	Database  database
-	Archive   struct{ Stop string } // empty for an offline backup
-	LSN       struct{ Stop pg.LSN }
+	Archive   struct{ Start, Stop string } // empty for an offline backup
+	LSN       struct{ Start, Stop pg.LSN }
 	Timestamp struct{ Stop int64 }
 	Info      struct{ Size int64 }
 	System    *System `json:"-"`
@@ -39,12 +41,10 @@ type System struct {
 	Major      pg.Major
 	Upgraded   bool   // the stanza has a later system
 	ArchiveMax string // the name of the last archived segment
-
-	archive archive // the one that has ArchiveMax
 }
 
 type archive struct {
-	ID, Max  string
+	Max      string
 	Database database
 }
 
@@ -52,6 +52,14 @@ type status struct {
 	Code    int
 	Message string
 }
+
+// The codes of a repository's status.
+const (
+	statusOK         = 0
+	statusNoStanza   = 1
+	statusNoMetadata = 3 // the stanza's directory is empty
+	statusUnreadable = 99
+)
 
 type stanzaInfo struct {
 	Status  status
@@ -68,47 +76,60 @@ type stanzaInfo struct {
 	}
 }
 
-// List returns the online backups from which a timeline can be reached, oldest first. Timeline 0 is the newest in the
-// archive. Unless List fails, there is at least one.
-func (s Stanza) List(ctx context.Context, timeline pg.TimelineID, note func(string)) ([]*Backup, error) {
+// Listing is the content of a stanza.
+type Listing struct {
+	Backups []*Backup // the online ones, oldest first; at least one
+	Repos   []uint    // those that have the stanza; nil if that is all that Stanza.Repo selects
+}
+
+// List reads the repositories. It fails if one cannot be read, since that one may have the newest WAL.
+func (s Stanza) List(ctx context.Context, note func(string)) (Listing, error) {
 	out, err := s.run(ctx, s.Repo, "info", "--output=json")
 	if err != nil {
-		return nil, err
+		return Listing{}, err
 	}
+	// The message for a wrong passphrase quotes the bytes that it decrypted, which are not valid in JSON.
+	out = bytes.Map(func(r rune) rune { return max(r, ' ') }, out)
 	var stanzas [1]stanzaInfo
 	if err := json.Unmarshal(out, &stanzas); err != nil {
-		return nil, fmt.Errorf("could not parse the output of pgbackrest info: %w", err)
+		return Listing{}, fmt.Errorf("could not parse the output of pgbackrest info: %w", err)
 	}
 	info := stanzas[0]
+	var listing Listing
 	for _, r := range info.Repo {
-		if r.Status.Code != 0 {
+		switch r.Status.Code {
+		case statusUnreadable:
+			return Listing{}, unreadableError(r.Key, r.Status.Message, len(info.Repo))
+		case statusNoStanza, statusNoMetadata:
+			note(fmt.Sprintf("ignoring repository %d: %s", r.Key, r.Status.Message))
+			continue
+		case statusOK:
+		default:
 			note(fmt.Sprintf("repository %d: %s", r.Key, r.Status.Message))
 		}
+		listing.Repos = append(listing.Repos, r.Key)
 	}
-	list := info.onlineBackups()
-	if len(list) == 0 {
-		return nil, fmt.Errorf("stanza %q has no online backup; pgBackRest reports: %s", s.Name, info.Status.Message)
+	if len(listing.Repos) == len(info.Repo) {
+		listing.Repos = nil
 	}
-	histories := map[*System]wal.History{}
-	list = slices.DeleteFunc(list, func(b *Backup) bool {
-		own, target := timelineOf(b.Archive.Stop), cmp.Or(timeline, timelineOf(b.System.ArchiveMax))
-		h, known := histories[b.System]
-		if !known && own < target {
-			if h, err = s.history(ctx, b.System.archive, target); err != nil {
-				note(err.Error())
-			}
-			histories[b.System] = h
-		}
-		abandoned := own != target && !h.ContainsBranch(own, b.LSN.Stop)
-		if abandoned && timeline == 0 {
-			note(fmt.Sprintf("ignoring backup %s, from which timeline %d does not descend; it requires --timeline %d", b.Label, target, own))
-		}
-		return abandoned
-	})
-	if len(list) == 0 {
-		return nil, fmt.Errorf("the timeline descends from no backup of stanza %q; specify another --timeline", s.Name)
+	listing.Backups = info.onlineBackups()
+	if len(listing.Backups) == 0 {
+		return Listing{}, fmt.Errorf("stanza %q has no online backup; pgBackRest reports: %s", s.Name, info.Status.Message)
 	}
-	return list, nil
+	return listing, nil
+}
+
+// undecipherable matches the errors of a metadata file that was read with a wrong passphrase, or without one.
+var undecipherable = regexp.MustCompile(`CryptoError|FormatError`)
+
+func unreadableError(repo uint, message string, repos int) error {
+	if undecipherable.MatchString(message) {
+		message = fmt.Sprintf("its metadata cannot be decrypted or is damaged: check repo%d-cipher-type and repo%[1]d-cipher-pass", repo)
+	}
+	if repos > 1 {
+		message += "; to use only another repository, specify --repo NUMBER"
+	}
+	return fmt.Errorf("pgBackRest cannot read repository %d: %s", repo, message)
 }
 
 func (info *stanzaInfo) onlineBackups() (list []*Backup) {
@@ -123,14 +144,16 @@ func (info *stanzaInfo) onlineBackups() (list []*Backup) {
 	}
 	for _, a := range info.Archive {
 		if system := systems[a.Database]; system != nil && a.Max > system.ArchiveMax {
-			system.ArchiveMax, system.archive = a.Max, a
+			system.ArchiveMax = a.Max
 		}
 	}
 	for _, b := range info.Backup {
-		if b.System = systems[b.Database]; b.System != nil && b.Archive.Stop != "" {
+		b.System = systems[b.Database]
+		if b.System != nil && b.Archive.Stop != "" {
 			const defaultSize wal.SegmentSize = 16 << 20
 			last, _ := wal.ParseSegmentName(b.Archive.Stop, defaultSize)
 			b.LSN.Stop = cmp.Or(b.LSN.Stop, defaultSize.Start(last.Number)) // old releases report no LSNs
+			b.LSN.Start = cmp.Or(b.LSN.Start, b.LSN.Stop)
 			list = append(list, b)
 		}
 	}
@@ -138,15 +161,8 @@ func (info *stanzaInfo) onlineBackups() (list []*Backup) {
 	return list
 }
 
-func timelineOf(segment string) pg.TimelineID {
+// TimelineOf returns the timeline in the name of a segment.
+func TimelineOf(segment string) pg.TimelineID {
 	tli, _ := strconv.ParseUint(segment[:min(8, len(segment))], 16, 32)
 	return pg.TimelineID(tli)
-}
-
-func (s Stanza) history(ctx context.Context, a archive, tli pg.TimelineID) (wal.History, error) {
-	content, err := s.run(ctx, a.Database.Repo, "repo-get", "archive/"+s.Name+"/"+a.ID+"/"+wal.HistoryName(tli))
-	if err != nil {
-		return wal.History{}, err
-	}
-	return wal.ParseHistory(tli, content)
 }

@@ -73,7 +73,7 @@ func (p Probe) Await(ctx context.Context, pages *pageapi.Client, branch uint32, 
 }
 
 // ExtendHistory is the hint for a history that lacks the server's later work.
-const ExtendHistory = `Bring the history up to date (after an import: SELECT pg_switch_wal(), and import again), ` +
+const ExtendHistory = `Bring the history up to date (after an import: "everpage attach CONNINFO --wait"), ` +
 	`and run "everpage undo" again with --into and --apply.`
 
 // Unverified returns the error for a server without evidence. stale means that the history is known to end early.
