@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"regexp"
@@ -39,7 +40,7 @@ type NamedBranch struct {
 
 	Backup []BranchLayer `json:",omitempty"` // consecutive, from Fork on
 
-	// The remaining fields require fsm.RestoreFormat.
+	// These fields require fsm.RestoreFormat.
 	Label            string   `json:",omitempty"` // the name that was given, if BranchID has changed it
 	KeepLargeObjects bool     `json:",omitempty"` // developers' branches below it keep the source's large objects
 	Outcome          Masking  `json:",omitempty"` // of Init if the lineage Masks; if unreported, MaskedByPrivileges applies
@@ -48,6 +49,11 @@ type NamedBranch struct {
 	Revoked          bool     `json:",omitempty"` // Owner was revoked, so Password admits nobody
 	RestoredUS       int64    `json:",omitempty"` // when a restore forked this lineage from an earlier one of the branch
 	SupersededUS     int64    `json:",omitempty"` // when a reset or a restore gave the branch another lineage
+
+	// These fields require fsm.OperationsFormat.
+	Refreshes     string         `json:",omitempty"` // the branch whose place this hidden one is to take
+	Unaccepted    Additions      `json:",omitzero"`  // what Fork has, and nobody has accepted for Init
+	FailedRefresh RefreshFailure `json:",omitzero"`  // the last one since the branch was created or reset
 }
 
 // Masking describes what remains of the values that a superuser's script has replaced.
@@ -66,6 +72,12 @@ func (b *NamedBranch) Masks() bool { return b.Init != "" && !b.Restricted && b.R
 // Superseded reports whether the branch has moved on to another lineage.
 func (b *NamedBranch) Superseded() bool { return b.SupersededUS != 0 }
 
+// Hidden reports whether the branch is the unfinished refresh of another.
+func (b *NamedBranch) Hidden() bool { return b.Refreshes != "" }
+
+// ShownName returns the name by which users know the branch.
+func (b *NamedBranch) ShownName() string { return cmp.Or(b.Refreshes, b.Name) }
+
 // SameHistory reports whether two lineages belong to one branch, with no reset between them. Either may be nil.
 func (b *NamedBranch) SameHistory(other *NamedBranch) bool {
 	return b != nil && other != nil && b.Name == other.Name && b.CreatedUS == other.CreatedUS
@@ -73,8 +85,8 @@ func (b *NamedBranch) SameHistory(other *NamedBranch) bool {
 
 // Subject identifies the lineage in reports of background duties.
 func (b *NamedBranch) Subject() string {
-	if b.Superseded() {
-		return fmt.Sprintf("%s (lineage %d)", b.Name, b.Number)
+	if b.Superseded() || b.Hidden() {
+		return fmt.Sprintf("%s (lineage %d)", b.ShownName(), b.Number)
 	}
 	return b.Name
 }
@@ -108,7 +120,7 @@ type BranchLayer struct {
 }
 
 // Login returns the role that clients of the branch use.
-func (b *NamedBranch) Login() string { return "branch_" + b.Name }
+func (b *NamedBranch) Login() string { return "branch_" + b.ShownName() }
 
 // Open returns the epoch that has not ended; nil if the branch is asleep.
 func (b *NamedBranch) Open() *Epoch {

@@ -82,6 +82,9 @@ const (
 	kindPutMount
 	kindSetMountBackup
 	kindAgeMounts
+	kindStartRefresh
+	kindFinishRefresh
+	kindFailRefresh
 )
 
 // known are all commands, once each.
@@ -96,6 +99,7 @@ var known = []Command{
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
 	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
 	&ExpireLineage{}, &ForgetLineage{}, &PutMount{}, &SetMountBackup{}, &AgeMounts{},
+	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{},
 }
 
 // types are the known commands by kind.

@@ -190,6 +190,12 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, keepingMounts(s, c.Force, func() error { return putNamed(s, c) })
 	case *command.DropNamedBranch:
 		return nil, keepingMounts(s, c.Force, func() error { return dropNamed(s, c) })
+	case *command.StartRefresh:
+		return nil, startRefresh(s, c)
+	case *command.FinishRefresh:
+		return nil, keepingMounts(s, c.Force, func() error { return finishRefresh(s, c) })
+	case *command.FailRefresh:
+		return nil, failRefresh(s, c)
 	case *command.StartEpoch:
 		return nil, startEpoch(s, c)
 	case *command.FenceEpoch:

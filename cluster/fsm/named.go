@@ -15,7 +15,7 @@ import (
 // NamedFormat is the format of clusters that can have branches.
 const NamedFormat = 8
 
-// Named lists the branches of a source, by number. It includes their superseded lineages.
+// Named lists the branches of a source, by number. It includes their superseded lineages and their refreshes.
 type Named []*command.NamedBranch
 
 func (l Named) search(number uint32) (int, bool) {
@@ -41,7 +41,7 @@ func (l Named) Name(name string) *command.NamedBranch {
 // Children lists the names of the branches that were made from a branch.
 func (l Named) Children(name string) (names []string) {
 	for _, b := range l {
-		if b.From == name && !b.Superseded() {
+		if b.From == name && !b.Superseded() && !b.Hidden() {
 			names = append(names, b.Name)
 		}
 	}
@@ -90,8 +90,8 @@ func (l Named) pins(branch uint32) (pins []pg.LSN) {
 func refuseNeeded(s *State, needed func(branch uint32) bool) error {
 	var names []string
 	for _, b := range s.Named {
-		if needed(b.Parent) && !slices.Contains(names, b.Name) {
-			names = append(names, b.Name)
+		if needed(b.Parent) && !slices.Contains(names, b.ShownName()) {
+			names = append(names, b.ShownName())
 		}
 	}
 	if len(names) > 0 {
@@ -119,7 +119,7 @@ func putNamed(s *State, c *command.PutNamedBranch) error {
 	if err := command.CheckBranchName(b.Name); err != nil {
 		return never("%v", err)
 	}
-	if len(b.Init) > command.MaxInit || b.Parent == 0 || b.Fork == 0 || len(b.Epochs) > 0 {
+	if len(b.Init) > command.MaxInit || b.Parent == 0 || b.Fork == 0 || len(b.Epochs) > 0 || b.Hidden() {
 		return never("invalid definition of branch %q", b.Name)
 	}
 	if err := parses(b.Timeline, b.History); err != nil {
@@ -132,12 +132,15 @@ func putNamed(s *State, c *command.PutNamedBranch) error {
 	if b.SameHistory(have) && have.RestoredUS == b.RestoredUS && have.Password == b.Password {
 		return nil // proposed twice
 	}
+	if c.Replaces != 0 {
+		forgetRefresh(s, b.Name)
+	}
 	if err := cmp.Or(checkNamedPlace(s, c), checkNamedParent(s, c)); err != nil {
 		return err
 	}
 	old := s.Named.Number(c.Replaces)
 	if b.Number == 0 && s.Format >= RestoreFormat {
-		if err := cmp.Or(checkOwner(s, old, &b), inheritOutdated(s, old, &b)); err != nil {
+		if err := cmp.Or(checkOwner(s, old, &b), inheritOutdated(s, old, &b), checkAccepted(s, &b)); err != nil {
 			return err
 		}
 	}
@@ -174,7 +177,7 @@ func checkNamedPlace(s *State, c *command.PutNamedBranch) error {
 	old := s.Named.Number(c.Replaces)
 	switch {
 	case c.Replaces == 0:
-	case old == nil || old != other:
+	case old == nil || old != other || old.Hidden():
 		return refuse("branch %q was removed or reset concurrently", c.Name)
 	case s.Format < RestoreFormat:
 		return refuseParent(s, old, "reset")
@@ -220,6 +223,7 @@ func checkNamedPlace(s *State, c *command.PutNamedBranch) error {
 
 func checkNamedParent(s *State, c *command.PutNamedBranch) error {
 	from, parent := s.Named.Name(c.From), s.Branch(c.Parent)
+	holder := s.Named.Number(c.Parent)
 	// Recovery, a restore, and a reset to the origin depend only on the parent lineage.
 	needsFrom := c.From != "" && (c.FromNumber != 0 || s.Format < RestoreFormat)
 	switch {
@@ -227,7 +231,7 @@ func checkNamedParent(s *State, c *command.PutNamedBranch) error {
 		return s.refuseRemoved()
 	case needsFrom && (from == nil || from.Number != c.FromNumber):
 		return refuse("branch %q was removed or reset concurrently", c.From)
-	case parent == nil || !parent.Imported:
+	case parent == nil || !parent.Imported, holder != nil && holder.Hidden():
 		return refuse("lineage %d does not exist", c.Parent)
 	case parent.Dropped > 0:
 		return refuse(`lineage %d was dropped; run "everpage history undrop %[1]d" to restore it`, c.Parent)
@@ -256,6 +260,7 @@ func dropNamed(s *State, c *command.DropNamedBranch) error {
 		if err := refuseParent(s, b, "remove"); err != nil {
 			return err
 		}
+		forgetRefresh(s, b.Name)
 		forgetNamed(s, c.Branch)
 	}
 	forgetSuperseded(s)

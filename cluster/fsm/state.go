@@ -27,7 +27,8 @@ import (
 //   - 7: compressed images
 //   - 8: reclaiming the timelines of clones, kept points, multiple sources, and branches
 //   - 9: replication slots recorded by server, following standbys, superseded lineages, and older image layers
-//   - 10: the stamps of roots, the membership epoch, removed nodes, expired lineages, and the leases of mounts
+//   - 10: the stamps of roots, the membership epoch, removed nodes, expired lineages, the leases of mounts, and the
+//     refreshes of branches
 const Format = OperationsFormat
 
 // OperationsFormat is the cluster format of release 0.5.
