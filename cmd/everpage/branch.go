@@ -18,6 +18,7 @@ import (
 	"everpage/cmd/everpage/internal/branchinit"
 	"everpage/cmd/everpage/internal/branchlist"
 	"everpage/cmd/internal/doctor"
+	"everpage/cmd/internal/endpoint/masking"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -180,10 +181,18 @@ func (f *branchFlags) printOpened(cmd *cobra.Command, b *pb.Branch, olderData []
 		}
 	}
 	for _, note := range b.Notes {
-		fmt.Fprintln(cmd.ErrOrStderr(), "note:", note)
+		if note == masking.NothingChanged {
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning:", note)
+		} else {
+			fmt.Fprintln(cmd.ErrOrStderr(), "note:", note)
+		}
+	}
+	if b.Unaccepted != "" {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: these tables and columns were added after the script was accepted: %s; "+
+			`before developers can use the branch, change the script or run "everpage branch reset %s --accept %s"`+"\n", b.Unaccepted, b.Name, b.AcceptCode)
 	}
 	v := branchlist.New(b, f.endpoint)
-	v.OlderData = olderData
+	v.OlderData, v.Notes = olderData, b.Notes
 	return f.printf(cmd.OutOrStdout(), v, "%s\n", v.URL)
 }
 

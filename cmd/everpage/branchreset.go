@@ -5,19 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/branchinit"
 	"everpage/cmd/everpage/internal/branchlist"
 	"everpage/cmd/internal/target"
-	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 func newBranchReset(g *globals) *cobra.Command {
-	f, req := &branchFlags{globals: g}, &pb.ReplaceBranchInitRequest{}
+	f, req := &branchFlags{globals: g}, &pb.ReplaceBranchInitRequest{Refresh: &pb.RefreshOptions{Beside: true}}
 	var script string
 	c := &cobra.Command{
 		Use:   "reset NAME [TARGET]",
@@ -25,6 +25,11 @@ func newBranchReset(g *globals) *cobra.Command {
 		Long: `Reset a branch to where it began, or to a target in its parent; "latest" is the parent's current
 state. The branch's changes and history are discarded, its sessions are terminated, and its --init
 script runs again. Branches that were made from it keep their data.
+
+With the script of an admin or a reader, the new state is built beside the old one, which stays in
+use until the script has succeeded. If developers can reach the branch, the command stops at tables
+and columns that were added after the script was accepted. It names them, and prints a code for
+--accept. A changed script is accepted for all that exists.
 
 ` + momentHelp,
 		Example: `  everpage branch reset pr-17
@@ -53,10 +58,17 @@ script runs again. Branches that were made from it keep their data.
 				if script != "" {
 					return service.ReplaceBranchInit(ctx, req)
 				}
-				return service.ResetBranch(ctx, &pb.ResetBranchRequest{At: req.At, Force: req.Force})
+				return service.ResetBranch(ctx, &pb.ResetBranchRequest{At: req.At, Force: req.Force, Refresh: req.Refresh})
 			})
 			if err != nil {
 				return err
+			}
+			if b.Refreshes != "" {
+				if b, err = f.buildRefresh(ctx, b, req.Force); err != nil {
+					return err
+				}
+			} else if err := branchinit.Open(ctx, b, f.endpoint, f.timeout); err != nil {
+				return fmt.Errorf("%w\nthe branch was reset, but nobody is let in until its script has succeeded", err)
 			}
 			var older []string
 			if script != "" {
@@ -67,9 +79,6 @@ script runs again. Branches that were made from it keep their data.
 				older = branchlist.Descendants(all, b.Name)
 				fmt.Fprint(cmd.ErrOrStderr(), branchlist.OlderDataWarning(older))
 			}
-			if err := branchinit.Open(ctx, b, f.endpoint, f.timeout); err != nil {
-				return fmt.Errorf("%w\nthe branch was reset, but nobody is let in until its script has succeeded", err)
-			}
 			return f.printOpened(cmd, b, older)
 		},
 	}
@@ -77,13 +86,38 @@ script runs again. Branches that were made from it keep their data.
 	c.Flags().Lookup("branch").Usage = "`number` of the parent's lineage that contains the target, or main"
 	c.Flags().StringVar(&script, "init", "", "`file` with SQL that replaces the branch's script")
 	c.Flags().BoolVar(&req.KeepLargeObjects, "keep-large-objects", false, keepLargeObjectsUsage+" (default: as before)")
-	for _, name := range []string{"init", "keep-large-objects"} { // a setting for "branch create" must not replace a script
-		c.Flags().Lookup(name).Annotations = map[string][]string{values.CommandLineOnly: {}}
-	}
+	c.Flags().StringVar(&req.Refresh.Accept, "accept", "", "`code` of the new tables and columns that developers may read, as a reset has printed it")
+	commandLineOnly(c.Flags(), "init", "keep-large-objects", "accept") // a setting for "branch create" must not replace a script
 	f.endpointFlag(c)
 	abandonMountsFlag(c, &req.Force)
 	return c
 }
+
+// buildRefresh runs the script in a hidden branch, and returns the refreshed branch once that has taken its place.
+func (f *branchFlags) buildRefresh(ctx context.Context, hidden *pb.Branch, force bool) (*pb.Branch, error) {
+	failure := branchinit.Open(ctx, hidden, f.endpoint, f.timeout)
+	end := func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
+		return service.EndRefresh(ctx, &pb.EndRefreshRequest{Hidden: hidden.Name, Failed: failure != nil, Force: force})
+	}
+	b, err := f.callBranch(context.WithoutCancel(ctx), hidden.Refreshes, end)
+	if failure == nil {
+		return b, err
+	}
+	failure = renamedError{failure, strings.NewReplacer(hidden.Name, hidden.Refreshes)}
+	if err != nil {
+		return nil, fmt.Errorf("%w\n%v", failure, err)
+	}
+	return nil, fmt.Errorf("%w\nbranch %q was not refreshed, and keeps its data", failure, b.Name)
+}
+
+// renamedError shows an error with other names.
+type renamedError struct {
+	err   error
+	names *strings.Replacer
+}
+
+func (e renamedError) Error() string { return e.names.Replace(e.err.Error()) }
+func (e renamedError) Unwrap() error { return e.err }
 
 func newBranchRestore(g *globals) *cobra.Command {
 	var abandon bool

@@ -151,13 +151,14 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	}
 	replicas := replicate.New(keeping)
 	s.store.SetSource(replicas)
+	dialer := &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}
 	inspector := damage.New(damage.Options{
 		Cluster:  s.cluster,
 		Store:    s.store,
 		Peers:    s.peers,
 		Follower: s.follower,
 		Address:  cfg.Listen,
-		Dialer:   &link.Dialer{Own: n.keys.Own, Plain: n.plainAt},
+		Dialer:   dialer,
 		Log:      s.log,
 		Duties:   s.duties,
 	})
@@ -169,6 +170,8 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Started:     started,
 		Data:        s.dir,
 		Spool:       s.path(spoolDir),
+		Address:     cfg.Listen,
+		Dialer:      dialer,
 		Grace:       cfg.GCGrace,
 		StoreKeys:   cfg.StoreKeys.Fingerprint(),
 		Server:      n.server,

@@ -120,6 +120,7 @@ var Table = map[string]Rule{
 	"BranchService/CreateBranch":      {Roles: developer, Changes: true, Branch: true},
 	"BranchService/ResetBranch":       {Roles: developer, Changes: true, Branch: true},
 	"BranchService/ReplaceBranchInit": {Roles: developer, Changes: true, Branch: true},
+	"BranchService/EndRefresh":        {Roles: []pki.Role{pki.Reader, pki.Admin}, Changes: true, Branch: true},
 	"BranchService/RestoreBranch":     {Roles: developer, Changes: true, Branch: true},
 	"BranchService/RemoveBranch":      {Roles: developer, Changes: true, Branch: true},
 	"BranchService/GetBranch":         {Roles: developer, Branch: true},

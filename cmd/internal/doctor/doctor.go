@@ -119,7 +119,7 @@ func checks(r *Report) []check {
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
 		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},
-		{"masking", "no masked branch is known to hold older data", masking, nil, hasMasking, ofCluster},
+		{"masking", "no refresh has failed, and no masked branch is known to hold older data", masking, nil, hasMasking, ofCluster},
 		{"clocks", "the clocks of the nodes and of this machine agree, and commit times are in order", clocks, silentNodes, nil, ofClusterAndDuties},
 	}
 	if ReadOnly(r.Status) { // it has no primary and makes no backup

@@ -108,4 +108,10 @@ func testErasure(t *testing.T, major int) {
 			t.Errorf("a developer's %v: %+v", args, r)
 		}
 	}
+
+	// The catalogs of this major version show what a refresh would add.
+	s.MustSQL(t, "postgres", "create table added (a int) partition by list (a)", "create table added_1 partition of added default",
+		"alter table customers add card text")
+	caughtUp(t, n, s)
+	mustName(t, n, 1, "public.added, public.customers.card", "branch", "reset", "staging", "latest")
 }

@@ -17,7 +17,6 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"everpage/cluster/pki"
-	"everpage/deploy/test/pgtest"
 )
 
 // A developer looks for values that the example script has masked, in every way that the role has.
@@ -172,13 +171,13 @@ func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 	n.Must(t, "branch", "rm", "raw")
 	refused(t, n, 1, []string{"developer bob"}, "attach", newPrimary(t).URI("postgres"), "--source", "raw")
 
-	// The script runs again at a reset, and refuses a column that it does not know.
+	// A refresh stops at a new column. Once that is accepted, the script runs again, and refuses it too.
 	s.MustSQL(t, "shop", "alter table customers add card text default 'planted'")
 	caughtUp(t, n, s)
-	refused(t, n, 1, []string{"card", "nobody is let in"}, "branch", "reset", "staging", "latest", "--endpoint", d.address())
-	fails(as("bob", "branch", "create", "x", "--from", "staging")...)
-	if _, err := pgtest.Query(t.Context(), staging, "select 1"); err == nil {
-		t.Error("a branch whose script has failed accepts connections")
+	code := mustName(t, n, 1, "public.customers.card", "branch", "reset", "staging", "latest", "--endpoint", d.address())
+	refused(t, n, 1, []string{"card", "keeps its data"}, "branch", "reset", "staging", "latest", "--endpoint", d.address(), "--accept", code)
+	for _, uri := range []string{staging, d.branch(n, as("bob", "create", "x", "--from", "staging")...)} {
+		queryFails(t, uri, "select card from customers", "does not exist")
 	}
 	if b, _ := os.ReadFile(d.log); strings.Contains(string(b)+n.Log(), secret) {
 		t.Error("a log has the secret")

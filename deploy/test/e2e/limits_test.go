@@ -93,6 +93,7 @@ func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 		"BranchService/GetBranch":         &pb.GetBranchRequest{},
 		"BranchService/CreateBranch":      &pb.CreateBranchRequest{Name: "billing", At: &pb.BranchPoint{Branch: branch, Lsn: lsn}}, // the name is taken
 		"BranchService/ReplaceBranchInit": &pb.ReplaceBranchInitRequest{},
+		"BranchService/EndRefresh":        &pb.EndRefreshRequest{},
 		"BranchService/RestoreBranch":     &pb.RestoreBranchRequest{},
 		"BranchService/ResetBranch":       &pb.ResetBranchRequest{},
 		"BranchService/RemoveBranch":      &pb.RemoveBranchRequest{},

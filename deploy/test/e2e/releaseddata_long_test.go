@@ -27,6 +27,10 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		t.Parallel()
 		testReleasedMasking(t, releaseBefore(t, "0.3"))
 	})
+	t.Run("0.4 refresh", func(t *testing.T) {
+		t.Parallel()
+		testReleasedRefresh(t, releaseBefore(t, "0.4"))
+	})
 	for _, version := range []string{"0.3", "0.4"} {
 		t.Run(version+" sources", func(t *testing.T) {
 			t.Parallel()

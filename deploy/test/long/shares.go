@@ -40,7 +40,7 @@ var (
 	storeCode  = []string{"backup", "chunk", "cmd/node"}
 	copyCode   = []string{"pageapi", "cmd/clone"}
 	rowCode    = []string{"cmd/internal/rows", "pageapi/mvcc", "pageapi/pgcatalog", "wal/heap"}
-	branchCode = []string{"cmd/internal/endpoint", "cmd/internal/branchquorum", "cmd/node/internal/named", "cmd/node/internal/branchrpc"}
+	branchCode = []string{"cmd/internal/endpoint", "cmd/internal/branchquorum", "cmd/node/internal/named", "cmd/node/internal/branchrpc", "cmd/node/internal/columns"}
 	mountCode  = []string{"cmd/clone", "cmd/internal/mountserver", "pageapi/overlay", "pageapi/fusefs"}
 	importCode = []string{"cmd/internal/replay", "cmd/internal/restorecmd", "cmd/everpage/internal/backupimport", "cmd/everpage/internal/pgbackrest"}
 )
@@ -57,6 +57,7 @@ var shares = []share{
 			"TestBranchesWithCorruptCopies",
 			"TestBranchesEraseMaskedValues/$major",
 			"TestBranchesAreResetAndRestored",
+			"TestBranchesOutliveTheirRefresh",
 		},
 		slice: []string{"-branch-faults=25"},
 	},

@@ -42,6 +42,9 @@ type Branch struct {
 	Outdated         bool     `json:"outdated"`             // its data predates the current masking script
 	OlderData        []string `json:"older_data,omitempty"` // after reset --init: its descendants
 	Revert           string   `json:"revert,omitempty"`     // after a restore: the command that takes it back
+
+	Notes          []string `json:"notes,omitempty"`           // after create and reset: about the script
+	RefreshFailure string   `json:"refresh_failure,omitempty"` // in a list: why its last refresh has failed
 }
 
 // New describes a branch. It has a URL if endpoint is given.
@@ -50,6 +53,7 @@ func New(b *pb.Branch, endpoint string) Branch {
 		Name: b.Name, Source: b.Source, Parent: b.Parent, State: b.State, Failure: b.Failure, Endpoint: b.Door, Owner: b.Owner, Restricted: b.Restricted, Masked: b.Masked,
 		Database: b.Database, Login: b.Login, Number: b.Number, Fork: pg.LSN(b.ForkLsn), Created: time.UnixMicro(b.CreatedUs).Truncate(time.Second), Bytes: b.Bytes, StoreBytes: b.StoreBytes,
 		Label: b.Label, Masking: strings.ToLower(strings.TrimPrefix(b.Masking.String(), "MASKING_")), KeepLargeObjects: b.KeepLargeObjects, Outdated: b.Outdated,
+		RefreshFailure: b.RefreshFailure,
 	}
 	if b.ExpiresUs != 0 {
 		v.Expires = new(time.UnixMicro(b.ExpiresUs).Truncate(time.Second))

@@ -18,6 +18,7 @@ import (
 // open initializes a branch that nobody has been let into, and tells the cluster the outcome. A failure that another
 // attempt might not have is not recorded; the next epoch then starts from the fork again.
 func (s *server) open(ctx context.Context, admin *pgconn.PgConn) error {
+	s.log.Info("initializing the branch")
 	req := &pb.OpenBranchRequest{Epoch: s.epoch}
 	err := s.initialize(ctx, admin, req)
 	if err == nil {

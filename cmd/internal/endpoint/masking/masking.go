@@ -33,21 +33,23 @@ type run struct {
 	notes  []string
 
 	// Recorded before the script.
-	startLSN  string
-	layouts   map[string]string // by the OID of the table
-	keyStates map[string]string // by the query that computes them
+	startLSN    string
+	layouts     map[string]string // by the OID of the table
+	namesBefore map[string]string // likewise
+	keyStates   map[string]string // by the query that computes them
 
+	changed map[string]bool // OIDs of the tables that the script is known to have changed
 	written map[string]bool // OIDs of the tables to rewrite
 }
 
 // Run masks the database of config, which is a superuser's and has session.Params. It returns notes for the administrator.
 func Run(ctx context.Context, config *pgconn.Config, o Options) (notes []string, err error) {
-	r := &run{Options: o, config: config, layouts: map[string]string{}, keyStates: map[string]string{}, written: map[string]bool{}}
+	r := &run{Options: o, config: config, layouts: map[string]string{}, keyStates: map[string]string{}, changed: map[string]bool{}, written: map[string]bool{}}
 	if r.conn, err = pgconn.ConnectConfig(ctx, config); err != nil {
 		return nil, err
 	}
 	defer r.conn.Close(ctx)
-	if err := r.steps(ctx, r.configure, r.dropOrphanedFiles, r.markLargeObjects, r.recordTables, r.recordKeys); err != nil {
+	if err := r.steps(ctx, r.configure, r.dropOrphanedFiles, r.markLargeObjects, r.recordTables, r.recordNames, r.recordKeys); err != nil {
 		return nil, fmt.Errorf("could not prepare for the --init script: %w", err)
 	}
 	user := session.ForQuery(config, config.Database)
@@ -59,7 +61,7 @@ func Run(ctx context.Context, config *pgconn.Config, o Options) (notes []string,
 		return nil, err
 	}
 	defer r.owner.conn.Close(ctx)
-	err = r.steps(ctx, r.findWritten, r.rewriteTables, r.checkKeys, r.refreshViews, r.eraseCatalogs, r.analyze, r.switchWAL)
+	err = r.steps(ctx, r.findWritten, r.noteChanged, r.rewriteTables, r.checkKeys, r.refreshViews, r.eraseCatalogs, r.analyze, r.switchWAL)
 	return r.notes, err
 }
 

@@ -3,6 +3,7 @@ package masking
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -97,5 +98,30 @@ func TestScriptForPsqlIsExplained(t *testing.T) {
 		if err := RunScript(t.Context(), config, script); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", script, err, want)
 		}
+	}
+}
+
+func TestChangedTablesAreNoted(t *testing.T) {
+	const major = 18
+	s := pgtest.New(t, pgtest.Config{Major: major})
+	s.MustSQL(t, "postgres", "create table t as select 1 as a", `create table "Dropped" ()`, "create table emptied as table t", "create unlogged table u ()",
+		"create table p (a int) partition by list (a)", "create table p1 partition of p default", "insert into p values (1)")
+	config, err := pgconn.ParseConfig(s.URI("postgres"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	config.RuntimeParams = session.Params(major)
+	for _, c := range []struct{ script, want string }{
+		{"update t set a = 2 where false; create temp table x as table t", NothingChanged},
+		{`update p set a = 2; drop table "Dropped"; truncate emptied`, `the script changed these tables: public."Dropped", public.emptied, public.p`},
+	} {
+		notes, err := Run(t.Context(), config, Options{Major: major, Script: c.script})
+		if err != nil || !slices.Equal(notes, []string{c.want}) {
+			t.Errorf("%s: got %q, %v", c.script, notes, err)
+		}
+	}
+	long := changedNote(slices.Repeat([]string{"a_table"}, 5000))
+	if len(long) > maxChangedBytes+100 || !strings.HasSuffix(long, " more") {
+		t.Errorf("the note about many tables has %d bytes", len(long))
 	}
 }

@@ -69,7 +69,8 @@ func (r *run) findWritten(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if files[pg.Oid(filenode)] || r.layouts[row[0]] != row[2] || row[3] == "t" {
+		r.changed[row[0]] = files[pg.Oid(filenode)] || r.layouts[row[0]] != row[2]
+		if r.changed[row[0]] || row[3] == "t" {
 			r.written[row[0]] = true
 		}
 	}

@@ -36,6 +36,7 @@ type Service struct {
 	Store    *chunk.Store
 
 	Readable    func(context.Context, pageapi.Position) (pageapi.Position, error) // waits until a position can be read
+	Connect     func() (*pageapi.Client, error)                                   // to the pages of the source, as this node
 	SetTimeline func(*command.PutNamedBranch) error
 	AwaitRoot   func(context.Context) // waits until the object store has the current state
 	OwnerOf     func(pki.Identity) string
@@ -51,7 +52,7 @@ func owns(who pki.Identity, b *command.NamedBranch) bool { return b.Restricted &
 // MaySee reports whether somebody may learn that a branch exists.
 func MaySee(who pki.Identity, b *command.NamedBranch, source fsm.SourceInfo) bool {
 	if who.Role == pki.Developer {
-		return owns(who, b) || slices.Contains(who.Sources, b.Name)
+		return !b.Hidden() && (owns(who, b) || slices.Contains(who.Sources, b.Name))
 	}
 	return who.MaySee(cmp.Or(source.Name, command.DefaultSource))
 }
@@ -89,10 +90,16 @@ func (s *Service) syncBriefly(ctx context.Context) {
 // findOwn is findLatest for a call that discards the branch's data.
 func (s *Service) findOwn(ctx context.Context, action string) (*command.NamedBranch, error) {
 	b, err := s.findLatest(ctx)
-	if who := pageapi.Caller(ctx); err == nil && who.Role == pki.Reader && b.Owner != who.Name {
+	if err != nil {
+		return nil, err
+	}
+	if b.Hidden() {
+		return nil, status.Errorf(codes.NotFound, "branch %q does not exist", b.Name)
+	}
+	if who := pageapi.Caller(ctx); who.Role == pki.Reader && b.Owner != who.Name {
 		return nil, status.Errorf(codes.PermissionDenied, "branch %q belongs to %s: only its owner or an admin can %s it", b.Name, cmp.Or(b.Owner, "an admin"), action)
 	}
-	return b, err
+	return b, nil
 }
 
 var maskingToWire = map[command.Masking]pb.Masking{
@@ -139,7 +146,10 @@ func StoreBytes(b *command.NamedBranch) (n uint64) {
 func (s *Service) withPassword(b *command.NamedBranch) *pb.Branch {
 	all := s.Cluster.State().Named
 	w := branchToWire(b, all, s.Source.State().Source)
-	w.Password, w.Notes = b.Password, b.Notes
+	w.Password, w.Notes, w.Refreshes = b.Password, b.Notes, b.Refreshes
+	if b.Unaccepted.Count() > 0 {
+		w.Unaccepted, w.AcceptCode = b.Unaccepted.List(command.MaxAdditions), b.Unaccepted.Code()
+	}
 	for _, earlier := range all.Earlier(b) {
 		w.EarlierNumbers = append(w.EarlierNumbers, earlier.Number)
 	}
@@ -173,15 +183,18 @@ func (s *Service) ListBranches(ctx context.Context, _ *pb.ListBranchesRequest) (
 			if b.Superseded() {
 				superseded[b.Name] = append(superseded[b.Name], b)
 			}
-			if b.Superseded() || !MaySee(who, b, view.Source) {
+			if b.Superseded() || b.Hidden() || !MaySee(who, b, view.Source) {
 				continue
 			}
 			w := branchToWire(b, view.Named, view.Source)
 			for _, old := range superseded[b.Name] {
 				w.Bytes, w.StoreBytes = w.Bytes+old.Bytes, w.StoreBytes+StoreBytes(old)
 			}
-			if who.Role == pki.Status || who.Role == pki.Developer && !owns(who, b) { // an error may quote a row
+			if who.Role == pki.Status || (who.Role == pki.Developer && !owns(who, b)) { // an error may quote a row
 				w.Failure = ""
+			}
+			if who.Role != pki.Developer {
+				describeRefresh(w, view, b, who.Role != pki.Status)
 			}
 			resp.Branches = append(resp.Branches, w)
 		}
@@ -257,25 +270,37 @@ func checkScript(b *command.NamedBranch) error {
 
 // RequireRestoreFormat raises the cluster to fsm.RestoreFormat for an action that needs it.
 func (s *Service) RequireRestoreFormat(ctx context.Context, action string) error {
+	return s.requireFormat(ctx, fsm.RestoreFormat, action)
+}
+
+func (s *Service) requireFormat(ctx context.Context, format uint32, action string) error {
 	switch state := s.Cluster.State(); {
-	case state.Format >= fsm.RestoreFormat:
+	case state.Format >= format:
 		return nil
-	case !state.AllKnow(fsm.RestoreFormat):
+	case !state.AllKnow(format):
 		return status.Errorf(codes.FailedPrecondition, "cannot %s until all nodes run a release that supports it", action)
 	}
-	_, err := s.Source.Propose(ctx, &command.RaiseFormat{Format: fsm.RestoreFormat})
+	_, err := s.Source.Propose(ctx, &command.RaiseFormat{Format: format})
 	return s.Status(err)
+}
+
+// checkScriptPlace refuses to run a superuser's script on data that a developer has written.
+func (s *Service) checkScriptPlace(c *command.PutNamedBranch) error {
+	for a := range s.Cluster.State().Named.Ancestry(&c.NamedBranch) {
+		if a.Restricted && c.Masks() {
+			return status.Errorf(codes.FailedPrecondition,
+				"cannot run --init below the developer's branch %q, because its triggers and functions would run as a superuser", a.Name)
+		}
+	}
+	return nil
 }
 
 func (s *Service) put(ctx context.Context, c *command.PutNamedBranch) (*pb.Branch, error) {
 	if !s.Cluster.State().AllKnow(fsm.NamedFormat) { // an older release must not find the command in the log
 		return nil, status.Error(codes.FailedPrecondition, "cannot create a branch until all nodes run a release that supports branches")
 	}
-	for a := range s.Cluster.State().Named.Ancestry(&c.NamedBranch) {
-		if a.Restricted && c.Masks() && c.RestoredUS == 0 { // a restore runs no script
-			return nil, status.Errorf(codes.FailedPrecondition,
-				"cannot run --init below the developer's branch %q, because its triggers and functions would run as a superuser", a.Name)
-		}
+	if err := s.checkScriptPlace(c); err != nil {
+		return nil, err
 	}
 	if _, err := s.Cluster.Propose(ctx, c); err != nil {
 		return nil, s.Status(err)
@@ -375,7 +400,7 @@ func checkParent(who pki.Identity, s *fsm.State, c *command.PutNamedBranch, from
 		return denied("%s may not make branches of source %q", who, s.SourceName())
 	case c.From == "":
 		return nil
-	case from == nil:
+	case from == nil || from.Hidden():
 		return status.Errorf(codes.NotFound, "branch %q does not exist", c.From)
 	case developer && !owns(who, from) && !slices.Contains(who.Sources, from.Name):
 		return denied("%s may not make branches of branch %q", who, from.Name)

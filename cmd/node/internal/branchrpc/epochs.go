@@ -21,8 +21,11 @@ const (
 	maxInitFailure = 1000
 )
 
-// maxInitNotes bounds the number of notes that a branch stores.
-const maxInitNotes = 8
+// maxInitNotes bounds the number of notes that a branch stores, and maxInitNote the bytes of each.
+const (
+	maxInitNotes = 8
+	maxInitNote  = 4000
+)
 
 // WakeBranch implements pb.BranchServiceServer.
 func (s *Service) WakeBranch(ctx context.Context, r *pb.WakeBranchRequest) (*pb.WakeBranchResponse, error) {
@@ -85,7 +88,7 @@ func (s *Service) OpenBranch(ctx context.Context, r *pb.OpenBranchRequest) (*pb.
 		}
 		var notes []string
 		for _, note := range r.Notes[:min(len(r.Notes), maxInitNotes)] {
-			notes = append(notes, pg.Text(note[:min(len(note), maxInitFailure)]))
+			notes = append(notes, pg.Text(note[:min(len(note), maxInitNote)]))
 		}
 		if notes != nil {
 			c.Notes = &notes

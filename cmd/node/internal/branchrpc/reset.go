@@ -32,7 +32,7 @@ func (s *Service) ResetBranch(ctx context.Context, r *pb.ResetBranchRequest) (*p
 	if err != nil {
 		return nil, err
 	}
-	return s.reset(ctx, b, s.successor(b, r.Force), r.At)
+	return s.reset(ctx, b, s.successor(b, r.Force), r.At, r.Refresh)
 }
 
 // ReplaceBranchInit implements pb.BranchServiceServer.
@@ -52,14 +52,15 @@ func (s *Service) ReplaceBranchInit(ctx context.Context, r *pb.ReplaceBranchInit
 	if err := s.RequireRestoreFormat(ctx, "replace the script of a branch"); err != nil {
 		return nil, err
 	}
-	return s.reset(ctx, b, c, r.At)
+	return s.reset(ctx, b, c, r.At, r.Refresh)
 }
 
 // reset starts a branch anew at a point of its parent, or where it began. If it expires, it gets its whole time again.
-func (s *Service) reset(ctx context.Context, b *command.NamedBranch, c *command.PutNamedBranch, at *pb.BranchPoint) (*pb.Branch, error) {
+func (s *Service) reset(ctx context.Context, b *command.NamedBranch, c *command.PutNamedBranch, at *pb.BranchPoint, o *pb.RefreshOptions) (*pb.Branch, error) {
 	all := s.Cluster.State().Named
 	origin, _ := all.Origin(b)
 	c.Parent, c.Fork, c.CreatedUS = origin.Parent, origin.Fork, time.Now().UnixMicro()
+	c.Unaccepted, c.FailedRefresh = command.Additions{}, command.RefreshFailure{}
 	if b.ExpiresUS != 0 {
 		c.ExpiresUS += c.CreatedUS - b.CreatedUS
 	}
@@ -70,6 +71,9 @@ func (s *Service) reset(ctx context.Context, b *command.NamedBranch, c *command.
 		if err := s.place(ctx, c, at); err != nil {
 			return nil, err
 		}
+	}
+	if c.Masks() {
+		return s.refresh(ctx, b, c, o)
 	}
 	return s.put(ctx, c)
 }

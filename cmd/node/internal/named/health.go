@@ -112,7 +112,7 @@ func (k *Keeper) publish(context.Context, *cluster.State) (again bool) {
 			work[b.Subject()] = err
 		}
 		if err := of(starting); err != nil && !b.Superseded() {
-			starts[b.Name] = err
+			starts[b.Subject()] = err
 		}
 	}
 	for kind, outcomes := range map[duty.Kind]map[string]error{duty.Branch: work, duty.StartBranch: starts} {

@@ -16,8 +16,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file has the leader's duties: ending epochs that cannot continue, releasing WAL, and deleting expired branches.
-// The released LSN never decreases, and advances only as far as a majority of the replicas has stored.
+// This file has the leader's duties: ending epochs that cannot continue, releasing WAL, and deleting expired branches
+// and stalled refreshes. The released LSN never decreases, and advances only as far as a majority of the replicas has
+// stored.
 //
 // One goroutine owns the leader's state. Its timers restart with each change of leadership.
 
@@ -42,6 +43,7 @@ type leader struct {
 	since  time.Time            // when this node became the leader
 	asked  time.Time            // when the last round started
 	heard  map[uint64]time.Time // by open epoch, when its SQL endpoint was last connected
+	stalls stalls
 	tasks  tasks
 	failed error // the last failed proposal of the current round
 }
@@ -53,7 +55,7 @@ func (k *Keeper) lead(ctx context.Context) {
 	k.watch(ctx, func(ctx context.Context, s *cluster.State) (again bool) {
 		switch {
 		case !k.cluster.IsLeader():
-			l.since, l.heard, l.failed = time.Time{}, nil, nil
+			l.since, l.heard, l.stalls, l.failed = time.Time{}, nil, nil, nil
 		case l.since.IsZero():
 			l.since = time.Now()
 			fallthrough
@@ -69,11 +71,12 @@ func (k *Keeper) lead(ctx context.Context) {
 func (l *leader) duties(ctx context.Context, s *cluster.State) {
 	var active []uint32
 	now := time.Now()
+	l.failStalled(ctx, s, now)
 	for _, b := range s.Named {
 		if len(b.Epochs) > 0 {
 			active = append(active, b.Number)
 		}
-		if l.outlived(b) && now.Sub(l.since) >= l.opt.Grace && len(s.Named.Children(b.Name)) == 0 && !mounted(s, b) {
+		if l.outlived(b) && now.Sub(l.since) >= l.opt.Grace && !needed(s, b) {
 			l.opt.Log.Info("deleting an expired branch", "name", b.Name)
 			l.propose(ctx, b, &command.DropNamedBranch{Branch: b.Number})
 		}
@@ -144,7 +147,12 @@ func (l *leader) propose(ctx context.Context, b *command.NamedBranch, c command.
 	}
 }
 
-// mounted reports whether a mount reads from one of a branch's lineages, which postpones its deletion.
+// needed reports whether a child, a refresh or a mount postpones the deletion of an expired branch.
+func needed(s *cluster.State, b *command.NamedBranch) bool {
+	return len(s.Named.Children(b.Name)) > 0 || s.Named.Refresh(b.Name) != nil || mounted(s, b)
+}
+
+// mounted reports whether a mount reads from one of a branch's lineages.
 func mounted(s *cluster.State, b *command.NamedBranch) bool {
 	return slices.ContainsFunc(s.Leases, func(l fsm.Lease) bool {
 		of := s.Named.Number(l.Branch)

@@ -60,7 +60,12 @@ func describeNamed(s *cluster.State, r *backup.Root) (err error) {
 // SameNamed reports whether a recovery would find the same branches in two states.
 func SameNamed(a, b *cluster.State) bool {
 	return slices.EqualFunc(a.Named, b.Named, func(x, y *command.NamedBranch) bool {
-		return x == y || x.Number == y.Number && x.Opened == y.Opened && x.Failure == y.Failure && x.Revoked == y.Revoked && slices.Equal(x.Backup, y.Backup)
+		if x == y {
+			return true
+		}
+		sameLineage := x.Number == y.Number && x.Name == y.Name
+		sameState := x.Opened == y.Opened && x.Failure == y.Failure && x.Revoked == y.Revoked && x.FailedRefresh == y.FailedRefresh
+		return sameLineage && sameState && slices.Equal(x.Backup, y.Backup)
 	})
 }
 

@@ -30,6 +30,9 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 		if err := json.Unmarshal(r.Record, b); err != nil {
 			return fmt.Errorf("lineage %d in the object store: %w", r.Branch, err)
 		}
+		if b.Hidden() { // no command would finish the refresh
+			continue
+		}
 		if err := n.cutAtDamage(ctx, b, r.Layers); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/cluster/link"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
@@ -36,6 +37,8 @@ type Options struct {
 	Data, Spool                string        // directories
 	StoreKeys                  string        // fingerprint of the keys that encrypt the object store; "": there are none
 	Grace                      time.Duration // how old an object of the object store must be that is garbage
+	Address                    string        // of this node's page service
+	Dialer                     *link.Dialer  // connects to it, and to the others
 
 	Server    *Server
 	Cluster   *cluster.Cluster

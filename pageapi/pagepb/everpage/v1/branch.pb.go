@@ -103,8 +103,15 @@ type Branch struct {
 	Outdated         bool     `protobuf:"varint,25,opt,name=outdated,proto3" json:"outdated,omitempty"`                                           // its data predates the current masking script of an ancestor
 	Notes            []string `protobuf:"bytes,26,rep,name=notes,proto3" json:"notes,omitempty"`                                                  // from its initialization; not in listings
 	EarlierNumbers   []uint32 `protobuf:"varint,27,rep,packed,name=earlier_numbers,json=earlierNumbers,proto3" json:"earlier_numbers,omitempty"`  // lineages with its history before restores; not in listings
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	Refreshes        string   `protobuf:"bytes,28,opt,name=refreshes,proto3" json:"refreshes,omitempty"`                                          // the branch whose place this hidden one is to take; hidden ones are not listed
+	Unaccepted       string   `protobuf:"bytes,29,opt,name=unaccepted,proto3" json:"unaccepted,omitempty"`                                        // the tables and columns that were added after its script was accepted; not in listings
+	AcceptCode       string   `protobuf:"bytes,30,opt,name=accept_code,json=acceptCode,proto3" json:"accept_code,omitempty"`                      // accepts those; see RefreshOptions
+	// The rest is only in listings, and not in those for developers.
+	Withheld        bool   `protobuf:"varint,31,opt,name=withheld,proto3" json:"withheld,omitempty"`                                  // developers are refused, because its data has tables or columns that nobody has accepted
+	RefreshFailure  string `protobuf:"bytes,32,opt,name=refresh_failure,json=refreshFailure,proto3" json:"refresh_failure,omitempty"` // why its last refresh has failed; empty if it has not
+	RefreshFailedUs int64  `protobuf:"varint,33,opt,name=refresh_failed_us,json=refreshFailedUs,proto3" json:"refresh_failed_us,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Branch) Reset() {
@@ -326,6 +333,48 @@ func (x *Branch) GetEarlierNumbers() []uint32 {
 	return nil
 }
 
+func (x *Branch) GetRefreshes() string {
+	if x != nil {
+		return x.Refreshes
+	}
+	return ""
+}
+
+func (x *Branch) GetUnaccepted() string {
+	if x != nil {
+		return x.Unaccepted
+	}
+	return ""
+}
+
+func (x *Branch) GetAcceptCode() string {
+	if x != nil {
+		return x.AcceptCode
+	}
+	return ""
+}
+
+func (x *Branch) GetWithheld() bool {
+	if x != nil {
+		return x.Withheld
+	}
+	return false
+}
+
+func (x *Branch) GetRefreshFailure() string {
+	if x != nil {
+		return x.RefreshFailure
+	}
+	return ""
+}
+
+func (x *Branch) GetRefreshFailedUs() int64 {
+	if x != nil {
+		return x.RefreshFailedUs
+	}
+	return 0
+}
+
 // BranchPoint is a position in the parent.
 type BranchPoint struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -475,6 +524,7 @@ type ResetBranchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	At            *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`        // unset: where the branch began
 	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"` // even if a mount loses its pages
+	Refresh       *RefreshOptions        `protobuf:"bytes,3,opt,name=refresh,proto3" json:"refresh,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -523,12 +573,20 @@ func (x *ResetBranchRequest) GetForce() bool {
 	return false
 }
 
+func (x *ResetBranchRequest) GetRefresh() *RefreshOptions {
+	if x != nil {
+		return x.Refresh
+	}
+	return nil
+}
+
 type ReplaceBranchInitRequest struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	At               *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"` // unset: where the branch began
 	Init             string                 `protobuf:"bytes,2,opt,name=init,proto3" json:"init,omitempty"`
 	KeepLargeObjects bool                   `protobuf:"varint,3,opt,name=keep_large_objects,json=keepLargeObjects,proto3" json:"keep_large_objects,omitempty"`
 	Force            bool                   `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"` // even if a mount loses its pages
+	Refresh          *RefreshOptions        `protobuf:"bytes,5,opt,name=refresh,proto3" json:"refresh,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -591,6 +649,128 @@ func (x *ReplaceBranchInitRequest) GetForce() bool {
 	return false
 }
 
+func (x *ReplaceBranchInitRequest) GetRefresh() *RefreshOptions {
+	if x != nil {
+		return x.Refresh
+	}
+	return nil
+}
+
+// RefreshOptions apply to the reset of a branch that has a superuser's script.
+type RefreshOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Leave the branch as it is, and return a hidden one, which has Branch.refreshes. The caller connects to that, so that the
+	// script runs, and then calls EndRefresh. A cluster with older nodes resets the branch itself instead.
+	Beside        bool   `protobuf:"varint,1,opt,name=beside,proto3" json:"beside,omitempty"`
+	Accept        string `protobuf:"bytes,2,opt,name=accept,proto3" json:"accept,omitempty"` // the code of the new tables and columns, from a refusal or from Branch.accept_code
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefreshOptions) Reset() {
+	*x = RefreshOptions{}
+	mi := &file_everpage_v1_branch_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefreshOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefreshOptions) ProtoMessage() {}
+
+func (x *RefreshOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_branch_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefreshOptions.ProtoReflect.Descriptor instead.
+func (*RefreshOptions) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RefreshOptions) GetBeside() bool {
+	if x != nil {
+		return x.Beside
+	}
+	return false
+}
+
+func (x *RefreshOptions) GetAccept() string {
+	if x != nil {
+		return x.Accept
+	}
+	return ""
+}
+
+type EndRefreshRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Hidden        string                 `protobuf:"bytes,1,opt,name=hidden,proto3" json:"hidden,omitempty"`  // the name of the hidden branch
+	Failed        bool                   `protobuf:"varint,2,opt,name=failed,proto3" json:"failed,omitempty"` // give the refresh up
+	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`   // even if a mount loses its pages
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndRefreshRequest) Reset() {
+	*x = EndRefreshRequest{}
+	mi := &file_everpage_v1_branch_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndRefreshRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndRefreshRequest) ProtoMessage() {}
+
+func (x *EndRefreshRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_branch_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndRefreshRequest.ProtoReflect.Descriptor instead.
+func (*EndRefreshRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *EndRefreshRequest) GetHidden() string {
+	if x != nil {
+		return x.Hidden
+	}
+	return ""
+}
+
+func (x *EndRefreshRequest) GetFailed() bool {
+	if x != nil {
+		return x.Failed
+	}
+	return false
+}
+
+func (x *EndRefreshRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type RestoreBranchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	At            *BranchPoint           `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`        // in the branch's lineage, or in one that an earlier restore has left
@@ -601,7 +781,7 @@ type RestoreBranchRequest struct {
 
 func (x *RestoreBranchRequest) Reset() {
 	*x = RestoreBranchRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[5]
+	mi := &file_everpage_v1_branch_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +793,7 @@ func (x *RestoreBranchRequest) String() string {
 func (*RestoreBranchRequest) ProtoMessage() {}
 
 func (x *RestoreBranchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[5]
+	mi := &file_everpage_v1_branch_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +806,7 @@ func (x *RestoreBranchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBranchRequest.ProtoReflect.Descriptor instead.
 func (*RestoreBranchRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{5}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RestoreBranchRequest) GetAt() *BranchPoint {
@@ -653,7 +833,7 @@ type RestoreBranchResponse struct {
 
 func (x *RestoreBranchResponse) Reset() {
 	*x = RestoreBranchResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[6]
+	mi := &file_everpage_v1_branch_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +845,7 @@ func (x *RestoreBranchResponse) String() string {
 func (*RestoreBranchResponse) ProtoMessage() {}
 
 func (x *RestoreBranchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[6]
+	mi := &file_everpage_v1_branch_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +858,7 @@ func (x *RestoreBranchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBranchResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBranchResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{6}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RestoreBranchResponse) GetBranch() *Branch {
@@ -705,7 +885,7 @@ type RemoveBranchRequest struct {
 
 func (x *RemoveBranchRequest) Reset() {
 	*x = RemoveBranchRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[7]
+	mi := &file_everpage_v1_branch_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -717,7 +897,7 @@ func (x *RemoveBranchRequest) String() string {
 func (*RemoveBranchRequest) ProtoMessage() {}
 
 func (x *RemoveBranchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[7]
+	mi := &file_everpage_v1_branch_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -730,7 +910,7 @@ func (x *RemoveBranchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveBranchRequest.ProtoReflect.Descriptor instead.
 func (*RemoveBranchRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{7}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RemoveBranchRequest) GetCreatedUs() int64 {
@@ -755,7 +935,7 @@ type GetBranchRequest struct {
 
 func (x *GetBranchRequest) Reset() {
 	*x = GetBranchRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[8]
+	mi := &file_everpage_v1_branch_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +947,7 @@ func (x *GetBranchRequest) String() string {
 func (*GetBranchRequest) ProtoMessage() {}
 
 func (x *GetBranchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[8]
+	mi := &file_everpage_v1_branch_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +960,7 @@ func (x *GetBranchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBranchRequest.ProtoReflect.Descriptor instead.
 func (*GetBranchRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{10}
 }
 
 type ListBranchesRequest struct {
@@ -791,7 +971,7 @@ type ListBranchesRequest struct {
 
 func (x *ListBranchesRequest) Reset() {
 	*x = ListBranchesRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[9]
+	mi := &file_everpage_v1_branch_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -803,7 +983,7 @@ func (x *ListBranchesRequest) String() string {
 func (*ListBranchesRequest) ProtoMessage() {}
 
 func (x *ListBranchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[9]
+	mi := &file_everpage_v1_branch_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -816,7 +996,7 @@ func (x *ListBranchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBranchesRequest.ProtoReflect.Descriptor instead.
 func (*ListBranchesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{11}
 }
 
 type ListBranchesResponse struct {
@@ -828,7 +1008,7 @@ type ListBranchesResponse struct {
 
 func (x *ListBranchesResponse) Reset() {
 	*x = ListBranchesResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[10]
+	mi := &file_everpage_v1_branch_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +1020,7 @@ func (x *ListBranchesResponse) String() string {
 func (*ListBranchesResponse) ProtoMessage() {}
 
 func (x *ListBranchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[10]
+	mi := &file_everpage_v1_branch_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +1033,7 @@ func (x *ListBranchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBranchesResponse.ProtoReflect.Descriptor instead.
 func (*ListBranchesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListBranchesResponse) GetBranches() []*Branch {
@@ -874,7 +1054,7 @@ type WakeBranchRequest struct {
 
 func (x *WakeBranchRequest) Reset() {
 	*x = WakeBranchRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[11]
+	mi := &file_everpage_v1_branch_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +1066,7 @@ func (x *WakeBranchRequest) String() string {
 func (*WakeBranchRequest) ProtoMessage() {}
 
 func (x *WakeBranchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[11]
+	mi := &file_everpage_v1_branch_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +1079,7 @@ func (x *WakeBranchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WakeBranchRequest.ProtoReflect.Descriptor instead.
 func (*WakeBranchRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WakeBranchRequest) GetEpoch() uint64 {
@@ -938,7 +1118,7 @@ type WakeBranchResponse struct {
 
 func (x *WakeBranchResponse) Reset() {
 	*x = WakeBranchResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[12]
+	mi := &file_everpage_v1_branch_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1130,7 @@ func (x *WakeBranchResponse) String() string {
 func (*WakeBranchResponse) ProtoMessage() {}
 
 func (x *WakeBranchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[12]
+	mi := &file_everpage_v1_branch_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1143,7 @@ func (x *WakeBranchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WakeBranchResponse.ProtoReflect.Descriptor instead.
 func (*WakeBranchResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WakeBranchResponse) GetBranch() *Branch {
@@ -1018,7 +1198,7 @@ type Acceptor struct {
 
 func (x *Acceptor) Reset() {
 	*x = Acceptor{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[13]
+	mi := &file_everpage_v1_branch_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1030,7 +1210,7 @@ func (x *Acceptor) String() string {
 func (*Acceptor) ProtoMessage() {}
 
 func (x *Acceptor) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[13]
+	mi := &file_everpage_v1_branch_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1043,7 +1223,7 @@ func (x *Acceptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acceptor.ProtoReflect.Descriptor instead.
 func (*Acceptor) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Acceptor) GetNode() string {
@@ -1073,7 +1253,7 @@ type OpenBranchRequest struct {
 
 func (x *OpenBranchRequest) Reset() {
 	*x = OpenBranchRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[14]
+	mi := &file_everpage_v1_branch_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1085,7 +1265,7 @@ func (x *OpenBranchRequest) String() string {
 func (*OpenBranchRequest) ProtoMessage() {}
 
 func (x *OpenBranchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[14]
+	mi := &file_everpage_v1_branch_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1098,7 +1278,7 @@ func (x *OpenBranchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenBranchRequest.ProtoReflect.Descriptor instead.
 func (*OpenBranchRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *OpenBranchRequest) GetEpoch() uint64 {
@@ -1144,7 +1324,7 @@ type OpenBranchResponse struct {
 
 func (x *OpenBranchResponse) Reset() {
 	*x = OpenBranchResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[15]
+	mi := &file_everpage_v1_branch_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1156,7 +1336,7 @@ func (x *OpenBranchResponse) String() string {
 func (*OpenBranchResponse) ProtoMessage() {}
 
 func (x *OpenBranchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[15]
+	mi := &file_everpage_v1_branch_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1169,7 +1349,7 @@ func (x *OpenBranchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenBranchResponse.ProtoReflect.Descriptor instead.
 func (*OpenBranchResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{17}
 }
 
 type SleepBranchRequest struct {
@@ -1182,7 +1362,7 @@ type SleepBranchRequest struct {
 
 func (x *SleepBranchRequest) Reset() {
 	*x = SleepBranchRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[16]
+	mi := &file_everpage_v1_branch_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1374,7 @@ func (x *SleepBranchRequest) String() string {
 func (*SleepBranchRequest) ProtoMessage() {}
 
 func (x *SleepBranchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[16]
+	mi := &file_everpage_v1_branch_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1387,7 @@ func (x *SleepBranchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SleepBranchRequest.ProtoReflect.Descriptor instead.
 func (*SleepBranchRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SleepBranchRequest) GetEpoch() uint64 {
@@ -1232,7 +1412,7 @@ type SleepBranchResponse struct {
 
 func (x *SleepBranchResponse) Reset() {
 	*x = SleepBranchResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[17]
+	mi := &file_everpage_v1_branch_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1424,7 @@ func (x *SleepBranchResponse) String() string {
 func (*SleepBranchResponse) ProtoMessage() {}
 
 func (x *SleepBranchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[17]
+	mi := &file_everpage_v1_branch_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1437,7 @@ func (x *SleepBranchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SleepBranchResponse.ProtoReflect.Descriptor instead.
 func (*SleepBranchResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{19}
 }
 
 type AppendWALRequest struct {
@@ -1273,7 +1453,7 @@ type AppendWALRequest struct {
 
 func (x *AppendWALRequest) Reset() {
 	*x = AppendWALRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[18]
+	mi := &file_everpage_v1_branch_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1285,7 +1465,7 @@ func (x *AppendWALRequest) String() string {
 func (*AppendWALRequest) ProtoMessage() {}
 
 func (x *AppendWALRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[18]
+	mi := &file_everpage_v1_branch_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1298,7 +1478,7 @@ func (x *AppendWALRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendWALRequest.ProtoReflect.Descriptor instead.
 func (*AppendWALRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AppendWALRequest) GetEpoch() uint64 {
@@ -1347,7 +1527,7 @@ type AppendWALResponse struct {
 
 func (x *AppendWALResponse) Reset() {
 	*x = AppendWALResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[19]
+	mi := &file_everpage_v1_branch_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1539,7 @@ func (x *AppendWALResponse) String() string {
 func (*AppendWALResponse) ProtoMessage() {}
 
 func (x *AppendWALResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[19]
+	mi := &file_everpage_v1_branch_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1552,7 @@ func (x *AppendWALResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendWALResponse.ProtoReflect.Descriptor instead.
 func (*AppendWALResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AppendWALResponse) GetSynced() uint64 {
@@ -1407,7 +1587,7 @@ type ReportBranchesRequest struct {
 
 func (x *ReportBranchesRequest) Reset() {
 	*x = ReportBranchesRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[20]
+	mi := &file_everpage_v1_branch_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1419,7 +1599,7 @@ func (x *ReportBranchesRequest) String() string {
 func (*ReportBranchesRequest) ProtoMessage() {}
 
 func (x *ReportBranchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[20]
+	mi := &file_everpage_v1_branch_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1432,7 +1612,7 @@ func (x *ReportBranchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportBranchesRequest.ProtoReflect.Descriptor instead.
 func (*ReportBranchesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReportBranchesRequest) GetBranches() []uint32 {
@@ -1466,7 +1646,7 @@ type ReportBranchesResponse struct {
 
 func (x *ReportBranchesResponse) Reset() {
 	*x = ReportBranchesResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[21]
+	mi := &file_everpage_v1_branch_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1478,7 +1658,7 @@ func (x *ReportBranchesResponse) String() string {
 func (*ReportBranchesResponse) ProtoMessage() {}
 
 func (x *ReportBranchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[21]
+	mi := &file_everpage_v1_branch_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1491,7 +1671,7 @@ func (x *ReportBranchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportBranchesResponse.ProtoReflect.Descriptor instead.
 func (*ReportBranchesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReportBranchesResponse) GetNode() string {
@@ -1522,7 +1702,7 @@ type BranchReport struct {
 
 func (x *BranchReport) Reset() {
 	*x = BranchReport{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[22]
+	mi := &file_everpage_v1_branch_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1714,7 @@ func (x *BranchReport) String() string {
 func (*BranchReport) ProtoMessage() {}
 
 func (x *BranchReport) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[22]
+	mi := &file_everpage_v1_branch_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1727,7 @@ func (x *BranchReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchReport.ProtoReflect.Descriptor instead.
 func (*BranchReport) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BranchReport) GetBranch() uint32 {
@@ -1604,7 +1784,7 @@ type PollEpochRequest struct {
 
 func (x *PollEpochRequest) Reset() {
 	*x = PollEpochRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[23]
+	mi := &file_everpage_v1_branch_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1796,7 @@ func (x *PollEpochRequest) String() string {
 func (*PollEpochRequest) ProtoMessage() {}
 
 func (x *PollEpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[23]
+	mi := &file_everpage_v1_branch_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1809,7 @@ func (x *PollEpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PollEpochRequest.ProtoReflect.Descriptor instead.
 func (*PollEpochRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PollEpochRequest) GetBranch() uint32 {
@@ -1670,7 +1850,7 @@ type PollEpochResponse struct {
 
 func (x *PollEpochResponse) Reset() {
 	*x = PollEpochResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[24]
+	mi := &file_everpage_v1_branch_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +1862,7 @@ func (x *PollEpochResponse) String() string {
 func (*PollEpochResponse) ProtoMessage() {}
 
 func (x *PollEpochResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[24]
+	mi := &file_everpage_v1_branch_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +1875,7 @@ func (x *PollEpochResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PollEpochResponse.ProtoReflect.Descriptor instead.
 func (*PollEpochResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PollEpochResponse) GetWal() []byte {
@@ -1722,7 +1902,7 @@ type FetchBranchRequest struct {
 
 func (x *FetchBranchRequest) Reset() {
 	*x = FetchBranchRequest{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[25]
+	mi := &file_everpage_v1_branch_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1734,7 +1914,7 @@ func (x *FetchBranchRequest) String() string {
 func (*FetchBranchRequest) ProtoMessage() {}
 
 func (x *FetchBranchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[25]
+	mi := &file_everpage_v1_branch_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1747,7 +1927,7 @@ func (x *FetchBranchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchBranchRequest.ProtoReflect.Descriptor instead.
 func (*FetchBranchRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FetchBranchRequest) GetBranch() uint32 {
@@ -1773,7 +1953,7 @@ type FetchBranchResponse struct {
 
 func (x *FetchBranchResponse) Reset() {
 	*x = FetchBranchResponse{}
-	mi := &file_everpage_v1_branch_proto_msgTypes[26]
+	mi := &file_everpage_v1_branch_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1785,7 +1965,7 @@ func (x *FetchBranchResponse) String() string {
 func (*FetchBranchResponse) ProtoMessage() {}
 
 func (x *FetchBranchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_branch_proto_msgTypes[26]
+	mi := &file_everpage_v1_branch_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1798,7 +1978,7 @@ func (x *FetchBranchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchBranchResponse.ProtoReflect.Descriptor instead.
 func (*FetchBranchResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_branch_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FetchBranchResponse) GetData() []byte {
@@ -1812,7 +1992,7 @@ var File_everpage_v1_branch_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\n" +
-	"\x18everpage/v1/branch.proto\x12\veverpage.v1\"\x86\x06\n" +
+	"\x18everpage/v1/branch.proto\x12\veverpage.v1\"\xd6\a\n" +
 	"\x06Branch\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x16\n" +
@@ -1847,7 +2027,16 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x05label\x18\x18 \x01(\tR\x05label\x12\x1a\n" +
 	"\boutdated\x18\x19 \x01(\bR\boutdated\x12\x14\n" +
 	"\x05notes\x18\x1a \x03(\tR\x05notes\x12'\n" +
-	"\x0fearlier_numbers\x18\x1b \x03(\rR\x0eearlierNumbers\"O\n" +
+	"\x0fearlier_numbers\x18\x1b \x03(\rR\x0eearlierNumbers\x12\x1c\n" +
+	"\trefreshes\x18\x1c \x01(\tR\trefreshes\x12\x1e\n" +
+	"\n" +
+	"unaccepted\x18\x1d \x01(\tR\n" +
+	"unaccepted\x12\x1f\n" +
+	"\vaccept_code\x18\x1e \x01(\tR\n" +
+	"acceptCode\x12\x1a\n" +
+	"\bwithheld\x18\x1f \x01(\bR\bwithheld\x12'\n" +
+	"\x0frefresh_failure\x18  \x01(\tR\x0erefreshFailure\x12*\n" +
+	"\x11refresh_failed_us\x18! \x01(\x03R\x0frefreshFailedUs\"O\n" +
 	"\vBranchPoint\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x16\n" +
@@ -1859,15 +2048,24 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x04init\x18\x04 \x01(\tR\x04init\x12\x1f\n" +
 	"\vttl_seconds\x18\x05 \x01(\x04R\n" +
 	"ttlSeconds\x12,\n" +
-	"\x12keep_large_objects\x18\x06 \x01(\bR\x10keepLargeObjects\"T\n" +
+	"\x12keep_large_objects\x18\x06 \x01(\bR\x10keepLargeObjects\"\x8b\x01\n" +
 	"\x12ResetBranchRequest\x12(\n" +
 	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x9c\x01\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\x125\n" +
+	"\arefresh\x18\x03 \x01(\v2\x1b.everpage.v1.RefreshOptionsR\arefresh\"\xd3\x01\n" +
 	"\x18ReplaceBranchInitRequest\x12(\n" +
 	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x12\n" +
 	"\x04init\x18\x02 \x01(\tR\x04init\x12,\n" +
 	"\x12keep_large_objects\x18\x03 \x01(\bR\x10keepLargeObjects\x12\x14\n" +
-	"\x05force\x18\x04 \x01(\bR\x05force\"V\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\x125\n" +
+	"\arefresh\x18\x05 \x01(\v2\x1b.everpage.v1.RefreshOptionsR\arefresh\"@\n" +
+	"\x0eRefreshOptions\x12\x16\n" +
+	"\x06beside\x18\x01 \x01(\bR\x06beside\x12\x16\n" +
+	"\x06accept\x18\x02 \x01(\tR\x06accept\"Y\n" +
+	"\x11EndRefreshRequest\x12\x16\n" +
+	"\x06hidden\x18\x01 \x01(\tR\x06hidden\x12\x16\n" +
+	"\x06failed\x18\x02 \x01(\bR\x06failed\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"V\n" +
 	"\x14RestoreBranchRequest\x12(\n" +
 	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"`\n" +
@@ -1948,11 +2146,13 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x13MASKING_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fMASKING_NONE\x10\x01\x12\x16\n" +
 	"\x12MASKING_PRIVILEGES\x10\x02\x12\x12\n" +
-	"\x0eMASKING_ERASED\x10\x032\xdc\b\n" +
+	"\x0eMASKING_ERASED\x10\x032\x9f\t\n" +
 	"\rBranchService\x12E\n" +
 	"\fCreateBranch\x12 .everpage.v1.CreateBranchRequest\x1a\x13.everpage.v1.Branch\x12C\n" +
 	"\vResetBranch\x12\x1f.everpage.v1.ResetBranchRequest\x1a\x13.everpage.v1.Branch\x12O\n" +
-	"\x11ReplaceBranchInit\x12%.everpage.v1.ReplaceBranchInitRequest\x1a\x13.everpage.v1.Branch\x12V\n" +
+	"\x11ReplaceBranchInit\x12%.everpage.v1.ReplaceBranchInitRequest\x1a\x13.everpage.v1.Branch\x12A\n" +
+	"\n" +
+	"EndRefresh\x12\x1e.everpage.v1.EndRefreshRequest\x1a\x13.everpage.v1.Branch\x12V\n" +
 	"\rRestoreBranch\x12!.everpage.v1.RestoreBranchRequest\x1a\".everpage.v1.RestoreBranchResponse\x12E\n" +
 	"\fRemoveBranch\x12 .everpage.v1.RemoveBranchRequest\x1a\x13.everpage.v1.Branch\x12?\n" +
 	"\tGetBranch\x12\x1d.everpage.v1.GetBranchRequest\x1a\x13.everpage.v1.Branch\x12S\n" +
@@ -1980,7 +2180,7 @@ func file_everpage_v1_branch_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_branch_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_branch_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_everpage_v1_branch_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_everpage_v1_branch_proto_goTypes = []any{
 	(Masking)(0),                     // 0: everpage.v1.Masking
 	(*Branch)(nil),                   // 1: everpage.v1.Branch
@@ -1988,74 +2188,80 @@ var file_everpage_v1_branch_proto_goTypes = []any{
 	(*CreateBranchRequest)(nil),      // 3: everpage.v1.CreateBranchRequest
 	(*ResetBranchRequest)(nil),       // 4: everpage.v1.ResetBranchRequest
 	(*ReplaceBranchInitRequest)(nil), // 5: everpage.v1.ReplaceBranchInitRequest
-	(*RestoreBranchRequest)(nil),     // 6: everpage.v1.RestoreBranchRequest
-	(*RestoreBranchResponse)(nil),    // 7: everpage.v1.RestoreBranchResponse
-	(*RemoveBranchRequest)(nil),      // 8: everpage.v1.RemoveBranchRequest
-	(*GetBranchRequest)(nil),         // 9: everpage.v1.GetBranchRequest
-	(*ListBranchesRequest)(nil),      // 10: everpage.v1.ListBranchesRequest
-	(*ListBranchesResponse)(nil),     // 11: everpage.v1.ListBranchesResponse
-	(*WakeBranchRequest)(nil),        // 12: everpage.v1.WakeBranchRequest
-	(*WakeBranchResponse)(nil),       // 13: everpage.v1.WakeBranchResponse
-	(*Acceptor)(nil),                 // 14: everpage.v1.Acceptor
-	(*OpenBranchRequest)(nil),        // 15: everpage.v1.OpenBranchRequest
-	(*OpenBranchResponse)(nil),       // 16: everpage.v1.OpenBranchResponse
-	(*SleepBranchRequest)(nil),       // 17: everpage.v1.SleepBranchRequest
-	(*SleepBranchResponse)(nil),      // 18: everpage.v1.SleepBranchResponse
-	(*AppendWALRequest)(nil),         // 19: everpage.v1.AppendWALRequest
-	(*AppendWALResponse)(nil),        // 20: everpage.v1.AppendWALResponse
-	(*ReportBranchesRequest)(nil),    // 21: everpage.v1.ReportBranchesRequest
-	(*ReportBranchesResponse)(nil),   // 22: everpage.v1.ReportBranchesResponse
-	(*BranchReport)(nil),             // 23: everpage.v1.BranchReport
-	(*PollEpochRequest)(nil),         // 24: everpage.v1.PollEpochRequest
-	(*PollEpochResponse)(nil),        // 25: everpage.v1.PollEpochResponse
-	(*FetchBranchRequest)(nil),       // 26: everpage.v1.FetchBranchRequest
-	(*FetchBranchResponse)(nil),      // 27: everpage.v1.FetchBranchResponse
+	(*RefreshOptions)(nil),           // 6: everpage.v1.RefreshOptions
+	(*EndRefreshRequest)(nil),        // 7: everpage.v1.EndRefreshRequest
+	(*RestoreBranchRequest)(nil),     // 8: everpage.v1.RestoreBranchRequest
+	(*RestoreBranchResponse)(nil),    // 9: everpage.v1.RestoreBranchResponse
+	(*RemoveBranchRequest)(nil),      // 10: everpage.v1.RemoveBranchRequest
+	(*GetBranchRequest)(nil),         // 11: everpage.v1.GetBranchRequest
+	(*ListBranchesRequest)(nil),      // 12: everpage.v1.ListBranchesRequest
+	(*ListBranchesResponse)(nil),     // 13: everpage.v1.ListBranchesResponse
+	(*WakeBranchRequest)(nil),        // 14: everpage.v1.WakeBranchRequest
+	(*WakeBranchResponse)(nil),       // 15: everpage.v1.WakeBranchResponse
+	(*Acceptor)(nil),                 // 16: everpage.v1.Acceptor
+	(*OpenBranchRequest)(nil),        // 17: everpage.v1.OpenBranchRequest
+	(*OpenBranchResponse)(nil),       // 18: everpage.v1.OpenBranchResponse
+	(*SleepBranchRequest)(nil),       // 19: everpage.v1.SleepBranchRequest
+	(*SleepBranchResponse)(nil),      // 20: everpage.v1.SleepBranchResponse
+	(*AppendWALRequest)(nil),         // 21: everpage.v1.AppendWALRequest
+	(*AppendWALResponse)(nil),        // 22: everpage.v1.AppendWALResponse
+	(*ReportBranchesRequest)(nil),    // 23: everpage.v1.ReportBranchesRequest
+	(*ReportBranchesResponse)(nil),   // 24: everpage.v1.ReportBranchesResponse
+	(*BranchReport)(nil),             // 25: everpage.v1.BranchReport
+	(*PollEpochRequest)(nil),         // 26: everpage.v1.PollEpochRequest
+	(*PollEpochResponse)(nil),        // 27: everpage.v1.PollEpochResponse
+	(*FetchBranchRequest)(nil),       // 28: everpage.v1.FetchBranchRequest
+	(*FetchBranchResponse)(nil),      // 29: everpage.v1.FetchBranchResponse
 }
 var file_everpage_v1_branch_proto_depIdxs = []int32{
 	0,  // 0: everpage.v1.Branch.masking:type_name -> everpage.v1.Masking
 	2,  // 1: everpage.v1.CreateBranchRequest.at:type_name -> everpage.v1.BranchPoint
 	2,  // 2: everpage.v1.ResetBranchRequest.at:type_name -> everpage.v1.BranchPoint
-	2,  // 3: everpage.v1.ReplaceBranchInitRequest.at:type_name -> everpage.v1.BranchPoint
-	2,  // 4: everpage.v1.RestoreBranchRequest.at:type_name -> everpage.v1.BranchPoint
-	1,  // 5: everpage.v1.RestoreBranchResponse.branch:type_name -> everpage.v1.Branch
-	1,  // 6: everpage.v1.ListBranchesResponse.branches:type_name -> everpage.v1.Branch
-	1,  // 7: everpage.v1.WakeBranchResponse.branch:type_name -> everpage.v1.Branch
-	14, // 8: everpage.v1.WakeBranchResponse.acceptors:type_name -> everpage.v1.Acceptor
-	0,  // 9: everpage.v1.OpenBranchRequest.masking:type_name -> everpage.v1.Masking
-	23, // 10: everpage.v1.ReportBranchesResponse.branches:type_name -> everpage.v1.BranchReport
-	3,  // 11: everpage.v1.BranchService.CreateBranch:input_type -> everpage.v1.CreateBranchRequest
-	4,  // 12: everpage.v1.BranchService.ResetBranch:input_type -> everpage.v1.ResetBranchRequest
-	5,  // 13: everpage.v1.BranchService.ReplaceBranchInit:input_type -> everpage.v1.ReplaceBranchInitRequest
-	6,  // 14: everpage.v1.BranchService.RestoreBranch:input_type -> everpage.v1.RestoreBranchRequest
-	8,  // 15: everpage.v1.BranchService.RemoveBranch:input_type -> everpage.v1.RemoveBranchRequest
-	9,  // 16: everpage.v1.BranchService.GetBranch:input_type -> everpage.v1.GetBranchRequest
-	10, // 17: everpage.v1.BranchService.ListBranches:input_type -> everpage.v1.ListBranchesRequest
-	12, // 18: everpage.v1.BranchService.WakeBranch:input_type -> everpage.v1.WakeBranchRequest
-	15, // 19: everpage.v1.BranchService.OpenBranch:input_type -> everpage.v1.OpenBranchRequest
-	17, // 20: everpage.v1.BranchService.SleepBranch:input_type -> everpage.v1.SleepBranchRequest
-	19, // 21: everpage.v1.BranchService.AppendWAL:input_type -> everpage.v1.AppendWALRequest
-	21, // 22: everpage.v1.BranchService.ReportBranches:input_type -> everpage.v1.ReportBranchesRequest
-	24, // 23: everpage.v1.BranchService.PollEpoch:input_type -> everpage.v1.PollEpochRequest
-	26, // 24: everpage.v1.BranchService.FetchBranch:input_type -> everpage.v1.FetchBranchRequest
-	1,  // 25: everpage.v1.BranchService.CreateBranch:output_type -> everpage.v1.Branch
-	1,  // 26: everpage.v1.BranchService.ResetBranch:output_type -> everpage.v1.Branch
-	1,  // 27: everpage.v1.BranchService.ReplaceBranchInit:output_type -> everpage.v1.Branch
-	7,  // 28: everpage.v1.BranchService.RestoreBranch:output_type -> everpage.v1.RestoreBranchResponse
-	1,  // 29: everpage.v1.BranchService.RemoveBranch:output_type -> everpage.v1.Branch
-	1,  // 30: everpage.v1.BranchService.GetBranch:output_type -> everpage.v1.Branch
-	11, // 31: everpage.v1.BranchService.ListBranches:output_type -> everpage.v1.ListBranchesResponse
-	13, // 32: everpage.v1.BranchService.WakeBranch:output_type -> everpage.v1.WakeBranchResponse
-	16, // 33: everpage.v1.BranchService.OpenBranch:output_type -> everpage.v1.OpenBranchResponse
-	18, // 34: everpage.v1.BranchService.SleepBranch:output_type -> everpage.v1.SleepBranchResponse
-	20, // 35: everpage.v1.BranchService.AppendWAL:output_type -> everpage.v1.AppendWALResponse
-	22, // 36: everpage.v1.BranchService.ReportBranches:output_type -> everpage.v1.ReportBranchesResponse
-	25, // 37: everpage.v1.BranchService.PollEpoch:output_type -> everpage.v1.PollEpochResponse
-	27, // 38: everpage.v1.BranchService.FetchBranch:output_type -> everpage.v1.FetchBranchResponse
-	25, // [25:39] is the sub-list for method output_type
-	11, // [11:25] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	6,  // 3: everpage.v1.ResetBranchRequest.refresh:type_name -> everpage.v1.RefreshOptions
+	2,  // 4: everpage.v1.ReplaceBranchInitRequest.at:type_name -> everpage.v1.BranchPoint
+	6,  // 5: everpage.v1.ReplaceBranchInitRequest.refresh:type_name -> everpage.v1.RefreshOptions
+	2,  // 6: everpage.v1.RestoreBranchRequest.at:type_name -> everpage.v1.BranchPoint
+	1,  // 7: everpage.v1.RestoreBranchResponse.branch:type_name -> everpage.v1.Branch
+	1,  // 8: everpage.v1.ListBranchesResponse.branches:type_name -> everpage.v1.Branch
+	1,  // 9: everpage.v1.WakeBranchResponse.branch:type_name -> everpage.v1.Branch
+	16, // 10: everpage.v1.WakeBranchResponse.acceptors:type_name -> everpage.v1.Acceptor
+	0,  // 11: everpage.v1.OpenBranchRequest.masking:type_name -> everpage.v1.Masking
+	25, // 12: everpage.v1.ReportBranchesResponse.branches:type_name -> everpage.v1.BranchReport
+	3,  // 13: everpage.v1.BranchService.CreateBranch:input_type -> everpage.v1.CreateBranchRequest
+	4,  // 14: everpage.v1.BranchService.ResetBranch:input_type -> everpage.v1.ResetBranchRequest
+	5,  // 15: everpage.v1.BranchService.ReplaceBranchInit:input_type -> everpage.v1.ReplaceBranchInitRequest
+	7,  // 16: everpage.v1.BranchService.EndRefresh:input_type -> everpage.v1.EndRefreshRequest
+	8,  // 17: everpage.v1.BranchService.RestoreBranch:input_type -> everpage.v1.RestoreBranchRequest
+	10, // 18: everpage.v1.BranchService.RemoveBranch:input_type -> everpage.v1.RemoveBranchRequest
+	11, // 19: everpage.v1.BranchService.GetBranch:input_type -> everpage.v1.GetBranchRequest
+	12, // 20: everpage.v1.BranchService.ListBranches:input_type -> everpage.v1.ListBranchesRequest
+	14, // 21: everpage.v1.BranchService.WakeBranch:input_type -> everpage.v1.WakeBranchRequest
+	17, // 22: everpage.v1.BranchService.OpenBranch:input_type -> everpage.v1.OpenBranchRequest
+	19, // 23: everpage.v1.BranchService.SleepBranch:input_type -> everpage.v1.SleepBranchRequest
+	21, // 24: everpage.v1.BranchService.AppendWAL:input_type -> everpage.v1.AppendWALRequest
+	23, // 25: everpage.v1.BranchService.ReportBranches:input_type -> everpage.v1.ReportBranchesRequest
+	26, // 26: everpage.v1.BranchService.PollEpoch:input_type -> everpage.v1.PollEpochRequest
+	28, // 27: everpage.v1.BranchService.FetchBranch:input_type -> everpage.v1.FetchBranchRequest
+	1,  // 28: everpage.v1.BranchService.CreateBranch:output_type -> everpage.v1.Branch
+	1,  // 29: everpage.v1.BranchService.ResetBranch:output_type -> everpage.v1.Branch
+	1,  // 30: everpage.v1.BranchService.ReplaceBranchInit:output_type -> everpage.v1.Branch
+	1,  // 31: everpage.v1.BranchService.EndRefresh:output_type -> everpage.v1.Branch
+	9,  // 32: everpage.v1.BranchService.RestoreBranch:output_type -> everpage.v1.RestoreBranchResponse
+	1,  // 33: everpage.v1.BranchService.RemoveBranch:output_type -> everpage.v1.Branch
+	1,  // 34: everpage.v1.BranchService.GetBranch:output_type -> everpage.v1.Branch
+	13, // 35: everpage.v1.BranchService.ListBranches:output_type -> everpage.v1.ListBranchesResponse
+	15, // 36: everpage.v1.BranchService.WakeBranch:output_type -> everpage.v1.WakeBranchResponse
+	18, // 37: everpage.v1.BranchService.OpenBranch:output_type -> everpage.v1.OpenBranchResponse
+	20, // 38: everpage.v1.BranchService.SleepBranch:output_type -> everpage.v1.SleepBranchResponse
+	22, // 39: everpage.v1.BranchService.AppendWAL:output_type -> everpage.v1.AppendWALResponse
+	24, // 40: everpage.v1.BranchService.ReportBranches:output_type -> everpage.v1.ReportBranchesResponse
+	27, // 41: everpage.v1.BranchService.PollEpoch:output_type -> everpage.v1.PollEpochResponse
+	29, // 42: everpage.v1.BranchService.FetchBranch:output_type -> everpage.v1.FetchBranchResponse
+	28, // [28:43] is the sub-list for method output_type
+	13, // [13:28] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_branch_proto_init() }
@@ -2069,7 +2275,7 @@ func file_everpage_v1_branch_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_branch_proto_rawDesc), len(file_everpage_v1_branch_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

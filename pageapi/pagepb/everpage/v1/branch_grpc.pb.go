@@ -21,6 +21,7 @@ const (
 	BranchService_CreateBranch_FullMethodName      = "/everpage.v1.BranchService/CreateBranch"
 	BranchService_ResetBranch_FullMethodName       = "/everpage.v1.BranchService/ResetBranch"
 	BranchService_ReplaceBranchInit_FullMethodName = "/everpage.v1.BranchService/ReplaceBranchInit"
+	BranchService_EndRefresh_FullMethodName        = "/everpage.v1.BranchService/EndRefresh"
 	BranchService_RestoreBranch_FullMethodName     = "/everpage.v1.BranchService/RestoreBranch"
 	BranchService_RemoveBranch_FullMethodName      = "/everpage.v1.BranchService/RemoveBranch"
 	BranchService_GetBranch_FullMethodName         = "/everpage.v1.BranchService/GetBranch"
@@ -45,6 +46,8 @@ type BranchServiceClient interface {
 	ResetBranch(ctx context.Context, in *ResetBranchRequest, opts ...grpc.CallOption) (*Branch, error)
 	// ReplaceBranchInit is ResetBranch with another script. It is a separate call so that an older node cannot ignore it.
 	ReplaceBranchInit(ctx context.Context, in *ReplaceBranchInitRequest, opts ...grpc.CallOption) (*Branch, error)
+	// EndRefresh finishes or gives up a refresh that was started with RefreshOptions.beside. It names the refreshed branch.
+	EndRefresh(ctx context.Context, in *EndRefreshRequest, opts ...grpc.CallOption) (*Branch, error)
 	// RestoreBranch returns a branch to a state of its own history.
 	RestoreBranch(ctx context.Context, in *RestoreBranchRequest, opts ...grpc.CallOption) (*RestoreBranchResponse, error)
 	RemoveBranch(ctx context.Context, in *RemoveBranchRequest, opts ...grpc.CallOption) (*Branch, error)
@@ -99,6 +102,16 @@ func (c *branchServiceClient) ReplaceBranchInit(ctx context.Context, in *Replace
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Branch)
 	err := c.cc.Invoke(ctx, BranchService_ReplaceBranchInit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *branchServiceClient) EndRefresh(ctx context.Context, in *EndRefreshRequest, opts ...grpc.CallOption) (*Branch, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Branch)
+	err := c.cc.Invoke(ctx, BranchService_EndRefresh_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -238,6 +251,8 @@ type BranchServiceServer interface {
 	ResetBranch(context.Context, *ResetBranchRequest) (*Branch, error)
 	// ReplaceBranchInit is ResetBranch with another script. It is a separate call so that an older node cannot ignore it.
 	ReplaceBranchInit(context.Context, *ReplaceBranchInitRequest) (*Branch, error)
+	// EndRefresh finishes or gives up a refresh that was started with RefreshOptions.beside. It names the refreshed branch.
+	EndRefresh(context.Context, *EndRefreshRequest) (*Branch, error)
 	// RestoreBranch returns a branch to a state of its own history.
 	RestoreBranch(context.Context, *RestoreBranchRequest) (*RestoreBranchResponse, error)
 	RemoveBranch(context.Context, *RemoveBranchRequest) (*Branch, error)
@@ -276,6 +291,9 @@ func (UnimplementedBranchServiceServer) ResetBranch(context.Context, *ResetBranc
 }
 func (UnimplementedBranchServiceServer) ReplaceBranchInit(context.Context, *ReplaceBranchInitRequest) (*Branch, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReplaceBranchInit not implemented")
+}
+func (UnimplementedBranchServiceServer) EndRefresh(context.Context, *EndRefreshRequest) (*Branch, error) {
+	return nil, status.Error(codes.Unimplemented, "method EndRefresh not implemented")
 }
 func (UnimplementedBranchServiceServer) RestoreBranch(context.Context, *RestoreBranchRequest) (*RestoreBranchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreBranch not implemented")
@@ -381,6 +399,24 @@ func _BranchService_ReplaceBranchInit_Handler(srv interface{}, ctx context.Conte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(BranchServiceServer).ReplaceBranchInit(ctx, req.(*ReplaceBranchInitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BranchService_EndRefresh_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EndRefreshRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BranchServiceServer).EndRefresh(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BranchService_EndRefresh_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BranchServiceServer).EndRefresh(ctx, req.(*EndRefreshRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -583,6 +619,10 @@ var BranchService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReplaceBranchInit",
 			Handler:    _BranchService_ReplaceBranchInit_Handler,
+		},
+		{
+			MethodName: "EndRefresh",
+			Handler:    _BranchService_EndRefresh_Handler,
 		},
 		{
 			MethodName: "RestoreBranch",
