@@ -23,7 +23,7 @@ func MaskingWarnings(branches []*pb.Branch) []Fault {
 // a script's error, which may quote a row.
 func failedRefreshes(branches []*pb.Branch) (list []Fault) {
 	for _, b := range branches {
-		cure := fmt.Sprintf(`run "everpage branch reset %s latest", which tries again and shows any error in full`, b.Name)
+		cure := fmt.Sprintf(`run "everpage branch reset %s latest", which shows any error in full, and discards the branch's changes if it succeeds`, b.Name)
 		switch {
 		case b.RefreshFailure != "":
 			at := time.UnixMicro(b.RefreshFailedUs).UTC().Format(time.DateTime + " MST")

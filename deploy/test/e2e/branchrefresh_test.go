@@ -107,7 +107,12 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 	// A code accepts only what was named with it, and the same script is no replacement.
 	production("insert into orders values (3, 'secret')", "alter table orders add ship_to text")
 	code = mustName(t, n, 1, "public.orders.ship_to", refresh()...)
-	production("create table \"Old\ncopy\" as table orders", "alter table events detach partition events_1")
+	if err := connectTo(t, s.URI("shop")).Exec(t.Context(), "begin; table events").Close(); err != nil {
+		t.Fatal(err)
+	}
+	// That reader leaves the partition half detached.
+	queryFails(t, s.URI("shop")+"&lock_timeout=100", "alter table events detach partition events_1 concurrently", "lock timeout")
+	production("create table \"Old\ncopy\" as table orders")
 	const additions = `public."Old\x0acopy", public.events_1, public.orders.ship_to`
 	mustName(t, n, 1, additions, refresh("--accept", code)...)
 	mustName(t, n, 1, additions, refresh("--init", scriptFile(t, script))...)

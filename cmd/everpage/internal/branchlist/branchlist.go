@@ -50,10 +50,11 @@ type Branch struct {
 // New describes a branch. It has a URL if endpoint is given.
 func New(b *pb.Branch, endpoint string) Branch {
 	v := Branch{
-		Name: b.Name, Source: b.Source, Parent: b.Parent, State: b.State, Failure: b.Failure, Endpoint: b.Door, Owner: b.Owner, Restricted: b.Restricted, Masked: b.Masked,
-		Database: b.Database, Login: b.Login, Number: b.Number, Fork: pg.LSN(b.ForkLsn), Created: time.UnixMicro(b.CreatedUs).Truncate(time.Second), Bytes: b.Bytes, StoreBytes: b.StoreBytes,
-		Label: b.Label, Masking: strings.ToLower(strings.TrimPrefix(b.Masking.String(), "MASKING_")), KeepLargeObjects: b.KeepLargeObjects, Outdated: b.Outdated,
-		RefreshFailure: b.RefreshFailure,
+		Name: b.Name, Source: b.Source, Parent: b.Parent, State: b.State, Failure: b.Failure, Endpoint: b.Door, Owner: b.Owner,
+		Restricted: b.Restricted, Masked: b.Masked,
+		Database: b.Database, Login: b.Login, Number: b.Number, Fork: pg.LSN(b.ForkLsn), Created: time.UnixMicro(b.CreatedUs).Truncate(time.Second),
+		Bytes: b.Bytes, StoreBytes: b.StoreBytes, Label: b.Label, RefreshFailure: b.RefreshFailure,
+		Masking: strings.ToLower(strings.TrimPrefix(b.Masking.String(), "MASKING_")), KeepLargeObjects: b.KeepLargeObjects, Outdated: b.Outdated,
 	}
 	if b.ExpiresUs != 0 {
 		v.Expires = new(time.UnixMicro(b.ExpiresUs).Truncate(time.Second))

@@ -83,7 +83,8 @@ func (s *Service) OpenBranch(ctx context.Context, r *pb.OpenBranchRequest) (*pb.
 		if err := s.RequireRestoreFormat(ctx, "record the masking"); err != nil {
 			return nil, err
 		}
-		if c.Outcome = command.MaskedByPrivileges; r.Masking == pb.Masking_MASKING_ERASED {
+		c.Outcome = command.MaskedByPrivileges
+		if r.Masking == pb.Masking_MASKING_ERASED {
 			c.Outcome = command.Erased
 		}
 		var notes []string

@@ -65,8 +65,11 @@ func scan(ctx context.Context, reader *pgcatalog.Reader, relations map[pg.Oid]*p
 		c := column{identity{table: le.Uint32(row[0]), number: int16(le.Uint16(row[1]))}, le.Uint32(row[2])}
 		table := relations[c.table]
 		dropped := c.dataType == 0
+		if !isOwnTable(table) || c.number < 0 || dropped {
+			return nil
+		}
 		inherited := slices.ContainsFunc(row[4], func(b byte) bool { return b != 0 }) // its width depends on the major version
-		if !isOwnTable(table) || c.number < 0 || dropped || inherited {
+		if inherited && hasParent(table) {
 			return nil
 		}
 		columnName, _, _ := strings.Cut(string(row[3]), "\x00")
@@ -81,6 +84,10 @@ func scan(ctx context.Context, reader *pgcatalog.Reader, relations map[pg.Oid]*p
 func isOwnTable(r *pgcatalog.Relation) bool {
 	return r != nil && r.Oid >= pg.FirstNormalOid && r.Persistence != 't' && slices.Contains([]byte("rpf"), r.Kind)
 }
+
+// hasParent reports whether statements on another table cover a table. Those on a partitioned table skip a partition that
+// is being detached, although its columns are still marked as inherited.
+func hasParent(r *pgcatalog.Relation) bool { return r.Parent != 0 || len(r.Inherits) > 0 }
 
 // printable quotes an identifier, and escapes what would disturb a terminal. Different identifiers stay different.
 func printable(identifier string) string {
