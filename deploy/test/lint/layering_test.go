@@ -173,7 +173,7 @@ var may = map[string][]string{
 	"cmd/internal/routine":           {"pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/internal/restorecmd":        {"wal"},
 	"cmd/internal/mountserver":       {"cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
-	"cmd/internal/replay":            {"cluster/link", "cmd/clone", "pageapi/datadir", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
+	"cmd/internal/replay":            {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
 	"cmd/internal/sources":           {"cluster/fsm", "pageapi", "pageapi/pagepb"},
 	"cmd/internal/endpoint/sqlproxy": {"pageapi/datadir", "wal/pg"},
 	"cmd/internal/values":            {"wal/pg"},

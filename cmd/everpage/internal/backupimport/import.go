@@ -191,7 +191,11 @@ func (j *job) attach(ctx context.Context) error {
 		if offset := end % pg.BlockSize; offset <= wal.LongPageHeaderSize { // the archive may not have that page yet
 			end -= offset
 		}
-		if err := j.standby.Advance(ctx, end); err != nil {
+		err := j.standby.Advance(ctx, end)
+		if errors.As(err, new(*replay.UnreachedError)) && j.Replay.Primary == "" {
+			return fmt.Errorf("could not replay to the end of the history: %w; if that came from the primary, add --primary CONNINFO", err)
+		}
+		if err != nil {
 			return fmt.Errorf("could not replay to the end of the history: %w", err)
 		}
 	}
