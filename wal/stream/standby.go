@@ -147,7 +147,8 @@ func (p *Plan) standby(ctx context.Context, sql *Conn, o PlanOptions) {
 		case string(row[0]) == "t":
 			n.State, n.Have = Met, "on"
 		default:
-			if n.State, n.Have = Missing, "off"; o.Imported {
+			n.State, n.Have = Missing, "off"
+			if o.Imported {
 				n.State = Advised
 			}
 			n.Fix = []string{"-- on the primary:", "ALTER SYSTEM SET full_page_writes = on;", "SELECT pg_reload_conf();",

@@ -104,7 +104,8 @@ func TestImportChoosesAndConfinesPgBackRest(t *testing.T) {
 	shell(fmt.Sprintf(`printf '1\t%s\tfork\n' > 00000002.history; cp %s/%s %s
 		for f in 00000002*; do pgbackrest --stanza=main --config=$PWD/plain archive-push $PWD/$f; done`, fork, a.WALDir(), segment[len(segment)-24:], next))
 	text := a.imports(n.Source("second"), 0, "target", beforeHole, append(args, "--from=now", "--to="+beforeHole.String(), "--timeline=2")...)
-	if a.runSuggested(text); strings.Count(text, "ignoring backup") != 1 {
+	a.runSuggested(text)
+	if strings.Count(text, "ignoring backup") != 1 {
 		t.Errorf("one backup is on an abandoned timeline:\n%s", text)
 	}
 }

@@ -157,7 +157,8 @@ func TestImportIsInterrupted_Slow(t *testing.T) {
 				return err == nil && regexp.MustCompile(state).MatchString(f.State), string(out)
 			})
 			a.check(cmd.Process.Signal(signal))
-			if _ = cmd.Wait(); signal == syscall.SIGINT {
+			_ = cmd.Wait() // it has failed or was killed
+			if signal == syscall.SIGINT {
 				a.checkClean(n)
 			}
 			waitFollow(t, n, "the end of the stream", func(f nodetest.Follow) bool { return f.State == "detached" || f.State == "waiting" })

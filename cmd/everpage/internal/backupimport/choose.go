@@ -31,7 +31,7 @@ func newest(list []*pgbackrest.Backup, matches func(*pgbackrest.Backup) bool) *p
 func (o *Options) choose(list []*pgbackrest.Backup, history *pb.BranchInfo, now time.Time) (*pgbackrest.Backup, error) {
 	to, oldest := o.Replay.To, list[0]
 	list = slices.DeleteFunc(slices.Clone(list), func(b *pgbackrest.Backup) bool {
-		return to.LSN != 0 && b.LSN.Stop > to.LSN || !to.Time.IsZero() && b.End().After(to.Time)
+		return (to.LSN != 0 && b.LSN.Stop > to.LSN) || (!to.Time.IsZero() && b.End().After(to.Time))
 	})
 	chosen := newest(list, func(b *pgbackrest.Backup) bool {
 		return (o.Set == "" || b.Label == o.Set) && (o.From.IsZero() || !b.End().After(o.From))
