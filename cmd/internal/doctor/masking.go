@@ -24,6 +24,7 @@ func MaskingWarnings(branches []*pb.Branch) []Fault {
 func failedRefreshes(branches []*pb.Branch) (list []Fault) {
 	for _, b := range branches {
 		cure := fmt.Sprintf(`run "everpage branch reset %s latest", which shows any error in full, and discards the branch's changes if it succeeds`, b.Name)
+		cure += "; add --init FILE if the failed refresh was to replace the script, or the old one runs"
 		switch {
 		case b.RefreshFailure != "":
 			at := time.UnixMicro(b.RefreshFailedUs).UTC().Format(time.DateTime + " MST")

@@ -28,13 +28,13 @@ func importFaults(r *Report) []Fault {
 		return []Fault{{
 			Fault: "the history was imported, and new commits are not being recorded", warning: true,
 			Cause: "its last commit: " + LastCommit(f, r.Ended),
-			Cure:  `to extend it, run "everpage import" again, or: everpage attach CONNINFO --wait`,
+			Cure:  `to extend it, repeat the command that imported it, or run: everpage attach CONNINFO --wait`,
 		}}
 	case "waiting", "stopped":
 		return []Fault{{
 			Fault: "no WAL is being received from the import", Cause: f.Message,
 			warning: slices.ContainsFunc(r.Status.Nodes, func(n *pb.NodeStatus) bool { return n.FollowState == "importing" }),
-			Cure:    `if "everpage import" is no longer running, run it again; or keep the history as it is: everpage detach`,
+			Cure:    `if the import is no longer running, repeat its command; or keep the history as it is: everpage detach`,
 		}}
 	}
 	return nil

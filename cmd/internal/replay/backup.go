@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"syscall"
 
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -34,8 +35,15 @@ func (b *backup) endsWithRecord() bool { return b.label.From == "primary" }
 
 // locate returns the directory that has a backup's files. In Barman's catalog, that is a subdirectory.
 func locate(dir string) (string, error) {
-	if _, err := os.ReadDir(dir); err != nil {
+	_, err := os.ReadDir(dir)
+	if errors.Is(err, syscall.ENOTDIR) {
+		return "", fmt.Errorf("%s is not a directory: for a backup in tar format, specify the directory that contains its files", dir)
+	}
+	if err != nil {
 		return "", fmt.Errorf("could not read the backup: %w", err)
+	}
+	if isPgBackRest(dir) {
+		return "", fmt.Errorf("%s belongs to a pgBackRest repository: specify --pgbackrest STANZA instead of a directory", dir)
 	}
 	inCatalog := exists(dir, barmanInfo) && exists(dir, "data")
 	if inCatalog || (exists(dir, "data/backup_label") && !exists(dir, "PG_VERSION")) {
@@ -48,6 +56,15 @@ func locate(dir string) (string, error) {
 		}
 	}
 	return dir, nil
+}
+
+// isPgBackRest recognizes the directory of a repository, of a stanza's backups, and of one backup.
+func isPgBackRest(dir string) bool {
+	if exists(dir, "PG_VERSION") {
+		return false
+	}
+	stanzas, _ := fs.Glob(os.DirFS(dir), "backup/*/backup.info.copy") // the pattern is valid
+	return len(stanzas) > 0 || exists(dir, "backup.info.copy") || exists(dir, "backup.manifest")
 }
 
 // inspect reads a data directory. It accepts a running server's files only if the user says that they are a snapshot.

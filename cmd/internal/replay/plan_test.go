@@ -125,6 +125,10 @@ func TestPrimarySuppliesTheEnd_Slow(t *testing.T) {
 		t.Errorf("the primary has %s slots", slots)
 	}
 
+	p.sh("sed -i '1i host replication nobody 127.0.0.1/32 scram-sha-256' " + p.DataDir() + "/pg_hba.conf")
+	p.ok(p.Reload(t.Context()))
+	p.expect(Options{Primary: fmt.Sprintf("host=127.0.0.1 port=%d user=nobody password=wrong", p.Port())}, -1, "your PGPASSWORD")
+
 	standby := must(p.Standby(t.Context(), "s", pgtest.Config{}))
 	p.expect(Options{Primary: standby.URI("postgres")}, -1, "is a standby")
 	p.ok(standby.Close())
@@ -245,6 +249,25 @@ func TestSnapshotOfAStandby_Slow(t *testing.T) {
 	p.snapshot(standby, "disk")
 	p.insert()
 	p.expect(Options{Backup: "disk", Snapshot: true}, 2000, "")
+}
+
+func TestMistakenDirectories(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.MkdirAll(dir+"/backup/main/latest", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"base.tar", "backup/main/backup.info.copy", "backup/main/latest/backup.manifest"} {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, advice := range map[string]string{
+		"base.tar": "specify the directory", ".": "--pgbackrest", "backup/main": "--pgbackrest", "backup/main/latest": "--pgbackrest",
+	} {
+		if _, err := locate(filepath.Join(dir, name)); !strings.Contains(fmt.Sprint(err), advice) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
 }
 
 func TestSplitArchives(t *testing.T) {

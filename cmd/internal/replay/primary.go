@@ -37,6 +37,9 @@ func openPrimary(ctx context.Context, conninfo string) (*primary, error) {
 
 func (p *primary) connect(ctx context.Context) (*stream.Conn, stream.Server, error) {
 	c, err := stream.Connect(ctx, p.conninfo, stream.Replication, "everpage import")
+	if refused, ok := errors.AsType[*stream.ConnectError](err); ok && refused.Kind == stream.ErrPassword { // its hint is for nodes
+		refused.Hint = "specify the role's password in the connection string, or in your PGPASSWORD or .pgpass"
+	}
 	if err != nil {
 		return nil, stream.Server{}, err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -98,6 +99,7 @@ func TestImportChoosesAndConfinesPgBackRest(t *testing.T) {
 	}
 
 	a.importsWithFaultyRepositories(n, args)
+	refused(t, n, 1, []string{`no repository has a stanza "mian"`}, slices.Replace(slices.Clone(args), 1, 2, "--pgbackrest=mian")...)
 
 	a.check(os.Unsetenv("PGBACKREST_PG1_PATH"))
 	next := "00000002" + segment[len(segment)-16:]

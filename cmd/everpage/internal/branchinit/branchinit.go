@@ -59,7 +59,7 @@ func ChooseDatabase(ctx context.Context, c *pageapi.Client, service pb.BranchSer
 	}
 	switch denied := pageapi.CodeOf(err) == pageapi.Denied; {
 	case denied && req.Database == "":
-		return pageapi.Errorf(pageapi.Invalid, "specify the branch's database with --dbname")
+		return pageapi.Errorf(pageapi.Invalid, "specify the parent branch with --from, or the branch's database with --database")
 	case denied:
 		return nil
 	case err != nil:

@@ -109,6 +109,9 @@ func (s Stanza) List(ctx context.Context, note func(string)) (Listing, error) {
 		}
 		listing.Repos = append(listing.Repos, r.Key)
 	}
+	if len(listing.Repos) == 0 {
+		return Listing{}, fmt.Errorf(`no repository has a stanza %q; "pgbackrest info" lists the stanzas`, s.Name)
+	}
 	if len(listing.Repos) == len(info.Repo) {
 		listing.Repos = nil
 	}

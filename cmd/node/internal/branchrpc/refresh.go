@@ -36,7 +36,11 @@ func (s *Service) refresh(ctx context.Context, b *command.NamedBranch, c *comman
 	}
 	if added.Count() > 0 && fsm.DevelopersReach(s.Source.State(), b.Name, time.Now().Unix()) {
 		failure := command.RefreshFailure{Reason: "tables or columns were added after its script was accepted", Additions: added.List(recordedAdditions)}
-		return nil, s.refuseRefresh(ctx, b, failure, unacceptedError(b.Name, added))
+		why := unacceptedError(b.Name, added)
+		if o.GetAccept() != "" {
+			why = fmt.Errorf("the code of --accept is not that of the current list\n%w", why)
+		}
+		return nil, s.refuseRefresh(ctx, b, failure, why)
 	}
 	needsFormat := o.GetBeside() || added.Count() > 0
 	if !needsFormat || !s.Cluster.State().AllKnow(fsm.OperationsFormat) {
