@@ -78,7 +78,7 @@ func newCloneOwner(t *testing.T, n *nodetest.Node, s *pgtest.Server, account *sy
 	t.Cleanup(func() {
 		entries, _ := os.ReadDir(o.home)
 		for _, e := range entries {
-			if e.IsDir() {
+			if e.IsDir() && !strings.HasPrefix(e.Name(), ".") { // an SQL endpoint may have left its cache, .freespace
 				o.must(t, "rm", e.Name())
 			}
 		}
