@@ -164,6 +164,9 @@ func TestSecondRound_Slow(t *testing.T) {
 		if len(result.Marks) < 5*o.Rounds {
 			t.Errorf("%s left %d marks", which, len(result.Marks))
 		}
+		if which == workload.Mixed { // in recent minor releases, it holds a lock on the schema that the next round renames
+			s.MustSQL(t, "postgres", "commit prepared 'p_stays'")
+		}
 	}
 	invariant(t, s)
 }
