@@ -23,7 +23,9 @@ BEGIN
                     UNION ALL SELECT partdefid, true, 7 FROM listed JOIN pg_partitioned_table ON partrelid = id WHERE level = 4)
                 SELECT id, id::regclass AS name, relkind IN ('r', 'p') AS lockable, relowner::regrole AS owner, max(level) AS level,
                     CASE WHEN NOT bool_or(recurses) THEN 'ONLY' END AS scope, bool_or(level = 3) AS written
-                FROM wanted JOIN pg_class ON oid = id GROUP BY id, relkind, relowner ORDER BY array_position(busy, id), id
+                FROM wanted JOIN pg_class ON oid = id
+                WHERE relkind <> 'c' -- a composite type has no rows, and ALTER TABLE rejects it
+                GROUP BY id, relkind, relowner ORDER BY array_position(busy, id), id
             LOOP
                 -- LOCK TABLE needs more rights than a foreign key does. The statement that needs the lock then takes it.
                 CONTINUE WHEN NOT l.written AND NOT CASE WHEN NOT l.lockable THEN pg_has_role(l.owner, 'USAGE')
