@@ -167,3 +167,20 @@ func TestRepairWhenIngestMeetsTheCorruptBlock(t *testing.T) {
 		t.Errorf("the page differs after the repair, error %v", err)
 	}
 }
+
+// A scan that ends at a corrupt block says nothing about the records beyond it.
+func TestCheckReportsOnlyTheCorruptBlock(t *testing.T) {
+	r := newRotten(t)
+	var found []Violation
+	if _, err := r.s.Check(t.Context(), func(v Violation) { found = append(found, v) }); err != nil {
+		t.Fatal(err)
+	}
+	for _, v := range found {
+		if !strings.Contains(v.Text, "checksum mismatch") {
+			t.Errorf("%+v", v)
+		}
+	}
+	if len(found) == 0 {
+		t.Error("the corrupt block is not reported")
+	}
+}

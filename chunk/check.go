@@ -69,6 +69,7 @@ func (s *Store) Check(ctx context.Context, report func(Violation)) (Walked, erro
 	c.endGroup()
 	if err := it.Error(); err != nil {
 		report(Violation{Key: fmt.Sprintf("key beyond %x", c.lastKey), Text: fmt.Sprintf("cannot be read: %v", err)})
+		return c.walked, nil // the scan has not reached the progress records
 	}
 	for b := range c.high {
 		if !c.progress[b] {

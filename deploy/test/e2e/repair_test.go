@@ -126,6 +126,10 @@ func TestRepairFromTheStore_Slow(t *testing.T) {
 		t.Errorf("verify after bits were flipped: %+v", r)
 	}
 	repaired(t, b.node, want, func() (bool, string) {
+		// Shards are removed one by one, and count as corrupt until then.
+		if r := b.node.Run(t.Context(), "doctor"); strings.Contains(r.Stdout, "corrupt on disk") {
+			return false, r.Stdout
+		}
 		l := backupList(t, b.node)
 		return l.ToRestore == 0 && l.RestoreError == "", fmt.Sprintf("%+v", l)
 	})
