@@ -56,7 +56,10 @@ type rescueFlags struct {
 	on                           cloneFlags
 	database, file, into         string
 	inserts                      bool
+	settingsOf                   string
 }
+
+const settingsOfUsage = "compute generated columns, indexes and materialized views under the time zone, formats and search path of this `role`"
 
 func newRescue(g *globals) *cobra.Command {
 	var r rescueFlags
@@ -132,6 +135,7 @@ Rows that have no counterpart are reported.`,
 	f.BoolVar(&r.each.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
 	f.BoolVar(&r.each.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, and add violated foreign keys as NOT VALID, instead of failing")
 	f.BoolVar(&r.each.TrustKeys, "trust-keys", false, "with --append, --column or --definition: where the history cannot tell, assume that no key was reused")
+	f.StringVar(&r.settingsOf, "settings-of", "", settingsOfUsage)
 	r.on.flags(f)
 	return c
 }
@@ -243,6 +247,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position) (_ *rescue.Batch, err error) {
 	b := &rescue.Batch{Columns: r.columns, EmptyUnlogged: r.emptyUnlogged, AllowPartial: r.allowPartial, SkipConflicts: r.each.SkipConflicts}
 	b.TrustKeys = r.each.TrustKeys
+	b.SettingsOf = r.settingsOf
 	in := func(database, name string) error {
 		if r.database = cmp.Or(r.database, database); database != "" && database != r.database {
 			return usageError{fmt.Errorf("%s is in database %s, not in %s: one rescue reads one database", name, database, r.database)}
@@ -316,6 +321,7 @@ func parseInto(conninfo string, stderr io.Writer) (*pgconn.Config, error) {
 		// The parser's message quotes the string, and does not always hide the password in it.
 		return nil, usageError{errors.New("--into is not a valid connection string, or names a service or certificate file that cannot be read")}
 	}
+	delete(config.RuntimeParams, "timezone") // PGTZ is the zone of the command line, and would hide that of the server
 	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		if n.SeverityUnlocalized == "WARNING" {
 			fmt.Fprintln(stderr, "warning:", rowout.Escape(n.Message))

@@ -121,6 +121,7 @@ warns that it may be incomplete.
 	f.BoolVar(&u.TrustKeys, "trust-keys", false, "where the history cannot tell, assume that no key was reused or renumbered, and that the undo has not run")
 	f.BoolVar(&u.RevertDefinitions, "revert-definitions", false, "also revert replaced functions, views, policies, row security, defaults and triggers")
 	f.BoolVar(&u.EmptyNewTables, "empty-new-tables", false, "also delete the rows that the transactions inserted into tables that they created")
+	f.StringVar(&u.SettingsOf, "settings-of", "", settingsOfUsage)
 	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
 	f.StringVar(&u.into, "into", "", "with --apply: `conninfo` of the database")
 	f.BoolVar(&u.apply, "apply", false, "run the undo in the database of --into")

@@ -28,6 +28,9 @@ type Batch struct {
 	// Columns are added to the one table of the batch, instead of copying that table.
 	Columns []string
 
+	// SettingsOf is the role under whose settings the destination computes values. It is empty for the connecting role.
+	SettingsOf string
+
 	history history
 }
 
@@ -68,11 +71,14 @@ func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, t
 	if err := m.prepare(ctx, from, encoding); err != nil {
 		return nil, err
 	}
-	if err := to.exec(ctx, sqlscript.Begin(encoding)); err != nil {
+	if err := to.exec(ctx, sqlscript.Begin(encoding, sqlscript.Settings{Role: b.SettingsOf})); err != nil {
 		return nil, err
 	}
 	result, err := m.load(ctx)
 	if err != nil {
+		return nil, err
+	}
+	if err := to.exec(ctx, sqlscript.UseFixedSettings+sqlscript.CheckWritten); err != nil {
 		return nil, err
 	}
 	if err := to.exec(ctx, "COMMIT"); err != nil {

@@ -15,7 +15,7 @@ var (
 		"SET LOCAL bytea_output = hex; SET LOCAL datestyle = ISO; SET LOCAL extra_float_digits = 3; SET LOCAL intervalstyle = postgres;\n"
 
 	// useCopySettings is for statements that only turn text into rows, and name no function or operator.
-	useCopySettings = sqlscript.UseDatabaseOutput + "SET LOCAL search_path TO DEFAULT;\n"
+	useCopySettings = sqlscript.UseDatabaseOutput + sqlscript.UseOnlyDatabasePath
 )
 
 // under runs fn after the statements that switch the destination's settings, and then returns to the fixed ones.

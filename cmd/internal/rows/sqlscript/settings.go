@@ -26,6 +26,9 @@ var (
 	UseDatabasePath = UseFixedSettings + perform("pg_catalog.set_config('search_path', pg_catalog.concat_ws(', ', 'pg_catalog', "+
 		"nullif(pg_catalog.btrim("+saved("search_path")+"), '')), true)")
 
+	// UseOnlyDatabasePath replaces the search path with the database's. A statement must qualify every name.
+	UseOnlyDatabasePath = adopt([]string{"search_path"})
+
 	// UseDatabaseOutput is UseDatabasePath with the database's time zone and output formats. Text that was printed under
 	// the fixed settings, be it a value or SQL from pg_dump or pg_get_expr, is still read exactly.
 	UseDatabaseOutput = UseDatabasePath + adopt(OutputSettings)
@@ -65,51 +68,7 @@ const savedPrefix = "everpage.database_"
 
 func saved(name string) string { return "pg_catalog.current_setting('" + savedPrefix + name + "')" }
 
-// AssumeDatabaseSetting returns a statement that follows Begin, and replaces one of the database's settings. It returns ""
-// for a setting that is never switched.
-func AssumeDatabaseSetting(name, value string) string {
-	if _, switched := fixedSettings()[name]; !switched {
-		return ""
-	}
-	return "SET LOCAL " + savedPrefix + name + " = " + session.Literal(value) + ";\n"
-}
-
 func adopt(names []string) string {
 	return perform(fmt.Sprintf("pg_catalog.set_config(s, pg_catalog.current_setting(pg_catalog.concat('%s', s)), true) "+
 		"FROM pg_catalog.unnest('{%s}'::pg_catalog.text[]) s", savedPrefix, strings.Join(names, ",")))
-}
-
-// saveDatabaseSettings records what a new session of this role gets, and leaves the search path at pg_catalog. Formats
-// that the client asked for, as with PGTZ, are not the database's: they count only if the role cannot read the server's.
-func saveDatabaseSettings() string {
-	settings := fixedSettings()
-	delete(settings, "search_path")
-	return Do(fmt.Sprintf(`DECLARE
-    names pg_catalog.text[] := '{%[2]s}';
-    s pg_catalog.record;
-    own pg_catalog.text;
-BEGIN
-    SET LOCAL search_path TO DEFAULT;
-    PERFORM pg_catalog.set_config('%[1]ssearch_path', pg_catalog.current_setting('search_path'), true);
-    SET LOCAL search_path = pg_catalog;
-    PERFORM set_config(unnest(names), NULL, true);
-    FOR s IN SELECT lower(name COLLATE "C") AS name, setting, boot_val, source FROM pg_settings WHERE lower(name COLLATE "C") = ANY (names) LOOP
-        own := NULL;
-        IF s.source = 'client' THEN
-            SELECT option_value INTO own FROM pg_db_role_setting, pg_options_to_table(setconfig)
-            WHERE lower(option_name COLLATE "C") = s.name AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
-                AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
-            ORDER BY setrole DESC, setdatabase DESC;
-            IF own IS NULL AND current_setting('is_superuser')::boolean THEN
-                SELECT setting INTO own FROM pg_file_settings WHERE lower(name COLLATE "C") = s.name AND error IS NULL ORDER BY seqno DESC;
-                own := coalesce(own, s.boot_val);
-            END IF;
-            BEGIN
-                own := set_config(s.name, own, true);
-            EXCEPTION WHEN invalid_parameter_value THEN own := NULL; -- a locale that this machine lacks
-            END;
-        END IF;
-        PERFORM set_config('%[1]s' || s.name, coalesce(own, s.setting), true);
-    END LOOP;
-END`, savedPrefix, strings.Join(slices.Sorted(maps.Keys(settings)), ","))) + ";\n"
 }

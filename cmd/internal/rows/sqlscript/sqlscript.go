@@ -30,9 +30,9 @@ func DollarQuoted(body string) string {
 
 // Begin starts the destination's transaction, with settings that read the source's values back exactly. The role stays the one
 // that the user's connection has.
-func Begin(encoding string) string {
+func Begin(encoding string, database Settings) string {
 	settings := map[string]string{"client_encoding": encoding, "row_security": "off", "statement_timeout": "0", "idle_in_transaction_session_timeout": "0"}
-	sql := "BEGIN ISOLATION LEVEL READ COMMITTED;\n" + setLocal(settings) + saveDatabaseSettings() + UseFixedSettings
+	sql := "BEGIN ISOLATION LEVEL READ COMMITTED;\n" + setLocal(settings) + database.save() + UseFixedSettings
 	return sql + Do(`BEGIN
     PERFORM set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout';
     PERFORM set_config(name, '10s', true) FROM pg_settings WHERE name = 'lock_timeout' AND setting = '0';

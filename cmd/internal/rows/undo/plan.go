@@ -33,6 +33,7 @@ type Options struct {
 	AddBack       []string            // TABLE.COLUMN of counters, to which a merge adds the difference back
 	SkipConflicts bool                // leave rows in conflict alone, instead of failing
 	TrustKeys     bool                // where the history cannot tell, a row is the one that had its key
+	SettingsOf    string              // the role under whose settings values are computed; empty for the connecting one
 	Limit         int                 // how many conflicts and merged rows a report lists; negative for all
 	Examples      int                 // unless 0, how many of those it lists for one table and reason
 

@@ -252,14 +252,14 @@ func block(statements string) string {
 
 // begin starts the transaction, and checks that the server is one on which the transactions ran.
 func (p *Program) begin() string {
-	checks := p.guard.SQL(p.databaseOID, p.database) + p.prepareSuccessor()
+	checks := p.guard.SQL(p.databaseOID, p.database) + p.checkSuccessorAccess()
 	// The server should notice a client that was killed, and release the locks. Not every platform can.
 	checks += `BEGIN
     SET LOCAL client_connection_check_interval = '1s';
 EXCEPTION WHEN invalid_parameter_value THEN NULL;
 END;
 ` + turnTriggersOff
-	return sqlscript.Begin(p.encoding) + `;
+	return sqlscript.Begin(p.encoding, sqlscript.Settings{Role: p.SettingsOf, Pending: p.properties.settings()}) + `;
 SET LOCAL jit = off;
 SET LOCAL cursor_tuple_fraction = 1;
 SET LOCAL work_mem = '64MB';
@@ -350,7 +350,8 @@ DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND 
 func (p *Program) write() string {
 	_, checkParents := p.steps.lockParents()
 	sql := checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +
-		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews())
+		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews()) +
+		sqlscript.UseFixedSettings + sqlscript.CheckWritten + sqlscript.UseDatabasePath
 	var tables []sequences.Table
 	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.objects.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
 	for _, s := range p.steps {

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 )
@@ -30,7 +31,7 @@ const (
 type property struct {
 	kind                       propertyKind
 	label, head, tail, present string
-	setting, value             string
+	setting                    sqlscript.PendingSetting
 }
 
 func (p property) statement(database string) string {
@@ -50,6 +51,13 @@ func (all properties) statements(database string) (sql string) {
 	return sql
 }
 
+func (all properties) settings() (list []sqlscript.PendingSetting) {
+	for _, p := range all.of(propertySetting) {
+		list = append(list, p.setting)
+	}
+	return list
+}
+
 // readProperties returns those that the dropped database had before the transactions.
 func (o *Outline) readProperties(ctx context.Context) (all properties, _ error) {
 	err := o.Source.Clone(ctx, pageapi.Position{Branch: o.Now.Branch, LSN: o.beforeDrop()}, func(config *pgconn.Config) error {
@@ -60,7 +68,8 @@ func (o *Outline) readProperties(ctx context.Context) (all properties, _ error) 
 		defer conn.Close(ctx)
 		rows, err := session.Query(ctx, conn, propertiesQuery, formatOID(o.dropped.OID))
 		for _, r := range rows {
-			all = append(all, property{propertyKind(r[0]), r[1], r[2], r[3], r[4], r[5], r[6]})
+			setting := sqlscript.PendingSetting{Role: r[5], Name: r[6], Value: r[7]}
+			all = append(all, property{propertyKind(r[0]), r[1], r[2], r[3], r[4], setting})
 		}
 		return err
 	})

@@ -130,6 +130,10 @@ func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) e
 	return err
 }
 
+func (b *Rebuild) begin() string {
+	return sqlscript.Begin("SQL_ASCII", sqlscript.Settings{Role: b.SettingsOf})
+}
+
 // claim checks the server, and keeps other runs in the same database away until the session ends.
 func (b *Rebuild) claim(db database, verify bool) error {
 	d := b.dropped
@@ -139,7 +143,7 @@ func (b *Rebuild) claim(db database, verify bool) error {
 			raise("another undo is restoring this database", "Wait until it has finished.")) +
 		failIf("EXISTS (SELECT FROM pg_database WHERE datname = "+session.Literal(d.Name)+")",
 			"database "+d.Name+" has been created since the end of the history that the undo has read", undoguard.ExtendHistory)
-	probe, err := b.guard.SendProbe(db.ctx, db.conn, sqlscript.Begin("SQL_ASCII")+";\n"+block(checks))
+	probe, err := b.guard.SendProbe(db.ctx, db.conn, b.begin()+";\n"+block(checks))
 	if err != nil || !verify || probe.Conclusive() {
 		return err
 	}
@@ -219,7 +223,7 @@ func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ er
 		if err := b.compareExtensions(ctx, from, db.conn); err != nil {
 			return err
 		}
-		if err := db.exec("BEGIN;\n" + b.mark(false)); err != nil {
+		if err := db.exec(b.begin() + ";\n" + b.mark(false) + ";\n" + sqlscript.UseDatabaseOutput); err != nil {
 			return err
 		}
 		return dumper.CopyDatabase(ctx, db.conn, old.Encoding)
@@ -233,13 +237,16 @@ const copiedTables = `SELECT oid::regclass FROM pg_class c WHERE relkind = 'r' A
 
 const inExtension = "EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))"
 
-// describeContents fills the report from a clone of the dropped database.
+// describeContents fills the report from a clone of the dropped database, and fails if that cannot be copied exactly.
 func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) error {
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(ctx)
+	if err := session.Exec(ctx, conn, b.begin()+";\n"+sqlscript.CheckDatabase+"ROLLBACK"); err != nil {
+		return err
+	}
 	facts, err := session.Query(ctx, conn, `SELECT EXISTS (TABLE pg_publication), EXISTS (SELECT FROM pg_extension WHERE extname = 'timescaledb'),
 		(SELECT string_agg(oid::regclass::text, ', ' ORDER BY oid) FROM pg_class c WHERE relkind = 'r' AND `+inExtension+")")
 	if err != nil {

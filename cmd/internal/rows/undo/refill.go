@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"everpage/cmd/internal/rows/rowchange"
-	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
@@ -106,20 +105,14 @@ func (p *Plan) netChanges(ctx context.Context, f rowchange.Filter, fn func(rowch
 	return report, nil
 }
 
-// prepareSuccessor returns the statements that begin a transaction in a successor. They refuse one that has more
-// readers, and make expressions see the settings that return.
-func (p *Plan) prepareSuccessor() (sql string) {
-	if len(p.properties.of(propertyPrivate)) > 0 {
-		sql = failIf("has_database_privilege('public', current_database(), 'CONNECT')",
-			"every role may connect to this database, unlike to the dropped one",
-			fmt.Sprintf("Run REVOKE CONNECT ON DATABASE %s FROM PUBLIC, and try again. The undo restores the other grants.", pgx.Identifier{p.database}.Sanitize()))
+// checkSuccessorAccess returns the statements that refuse a successor that has more readers.
+func (p *Plan) checkSuccessorAccess() string {
+	if len(p.properties.of(propertyPrivate)) == 0 {
+		return ""
 	}
-	for _, s := range p.properties {
-		if adopt := sqlscript.AssumeDatabaseSetting(s.setting, s.value); adopt != "" {
-			sql += "IF NOT " + s.present + " THEN\n" + adopt + "END IF;\n"
-		}
-	}
-	return sql
+	return failIf("has_database_privilege('public', current_database(), 'CONNECT')",
+		"every role may connect to this database, unlike to the dropped one",
+		fmt.Sprintf("Run REVOKE CONNECT ON DATABASE %s FROM PUBLIC, and try again. The undo restores the other grants.", pgx.Identifier{p.database}.Sanitize()))
 }
 
 // restoreProperties adds the grants and settings that a successor lacks to the program.

@@ -62,7 +62,7 @@ func TestDatabaseSettings(t *testing.T) {
 		insert into log values (1); alter sequence t_id_seq restart; refresh materialized view daily`)
 	s.Commit(use + "update t set n = 14; alter table c alter id type bigint")
 	tables := []pgcatalog.RelName{{Relation: "t"}, {Relation: "log"}, {Relation: "daily"}}
-	plan := s.plan(undo.Options{Merge: true, AddBack: []string{"t.n"}, Tables: tables, Where: "true", Related: true}, accident)
+	plan := s.plan(undo.Options{Merge: true, AddBack: []string{"t.n"}, Tables: tables, Where: "true", Related: true, SettingsOf: "admin"}, accident)
 	s.Commit(use + "update t set n = 24")
 
 	config, err := pgconn.ParseConfig(s.Primary.URI(recording.Database))
@@ -78,6 +78,64 @@ func TestDatabaseSettings(t *testing.T) {
 	s.wantRows("(select distinct f = pi(), i, a[1], x::text as xml, r::oid from t) t", `(t,"-1 days -02:00:00",,a<b/>,1299)`)
 	s.wantRows("daily", "(2025-03-01,2)")
 	s.wantRows("c", "(1,1) (2,2)")
+}
+
+// TestSettingsInDoubt undoes as an owner who is no superuser, on a server whose configuration has the zone of New York.
+func TestSettingsInDoubt(t *testing.T) {
+	s := stage{t, recording.New(t, "alter system set timezone = 'America/New_York'", `select pg_reload_conf();
+		create role owner login; create role "Bäck\end" login; grant all on schema public to owner; create schema "Bäck\end" authorization owner; set role owner;
+		create function day(timestamptz) returns date immutable language sql as 'select $1::date';
+		create table plain (id int primary key, at timestamptz default now(), check (day(at) is not null)); create index on plain (abs(id));
+		create table generated (id int primary key, at timestamptz, d date generated always as (day(at)) stored);
+		create table indexed (id int primary key, at timestamptz); create index on indexed (day(at));
+		create materialized view daily as select at::date from plain;
+		insert into plain values (1, '2025-03-02 03:00+00'); insert into generated table plain; insert into indexed table plain; refresh materialized view daily`)}
+	undoAs := func(role, zone, accident string) error {
+		plan := s.plan(undo.Options{SettingsOf: role}, s.Commit(accident))
+		config, err := pgconn.ParseConfig(s.Primary.URI(recording.Database))
+		s.must(err)
+		config.User = "owner"
+		if zone != "" {
+			config.RuntimeParams["timezone"] = zone
+		}
+		conn, err := pgconn.ConnectConfig(t.Context(), config)
+		s.must(err)
+		return s.apply(plan, conn)
+	}
+	const (
+		application = `Bäck\end`
+		change      = "update generated set at = at + '10 days'"
+		reset       = "update generated set at = '2025-03-02 03:00+00'"
+	)
+
+	// The session hides the server's zone.
+	s.must(undoAs("", "Asia/Tokyo", "delete from plain"))
+	s.wantError(undoAs(application, "Asia/Tokyo", change), "unset PGTZ")
+	s.Commit(reset)
+
+	// The application has its own schema, which comes first in its search path.
+	s.wantError(undoAs("", "", change), "may differ in search_path")
+	s.Commit(reset + `; alter schema "Bäck\end" rename to other`)
+	s.must(undoAs("", "", change))
+	s.wantRows("(select d from generated) t", "(2025-03-01)")
+
+	s.wantError(undoAs("", "Asia/Tokyo", change), "unset PGTZ")
+	s.Commit(reset)
+
+	// The application has its own zone.
+	s.Commit(`alter role "Bäck\end" set timezone = 'Asia/Tokyo'`)
+	s.must(undoAs("", "", "delete from plain"))
+	for _, accident := range []string{change, "delete from indexed", "drop materialized view daily"} {
+		s.wantError(undoAs("", "", accident), "--settings-of")
+	}
+	s.Commit(reset)
+	s.wantError(undoAs("nobody", "", "update plain set id = 2"), `role "nobody" of --settings-of does not exist`)
+	s.must(undoAs(application, "", change))
+	s.wantRows("(select d from generated) t", "(2025-03-02)")
+
+	// Two names of one zone are no difference.
+	s.Commit(`alter role "Bäck\end" set timezone = 'utc'; alter database postgres set timezone = 'Etc/UTC'`)
+	s.must(undoAs("", "", change))
 }
 
 func TestUndoAsOwner_Slow(t *testing.T) {
