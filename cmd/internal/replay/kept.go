@@ -2,6 +2,8 @@ package replay
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -34,6 +36,7 @@ type keptCopy struct {
 	Consistent  pg.LSN        `json:"consistent"` // where the first replay became consistent
 	End         pg.LSN        `json:"end"`        // no later WAL was replayed
 	Timeline    pg.TimelineID `json:"timeline"`   // of End
+	Listing     string        `json:"listing"`    // see workDir.listing
 }
 
 // readKept returns nil if the directory has no kept copy.
@@ -66,6 +69,35 @@ func (k *keptCopy) obstacle(p *Plan, o *Options) string {
 		return "it is past the end of the history"
 	}
 	return ""
+}
+
+// listing returns a digest of the names and sizes of the copy's files. It shows whether some have been removed, as by an
+// interrupted rm -r.
+func (w *workDir) listing() (string, error) {
+	digest := sha256.New()
+	for _, top := range []string{"data", "tablespaces"} {
+		if !exists(w.path(top)) {
+			continue
+		}
+		err := fs.WalkDir(os.DirFS(w.path("")), top, func(name string, entry fs.DirEntry, err error) error {
+			if err != nil {
+				return err
+			}
+			info, err := entry.Info()
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(digest, "%q", name)
+			if info.Mode().IsRegular() {
+				fmt.Fprint(digest, info.Size())
+			}
+			return nil
+		})
+		if err != nil {
+			return "", err
+		}
+	}
+	return hex.EncodeToString(digest.Sum(nil)), nil
 }
 
 // forgetKept durably marks the copy as a leftover.
@@ -122,6 +154,9 @@ func (s *Standby) Keep(ctx context.Context) error {
 	k := s.origin
 	k.End = s.Position().LSN
 	k.Timeline = s.Position().Timeline
+	if k.Listing, err = s.work.listing(); err != nil {
+		return err
+	}
 	content, err := json.Marshal(k)
 	if err != nil {
 		return err

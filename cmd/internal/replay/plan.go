@@ -142,6 +142,14 @@ func (s *Standby) planKept() error {
 		s.note("the kept copy will be replaced, because %s", why)
 		return nil
 	}
+	listing, err := s.work.listing()
+	if err != nil {
+		return fmt.Errorf("could not read the kept copy: %w", err)
+	}
+	if listing != kept.Listing {
+		s.note("the kept copy will be replaced, because its files have changed")
+		return nil
+	}
 	s.origin = *kept
 	p.Kept = true
 	return nil

@@ -191,6 +191,10 @@ func TestKeptCopy_Slow(t *testing.T) {
 		}
 		p.ok(s.Close())
 	}
+
+	// An interrupted removal leaves the mark, but not all of the files.
+	p.sh("rm work/" + copyDir + "/data/base/1/1259")
+	end = replay(Options{Resume: end}, false, "2001")
 	p.expect(Options{Resume: end}, 2001, "") // and removes it
 }
 
