@@ -1,7 +1,7 @@
 // Command compat checks that programs written for a release keep working: it compares the exported Go API, the protobuf
 // definitions, the command line, the JSON fields, the exit codes and the metrics of two source trees. Additions pass.
 //
-//	go run ./deploy/test/compat "$(deploy/test/package/before.sh --source 0.4)" .
+//	go run ./deploy/test/compat "$(deploy/test/package/before.sh --source 0.5)" .
 package main
 
 import (
@@ -107,8 +107,9 @@ func compare(released, current *surface) []string {
 	)
 }
 
-// announced has the intended changes of defaults since the release. docs/upgrading.md explains each.
-var announced = map[string]bool{"everpage serve --backup-every: default <30m>, without a value <>": true}
+// announced has the intended changes of defaults since the release, as "NAME: NEW DESCRIPTION". docs/upgrading.md
+// explains each.
+var announced = map[string]bool{}
 
 // changes lists the declarations that current lacks or describes differently.
 func (d declarations) changes(current declarations) (broken []string) {

@@ -71,7 +71,7 @@ func TestCommandsExist(t *testing.T) {
 	for _, p := range allPages(t) {
 		isGuide := slices.Contains(slices.Concat(guides, slices.Concat(separateGuides...)), strings.TrimSuffix(strings.TrimPrefix(p.path, "docs/"), ".md"))
 		for _, code := range p.code() {
-			if p.path == "docs/upgrading.md" && code == "--door" { // a former name, which the help omits
+			if p.path == "docs/upgrading-0.3.md" && code == "--door" { // a former name, which the help omits
 				continue
 			}
 			code = quoted.ReplaceAllString(code, "STRING")
