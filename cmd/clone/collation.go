@@ -77,6 +77,10 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 		return nil, err
 	}
 	for i, database := range databases {
+		if c.Once && len(found[i]) > 0 {
+			c.Hidden = append(c.Hidden, HiddenIndexes{[]byte(database), found[i]})
+			continue
+		}
 		for _, name := range found[i] {
 			marked = append(marked, pg.Text(database+": "+name))
 		}
@@ -146,6 +150,9 @@ func unsorted(ctx context.Context, conn *pgconn.PgConn, c *Clone) (names []strin
 	query := with + "UPDATE pg_index SET indisvalid = false WHERE " + where + " RETURNING indexrelid::regclass"
 	if c.Standby {
 		query = with + "SELECT indexrelid::regclass FROM pg_index WHERE " + where
+	}
+	if c.Once {
+		query = with + "SELECT indexrelid FROM pg_index WHERE " + where
 	}
 	r := conn.ExecParams(ctx, query, nil, nil, nil, nil).Read()
 	for _, row := range r.Rows {

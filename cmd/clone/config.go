@@ -189,6 +189,9 @@ func (s *settings) local(sockets string) {
 		s.set("allow_in_place_tablespaces", "on", "off")
 		s.clone.Differences = append(s.clone.Differences, "tablespaces are in the clone's own directory")
 	}
+	if s.clone.Once { // freezing pg_index would reveal the indexes that withoutUnsorted hides
+		s.set("autovacuum", "off", "on")
+	}
 	if !s.clone.Standby { // a standby may be promoted, and go on for years
 		// Else a clone of a source that allows more would read and write all of its old tables.
 		s.set("autovacuum_freeze_max_age", "2000000000", "200000000")

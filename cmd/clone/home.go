@@ -66,6 +66,8 @@ type Clone struct {
 	Unsorted []string `json:"unsorted"`
 	Notes    []string `json:"notes,omitempty"` // on what it lacks
 	unlogged int      // relations that start empty; set by Create, and not stored
+	// Hidden takes the place of Unsorted in a clone that one command uses.
+	Hidden []HiddenIndexes `json:"hidden,omitempty"`
 	// Differences are those between its configuration and the source's.
 	Differences []string `json:"differences,omitempty"`
 	Stopped     bool     `json:"stopped"`

@@ -42,7 +42,7 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 	if err := session.RollBackPrepared(ctx, config); err != nil {
 		return err
 	}
-	return fn(config)
+	return withoutUnsorted(ctx, config, c, func() error { return fn(config) })
 }
 
 // Ready finds out whether this machine can run clones of a major, before one is made.

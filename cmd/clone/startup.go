@@ -157,7 +157,8 @@ func (k *keeper) check(ctx, life context.Context) error {
 	if err != nil {
 		return err
 	}
-	marked, err := k.home.sorted(ctx, k.clone, k.Server)
+	checked := *k.clone
+	marked, err := k.home.sorted(ctx, &checked, k.Server)
 	if err != nil {
 		return err
 	}
@@ -172,7 +173,7 @@ func (k *keeper) check(ctx, life context.Context) error {
 			return err
 		}
 	}
-	return k.enter(Ready, nil, func(c *Clone) { c.Unsorted, c.NextXID = append([]string{}, marked...), next })
+	return k.enter(Ready, nil, func(c *Clone) { c.Unsorted, c.Hidden, c.NextXID = append([]string{}, marked...), checked.Hidden, next })
 }
 
 // open is the work of the phase Ready: it makes the server available to clients.

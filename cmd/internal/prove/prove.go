@@ -235,7 +235,7 @@ func relations(ctx context.Context, connect Connect, database string) (list []Re
 	defer conn.Close(ctx)
 	rows, err := session.Query(ctx, conn, `SELECT c.oid, c.oid::regclass, relkind = 'i', pg_relation_size(c.oid), coalesce(pg_relation_size(coalesce(indrelid, nullif(reltoastrelid, 0))), 0)
 		FROM pg_class c JOIN pg_am a ON a.oid = relam LEFT JOIN pg_index ON indexrelid = c.oid
-		WHERE relpersistence = 'p' AND (amname = 'heap' AND relkind IN ('r', 'm', 't') OR amname = 'btree' AND relkind = 'i' AND indisvalid AND indisready) ORDER BY c.oid`)
+		WHERE relpersistence = 'p' AND (amname = 'heap' AND relkind IN ('r', 'm', 't') OR amname = 'btree' AND relkind = 'i' AND indisvalid AND indisready AND NOT indcheckxmin) ORDER BY c.oid`)
 	for _, row := range rows {
 		r := Relation{Database: database, OID: row[0], Name: session.Display(ctx, conn, row[1]), Index: row[2] == "t"}
 		var errs [2]error
