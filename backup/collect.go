@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"everpage/backup/archive"
+	"everpage/backup/internal/objectname"
 	"everpage/backup/store"
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
@@ -44,14 +45,18 @@ func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []ui
 
 // takeInventory is TakeInventory that lists only some directories.
 func takeInventory(ctx context.Context, s store.Store, r Registry, branches []uint32, shards uint32, dirs ...string) (*Inventory, error) {
-	inv := &Inventory{Objects: map[string]store.Info{}, Needed: map[string]bool{}, read: map[string]bool{}, Oldest: map[uint32]pg.LSN{}, WALFrom: map[uint32]pg.LSN{}}
+	inv := &Inventory{
+		Objects: map[string]store.Info{}, Needed: map[string]bool{}, read: map[string]bool{},
+		Oldest: map[uint32]pg.LSN{}, WALFrom: map[uint32]pg.LSN{},
+	}
 	// The listing comes first: what is uploaded meanwhile is not in it, so that it can't be taken for garbage.
 	add := func(i store.Info) error {
 		switch {
-		case strings.HasPrefix(i.Name, layersDir), strings.HasPrefix(i.Name, manifestsDir), strings.HasPrefix(i.Name, probeDir):
+		case strings.HasPrefix(i.Name, walDir), strings.HasPrefix(i.Name, rootDir), strings.HasPrefix(i.Name, ownerDir),
+			strings.HasPrefix(i.Name, sourcesDir):
+		case objectname.Deletable(i.Name):
 			inv.Objects[i.Name] = i
 			inv.Bytes += i.Size
-		case strings.HasPrefix(i.Name, walDir), strings.HasPrefix(i.Name, rootDir), strings.HasPrefix(i.Name, ownerDir), strings.HasPrefix(i.Name, sourcesDir):
 		default:
 			inv.Strange = append(inv.Strange, i.Name)
 		}

@@ -179,8 +179,7 @@ func TestCollectByTheStoresClock(t *testing.T) {
 		u, r := w.uploader(objects, dir)
 		c := collector(t, objects, dir)
 		c.Registry, c.HoldRoots = r, u.HoldRoots
-		orphan := layersDir + "1/orphan"
-		if err := objects.Put(t.Context(), orphan, store.Bytes([]byte("x"))); err != nil {
+		if err := objects.Put(t.Context(), orphanedLayer, store.Bytes([]byte("x"))); err != nil {
 			t.Fatal(err)
 		}
 		for _, c.Grace = range []time.Duration{time.Hour, 0} {
@@ -189,7 +188,7 @@ func TestCollectByTheStoresClock(t *testing.T) {
 				t.Fatal(err)
 			}
 			removed, err := c.Collect(t.Context(), false)
-			gone := slices.ContainsFunc(removed, func(i store.Info) bool { return i.Name == orphan })
+			gone := slices.ContainsFunc(removed, func(i store.Info) bool { return i.Name == orphanedLayer })
 			if err != nil || gone != (c.Grace == 0) {
 				t.Errorf("clock %s off, grace %s: collected %v, %v", off, c.Grace, removed, err)
 			}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"everpage/backup/internal/objectname"
 	"everpage/backup/store"
 )
 
@@ -76,7 +77,7 @@ func (c *Collector) fencing(now, before time.Time) *Collector {
 func (s *fencingStore) List(ctx context.Context, prefix string, fn func(store.Info) error) error {
 	cutoff := s.before
 	err := s.Store.List(ctx, prefix, func(i store.Info) error {
-		if s.inFuture(i.Modified) {
+		if s.inFuture(i.Modified) && objectname.Deletable(i.Name) {
 			cutoff = later(cutoff, i.Modified.Truncate(time.Microsecond).Add(time.Microsecond))
 			i.Modified = time.Time{}
 		}

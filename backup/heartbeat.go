@@ -112,11 +112,11 @@ func OwnerIsLive(ctx context.Context, s store.Store, self string) (bool, error) 
 	return false, nil
 }
 
-// namesWithPrefixes returns the sorted names of the objects that have one of the prefixes.
+// namesWithPrefixes returns the sorted names of Everpage's objects that have one of the prefixes.
 func namesWithPrefixes(ctx context.Context, s store.Store, prefixes ...string) ([]string, error) {
 	var names []string
 	for _, prefix := range prefixes {
-		err := s.List(ctx, prefix, func(i store.Info) error {
+		err := listDeletable(ctx, s, prefix, func(i store.Info) error {
 			names = append(names, i.Name)
 			return nil
 		})

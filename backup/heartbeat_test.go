@@ -14,7 +14,7 @@ func TestOwnerIsLive(t *testing.T) {
 	beat := func(ctx context.Context, h *Heartbeat) error { return h.Beat(ctx) }
 	idle := func(context.Context, *Heartbeat) error { return nil }
 	archiveWAL := func(ctx context.Context, h *Heartbeat) error {
-		return h.Owner.Store.Put(ctx, walDir+"piece", store.Bytes([]byte("WAL")))
+		return h.Owner.Store.Put(ctx, walDir+"1/00000001/000000010000000000000001", store.Bytes([]byte("WAL")))
 	}
 	for _, c := range []struct {
 		name, observer string

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/backup/internal/objectname"
 	"everpage/backup/store"
 )
 
@@ -50,7 +51,7 @@ func (r *Root) Complete() bool {
 func ReadSourceRoot(ctx context.Context, s store.Store) (*Root, error) {
 	root, err := ReadRoot(ctx, s)
 	if errors.Is(err, ErrNoRoot) {
-		return nil, s.List(ctx, layersDir, func(store.Info) error { return fmt.Errorf("%w: %s has layers, but no root", ErrNoRoot, s) })
+		return nil, listDeletable(ctx, s, layersDir, func(store.Info) error { return fmt.Errorf("%w: %s has layers, but no root", ErrNoRoot, s) })
 	}
 	if err != nil || root.Complete() {
 		return root, err
@@ -60,11 +61,21 @@ func ReadSourceRoot(ctx context.Context, s store.Store) (*Root, error) {
 		return nil, err
 	}
 	if len(names) > 0 && names[len(names)-1] != root.name() {
-		return root, s.List(ctx, layersDir, func(store.Info) error {
+		return root, listDeletable(ctx, s, layersDir, func(store.Info) error {
 			return fmt.Errorf("the newest root in %s, %s, cannot be read, and the one before has no complete backup", s, names[len(names)-1])
 		})
 	}
 	return root, nil
+}
+
+// listDeletable lists a store without the files of other programs.
+func listDeletable(ctx context.Context, s store.Store, prefix string, fn func(store.Info) error) error {
+	return s.List(ctx, prefix, func(i store.Info) error {
+		if !objectname.Deletable(i.Name) {
+			return nil
+		}
+		return fn(i)
+	})
 }
 
 // DeleteSource deletes all objects of a source, its roots first, so that no root refers to a missing object. owns is
@@ -77,7 +88,7 @@ func DeleteSource(ctx context.Context, whole store.Store, source SourceRecord, o
 	for {
 		before := deleted
 		for _, dir := range []string{rootDir, ""} {
-			if err := s.List(ctx, dir, func(i store.Info) error {
+			if err := listDeletable(ctx, s, dir, func(i store.Info) error {
 				if err := owns(ctx); err != nil {
 					return err
 				}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"io"
+	"path"
 	"slices"
 	"strings"
 	"time"
 
+	"everpage/backup/internal/objectname"
 	"everpage/backup/store"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -180,13 +182,20 @@ func BeforeOnTimeline(ctx context.Context, s store.Store, id ID, lsn func(pg.Tim
 	return list, nil
 }
 
-// Others lists the objects that predate older and belong to none of the known histories.
+// Others lists the objects that predate older and belong to none of the known histories. Every archiver gives history
+// files the same names, so they stay in a directory that has files of another program.
 func Others(ctx context.Context, s store.Store, known []ID, older time.Time) (list []store.Info, err error) {
+	shared := map[string]bool{} // the directories below dir that have such files
 	err = s.List(ctx, dir, func(i store.Info) error {
+		if !objectname.Deletable(i.Name) {
+			system, _, _ := strings.Cut(strings.TrimPrefix(i.Name, dir), "/")
+			shared[dir+system] = true
+			return nil
+		}
 		if i.Modified.Before(older) && !slices.ContainsFunc(known, func(id ID) bool { return strings.HasPrefix(i.Name, id.dir()) }) {
 			list = append(list, i)
 		}
 		return nil
 	})
-	return list, err
+	return slices.DeleteFunc(list, func(i store.Info) bool { return shared[path.Dir(i.Name)] }), err
 }

@@ -211,6 +211,8 @@ func TestReviewBucket(t *testing.T) {
 	}
 }
 
+const layerName = "layers/1/00000001-0123456789abcdef0123456789abcdef-0123456789ab"
+
 func TestSweepUploads(t *testing.T) {
 	server := s3Server(t)
 	cfg, err := config.LoadDefaultConfig(t.Context(), config.WithRegion("us-east-1"), config.WithBaseEndpoint(server.Endpoint()))
@@ -218,7 +220,8 @@ func TestSweepUploads(t *testing.T) {
 		t.Fatal(err)
 	}
 	killed := s3.NewFromConfig(cfg, func(o *s3.Options) { o.UsePathStyle = true })
-	for _, key := range []string{"p/layers/1/a", "p/other/layers/1/a"} {
+	foreign := []string{"p/layers/1/base.tar", "p/other/" + layerName}
+	for _, key := range append(foreign, "p/"+layerName) {
 		if _, err := killed.CreateMultipartUpload(t.Context(), &s3.CreateMultipartUploadInput{Bucket: aws.String("test"), Key: &key}); err != nil {
 			t.Fatal(err)
 		}
@@ -231,8 +234,16 @@ func TestSweepUploads(t *testing.T) {
 		t.Errorf("an abandoned upload: %v, %v", oldest, err)
 	}
 	left, err := killed.ListMultipartUploads(t.Context(), &s3.ListMultipartUploadsInput{Bucket: aws.String("test")})
-	if err != nil || len(left.Uploads) != 1 || *left.Uploads[0].Key != "p/other/layers/1/a" {
-		t.Errorf("%+v, %v", left, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var keys []string
+	for _, u := range left.Uploads {
+		keys = append(keys, *u.Key)
+	}
+	slices.Sort(keys)
+	if !slices.Equal(keys, foreign) {
+		t.Errorf("the uploads %q are left, want %q", keys, foreign)
 	}
 }
 
@@ -240,7 +251,8 @@ func TestSweepWithoutListingParts(t *testing.T) {
 	began := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	_, s := openFake(t, func(w http.ResponseWriter, r *http.Request) bool {
 		if r.URL.Query().Has("uploads") {
-			fmt.Fprintf(w, "<ListMultipartUploadsResult><Upload><Key>p/layers/a</Key><UploadId>1</UploadId><Initiated>%s</Initiated></Upload></ListMultipartUploadsResult>", began.Format(time.RFC3339))
+			fmt.Fprintf(w, "<ListMultipartUploadsResult><Upload><Key>p/%s</Key><UploadId>1</UploadId><Initiated>%s</Initiated></Upload></ListMultipartUploadsResult>",
+				layerName, began.Format(time.RFC3339))
 			return true
 		}
 		return s3test.Refuse(w, http.StatusForbidden, "AccessDenied", "")

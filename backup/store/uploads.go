@@ -12,11 +12,13 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+
+	"everpage/backup/internal/objectname"
 )
 
 // Sweeper is a store in which a writer that dies leaves unfinished uploads.
 type Sweeper interface {
-	// SweepUploads aborts the uploads below dir that have made no progress since idleSince. It returns the earliest
+	// SweepUploads aborts Everpage's uploads below dir that have made no progress since idleSince. It returns the earliest
 	// modification time that a remaining upload will give its object, or zero. Times are by the store's clock.
 	SweepUploads(ctx context.Context, dir string, idleSince time.Time) (oldest time.Time, err error)
 }
@@ -28,8 +30,12 @@ const longestUpload = 24 * time.Hour
 func (s *S3) SweepUploads(ctx context.Context, dir string, idleSince time.Time) (oldest time.Time, err error) {
 	uploads, err := s.uploads(ctx, dir)
 	for _, u := range uploads {
+		name := strings.TrimPrefix(aws.ToString(u.Key), s.opt.Prefix)
+		if !objectname.Deletable(name) {
+			continue
+		}
 		began := aws.ToTime(u.Initiated)
-		if _, ours := s.uploading.Load(strings.TrimPrefix(aws.ToString(u.Key), s.opt.Prefix)); !ours && began.Before(idleSince) {
+		if _, running := s.uploading.Load(name); !running && began.Before(idleSince) {
 			last, listErr := s.lastPart(ctx, u)
 			if listErr != nil { // a dead upload must not hold collection back for ever
 				last = began.Add(longestUpload)
@@ -102,6 +108,9 @@ func (f *File) SweepUploads(_ context.Context, _ string, idleSince time.Time) (t
 		return time.Time{}, nil
 	}
 	for _, e := range entries {
+		if !objectname.Deletable(temporary + "/" + e.Name()) {
+			continue
+		}
 		if i, infoErr := e.Info(); infoErr == nil && i.ModTime().Before(idleSince.Add(-minFileIdle)) {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
 		}

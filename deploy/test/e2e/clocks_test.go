@@ -69,7 +69,7 @@ func TestCutoffInTheFuture_Slow(t *testing.T) {
 	n := newNode(t, "--store", "file://"+dir)
 	s := shopPrimary(t, n)
 	n.Must(t, "backup", "now")
-	garbage, tomorrow := filepath.Join(dir, "layers", "1", "garbage"), time.Now().Add(24*time.Hour)
+	garbage, tomorrow := filepath.Join(dir, "layers", "1", "00000001-0123456789abcdef0123456789abcdef-0123456789ab"), time.Now().Add(24*time.Hour)
 	if err := errors.Join(os.WriteFile(garbage, []byte("x"), 0o600), os.Chtimes(garbage, tomorrow, tomorrow)); err != nil {
 		t.Fatal(err)
 	}
