@@ -224,17 +224,23 @@ func notExists(from, condition string) string {
 	return "NOT EXISTS (SELECT FROM " + from + " WHERE " + condition + ")"
 }
 
+// findsRows is EXISTS for a join that usually finds nothing. For EXISTS the planner counts on an early match, and may
+// choose a nested loop that takes quadratic time without one.
+func findsRows(query string) string {
+	return "(SELECT pg_catalog.count(*) > 0 FROM (" + query + ") q)"
+}
+
 // verify checks the constraints that a replica session skips.
 func (s *step) verify() string {
 	var sql strings.Builder
 	for _, k := range s.now.constraints {
 		violated := func(query string) {
-			fmt.Fprintf(&sql, "IF EXISTS (%s) THEN\n    %s\nEND IF;\n", query, raise("the undo would violate constraint "+k.name,
+			fmt.Fprintf(&sql, "IF %s THEN\n    %s\nEND IF;\n", findsRows(query), raise("the undo would violate constraint "+k.name,
 				"If another session was changing the table, try again. Otherwise leave the rows out with --table and --where."))
 		}
 		written := fmt.Sprintf("%s w JOIN %s c ON c.rel = w.rel AND c.tid = w.tid", s.written, k.child.current())
 		if k.deferrable && s.addsKeys(k.child) { // the table is locked
-			violated(fmt.Sprintf("SELECT FROM %s JOIN %s t ON %s AND NOT (t.rel = c.rel AND t.tid = c.tid) OFFSET 0",
+			violated(fmt.Sprintf("SELECT FROM %s JOIN %s t ON %s AND NOT (t.rel = c.rel AND t.tid = c.tid)",
 				written, k.child.current(), k.compare("t", "c", k.operators)))
 		}
 		if k.foreign && !k.tolerant && s.addsKeys(k.child) {
@@ -242,7 +248,7 @@ func (s *step) verify() string {
 				notExists(k.parent.current()+" p", k.compare("p", "c", k.operators)+" FOR KEY SHARE")))
 		}
 		if k.foreign && s.removesKeys(k.parent) { // the parents' locks keep new children out
-			violated(fmt.Sprintf("SELECT FROM %s b JOIN %s c ON %s WHERE %s OFFSET 0", s.before(k.parent), k.child.current(),
+			violated(fmt.Sprintf("SELECT FROM %s b JOIN %s c ON %s WHERE %s", s.before(k.parent), k.child.current(),
 				k.compare("b", "c", k.operators), notExists(k.parent.current()+" p", k.compare("p", "b", k.parentEquals))))
 		}
 	}

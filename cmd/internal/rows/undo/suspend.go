@@ -85,8 +85,8 @@ func (s *step) suspendChecks() (sql string) {
 		if !k.tolerant {
 			continue
 		}
-		violations := []string{fmt.Sprintf("EXISTS (SELECT FROM (SELECT tableoid, ctid FROM %s WHERE %s) t JOIN %s p ON (p.rel, p.tid) = (t.tableoid, t.ctid))",
-			s.now.from, k.child.predicate, s.plan)}
+		violations := []string{findsRows(fmt.Sprintf("SELECT FROM (SELECT tableoid, ctid FROM %s WHERE %s) t JOIN %s p ON (p.rel, p.tid) = (t.tableoid, t.ctid)",
+			s.now.from, k.child.predicate, s.plan))}
 		if s.addsKeys(k.child) {
 			violations = append(violations, "EXISTS "+s.after(k.child))
 		}
