@@ -31,6 +31,10 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Run("0.3 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.3")) })
 	t.Run("0.4", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.4"), allowsDowngrade) })
 	t.Run("0.4 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.4")) })
+	t.Run("0.5", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.5"), allowsDowngrade) })
+	t.Run("0.5 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.5")) })
+	t.Run("0.5 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.5"), 3) })
+	t.Run("0.5 small replica", func(t *testing.T) { testReleasedReplica(t, releaseBefore(t, "0.5"), 3) })
 }
 
 // upgradeEnd is what follows the upgrade of the last node.

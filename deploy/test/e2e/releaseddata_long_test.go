@@ -31,7 +31,15 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		t.Parallel()
 		testReleasedRefresh(t, releaseBefore(t, "0.4"))
 	})
-	for _, version := range []string{"0.3", "0.4"} {
+	t.Run("0.5 mounted primary", func(t *testing.T) {
+		t.Parallel()
+		testReleasedPrimary(t, releaseBefore(t, "0.5"), 1)
+	})
+	t.Run("0.5 small replica", func(t *testing.T) {
+		t.Parallel()
+		testReleasedReplica(t, releaseBefore(t, "0.5"), 1)
+	})
+	for _, version := range []string{"0.3", "0.4", "0.5"} {
 		t.Run(version+" sources", func(t *testing.T) {
 			t.Parallel()
 			testReleasedSources(t, releaseBefore(t, version))
@@ -48,6 +56,8 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		{name: "0.3 encrypted", version: "0.3", encrypted: true},
 		{name: "0.4", version: "0.4", clones: true},
 		{name: "0.4 encrypted", version: "0.4", encrypted: true},
+		{name: "0.5", version: "0.5", clones: true},
+		{name: "0.5 encrypted", version: "0.5", encrypted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

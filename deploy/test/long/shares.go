@@ -200,11 +200,11 @@ var shares = []share{
 		slice: []string{"-rows-sample=6"},
 	},
 	{
-		name: "released-data", suite: "rolling", minutes: 8, when: always,
+		name: "released-data", suite: "rolling", minutes: 10, when: always,
 		tests: []string{"TestDataOfEarlierReleases"},
 	},
 	{
-		name: "upgrades", suite: "rolling", minutes: 6, covers: nodeCode,
+		name: "upgrades", suite: "rolling", minutes: 9, covers: nodeCode,
 		tests: []string{"TestRollingUpgrade", "TestRollingUpgradeEnds"},
 	},
 	{

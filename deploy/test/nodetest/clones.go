@@ -73,6 +73,9 @@ func (c *Clones) Supervise() error {
 	return listens("unix", filepath.Join(c.Dir, "supervisor.sock"))
 }
 
+// SupervisorPid returns the process ID of the supervisor.
+func (c *Clones) SupervisorPid() int { return c.supervisor.Process.Pid }
+
 // KillSupervisor kills the supervisor. The clones go on.
 func (c *Clones) KillSupervisor() error {
 	err := c.supervisor.Process.Kill()

@@ -1,0 +1,193 @@
+//go:build long
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
+	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
+)
+
+// releasedMount is a mounted restore whose nodes, supervisor and commands are at first those of an earlier release.
+type releasedMount struct {
+	mountSite
+	cluster *nodetest.Cluster
+	store   string
+	stock   *pgtest.Server // has the rows that the mounted server must have
+	server  *pgtest.Server
+	tables  []string
+}
+
+const releasedMountShards = 4
+
+func newReleasedMount(t *testing.T, release string, nodes int, source *pgtest.Server) *releasedMount {
+	r := &releasedMount{stock: source, store: "file://" + t.TempDir()}
+	r.t = t
+	args := []string{"--store", r.store, "--archive-every", "300ms", "--shards", fmt.Sprint(releasedMountShards)}
+	cluster, err := nodetest.StartCluster(t.Context(), nodes, nodetest.Config{Binary: release, Data: t.TempDir(), Args: args}, nil)
+	noError(t, err)
+	t.Cleanup(func() { _ = cluster.Close() })
+	r.cluster = cluster
+	r.node = cluster.Nodes[0]
+	attach(t, r.node, source)
+	r.settle()
+	_, disk := newExt4(t, 1<<30)
+	r.home = newCloneHome(t, r.node)
+	r.dir = filepath.Join(dirOfServer(t, source, disk), "data")
+	return r
+}
+
+func (r *releasedMount) settle() {
+	noError(r.t, r.cluster.Settled(withPatience(r.t), len(r.cluster.Nodes)*releasedMountShards))
+}
+
+// upgrade replaces one node after another, and then the supervisor. The mount's process remains the old one.
+func (r *releasedMount) upgrade(afterEach func()) {
+	for _, n := range r.cluster.Nodes {
+		noError(r.t, n.Stop())
+		n.SetBinary(everpage)
+		noError(r.t, n.StartAgain(r.t.Context()))
+		r.settle()
+		afterEach()
+	}
+	noError(r.t, r.home.KillSupervisor())
+	noError(r.t, r.home.Supervise())
+	r.restore("--remount")
+	afterEach()
+}
+
+// upgradeMount kills the mount's process, whose successor must be of this release.
+func (r *releasedMount) upgradeMount() {
+	r.crashMount(r.server)
+	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", r.mountPID()))
+	noError(r.t, err)
+	if program != everpage {
+		r.t.Fatalf("the mount still runs %s", program)
+	}
+}
+
+func (r *releasedMount) wantRows(s *pgtest.Server, condition string) {
+	r.t.Helper()
+	for _, table := range r.tables {
+		query := fmt.Sprintf("select count(*) || ' ' || coalesce(sum(hashtext(t::text)), 0) from %s t where %s", table, condition)
+		want(r.t, s.URI("postgres"), query, mustQuery(r.t, r.stock.URI("postgres"), query))
+	}
+}
+
+// checkStore has this release restore the rows from the object store alone, whose root lists the mount's lease.
+func (r *releasedMount) checkStore() {
+	end := caughtUp(r.t, r.node, r.server)
+	r.node.Must(r.t, "backup", "now")
+	drill := nodetest.New(r.t, nodetest.Config{
+		Binary: everpage, Data: filepath.Join(r.t.TempDir(), "node"), Args: []string{"--store", r.store, "--recover", "--read-only"},
+	})
+	defer drill.Kill9()
+	waitReadable(r.t, drill, end)
+	r.checkRestore(drill, end)
+}
+
+func (r *releasedMount) checkRestore(n *nodetest.Node, at pg.LSN) {
+	dir := filepath.Join(dirOfServer(r.t, r.stock, ""), "data")
+	n.Must(r.t, "restore", dir, "--lsn", at.String())
+	r.wantRows(restoredServer(r.t, dir), "true")
+}
+
+// testReleasedPrimary upgrades a mounted primary that lacks pages, and has a tablespace and commits of its own. A stock
+// server gets the same statements.
+func testReleasedPrimary(t *testing.T, release string, nodes int) {
+	lost, twin := newPrimary(t), newPrimary(t)
+	for _, s := range []*pgtest.Server{lost, twin} {
+		s.MustSQL(t, "postgres", fmt.Sprintf("create tablespace fast location '%s'", dirOfServer(t, s, "")),
+			wideTable("plain", 2000, 10), wideTable("shortened", 200, 10), wideTable("emptied", 200, 10),
+			"set default_tablespace = fast", wideTable("spaced", 2000, 10))
+	}
+	r := newReleasedMount(t, release, nodes, lost)
+	r.stock = twin
+	r.tables = []string{"plain", "shortened", "emptied", "spaced", "own"}
+	noError(t, lost.Kill9(t.Context()))
+	makeRoom := r.mountIncomplete()
+	r.server = r.startServer(lost.Port())
+	onBranch(t, r.node, 2, 2)
+
+	onBoth := func(statements ...string) {
+		r.server.MustSQL(t, "postgres", statements...)
+		twin.MustSQL(t, "postgres", statements...)
+	}
+	next := 0
+	commit := func() { // to pages that were not read before: some end up in the overlay, and some only in the WAL
+		const update = "update %s set version = version + 1 where id between %d and %[2]d + 20"
+		onBoth(fmt.Sprintf(update, "plain", next), fmt.Sprintf(update, "spaced", next), "checkpoint",
+			fmt.Sprintf(update, "plain", next+50), fmt.Sprintf(update, "spaced", next+50))
+		next += 256
+	}
+	onBoth("delete from shortened where id >= 100", "vacuum shortened", "truncate emptied", "set default_tablespace = fast", wideTable("own", 100, 10))
+	commit()
+	r.checkStore()
+	r.upgrade(commit)
+	r.upgradeMount()
+	commit()
+	r.wantRows(r.server, "true")
+	if overlay.Complete(r.overlay()) {
+		t.Fatal("all pages had arrived: this proves nothing")
+	}
+
+	makeRoom()
+	r.awaitAllPages()
+	r.checkRestore(r.node, caughtUp(t, r.node, r.server))
+	noError(t, r.server.Stop(t.Context(), pgtest.Fast))
+	if state := r.restore("--unmount").State; state != "ordinary" {
+		t.Fatalf("after --unmount the directory is %s", state)
+	}
+	noError(t, r.server.StartAgain(t.Context()))
+	r.wantRows(r.server, "true")
+	_, err := r.server.Amcheck(t.Context())
+	noError(t, err)
+}
+
+// testReleasedReplica upgrades a small replica that has evicted pages.
+func testReleasedReplica(t *testing.T, release string, nodes int) {
+	const pages = 24_000
+	primary := newPrimary(t, map[string]string{"max_wal_size": "32MB", "min_wal_size": "32MB", "checkpoint_warning": "0", "autovacuum": "off"})
+	primary.MustSQL(t, "postgres", "select pg_create_physical_replication_slot('small', true)")
+	r := newReleasedMount(t, release, nodes, primary)
+	r.tables = []string{"wide"}
+	r.mount("--standby", "--disk", "256MB", "--primary", primary.ConnString("postgres"))
+	appendTo(t, filepath.Join(r.dir, "postgresql.auto.conf"), "primary_slot_name = 'small'\n")
+	r.server = r.startServer(freePort(t))
+	replay := func(statement string) { // the restartpoint keeps a recovery from writing the pages again
+		primary.MustSQL(t, "postgres", statement, "checkpoint")
+		awaitQuery(t, r.server, fmt.Sprintf("select pg_last_wal_replay_lsn() >= '%s'", flushed(t, primary)))
+		r.server.MustSQL(t, "postgres", "checkpoint")
+	}
+	awaitEviction := func(table string) {
+		file := filepath.Join(r.overlay(), mustQuery(t, primary.URI("postgres"), "select pg_relation_filepath('"+table+"')"))
+		eventually(t, "the replica evicts pages of "+table, func() (bool, string) {
+			local := allocatedPages(file)
+			return local < pages*3/4, fmt.Sprint(local, " are local")
+		})
+	}
+	replay(wideTable("wide", pages, 10))
+	awaitEviction("wide")
+
+	next := 0
+	r.upgrade(func() {
+		replay(fmt.Sprintf("update wide set version = 1 where id between %d and %[1]d + 20", next))
+		next += 256
+		r.wantRows(r.server, fmt.Sprint("id < ", next))
+	})
+	r.upgradeMount()
+	r.wantRows(r.server, "true")
+
+	// This release moves the base, to which the old differences refer.
+	replay("update wide set version = 2 where id % 50 = 0; " + wideTable("later", pages, 10))
+	awaitEviction("later")
+	r.tables = append(r.tables, "later")
+	r.crashMount(r.server)
+	r.wantRows(r.server, "true")
+}
