@@ -141,9 +141,8 @@ func (c *Clone) checkDisk(dir string) error {
 	if err != nil {
 		return err
 	}
-	if needed := c.Disk + lowSpace/2; int64(free) < needed {
-		return fmt.Errorf("not enough disk space: --disk %s and the mount's reserve need %s, but %s are free in %s",
-			pg.PrettySize(c.Disk), pg.PrettySize(needed), pg.PrettySize(free), filepath.Dir(dir))
+	if int64(free) < c.Disk {
+		return fmt.Errorf("not enough disk space: --disk is %s, but %s are free in %s", pg.PrettySize(c.Disk), pg.PrettySize(free), filepath.Dir(dir))
 	}
 	return checkHoles(dir)
 }
@@ -161,11 +160,10 @@ func checkHoles(dir string) error {
 }
 
 // SmallStandbySettings returns the settings of a standby with a disk limit. Replay takes pages from the images in the
-// WAL, so prefetching would only load the nodes. The mount reads the standby's progress from its process titles.
+// WAL, so prefetching would only load the nodes.
 func SmallStandbySettings(major pg.Major) [][2]string {
-	settings := [][2]string{{"update_process_title", "on"}}
-	if major >= 15 {
-		settings = append(settings, [2]string{"recovery_prefetch", "off"})
+	if major < 15 {
+		return nil
 	}
-	return settings
+	return [][2]string{{"recovery_prefetch", "off"}}
 }

@@ -47,14 +47,10 @@ type Restore struct {
 	Disk    int64 // limit of a standby; 0: all pages are fetched
 }
 
-// CheckRestore fails if a new restore cannot be mounted at a directory.
+// CheckRestore fails if a new restore cannot be mounted at a directory that ClearEmptied has accepted.
 func (c *Client) CheckRestore(dir string) error {
 	if err := canMount(); err != nil {
 		return fmt.Errorf("cannot mount on this machine: %w; without --mount, all pages are copied first", err)
-	}
-	quoted := hint.Quote(dir)
-	if _, err := c.home.Get(restoreName(dir)); err == nil || overlay.Usable(OverlayOf(dir)) {
-		return fmt.Errorf(`%s is a mounted restore already: "everpage restore %s --remount" mounts it, and "everpage restore %[2]s --unmount --force" gives it up`, dir, quoted)
 	}
 	if err := datadir.CheckEmpty(dir); err != nil {
 		return err
@@ -300,14 +296,27 @@ func (c *Client) Unmount(ctx context.Context, name string, force bool) (State, e
 }
 
 // ClearEmptied ends a mounted restore whose files have all been deleted, as Patroni does before it creates a replica
-// again. It does nothing for any other directory.
+// again. It fails for one that still has data, even if nothing is mounted and the directory looks empty. It does nothing
+// for any other directory.
 func (c *Client) ClearEmptied(ctx context.Context, dir string) error {
 	entry, err := c.home.Get(restoreName(dir))
-	if err != nil || !overlay.Emptied(OverlayOf(dir)) {
+	if err != nil && !overlay.Usable(OverlayOf(dir)) {
 		return nil
+	}
+	if err != nil || !overlay.Emptied(OverlayOf(dir)) {
+		return mountedAlready(dir)
+	}
+	for _, location := range entry.Locations() {
+		if !overlay.TablespaceEmptied(location) {
+			return fmt.Errorf("%s is empty, but its tablespace in %s is not: delete its files too, if they are no longer needed", dir, location)
+		}
 	}
 	if _, err := c.one(ctx, entry.Name, abandon); err != nil {
 		return err
 	}
 	return overlay.DeleteEmptied(OverlayOf(dir), entry.Account.UID)
+}
+
+func mountedAlready(dir string) error {
+	return fmt.Errorf(`%s is a mounted restore already: "everpage restore %s --remount" mounts it, and "everpage restore %[2]s --unmount --force" gives it up`, dir, hint.Quote(dir))
 }

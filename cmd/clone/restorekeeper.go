@@ -1,7 +1,6 @@
 package clone
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,8 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -24,7 +21,7 @@ import (
 
 // This file has what a keeper does differently for a mounted restore.
 
-// unmountPatience is how long processes other than a server, such as a shell, may keep a mount busy.
+// unmountPatience is how long a mount process has to unmount its directories.
 const unmountPatience = 3 * time.Second
 
 // startRestore ends in phaseRunning with the directory mounted. One that is not mounted and has all pages becomes an
@@ -67,7 +64,7 @@ func (k *keeper) remount(ctx context.Context) error {
 		if len(k.clone.serverProcesses()) > 0 {
 			return fmt.Errorf("%s was unmounted under a running server: stop the server, and it is mounted again", point)
 		}
-		if err := k.Mount.end(ctx, unmountPatience, syscall.SIGTERM); err != nil {
+		if err := k.endMount(ctx); err != nil {
 			return err
 		}
 	}
@@ -82,35 +79,6 @@ func (k *keeper) remount(ctx context.Context) error {
 	return k.start(ctx)
 }
 
-// unmountedPoint returns a directory that should be mounted but is not. It ignores dropped tablespaces.
-func (c *Clone) unmountedPoint() string {
-	points := []string{c.Dir}
-	links := filepath.Join(OverlayOf(c.Dir), "pg_tblspc")
-	entries, _ := os.ReadDir(links)
-	for _, e := range entries {
-		if location, _ := os.Readlink(filepath.Join(links, e.Name())); slices.Contains(c.Tablespaces, location) {
-			points = append(points, location)
-		}
-	}
-	for _, point := range points {
-		if !fusefs.IsMounted(followLink(point)) {
-			return point
-		}
-	}
-	return ""
-}
-
-// followLink resolves a tablespace's location that is a link. Unlike filepath.EvalSymlinks, it works on a dead mount.
-func followLink(location string) string {
-	f, err := os.OpenFile(location, openPath, 0)
-	if err != nil {
-		return location
-	}
-	defer f.Close()
-	resolved, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", f.Fd()))
-	return cmp.Or(resolved, location)
-}
-
 func (k *keeper) handleRestore(ctx context.Context, v verb) error {
 	c := k.clone
 	if v == start {
@@ -122,18 +90,39 @@ func (k *keeper) handleRestore(ctx context.Context, v verb) error {
 	if v == unmount && !c.hasAllPages() {
 		return k.incompleteError()
 	}
-	if servers := c.serverProcesses(); len(servers) > 0 {
-		return fmt.Errorf("cannot unmount %s while a server is running on it (process %d): stop it first", c.Dir, servers[0].PID)
-	}
-	if k.Mount.alive() {
-		if err := k.Mount.end(ctx, unmountPatience, syscall.SIGTERM); err != nil {
-			return err
-		}
+	if err := k.endMount(ctx); err != nil {
+		return err
 	}
 	if err := c.clearRestore(ctx); err != nil {
 		return err
 	}
 	return k.endRestore(ctx)
+}
+
+// endMount ends the mount process, unless that would take files from anybody. The process unmounts nothing that is in use.
+// If it has not exited in time, there are two cases:
+//
+//   - Something is still mounted. It has a user that this supervisor cannot see.
+//   - Nothing is. The process is syncing, or serves idle copies of the mounts in other namespaces, and can be killed.
+func (k *keeper) endMount(ctx context.Context) error {
+	c := k.clone
+	if err := c.checkUnused(); err != nil || !k.Mount.alive() {
+		return err
+	}
+	k.Mount.signal(syscall.SIGTERM)
+	short, cancel := context.WithTimeout(ctx, unmountPatience)
+	defer cancel()
+	if err := k.Mount.wait(short); err == nil || ctx.Err() != nil {
+		return err
+	}
+	if err := c.checkUnused(); err != nil {
+		return err
+	}
+	if points := c.mountPoints(); slices.ContainsFunc(points, fusefs.IsMounted) {
+		return fmt.Errorf(`cannot unmount %s while a process of another account or container uses it or its tablespaces: "fuser -m" finds it as root`, c.Dir)
+	}
+	k.Mount.kill()
+	return k.Mount.wait(ctx)
 }
 
 func (k *keeper) incompleteError() error {
@@ -235,7 +224,7 @@ func (c *Clone) checkMountPoint() error {
 }
 
 // clearRestore cleans up after a mount process that is gone. A server that has lost its files is killed, since it could
-// still write WAL beside its successor. Its own manager starts it again.
+// still write to its open files beside its successor. Its own manager starts it again.
 func (c *Clone) clearRestore(ctx context.Context) error {
 	if err := overlay.CheckClosed(OverlayOf(c.Dir)); err != nil { // another supervisor's mount
 		return err
@@ -251,12 +240,8 @@ func (c *Clone) clearRestore(ctx context.Context) error {
 		}
 		awaitReaped(ctx, servers)
 	}
-	points := []string{c.Dir}
-	if c.hasOverlay() { // else it may have been moved, and serve the same tablespaces from there
-		points = append(points, c.Tablespaces...)
-	}
-	for _, point := range points {
-		if err := fusefs.Abort(followLink(point)); err != nil {
+	for _, point := range c.mountPoints() {
+		if err := fusefs.Abort(point); err != nil {
 			return err
 		}
 	}
@@ -272,42 +257,4 @@ func awaitReaped(ctx context.Context, killed []*process) {
 			_ = retry.Sleep(ctx, 10*readyPoll)
 		}
 	}
-}
-
-// serverProcesses finds the processes of a server on a mounted restore: those that work in the mount, or have its WAL
-// open. It accesses no file in the mount.
-func (c *Clone) serverProcesses() (found []*process) {
-	dirs, _ := filepath.Glob("/proc/[0-9]*")
-	for _, dir := range dirs {
-		name, _ := os.ReadFile(dir + "/comm")
-		if string(name) != "postgres\n" && string(name) != "postmaster\n" {
-			continue
-		}
-		pid, _ := strconv.Atoi(filepath.Base(dir))
-		start, err := startOf(pid)
-		if err != nil {
-			continue
-		}
-		if fusefs.WorksIn(pid, c.Dir) || hasOpenBelow(dir, OverlayOf(c.Dir)) {
-			found = append(found, &process{PID: pid, Start: start})
-		}
-	}
-	return found
-}
-
-// hasOpenBelow reports whether the process with a directory in /proc has a file below dir open.
-func hasOpenBelow(proc, dir string) bool {
-	descriptors, _ := filepath.Glob(proc + "/fd/*")
-	for _, descriptor := range descriptors {
-		target, _ := os.Readlink(descriptor)
-		if !strings.HasPrefix(target, dir+"/") {
-			continue
-		}
-		theirs, theirErr := os.Stat(descriptor)
-		ours, ourErr := os.Stat(target)
-		if theirErr == nil && ourErr == nil && os.SameFile(theirs, ours) {
-			return true
-		}
-	}
-	return false
 }

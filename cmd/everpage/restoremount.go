@@ -251,7 +251,7 @@ func leftovers(c *clone.Clone) []string {
 		return nil
 	}
 	left := []string{clone.OverlayOf(c.Dir)}
-	for _, location := range c.Tablespaces {
+	for _, location := range c.Locations() {
 		left = append(left, filepath.Join(location, ".everpage"))
 	}
 	return left

@@ -41,3 +41,6 @@ func IsMountPoint(string) (bool, error) { return false, errRequiresLinux }
 
 // WorksIn returns false.
 func WorksIn(int, string) bool { return false }
+
+// Users returns nil.
+func Users(string, ...string) []int { return nil }

@@ -15,6 +15,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -34,10 +35,14 @@ const (
 type remotePages struct {
 	down  atomic.Bool
 	reads atomic.Int64
+	hung  sync.RWMutex // is held while the nodes do not respond
 }
 
 func (r *remotePages) ReadBlocks(_ context.Context, _ pg.RelFork, first pg.BlockNumber, _ pg.LSN, dst []byte) error {
-	if r.reads.Add(1); r.down.Load() {
+	r.reads.Add(1)
+	r.hung.RLock()
+	defer r.hung.RUnlock()
+	if r.down.Load() {
 		return errors.New("no node responds")
 	}
 	copy(dst, remoteTable()[int(first)*pg.BlockSize:])
@@ -65,6 +70,7 @@ type fixture struct {
 	Options
 	fs      *FS
 	unmount func()
+	more    uint32 // further relations like table, with the following numbers
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -78,12 +84,14 @@ func newFixture(t *testing.T) *fixture {
 // create writes an overlay of format 1, and mounts it.
 func (f *fixture) create(t *testing.T) *fixture {
 	t.Helper()
-	for _, dir := range []string{".everpage/pages", "base/5", "global", walDir} {
+	for _, dir := range []string{".everpage/pages", "base/5", "global", "pg_wal"} {
 		must(t, os.MkdirAll(f.local(dir), 0o700))
 	}
 	relations := []byte("everpage relations 1\n")
-	for _, n := range []uint32{pg.DefaultTablespace, 5, 16384, 0, tableBlocks} {
-		relations = binary.BigEndian.AppendUint32(relations, n)
+	for i := range f.more + 1 {
+		for _, n := range []uint32{pg.DefaultTablespace, 5, 16384 + i, 0, tableBlocks} {
+			relations = binary.BigEndian.AppendUint32(relations, n)
+		}
 	}
 	relations = binary.BigEndian.AppendUint32(relations, crc32.Checksum(relations, crc32.MakeTable(crc32.Castagnoli)))
 	for name, content := range map[string]string{
@@ -188,15 +196,6 @@ func TestRenameOfADirectory(t *testing.T) {
 	wantError(t, "stat of the old name", err, fs.ErrNotExist)
 }
 
-func TestWALBypassesTheMount(t *testing.T) {
-	f := newFixture(t).create(t)
-	if target, err := os.Readlink(f.mounted(walDir)); err != nil || target != f.local(walDir) {
-		t.Errorf("pg_wal leads to %q; error: %v", target, err)
-	}
-	wantError(t, "unlink", unix.Unlink(f.mounted(walDir)), unix.EPERM)
-	wantError(t, "rename", unix.Rename(f.mounted(walDir), f.mounted("other")), unix.EPERM)
-}
-
 // No server can start on the overlay itself until it has all pages.
 func TestHydrate(t *testing.T) {
 	f := newFixture(t).create(t)
@@ -246,27 +245,4 @@ func TestMountWithoutPrivilege(t *testing.T) {
 	if err := <-failed; !strings.Contains(fmt.Sprint(err), "CAP_SYS_ADMIN") {
 		t.Errorf("the error does not name the privilege: %v", err)
 	}
-}
-
-// On a disk that is nearly full, relations are refused more space while pg_control can still be written.
-func TestReserve(t *testing.T) {
-	f := newFixture(t)
-	must(t, unix.Mount("tmpfs", f.Overlay, "tmpfs", 0, fmt.Sprint("size=", reserve-1<<20)))
-	t.Cleanup(func() { must(t, unix.Unmount(f.Overlay, unix.MNT_DETACH)) })
-	f.create(t)
-	file, err := os.OpenFile(f.mounted(table), os.O_WRONLY, 0)
-	must(t, err)
-	defer file.Close()
-	wantError(t, "fallocate", unix.Fallocate(int(file.Fd()), 0, tableBlocks*pg.BlockSize, pg.BlockSize), unix.ENOSPC)
-	// The kernel accepts writes until it has heard that the first one found the disk full.
-	for block := int64(tableBlocks); err == nil; block++ {
-		if block > tableBlocks+5000 {
-			t.Fatal("the relation grows into the reserve")
-		}
-		if _, err = file.WriteAt(make([]byte, pg.BlockSize), block*pg.BlockSize); err == nil {
-			must(t, file.Sync())
-		}
-	}
-	wantError(t, "write", err, unix.ENOSPC)
-	must(t, writeAt(f.mounted("global/pg_control"), []byte("CONTROL"), 0))
 }

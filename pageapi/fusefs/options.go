@@ -20,19 +20,32 @@ type Options struct {
 	// Restore says that the mount points are the server's own directories. They must belong to Owner, and other users
 	// get the access that the files' permissions grant, if /etc/fuse.conf allows that.
 	Restore bool
-	// Remote and Throttle are for an overlay with a limit.
-	Remote   overlay.Remote
-	Throttle Throttle
+	// Label lets Users recognize the mount's files when it is no longer mounted. It must be unique, or empty.
+	Label string
+	// Remote, Limiter and DropHints are for an overlay with a limit.
+	Remote    overlay.Remote
+	Limiter   Limiter
+	DropHints bool // as in overlay.Options
 
-	// Await and Connection exist for compatibility with earlier releases.
+	// The remaining fields exist for compatibility with earlier releases.
+	Throttle   Throttle      // takes the place of Limiter
 	Await      time.Duration // how long to wait for overlay.Finish; 0: the overlay is finished
 	Connection int           // descriptor returned by Connect; 0 if nothing is mounted yet
 }
 
-// Throttle can delay a server, by not returning.
+// Limiter sees the opens and writes of an overlay that evicts, and can delay them by not returning. Paths are those of
+// the overlay. cancel is closed if the process gets a signal.
+type Limiter interface {
+	// Open is called before an existing file is opened. pid is 0 for a process of an unrelated PID namespace.
+	Open(cancel <-chan struct{}, path string, pid uint32, writable bool)
+	// Write is called before bytes are written or allocated. An error refuses that.
+	Write(cancel <-chan struct{}, path string, bytes int) error
+}
+
+// Throttle is the predecessor of Limiter. It can delay a server, by not returning.
 type Throttle interface {
 	// Write is called before bytes are written. bulk tells that they are for a relation or a temporary file.
 	Write(bytes int, bulk bool)
-	// OpenWAL is called whenever a process resolves a path in pg_wal. cancel is closed if the process gets a signal.
+	// OpenWAL is called whenever a process opens a file in pg_wal. cancel is closed if the process gets a signal.
 	OpenWAL(cancel <-chan struct{}, pid uint32)
 }

@@ -15,16 +15,24 @@ const (
 //
 // PostmasterMain does this right after it has made postmaster.opts, and before it writes its status to postmaster.pid. Any other process, and this one at any other
 // time, gets all names.
-type sweep struct{ pid atomic.Uint32 }
+type sweep struct {
+	postmaster atomic.Uint32 // the process that last synced postmaster.pid, unlike a tool that merely copies these files
+	pid        atomic.Uint32 // of the sweep that is under way
+}
 
 // created notes that a process has made a file.
 func (s *sweep) created(path string, pid uint32) {
-	if path == optionsFile {
+	if path == optionsFile && pid == s.postmaster.Load() {
 		s.pid.Store(pid)
 	}
 }
 
-// end notes that postmaster.pid was synced.
+// lockSynced notes that a process has synced postmaster.pid.
+func (s *sweep) lockSynced(pid uint32) {
+	s.postmaster.Store(pid)
+	s.end()
+}
+
 func (s *sweep) end() { s.pid.Store(0) }
 
 // by tells whether a listing is part of the sweep. That of another process ends it. The kernel calls a process 0 that it can't name.

@@ -1,12 +1,10 @@
 package overlay
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 
 	"everpage/wal/pg"
 )
@@ -76,9 +74,11 @@ func (d *Dir) storeBase(base Base) error {
 // ErrNoEviction indicates that an overlay has no limit, or that StopEvicting was called.
 var ErrNoEviction = errors.New("the overlay does not evict pages")
 
+func (d *Dir) evicts() bool { return d.origin.Limit > 0 && !d.Base().Final }
+
 // checkEvicting fails unless pages may be evicted and the base may move. d.evicting is held.
 func (d *Dir) checkEvicting() error {
-	if d.origin.Limit == 0 || d.Base().Final {
+	if !d.evicts() {
 		return ErrNoEviction
 	}
 	return d.baseUnknown
@@ -106,78 +106,4 @@ func (z Sizes) of(s segment) pg.BlockNumber {
 	}
 	blocks, _ := segmentBlocks(z[s.RelFileLocator], s.number)
 	return blocks
-}
-
-// Move describes a later base in the same history.
-type Move struct {
-	To    Base
-	Sizes Sizes // at To
-	// Changed lists, in ascending order, at least those blocks of main forks that differ between the two bases.
-	Changed map[pg.RelFileLocator][]pg.BlockNumber
-}
-
-// invalid calls fn for the ranges of a file that may read differently at the new base: the changed blocks, and all
-// beyond the new size. Changes are not known for other forks than the main one, so those are invalid as a whole.
-func (m *Move) invalid(s segment, fn func(first, end pg.BlockNumber) error) error {
-	size := m.Sizes.of(s)
-	changed := m.Changed[s.RelFileLocator]
-	start, _ := slices.BinarySearch(changed, s.first())
-	end, _ := slices.BinarySearch(changed, s.first()+size)
-	for first, n := range runs(changed[start:end]) {
-		first -= s.first()
-		if err := fn(first, first+n); err != nil {
-			return err
-		}
-	}
-	return fn(size, pg.SegmentBlocks)
-}
-
-// Advance moves the base. Remote pages that would read differently there become local first, so the contents of the
-// files are preserved for any new base. Few pages need that if it is the redo pointer of the server's last checkpoint,
-// because the server has written all that changed before.
-//
-// The nodes must retain both bases until Advance succeeds. No read uses the old one after that.
-func (d *Dir) Advance(ctx context.Context, m Move) error {
-	d.evicting.Lock()
-	defer d.evicting.Unlock()
-	if err := d.checkEvicting(); err != nil {
-		return err
-	}
-	for _, s := range d.remoteFiles() {
-		err := d.withFile(s, func(f *File) error { return f.prepareMove(ctx, s, &m) })
-		if err != nil {
-			return err
-		}
-	}
-	d.mu.Lock()
-	err := d.settle() // a file that was removed has not been prepared
-	d.mu.Unlock()
-	if err != nil {
-		return err
-	}
-	d.fetching.Lock()
-	defer d.fetching.Unlock()
-	if !d.origin.HintBits {
-		d.kept.invalidate(&m)
-	}
-	return d.storeBase(m.To)
-}
-
-// prepareMove leaves only those pages remote that are valid at the new base, also after a crash.
-func (f *File) prepareMove(ctx context.Context, s segment, m *Move) error {
-	err := m.invalid(s, func(first, end pg.BlockNumber) error {
-		for run := f.nextRun(first, end); run.n > 0; run = f.nextRun(run.end(), end) {
-			if f.dir.atOrigin(run.state) {
-				continue
-			}
-			if err := f.fetch(ctx, run.first, run.n); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	return f.syncMap()
 }

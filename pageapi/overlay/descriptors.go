@@ -90,3 +90,32 @@ func (o *opened) add(f *File) {
 		}
 	}
 }
+
+// ErrNotLocal indicates that a file has remote pages, or may get some.
+var ErrNotLocal = errors.New("the file is not permanently local")
+
+// Share calls fn with the descriptor of the local file, which others may read and write directly from then on. Before they
+// write, they must call WillWrite. It fails with ErrNotLocal if the overlay needs to see all reads and writes.
+func (f *File) Share(fn func(descriptor uintptr) error) error {
+	f.mu.RLock()
+	mapped := f.pages != nil
+	f.mu.RUnlock()
+	if mapped || f.dir.evicts() {
+		return ErrNotLocal
+	}
+	return f.with(func() error {
+		f.mu.RLock()
+		defer f.mu.RUnlock()
+		if f.pages != nil { // by the last eviction
+			return ErrNotLocal
+		}
+		return fn(f.local.Fd())
+	})
+}
+
+// WillWrite announces writes to a shared file.
+func (f *File) WillWrite() {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	f.modify()
+}

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
+	"time"
 
 	waldisk "everpage/wal/disk"
 )
@@ -20,7 +21,10 @@ type disk interface {
 	remove(name string) error
 	rename(from, to string) error
 	symlink(target, name string) error
+	link(from, to string) error
+	mknod(name string, mode uint32) error
 	readlink(name string) (string, error)
+	chtimes(name string, accessed, modified time.Time) error // of a link itself; a zero time is left as it is
 	chmod(name string, mode fs.FileMode) error
 	chown(name string, uid, gid int) error
 	syncDir(name string) error
@@ -36,10 +40,12 @@ type file interface {
 	Truncate(size int64) error
 	Chmod(mode fs.FileMode) error
 	Chown(uid, gid int) error
+	chtimes(accessed, modified time.Time) error
 	Sync() error
 	syncData() error
 	uncache() // has the kernel write the file's pages, and drop those that are written
 	stat() (syscall.Stat_t, error)
+	Fd() uintptr
 	allocate(offset, n int64, keepSize bool) error
 	punch(offset, n int64) error // deallocates a range, which then reads as zeros
 }
@@ -94,8 +100,9 @@ func modeOf(m fs.FileMode) uint32 {
 
 func (d rootDisk) mkdir(name string, mode fs.FileMode) error { return d.Mkdir(name, mode) }
 func (d rootDisk) remove(name string) error                  { return d.Remove(name) }
-func (d rootDisk) rename(from, to string) error              { return d.Rename(from, to) }
+
 func (d rootDisk) symlink(target, name string) error         { return d.Symlink(target, name) }
+func (d rootDisk) link(from, to string) error                { return d.Link(from, to) }
 func (d rootDisk) readlink(name string) (string, error)      { return d.Readlink(name) }
 func (d rootDisk) chmod(name string, mode fs.FileMode) error { return d.Chmod(name, mode) }
 func (d rootDisk) chown(name string, uid, gid int) error     { return d.Lchown(name, uid, gid) }
@@ -118,6 +125,25 @@ func (d rootDisk) space() (free, all uint64, err error) {
 	var st syscall.Statfs_t
 	err = syscall.Fstatfs(int(f.Fd()), &st)
 	return st.Bavail * uint64(st.Bsize), (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize), err
+}
+
+// WriteAt also counts the bytes that were written before an error, which os.File does not.
+func (f rootFile) WriteAt(p []byte, offset int64) (written int, err error) {
+	conn, err := f.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	closedErr := conn.Control(func(fd uintptr) {
+		for written < len(p) && (err == nil || err == syscall.EINTR) {
+			var n int
+			n, err = syscall.Pwrite(int(fd), p[written:], offset+int64(written))
+			written += max(n, 0)
+		}
+	})
+	if err != nil {
+		return written, &fs.PathError{Op: "write", Path: f.Name(), Err: err}
+	}
+	return written, closedErr
 }
 
 func (f rootFile) syncData() error { return waldisk.SyncData(f.File) }

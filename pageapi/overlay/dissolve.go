@@ -107,7 +107,7 @@ func revealFiles(dir string, uid int, complete bool) error {
 }
 
 // Emptied reports whether all files of an overlay were deleted through its mount, so that only its metadata is left.
-// The link to the WAL cannot be deleted there.
+// An empty pg_wal does not count, because a mount of release 0.5 does not let it be deleted.
 func Emptied(dir string) bool {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
@@ -117,6 +117,14 @@ func Emptied(dir string) bool {
 		}
 	}
 	return err == nil
+}
+
+// TablespaceEmptied is like Emptied for the location of a tablespace, which may be mounted or not.
+func TablespaceEmptied(location string) bool {
+	if datadir.CheckEmpty(location) == nil {
+		return true
+	}
+	return Emptied(location) && datadir.CheckEmpty(path.Join(location, metaDir)) == nil
 }
 
 // DeleteEmptied deletes what is left of an abandoned overlay for which Emptied holds. The overlay must not be open.

@@ -1,125 +1,13 @@
 package overlay
 
 import (
-	"cmp"
 	"context"
-	"maps"
 	"slices"
-	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
 
 	"everpage/wal/pg"
 )
-
-// evictionBatch is the number of pages that share the fsyncs of an eviction.
-const evictionBatch = 4096
-
-// recentUse has a bit for each range of a file, which is set when the range is read or written.
-type recentUse [pg.SegmentBlocks / rangePages / 64]atomic.Uint64
-
-func (u *recentUse) set(block pg.BlockNumber) {
-	if block < pg.SegmentBlocks {
-		n := block / rangePages
-		u[n/64].Or(1 << (n % 64))
-	}
-}
-
-// clear resets the bit of a block's range, and returns its previous value.
-func (u *recentUse) clear(block pg.BlockNumber) bool {
-	n := block / rangePages
-	bit := uint64(1) << (n % 64)
-	return u[n/64].And(^bit)&bit != 0
-}
-
-// Evict tries to free so many bytes, and returns how many it has freed. sizes are those at the base.
-//
-// It takes pages of main forks that the nodes have and that have not changed since the base. As in a clock sweep, a
-// range that was used since the last visit is spared in the first round.
-func (d *Dir) Evict(ctx context.Context, sizes Sizes, bytes int64) (freed int64, err error) {
-	d.evicting.Lock()
-	defer d.evicting.Unlock()
-	if err := d.checkEvicting(); err != nil {
-		return 0, err
-	}
-	used := map[segment]int64{}
-	err = d.walk(func(name string, bytes int64) {
-		if s, ok := d.rels.segmentOf(name); ok && bytes > 0 && sizes.of(s) > 0 {
-			used[s] = bytes
-		}
-	})
-	if err != nil {
-		return 0, err
-	}
-	largestFirst := slices.SortedFunc(maps.Keys(used), func(a, b segment) int {
-		return cmp.Or(cmp.Compare(used[b], used[a]), compareSegments(a, b))
-	})
-	sweep := sweep{wanted: bytes}
-	for round := range 2 {
-		sweep.spareRecent = round == 0
-		for _, s := range largestFirst {
-			err := d.withFile(s, func(f *File) error { return sweep.visit(ctx, f, s, sizes.of(s)) })
-			if err != nil || sweep.freed >= bytes {
-				return sweep.freed, err
-			}
-		}
-	}
-	return sweep.freed, nil
-}
-
-// sweep is the state of one call of Evict.
-type sweep struct {
-	wanted, freed int64
-	spareRecent   bool
-}
-
-// visit evicts pages of a file, of which the nodes have so many blocks.
-func (w *sweep) visit(ctx context.Context, f *File, s segment, blocks pg.BlockNumber) error {
-	var batch []pg.BlockNumber
-	for first := pg.BlockNumber(0); first < blocks && w.freed < w.wanted; first += rangePages {
-		end := min(first+rangePages, blocks)
-		if recent := f.recent.clear(first); !recent || !w.spareRecent {
-			unchanged, err := f.unchangedSince(f.dir.Base().LSN, first, end)
-			if err != nil {
-				return err
-			}
-			batch = append(batch, unchanged...)
-		}
-		enough := w.freed+int64(len(batch))*pg.BlockSize >= w.wanted
-		due := enough || end == blocks || len(batch) >= evictionBatch
-		if !due || len(batch) == 0 {
-			continue
-		}
-		evicted, err := f.evict(ctx, s, batch)
-		if err != nil {
-			return err
-		}
-		w.freed += int64(evicted) * pg.BlockSize
-		batch = nil
-	}
-	return nil
-}
-
-// unchangedSince lists the local pages of a range whose LSN is not later than the given one.
-func (f *File) unchangedSince(lsn pg.LSN, first, end pg.BlockNumber) (blocks []pg.BlockNumber, err error) {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	st, err := f.stat()
-	if err != nil {
-		return nil, err
-	}
-	header := make(pg.Page, 8)
-	for block := first; block < end && int64(block+1)*pg.BlockSize <= st.Size; block++ {
-		if f.pages.isRemote(block) {
-			continue
-		}
-		if err := f.readLocal(header, int64(block)*pg.BlockSize); err != nil {
-			return nil, err
-		}
-		if header.LSN() <= lsn {
-			blocks = append(blocks, block)
-		}
-	}
-	return blocks, nil
-}
 
 // evict replaces local pages by their differences, and returns how many it has replaced. A page that is written or
 // truncated meanwhile stays. Each step is durable before the next begins, so that a crash finds every page somewhere:
@@ -159,13 +47,11 @@ func (f *File) evict(ctx context.Context, s segment, blocks []pg.BlockNumber) (i
 }
 
 // victims is a set of a file's blocks.
-type victims [pg.SegmentBlocks]bool
+type victims []bool
 
-// spare removes a range from the set, which may be nil.
-func (v *victims) spare(first, end pg.BlockNumber) {
-	if v != nil {
-		clear(v[min(first, pg.SegmentBlocks):min(end, pg.SegmentBlocks)])
-	}
+// spare removes a range from the set.
+func (v victims) spare(first, end pg.BlockNumber) {
+	clear(v[min(int(first), len(v)):min(int(end), len(v))])
 }
 
 // chooseVictims starts to watch local pages for writes, and makes the page map cover them. It returns a copy of the map.
@@ -186,8 +72,8 @@ func (f *File) chooseVictims(s segment, blocks []pg.BlockNumber) (*pageMap, erro
 		f.pages = &pageMap{size: st.Size}
 	}
 	f.pages.coverFile()
-	f.dirty = true
-	f.victims = new(victims)
+	f.markDirty()
+	f.victims = make(victims, blocks[len(blocks)-1]+1)
 	for _, block := range blocks {
 		if int64(block+1)*pg.BlockSize <= f.pages.size {
 			f.victims[block] = true
@@ -214,11 +100,31 @@ func (d *Dir) recordMapped(f *File) error {
 	return d.ends.sync()
 }
 
+// comparePages is the number of pages in one request of a comparison.
+const comparePages = 32
+
 // compare returns the differences of those local pages that resemble the nodes'.
-func (f *File) compare(ctx context.Context, blocks []pg.BlockNumber) (differences []difference, err error) {
-	remote := make([]byte, min(len(blocks), rangePages)*pg.BlockSize)
+func (f *File) compare(ctx context.Context, blocks []pg.BlockNumber) ([]difference, error) {
+	share := max(comparePages, len(blocks)/f.dir.workers+1)
+	shares := slices.Collect(slices.Chunk(blocks, share))
+	results := make([][]difference, len(shares))
+	g, ctx := errgroup.WithContext(ctx)
+	for i, blocks := range shares {
+		g.Go(func() (err error) {
+			results[i], err = f.compareSerially(ctx, blocks)
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	return slices.Concat(results...), nil
+}
+
+func (f *File) compareSerially(ctx context.Context, blocks []pg.BlockNumber) (differences []difference, err error) {
+	remote := make([]byte, min(len(blocks), comparePages)*pg.BlockSize)
 	page := make([]byte, pg.BlockSize)
-	for part := range slices.Chunk(blocks, rangePages) {
+	for part := range slices.Chunk(blocks, comparePages) {
 		if err := f.dir.readAtBase(ctx, f.seg, part, remote[:len(part)*pg.BlockSize], nil); err != nil {
 			return nil, err
 		}
@@ -228,6 +134,9 @@ func (f *File) compare(ctx context.Context, blocks []pg.BlockNumber) (difference
 			f.mu.RUnlock()
 			if err != nil {
 				return nil, err
+			}
+			if f.dir.o.DropHints && addsOnlyHints(page, pageAt(remote, i)) {
+				copy(page, pageAt(remote, i))
 			}
 			if diff, ok := differenceOf(block, page, pageAt(remote, i)); ok {
 				differences = append(differences, diff)
@@ -247,7 +156,7 @@ func (f *File) markEvicted(differences []difference) (evicted []pg.BlockNumber) 
 			evicted = append(evicted, diff.block)
 		}
 	}
-	f.dirty = true
+	f.markDirty()
 	return evicted
 }
 
@@ -275,6 +184,9 @@ func (f *File) punchNext(blocks []pg.BlockNumber) (rest []pg.BlockNumber, err er
 	covered, _ := slices.BinarySearch(blocks, end)
 	if covered == 0 {
 		return blocks[1:], nil
+	}
+	if err := f.preserveTimes(); err != nil {
+		return nil, err
 	}
 	n := blocks[covered-1] + 1 - first
 	return blocks[covered:], f.local.punch(int64(first)*pg.BlockSize, int64(n)*pg.BlockSize)

@@ -208,6 +208,7 @@ func TestEvictionBesideAModel(t *testing.T) {
 // Each writer owns half a page, and must read what it wrote last while pages are evicted and the base moves.
 func TestEvictionUnderConcurrentUse(t *testing.T) {
 	m := newEvictingModel(t, randtest.New(t), false)
+	m.dir.workers = backgroundWorkers
 	const p = "base/5/16384"
 	_, f, err := m.dir.Lookup(p)
 	m.must(err)

@@ -5,20 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 
 	"everpage/wal/pg"
 )
 
 // File is a regular file in an overlay. All opens of a file share one File.
 type File struct {
-	dir  *Dir
-	refs int // by dir.mu
+	dir   *Dir
+	refs  int    // by dir.mu
+	links *links // by dir.mu; nil if it has never had several names
 
 	syncing sync.Mutex
 	failed  error    // why no sync can succeed any more
@@ -34,11 +33,20 @@ type File struct {
 	pages *pageMap // nil: all is local
 	dirty bool     // pages are not as in durable
 
-	goneAt  pg.LSN   // the base when it lost its name; Advance does not preserve its pages
-	victims *victims // pages that are being evicted, and have not been written meanwhile
+	goneAt  pg.LSN  // the base when it lost its name; Advance does not preserve its pages
+	victims victims // pages that are being evicted, and have not been written meanwhile
 	recent  recentUse
+	hand    pg.BlockNumber // where the next eviction begins; by dir.evicting
 
-	pristine atomic.Bool // it has the origin's contents, which no crash can lose
+	pristine  atomic.Bool           // it has the origin's contents, which no crash can lose
+	preserved atomic.Pointer[times] // see preserveTimes
+}
+
+// Path returns a name of the file, or the last one that it had.
+func (f *File) Path() string {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.path
 }
 
 func (f *File) isGone() bool {
@@ -56,31 +64,6 @@ func (f *File) nextRun(from, end pg.BlockNumber) run {
 
 // blockAt returns the block that contains an offset.
 func blockAt(offset int64) pg.BlockNumber { return pg.BlockNumber(offset / pg.BlockSize) }
-
-// Stat returns the file's attributes.
-func (f *File) Stat() (syscall.Stat_t, error) {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	return f.stat()
-}
-
-func (f *File) stat() (st syscall.Stat_t, err error) {
-	switch {
-	case f.local != nil:
-		st, err = f.local.stat()
-	case f.made && !f.gone:
-		st, err = f.dir.disk.lstat(f.dir.place(f.path))
-	default:
-		st = syscall.Stat_t{Mode: syscall.S_IFREG | 0o600, Nlink: 1, Uid: uint32(f.dir.o.UID), Gid: uint32(f.dir.o.GID), Blksize: pg.BlockSize}
-	}
-	if f.gone {
-		st.Nlink = 0
-	}
-	if f.pages != nil {
-		st.Size = f.pages.size
-	}
-	return st, err
-}
 
 // ReadAt implements io.ReaderAt. A short read occurs only at the end of the file, with io.EOF.
 func (f *File) ReadAt(dst []byte, offset int64) (int, error) {
@@ -179,9 +162,9 @@ func (f *File) readMissing(dst []byte, offset int64, r run) error {
 	return nil
 }
 
-// WriteAt implements io.WriterAt. A partial write to a remote page fetches the page first.
+// WriteAt implements io.WriterAt. Exactly the bytes that it counts are stored, also after an error. A partial write to a
+// remote page fetches the page first.
 func (f *File) WriteAt(p []byte, offset int64) (int, error) {
-	f.pristine.Store(false)
 	if err := f.hold(); err != nil {
 		return 0, err
 	}
@@ -194,6 +177,7 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	f.mu.RLock()
 	if f.pages == nil {
 		defer f.mu.RUnlock()
+		f.modify()
 		return f.local.WriteAt(p, offset)
 	}
 	f.mu.RUnlock()
@@ -204,9 +188,9 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	if err := f.make(); err != nil {
 		return 0, err
 	}
+	f.modify()
 	n, err := f.local.WriteAt(p, offset)
-	f.wrote(offset, int64(n))
-	return n, err
+	return int(f.wrote(offset, int64(n))), err
 }
 
 // lockWithLocalEdges acquires f.mu at a moment when no offset lies within a remote page. After an error it is not held.
@@ -243,18 +227,29 @@ func (f *File) grows(size int64) error {
 	return f.fetch(f.dir.ctx, last, 1)
 }
 
-// wrote notes that bytes are local. A page at the page servers counts as local when all of it is. f.mu is held.
-func (f *File) wrote(offset, n int64) {
+// wrote records a write in the page map, and returns how many of its bytes count. If the disk has filled up within a remote
+// page, that page stays remote. f.mu is held.
+func (f *File) wrote(offset, n int64) int64 {
 	m := f.pages
-	if m == nil {
-		return
+	if m == nil || n == 0 {
+		return n
 	}
-	f.victims.spare(blockAt(offset), pagesOf(offset+n))
-	m.size = max(m.size, offset+n)
-	for b := pagesOf(offset); int64(b+1)*pg.BlockSize <= offset+n && b < m.limit; b++ {
-		m.state[b] = pageLocal
+	end := offset + n
+	if m.isRemote(blockAt(end)) {
+		end -= end % pg.BlockSize
 	}
-	f.dirty = true
+	f.victims.spare(blockAt(offset), pagesOf(end))
+	if end > m.size {
+		m.size = end
+		f.markDirty()
+	}
+	for block := pagesOf(offset); block < blockAt(end); block++ {
+		if m.isRemote(block) {
+			m.state[block] = pageLocal
+			f.markDirty()
+		}
+	}
+	return end - offset
 }
 
 // fetch makes pages local, but for those that are so already, or become so meanwhile.
@@ -269,6 +264,15 @@ func (f *File) fetch(ctx context.Context, first, n pg.BlockNumber) error {
 
 var rangeBuffers = sync.Pool{New: func() any { return new([rangePages * pg.BlockSize]byte) }}
 
+// pageBuffer returns space for up to rangePages. It must not be recycled after a failed read, which may still write to it.
+func pageBuffer(n int) (pages []byte, recycle func()) {
+	if n <= maxRandomRead {
+		return make([]byte, n*pg.BlockSize), func() {}
+	}
+	buffer := rangeBuffers.Get().(*[rangePages * pg.BlockSize]byte)
+	return buffer[:n*pg.BlockSize], func() { rangeBuffers.Put(buffer) }
+}
+
 // fetchRun makes the first run of a range local.
 func (f *File) fetchRun(ctx context.Context, first, end pg.BlockNumber) error {
 	f.dir.fetching.RLock()
@@ -277,15 +281,14 @@ func (f *File) fetchRun(ctx context.Context, first, end pg.BlockNumber) error {
 	if r.n == 0 {
 		return nil
 	}
-	buffer := rangeBuffers.Get().(*[rangePages * pg.BlockSize]byte)
-	pages := buffer[:int(r.n)*pg.BlockSize]
+	pages, recycle := pageBuffer(int(r.n))
 	if err := f.readRun(ctx, r, pages, false); err != nil {
 		if f.nextRun(r.first, r.end()).n == 0 { // others have made them local
 			return nil
 		}
 		return err
 	}
-	defer rangeBuffers.Put(buffer)
+	defer recycle()
 	return f.keep(r.first, pages)
 }
 
@@ -302,6 +305,10 @@ func (f *File) keep(first pg.BlockNumber, pages []byte) error {
 		if err := f.make(); err != nil {
 			return err
 		}
+		if err := f.preserveTimes(); err != nil {
+			return err
+		}
+		f.noteResident()
 		// Of a page within which the file ends, only what is before the end: the rest must not come back.
 		offset := int64(b) * pg.BlockSize
 		part := pages[int(b-first)*pg.BlockSize:]
@@ -312,7 +319,7 @@ func (f *File) keep(first pg.BlockNumber, pages []byte) error {
 		for i := range n {
 			f.pages.state[b+i] = pageLocal
 		}
-		f.dirty = true
+		f.markDirty()
 		at = b + n
 	}
 	return nil
@@ -334,7 +341,7 @@ func (f *File) make() error {
 	if f.gone {
 		err = f.dir.disk.remove(name)
 	} else {
-		err = give(local, f.dir.o.UID, f.dir.o.GID)
+		err = give(local, 0o600, f.dir.o.UID, f.dir.o.GID)
 	}
 	if err == nil {
 		err = local.Truncate(f.pages.size)
@@ -343,13 +350,14 @@ func (f *File) make() error {
 		return errors.Join(err, local.Close())
 	}
 	f.local, f.made = local, true
+	f.preserved.Store(&f.dir.created)
+	f.markDirty() // a file without a map on disk is ignored, with its attributes
 	f.dir.opened.add(f)
 	return nil
 }
 
 // Truncate sets the file's size. Truncated pages read as zeros if the file grows again.
 func (f *File) Truncate(size int64) error {
-	f.pristine.Store(false)
 	return f.with(func() error {
 		if err := f.grows(size); err != nil {
 			return err
@@ -359,54 +367,23 @@ func (f *File) Truncate(size int64) error {
 			if err := f.fetch(f.dir.ctx, blockAt(size), 1); err != nil {
 				return err
 			}
-			if err := f.Sync(true); err != nil {
+			if err := f.syncMap(); err != nil {
 				return err
 			}
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if f.pages == nil {
-			return f.local.Truncate(size)
-		}
 		if err := f.make(); err != nil {
 			return err
 		}
-		if err := f.local.Truncate(size); err != nil {
+		f.modify()
+		if err := f.local.Truncate(size); err != nil || f.pages == nil {
 			return err
 		}
 		f.pages.truncate(size)
 		f.victims.spare(blockAt(size), pg.SegmentBlocks)
-		f.dirty = true
+		f.markDirty()
 		return nil
-	})
-}
-
-// Chmod sets the file's permissions.
-func (f *File) Chmod(mode uint32) error {
-	if st, err := f.Stat(); err != nil || uint32(st.Mode)&0o777 == mode&0o777 {
-		return err
-	}
-	return f.change(func() error { return f.local.Chmod(fs.FileMode(mode & 0o777)) })
-}
-
-// Chown sets the file's owner; -1 leaves one as it is.
-func (f *File) Chown(uid, gid int) error {
-	if st, err := f.Stat(); err != nil || (uid < 0 || int(st.Uid) == uid) && (gid < 0 || int(st.Gid) == gid) {
-		return err
-	}
-	return f.change(func() error { return f.local.Chown(uid, gid) })
-}
-
-// change changes attributes. Only a file of the overlay has its own.
-func (f *File) change(fn func() error) error {
-	f.pristine.Store(false)
-	return f.with(func() error {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		if err := f.make(); err != nil {
-			return err
-		}
-		return fn()
 	})
 }
 
@@ -421,7 +398,6 @@ func (f *File) with(fn func() error) error {
 
 // Allocate reserves space for a part of the file, and extends it unless keepSize is set.
 func (f *File) Allocate(offset, n int64, keepSize bool) error {
-	f.pristine.Store(false)
 	return f.with(func() error { return f.allocate(offset, n, keepSize) })
 }
 
@@ -433,17 +409,21 @@ func (f *File) allocate(offset, n int64, keepSize bool) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.pages != nil {
-		if err := f.make(); err != nil {
-			return err
-		}
-	}
-	if err := f.local.allocate(offset, n, keepSize); err != nil {
+	if err := f.make(); err != nil {
 		return err
 	}
-	if f.pages != nil && !keepSize && offset+n > f.pages.size {
-		f.pages.size = offset + n
-		f.dirty = true
+	f.modify()
+	err := f.local.allocate(offset, n, keepSize)
+	if f.pages == nil {
+		return err
 	}
-	return nil
+	st, statErr := f.local.stat() // a failed allocation may have extended the file in part
+	if statErr != nil {
+		return errors.Join(err, statErr)
+	}
+	if st.Size > f.pages.size {
+		f.pages.size = st.Size
+		f.markDirty()
+	}
+	return err
 }

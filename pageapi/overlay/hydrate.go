@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io/fs"
 	"slices"
 	"sync"
 
@@ -199,6 +200,10 @@ func (d *Dir) finish() error {
 	if f := d.files[datadir.ControlPath]; f != nil { // it is not to be opened halfway
 		f.mu.Lock()
 		defer f.mu.Unlock()
+	}
+	if _, err := d.disk.lstat(controlFile); errors.Is(err, fs.ErrNotExist) { // the directory was emptied
+		d.hidden.Store(false)
+		return nil
 	}
 	if err := d.disk.rename(controlFile, datadir.ControlPath); err != nil {
 		return err

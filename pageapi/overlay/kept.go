@@ -194,10 +194,9 @@ func (k *kept) invalidate(m *Move) {
 	defer k.mu.Unlock()
 	for s, r := range k.regions {
 		size := pg.BlockNumber(len(r.state))
-		_ = m.invalid(s, func(first, end pg.BlockNumber) error {
+		for first, end := range m.invalid(s) {
 			clear(r.state[min(first, size):min(end, size)])
-			return nil
-		})
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"errors"
 	"io"
 	"io/fs"
 	"maps"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 )
 
 // memDisk is a disk that can lose its power. What was not synced is then lost in part: of each block of a file either the old or the new content is there, and of
@@ -326,3 +328,11 @@ func (f *memFile) punch(offset, n int64) error {
 	clear(f.n.data[min(offset, size):min(offset+n, size)])
 	return nil
 }
+
+// Links, special files and times are tested on a real file system, in package fusefs.
+
+func (d *memDisk) link(string, string) error                  { return errors.ErrUnsupported }
+func (d *memDisk) mknod(string, uint32) error                 { return errors.ErrUnsupported }
+func (d *memDisk) chtimes(string, time.Time, time.Time) error { return errors.ErrUnsupported }
+func (f *memFile) chtimes(time.Time, time.Time) error         { return errors.ErrUnsupported }
+func (f *memFile) Fd() uintptr                                { return ^uintptr(0) }

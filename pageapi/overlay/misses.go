@@ -121,11 +121,10 @@ func (f *File) cacheRange(ctx context.Context, start pg.BlockNumber) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, rangeTimeout)
 	defer cancel()
-	buffer := rangeBuffers.Get().(*[rangePages * pg.BlockSize]byte)
-	pages := buffer[:int(span.n)*pg.BlockSize]
+	pages, recycle := pageBuffer(int(span.n))
 	if f.readRemote(ctx, span.state, span.first, pages) == nil {
 		f.dir.kept.add(f.seg, span.fileBlocks, span.first, pages)
-		rangeBuffers.Put(buffer)
+		recycle()
 	}
 }
 

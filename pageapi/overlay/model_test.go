@@ -164,6 +164,7 @@ func (m *model) open() {
 	m.dir, err = open(m.disk, m.origin, m.pages, Options{Remote: m.nodes})
 	m.must(err)
 	m.dir.indexSize = 32 * entrySize
+	m.dir.workers = 1 // so that a seed repeats a run
 }
 
 // with calls fn with an open file.

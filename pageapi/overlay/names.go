@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 
+	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
 
@@ -15,14 +16,6 @@ import (
 type Name struct {
 	Name string
 	Mode uint32 // only the file type bits are meaningful
-}
-
-// give hands a new file to an account.
-func give(f file, uid, gid int) error {
-	if os.Geteuid() != 0 {
-		return nil
-	}
-	return f.Chown(uid, gid)
 }
 
 // Lookup returns the attributes of a path. For a regular file it also returns the File, which the caller must release.
@@ -70,8 +63,16 @@ func (d *Dir) file(p string) (*File, error) {
 	if err != nil || st.Mode&syscall.S_IFMT != syscall.S_IFREG {
 		return nil, err
 	}
+	if same := d.linked[inodeOf(&st)]; same != nil {
+		same.refs++
+		d.addName(same, p)
+		return same, nil
+	}
 	f.made = true
 	d.files[p] = f
+	if st.Nlink > 1 {
+		d.trackLinks(f, inodeOf(&st))
+	}
 	return f, nil
 }
 
@@ -130,20 +131,31 @@ func (d *Dir) syncFoundMap(s segment) error {
 // Release releases a File that Lookup or Create returned.
 func (d *Dir) Release(f *File) {
 	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.drop(f)
+	unused := d.drop(f)
+	deleted := f.gone
+	d.mu.Unlock()
+	if unused {
+		f.rest(!deleted) // closing a deleted file frees its blocks, which no lookup should wait for
+	}
 }
 
-func (d *Dir) drop(f *File) {
-	if f.refs--; f.refs > 0 {
-		return
+// drop ends a reference, and reports whether that was the last one. A File whose map is not saved stays loaded. d.mu is held.
+func (d *Dir) drop(f *File) (unused bool) {
+	f.refs--
+	if f.refs > 0 {
+		return false
 	}
-	f.rest(false)
+	d.dropLinks(f)
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	if !f.gone && !f.dirty { // else it has what is nowhere else
-		delete(d.files, f.path)
+	if f.gone || f.dirty {
+		return true
 	}
+	delete(d.files, f.path)
+	if f.pages != nil && f.made {
+		d.unloaded[f.seg] = f.pages.remote()
+	}
+	return true
 }
 
 // ReadDir lists a directory.
@@ -207,21 +219,26 @@ func (d *Dir) freeAll(dir string, list ...segment) error {
 	return d.ends.sync()
 }
 
+// claim prepares a name for something new. It fails if a remote file has that name. d.mu is held.
+func (d *Dir) claim(p string) error {
+	if _, _, lives := d.lives(p); lives || p == metaDir {
+		return &fs.PathError{Op: "create", Path: p, Err: fs.ErrExist}
+	}
+	return d.free(p)
+}
+
 // Create creates a regular file, which must not exist. The caller must release it.
 func (d *Dir) Create(p string, mode uint32, uid, gid int) (*File, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if _, _, ok := d.lives(p); ok || p == metaDir {
-		return nil, &fs.PathError{Op: "create", Path: p, Err: fs.ErrExist}
-	}
-	if err := d.free(p); err != nil {
+	if err := d.claim(p); err != nil {
 		return nil, err
 	}
 	local, err := d.disk.open(d.place(p), os.O_RDWR|os.O_CREATE|os.O_EXCL, fs.FileMode(mode&0o777))
 	if err != nil {
 		return nil, err
 	}
-	if err := give(local, uid, gid); err != nil {
+	if err := give(local, mode, uid, gid); err != nil {
 		return nil, errors.Join(err, local.Close(), d.disk.remove(d.place(p)))
 	}
 	f := &File{dir: d, path: p, refs: 1, local: local, made: true}
@@ -230,50 +247,49 @@ func (d *Dir) Create(p string, mode uint32, uid, gid int) (*File, error) {
 	return f, nil
 }
 
-// Mkdir creates a directory.
-func (d *Dir) Mkdir(p string, mode uint32, uid, gid int) error {
+// createOther creates something other than a regular file for an account.
+func (d *Dir) createOther(p string, uid, gid int, create func() error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err := d.disk.mkdir(p, fs.FileMode(mode&0o777)); err != nil {
+	if err := d.claim(p); err != nil {
 		return err
 	}
-	return d.chown(p, uid, gid)
-}
-
-func (d *Dir) chown(p string, uid, gid int) error {
-	if os.Geteuid() != 0 {
-		return nil
+	if d.place(p) != p {
+		return &fs.PathError{Op: "create", Path: p, Err: syscall.EPERM}
+	}
+	if err := create(); err != nil || os.Geteuid() != 0 {
+		return err
 	}
 	return d.disk.chown(p, uid, gid)
 }
 
+// Mkdir creates a directory.
+func (d *Dir) Mkdir(p string, mode uint32, uid, gid int) error {
+	if err := d.createOther(p, uid, gid, func() error { return d.disk.mkdir(p, 0o700) }); err != nil {
+		return err
+	}
+	return d.Chmod(p, mode)
+}
+
+// Mknod creates a socket or a named pipe.
+func (d *Dir) Mknod(p string, mode uint32, uid, gid int) error {
+	kind := mode & syscall.S_IFMT
+	if kind != syscall.S_IFSOCK && kind != syscall.S_IFIFO {
+		return &fs.PathError{Op: "mknod", Path: p, Err: syscall.EPERM}
+	}
+	if err := d.createOther(p, uid, gid, func() error { return d.disk.mknod(p, kind) }); err != nil {
+		return err
+	}
+	return d.Chmod(p, mode)
+}
+
 // Symlink creates a symbolic link.
 func (d *Dir) Symlink(target, p string, uid, gid int) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if _, _, ok := d.lives(p); ok {
-		return &fs.PathError{Op: "symlink", Path: p, Err: fs.ErrExist}
-	}
-	if err := d.free(p); err != nil {
-		return err
-	}
-	if err := d.disk.symlink(target, p); err != nil {
-		return err
-	}
-	return d.chown(p, uid, gid)
+	return d.createOther(p, uid, gid, func() error { return d.disk.symlink(target, p) })
 }
 
 // Readlink reads a symbolic link.
 func (d *Dir) Readlink(p string) (string, error) { return d.disk.readlink(p) }
-
-// Lstat returns the attributes of a directory or link.
-func (d *Dir) Lstat(p string) (syscall.Stat_t, error) { return d.disk.lstat(p) }
-
-// Chmod sets the permissions of a directory.
-func (d *Dir) Chmod(p string, mode uint32) error { return d.disk.chmod(p, fs.FileMode(mode&0o777)) }
-
-// Chown sets the owner of a directory or link; -1 leaves one as it is.
-func (d *Dir) Chown(p string, uid, gid int) error { return d.disk.chown(p, uid, gid) }
 
 // Remove removes a file or link. An open File remains readable and writable.
 func (d *Dir) Remove(p string) error {
@@ -299,16 +315,23 @@ func (d *Dir) Remove(p string) error {
 	return nil
 }
 
-// forget takes the name of a File away, which is in use, so that it is open.
+// forget records that a name is gone. Its File, if that is loaded, is in use, so that it is open. d.mu is held.
 func (d *Dir) forget(p string, f *File) {
+	if s, ok := d.rels.segmentOf(p); ok {
+		d.resident.remove(s)
+	}
 	if f == nil {
 		return
 	}
 	delete(d.files, p)
 	f.mu.Lock()
+	defer f.mu.Unlock()
+	if other, ok := f.links.remove(p); ok {
+		f.path = other
+		return
+	}
 	f.gone = true
 	f.goneAt = d.Base().LSN
-	f.mu.Unlock()
 }
 
 // Rmdir removes an empty directory.
@@ -328,92 +351,6 @@ func (d *Dir) Rmdir(p string) error {
 	return d.disk.remove(p)
 }
 
-// Rename renames a path, replacing an existing target if replace is set. It fails with EXDEV for a directory that
-// contains remote files, which must be copied instead.
-func (d *Dir) Rename(from, to string, replace bool) error {
-	if d.holdsPages(from) || d.holdsPages(to) {
-		d.evicting.Lock()
-		defer d.evicting.Unlock()
-	}
-	for _, p := range []string{from, to} {
-		if err := d.localize(p); err != nil {
-			return err
-		}
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if st, err := d.disk.lstat(d.place(from)); err != nil {
-		return err
-	} else if st.Mode&syscall.S_IFMT == syscall.S_IFDIR {
-		if err := d.freeBelow(from, to); err != nil {
-			return err
-		}
-	}
-	if !replace {
-		if _, err := d.disk.lstat(d.place(to)); err == nil {
-			return &fs.PathError{Op: "rename", Path: to, Err: fs.ErrExist}
-		}
-	}
-	if err := d.free(to); err != nil {
-		return err
-	}
-	replaced := d.files[to]
-	if replaced != nil {
-		if err := replaced.hold(); err != nil {
-			return err
-		}
-		defer replaced.let()
-	}
-	if err := d.disk.rename(d.place(from), d.place(to)); err != nil {
-		return err
-	}
-	d.forget(to, replaced)
-	for p, f := range d.files {
-		if p != from && !strings.HasPrefix(p, from+"/") {
-			continue
-		}
-		delete(d.files, p)
-		f.mu.Lock()
-		f.path = to + strings.TrimPrefix(p, from)
-		f.mu.Unlock()
-		d.files[f.path] = f
-	}
-	return nil
-}
-
-// holdsPages reports whether a path is that of a relation's file, or of a directory that may contain some.
-func (d *Dir) holdsPages(p string) bool {
-	if _, ok := d.rels.segmentOf(p); ok {
-		return true
-	}
-	top, _, _ := strings.Cut(p, "/")
-	if top != "base" && top != "global" && top != "pg_tblspc" {
-		return false
-	}
-	st, err := d.disk.lstat(p)
-	return err == nil && st.Mode&syscall.S_IFMT == syscall.S_IFDIR
-}
-
-// freeBelow refuses to rename or replace a directory that has remote files. Otherwise it frees the names that the
-// directory will bring. d.mu is held.
-func (d *Dir) freeBelow(from, to string) error {
-	for _, s := range d.remoteFilesLocked() {
-		if p := d.rels.path(s); strings.HasPrefix(p, from+"/") || strings.HasPrefix(p, to+"/") {
-			return &fs.PathError{Op: "rename", Path: from, Err: syscall.EXDEV}
-		}
-	}
-	var again []segment
-	for s, kind := range d.ends.of {
-		if kind == removed && strings.HasPrefix(d.rels.path(s), to+"/") {
-			again = append(again, s)
-		}
-	}
-	if len(again) == 0 {
-		return nil
-	}
-	return d.freeAll(to, again...)
-}
-
 // SyncDir makes the names in a directory durable.
 func (d *Dir) SyncDir(p string) error {
 	d.mu.Lock()
@@ -421,6 +358,11 @@ func (d *Dir) SyncDir(p string) error {
 	d.mu.Unlock()
 	if err != nil {
 		return err
+	}
+	if d.hidden.Load() && p == path.Dir(datadir.ControlPath) {
+		if err := d.disk.syncDir(metaDir); err != nil {
+			return err
+		}
 	}
 	return d.disk.syncDir(p)
 }

@@ -118,79 +118,14 @@ func Complete(dir string) bool {
 	return err == nil
 }
 
-// Create writes a tree without its relation pages. dir must be absent or empty. The caller must sync the overlay before
-// it is relied on. owner is as in datadir.WriteOptions.
-func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
-	if err := Begin(ctx, t, from, dir, owner); err != nil {
-		return err
-	}
-	return Finish(ctx, t, dir, owner)
-}
-
-// Begin returns the first half of Create: it writes the configuration, pg_control and the origin.
-func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
-	part, control := t.Head()
-	if err := datadir.Write(ctx, part, dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
-		return err
-	}
-	content := make([]byte, control.Size)
-	if _, err := control.ReadAt(ctx, content, 0); err != nil {
-		return err
-	}
-	from.LSN, from.Major, from.Checksums = t.At, t.Major, t.Checksums
-	from.Tablespaces = t.Tablespaces()
-	from.Format = from.leastFormat()
-	origin, err := json.MarshalIndent(from, "", "  ")
-	if err != nil {
-		return err
-	}
-	disk, err := openDisk(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(writeMeta(unsyncedDisk{disk}, content, origin, owner), disk.close())
-}
-
-// writeMeta writes the folder of a new overlay, but for the list of relations. What ReadOrigin reads comes last.
-func writeMeta(d disk, control, origin []byte, owner *datadir.Owner) error {
-	if err := errors.Join(d.mkdir(metaDir, 0o700), d.mkdir(pagesDir, 0o700), d.syncDir("."), replaceFile(d, endsFile, nil), replaceFile(d, controlFile, control)); err != nil {
-		return err
-	}
-	if owner != nil { // the server reads it, and finds it in its place once all pages are local
-		if err := d.chown(controlFile, owner.UID, owner.GID); err != nil {
-			return err
-		}
-	}
-	return replaceFile(d, originFile, origin)
-}
-
-// Finish returns the second half of Create: it writes the other files, and last the list of relations.
-func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Owner) error {
-	if err := datadir.Write(ctx, t.Rest(), dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
-		return err
-	}
-	if owner == nil {
-		owner = &datadir.Owner{UID: os.Geteuid(), GID: os.Getegid()}
-	}
-	for _, location := range t.Tablespaces() {
-		if err := hideTablespace(location, t.Major, owner.UID, owner.GID); err != nil {
-			return err
-		}
-	}
-	disk, err := openOwned(dir, owner.UID)
-	if err != nil {
-		return err
-	}
-	rels := relations{t.Major, t.Forks}
-	return errors.Join(replaceFile(unsyncedDisk{disk}, relationsFile, rels.encode()), disk.close())
-}
-
 // Options configures [Open].
 type Options struct {
 	UID, GID int           // owner of new relation files
 	Wait     time.Duration // timeout for fetching a page; 0 means none
 	Log      *slog.Logger  // receives page read errors
 	Remote   Remote        // required if the overlay has a limit
+	// DropHints lets eviction discard the hint bits that the server has set, instead of storing them as differences.
+	DropHints bool
 	// Begun defers reading the list of relations to AwaitFinished. It exists for compatibility with earlier releases.
 	Begun bool
 }
@@ -198,12 +133,16 @@ type Options struct {
 // Dir is an open overlay. Paths are slash-separated and relative to its root, ".". A Dir is safe for concurrent use,
 // but only one process may open an overlay.
 type Dir struct {
-	disk   disk
-	lock   *os.File // nil in tests
-	origin Origin
-	rels   relations
-	pages  datadir.BlockReader
-	o      Options
+	disk    disk
+	spaces  *splitDisk // the same, by tablespace
+	meter   *meter
+	lock    *os.File // nil in tests
+	created times    // of the overlay
+	workers int      // files or requests that a background task has under way
+	origin  Origin
+	rels    relations
+	pages   datadir.BlockReader
+	o       Options
 
 	ctx    context.Context // of page reads
 	cancel context.CancelFunc
@@ -215,23 +154,29 @@ type Dir struct {
 	kept      kept
 	misses    *misses
 	hydrating atomic.Bool
+	unsaved   segmentSet // includes all files whose page maps have changed
+	resident  segmentSet // includes all files with pages that might be evicted
 
 	// evicting is held while pages are evicted, the base moves, or a relation's file is renamed.
 	evicting    sync.Mutex
 	baseUnknown error // see storeBase
 	base        atomic.Pointer[Base]
+	sizes       Sizes // beyond which no page is read at the base; nil until the base has moved
 	indexSize   int64 // of a differenceFile
 	// fetching is held for reading from the moment at which a page is found remote until its contents are used. It is
 	// acquired after evicting, and before the other locks.
 	fetching sync.RWMutex
 
-	mu       sync.Mutex // before that of a File
-	files    map[string]*File
-	ends     *ends
-	saved    map[segment]bool   // have a map on disk
-	found    map[segment]bool   // had one when the overlay was opened, and were not loaded since
-	leftover map[string]segment // were removed, but for their files; by path
-	hidden   atomic.Bool        // pg_control is in the folder that only this package knows
+	mu          sync.Mutex // before that of a File
+	files       map[string]*File
+	linked      map[inodeID]*File          // those with several names
+	unloaded    map[segment]pg.BlockNumber // the number of remote pages that a File had when it was last dropped
+	originLocks []file                     // on the files that have replaced the one of lock
+	ends        *ends
+	saved       map[segment]bool   // have a map on disk
+	found       map[segment]bool   // had one when the overlay was opened, and were not loaded since
+	leftover    map[string]segment // were removed, but for their files; by path
+	hidden      atomic.Bool        // pg_control is in the folder that only this package knows
 }
 
 // Open opens an overlay that fetches remote pages from pages.
@@ -248,10 +193,6 @@ func Open(dir string, pages datadir.BlockReader, o Options) (*Dir, error) {
 		return nil, err
 	}
 	disk, err := openOwned(dir, o.UID)
-	if err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-	disk, err = openTablespaces(disk, origin.Tablespaces, o.UID)
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
@@ -284,12 +225,26 @@ func CheckClosed(dir string) error {
 	return lock.Close()
 }
 
-func open(disk disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir, error) {
-	d := &Dir{disk: disk, origin: origin, pages: pages, o: o, files: map[string]*File{}, saved: map[segment]bool{}, leftover: map[string]segment{}}
+// backgroundWorkers hides the latency of the nodes and of fsync.
+const backgroundWorkers = 8
+
+func open(main disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir, error) {
+	spaces, err := openTablespaces(main, origin.Tablespaces, o.UID)
+	if err != nil {
+		return nil, err
+	}
+	d := &Dir{
+		disk: spaces, spaces: spaces, meter: newMeter(spaces), origin: origin, pages: pages, o: o, workers: backgroundWorkers,
+		files: map[string]*File{}, linked: map[inodeID]*File{}, unloaded: map[segment]pg.BlockNumber{},
+		saved: map[segment]bool{}, leftover: map[string]segment{},
+	}
+	if origin.Limit > 0 {
+		d.disk = d.meter
+	}
 	if d.o.Log == nil {
 		d.o.Log = slog.New(slog.DiscardHandler)
 	}
-	d.kept = kept{disk: disk, added: keptLookAfter, capacity: math.MaxInt64}
+	d.kept = kept{disk: main, added: keptLookAfter, capacity: math.MaxInt64}
 	d.found = map[segment]bool{}
 	d.misses = newMisses()
 	d.indexSize = pg.SegmentBlocks * entrySize
@@ -306,9 +261,14 @@ func (d *Dir) loadRelations() error {
 	if err != nil {
 		return err
 	}
+	st, err := d.disk.lstat(relationsFile) // it is written once
+	if err != nil {
+		return err
+	}
 	rels, err := decodeRelations(d.origin.Major, b)
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	d.created = timesOf(&st)
 	d.rels.list = rels.list
 	return err
 }
@@ -352,13 +312,24 @@ func (d *Dir) load() (err error) {
 			}
 		}
 	}
-	switch _, err = d.disk.lstat(controlFile); {
-	case err == nil:
-		d.hidden.Store(true)
-	case !errors.Is(err, fs.ErrNotExist):
+	if err := d.findControl(); err != nil {
 		return err
 	}
+	if d.evicts() {
+		if _, err := d.Used(); err != nil {
+			return err
+		}
+	}
 	return d.settle()
+}
+
+// findControl decides where pg_control is. Only hydration may put it in its place, since that declares the overlay complete.
+// So if a tool has deleted it, the next one is hidden as well.
+func (d *Dir) findControl() error {
+	_, hiddenErr := d.disk.lstat(controlFile)
+	_, placedErr := d.disk.lstat(datadir.ControlPath)
+	d.hidden.Store(hiddenErr == nil || placedErr != nil)
+	return errors.Join(ignoreMissing(hiddenErr), ignoreMissing(placedErr))
 }
 
 // Intact returns a context that ends when an fsync has failed. Some files cannot be synced from then on, until the overlay
@@ -394,6 +365,9 @@ func (d *Dir) release() error {
 	if d.lock != nil {
 		errs = append(errs, d.lock.Close())
 	}
+	for _, lock := range d.originLocks {
+		errs = append(errs, lock.Close())
+	}
 	return errors.Join(append(errs, d.disk.close())...)
 }
 
@@ -420,6 +394,7 @@ func (d *Dir) dropMap(s segment) error {
 		return nil
 	}
 	delete(d.saved, s)
+	delete(d.unloaded, s)
 	if d.origin.Limit > 0 {
 		if err := ignoreMissing(d.disk.remove(d.differencesOf(s).name)); err != nil {
 			return err

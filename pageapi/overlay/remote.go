@@ -213,8 +213,13 @@ func (d *Dir) RemoteBytes() (map[pg.Oid]int64, error) {
 func (d *Dir) remoteBlocks(s segment) (pg.BlockNumber, error) {
 	name := d.rels.path(s)
 	d.mu.Lock()
-	untouched := d.files[name] == nil && !d.saved[s] && d.ends.of[s] == 0
+	loaded := d.files[name] != nil
+	untouched := !loaded && !d.saved[s] && d.ends.of[s] == 0
+	remote, known := d.unloaded[s]
 	d.mu.Unlock()
+	if known && !loaded {
+		return remote, nil
+	}
 	if untouched {
 		blocks, _ := d.rels.blocks(s)
 		return blocks, nil

@@ -1,6 +1,11 @@
 package overlay
 
-import "fmt"
+import (
+	"errors"
+	"fmt"
+
+	"golang.org/x/sync/errgroup"
+)
 
 // Sync makes all writes durable: first the pages, then the map that marks them as local. After a failure to persist
 // pages, every Sync fails until the overlay is reopened, which restores the state of the last successful one.
@@ -71,7 +76,7 @@ func (f *File) sync(dataOnly bool) error {
 	if f.gone { // the map was deleted with the file
 		return nil
 	}
-	f.dirty = true
+	f.markDirty()
 	return err
 }
 
@@ -92,4 +97,33 @@ func (f *File) saveMap(m *pageMap, name string) error {
 	}
 	f.durable = m
 	return nil
+}
+
+// markDirty records that the page map has changed. f.mu is held.
+func (f *File) markDirty() {
+	if !f.dirty {
+		f.dirty = true
+		f.dir.unsaved.add(f.seg)
+	}
+}
+
+// Flush makes all changed page maps and removals durable. The kernel writes ordinary files back by itself, and a mount
+// calls Flush periodically to the same end. A map that cannot be saved is tried again by the next call.
+func (d *Dir) Flush() error {
+	var g errgroup.Group
+	g.SetLimit(d.workers)
+	for _, s := range d.unsaved.list() {
+		g.Go(func() error {
+			d.unsaved.remove(s)
+			err := d.withFile(s, (*File).syncMap)
+			if err != nil {
+				d.unsaved.add(s)
+			}
+			return err
+		})
+	}
+	err := g.Wait()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return errors.Join(err, d.settle())
 }

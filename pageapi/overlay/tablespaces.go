@@ -7,8 +7,6 @@ import (
 	"maps"
 	"os"
 	"path"
-	"strings"
-	"syscall"
 
 	"everpage/wal/pg"
 )
@@ -22,7 +20,11 @@ func tablespaceLink(oid pg.Oid) string { return fmt.Sprint("pg_tblspc/", oid) }
 func TablespaceRoot(oid pg.Oid) string { return tablespaceLink(oid) + "/." }
 
 // Tablespaces returns the locations at which tablespaces must be mounted.
-func (d *Dir) Tablespaces() map[pg.Oid]string { return maps.Clone(d.origin.Tablespaces) }
+func (d *Dir) Tablespaces() map[pg.Oid]string {
+	d.spaces.mu.RLock()
+	defer d.spaces.mu.RUnlock()
+	return maps.Clone(d.spaces.locations)
+}
 
 // openOwned opens a directory of the server's account. That account may be able to replace the directory by a link,
 // which must not lead root to somebody else's files.
@@ -103,104 +105,18 @@ func dropped(main disk, oid pg.Oid, err error) bool {
 	return errors.Is(err, fs.ErrNotExist) && errors.Is(linkErr, fs.ErrNotExist)
 }
 
-// openTablespaces joins the overlay's directory with those of its tablespaces, and deletes dropped ones from locations.
-func openTablespaces(main disk, locations map[pg.Oid]string, uid int) (disk, error) {
-	if len(locations) == 0 {
-		return main, nil
-	}
-	all := splitDisk{disk: main, tablespaces: map[string]disk{}}
+// openTablespaces joins the overlay's directory with those of its tablespaces, except for dropped ones.
+func openTablespaces(main disk, locations map[pg.Oid]string, uid int) (*splitDisk, error) {
+	all := &splitDisk{disk: main, tablespaces: map[string]disk{}, locations: map[pg.Oid]string{}}
 	for oid, location := range locations {
 		d, err := openOwned(path.Join(location, metaDir), uid)
 		if dropped(main, oid, err) {
-			delete(locations, oid)
 			continue
 		}
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("could not open tablespace %d: %w", oid, err), all.close())
 		}
-		all.tablespaces[tablespaceLink(oid)+"/"] = d
+		all.add(oid, location, d)
 	}
 	return all, nil
-}
-
-// splitDisk sends the names below the links of tablespaces to their own directories.
-type splitDisk struct {
-	disk
-	tablespaces map[string]disk // by the prefix of their names
-}
-
-func (s splitDisk) route(name string) (disk, string) {
-	for prefix, d := range s.tablespaces {
-		if rest, below := strings.CutPrefix(name, prefix); below {
-			return d, rest
-		}
-	}
-	return s.disk, name
-}
-
-func (s splitDisk) open(name string, flag int, mode fs.FileMode) (file, error) {
-	d, name := s.route(name)
-	return d.open(name, flag, mode)
-}
-
-func (s splitDisk) lstat(name string) (syscall.Stat_t, error) {
-	d, name := s.route(name)
-	return d.lstat(name)
-}
-
-func (s splitDisk) readDir(name string) ([]Name, error) {
-	d, name := s.route(name)
-	return d.readDir(name)
-}
-
-func (s splitDisk) mkdir(name string, mode fs.FileMode) error {
-	d, name := s.route(name)
-	return d.mkdir(name, mode)
-}
-
-func (s splitDisk) remove(name string) error {
-	d, name := s.route(name)
-	return d.remove(name)
-}
-
-func (s splitDisk) rename(from, to string) error {
-	source, from := s.route(from)
-	target, to := s.route(to)
-	if source != target {
-		return &fs.PathError{Op: "rename", Path: from, Err: syscall.EXDEV}
-	}
-	return source.rename(from, to)
-}
-
-func (s splitDisk) symlink(target, name string) error {
-	d, name := s.route(name)
-	return d.symlink(target, name)
-}
-
-func (s splitDisk) readlink(name string) (string, error) {
-	d, name := s.route(name)
-	return d.readlink(name)
-}
-
-func (s splitDisk) chmod(name string, mode fs.FileMode) error {
-	d, name := s.route(name)
-	return d.chmod(name, mode)
-}
-
-func (s splitDisk) chown(name string, uid, gid int) error {
-	d, name := s.route(name)
-	return d.chown(name, uid, gid)
-}
-
-func (s splitDisk) syncDir(name string) error {
-	d, name := s.route(name)
-	return d.syncDir(name)
-}
-
-func (s splitDisk) close() error {
-	errs := []error{s.disk.close()}
-	for _, d := range s.tablespaces {
-		errs = append(errs, d.close())
-	}
-	return errors.Join(errs...)
 }

@@ -10,12 +10,21 @@ import (
 	"everpage/wal/pg"
 )
 
-// Used measures the disk space that the overlay occupies, with its WAL and its cache.
+// Used measures the disk space that the overlay occupies, with its WAL and its cache. It visits all local files.
 func (d *Dir) Used() (int64, error) {
 	used := d.CacheBytes()
-	err := d.walk(func(_ string, bytes int64) { used += bytes })
+	err := d.walk(func(name string, bytes int64) {
+		used += bytes
+		if bytes > 0 {
+			d.noteResident(name)
+		}
+	})
 	return used, err
 }
+
+// Allocated is like Used for an overlay that evicts, but costs nothing: it is updated with each change of a file. Some file
+// systems, such as ZFS, account for a change only later. Each call of Used corrects that.
+func (d *Dir) Allocated() int64 { return d.meter.total.Load() + d.CacheBytes() }
 
 // CacheBytes returns the size of the cache of remote pages.
 func (d *Dir) CacheBytes() int64 { return d.kept.used() }
@@ -25,11 +34,7 @@ func (d *Dir) LimitCache(bytes int64) { d.kept.setCapacity(bytes) }
 
 // diskOf returns the directory that stores a tablespace.
 func (d *Dir) diskOf(tablespace pg.Oid) disk {
-	all, ok := d.disk.(splitDisk)
-	if !ok {
-		return d.disk
-	}
-	where, _ := all.route(TablespaceRoot(tablespace))
+	where, _ := d.spaces.route(TablespaceRoot(tablespace))
 	return where
 }
 
@@ -46,21 +51,18 @@ func (d *Dir) Free(tablespace pg.Oid) (free int64, device uint64, err error) {
 
 // StatfsOf is Statfs for the file system that stores a tablespace.
 func (d *Dir) StatfsOf(tablespace pg.Oid) (st syscall.Statfs_t, err error) {
-	if d.origin.Tablespaces[tablespace] == "" {
-		return d.Statfs()
-	}
 	f, err := d.diskOf(tablespace).open(".", os.O_RDONLY, 0)
 	if err != nil {
 		return st, err
 	}
 	defer f.Close()
-	err = syscall.Fstatfs(int(f.(rootFile).Fd()), &st)
+	err = syscall.Fstatfs(int(f.Fd()), &st)
 	return st, err
 }
 
 // walk calls fn with the name and the allocated bytes of each local file.
 func (d *Dir) walk(fn func(name string, bytes int64)) error {
-	for oid := range d.origin.Tablespaces {
+	for oid := range d.Tablespaces() {
 		if err := d.walkBelow(TablespaceRoot(oid), fn); err != nil {
 			return err
 		}
@@ -81,11 +83,11 @@ func (d *Dir) walkBelow(dir string, fn func(name string, bytes int64)) error {
 				return err
 			}
 		case syscall.S_IFREG:
-			st, err := d.disk.lstat(name)
+			bytes, err := d.meter.measure(func() (syscall.Stat_t, error) { return d.disk.lstat(name) })
 			if ignoreMissing(err) != nil {
 				return err
 			}
-			fn(name, st.Blocks*512)
+			fn(name, bytes)
 		}
 	}
 	return nil

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -21,38 +20,22 @@ const listTimeout = 10 * time.Minute
 
 var (
 	errNodesBehind = errors.New("the nodes have not received the server's WAL; check that they follow its primary")
-	errDiverged    = errors.New("the server has replayed WAL that is not in the history that the nodes follow; create it again")
+	errDiverged    = errors.New("the server has replayed WAL that is not in the history that the nodes follow")
+	errExpired     = errors.New("the nodes no longer have the history since")
 )
 
-// goal is a position in the server's WAL that the base should move to. It comes from pg_control, which a superuser can
-// write. So it is only a hint: overlay.Dir.Advance is correct for any position.
-type goal struct {
-	lsn      pg.LSN
-	timeline pg.TimelineID
-}
-
-// endOfWAL stands for all WAL that the nodes have.
-const endOfWAL = pg.LSN(math.MaxUint64)
-
-func lastCheckpoint(c pg.ControlFile) goal { return goal{c.Copy.Redo, c.Copy.Timeline} }
-
-// lastWrite is not earlier than any page that the server has written.
-func lastWrite(c pg.ControlFile) goal {
-	if c.MinRecoveryPoint == 0 { // it is not in recovery
-		return goal{endOfWAL, c.Copy.Timeline}
-	}
-	return goal{c.MinRecoveryPoint, c.MinRecoveryTimeline}
-}
-
 // advance moves the base to a goal, or as close to it as the nodes have come.
-func (e *evictor) advance(ctx context.Context, goalOf func(pg.ControlFile) goal) error {
+func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 	control, err := e.control()
 	if err != nil { // the next pass reads it again
 		return nil
 	}
 	e.budget.segmentSize.Store(int64(control.WALSegmentSize))
 	from := positionOf(e.dir.Base())
-	want := goalOf(control)
+	want, err := find(ctx, control)
+	if err != nil {
+		return err
+	}
 	if want.lsn <= from.LSN || e.role() == pageapi.MountPrimary {
 		return nil
 	}
@@ -65,7 +48,7 @@ func (e *evictor) advance(ctx context.Context, goalOf func(pg.ControlFile) goal)
 	}
 	move, fingerprint, err := e.affordableMove(ctx, from, to, fingerprint)
 	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
-		return fmt.Errorf("%w; create it again", err)
+		return fmt.Errorf("%w: %w", errExpired, err)
 	}
 	if err != nil {
 		return err
@@ -80,6 +63,7 @@ func (e *evictor) advance(ctx context.Context, goalOf func(pg.ControlFile) goal)
 	e.Client.Bind(to, fingerprint)
 	e.sizes = move.Sizes
 	e.exhaustedAt = time.Time{}
+	e.budget.passed(progressing)
 	return nil
 }
 
@@ -119,8 +103,7 @@ func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want go
 const maxHalvings = 5
 
 // affordableMove describes a move toward a position, and returns the fingerprint of its end. A move fetches the changed
-// pages that have not been written yet, and many wait in the kernel while writes are delayed. So it is halved until
-// those fit.
+// pages that are still in the server's buffers, so it is halved until those fit.
 func (e *evictor) affordableMove(ctx context.Context, from, to pageapi.Position, fp pageapi.Fingerprint) (overlay.Move, pageapi.Fingerprint, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()

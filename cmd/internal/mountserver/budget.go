@@ -1,25 +1,22 @@
 package mountserver
 
 import (
-	"sync"
+	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
-
-	"everpage/wal/disk"
 )
 
-// The shares of a mount's limit, in percent. What lies above evictAbove absorbs the growth until the next checkpoint.
+// The shares of a mount's limit, in percent.
 const (
-	evictDownTo     = 45
-	evictAbove      = 55
-	overtakeAbove   = 65 // the base moves beyond the last checkpoint
-	delayWALAbove   = 75
-	delayPagesAbove = 85
-	growthPerPass   = 1 // above that, while nothing can be evicted
-	moveShare       = 5 // pages that one move of the base fetches
+	evictDownTo     = 50
+	evictAbove      = 60
+	tightAbove      = 70 // the base moves beyond the last checkpoint, and WAL is received only as replay needs it
+	fullAbove       = 88 // replay and writes of pages wait for eviction
+	growthPerPass   = 1  // above that, while nothing can be evicted
+	moveShare       = 5  // pages that one move of the base fetches
 	cacheShare      = 20
 	leastCacheShare = 3
-	unreplayedShare = 8 // WAL that a standby has received, but not replayed
 )
 
 // outcome is how the evictor's last pass ended. It decides whether it helps to delay the server.
@@ -27,134 +24,133 @@ type outcome int32
 
 const (
 	progressing outcome = iota // eviction frees space
-	exhausted                  // only the server's next checkpoint can
+	exhausted                  // only the server can, by its next checkpoint or the end of a query
 	stalled                    // the nodes are away or behind
+	stranded                   // the base can never move again, and all that it allows is evicted
 	lifted                     // the limit no longer applies
 )
 
-// budget knows how much of its limit a mount uses, and slows down a server that writes faster than pages are evicted. It
-// implements fusefs.Throttle.
+// budget slows down a server that writes faster than pages are evicted. It implements fusefs.Limiter.
 type budget struct {
 	limit    int64
-	pressure chan struct{} // the server waits for a pass
+	pressure chan struct{} // asks the evictor for a pass
+	replay   replayWatch
 
-	used        atomic.Int64  // as last measured, without the WAL
-	written     atomic.Int64  // since then
-	active      atomic.Bool   // the server has written since the evictor last looked
-	last        atomic.Int32  // an outcome
-	segmentSize atomic.Int64  // of the WAL; 0: not known yet
-	startup     atomic.Uint32 // ID of a standby's startup process
-
-	titleOf func(pid uint32) string
-	wal     walGauge
+	gauge       atomic.Pointer[func() int64] // returns the space in use; nil until the overlay is open
+	active      atomic.Bool                  // the server has written since the evictor last looked
+	last        atomic.Int32                 // an outcome
+	usedAtLast  atomic.Int64                 // when that was recorded
+	segmentSize atomic.Int64                 // of the WAL; 0: not known yet
 }
 
-func newBudget(limit int64, walDir string) *budget {
-	return &budget{limit: limit, pressure: make(chan struct{}, 1), titleOf: processTitle, wal: walGauge{dir: walDir}}
+func newBudget(limit int64) *budget {
+	return &budget{limit: limit, pressure: make(chan struct{}, 1), replay: replayWatch{startup: map[uint32]bool{}}}
 }
 
-// walGauge follows the size of the WAL, which is written beside the mount.
-type walGauge struct {
-	dir string
+func (b *budget) watch(used func() int64) { b.gauge.Store(&used) }
 
-	mu    sync.Mutex
-	bytes int64
-	due   time.Time
-}
-
-// size returns a recent measurement, or with fresh a new one.
-func (g *walGauge) size(fresh bool) int64 {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if began := time.Now(); fresh || began.After(g.due) {
-		g.bytes = disk.Used(g.dir)
-		g.due = began.Add(min(pauseAfter(time.Since(began), 2*delayPoll), time.Second))
+func (b *budget) used() int64 {
+	if gauge := b.gauge.Load(); gauge != nil {
+		return (*gauge)()
 	}
-	return g.bytes
+	return 0
 }
 
 // share returns a part of the limit, after setting two WAL segments aside. They appear at once and cannot be delayed: the
-// one that was admitted last, and the one that a checkpoint preallocates.
+// one that the WAL receiver creates next, and the one that a checkpoint preallocates.
 func (b *budget) share(percent int64) int64 {
 	return (b.limit - min(2*b.segmentSize.Load(), b.limit/4)) / 100 * percent
 }
 
-// measured records a measurement that began when so many bytes were written.
-func (b *budget) measured(used, written int64) {
-	b.used.Store(used - b.wal.size(true))
-	b.written.Add(-written)
+func (b *budget) passed(o outcome) {
+	b.usedAtLast.Store(b.used())
+	b.last.Store(int32(o))
 }
 
-func (b *budget) passed(o outcome) { b.last.Store(int32(o)) }
-func (b *budget) lift()            { b.passed(lifted) }
-func (b *budget) outcome() outcome { return outcome(b.last.Load()) }
-
-func (b *budget) above(percent int64) bool {
-	return b.used.Load()+b.written.Load()+b.wal.size(false) > b.share(percent)
-}
+func (b *budget) lift()                    { b.passed(lifted) }
+func (b *budget) outcome() outcome         { return outcome(b.last.Load()) }
+func (b *budget) above(percent int64) bool { return b.used() > b.share(percent) }
 
 const (
-	delayPoll = 20 * time.Millisecond
+	delayPoll = 10 * time.Millisecond
 	// longestPageDelay bounds the delay of one write, because a process that waits for it cannot be killed.
 	longestPageDelay = 15 * time.Second
-	// checkpointDelay is the delay of each access to pg_wal while only a checkpoint can free space. That needs more WAL.
+	// checkpointDelay is the delay of replay at each segment while only a checkpoint can free space. That needs more WAL.
 	checkpointDelay = 500 * time.Millisecond
-	// longestReplayDelay bounds that of the startup process, which has to finish before a promotion.
+	// longestReplayDelay bounds that delay otherwise, because replay has to finish before a promotion.
 	longestReplayDelay = 10 * time.Second
 )
 
-// Write implements fusefs.Throttle.
-func (b *budget) Write(bytes int, bulk bool) {
-	b.active.Store(true)
-	b.delay(nil, func(waited time.Duration) bool {
-		if !bulk || waited >= longestPageDelay || !b.pressed(delayPagesAbove) {
-			return false
-		}
-		return b.outcome() != exhausted || b.written.Load() > b.share(growthPerPass)
-	})
-	b.written.Add(int64(bytes))
-}
-
-// OpenWAL implements fusefs.Throttle. PostgreSQL has no setting that keeps a standby from receiving WAL faster than it
-// replays it. So the WAL receiver is held back between two segments while it is far ahead. Both it and the startup
-// process also wait there while the mount is nearly full. Other processes never wait, least of all the checkpointer.
-func (b *budget) OpenWAL(cancel <-chan struct{}, pid uint32) {
-	if b.outcome() == lifted {
+// Open implements fusefs.Limiter. While the mount is full, replay waits before each segment.
+func (b *budget) Open(cancel <-chan struct{}, path string, pid uint32, writable bool) {
+	segment, moves := b.replay.opening(path, pid, writable)
+	if !moves {
 		return
 	}
+	b.delay(cancel, func(waited time.Duration) bool {
+		longest := longestReplayDelay
+		if b.outcome() == exhausted {
+			longest = checkpointDelay
+		}
+		return waited < longest && b.above(fullAbove)
+	})
+	b.replay.reached(segment)
+}
+
+// Write implements fusefs.Limiter. WAL segments, relations and temporary files may have to wait. Other files are small, and a
+// checkpoint needs them.
+//
+// If waiting can never help, all writes fail as on a full disk. That stops a standby, and keeps it from starting again,
+// so that it does not answer with ever older rows.
+func (b *budget) Write(cancel <-chan struct{}, path string, _ int) error {
 	b.active.Store(true)
-	b.wal.size(b.above(evictAbove))
-	full := func(waited time.Duration) bool {
-		return b.pressed(delayWALAbove) && (b.outcome() != exhausted || waited < checkpointDelay)
+	if b.outcome() == progressing && b.above(evictAbove) {
+		signal(b.pressure)
 	}
-	switch title := b.titleOf(pid); {
-	case startupTitle.MatchString(title):
-		b.startup.Store(pid)
-		b.delay(cancel, func(waited time.Duration) bool { return waited < longestReplayDelay && full(waited) })
-	case receiverTitle.MatchString(title):
-		b.delay(cancel, func(waited time.Duration) bool { return b.farAhead(title) || full(waited) })
+	if segment, ok := segmentNameOf(path); ok {
+		b.admitWAL(cancel, segment)
+	} else if strings.HasPrefix(path, "base/") || strings.HasPrefix(path, "pg_tblspc/") {
+		b.admitPages()
 	}
+	if b.refuses() {
+		return syscall.ENOSPC
+	}
+	return nil
 }
 
-// pressed is above, but also asks the evictor for a pass.
-func (b *budget) pressed(percent int64) bool {
-	if !b.above(percent) {
-		return false
+func (b *budget) refuses() bool { return b.outcome() == stranded && b.above(fullAbove) }
+
+// admitWAL holds a standby's WAL receiver back between two segments. PostgreSQL cannot limit how far that runs ahead, so it
+// would take the room that replay needs for pages. WAL that replay is waiting for is admitted, since old segments are
+// removed only after a later checkpoint, unless the mount is full and the nodes are away.
+func (b *budget) admitWAL(cancel <-chan struct{}, segment segmentName) {
+	finished, moves := b.replay.writing(segment)
+	if !moves {
+		return
 	}
-	signal(b.pressure)
-	return true
+	b.delay(cancel, func(time.Duration) bool {
+		if b.replay.before(finished) {
+			return b.above(tightAbove)
+		}
+		return b.outcome() == stalled && b.above(fullAbove)
+	})
 }
 
-// farAhead reports whether the WAL receiver with a title has enough WAL that is not replayed yet.
-func (b *budget) farAhead(receiver string) bool {
-	segmentSize := b.segmentSize.Load()
-	ahead := unreplayed(receiver, b.titleOf(b.startup.Load()), segmentSize)
-	return ahead > max(3*segmentSize, b.share(unreplayedShare))
+// admitPages waits while the mount is full. If nothing can be evicted, a little passes after each attempt.
+func (b *budget) admitPages() {
+	b.delay(nil, func(waited time.Duration) bool {
+		if waited >= longestPageDelay || !b.above(fullAbove) {
+			return false
+		}
+		signal(b.pressure)
+		return b.outcome() != exhausted || b.used() > b.usedAtLast.Load()+b.share(growthPerPass)
+	})
 }
 
 // delay waits for as long as a condition holds.
 func (b *budget) delay(cancel <-chan struct{}, while func(waited time.Duration) bool) {
-	for waited := time.Duration(0); b.outcome() != lifted && while(waited); waited += delayPoll {
+	for waited := time.Duration(0); b.outcome() != lifted && !b.refuses() && while(waited); waited += delayPoll {
+		b.active.Store(true)
 		select {
 		case <-cancel:
 			return

@@ -1,89 +1,91 @@
 package mountserver
 
 import (
-	"os"
+	"errors"
+	"fmt"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"everpage/wal/pg"
 )
 
-func TestUnreplayed(t *testing.T) {
-	const segment = 16 << 20
-	for _, c := range []struct {
-		receiver, startup string
-		want              int64
-	}{
-		{"postgres: walreceiver streaming 0/5000010", "postgres: startup recovering 000000010000000000000003", 2*segment + 16},
-		{"postgres: 15/main: walreceiver streaming 2/01000000", "postgres: 15/main: startup recovering 0000000A00000001000000FF waiting", 2 * segment},
-		{"postgres: walreceiver streaming 0/5000000", "postgres: startup waiting for 000000010000000000000005", 0},
-		{"postgres: walreceiver streaming 0/5000000", "postgres: startup", 0},
-		{"postgres: walreceiver", "postgres: startup recovering 000000010000000000000003", 0},
-		{"postgres: walreceiver streaming 0/5000000", "", 0},
-	} {
-		if got := unreplayed(c.receiver, c.startup, segment); got != c.want {
-			t.Errorf("%q and %q: %d bytes, want %d", c.receiver, c.startup, got, c.want)
-		}
-	}
+const (
+	startupPID, archiverPID = 1, 2
+	untilSignal             = time.Minute + time.Millisecond
+)
+
+func walFile(timeline, number int) string { return fmt.Sprintf("pg_wal/%08X%016X", timeline, number) }
+
+// standbyBudget returns the budget of a standby that has received segment 9, and replays another one.
+func standbyBudget(replaying int, percent int64, last outcome) *budget {
+	b := newBudget(1 << 30)
+	b.Open(nil, "standby.signal", startupPID, true)
+	b.Open(nil, walFile(1, replaying), startupPID, false)
+	_ = b.Write(nil, walFile(1, 9), 1)
+	b.Open(nil, walFile(1, 9), archiverPID, false)
+	b.watch(func() int64 { return b.share(percent) })
+	b.passed(last)
+	return b
 }
 
-func TestWhoWaitsAtTheWAL(t *testing.T) {
-	const startup, near, far, checkpointer = 1, 2, 3, 4
-	const untilSignal = time.Minute + time.Millisecond
-	titles := map[uint32]string{
-		startup:      "postgres: startup recovering 000000010000000000000003",
-		near:         "postgres: walreceiver streaming 0/5000000",
-		far:          "postgres: walreceiver streaming 0/15000000",
-		checkpointer: "postgres: checkpointer",
+func TestWhoWaits(t *testing.T) {
+	type action func(*budget, <-chan struct{}) error
+	write := func(path string) action {
+		return func(b *budget, cancel <-chan struct{}) error { return b.Write(cancel, path, 1) }
 	}
+	read := func(pid uint32) action {
+		return func(b *budget, cancel <-chan struct{}) error {
+			b.Open(cancel, walFile(1, 4), pid, false)
+			return nil
+		}
+	}
+	receive := write(walFile(1, 10))
 	for name, c := range map[string]struct {
-		pid     uint32
-		percent int64
-		last    outcome
-		want    time.Duration
+		do        action
+		replaying int
+		percent   int64
+		last      outcome
+		want      time.Duration
+		err       error
 	}{
-		"there is room":             {near, 50, stalled, 0},
-		"replay is paused":          {far, 50, progressing, untilSignal},
-		"the nodes are away":        {near, 80, stalled, untilSignal},
-		"a checkpoint is needed":    {near, 80, exhausted, checkpointDelay},
-		"a promotion can finish":    {startup, 80, stalled, longestReplayDelay},
-		"old WAL can be removed":    {checkpointer, 120, stalled, 0},
-		"the limit no longer holds": {far, 120, lifted, 0},
+		"replay is paused, with room":      {receive, 3, 65, exhausted, 0, nil},
+		"replay is paused, without room":   {receive, 3, 75, exhausted, untilSignal, nil},
+		"replay needs the WAL":             {receive, 9, 95, exhausted, 0, nil},
+		"the nodes are away, with room":    {receive, 9, 80, stalled, 0, nil},
+		"the nodes are away, without room": {receive, 9, 95, stalled, untilSignal, nil},
+		"a checkpoint is needed":           {read(startupPID), 3, 95, exhausted, checkpointDelay, nil},
+		"replay can finish":                {read(startupPID), 3, 95, stalled, longestReplayDelay, nil},
+		"a promotion can finish":           {write(walFile(2, 10)), 9, 95, stalled, 0, nil},
+		"WAL can be archived":              {read(archiverPID), 3, 120, stalled, 0, nil},
+		"a checkpoint can finish":          {write("global/pg_control"), 3, 120, stalled, 0, nil},
+		"pages wait for eviction":          {write("base/5/16384"), 3, 95, progressing, longestPageDelay, nil},
+		"nothing can be evicted":           {write("base/5/16384"), 3, 95, exhausted, 0, nil},
+		"stranded, with room":              {receive, 9, 80, stranded, 0, nil},
+		"stranded, without room":           {receive, 3, 95, stranded, 0, syscall.ENOSPC},
+		"stranded, and started again":      {write("postmaster.pid"), 3, 95, stranded, 0, syscall.ENOSPC},
+		"the limit no longer holds":        {receive, 3, 120, lifted, 0, nil},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			b := newBudget(1<<30, t.TempDir())
-			b.titleOf = func(pid uint32) string { return titles[pid] }
-			b.segmentSize.Store(16 << 20)
-			b.OpenWAL(nil, startup)
-			b.measured(b.share(c.percent), 0)
-			b.passed(c.last)
+			b := standbyBudget(c.replaying, c.percent, c.last)
 			cancel := make(chan struct{})
 			defer time.AfterFunc(untilSignal, func() { close(cancel) }).Stop()
 			began := time.Now()
-			b.OpenWAL(cancel, c.pid)
-			if waited := time.Since(began); waited != c.want {
-				t.Errorf("%s: waited %s, want %s", name, waited, c.want)
+			err := c.do(b, cancel)
+			if waited := time.Since(began); waited != c.want || !errors.Is(err, c.err) {
+				t.Errorf("%s: %v after %s, want %v after %s", name, err, waited, c.err, c.want)
 			}
 		})
 	}
 }
 
-// WAL that arrives during a long pass counts at once, and a pass that freed nothing admits only a little.
-func TestWritesWaitNearTheLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		dir := t.TempDir()
-		b := newBudget(1<<20, dir)
-		b.measured(b.share(50), 0)
-		b.passed(exhausted)
-		if err := os.WriteFile(dir+"/segment", make([]byte, b.share(40)), 0o600); err != nil {
-			t.Fatal(err)
+func TestFirstPosition(t *testing.T) {
+	for from := pg.LSN(11); from <= 21; from++ {
+		want := from % 21 // beyond the end
+		got, err := firstPosition(10, 20, func(at pg.LSN) (bool, error) { return at >= from, nil })
+		if got != want || err != nil {
+			t.Errorf("got %s, want %s; error: %v", got, want, err)
 		}
-		time.Sleep(time.Second)
-		for _, want := range []time.Duration{0, longestPageDelay} {
-			began := time.Now()
-			b.Write(int(b.share(2)), true)
-			if waited := time.Since(began); waited != want {
-				t.Errorf("waited %s, want %s", waited, want)
-			}
-		}
-	})
+	}
 }

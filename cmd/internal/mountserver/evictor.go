@@ -1,6 +1,7 @@
 package mountserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,25 +27,28 @@ const (
 // pages evictable that were written before it, and then evicts if the mount is large.
 //
 // That may not be enough, since little WAL can change many pages, as in a VACUUM. The base then moves on to the server's
-// last write. This is not the rule, because the pages that are still dirty in its buffers must be fetched for it.
+// last write. This is not the rule, because the pages that are still dirty in its buffers must be fetched for it. If even
+// that frees nothing, the server may be in the middle of copying a database, and the base moves past that record.
 type evictor struct {
 	*server
 	budget *budget
 
-	sizes       overlay.Sizes // at the base; nil: not known yet
-	freed       int64         // by the current pass
-	exhaustedAt time.Time     // when eviction last ran out of pages at this base
-	troubledAt  time.Time     // since when every pass has failed or ended above the limit
-	pause       time.Duration // until the next pass
+	sizes             overlay.Sizes // at the base; nil: not known yet
+	freed             int64         // by the current pass
+	exhaustedAt       time.Time     // when eviction last ran out of pages at this base
+	usedWhenExhausted int64         // at that time
+	troubledAt        time.Time     // since when every pass has failed or ended above the limit
+	recountAt         time.Time     // when all files are measured next
 }
 
 func (e *evictor) run(ctx context.Context) {
 	defer e.reporter.setProblem(nil)
 	e.dir.LimitCache(e.budget.share(cacheShare))
-	_, _ = e.measure() // the first pass may take long, and reports the error
+	e.reporter.setUsed(e.budget.used()) // the first pass may take long
 	for ctx.Err() == nil {
 		outcome, err := e.pass(ctx)
 		e.budget.passed(outcome)
+		e.reporter.setUsed(e.budget.used())
 		if ctx.Err() == nil {
 			e.judge(err)
 			e.awaitWork(ctx, outcome)
@@ -54,7 +58,7 @@ func (e *evictor) run(ctx context.Context) {
 
 // awaitWork returns when the next pass is due.
 func (e *evictor) awaitWork(ctx context.Context, last outcome) {
-	if last == stalled {
+	if last == stalled || last == stranded {
 		_ = retry.Sleep(ctx, passEvery)
 		return
 	}
@@ -65,7 +69,7 @@ func (e *evictor) awaitWork(ctx context.Context, last outcome) {
 			return
 		case <-e.budget.pressure:
 			return
-		case <-time.After(max(e.pause, passEvery)):
+		case <-time.After(passEvery):
 		}
 		if e.budget.active.Swap(false) {
 			return
@@ -75,39 +79,65 @@ func (e *evictor) awaitWork(ctx context.Context, last outcome) {
 
 func (e *evictor) pass(ctx context.Context) (outcome, error) {
 	e.freed = 0
-	moveErr := e.advance(ctx, lastCheckpoint)
-	used, err := e.shrink(ctx)
-	if err == nil && moveErr == nil && used > e.budget.share(overtakeAbove) {
-		e.budget.passed(progressing)
-		moveErr = e.advance(ctx, lastWrite)
-		used, err = e.shrink(ctx)
-	}
-	if err != nil {
+	if err := e.recount(); err != nil {
 		return stalled, err
 	}
+	moveErr := e.advance(ctx, lastCheckpoint)
+	err := e.shrink(ctx)
+	if err == nil && moveErr == nil && e.budget.above(tightAbove) {
+		moveErr = e.advance(ctx, lastWrite)
+		err = e.shrink(ctx)
+	}
+	if err == nil && moveErr == nil && e.budget.above(tightAbove) && e.freed == 0 {
+		moveErr = e.advance(ctx, e.copyInProgress)
+		err = e.shrink(ctx)
+	}
+	if moveErr != nil {
+		moveErr = fmt.Errorf("cannot evict the pages that were written after %s: %w", e.dir.Base().LSN, moveErr)
+	}
 	switch {
-	case moveErr != nil:
-		return stalled, fmt.Errorf("cannot evict the pages that were written after %s: %w", e.dir.Base().LSN, moveErr)
-	case used > e.budget.limit:
-		err = fmt.Errorf("it takes %s, although its limit is %s; WAL, temporary files and unlogged tables cannot be evicted: "+
-			"reduce them, or create it again with a higher limit", pg.PrettySize(used), pg.PrettySize(e.budget.limit))
+	case isPermanent(moveErr) && e.freed == 0:
+		return stranded, fmt.Errorf("%w; the server stops when it reaches its limit: create it again", moveErr)
+	case err != nil || moveErr != nil:
+		return stalled, cmp.Or(err, moveErr)
+	case e.budget.above(evictAbove) && e.freed == 0:
+		return exhausted, e.checkLimit()
 	}
-	if used > e.budget.share(overtakeAbove) && e.freed == 0 {
-		return exhausted, err
-	}
-	return progressing, err
+	return progressing, e.checkLimit()
 }
 
-// shrink evicts pages if the mount is large, and returns its size afterwards.
-func (e *evictor) shrink(ctx context.Context) (used int64, err error) {
-	used, err = e.measure()
-	if err != nil || used <= e.budget.share(evictAbove) || time.Since(e.exhaustedAt) < evictAgainAfter {
-		return used, err
+// isPermanent reports whether a move has failed for a reason that no retry can change.
+func isPermanent(err error) bool {
+	return errors.Is(err, errDiverged) || errors.Is(err, errExpired)
+}
+
+// checkLimit fails if the server takes space that the limit should have prevented.
+func (e *evictor) checkLimit() error {
+	if used := e.budget.used(); used > e.budget.limit {
+		return fmt.Errorf("it takes %s, although its limit is %s; WAL, temporary files and unlogged tables cannot be evicted: "+
+			"reduce them, or create it again with a higher limit", pg.PrettySize(used), pg.PrettySize(e.budget.limit))
 	}
-	if err := e.evict(ctx, used-e.budget.share(evictDownTo)); err != nil {
-		return 0, fmt.Errorf("could not evict pages: %w", err)
+	others, err := e.dir.OtherTablespaces()
+	if err != nil || len(others) == 0 {
+		return err
 	}
-	return e.measure()
+	return fmt.Errorf("the pages of the tablespace in %q cannot be evicted: create the server again to include them", others[0])
+}
+
+// shrink evicts pages if the mount is large.
+func (e *evictor) shrink(ctx context.Context) error {
+	if !e.budget.above(evictAbove) {
+		return nil
+	}
+	// Without a move of the base, only pages that were written since the last attempt can have become evictable.
+	grown := e.budget.used() > e.usedWhenExhausted+e.budget.share(moveShare)
+	if !grown && time.Since(e.exhaustedAt) < evictAgainAfter {
+		return nil
+	}
+	if err := e.evict(ctx, e.budget.used()-e.budget.share(evictDownTo)); err != nil {
+		return fmt.Errorf("could not evict pages: %w", err)
+	}
+	return nil
 }
 
 // judge reports the error of a pass once the trouble has lasted.
@@ -116,6 +146,8 @@ func (e *evictor) judge(err error) {
 	case err == nil:
 		e.troubledAt = time.Time{}
 		e.reporter.setProblem(nil)
+	case e.budget.refuses():
+		e.reporter.setProblem(err)
 	case e.troubledAt.IsZero():
 		e.troubledAt = time.Now()
 		if !errors.Is(err, errNodesBehind) {
@@ -126,17 +158,17 @@ func (e *evictor) judge(err error) {
 	}
 }
 
-func (e *evictor) measure() (int64, error) {
+// recount corrects the overlay's count of its space now and then. That takes at most a thousandth of the time.
+func (e *evictor) recount() error {
 	began := time.Now()
-	written := e.budget.written.Load()
-	used, err := e.dir.Used()
-	if err != nil {
-		return 0, err
+	if began.Before(e.recountAt) {
+		return nil
 	}
-	e.pause = pauseAfter(time.Since(began), passEvery)
-	e.budget.measured(used, written)
-	e.reporter.setUsed(used)
-	return used, nil
+	if _, err := e.dir.Used(); err != nil {
+		return err
+	}
+	e.recountAt = began.Add(max(idlePassEvery, 1000*time.Since(began)))
+	return nil
 }
 
 // evict frees so many bytes. If there are too few evictable pages, the cache gives way.
@@ -157,6 +189,7 @@ func (e *evictor) evict(ctx context.Context, bytes int64) (err error) {
 	}
 	e.exhaustedAt = time.Now()
 	e.dir.LimitCache(e.budget.share(leastCacheShare))
+	e.usedWhenExhausted = e.budget.used()
 	return nil
 }
 

@@ -91,6 +91,9 @@ func (s *server) checkRoom() error {
 		return err
 	}
 	walGrowth := max(0, s.Origin.Registration.MaxWAL-disk.Used(filepath.Join(s.Overlay, "pg_wal")))
+	if _, err := s.dir.Readlink("pg_wal"); err == nil { // the user has moved it elsewhere
+		walGrowth = 0
+	}
 	needed := map[uint64]int64{walDevice: walGrowth - s.dir.CacheBytes()}
 	available := map[uint64]int64{}
 	for tablespace, bytes := range remote {

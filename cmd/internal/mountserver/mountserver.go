@@ -13,11 +13,12 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
+	"everpage/cmd/clone"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"
@@ -57,14 +58,24 @@ func Run(ctx context.Context, o Options) error {
 	}
 	var limit *budget
 	if o.Origin.Limit > 0 {
-		limit = newBudget(o.Origin.Limit, filepath.Join(o.Overlay, "pg_wal"))
-		o.Remote, o.Throttle = nodes, limit
+		limit = newBudget(o.Origin.Limit)
+		o.Remote, o.Limiter = nodes, limit
+	}
+	if r := o.Origin.Registration; r != nil {
+		o.Label = clone.MountLabel(r.ID, o.Mountpoint)
+		o.DropHints = pageapi.MountRole(r.Role) == pageapi.MountStandby
+	}
+	if o.Restore {
+		protectFromOOMKiller(o.Log)
 	}
 	fs, err := fusefs.Mount(ctx, pages, o.Options)
 	if err != nil {
 		return err
 	}
 	s := &server{Options: o, dir: fs.Dir(), nodes: nodes}
+	if limit != nil {
+		limit.watch(s.dir.Allocated)
+	}
 	fmt.Fprintln(o.Output, "ready")
 	fs.Go(func(ctx context.Context) {
 		if o.Origin.Registration != nil {
@@ -80,9 +91,6 @@ func Run(ctx context.Context, o Options) error {
 			}
 		}
 	})
-	if o.Origin.Registration == nil {
-		return fs.Wait()
-	}
 	unmounted := make(chan error, 1)
 	go func() { unmounted <- fs.Wait() }()
 	select {
@@ -90,6 +98,14 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	case <-s.dir.Intact().Done(): // the process exits, and its successor starts from what is durable
 		return context.Cause(s.dir.Intact())
+	}
+}
+
+// protectFromOOMKiller exempts this process, whose memory is bounded and whose death takes the server down. That needs
+// CAP_SYS_RESOURCE, or a service manager that has exempted the supervisor.
+func protectFromOOMKiller(log *slog.Logger) {
+	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0); err != nil {
+		log.Info("the mount is not protected from the out-of-memory killer", "error", err)
 	}
 }
 

@@ -33,7 +33,7 @@ var (
 	constantEviction = []nodetest.Edit{
 		{File: "cmd/internal/mountserver/budget.go", Pattern: `(evictDownTo +=) \d+`, Replacement: "$1 0"},
 		{File: "cmd/internal/mountserver/budget.go", Pattern: `(evictAbove +=) \d+`, Replacement: "$1 0"},
-		{File: "cmd/internal/mountserver/budget.go", Pattern: `(overtakeAbove +=) \d+`, Replacement: "$1 0"},
+		{File: "cmd/internal/mountserver/evictor.go", Pattern: ` && e.budget.above\(tightAbove\) \{`, Replacement: " {"},
 		{File: "cmd/internal/mountserver/evictor.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
 		{File: "cmd/internal/mountserver/evictor.go", Pattern: `(idlePassEvery +=) .*`, Replacement: "$1 passEvery"},
 		{File: "cmd/internal/mountserver/evictor.go", Pattern: `e.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},

@@ -1,0 +1,80 @@
+package mountserver
+
+import (
+	"context"
+	"math"
+
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// goal is a position in the server's WAL that the base should move to. It comes from pg_control, which a superuser can
+// write. So it is only a hint: overlay.Dir.Advance is correct for any position.
+type goal struct {
+	lsn      pg.LSN
+	timeline pg.TimelineID
+}
+
+// endOfWAL stands for all WAL that the nodes have.
+const endOfWAL = pg.LSN(math.MaxUint64)
+
+// goalFinder returns a goal, which is zero if there is none.
+type goalFinder func(context.Context, pg.ControlFile) (goal, error)
+
+func lastCheckpoint(_ context.Context, c pg.ControlFile) (goal, error) {
+	return goal{c.Copy.Redo, c.Copy.Timeline}, nil
+}
+
+// lastWrite is not earlier than any page that the server has written from its buffers.
+func lastWrite(_ context.Context, c pg.ControlFile) (goal, error) {
+	if c.MinRecoveryPoint == 0 { // it is not in recovery
+		return goal{endOfWAL, c.Copy.Timeline}, nil
+	}
+	return goal{c.MinRecoveryPoint, c.MinRecoveryTimeline}, nil
+}
+
+// copyInProgress finds the record that copies a database by its files. A standby writes all of them while it replays that one
+// record, and pg_control shows nothing of it. But if the standby has pages of a relation that does not exist at the base,
+// it has reached the first position at which the nodes have any. A later one would not do: the source may be dropped
+// there, and would have to be fetched whole.
+func (e *evictor) copyInProgress(ctx context.Context, c pg.ControlFile) (goal, error) {
+	if c.MinRecoveryPoint == 0 || e.sizes == nil {
+		return goal{}, nil
+	}
+	created, err := e.dir.NewRelations(e.sizes)
+	if err != nil || len(created) == 0 {
+		return goal{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	line, err := e.Client.Line(ctx, pageapi.Position{})
+	if err != nil {
+		return goal{}, err
+	}
+	base := e.dir.Base().LSN
+	hasPages := func(at pg.LSN) (found bool, err error) {
+		err = e.Client.ChangedBlocks(ctx, pageapi.Position{Branch: line.Branch, LSN: at}, base, created[:1], func(pg.RelFileLocator, []pg.BlockNumber) error {
+			found = true
+			return nil
+		})
+		return found, err
+	}
+	at, err := firstPosition(base, line.End, hasPages)
+	return goal{at, line.History.TimelineAt(at - 1)}, err
+}
+
+// firstPosition bisects (after, end] for the position from which on a condition holds. It returns 0 if there is none.
+func firstPosition(after, end pg.LSN, holds func(pg.LSN) (bool, error)) (first pg.LSN, err error) {
+	for at := end; at > after; at = after + (end-after)/2 {
+		found, err := holds(at)
+		if err != nil {
+			return 0, err
+		}
+		if found {
+			first, end = at, at
+		} else {
+			after = at
+		}
+	}
+	return first, nil
+}

@@ -1,0 +1,178 @@
+//go:build linux
+
+package fusefs
+
+import (
+	"io"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"everpage/pageapi/overlay"
+)
+
+// The kernel buffers no writes for the mount. A write returns only when the overlay's file has it, or with that file's
+// error. There are two ways for it to get there:
+//
+//   - Write-through: the kernel sends each write to this process, and caches pages for reading.
+//   - Passthrough: the kernel uses the overlay's file directly. That requires Linux 6.9, root, and a file that is
+//     permanently local, such as a WAL segment.
+//
+// All simultaneous opens of a file must use the same way, so the first one decides.
+
+// opens is the state of a regular file's opens.
+type opens struct {
+	mu       sync.Mutex
+	count    int
+	backing  int32 // the kernel's ID of the overlay's file; 0 for write-through
+	bypassed bool  // it has been passed through, so the pages that the kernel has cached may be stale
+}
+
+// Open implements fuse.RawFileSystem.
+func (t *tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	n := t.node(in.NodeId)
+	writable := in.Flags&unix.O_ACCMODE != unix.O_RDONLY
+	if limiter := t.fs.o.Limiter; limiter != nil {
+		limiter.Open(cancel, n.file.Path(), in.Pid, writable)
+	}
+	t.open(n, writable, out)
+	return fuse.OK
+}
+
+func (t *tree) open(n *node, writable bool, out *fuse.OpenOut) {
+	t.handles.Add(1)
+	o := &n.opens
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.count == 0 {
+		o.backing = t.registerBacking(n.file)
+	}
+	o.count++
+	switch {
+	case o.backing != 0:
+		o.bypassed = true
+		out.OpenFlags, out.BackingID = fuse.FOPEN_PASSTHROUGH, o.backing
+		if writable {
+			n.file.WillWrite()
+		}
+	case !o.bypassed:
+		out.OpenFlags = fuse.FOPEN_KEEP_CACHE
+	}
+}
+
+// registerBacking offers a file to the kernel for passthrough. It returns 0 if the overlay or the kernel refuses.
+func (t *tree) registerBacking(f *overlay.File) (id int32) {
+	if !t.fs.passthrough || t.server.KernelSettings().Flags64()&fuse.CAP_PASSTHROUGH == 0 {
+		return 0
+	}
+	err := f.Share(func(descriptor uintptr) error {
+		var errno syscall.Errno
+		id, errno = t.server.RegisterBackingFd(&fuse.BackingMap{Fd: int32(descriptor)})
+		if errno != 0 {
+			return errno
+		}
+		return nil
+	})
+	if err != nil {
+		return 0
+	}
+	return id
+}
+
+// Release implements fuse.RawFileSystem.
+func (t *tree) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
+	defer t.handles.Add(-1)
+	o := &t.node(in.NodeId).opens
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.count--
+	if o.count == 0 && o.backing != 0 {
+		_ = t.server.UnregisterBackingFd(o.backing) // it fails only once the connection has ended
+		o.backing = 0
+	}
+}
+
+// Flush implements fuse.RawFileSystem. There is nothing to flush, and after this answer the kernel no longer asks.
+func (t *tree) Flush(<-chan struct{}, *fuse.FlushIn) fuse.Status { return fuse.ENOSYS }
+
+// Read implements fuse.RawFileSystem.
+func (t *tree) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+	n, err := t.node(in.NodeId).file.ReadAt(buf, int64(in.Offset))
+	if err != nil && err != io.EOF {
+		return nil, status(err)
+	}
+	return fuse.ReadResultData(buf[:n]), fuse.OK
+}
+
+// Write implements fuse.RawFileSystem. A write that was stored only in part fails.
+func (t *tree) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+	f := t.node(in.NodeId).file
+	err := t.admit(cancel, f, len(data))
+	if err == nil {
+		_, err = f.WriteAt(data, int64(in.Offset))
+	}
+	if err != nil {
+		t.invalidate(in.NodeId, int64(in.Offset), int64(len(data)))
+		return 0, status(err)
+	}
+	return uint32(len(data)), fuse.OK
+}
+
+// invalidationWait bounds how long a failed write waits for invalidate.
+const invalidationWait = 200 * time.Millisecond
+
+// invalidate drops the range of a failed write from the kernel's cache, where some versions of Linux leave it as if it had been
+// stored. The kernel may keep a page locked until the write is answered, and the invalidation then finishes afterwards.
+func (t *tree) invalidate(id uint64, offset, length int64) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		t.server.InodeNotify(id, offset, length)
+	}()
+	select {
+	case <-done:
+	case <-time.After(invalidationWait):
+	}
+}
+
+// admit returns when a file may take so many more bytes.
+func (t *tree) admit(cancel <-chan struct{}, f *overlay.File, bytes int) error {
+	if limiter := t.fs.o.Limiter; limiter != nil {
+		return limiter.Write(cancel, f.Path(), bytes)
+	}
+	return nil
+}
+
+// Writev implements fuse.RawFileSystem: a large request comes in parts, whose bounds are not those of pages.
+func (t *tree) Writev(cancel <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
+	if len(data) == 1 {
+		return t.Write(cancel, in, data[0])
+	}
+	return t.Write(cancel, in, slices.Concat(data...))
+}
+
+// Fsync implements fuse.RawFileSystem.
+func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	f := t.node(in.NodeId).file
+	if f.Path() == pidFile { // a server syncs it six times at its start, though it means nothing after a power loss
+		t.sweep.lockSynced(in.Pid)
+		return fuse.OK
+	}
+	return status(f.Sync(in.FsyncFlags&1 != 0))
+}
+
+// Fallocate implements fuse.RawFileSystem.
+func (t *tree) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+	if in.Mode&^unix.FALLOC_FL_KEEP_SIZE != 0 {
+		return fuse.Status(syscall.EOPNOTSUPP)
+	}
+	f := t.node(in.NodeId).file
+	if err := t.admit(cancel, f, int(in.Length)); err != nil {
+		return status(err)
+	}
+	return status(f.Allocate(int64(in.Offset), int64(in.Length), in.Mode != 0))
+}

@@ -1,0 +1,150 @@
+package overlay
+
+import (
+	"context"
+	"iter"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"everpage/wal/pg"
+)
+
+// Move describes a later base in the same history.
+type Move struct {
+	To    Base
+	Sizes Sizes // at To
+	// Changed lists, in ascending order, at least those blocks of main forks that differ between the two bases.
+	Changed map[pg.RelFileLocator][]pg.BlockNumber
+}
+
+// changedIn returns those changed blocks of a fork that a file has at the new base.
+func (m *Move) changedIn(s segment) []pg.BlockNumber {
+	changed := m.Changed[s.RelFileLocator]
+	start, _ := slices.BinarySearch(changed, s.first())
+	end, _ := slices.BinarySearch(changed, s.first()+m.Sizes.of(s))
+	return changed[start:end]
+}
+
+// invalid yields the ranges of a file that may read differently at the new base: the changed blocks, and all beyond the new
+// size. Changes are not known for other forks than the main one, so those are invalid as a whole.
+func (m *Move) invalid(s segment) iter.Seq2[pg.BlockNumber, pg.BlockNumber] {
+	return func(yield func(first, end pg.BlockNumber) bool) {
+		for first, n := range runs(m.changedIn(s)) {
+			first -= s.first()
+			if !yield(first, first+n) {
+				return
+			}
+		}
+		yield(m.Sizes.of(s), pg.SegmentBlocks)
+	}
+}
+
+// Advance moves the base. Remote pages that would read differently there become local first, so the contents of the
+// files are preserved for any new base. Few pages need that if it is the redo pointer of the server's last checkpoint,
+// because the server has written all that changed before.
+//
+// The nodes must retain both bases until Advance succeeds. No read uses the old one after that.
+func (d *Dir) Advance(ctx context.Context, m Move) error {
+	d.evicting.Lock()
+	defer d.evicting.Unlock()
+	if err := d.checkEvicting(); err != nil {
+		return err
+	}
+	var g errgroup.Group
+	g.SetLimit(d.workers)
+	for _, s := range d.affectedFiles(&m) {
+		g.Go(func() error {
+			return d.withFile(s, func(f *File) error { return f.prepareMove(ctx, s, &m) })
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	err := d.settle() // a file that was removed has not been prepared
+	d.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	d.fetching.Lock()
+	defer d.fetching.Unlock()
+	if !d.origin.HintBits {
+		d.kept.invalidate(&m)
+	}
+	if err := d.storeBase(m.To); err != nil {
+		return err
+	}
+	d.sizes = m.Sizes
+	return nil
+}
+
+// affectedFiles lists the files in which a move may invalidate remote pages: those that have changed or shrunk. It opens
+// none. d.evicting is held.
+func (d *Dir) affectedFiles(m *Move) []segment {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.DeleteFunc(d.remoteFilesLocked(), func(s segment) bool {
+		end := d.endAtBase(s)
+		changed := len(m.changedIn(s)) > 0
+		return end == 0 || (!changed && end <= m.Sizes.of(s))
+	})
+}
+
+// endAtBase returns a block from which on no page of a file is read at the base, even after a crash. d.evicting and d.mu are
+// held.
+func (d *Dir) endAtBase(s segment) pg.BlockNumber {
+	switch {
+	case d.sizes != nil: // the last move has fetched what lay beyond, and eviction leaves that alone
+		return d.sizes.of(s)
+	case d.saved[s] || d.ends.of[s] == mapped: // only its map would tell
+		return pg.SegmentBlocks
+	case d.atOrigin(pageBase):
+		return 0
+	}
+	blocks, _ := d.rels.blocks(s)
+	return blocks
+}
+
+// invalidRuns lists the remote pages of a file that a move must make local.
+func (f *File) invalidRuns(s segment, m *Move) (list []run) {
+	for first, end := range m.invalid(s) {
+		for r := f.nextRun(first, end); r.n > 0; r = f.nextRun(r.end(), end) {
+			if !f.dir.atOrigin(r.state) {
+				list = append(list, r)
+			}
+		}
+	}
+	return list
+}
+
+// prepareMove leaves only those pages remote that are valid at the new base, also after a crash.
+func (f *File) prepareMove(ctx context.Context, s segment, m *Move) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(f.dir.workers)
+	for _, r := range f.invalidRuns(s, m) {
+		g.Go(func() error { return f.fetch(ctx, r.first, r.n) })
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return f.syncMap()
+}
+
+// MoveCost returns how many bytes Advance would now make local.
+func (d *Dir) MoveCost(m Move) (bytes int64, err error) {
+	d.evicting.Lock()
+	defer d.evicting.Unlock()
+	for _, s := range d.affectedFiles(&m) {
+		err := d.withFile(s, func(f *File) error {
+			for _, r := range f.invalidRuns(s, &m) {
+				bytes += int64(r.n) * pg.BlockSize
+			}
+			return nil
+		})
+		if err != nil {
+			return 0, err
+		}
+	}
+	return bytes, nil
+}
