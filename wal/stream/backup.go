@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -26,7 +28,16 @@ type BackupOptions struct {
 	Warn          func(warning string)    // receives server warnings, such as checksum failures
 	StallTimeout  time.Duration           // maximum time without data from the server; default 2 minutes
 	Kind          pg.ServerKind           // for a standby, see StandbyBackupEnd
+	// InPlace includes in-place tablespaces on PostgreSQL 14, as later versions always do. See ErrLongLocation.
+	InPlace bool
 }
+
+// ErrLongLocation indicates that BackupOptions.InPlace cannot be used: the server would put the links to all tablespaces into
+// its archive, and one is too long for that. Begin has not been called.
+var ErrLongLocation = errors.New("the location of a tablespace is too long for a tar archive")
+
+// maxTarLink is the longest target of a link in the server's archives (tarCreateHeader).
+const maxTarLink = 99
 
 const (
 	defaultBackupStall = 2 * time.Minute
@@ -46,10 +57,11 @@ type BackupStart struct {
 // BackupResult is a completed base backup.
 type BackupResult struct {
 	BackupStart
-	Label BackupLabel `json:"label"`
-	End   pg.LSN      `json:"end"` // the copy is consistent once WAL is replayed up to here
-	Files int64       `json:"files"`
-	Bytes int64       `json:"bytes"`
+	InPlace []Tablespace `json:"in_place,omitempty"` // tablespaces that BackupStart does not list
+	Label   BackupLabel  `json:"label"`
+	End     pg.LSN       `json:"end"` // the copy is consistent once WAL is replayed up to here
+	Files   int64        `json:"files"`
+	Bytes   int64        `json:"bytes"`
 }
 
 // Backup takes a base backup without WAL and hands each file to fn as it arrives; nothing is kept in memory or on disk.
@@ -105,7 +117,10 @@ func backupCommand(major pg.Major, o BackupOptions) string {
 	}
 	var opts []string
 	if major < 15 {
-		opts = append(opts, "LABEL "+quoteLiteral(label), "PROGRESS", "FAST", "NOWAIT", "TABLESPACE_MAP", "MANIFEST 'yes'", "MANIFEST_CHECKSUMS 'CRC32C'")
+		opts = append(opts, "LABEL "+quoteLiteral(label), "PROGRESS", "FAST", "NOWAIT", "MANIFEST 'yes'", "MANIFEST_CHECKSUMS 'CRC32C'")
+		if !o.InPlace { // as in 15, below
+			opts = append(opts, "TABLESPACE_MAP")
+		}
 		if o.SkipChecksums {
 			opts = append(opts, "NOVERIFY_CHECKSUMS")
 		}
@@ -142,6 +157,10 @@ func (b *backup) run() error {
 	}
 	if r := b.result; r.Server.InRecovery && r.Timeline != r.Server.Timeline {
 		return fmt.Errorf("%w since its last restartpoint; it must first replay a CHECKPOINT of the new primary", ErrBackupTimeline)
+	}
+	isLong := func(t Tablespace) bool { return len(t.Location) > maxTarLink }
+	if major < 15 && b.o.InPlace && slices.ContainsFunc(b.result.Tablespaces, isLong) {
+		return ErrLongLocation
 	}
 	if b.o.Begin != nil {
 		if err := b.o.Begin(b.result.BackupStart); err != nil {
@@ -242,7 +261,19 @@ func (b *backup) archive(spc pg.Oid) error {
 	if spc != 0 {
 		prefix = fmt.Sprintf("pg_tblspc/%d/", spc)
 	}
-	return readArchive(&b.out, prefix, b.result.Server.Major, b.file)
+	return readArchive(&b.out, prefix, b.result.Server.Major, b.directory, b.file)
+}
+
+// directory notes the in-place tablespaces that PostgreSQL 14 and 15 leave out of the header. An empty one shows only here.
+func (b *backup) directory(name string) {
+	parent, base := path.Split(name)
+	oid, err := strconv.ParseUint(base, 10, 32)
+	if parent != "pg_tblspc/" || err != nil {
+		return
+	}
+	if !slices.ContainsFunc(b.result.Tablespaces, func(t Tablespace) bool { return t.Oid == pg.Oid(oid) }) {
+		b.result.InPlace = append(b.result.InPlace, Tablespace{Oid: pg.Oid(oid)})
+	}
 }
 
 func (b *backup) file(f BackupFile) error {

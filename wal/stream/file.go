@@ -53,7 +53,8 @@ func (f *BackupFile) locate(major pg.Major) error {
 }
 
 // readArchive reads a tar archive and hands each regular file on. prefix is put before the names: pg_tblspc/OID/ or nothing.
-func readArchive(r io.Reader, prefix string, major pg.Major, fn func(BackupFile) error) error {
+// The name of each directory is passed to dir.
+func readArchive(r io.Reader, prefix string, major pg.Major, dir func(name string), fn func(BackupFile) error) error {
 	tr := tar.NewReader(r)
 	for {
 		h, err := tr.Next()
@@ -64,7 +65,10 @@ func readArchive(r io.Reader, prefix string, major pg.Major, fn func(BackupFile)
 			return fmt.Errorf("archive: %w", err)
 		}
 		switch h.Typeflag {
-		case tar.TypeDir, tar.TypeSymlink:
+		case tar.TypeDir:
+			dir(prefix + path.Clean(h.Name))
+			continue
+		case tar.TypeSymlink:
 			continue // made anew on restore; tablespaces are named in the backup's header and in tablespace_map
 		case tar.TypeReg:
 		default:

@@ -2,6 +2,9 @@ package e2e
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -12,8 +15,8 @@ func TestBranchKeepsFreeSpace_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	primary := pgtest.New(t, pgtest.Config{InitdbArgs: []string{"--data-checksums"}, Settings: primarySettings(map[string]string{"autovacuum": "off"})})
-	attach(t, n, primary)
 	primary.MustSQL(t, "postgres", "create extension pg_freespacemap", "set allow_in_place_tablespaces = on", "create tablespace other location ''")
+	attach(t, n, primary) // the tablespace has no file yet
 	caughtUp(t, n, primary)
 	first, second := newEndpoint(t, n), newEndpoint(t, n)
 	dev := first.branch(n, "create", "dev")
@@ -52,4 +55,19 @@ func TestBranchKeepsFreeSpace_Slow(t *testing.T) {
 	mustQuery(t, dev, "insert into kept "+rows)
 	want(t, dev, "select count(*) from kept", "7899")
 	mustQuery(t, dev, "create extension amcheck; select bt_index_parent_check('ids', true)")
+}
+
+// PostgreSQL 14 cannot put a link to such a location into a base backup.
+func TestLongTablespaceLocation_Slow(t *testing.T) {
+	t.Parallel()
+	primary := pgtest.New(t, pgtest.Config{Major: 14, Settings: primarySettings()})
+	location := filepath.Join(t.TempDir(), strings.Repeat("x", 100))
+	noError(t, primary.MakeDir(location))
+	primary.MustSQL(t, "postgres", fmt.Sprintf("create tablespace far location '%s'", location), "create table t tablespace far as select 1")
+	n := newNode(t)
+	attach(t, n, primary)
+	dir := filepath.Join(t.TempDir(), "copy")
+	n.Must(t, "restore", dir)
+	_, err := os.Stat(filepath.Join(dir, mustQuery(t, primary.URI("postgres"), "select pg_relation_filepath('t')")))
+	noError(t, err)
 }

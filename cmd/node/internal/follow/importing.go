@@ -93,7 +93,7 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 	copying, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	var stopStream func()
-	result, err := stream.Backup(copying, conn, stream.BackupOptions{
+	result, err := takeBackup(copying, conn, st, stream.BackupOptions{
 		Label:         "everpage " + m.opt.SlotOwner + " " + st.Node,
 		SkipChecksums: true, // the importer verifies them, and continues after a corrupt page
 		Kind:          st.Kind,
@@ -142,6 +142,9 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 	if err != nil {
 		return nil, err
 	}
+	if err := im.Tablespaces(result.InPlace); err != nil {
+		return nil, err
+	}
 	// The primary may have invalidated the slots meanwhile. If this fails, the regular stream tries again.
 	if err := m.slots.ensure(ctx, *st); err != nil {
 		m.log.Warn("could not check the replication slots after the base backup", "error", err)
@@ -151,6 +154,22 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 	}
 	m.log.Info("base backup imported", "start", result.Start, "end", result.End, "files", result.Files, "bytes", result.Bytes)
 	return &pendingImport{im: im, start: result.Start, end: result.End, checkpoint: result.Label.Checkpoint}, nil
+}
+
+// takeBackup is stream.Backup with in-place tablespaces, where the server can send them.
+func takeBackup(ctx context.Context, conn *stream.Conn, st *target, o stream.BackupOptions, fn func(stream.BackupFile) error) (stream.BackupResult, error) {
+	o.InPlace = true
+	result, err := stream.Backup(ctx, conn, o, fn)
+	if !errors.Is(err, stream.ErrLongLocation) {
+		return result, err
+	}
+	o.Warn("the location of a tablespace is longer than 99 bytes, so PostgreSQL 14 omits any in-place tablespace from the base backup")
+	o.InPlace = false
+	conn, err = stream.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, st.identity())
+	if err != nil {
+		return result, err
+	}
+	return stream.Backup(ctx, conn, o, fn)
 }
 
 // adopt verifies the backup's server and registers a lineage for it, before any page is stored.
