@@ -2,9 +2,15 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
 	"time"
 
+	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 )
 
@@ -39,7 +45,7 @@ func (r *mountRun) firstCommit(ctx context.Context) error {
 		}
 	}
 	ours := of("mount", "s", mounted...)
-	r.report.add("first commit of a new primary: "+r.size, "≤ 2 s", ours.Median <= 2, restored/ours.Median,
+	r.report.add("first commit of a new primary: "+r.size, "≤ 1 s", ours.Median <= 1, restored/ours.Median,
 		fmt.Sprintf("from `restore --in-place --mount` to the commit of an update, after the primary was stopped without a checkpoint and deleted. "+
 			"pgBackRest restores a full backup with two processes, and replays %s of load. Neither its files nor the node's are in the page cache. "+
 			"The ratio is the speedup", r.mount.duration/6), ours, of("pgBackRest restore and replay", "s", restored))
@@ -86,8 +92,8 @@ func (r *mountRun) losePrimary(ctx context.Context) error {
 	return uncache(r.node.Data())
 }
 
-// rates are the transactions per second of a new primary.
-type rates struct{ first, later series }
+// rates are the transactions per second of a new primary, and the megabytes per second of its COPY.
+type rates struct{ first, later, copied series }
 
 // throughput compares a mounted primary with a restored one of the same LSN, which remains as the primary.
 func (r *mountRun) throughput(ctx context.Context) error {
@@ -95,7 +101,14 @@ func (r *mountRun) throughput(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	mounted, err := r.mountedRates(ctx, at)
+	if err := r.exportOrders(ctx); err != nil {
+		return err
+	}
+	unprivileged, err := r.unprivilegedRates(ctx, at)
+	if err != nil {
+		return fmt.Errorf("without root: %w", err)
+	}
+	mounted, err := r.mountedRates(ctx, at, "primary under load")
 	if err != nil {
 		return err
 	}
@@ -106,16 +119,87 @@ func (r *mountRun) throughput(ctx context.Context) error {
 	ours, peer := of("mount", "tps", mounted.first...), of("restored directory, not cached", "tps", plain.first...)
 	r.report.add(fmt.Sprintf("transactions in the first %.0f s: %s", r.mount.duration.Seconds(), r.size), "≥ 0.6×", ours.Median >= 0.6*peer.Median, ours.Median/peer.Median,
 		fmt.Sprintf("%d clients run the shop's load from the start of the server. The node follows both servers, and pgBackRest archives their WAL", loadClients), ours, peer)
-	ours, peer = of("mount", "tps", mounted.later...), of("restored directory", "tps", plain.later...)
-	r.report.add("transactions when complete and still mounted: "+r.size, "≥ 0.9×", ours.Median >= 0.9*peer.Median, ours.Median/peer.Median,
-		fmt.Sprintf("the same servers after a checkpoint, in consecutive runs of %s", r.mount.duration/6), ours, peer)
+	r.addLaterRates("as root", 0.9, mounted, plain)
+	r.addLaterRates("without root", 0.7, unprivileged, plain)
 	return nil
 }
 
-func (r *mountRun) mountedRates(ctx context.Context, at string) (found rates, err error) {
+func (r *mountRun) addLaterRates(how string, goal float64, mounted, plain rates) {
+	ours, peer := of("mount", "tps", mounted.later...), of("restored directory", "tps", plain.later...)
+	r.report.add("transactions when complete and still mounted: "+r.size+", "+how, fmt.Sprintf("≥ %.1f×", goal), ours.Median >= goal*peer.Median,
+		ours.Median/peer.Median, fmt.Sprintf("the same servers after a checkpoint, in consecutive runs of %s. Root uses passthrough", r.mount.duration/6), ours, peer)
+	ours, peer = of("mount", "MB/s", mounted.copied...), of("restored directory", "MB/s", plain.copied...)
+	r.report.add("COPY when complete and still mounted: "+number(r.exported/1e9)+" GB, "+how, "≥ 0.7×", ours.Median >= 0.7*peer.Median, ours.Median/peer.Median,
+		"one load of orders from a file into a table of text columns without indexes, including the next checkpoint", ours, peer)
+}
+
+func (r *mountRun) exportFile() string { return filepath.Join(r.dir, "export", "orders") }
+
+// exportOrders writes a file of about the database's size.
+func (r *mountRun) exportOrders(ctx context.Context) error {
+	if err := r.primary.MakeDir(filepath.Dir(r.exportFile())); err != nil {
+		return err
+	}
+	const export = "copy ((table orders) union all (table orders limit %d)) to '%s'"
+	if _, err := r.primary.SQL(ctx, "postgres", fmt.Sprintf(export, r.orders*3/10, r.exportFile())); err != nil {
+		return err
+	}
+	info, err := os.Stat(r.exportFile())
+	if err != nil {
+		return err
+	}
+	r.exported = float64(info.Size())
+	return nil
+}
+
+// copyRate loads that file, and returns the megabytes per second.
+func (r *mountRun) copyRate(ctx context.Context) (float64, error) {
+	if err := r.rest(ctx); err != nil {
+		return 0, err
+	}
+	began := time.Now()
+	_, err := r.primary.SQL(ctx, "postgres", "create table loaded (id text, customer text, state text, total text, changed text, note text, details text)",
+		fmt.Sprintf("copy loaded from '%s'", r.exportFile()), "checkpoint")
+	if err != nil {
+		return 0, err
+	}
+	rate := r.exported / 1e6 / time.Since(began).Seconds()
+	if _, err := r.primary.SQL(ctx, "postgres", "drop table loaded"); err != nil {
+		return 0, err
+	}
+	return rate, r.rest(ctx)
+}
+
+// unprivilegedRates is mountedRates with a supervisor that runs as the server's account.
+func (r *mountRun) unprivilegedRates(ctx context.Context, at string) (found rates, err error) {
+	if out, err := exec.CommandContext(ctx, "deploy/test/e2e/fuse.sh").CombinedOutput(); err != nil {
+		return found, fmt.Errorf("fuse.sh: %w: %s", err, out)
+	}
+	var owner syscall.Stat_t
+	if err := syscall.Stat(r.primary.DataDir(), &owner); err != nil {
+		return found, err
+	}
 	if err := r.losePrimary(ctx); err != nil {
 		return found, err
 	}
+	home := filepath.Join(r.dir, "home")
+	if err := r.primary.MakeDir(home); err != nil {
+		return found, err
+	}
+	own, err := nodetest.StartClonesAs(&syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}, home, r.node.Node)
+	if err != nil {
+		return found, err
+	}
+	usual := r.clones
+	r.clones = own
+	defer func() {
+		err = errors.Join(err, r.losePrimary(ctx), own.KillSupervisor())
+		r.clones = usual
+	}()
+	return r.mountedRates(ctx, at, "primary under load, without root")
+}
+
+func (r *mountRun) mountedRates(ctx context.Context, at, label string) (found rates, err error) {
 	if err := r.startMounted(ctx, r.primary, "--in-place", "--lsn", at); err != nil {
 		return found, err
 	}
@@ -128,7 +212,10 @@ func (r *mountRun) mountedRates(ctx context.Context, at string) (found rates, er
 	if found.later, err = r.laterRates(ctx); err != nil {
 		return found, err
 	}
-	return found, r.addMemory("primary under load")
+	if err := found.copied.add(r.copyRate(ctx)); err != nil {
+		return found, err
+	}
+	return found, r.addMemory(label)
 }
 
 func (r *mountRun) restoredRates(ctx context.Context, at string) (found rates, err error) {
@@ -150,7 +237,10 @@ func (r *mountRun) restoredRates(ctx context.Context, at string) (found rates, e
 	if err := found.first.add(r.runLoad(ctx, r.mount.duration)); err != nil {
 		return found, err
 	}
-	found.later, err = r.laterRates(ctx)
+	if found.later, err = r.laterRates(ctx); err != nil {
+		return found, err
+	}
+	err = found.copied.add(r.copyRate(ctx))
 	return found, err
 }
 

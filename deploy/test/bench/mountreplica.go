@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/disk"
@@ -102,30 +105,80 @@ func (r *mountRun) compareReplicas(ctx context.Context, small, stock *pgtest.Ser
 		peak = max(peak, disk.Used(overlayOf(small)))
 		time.Sleep(time.Second)
 	})
-	var rate series
-	loaded := make(chan error, 1)
-	go func() { loaded <- rate.add(r.runLoad(ctx, r.mount.duration, "-R", steadyRate)) }()
-	smallLag, stockLag, err := r.watchLag(ctx)
+	duration := 5 * r.mount.duration
+	steady, err := r.followLoad(ctx, duration, steadyRate)
 	stopSampling()
-	if err := errors.Join(err, <-loaded); err != nil {
+	if err != nil {
 		return err
 	}
 	after, err := cpuSeconds(small.Pid(), mount, stock.Pid())
 	if err != nil {
 		return err
 	}
-	if err := r.checkReplica(ctx, small); err != nil {
-		return err
-	}
-	r.report.add("lag of a small replica at p99: "+r.size, "≤ 100 ms more", smallLag.p99() <= stockLag.p99()+100, 0,
-		fmt.Sprintf("`--disk %s` with `max_wal_size = %s`, over %.0f s after a warm-up of half as long. The time from the primary's flush until it "+
-			"learns of the replay, sampled every %s", smallDisk, smallMaxWAL, r.mount.duration.Seconds(), lagEvery),
-		of("small replica", "ms", smallLag.p99()), of("stock standby", "ms", stockLag.p99()), of("load", "tps", rate...), of("peak disk", "MiB", float64(peak>>20)))
+	r.report.add("lag of a small replica at p99: "+r.size, "≤ 1 s", steady.keptUp(), 0,
+		fmt.Sprintf("`--disk %s` with `max_wal_size = %s`, over %.0f s after a warm-up of a tenth of that. The time from the primary's flush until it "+
+			"learns of the replay, sampled every %s", smallDisk, smallMaxWAL, duration.Seconds(), lagEvery),
+		of("small replica", "ms", steady.small.p99()), of("stock standby", "ms", steady.stock.p99()),
+		of("load", "tps", steady.transactions), of("changed pages", "/s", steady.pages), of("peak disk", "MiB", float64(peak>>20)))
 	serverCPU, mountCPU, stockCPU := after[0]-before[0], after[1]-before[1], after[2]-before[2]
 	ours := serverCPU + mountCPU
 	r.report.add("CPU time of a small replica with its mount: "+r.size, "≤ 2×", ours <= 2*stockCPU, ours/stockCPU,
 		"over the same period. The node's work for the mount is not included", of("replica", "s", ours), of("stock standby", "s", stockCPU), of("the mount alone", "s", mountCPU))
+	if err := r.raiseLoad(ctx); err != nil {
+		return err
+	}
+	if err := r.checkReplica(ctx, small); err != nil {
+		return err
+	}
 	return r.addMemory("small replica")
+}
+
+// raiseLoad measures higher rates, until the small replica falls behind.
+func (r *mountRun) raiseLoad(ctx context.Context) error {
+	for _, rate := range []string{"750", "1000", "1500"} {
+		load, err := r.followLoad(ctx, r.mount.duration, rate)
+		if err != nil {
+			return err
+		}
+		r.report.add(fmt.Sprintf("that lag under more load: %s tps offered", rate), "", true, 0,
+			fmt.Sprintf("%.0f s at each rate, until the lag exceeds 1 s. Changed pages are the primary's `pg_stat_wal.wal_fpi`", r.mount.duration.Seconds()),
+			of("small replica", "ms", load.small.p99()), of("stock standby", "ms", load.stock.p99()),
+			of("load", "tps", load.transactions), of("changed pages", "/s", load.pages))
+		if !load.keptUp() {
+			break
+		}
+	}
+	return nil
+}
+
+// followedLoad is a load with its rates per second, and how the replicas have followed it.
+type followedLoad struct {
+	transactions, pages float64
+	small, stock        lags
+}
+
+func (l followedLoad) keptUp() bool { return l.small.p99() <= 1000 }
+
+func (r *mountRun) followLoad(ctx context.Context, d time.Duration, rate string) (load followedLoad, err error) {
+	before, err := r.primary.Value(ctx, "postgres", "select wal_fpi from pg_stat_wal")
+	if err != nil {
+		return load, err
+	}
+	var g errgroup.Group
+	g.Go(func() (err error) {
+		load.transactions, err = r.runLoad(ctx, d, "-R", rate)
+		return err
+	})
+	load.small, load.stock, err = r.watchLag(ctx, d)
+	if err := errors.Join(err, g.Wait()); err != nil {
+		return load, err
+	}
+	pages, err := r.primary.Value(ctx, "postgres", fmt.Sprintf("select (wal_fpi - %s) / %f from pg_stat_wal", before, d.Seconds()))
+	if err != nil {
+		return load, err
+	}
+	load.pages, err = strconv.ParseFloat(pages, 64)
+	return load, err
 }
 
 // checkReplica compares a scan of the orders with the primary's.
@@ -182,7 +235,7 @@ func (l lags) p99() float64 { return slices.Sorted(slices.Values(l))[len(l)*99/1
 
 // watchLag samples the primary's position for the duration of a load, and returns when both replicas have replayed the
 // last one. It asks only the primary, because queries would add to the replicas' CPU time.
-func (r *mountRun) watchLag(ctx context.Context) (small, stock lags, err error) {
+func (r *mountRun) watchLag(ctx context.Context, d time.Duration) (small, stock lags, err error) {
 	const query = `select (pg_current_wal_flush_lsn() - '0/0')::bigint,
 		coalesce(max(replay_lsn - '0/0') filter (where application_name = 'small'), 0)::bigint,
 		coalesce(max(replay_lsn - '0/0') filter (where application_name = 'stock'), 0)::bigint from pg_stat_replication`
@@ -192,7 +245,7 @@ func (r *mountRun) watchLag(ctx context.Context) (small, stock lags, err error) 
 	}
 	defer conn.Close(ctx)
 	var positions []flushed
-	for end := time.Now().Add(r.mount.duration); time.Now().Before(end) || min(len(small), len(stock)) < len(positions); {
+	for end := time.Now().Add(d); time.Now().Before(end) || min(len(small), len(stock)) < len(positions); {
 		var primaryAt, smallAt, stockAt int64
 		if err := conn.QueryRow(ctx, query).Scan(&primaryAt, &smallAt, &stockAt); err != nil {
 			return nil, nil, err

@@ -3,13 +3,16 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"syscall"
 	"time"
 
 	"everpage/deploy/test/nodetest"
@@ -50,7 +53,8 @@ type mountRun struct {
 	node     *served
 	clones   *nodetest.Clones
 	backrest *pgBackRest
-	loads    int64 // so far
+	loads    int64   // so far
+	exported float64 // bytes in the file that COPY loads
 }
 
 // mounts measures real servers on mounted directories.
@@ -246,7 +250,7 @@ func (r *mountRun) lose(ctx context.Context, s *pgtest.Server) error {
 		}
 	}
 	if _, err := os.Stat(overlayOf(s)); err == nil {
-		if err := r.node.call(ctx, nil, "restore", s.DataDir(), "--unmount", "--force", "--clones", r.clones.Dir); err != nil {
+		if _, err := r.restore(ctx, s, "--unmount", "--force"); err != nil {
 			return err
 		}
 	}
@@ -268,9 +272,25 @@ func (r *mountRun) withEmptyServer(ctx context.Context, cfg pgtest.Config, fn fu
 	return fn(s)
 }
 
+type restoredDirectory struct{ State, Problem string }
+
+// restore runs that command on a server's directory, as the account of the supervisor.
+func (r *mountRun) restore(ctx context.Context, s *pgtest.Server, args ...string) (dir restoredDirectory, err error) {
+	args = append([]string{"restore", s.DataDir(), "--clones", r.clones.Dir, "--server", r.node.Address(), "-o", "json", "--quiet"}, args...)
+	cmd := exec.CommandContext(ctx, r.everpage, args...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: r.clones.Account}
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return dir, fmt.Errorf("everpage %v: %w", args, err)
+	}
+	err = json.Unmarshal(out, &dir)
+	return dir, err
+}
+
 // startMounted mounts the directory of a server and starts it.
 func (r *mountRun) startMounted(ctx context.Context, s *pgtest.Server, args ...string) error {
-	if err := r.node.call(ctx, nil, append([]string{"restore", s.DataDir(), "--mount", "--clones", r.clones.Dir}, args...)...); err != nil {
+	if _, err := r.restore(ctx, s, append(args, "--mount")...); err != nil {
 		return err
 	}
 	return s.StartAgain(ctx)
@@ -279,8 +299,8 @@ func (r *mountRun) startMounted(ctx context.Context, s *pgtest.Server, args ...s
 // awaitComplete waits until the primary's mount has all pages.
 func (r *mountRun) awaitComplete(ctx context.Context) error {
 	for {
-		var dir struct{ State, Problem string }
-		if err := r.node.call(ctx, &dir, "restore", r.primary.DataDir(), "--remount", "--clones", r.clones.Dir); err != nil {
+		dir, err := r.restore(ctx, r.primary, "--remount")
+		if err != nil {
 			return err
 		}
 		if dir.State == "complete" {

@@ -18,7 +18,8 @@ import (
 // Clones is a directory of clones of a node's history, and their supervisor.
 type Clones struct {
 	Dir        string
-	made       bool // by StartClones: Close removes it
+	Account    *syscall.Credential // of the supervisor; nil: that of this process
+	made       bool                // by StartClones: Close removes it
 	node       *Node
 	supervisor *exec.Cmd
 }
@@ -38,13 +39,16 @@ func StartClones(n *Node) (*Clones, error) {
 }
 
 // StartClonesIn has clones in a directory that exists, and stays.
-func StartClonesIn(dir string, n *Node) (*Clones, error) {
+func StartClonesIn(dir string, n *Node) (*Clones, error) { return StartClonesAs(nil, dir, n) }
+
+// StartClonesAs is StartClonesIn for a directory of another account.
+func StartClonesAs(account *syscall.Credential, dir string, n *Node) (*Clones, error) {
 	if os.Geteuid() != 0 { // an ordinary user has one account for nodes and clones
 		if err := os.Setenv("EVERPAGE_ALLOW_NODE_ACCOUNT", "true"); err != nil {
 			return nil, err
 		}
 	}
-	c := &Clones{Dir: dir, node: n}
+	c := &Clones{Dir: dir, Account: account, node: n}
 	return c, errors.Join(os.Chmod(dir, 0o711), c.Supervise())
 }
 
@@ -67,6 +71,7 @@ func (c *Clones) Supervise() error {
 	defer log.Close()
 	c.supervisor = exec.Command(c.node.commandBinary(), "clone", "supervise", "--clones", c.Dir)
 	c.supervisor.Stderr = log
+	c.supervisor.SysProcAttr = &syscall.SysProcAttr{Credential: c.Account}
 	if err := c.supervisor.Start(); err != nil {
 		return err
 	}
