@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"runtime"
@@ -318,5 +319,43 @@ func TestMostMissedRangeComesFirst(t *testing.T) {
 	}
 	if want := []pg.BlockNumber{256, 128, 0}; !slices.Equal(order, want) {
 		t.Errorf("ranges %v, want %v", order, want)
+	}
+}
+
+// countingDisk counts the operations by name.
+type countingDisk struct {
+	disk
+	operations int
+}
+
+func (d *countingDisk) open(name string, flag int, mode fs.FileMode) (file, error) {
+	d.operations++
+	return d.disk.open(name, flag, mode)
+}
+
+func (d *countingDisk) lstat(name string) (syscall.Stat_t, error) {
+	d.operations++
+	return d.disk.lstat(name)
+}
+
+// Files whose pages are all evicted cost a later pass nothing, unless they have changed.
+func TestPassIgnoresUnchangedFiles(t *testing.T) {
+	m := newEvictingModel(t, randtest.New(t), false)
+	for _, p := range []string{"base/5/16384", "base/5/16385"} {
+		m.with(p, func(f *File) { m.must(f.fetch(t.Context(), 0, 3)) })
+	}
+	move := Move{To: m.dir.Base(), Sizes: m.nodes.sizes(modelLSN)}
+	pass := func() {
+		m.must(m.dir.Advance(t.Context(), move))
+		m.evict(100)
+		_, err := m.dir.RemoteBytes()
+		m.must(err)
+	}
+	pass()
+	counting := &countingDisk{disk: m.dir.disk}
+	m.dir.disk = counting
+	pass()
+	if counting.operations != 1 {
+		t.Errorf("%d operations, want only the one for the base", counting.operations)
 	}
 }

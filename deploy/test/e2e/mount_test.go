@@ -88,7 +88,7 @@ func TestServerOnAMount_Slow(t *testing.T) {
 	if out, err := s.Amcheck(ctx); err != nil || out != "" {
 		t.Errorf("pg_amcheck: %v: %s", err, out)
 	}
-	sqlError(t, s, "53100", "create table large as select g a, repeat('x', 1000) b from generate_series(1, 1000000) g")
+	sqlError(t, s, "53100", "create unlogged table large as select g a, repeat('x', 1000) b from generate_series(1, 1000000) g")
 	bench(t, s, "-n", "-c", "2", "-t", "100", "bench")
 
 	m.hydrate(t)

@@ -163,7 +163,7 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 
 	// Patroni deletes all files, and creates the replica again.
 	tablespaces, _ := filepath.Glob(s.dir + ".tablespaces/*")
-	for _, dir := range append(tablespaces, clone.OverlayOf(s.dir)+"/pg_wal", s.dir) {
+	for _, dir := range append(tablespaces, s.dir) {
 		_ = os.RemoveAll(dir) // the mount points themselves are busy
 	}
 	s.node.Must(t, append(create, "192MB")...)

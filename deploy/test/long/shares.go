@@ -258,6 +258,13 @@ var shares = []share{
 		slice: []string{"-replica-mb=512"},
 	},
 	{
+		name: "replica-limits", suite: "mounts", minutes: 2, covers: mountCode,
+		tests: []string{
+			"TestPausedReplicaReceivesWhileItHasRoom", "TestDatabaseIsCopiedUnderASmallReplica", "TestLaterTablespaceIsWithinTheLimit",
+			"TestRewoundReplicaStopsWhenFull", "TestSmallReplicaKeepsNoHints",
+		},
+	},
+	{
 		name: "eviction", suite: "mounts", minutes: 3, covers: mountCode,
 		tests: []string{"TestEvictionKeepsAnswers/$major", "TestEvictionNeedsDifferences"},
 	},
