@@ -109,6 +109,8 @@ type Report struct {
 	// was loaded can no longer be read from them, so Settings decides.
 	Unloaded []string
 	Settings []ReportedSetting
+	// SortOrder is how the server has sorted a fixed list of strings, in an internal encoding. It may be empty.
+	SortOrder string
 }
 
 // ReportedSetting is a server-wide setting that is in force.
@@ -122,6 +124,7 @@ const (
 	reportOrigin        = "everpage.origin" // of the lines that follow
 	reportCustomUnknown = "everpage.custom_unknown"
 	reportPending       = "everpage.pending_restart"
+	reportSortOrder     = "everpage.sort_order"
 	reportUnloaded      = "everpage.unloaded" // a line for each file
 )
 
@@ -136,6 +139,9 @@ func (r Report) Format() []byte {
 	b.WriteString(SettingLine(reportPending, strings.Join(r.PendingRestart, " ")))
 	for _, file := range r.Unloaded {
 		b.WriteString(SettingLine(reportUnloaded, file))
+	}
+	if r.SortOrder != "" { // before the first origin, or it would be read as a setting
+		b.WriteString(SettingLine(reportSortOrder, r.SortOrder))
 	}
 	origin := ""
 	for _, s := range r.Settings {
@@ -166,6 +172,8 @@ func ParseReport(content []byte) (r Report) {
 			r.DataChecksums = value
 		case name == reportCustomUnknown:
 			r.CustomUnknown = value == "true"
+		case name == reportSortOrder:
+			r.SortOrder = value
 		case name == reportUnloaded:
 			r.Unloaded = append(r.Unloaded, value)
 		case name == reportPending && value != "":

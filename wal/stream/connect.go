@@ -214,6 +214,21 @@ func (c *Conn) rows(ctx context.Context, command string) ([][][]byte, error) {
 	return results[len(results)-1].Rows, nil
 }
 
+// Query runs SQL, and returns the rows of its last statement as text. NULL is empty.
+func (c *Conn) Query(ctx context.Context, sql string) ([][]string, error) {
+	rows, err := c.rows(ctx, sql)
+	if err != nil {
+		return nil, err
+	}
+	texts := make([][]string, len(rows))
+	for i, row := range rows {
+		for _, value := range row {
+			texts[i] = append(texts[i], string(value))
+		}
+	}
+	return texts, nil
+}
+
 // row runs a command that answers one row of at least n columns.
 func (c *Conn) row(ctx context.Context, command string, n int) ([][]byte, error) {
 	rows, err := c.rows(ctx, command)

@@ -171,6 +171,7 @@ var may = map[string][]string{
 	"cmd/internal/doctor/examine":    {"cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/internal/relation":          {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/internal/routine":           {"pageapi", "pageapi/pagepb", "wal/pg"},
+	"cmd/internal/sortorder":         {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/internal/restorecmd":        {"wal"},
 	"cmd/internal/mountserver":       {"cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/internal/replay":            {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},

@@ -1,6 +1,7 @@
 // Package primaryconf captures the primary's configuration files, which are not in the WAL. The leader polls them, and
 // a restore requests the latest. Changes since the base backup are stored in the cluster state, by lineage (the Branch
-// number) and LSN. Files are served without passwords or private keys.
+// number) and LSN. Files are served without passwords or private keys. Among them is a trial of the primary's sort
+// order.
 //
 // Config.asking serializes captures, and is held during calls to the primary and to Raft. At does not take it.
 package primaryconf
@@ -53,6 +54,7 @@ type Config struct {
 	opt         Options
 	asking      chan struct{} // a semaphore, held while the primary is queried
 	seen        loadedFiles   // guarded by asking
+	trial       sortTrial     // guarded by asking
 	wanted      chan struct{} // signals Watch
 	captured    atomic.Pointer[captureMark]
 	rejectedHBA atomic.Bool // the primary's pg_hba.conf was invalid when it was last read
@@ -187,32 +189,53 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 	}
 	seen := loadedFiles{st.Branch, st.Conninfo, now.Loaded}
 	c.rejectedHBA.Store(now.RejectedHBA)
-	v := command.FilesVersion{Branch: st.Branch, Partly: now.Partly}
-	for _, path := range slices.Sorted(maps.Keys(now.Files)) {
-		content, before := now.Files[path], stream.WithoutSecrets(have[path])
-		if content != nil && have[path] != nil && bytes.Equal(content, before) {
+	if err := c.trial.update(ctx, conn, seen); err != nil {
+		return fmt.Errorf("could not try the sort order: %w", err)
+	}
+	report, laterReport := c.trial.reports(have[pg.ReportFile], now.Files[pg.ReportFile], st.Identity.Timeline)
+	now.Files[pg.ReportFile] = report
+	v := command.FilesVersion{Branch: st.Branch, Partly: now.Partly, Files: changedFiles(have, now.Files)}
+	if len(v.Files) > 0 || !known || partly != v.Partly {
+		if err := c.keepLoaded(ctx, v, p, now.Loaded, !known); err != nil {
+			return err
+		}
+	}
+	if laterReport != nil {
+		v.LSN, v.Files = p.Readable, []command.File{{Path: []byte(pg.ReportFile), Content: pack(laterReport)}}
+		if _, err := c.opt.Cluster.Propose(ctx, &command.KeepFiles{FilesVersion: v}); err != nil {
+			return err
+		}
+	}
+	c.seen = seen
+	return nil
+}
+
+// keepLoaded commits files that the primary has loaded at some time. first says that none were captured before.
+func (c *Config) keepLoaded(ctx context.Context, v command.FilesVersion, p chunk.Progress, loaded pg.Timestamp, first bool) (err error) {
+	if v.LSN, err = c.inForceSince(ctx, v.Branch, p, loaded, first); err != nil {
+		return err
+	}
+	if first {
+		c.opt.Log.Info("stored the primary's configuration files", "since", v.LSN, "only_settings", v.Partly)
+	}
+	_, err = c.opt.Cluster.Propose(ctx, &command.KeepFiles{FilesVersion: v})
+	return err
+}
+
+// changedFiles returns those of the current files that differ from the stored ones.
+func changedFiles(stored, current map[string][]byte) (changed []command.File) {
+	for _, path := range slices.Sorted(maps.Keys(current)) {
+		content, before := current[path], stream.WithoutSecrets(stored[path])
+		if content != nil && stored[path] != nil && bytes.Equal(content, before) {
 			continue
 		}
 		x := command.File{Path: []byte(path), Gone: content == nil}
 		if !x.Gone {
 			x.Content = pack(content)
 		}
-		v.Files = append(v.Files, x)
+		changed = append(changed, x)
 	}
-	if len(v.Files) == 0 && known && partly == v.Partly {
-		c.seen = seen
-		return nil
-	}
-	if v.LSN, err = c.inForceSince(ctx, st.Branch, p, now.Loaded, !known); err != nil {
-		return err
-	}
-	if !known {
-		c.opt.Log.Info("stored the primary's configuration files", "since", v.LSN, "only_settings", v.Partly)
-	}
-	if _, err = c.opt.Cluster.Propose(ctx, &command.KeepFiles{FilesVersion: v}); err == nil {
-		c.seen = seen
-	}
-	return err
+	return changed
 }
 
 // inForceSince returns the LSN from which files that were loaded at some time apply: that of the first commit or

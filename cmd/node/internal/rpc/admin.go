@@ -19,6 +19,7 @@ import (
 	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/host"
+	"everpage/cmd/node/internal/primaryconf"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal"
@@ -37,7 +38,8 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 	switch {
 	case req.DryRun && req.Followed:
 		followed := a.n.cluster.State().Follow
-		if req.Conninfo, kind = followed.Conninfo, followed.Kind; req.Conninfo == "" {
+		req.Conninfo, kind = followed.Conninfo, followed.Kind
+		if req.Conninfo == "" {
 			return nil, status.Error(codes.FailedPrecondition, "no primary is attached")
 		}
 	case pageapi.Caller(ctx).Role != pki.Owner:
@@ -55,6 +57,9 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 	resp.Checks = checksToWire(checks)
 	if err != nil {
 		return nil, adminError(err)
+	}
+	if !req.Followed && kind != pg.KindReplay {
+		resp.SortOrder = primaryconf.TrySortOrder(ctx, req.Conninfo)
 	}
 	if req.DryRun {
 		if !req.Followed {

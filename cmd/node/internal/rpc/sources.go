@@ -8,6 +8,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/pki"
+	"everpage/cmd/node/internal/primaryconf"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -29,5 +30,9 @@ func (a *admin) AddSource(ctx context.Context, req *pb.AddSourceRequest) (*pb.At
 	if err != nil {
 		return nil, adminError(withMissing(err, checks))
 	}
-	return &pb.AttachResponse{Checks: checksToWire(checks), Recorded: !req.DryRun, Kind: req.Kind}, nil
+	resp := &pb.AttachResponse{Checks: checksToWire(checks), Recorded: !req.DryRun, Kind: req.Kind}
+	if pg.ServerKind(req.Kind) != pg.KindReplay {
+		resp.SortOrder = primaryconf.TrySortOrder(ctx, req.Conninfo)
+	}
+	return resp, nil
 }

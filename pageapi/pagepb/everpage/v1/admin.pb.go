@@ -457,7 +457,8 @@ type AttachResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Checks        []*Preflight           `protobuf:"bytes,1,rep,name=checks,proto3" json:"checks,omitempty"`
 	Recorded      bool                   `protobuf:"varint,2,opt,name=recorded,proto3" json:"recorded,omitempty"`
-	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"` // as requested; empty from older releases, which ignore it
+	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`                            // as requested; empty from older releases, which ignore it
+	SortOrder     string                 `protobuf:"bytes,4,opt,name=sort_order,json=sortOrder,proto3" json:"sort_order,omitempty"` // how the server sorts text, in an internal encoding; empty if it was not asked
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -509,6 +510,13 @@ func (x *AttachResponse) GetRecorded() bool {
 func (x *AttachResponse) GetKind() string {
 	if x != nil {
 		return x.Kind
+	}
+	return ""
+}
+
+func (x *AttachResponse) GetSortOrder() string {
+	if x != nil {
+		return x.SortOrder
 	}
 	return ""
 }
@@ -5978,11 +5986,13 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"newHistory\x12\x1a\n" +
 	"\bfollowed\x18\x04 \x01(\bR\bfollowed\x12%\n" +
 	"\x0esource_implied\x18\x05 \x01(\bR\rsourceImplied\x12\x12\n" +
-	"\x04kind\x18\x06 \x01(\tR\x04kind\"p\n" +
+	"\x04kind\x18\x06 \x01(\tR\x04kind\"\x8f\x01\n" +
 	"\x0eAttachResponse\x12.\n" +
 	"\x06checks\x18\x01 \x03(\v2\x16.everpage.v1.PreflightR\x06checks\x12\x1a\n" +
 	"\brecorded\x18\x02 \x01(\bR\brecorded\x12\x12\n" +
-	"\x04kind\x18\x03 \x01(\tR\x04kind\"g\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x1d\n" +
+	"\n" +
+	"sort_order\x18\x04 \x01(\tR\tsortOrder\"g\n" +
 	"\tPreflight\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05level\x18\x02 \x01(\tR\x05level\x12\x18\n" +

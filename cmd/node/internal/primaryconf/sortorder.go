@@ -1,0 +1,73 @@
+package primaryconf
+
+import (
+	"context"
+	"slices"
+
+	"everpage/cmd/internal/sortorder"
+	"everpage/wal/pg"
+	"everpage/wal/stream"
+)
+
+// sortTrial is the last trial of a server's sort order.
+type sortTrial struct {
+	of         loadedFiles
+	candidates []sortorder.Candidate
+	result     sortorder.Trial
+}
+
+// update repeats the trial if the server has restarted or reloaded, or uses other locales. A role that may not read the
+// catalogs gets a trial without samples.
+func (t *sortTrial) update(ctx context.Context, conn *stream.Conn, of loadedFiles) error {
+	if _, err := conn.Query(ctx, "SET search_path = pg_catalog; SET client_encoding = 'SQL_ASCII'; SET jit = off"); err != nil {
+		return err
+	}
+	server := sortorder.Server{Major: conn.Major(), Query: conn.Query}
+	candidates, err := server.Candidates(ctx)
+	if err != nil && !sortorder.Refused(err) {
+		return err
+	}
+	if of == t.of && slices.Equal(candidates, t.candidates) {
+		return nil
+	}
+	result, err := server.Try(ctx, candidates)
+	if err != nil {
+		return err
+	}
+	*t = sortTrial{of, candidates, result}
+	return nil
+}
+
+// reports returns the server's report with the trial that applies since the server loaded its files. Releases before 0.6
+// ignore the trial there.
+//
+// A promoted standby has loaded its files while another server was still building the indexes. So after a failover that
+// is the stored trial, and fromNow is a report with the new one. Otherwise fromNow is nil.
+func (t *sortTrial) reports(stored, current []byte, timeline pg.TimelineID) (sinceLoad, fromNow []byte) {
+	t.result.Timeline = timeline
+	report := pg.ParseReport(current)
+	report.SortOrder = t.result.Encode()
+	withNew := report.Format()
+	report.SortOrder = pg.ParseReport(stored).SortOrder
+	if report.SortOrder == "" || sortorder.Decode(report.SortOrder).Timeline == timeline {
+		return withNew, nil
+	}
+	return report.Format(), withNew
+}
+
+// TrySortOrder returns the encoded trial of a server that is about to be attached. It is empty if the server cannot be
+// asked, which the preflight checks report.
+func TrySortOrder(ctx context.Context, conninfo string) string {
+	ctx, cancel := context.WithTimeout(ctx, filesWait)
+	defer cancel()
+	conn, err := stream.Connect(ctx, conninfo, stream.SQL, "everpage configuration")
+	if err != nil {
+		return ""
+	}
+	defer conn.Close()
+	var t sortTrial
+	if err := t.update(ctx, conn, loadedFiles{}); err != nil {
+		return ""
+	}
+	return t.result.Encode()
+}
