@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"everpage/cmd/internal/sortorder"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -173,7 +174,7 @@ func TestUnsorted(t *testing.T) {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			t.Parallel()
 			s := pgtest.New(t, pgtest.Config{Major: major, InitdbArgs: []string{"--locale=C"}})
-			s.MustSQL(t, "postgres", "create collation odd (locale = 'C')", "create type span as range (subtype = text, collation = odd)", "create domain spans as span[]", "create type pair as (a int, b spans)",
+			s.MustSQL(t, "postgres", "create collation odd (locale = 'C.utf8')", "create type span as range (subtype = text, collation = odd)", "create domain spans as span[]", "create type pair as (a int, b spans)",
 				`create type plain as (a int, b text collate "C")`, "create table t (w text collate odd, s span, p pair, c plain, j jsonb, r int4range, u uuid)",
 				"create index by_word on t(w)", "create index by_span on t using gist(s)", "create index by_pair on t(u, p)",
 				"create index by_plain on t(c)", "create index by_json on t(j)", "create index by_range on t using gist(r)", "create index by_all on t(u)",
@@ -183,8 +184,14 @@ func TestUnsorted(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close(t.Context())
-			names, err := unsorted(t.Context(), conn.PgConn(), &Clone{Major: pg.Major(major)})
-			if slices.Sort(names); err != nil || !slices.Equal(names, []string{"by_pair", "by_span", "by_word"}) {
+			indexes, _, err := judgeIndexes(t.Context(), conn.PgConn(), pg.Major(major), sortorder.Record{})
+			var names []string
+			for _, x := range indexes {
+				if x.verdict.Differs() {
+					names = append(names, x.name)
+				}
+			}
+			if err != nil || !slices.Equal(names, []string{"by_word", "by_span", "by_pair"}) {
 				t.Errorf("%q, %v", names, err)
 			}
 		})

@@ -3,28 +3,127 @@ package clone
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sortorder"
+	"everpage/pageapi/datadir"
+	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
 
-// sorted waits until a server accepts connections, and marks indexes invalid whose order this machine may not agree with: its C library or ICU has another version than the source's. PostgreSQL would only warn, and
-// then not find rows. Until REINDEX no query uses such an index. It returns the indexes, with their databases. A standby can't be changed: it is refused instead.
-func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []string, err error) {
-	config, err := h.config(c)
+// This file checks whether a clone's server sorts text as its source did. If not, PostgreSQL would at most warn, and then
+// miss rows.
+
+// unsortedPolicy is what a clone does about indexes that this machine may sort differently.
+type unsortedPolicy int
+
+const (
+	markUnsorted   unsortedPolicy = iota // they are invalid until the user rebuilds them
+	hideUnsorted                         // they stay valid, but no query uses them: see withoutUnsorted
+	refuseUnsorted                       // the clone does not start, since it cannot be changed
+)
+
+func (c *Clone) unsortedPolicy() unsortedPolicy {
+	switch {
+	case c.Standby:
+		return refuseUnsorted
+	case c.Once:
+		return hideUnsorted
+	}
+	return markUnsorted
+}
+
+func (h Home) sortRecord(name string) string { return filepath.Join(h.dir(name), "sortorder.json") }
+
+// putSortRecord saves what the check needs to know of the source.
+func (h Home) putSortRecord(ctx context.Context, c *Clone, src datadir.Catalogs) error {
+	record, err := sortorder.ReadRecord(ctx, src, c.LSN)
+	if err != nil {
+		return fmt.Errorf("could not read the sort order at %s: %w", c.LSN, err)
+	}
+	b, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	return disk.Replace(h.sortRecord(c.Name), b)
+}
+
+func (h Home) getSortRecord(name string) (record sortorder.Record, _ error) {
+	b, err := os.ReadFile(h.sortRecord(name))
+	if errors.Is(err, fs.ErrNotExist) { // an earlier release made the clone
+		return record, nil
+	}
+	if err != nil {
+		return record, err
+	}
+	err = json.Unmarshal(b, &record)
+	return record, err
+}
+
+// sortCheck is the check of one clone.
+type sortCheck struct {
+	clone     *Clone
+	record    sortorder.Record
+	databases []*checkedDatabase
+}
+
+// checkedDatabase is the outcome in one database.
+type checkedDatabase struct {
+	name     string
+	closed   bool // it accepts no connections
+	findings sortorder.Findings
+	unsorted []index // to which the policy applies, and those that are marked already
+}
+
+// checkSortOrder waits until a server accepts connections, and applies the clone's unsortedPolicy.
+func (h Home) checkSortOrder(ctx context.Context, c *Clone, server *process) (*sortCheck, error) {
+	record, err := h.getSortRecord(c.Name)
 	if err != nil {
 		return nil, err
 	}
-	// The first session at a database reads and writes much. So the one that finds the server ready is not thrown away.
+	first, config, err := h.firstSession(ctx, c, server)
+	if err != nil {
+		return nil, err
+	}
+	defer first.Close(context.WithoutCancel(ctx))
+	s := &sortCheck{clone: c, record: record}
+	if err := s.visitAll(ctx, first, config); err != nil {
+		return nil, err
+	}
+	findings, names := s.findings(), s.names()
+	switch c.unsortedPolicy() {
+	case refuseUnsorted:
+		if len(names) > 0 || findings.Verdict() == sortorder.OrderDiffers {
+			return nil, fmt.Errorf("cannot run a standby, because its indexes would miss rows (%s): %s",
+				cmp.Or(strings.Join(names, ", "), "none is on text yet"), findings.Summary())
+		}
+	case markUnsorted:
+		if s.writes() {
+			return s, sortorder.On(first, c.Major).Stamp(ctx, c.Timeline, findings, s.closed())
+		}
+	}
+	return s, nil
+}
+
+// firstSession waits for a server. The first session at a database reads and writes much, so the one that finds the
+// server ready is not thrown away.
+func (h Home) firstSession(ctx context.Context, c *Clone, server *process) (first *pgconn.PgConn, _ *pgconn.Config, _ error) {
+	config, err := h.config(c)
+	if err != nil {
+		return nil, nil, err
+	}
 	config.Database = c.database()
 	config.RuntimeParams["jit"] = "off" // it would take longer than the queries
-	var first *pgconn.PgConn
 	err = h.awaitServer(ctx, c, server, func() reply {
 		conn, err := pgconn.ConnectConfig(ctx, config)
 		refused, ok := errors.AsType[*pgconn.PgError](err)
@@ -37,126 +136,153 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 		first = conn // nil if there is no such database
 		return accepts
 	})
-	if err != nil {
-		return nil, err
+	if err != nil || first != nil {
+		return first, config, err
 	}
-	if first == nil {
-		config.Database = cmp.Or(c.Reachable, "template1")
-		if first, err = pgconn.ConnectConfig(ctx, config); err != nil {
-			return nil, err
-		}
-	}
-	defer first.Close(context.WithoutCancel(ctx))
-	databases, err := connectable(ctx, first, c.Templates || c.Standby)
-	if err != nil {
-		return nil, err
-	}
-	found := make([][]string, len(databases))
-	var all errgroup.Group
-	all.SetLimit(atOnce) // the first connection to a database takes long, as it reads all of the catalogs
-	for i, database := range databases {
-		all.Go(func() (err error) {
-			conn := first
-			if database != config.Database {
-				to := config.Copy()
-				to.Database = database
-				if conn, err = pgconn.ConnectConfig(ctx, to); session.Unsupported(err) {
-					return nil // this machine lacks its locale, so nobody can connect; the clone's notes say so
-				} else if err != nil {
-					return err
-				}
-				defer conn.Close(ctx)
-			}
-			if found[i], err = unsorted(ctx, conn, c); err != nil {
-				return fmt.Errorf("could not check the collations of database %s: %w", pg.Text(database), err)
-			}
-			return nil
-		})
-	}
-	if err := all.Wait(); err != nil {
-		return nil, err
-	}
-	for i, database := range databases {
-		if c.Once && len(found[i]) > 0 {
-			c.Hidden = append(c.Hidden, HiddenIndexes{[]byte(database), found[i]})
-			continue
-		}
-		for _, name := range found[i] {
-			marked = append(marked, pg.Text(database+": "+name))
-		}
-	}
-	if c.Standby && len(marked) > 0 {
-		return nil, errors.New("cannot run a standby on this machine: its collation versions differ from the primary's, so these indexes would miss rows: " + strings.Join(marked, ", "))
-	}
-	return marked, nil
+	config.Database = cmp.Or(c.Reachable, "template1")
+	first, err = pgconn.ConnectConfig(ctx, config)
+	return first, config, err
 }
 
 const atOnce = 8 // connections
 
-// connectable are the databases that sessions may begin in. Their names are bytes, which the clone's description may not have as they are.
-func connectable(ctx context.Context, conn *pgconn.PgConn, templates bool) (names []string, err error) {
+// visitAll checks the databases side by side. It asks the server for their names, which are bytes that the clone's
+// description may not have kept.
+func (s *sortCheck) visitAll(ctx context.Context, first *pgconn.PgConn, config *pgconn.Config) error {
 	const halfDropped = -2 // DATCONNLIMIT_INVALID_DB
-	r := conn.ExecParams(ctx, fmt.Sprintf("SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> %d AND (%t OR NOT datistemplate) ORDER BY datname", halfDropped, templates), nil, nil, nil, nil).Read()
-	for _, row := range r.Rows {
-		names = append(names, string(row[0]))
+	templates := s.clone.Templates || s.clone.unsortedPolicy() == refuseUnsorted
+	rows, err := session.Query(ctx, first, fmt.Sprintf(`SELECT datname, datallowconn FROM pg_database
+		WHERE datconnlimit <> %d AND (%t OR NOT datistemplate OR NOT datallowconn) ORDER BY datname`, halfDropped, templates))
+	if err != nil {
+		return err
 	}
-	return names, r.Err
+	var all errgroup.Group
+	all.SetLimit(atOnce)
+	for _, row := range rows {
+		d := &checkedDatabase{name: row[0], closed: row[1] != "t"}
+		s.databases = append(s.databases, d)
+		if d.closed {
+			continue
+		}
+		all.Go(func() (err error) {
+			if d.name == config.Database {
+				err = s.check(ctx, first, d)
+			} else {
+				err = s.visit(ctx, config, d)
+			}
+			if err != nil {
+				return fmt.Errorf("could not check the collations of database %s: %w", pg.Text(d.name), err)
+			}
+			return nil
+		})
+	}
+	return all.Wait()
 }
 
-// changedDefault tells whether the collation of columns that name none has changed. 14 does not keep a database's version, but those of the C library's other
-// collations, which initdb has written down.
-const (
-	changedDefault = `datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid)`
-	changed14      = `datcollate NOT IN ('C', 'POSIX') AND EXISTS (SELECT FROM pg_collation WHERE collprovider = 'c' AND collversion <> pg_collation_actual_version(oid))`
-)
+// visit checks a database in a new session.
+func (s *sortCheck) visit(ctx context.Context, config *pgconn.Config, d *checkedDatabase) error {
+	config = config.Copy()
+	config.Database = d.name
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if session.Unsupported(err) { // this machine lacks its locale; the clone's notes say so
+		d.closed = true
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	return s.check(ctx, conn, d)
+}
 
-// byParts are the indexes whose operator classes compare values part by part: arrays, rows, ranges and jsonb. The collations of the parts are in no row of pg_index.
-const byParts = `SELECT indexrelid FROM pg_index WHERE indisvalid AND indclass::oid[] && ARRAY(
-	SELECT oid FROM pg_opclass WHERE opcintype IN ('anyarray'::regtype, 'record'::regtype, 'anyrange'::regtype, 'anymultirange'::regtype, 'jsonb'::regtype))`
+// check finds the unsorted indexes of a database. Hiding costs only time, so a doubt suffices for it. Marking and
+// refusing take evidence.
+func (s *sortCheck) check(ctx context.Context, conn *pgconn.PgConn, d *checkedDatabase) error {
+	indexes, findings, err := judgeIndexes(ctx, conn, s.clone.Major, s.record)
+	if err != nil {
+		return err
+	}
+	d.findings = findings
+	policy := s.clone.unsortedPolicy()
+	for _, x := range indexes {
+		if x.verdict.Differs() || (x.verdict == sortorder.CannotTell && policy == hideUnsorted) {
+			d.unsorted = append(d.unsorted, x)
+		}
+	}
+	found := d.oids()
+	willStamp := policy == markUnsorted && findings.Verdict().Differs() // an interrupted check may have left marks
+	if willStamp || (s.record.HasStamp() && policy != refuseUnsorted) {
+		marked, err := session.Query(ctx, conn, sortorder.SelectMarked)
+		if err != nil {
+			return err
+		}
+		for _, row := range marked {
+			d.unsorted = append(d.unsorted, index{oid: row[0], name: row[1]})
+		}
+	}
+	if policy != markUnsorted {
+		return nil
+	}
+	return updateIndexes(ctx, conn, sortorder.Mark, found)
+}
 
-// parts has for the type of each such index all types within it, and their collations. jsonb sorts its strings by the default one (compareJsonbScalarValue).
-const parts = `part(whole, type, sorted) AS (
-	SELECT DISTINCT atttypid, atttypid, 0::oid FROM pg_attribute WHERE attrelid = ANY(ARRAY(` + byParts + `)) AND attnum > 0
-	UNION
-	SELECT whole, below.* FROM part, LATERAL (
-		SELECT CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, 0 FROM pg_type WHERE oid = part.type
-		UNION ALL SELECT atttypid, attcollation FROM pg_attribute WHERE attrelid = (SELECT typrelid FROM pg_type WHERE oid = part.type AND typrelid <> 0) AND attnum > 0 AND NOT attisdropped
-		UNION ALL SELECT rngsubtype, rngcollation FROM pg_range WHERE rngtypid = part.type
-		UNION ALL SELECT rngtypid, 0 FROM pg_range WHERE rngmultitypid = part.type
-		UNION ALL SELECT 0, 100 WHERE part.type = 'jsonb'::regtype
-	) below)`
+func (d *checkedDatabase) oids() (oids []string) {
+	for _, x := range d.unsorted {
+		oids = append(oids, x.oid)
+	}
+	return oids
+}
 
-// unsorted finds a database's indexes on collations that changed, and marks them. 100 is the default collation (DEFAULT_COLLATION_OID).
-func unsorted(ctx context.Context, conn *pgconn.PgConn, c *Clone) (names []string, err error) {
-	byDefault := changedDefault
-	if c.Major < 15 {
-		byDefault = changed14
+func (s *sortCheck) findings() (all sortorder.Findings) {
+	for _, d := range s.databases {
+		all = append(all, d.findings...)
 	}
-	some := conn.ExecParams(ctx, byParts+" LIMIT 1", nil, nil, nil, nil).Read()
-	if some.Err != nil {
-		return nil, some.Err
+	return all
+}
+
+// writes reports whether the check changes the clone.
+func (s *sortCheck) writes() bool {
+	return s.clone.unsortedPolicy() == markUnsorted && s.findings().Verdict().Differs()
+}
+
+func (s *sortCheck) closed() (names []string) {
+	for _, d := range s.databases {
+		if d.closed {
+			names = append(names, d.name)
+		}
 	}
-	within := parts
-	if len(some.Rows) == 0 { // as mostly, and to plan the query for them takes long
-		within = "part(whole, type, sorted) AS (SELECT 0::oid, 0::oid, 0::oid)"
+	return names
+}
+
+// names lists the unsorted indexes with their databases. It is never nil.
+func (s *sortCheck) names() []string {
+	names := []string{}
+	for _, d := range s.databases {
+		for _, x := range d.unsorted {
+			names = append(names, pg.Text(d.name+": "+x.name))
+		}
 	}
-	// Asking for the version of each collation that there is would take longer than all else: OFFSET keeps it to those in use.
-	with := "WITH RECURSIVE " + within + `, changed AS (
-		SELECT oid FROM (SELECT oid, collversion FROM pg_collation WHERE oid <> 100 AND oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index UNION ALL SELECT sorted FROM part) OFFSET 0) used
-			WHERE collversion IS DISTINCT FROM pg_collation_actual_version(oid)
-		UNION ALL SELECT 100::oid FROM pg_database WHERE datname = current_database() AND ` + byDefault + `) `
-	where := `indisvalid AND (indcollation::oid[] && ARRAY(SELECT oid FROM changed) OR indexrelid = ANY(ARRAY(
-		SELECT attrelid FROM pg_attribute WHERE attrelid = ANY(ARRAY(` + byParts + `)) AND atttypid IN (SELECT whole FROM part WHERE sorted IN (SELECT oid FROM changed)))))`
-	query := with + "UPDATE pg_index SET indisvalid = false WHERE " + where + " RETURNING indexrelid::regclass"
-	if c.Standby {
-		query = with + "SELECT indexrelid::regclass FROM pg_index WHERE " + where
+	return names
+}
+
+// describe puts the outcome into the clone's description.
+func (s *sortCheck) describe(c *Clone) {
+	findings := s.findings()
+	c.Unsorted, c.SortOrder = s.names(), findings.Summary()
+	if len(c.Unsorted) > 0 {
+		c.SortOrder = cmp.Or(c.SortOrder, sortorder.MarkedEarlier)
 	}
-	if c.Once {
-		query = with + "SELECT indexrelid FROM pg_index WHERE " + where
+	switch {
+	case c.unsortedPolicy() == hideUnsorted:
+		for _, d := range s.databases {
+			if len(d.unsorted) > 0 {
+				c.Hidden = append(c.Hidden, HiddenIndexes{[]byte(d.name), d.oids(), d.findings.Verdict()})
+			}
+		}
+	case len(c.Unsorted) > 0:
+		c.Notes = append(c.Notes, c.SortOrder, fmt.Sprintf("indexes on text are invalid: %s. To rebuild them, run this in each database: %s",
+			sortorder.EffectOfMarks, sortorder.Rebuild))
+	case findings.Verdict() == sortorder.CannotTell:
+		c.Notes = append(c.Notes, c.SortOrder+"; if it does not, queries miss rows until REINDEX DATABASE")
 	}
-	r := conn.ExecParams(ctx, query, nil, nil, nil, nil).Read()
-	for _, row := range r.Rows {
-		names = append(names, string(row[0]))
-	}
-	return names, r.Err
 }

@@ -3,18 +3,19 @@ package clone
 import (
 	"context"
 	"fmt"
-	"strings"
+	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sortorder"
 )
 
 // Commands read definitions from their private clones, so no index may become invalid there: pg_dump would omit it.
 // Rebuilding would take as long as the database is large. Instead, indexes that this machine may sort differently are
 // hidden from the planner alone, in the way that CREATE INDEX hides a new index from older transactions. The planner
 // ignores an index with indcheckxmin while a transaction is running that is older than its row in pg_index
-// (get_relation_info).
+// (get_relation_info). Indexes that a branch has marked are made valid again, and hidden too.
 
 // withoutUnsorted runs fn while no query on a private clone uses the indexes that its check has found.
 func withoutUnsorted(ctx context.Context, config *pgconn.Config, c *Clone, fn func() error) error {
@@ -30,6 +31,9 @@ func withoutUnsorted(ctx context.Context, config *pgconn.Config, c *Clone, fn fu
 		return err
 	}
 	for _, indexes := range c.Hidden {
+		if indexes.Verdict == sortorder.OrderDiffers { // rows may be outside the bounds of range partitions on text
+			config.RuntimeParams["enable_partition_pruning"] = "off"
+		}
 		if err := indexes.hide(ctx, config); err != nil {
 			return fmt.Errorf("could not keep queries from using indexes that this machine may sort differently: %w", err)
 		}
@@ -45,8 +49,9 @@ func withoutUnsorted(ctx context.Context, config *pgconn.Config, c *Clone, fn fu
 
 // HiddenIndexes are the indexes of one database that a command must not search.
 type HiddenIndexes struct {
-	Database []byte   `json:"database"` // a name need not be UTF-8
-	OIDs     []string `json:"oids"`
+	Database []byte            `json:"database"` // a name need not be UTF-8
+	OIDs     []string          `json:"oids"`
+	Verdict  sortorder.Verdict `json:"verdict"`
 }
 
 func (h HiddenIndexes) hide(ctx context.Context, config *pgconn.Config) error {
@@ -57,6 +62,10 @@ func (h HiddenIndexes) hide(ctx context.Context, config *pgconn.Config) error {
 		return err
 	}
 	defer conn.Close(ctx)
-	_, err = session.Query(ctx, conn, "UPDATE pg_index SET indcheckxmin = true WHERE indexrelid = ANY ($1::oid[])", "{"+strings.Join(h.OIDs, ",")+"}")
-	return err
+	return updateIndexes(ctx, conn, "indisvalid = true, indcheckxmin = true", h.OIDs)
+}
+
+// Hides reports whether an index of a private clone may be in another order than this machine's.
+func (c *Clone) Hides(database, oid string) bool {
+	return slices.ContainsFunc(c.Hidden, func(h HiddenIndexes) bool { return string(h.Database) == database && slices.Contains(h.OIDs, oid) })
 }

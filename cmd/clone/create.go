@@ -17,6 +17,7 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cmd/internal/ancestry"
+	"everpage/cmd/internal/sortorder"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
@@ -169,7 +170,15 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		}
 		c.Timeline, c.unlogged, c.Notes = tree.Timeline, tree.Unlogged, append(c.Notes, tree.Notes...)
 		g.Go(func() error { return c.findSuperuser(reading, src) })
-		g.Go(func() error { return c.findDatabases(reading, src) })
+		g.Go(func() error {
+			if err := c.findDatabases(reading, src); err != nil {
+				return err
+			}
+			if c.Phase != Unchecked {
+				return nil
+			}
+			return home.putSortRecord(reading, c, src)
+		})
 		if c.Mounted {
 			return c.writeOverlay(reading, client, tree, home, r)
 		}
@@ -310,9 +319,16 @@ func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 			c.Templates = c.Templates || sorts || err != nil
 		}
 	}
-	if g.Wait() == nil && !c.Templates { // else the server finds out
-		c.Phase, c.Unsorted = Ready, []string{}
+	if g.Wait() != nil || c.Templates { // the server finds out
+		return nil
 	}
+	if c.Writer { // without a stamp, its next server would take the indexes that this one builds for the source's
+		needs, err := sortorder.NeedsLibrary(ctx, datadir.CatalogSource(src), c.LSN)
+		if err != nil || needs {
+			return err
+		}
+	}
+	c.Phase, c.Unsorted = Ready, []string{}
 	return nil
 }
 

@@ -66,7 +66,9 @@ type Clone struct {
 	Unsorted []string `json:"unsorted"`
 	Notes    []string `json:"notes,omitempty"` // on what it lacks
 	unlogged int      // relations that start empty; set by Create, and not stored
-	// Hidden takes the place of Unsorted in a clone that one command uses.
+	// SortOrder says why this machine may sort text differently; empty if no difference was found.
+	SortOrder string `json:"sort_order,omitempty"`
+	// Hidden identifies the Unsorted indexes in a clone that one command uses.
 	Hidden []HiddenIndexes `json:"hidden,omitempty"`
 	// Differences are those between its configuration and the source's.
 	Differences []string `json:"differences,omitempty"`

@@ -19,7 +19,12 @@ import (
 
 // Once runs fn with the configuration of connections to a clone as of a position, which is removed afterwards. Its
 // prepared transactions are rolled back first.
-func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) (err error) {
+func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error {
+	return p.OnceWithClone(ctx, at, func(_ *Clone, config *pgconn.Config) error { return fn(config) })
+}
+
+// OnceWithClone is Once for a caller that also needs the clone's description.
+func (p *Pool) OnceWithClone(ctx context.Context, at pageapi.Position, fn func(*Clone, *pgconn.Config) error) (err error) {
 	r := p.Like
 	r.At, r.Name, r.Once, r.Supervisor = at, fmt.Sprintf("once-%X-%d", uint64(at.LSN), time.Now().UnixNano()), true, p.Supervisor
 	c, err := Create(ctx, p.Pages, p.Home, r)
@@ -42,7 +47,7 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 	if err := session.RollBackPrepared(ctx, config); err != nil {
 		return err
 	}
-	return withoutUnsorted(ctx, config, c, func() error { return fn(config) })
+	return withoutUnsorted(ctx, config, c, func() error { return fn(c, config) })
 }
 
 // Ready finds out whether this machine can run clones of a major, before one is made.

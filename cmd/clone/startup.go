@@ -148,7 +148,7 @@ func (k *keeper) sync() error {
 	return k.enter(c.legacyPhase(), nil, synced)
 }
 
-// check is the work of the phase Unchecked: it invalidates the indexes whose collations differ on this machine.
+// check is the work of the phase Unchecked: it deals with the indexes that this machine may sort differently.
 func (k *keeper) check(ctx, life context.Context) error {
 	if err := k.stopServer(ctx, syscall.SIGINT); err != nil { // one of an earlier attempt or release
 		return err
@@ -157,13 +157,12 @@ func (k *keeper) check(ctx, life context.Context) error {
 	if err != nil {
 		return err
 	}
-	checked := *k.clone
-	marked, err := k.home.sorted(ctx, &checked, k.Server)
+	checked, err := k.home.checkSortOrder(ctx, k.clone, k.Server)
 	if err != nil {
 		return err
 	}
 	next := k.clone.NextXID
-	if len(marked) > 0 { // marking them does not count as a client's write
+	if checked.writes() { // that does not count as a client's write
 		if next, err = k.home.nextXID(ctx, k.clone); err != nil {
 			return err
 		}
@@ -173,7 +172,7 @@ func (k *keeper) check(ctx, life context.Context) error {
 			return err
 		}
 	}
-	return k.enter(Ready, nil, func(c *Clone) { c.Unsorted, c.Hidden, c.NextXID = append([]string{}, marked...), checked.Hidden, next })
+	return k.enter(Ready, nil, checked.describe, func(c *Clone) { c.NextXID = next })
 }
 
 // open is the work of the phase Ready: it makes the server available to clients.

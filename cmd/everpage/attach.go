@@ -76,6 +76,7 @@ history can be resumed, and fails if attaching would fail.`,
 			if err != nil {
 				return err
 			}
+			resp.Checks = append(resp.Checks, sortOrderChecks(cmd.Context(), resp)...)
 			if dryRun || g.output == "json" {
 				if err := g.print(cmd.OutOrStdout(), resp.Checks, func(w io.Writer) error { return printChecks(w, resp.Checks) }); err != nil {
 					return err

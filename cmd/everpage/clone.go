@@ -270,7 +270,7 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 		fmt.Fprintln(w)
 	}
 	if n := len(v.Unsorted); n > 0 {
-		fmt.Fprintf(w, "note: %d indexes are invalid until REINDEX, because this machine's collation versions differ from the primary's: %s\n", n, strings.Join(v.Unsorted, ", "))
+		fmt.Fprintf(w, "note: %d indexes are invalid until REINDEX: %s\n", n, strings.Join(v.Unsorted, ", "))
 	}
 	if v.Standby && v.LSN < r.LSN {
 		fmt.Fprintf(w, "note: this standby started at the last checkpoint, and is catching up with %s of WAL. It has the target once pg_last_wal_replay_lsn() reaches %s\n",

@@ -37,6 +37,8 @@ type proved struct {
 	Bytes     int64    `json:"bytes"`
 	Skipped   []string `json:"skipped"`
 	Failures  []string `json:"failures"`
+	SortOrder string   `json:"sort_order,omitempty"` // why this machine may sort text differently
+	Unsorted  []string `json:"unsorted,omitempty"`   // indexes that the sample leaves out for that reason
 }
 
 // proof is what the flags of prove say.
@@ -65,7 +67,8 @@ tables must exist from the start of that range.
 
 The cluster records the result; "everpage info", "everpage doctor" and the metrics report it. The
 exit code is 6 if a check fails. It is 1, and nothing is recorded, if part of the sample could not
-be checked, for example because this machine lacks a locale or an extension.
+be checked, for example because this machine lacks a locale or an extension. Indexes that this
+machine may sort differently from the primary are left out of the sample, with a warning.
 
 To repeat a run with the same sample, specify its --seed and --lsn.` + checksHelp,
 		Example: `  everpage prove
@@ -114,9 +117,9 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 		v.Time = values.Time(last.Time)
 	}
 	started, checked := false, false
-	err = pool.Once(ctx, pos, func(config *pgconn.Config) error {
+	err = pool.OnceWithClone(ctx, pos, func(server *clone.Clone, config *pgconn.Config) error {
 		started = true
-		err := p.check(ctx, config, rand.New(rand.NewPCG(p.seed, 1)), &v) // the same sample, whoever chose the moment
+		err := p.check(ctx, server, config, rand.New(rand.NewPCG(p.seed, 1)), &v) // the same sample, whoever chose the moment
 		checked = err == nil
 		p.excuseOutages(ctx, client, pos, &v)
 		return err
@@ -177,7 +180,7 @@ func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.
 }
 
 // check looks at a server that was started.
-func (p *proof) check(ctx context.Context, config *pgconn.Config, random *rand.Rand, v *proved) error {
+func (p *proof) check(ctx context.Context, server *clone.Clone, config *pgconn.Config, random *rand.Rand, v *proved) error {
 	progress := newProgress(os.Stderr, p.quiet)
 	defer progress.done()
 	connect := func(ctx context.Context, database string) (*pgconn.PgConn, error) {
@@ -186,7 +189,11 @@ func (p *proof) check(ctx context.Context, config *pgconn.Config, random *rand.R
 		c.RuntimeParams["session_replication_role"] = "replica" // no event triggers
 		return pgconn.ConnectConfig(ctx, c)
 	}
-	res, err := prove.Check(ctx, connect, prove.Options{Rand: random, Bytes: p.sample, Time: p.duration, Step: func(done, total int64) { progress.show("checking", done, total, "") }})
+	v.SortOrder, v.Unsorted = server.SortOrder, server.Unsorted
+	res, err := prove.Check(ctx, connect, prove.Options{
+		Rand: random, Bytes: p.sample, Time: p.duration, Unsorted: server.Hides,
+		Step: func(done, total int64) { progress.show("checking", done, total, "") },
+	})
 	if err != nil {
 		return err
 	}
@@ -248,6 +255,9 @@ func (p *proof) report(ctx context.Context, client *pageapi.Client, began time.T
 }
 
 func printProved(w io.Writer, v proved) error {
+	if v.SortOrder != "" {
+		fmt.Fprintf(w, "warning: %s; indexes left out of the sample: %d\n", v.SortOrder, len(v.Unsorted))
+	}
 	for _, s := range v.Skipped {
 		fmt.Fprintln(w, "not checked:", s)
 	}

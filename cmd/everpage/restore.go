@@ -58,6 +58,10 @@ DIR available again, and no server can start on it before that.
 With --disk a mounted standby does not fetch all pages, but stays within that size until it is
 promoted. The size must exceed four times the primary's max_wal_size.
 
+If this machine may sort text differently from the primary, because it has another C library or ICU,
+the command prints the REINDEX that the copy needs. If the order provably differs, --in-place and
+--standby require --allow-different-sort-order.
+
 PostgreSQL does not run as root. If root runs this command, the files are assigned to the owner of
 DIR, or of the directory in which DIR is created.`,
 		Example: `  everpage restore /srv/before-the-accident --time '2026-03-01 12:00:00+00'
@@ -89,6 +93,8 @@ DIR, or of the directory in which DIR is created.`,
 	c.Flags().BoolVar(&r.inPlace, "in-place", false, "write a replacement for the primary: keep its addresses, archiving and standbys")
 	c.Flags().BoolVar(&r.standby, "standby", false, "write a new standby of the primary, without a base backup")
 	c.Flags().StringVar(&r.primary, "primary", "", "with --standby: `conninfo` with which the standby connects to the primary")
+	c.Flags().BoolVar(&r.allowSortOrder, allowSortOrderFlag, false, "with --in-place or --standby: proceed although this machine sorts text differently from the primary")
+	commandLineOnly(c.Flags(), allowSortOrderFlag)
 	c.Flags().BoolVar(&r.scan, "scan", false, "read all pages first, to report unreadable relations before anything is written")
 	c.Flags().IntVar(&r.workers, "jobs", 4, "`number` of large files to fetch in parallel; the same number of workers fetch small files")
 	return c
@@ -132,6 +138,9 @@ type restore struct {
 	standby      bool
 	primary      string
 	workers      int
+
+	allowSortOrder bool
+	sortWarning    *sortWarning // nil if no difference was found
 }
 
 // restored is what the command prints.
@@ -150,6 +159,8 @@ type restored struct {
 	Notes     []string `json:"notes"`
 	Mounted   bool     `json:"mounted,omitempty"`
 	StartWith string   `json:"start_with"`
+
+	SortOrder *sortWarning `json:"sort_order,omitempty"`
 }
 
 // ending is the last transaction that the restored server knows the end of.
@@ -185,7 +196,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	v := restored{
 		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,
 		Seconds: time.Since(began).Seconds(), Missing: []string{}, Notes: append([]string{}, tree.Notes...),
-		Warning: r.warning, Mounted: r.mount, StartWith: startCommand(dir, tree.Settings, owner, r.inPlace),
+		Warning: r.warning, SortOrder: r.sortWarning, Mounted: r.mount, StartWith: startCommand(dir, tree.Settings, owner, r.inPlace),
 	}
 	for _, e := range resolution.Around {
 		if e.End <= tree.At {
@@ -258,6 +269,9 @@ func printRestored(w io.Writer, v restored) error {
 	}
 	for _, m := range v.Missing {
 		fmt.Fprintln(w, "omitted:", m)
+	}
+	if v.SortOrder != nil {
+		v.SortOrder.print(w)
 	}
 	_, err := fmt.Fprintf(w, "start it with: %s\n", v.StartWith)
 	return err

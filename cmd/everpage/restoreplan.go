@@ -73,6 +73,9 @@ func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.T
 	if found, err := r.client.Resolve(short, pageapi.Target{Branch: pos.Branch, LSN: src.LSN()}); err == nil {
 		resolution.Around = found.Around
 	}
+	if err := r.checkSortOrder(ctx, src); err != nil {
+		return nil, nil, err
+	}
 	if r.scan {
 		if err := r.scanAll(ctx, src); err != nil {
 			return nil, nil, err

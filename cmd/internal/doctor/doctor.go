@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"everpage/cmd/internal/sortorder"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -22,6 +23,8 @@ type Report struct {
 	Clones       []Clone         // on this machine, whose pages come from the page server
 	Certificates []Certificate   // of clients
 	Branches     []*pb.Branch    // of all sources
+
+	SortOrder sortorder.Findings // this machine's, against the latest state of the source
 }
 
 // Store is the object store as one node sees it.
@@ -116,6 +119,7 @@ func checks(r *Report) []check {
 		{"duties", "no other background duty is failing, and no node warns", nodeWarnings, dutiesUnchecked, nil, ofSource},
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
 		{"mounts", "all mounts report, and no primary depends on the nodes", mounts, nil, hasMounts, ofSource},
+		{"sort order", sortorder.NoDifference.String(), sortOrder, sortOrderUnchecked, sortsByLibrary, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
 		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},

@@ -39,6 +39,8 @@ type Options struct {
 	Bytes int64
 	Time  time.Duration
 	Step  func(done, total int64) // told of the bytes
+	// Unsorted, if set, selects indexes that this machine may sort differently. amcheck would report them as damaged.
+	Unsorted func(database, oid string) bool
 }
 
 // Check runs amcheck on a sample of all databases. An error says that the server could not be checked; what is wrong with it is in the result.
@@ -78,6 +80,9 @@ func (res *Result) check(ctx context.Context, connect Connect, opt Options) erro
 			return fmt.Errorf("database %s: %w", database, err)
 		}
 		all = append(all, list...)
+	}
+	if opt.Unsorted != nil {
+		all = slices.DeleteFunc(all, func(r Relation) bool { return opt.Unsorted(r.Database, r.OID) })
 	}
 	sample := Sample(opt.Rand, all, opt.Bytes)
 	total := int64(0)
@@ -235,7 +240,7 @@ func relations(ctx context.Context, connect Connect, database string) (list []Re
 	defer conn.Close(ctx)
 	rows, err := session.Query(ctx, conn, `SELECT c.oid, c.oid::regclass, relkind = 'i', pg_relation_size(c.oid), coalesce(pg_relation_size(coalesce(indrelid, nullif(reltoastrelid, 0))), 0)
 		FROM pg_class c JOIN pg_am a ON a.oid = relam LEFT JOIN pg_index ON indexrelid = c.oid
-		WHERE relpersistence = 'p' AND (amname = 'heap' AND relkind IN ('r', 'm', 't') OR amname = 'btree' AND relkind = 'i' AND indisvalid AND indisready AND NOT indcheckxmin) ORDER BY c.oid`)
+		WHERE relpersistence = 'p' AND (amname = 'heap' AND relkind IN ('r', 'm', 't') OR amname = 'btree' AND relkind = 'i' AND indisvalid AND indisready) ORDER BY c.oid`)
 	for _, row := range rows {
 		r := Relation{Database: database, OID: row[0], Name: session.Display(ctx, conn, row[1]), Index: row[2] == "t"}
 		var errs [2]error

@@ -14,6 +14,7 @@ import (
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/doctor"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/sortorder"
 	"everpage/cmd/node"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -67,9 +68,16 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 	if r.Status.Follow.State != "detached" {
 		all.Go(func() error {
 			resp, err := admin.Attach(ctx, &pb.AttachRequest{DryRun: true, Followed: true})
-			if r.Primary = resp.GetChecks(); err != nil {
+			r.Primary = resp.GetChecks()
+			if err != nil {
 				r.PrimaryError = pageapi.CallError(address, err).Error()
 			}
+			return nil
+		})
+	}
+	if len(r.Info.Branches) > 0 {
+		all.Go(func() error {
+			r.SortOrder = sortOrder(ctx, c)
 			return nil
 		})
 	}
@@ -87,6 +95,20 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 		})
 	}
 	return r, all.Wait()
+}
+
+// sortOrderWait bounds the comparison of the sort order, since reads keep trying while nodes are down.
+const sortOrderWait = 10 * time.Second
+
+// sortOrder compares this machine with the latest state. If that cannot be read, no copy can be made here either.
+func sortOrder(ctx context.Context, c *pageapi.Client) sortorder.Findings {
+	ctx, cancel := context.WithTimeout(ctx, sortOrderWait)
+	defer cancel()
+	latest, err := c.Snapshot(ctx, pageapi.Position{})
+	if err != nil {
+		return nil
+	}
+	return clone.Sorter(latest.Major()).Examine(ctx, latest, latest.LSN())
 }
 
 // addClients adds the certificates of clients, and this account's clones.

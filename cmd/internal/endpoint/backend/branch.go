@@ -76,7 +76,7 @@ func wake(ctx context.Context, host *branchserver.Host, name string, gone uint64
 	server := &sqlproxy.BranchServer{Epoch: s.Epoch, Password: s.Branch.Password, Endpoint: s.Endpoint}
 	if s.Endpoint == "" {
 		server.Socket, server.Life, server.AwaitSafe, server.Lost, server.Release = s.Socket(), s.Life(), s.AwaitSafe, s.Lost, s.Release
-		server.Privileges, server.ReportUnlogged = s.Privileges, s.ReportUnlogged
+		server.Privileges, server.ReportUnlogged, server.Unsorted = s.Privileges, s.ReportUnlogged, s.Unsorted
 	}
 	return server, nil
 }

@@ -74,6 +74,7 @@ type server struct {
 	active           atomic.Int64 // when a session last began or received output, in nanoseconds since created
 	probing          sync.Mutex
 	unloggedReported atomic.Bool
+	rebuilt          sync.Map // the names of databases that are known to have no marked index
 
 	// Under Host.mu.
 	users int

@@ -13,6 +13,7 @@ import (
 
 	"everpage/cmd/internal/endpoint/rights"
 	"everpage/cmd/internal/hba"
+	"everpage/cmd/internal/sortorder"
 	"everpage/wal/pg"
 )
 
@@ -47,6 +48,8 @@ type BranchServer struct {
 	Privileges func(ctx context.Context, role, database string) (createDB, setRole bool, err error)
 	// ReportUnlogged returns true once if the server has started with emptied unlogged tables.
 	ReportUnlogged func() bool
+	// Unsorted returns a warning if a database has indexes that await REINDEX for their order.
+	Unsorted func(ctx context.Context, database string) string
 }
 
 // ErrTooMany marks an error that a client should get as too_many_connections.
@@ -81,8 +84,8 @@ func (p *Proxy) serveBranch(ctx context.Context, s *session, want wanted, b *Bra
 	r := &relay{visit: &visit{session: s}}
 	r.link.Store(l)
 	if greeting.ready != nil {
-		if server.Endpoint == "" && server.ReportUnlogged() {
-			greeting.messages, _ = unloggedWarning.Encode(greeting.messages) // it is short enough
+		for _, warning := range server.warnings(ctx, want.database) {
+			greeting.messages, _ = warning.Encode(greeting.messages) // it is short enough
 		}
 		key, forget := p.cancels.add(r)
 		defer forget()
@@ -97,6 +100,24 @@ func (p *Proxy) serveBranch(ctx context.Context, s *session, want wanted, b *Bra
 		return nil
 	}
 	return relayBranch(s, l, server)
+}
+
+// warnings returns those for a new session. Another endpoint sends its own.
+func (s *BranchServer) warnings(ctx context.Context, database string) (list []pgproto3.NoticeResponse) {
+	if s.Endpoint != "" {
+		return nil
+	}
+	if s.ReportUnlogged() {
+		list = append(list, unloggedWarning)
+	}
+	if message := s.Unsorted(ctx, database); message != "" {
+		list = append(list, pgproto3.NoticeResponse{
+			Severity: "WARNING", SeverityUnlocalized: "WARNING", Code: "01000", Message: message,
+			Detail: "While indexes are invalid, " + sortorder.EffectOfMarks + ".",
+			Hint:   "Run this once, preferably in the --init script of the parent branch: " + sortorder.Rebuild,
+		})
+	}
+	return list
 }
 
 var unloggedWarning = pgproto3.NoticeResponse{

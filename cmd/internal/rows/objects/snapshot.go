@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"everpage/cmd/internal/rows/tabledef"
+	"everpage/cmd/internal/sortorder"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
@@ -170,6 +171,10 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 	if err != nil {
 		return nil, err
 	}
+	_, stamped, err := sortorder.ReadStamp(ctx, reader)
+	if err != nil {
+		return nil, err
+	}
 	scan := func(catalog pg.Oid, list string, fn func(row)) {
 		columns := strings.Fields(list)
 		if err == nil && (catalog != publishedSchemas || reader.Major() >= 15) {
@@ -195,11 +200,13 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 	for _, p := range properties {
 		scan(p.catalog, p.columns, func(r row) { r.digest(s[p.object(r)], "") })
 	}
-	scan(pgIndex, "indexrelid indrelid indisvalid indisreplident indisclustered", func(r row) {
-		if o := s[ID{Relations, r.number("indexrelid"), 0}]; o != nil && r.number("indisvalid") == 0 {
+	scan(pgIndex, "indisvalid indcheckxmin indexrelid indrelid indisreplident indisclustered", func(r row) {
+		marked := stamped && r.number("indcheckxmin") != 0 // it is valid in a private clone: see sortorder.Mark
+		if o := s[ID{Relations, r.number("indexrelid"), 0}]; o != nil && r.number("indisvalid") == 0 && !marked {
 			o.Internal = true // pg_dump omits it
 		} else if r.number("indisreplident")+r.number("indisclustered") > 0 {
-			r.digest(s[ID{Relations, r.number("indrelid"), 0}], "")
+			withoutFlags := row{r.columns[2:], r.values[2:]}
+			withoutFlags.digest(s[ID{Relations, r.number("indrelid"), 0}], "")
 		}
 	})
 	for _, o := range s { // the parts of an extension's tables

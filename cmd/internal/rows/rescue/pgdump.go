@@ -14,6 +14,8 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/sortorder"
 )
 
 // Dumper runs pg_dump on a database of the source.
@@ -53,6 +55,10 @@ func (d *Dumper) definitions(ctx context.Context, encoding string) ([]*entry, er
 
 // dump writes an archive in the custom format.
 func (d *Dumper) dump(ctx context.Context, w io.Writer, args ...string) error {
+	// The clone has not done this if the database accepted no connections, as often before it is dropped.
+	if err := sortorder.Unmark(ctx, d.config); err != nil {
+		return err
+	}
 	var options []string
 	escape := strings.NewReplacer(`\`, `\\`, " ", `\ `)
 	for name, value := range d.config.RuntimeParams {

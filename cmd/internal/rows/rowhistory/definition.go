@@ -22,7 +22,7 @@ const (
 	heapMethod, btreeMethod pg.Oid = 2, 403
 
 	typeName, typeInt8, typeInt2, typeInt4, typeText pg.Oid = 19, 20, 21, 23, 25
-	typeVarchar, typeUUID, typeAnyEnum               pg.Oid = 1043, 2950, 3500
+	typeVarchar, typeUUID, typeAnyEnum, typeJSONB    pg.Oid = 1043, 2950, 3500, 3802
 
 	defaultCollation pg.Oid = 100
 )
@@ -248,7 +248,7 @@ func (s catalogScan) indexes(ctx context.Context, classes map[pg.Oid]class, colu
 	indexes := map[pg.Oid][]index{}
 	s.Indexes(ctx, func(row tabledef.Index) {
 		c, table := classes[row.Oid], row.Table
-		if c.method != btreeMethod || c.kind != 'i' || !row.Valid || row.Partial {
+		if c.method != btreeMethod || c.kind != 'i' || !row.Valid || row.Unsorted || row.Partial {
 			return
 		}
 		x := index{file: c.file, unique: row.Unique, width: len(row.Columns)}
@@ -258,7 +258,7 @@ func (s catalogScan) indexes(ctx context.Context, classes map[pg.Oid]class, colu
 				break
 			}
 			c, sorts := columns[table][position], defaultFor[row.Classes[i]]
-			usual := sorts == c.base || sorts == typeAnyEnum || sorts == typeText && c.base == typeVarchar
+			usual := sorts == c.base || sorts == typeAnyEnum || (sorts == typeText && c.base == typeVarchar)
 			if !usual || c.base == typeName || row.Collations[i] != c.Collation { // a name is stored as a cstring
 				break
 			}

@@ -59,7 +59,7 @@ func newKeyPart(ctx context.Context, p *stored.Printer, c column, typed string) 
 		return nil, result.Err
 	}
 	c.Type = c.base // a domain's constraints may be newer than its values
-	k := &keyPart{printer: p, column: c, text: string(result.Rows[0][0]), sortable: true, known: map[string]int{}}
+	k := &keyPart{printer: p, column: c, text: string(result.Rows[0][0]), known: map[string]int{}}
 	switch c.base {
 	case typeInt2, typeInt4, typeInt8:
 		want, err := strconv.ParseInt(k.text, 10, 64)
@@ -73,17 +73,11 @@ func newKeyPart(ctx context.Context, p *stored.Printer, c column, typed string) 
 	if c.Collation == 0 {
 		return k, nil
 	}
-	// Before PostgreSQL 15 the database's own collation has no version.
-	sameVersion := "collversion IS NOT DISTINCT FROM pg_collation_actual_version(oid) OR collversion IS NULL"
-	if c.Collation == defaultCollation && !strings.HasPrefix(p.Conn.ParameterStatus("server_version"), "14") {
-		sameVersion = `SELECT datcollversion = pg_database_collation_actual_version(d.oid) OR datcollversion IS NULL
-			FROM pg_database d WHERE datname = current_database()`
-	}
-	rows, err := session.Query(ctx, p.Conn, "SELECT collisdeterministic, ("+sameVersion+") FROM pg_collation WHERE oid = $1", fmt.Sprint(c.Collation))
+	rows, err := session.Query(ctx, p.Conn, "SELECT collisdeterministic FROM pg_collation WHERE oid = $1", fmt.Sprint(c.Collation))
 	if err != nil || len(rows) == 0 {
 		return nil, cmp.Or(err, fmt.Errorf("collation %d does not exist", c.Collation))
 	}
-	k.exact, k.sortable = rows[0][0] == "t" && (c.base == typeText || c.base == typeVarchar), rows[0][1] == "t"
+	k.exact = rows[0][0] == "t" && (c.base == typeText || c.base == typeVarchar)
 	return k, nil
 }
 

@@ -264,6 +264,9 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *stored.Printer)
 		if err != nil {
 			return err
 		}
+		if part.sortable, err = r.sortsAlike(ctx, p, out, p.columns[position]); err != nil {
+			return err
+		}
 		k = append(k, keyColumn{position, part})
 	}
 	var tuples []*tuple

@@ -12,14 +12,15 @@ import (
 
 // Scanner decodes the rows of system catalogs into variables. After its first error, its methods do nothing.
 type Scanner struct {
-	reader *pgcatalog.Reader
-	Err    error
+	reader  *pgcatalog.Reader
+	stamped bool // a stamp has been found
+	Err     error
 }
 
 // Open opens the shared catalogs and, unless db is zero, those of that database.
 func Open(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) *Scanner {
 	reader, err := pgcatalog.OpenReader(ctx, src, at, db)
-	return &Scanner{reader, err}
+	return &Scanner{reader: reader, Err: err}
 }
 
 // Fields maps the names of a catalog's columns to the functions that store their values, such as Int(&row.oid).

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"everpage/cmd/internal/sortorder"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -76,6 +77,7 @@ type Index struct {
 	Oid, Table                      pg.Oid
 	Primary, Unique, Valid, Partial bool
 	ReplicaIdentity                 bool
+	Unsorted                        bool    // a branch has marked it for its order; it counts as Valid, but cannot be searched
 	Columns, Options                []int16 // attnum, or 0 for an expression; indoption
 	Classes, Collations             []pg.Oid
 }
@@ -83,8 +85,9 @@ type Index struct {
 // Indexes calls fn for each index of the database.
 func (s *Scanner) Indexes(ctx context.Context, fn func(Index)) {
 	var x Index
+	var checkXmin bool
 	s.Each(ctx, pgIndex, Fields{
-		"indexrelid": Int(&x.Oid), "indrelid": Int(&x.Table), "indisprimary": Bool(&x.Primary),
+		"indexrelid": Int(&x.Oid), "indrelid": Int(&x.Table), "indisprimary": Bool(&x.Primary), "indcheckxmin": Bool(&checkXmin),
 		"indisunique": Bool(&x.Unique), "indisvalid": Bool(&x.Valid), "indpred": func(v []byte) { x.Partial = v != nil },
 		"indkey": vector(&x.Columns, 2), "indoption": vector(&x.Options, 2),
 		"indclass": vector(&x.Classes, 4), "indcollation": vector(&x.Collations, 4), "indisreplident": Bool(&x.ReplicaIdentity),
@@ -94,8 +97,19 @@ func (s *Scanner) Indexes(ctx context.Context, fn func(Index)) {
 			return
 		}
 		x.Columns = x.Columns[:len(x.Classes)] // indkey also lists the INCLUDE columns
+		x.Unsorted = !x.Valid && checkXmin && s.hasStamp(ctx)
+		x.Valid = x.Valid || x.Unsorted
 		fn(x)
 	})
+}
+
+// hasStamp reports whether an invalid index with indcheckxmin is one that a branch has marked: see sortorder.Mark.
+func (s *Scanner) hasStamp(ctx context.Context) bool {
+	if s.stamped || s.Err != nil {
+		return s.stamped
+	}
+	_, s.stamped, s.Err = sortorder.ReadStamp(ctx, s.reader)
+	return s.stamped
 }
 
 // Tablespace returns the default tablespace of a database, or 0 if the database does not exist.

@@ -1,0 +1,96 @@
+package clone
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sortorder"
+	"everpage/wal/pg"
+)
+
+// byParts are the indexes whose operator classes compare values part by part: arrays, rows, ranges and jsonb. The collations of the parts are in no row of pg_index.
+const byParts = `SELECT indexrelid FROM pg_index WHERE indisvalid AND indclass::oid[] && ARRAY(
+	SELECT oid FROM pg_opclass WHERE opcintype IN ('anyarray'::regtype, 'record'::regtype, 'anyrange'::regtype, 'anymultirange'::regtype, 'jsonb'::regtype))`
+
+// parts has for the type of each such index all types within it, and their collations. jsonb sorts its strings by the default one (compareJsonbScalarValue).
+const parts = `part(whole, type, sorted) AS (
+	SELECT DISTINCT atttypid, atttypid, 0::oid FROM pg_attribute WHERE attrelid = ANY(ARRAY(` + byParts + `)) AND attnum > 0
+	UNION
+	SELECT whole, below.* FROM part, LATERAL (
+		SELECT CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, 0 FROM pg_type WHERE oid = part.type
+		UNION ALL SELECT atttypid, attcollation FROM pg_attribute WHERE attrelid = (SELECT typrelid FROM pg_type WHERE oid = part.type AND typrelid <> 0) AND attnum > 0 AND NOT attisdropped
+		UNION ALL SELECT rngsubtype, rngcollation FROM pg_range WHERE rngtypid = part.type
+		UNION ALL SELECT rngtypid, 0 FROM pg_range WHERE rngmultitypid = part.type
+		UNION ALL SELECT 0, 100 WHERE part.type = 'jsonb'::regtype
+	) below)`
+
+// index is one whose order may depend on the machine.
+type index struct {
+	oid, name string
+	verdict   sortorder.Verdict // the worst of its collations
+}
+
+// judgeIndexes compares the collations of a database and of its valid indexes with this machine's.
+func judgeIndexes(ctx context.Context, conn *pgconn.PgConn, major pg.Major, record sortorder.Record) ([]index, sortorder.Findings, error) {
+	rows, err := indexCollations(ctx, conn)
+	if err != nil {
+		return nil, nil, err
+	}
+	verdicts := map[string]sortorder.Verdict{}
+	for _, row := range rows {
+		verdicts[row[2]] = sortorder.NoDifference
+	}
+	server := sortorder.On(conn, major)
+	collations, err := server.Collations(ctx, slices.Collect(maps.Keys(verdicts)))
+	if err != nil {
+		return nil, nil, err
+	}
+	findings, err := server.Compare(ctx, record, collations)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, f := range findings {
+		verdicts[fmt.Sprint(f.OID)] = f.Verdict
+	}
+	var indexes []index
+	for _, row := range rows {
+		if len(indexes) == 0 || indexes[len(indexes)-1].oid != row[0] {
+			indexes = append(indexes, index{oid: row[0]})
+		}
+		last := &indexes[len(indexes)-1]
+		last.name = row[1]
+		last.verdict = max(last.verdict, verdicts[row[2]])
+	}
+	return indexes, findings, nil
+}
+
+// indexCollations returns an index's OID and name with each of its collations but C and POSIX, index by index.
+// Partitioned indexes are left out: they have no entries, and REINDEX would not make them valid again.
+func indexCollations(ctx context.Context, conn *pgconn.PgConn) ([][]string, error) {
+	some, err := session.Query(ctx, conn, byParts+" LIMIT 1")
+	if err != nil {
+		return nil, err
+	}
+	pairs := "SELECT indexrelid, unnest(indcollation::oid[]) FROM pg_index WHERE indisvalid"
+	if len(some) > 0 { // few databases have any, and to plan this takes long
+		pairs = "WITH RECURSIVE " + parts + pairs +
+			" UNION SELECT attrelid, sorted FROM pg_attribute JOIN part ON whole = atttypid WHERE attrelid = ANY(ARRAY(" + byParts + "))"
+	}
+	return session.Query(ctx, conn, `SELECT rel, rel::regclass, sorted FROM (`+pairs+`) p (rel, sorted)
+		WHERE sorted NOT IN (0, 950, 951) AND pg_relation_filenode(rel) IS NOT NULL ORDER BY 1`)
+}
+
+// updateIndexes applies a SET clause to rows of pg_index.
+func updateIndexes(ctx context.Context, conn *pgconn.PgConn, set string, oids []string) error {
+	if len(oids) == 0 {
+		return nil
+	}
+	_, err := session.Query(ctx, conn, "UPDATE pg_index SET "+set+" WHERE indexrelid = ANY ($1::oid[])", "{"+strings.Join(oids, ",")+"}")
+	return err
+}

@@ -1,0 +1,74 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/sortorder"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// sortOrderChecks compares the trial in the answer to an attach with this machine. It is empty without a finding.
+func sortOrderChecks(ctx context.Context, resp *pb.AttachResponse) []*pb.Preflight {
+	trial := sortorder.Decode(resp.SortOrder)
+	summary := clone.Sorter(trial.Major).Compare(ctx, trial).Summary()
+	if summary == "" {
+		return nil
+	}
+	return []*pb.Preflight{{Name: "sort order", Level: "warning", Message: summary, Remedy: sortorder.Remedy}}
+}
+
+const allowSortOrderFlag = "allow-different-sort-order"
+
+// sortWarning is what restore says unless it has found no difference.
+type sortWarning struct {
+	Verdict string           `json:"verdict"`
+	Message string           `json:"message"`
+	Steps   []sortorder.Step `json:"steps,omitempty"`
+}
+
+var verdictNames = map[sortorder.Verdict]string{
+	sortorder.CannotTell:     "cannot_tell",
+	sortorder.VersionsDiffer: "versions_differ",
+	sortorder.OrderDiffers:   "order_differs",
+}
+
+// checkSortOrder sets r.sortWarning. It refuses a copy that is meant for production and provably has another order.
+func (r *restore) checkSortOrder(ctx context.Context, src *pageapi.Snapshot) (err error) {
+	if r.standby { // it starts at a checkpoint, but also gets the indexes that were created since
+		short, cancel := context.WithTimeout(ctx, r.g.timeout)
+		defer cancel()
+		if src, err = r.client.Snapshot(short, pageapi.Position{Branch: r.lineage}); err != nil {
+			return err
+		}
+	}
+	findings := clone.Sorter(src.Major()).Examine(ctx, src, src.LSN())
+	verdict := findings.Verdict()
+	if verdict == sortorder.NoDifference {
+		return nil
+	}
+	effect := "A server with another order misses rows and accepts duplicate keys until its indexes are rebuilt"
+	if r.standby {
+		effect = "A standby with another order misses rows, and its indexes can be rebuilt only after its promotion"
+	}
+	message := findings.Summary() + ". " + effect
+	if verdict == sortorder.OrderDiffers && (r.inPlace || r.standby) && !r.allowSortOrder {
+		return fmt.Errorf("%s.\nRestore on a machine with the source's C library and ICU, or add --%s, which prints the REINDEX commands", message, allowSortOrderFlag)
+	}
+	r.sortWarning = &sortWarning{verdictNames[verdict], message, findings.Steps()}
+	return nil
+}
+
+func (s *sortWarning) print(w io.Writer) {
+	fmt.Fprintf(w, "warning: %s.\n", s.Message)
+	if len(s.Steps) > 0 {
+		fmt.Fprintln(w, "To rebuild them, enter this in psql before clients connect:")
+	}
+	for _, step := range s.Steps {
+		fmt.Fprintf(w, "  in database %q: %s;\n", step.Database, strings.Join(step.Statements, "; "))
+	}
+}
