@@ -1,7 +1,12 @@
 package e2e
 
 import (
+	"path/filepath"
+	"strings"
 	"testing"
+
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 )
 
 // Keys and indexes on text return with their table, although this machine has another version of their collation.
@@ -16,4 +21,49 @@ func TestUndoDropWithAnotherCollationVersion(t *testing.T) {
 	attach(t, s.node, s.primary)
 	s.undo(0, s.commit("drop table words"), s.into()...)
 	s.want("select string_agg(indexname, ' ' order by indexname) from pg_indexes where tablename = 'words'", "words_name_idx words_pkey")
+}
+
+// sortedRestore is what restore says of the sort order.
+type sortedRestore struct {
+	Dir       string
+	SortOrder struct {
+		Verdict, Message string
+		Steps            []struct {
+			Database   string
+			Statements []string
+		}
+	} `json:"sort_order"`
+}
+
+func restoreSorted(t *testing.T, n *nodetest.Node, flags ...string) (v sortedRestore) {
+	t.Helper()
+	args := append([]string{"restore", filepath.Join(t.TempDir(), "new")}, flags...)
+	if err := n.JSON(t.Context(), &v, args...); err != nil {
+		t.Fatal(err)
+	}
+	return v
+}
+
+// C.UTF-8 has no version, so only a trial can tell. That takes a role that can run SQL.
+func TestSortOrderOnTheSameMachine_Slow(t *testing.T) {
+	t.Parallel()
+	s := pgtest.New(t, pgtest.Config{
+		Settings: primarySettings(), InitdbArgs: []string{"--lc-collate=C.UTF-8"}, HBA: []string{"host all nosql all reject"},
+	})
+	s.MustSQL(t, "postgres", "create role nosql login replication", "create role plain login replication",
+		`create table words (a text primary key, b text collate "de-x-icu" unique)`)
+	for role, verdict := range map[string]string{"plain": "", "nosql": "cannot_tell"} {
+		n := newNode(t)
+		r := n.Run(t.Context(), "attach", s.ConnString("postgres")+" user="+role, "--wait")
+		if r.Code != 0 || strings.Contains(r.Stderr, "sort order") {
+			t.Fatalf("attach as %s: %+v", role, r)
+		}
+		if v := restoreSorted(t, n, "--in-place"); v.SortOrder.Verdict != verdict {
+			t.Errorf("as %s, restore says %+v", role, v)
+		}
+		c := newCloneHome(t, n).create(t, "a")
+		if len(c.Unsorted) > 0 || (c.SortOrder == "") != (verdict == "") {
+			t.Errorf("as %s, the clone says %q of %q", role, c.SortOrder, c.Unsorted)
+		}
+	}
 }

@@ -269,6 +269,11 @@ var shares = []share{
 		tests: []string{"TestEvictionKeepsAnswers/$major", "TestEvictionNeedsDifferences"},
 	},
 	{
+		name: "sort-order", suite: "sort-order", minutes: 5, covers: []string{"cmd/internal/sortorder", "cmd/clone", "cmd/node/internal/primaryconf"},
+		setup: "deploy/test/e2e/otherlibc.sh",
+		tests: []string{"TestPrimaryWithAnotherCLibrary", "TestSortOrderOutlivesTheNodes", "TestSortOrderAcrossAPromotion"},
+	},
+	{
 		name: "import-faults", suite: "imports", minutes: 2, covers: importCode,
 		tests: []string{"TestImportIsDurable", "TestImportChoosesAndConfinesPgBackRest"},
 	},

@@ -35,6 +35,7 @@ var separateGuides = [][]string{{"sources"}, {"branches", "masking", "developers
 
 // otherPages are the remaining pages of docs/, with what tests their commands instead.
 var otherPages = map[string]string{
+	"sort-order":   "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
 	"tutorial":     "TestTutorial_Slow",
 	"install":      "make package-test and the tests of deploy/test/package",
 	"import":       "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",

@@ -34,6 +34,8 @@ type Config struct {
 	Port int
 	// Args are added to the server's command line at every start. They are not part of the data directory.
 	Args []string
+	// Wrapper is a command that runs initdb and the server. It must change to their account, and then execute them.
+	Wrapper []string
 	// ReadyTimeout bounds a start until connections are accepted. 0 means a minute.
 	ReadyTimeout time.Duration
 }

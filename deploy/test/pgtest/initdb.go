@@ -11,16 +11,18 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
-// initdb makes the data directory. What PostgreSQL's initdb made is kept in the cache directory, and copied for the next server of the same release and arguments.
+// initdb makes the data directory. What PostgreSQL's initdb made is kept in the cache directory, and copied for the
+// next server of the same release and arguments.
 func (s *Server) initdb(ctx context.Context) error {
 	if entries, err := os.ReadDir(s.data); err == nil && len(entries) > 0 {
 		return fmt.Errorf("%s is not empty: use Open for an existing data directory", s.data)
 	}
 	args := append([]string{"-U", "postgres", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"}, s.cfg.InitdbArgs...)
-	hash := sha256.Sum256([]byte(strings.Join(args, "\n")))
+	hash := sha256.Sum256([]byte(strings.Join(slices.Concat(s.cfg.Wrapper, args), "\n")))
 	kept := fmt.Sprintf("%s-%x", s.templates, hash[:8])
 	if _, err := os.Stat(kept); errors.Is(err, fs.ErrNotExist) {
 		if out, err := s.serverCommand(ctx, filepath.Join(s.bin, "initdb"), append(args, "-D", s.data)...).CombinedOutput(); err != nil {

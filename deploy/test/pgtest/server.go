@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -354,9 +355,13 @@ func (s *Server) MakeDir(dir string) error {
 
 // serverCommand prepares a program to run as the server's user.
 func (s *Server) serverCommand(ctx context.Context, name string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, name, args...)
+	line := slices.Concat(s.cfg.Wrapper, []string{name}, args)
+	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 	cmd.Dir, cmd.Env = "/", childEnv("/")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.account.credential()}
+	cmd.SysProcAttr = &syscall.SysProcAttr{}
+	if s.cfg.Wrapper == nil {
+		cmd.SysProcAttr.Credential = s.account.credential()
+	}
 	return cmd
 }
 

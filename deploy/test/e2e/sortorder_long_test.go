@@ -1,0 +1,325 @@
+//go:build long
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
+)
+
+// otherLibrary describes a primary that runs in another release of Debian.
+type otherLibrary struct {
+	name    string
+	major   int
+	locale  string // of the databases
+	column  string // the COLLATE clause of the keys
+	musl    bool   // imitated: en_US sorts by bytes, and the catalogs have no versions
+	verdict string
+}
+
+// glibc 2.36 and 2.41 sort English alike, but not Latvian.
+var otherLibraries = []otherLibrary{
+	{name: "english", major: 15, locale: "en_US.UTF-8", verdict: "versions_differ"},
+	{name: "latvian", major: 14, locale: "lv_LV.UTF-8", verdict: "order_differs"},
+	{name: "column", major: 16, locale: "C", column: `collate "lv_LV"`, verdict: "order_differs"},
+	{name: "musl", major: 15, locale: "en_US.UTF-8", musl: true, verdict: "order_differs"},
+}
+
+func (o otherLibrary) start(t *testing.T) *pgtest.Server {
+	t.Helper()
+	script, err := filepath.Abs("otherlibc.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	wrapper := []string{"env", "TMPDIR=" + os.TempDir(), "EVERPAGE_TEST_SERVERS=" + os.Getenv("EVERPAGE_TEST_SERVERS"), script}
+	if o.musl {
+		wrapper = append(wrapper, "env", "LOCPATH=/bytewise")
+	}
+	s := pgtest.New(t, pgtest.Config{
+		Major: o.major, Settings: primarySettings(), Wrapper: wrapper, InitdbArgs: []string{"--lc-collate=" + o.locale, "--lc-ctype=" + o.locale},
+	})
+	s.MustSQL(t, "postgres", "create database shop", "create role follower login replication")
+	s.MustSQL(t, "shop", "create table users (id text "+o.column+" primary key, credit int, note text)",
+		"insert into users select translate(md5(g::text), '0123456789', 'yYiIjJāABī'), 1 from generate_series(1, 2000) g",
+		"create table copied (like users including all)", "insert into copied table users",
+		"create table parts (like users including all) partition by hash (id)",
+		"create table part partition of parts for values with (modulus 1, remainder 0)", "analyze")
+	if o.musl {
+		s.MustSQL(t, "shop", "update pg_database set datcollversion = null", "update pg_collation set collversion = null where collprovider = 'c'")
+	}
+	return s
+}
+
+const (
+	foundByKey   = "select count(*) from users a where (select credit from users b where b.id = a.id) is not null"
+	invalidCount = "select count(*) from pg_index where not indisvalid"
+	copiedKey    = "select count(*) from pg_constraint where conrelid = 'copied'::regclass and contype = 'p'"
+	reopenShop   = "alter database shop allow_connections true"
+	saysDiffers  = "text differently from the source: "
+)
+
+// libraryScene is such a primary with a node that follows it under a role without privileges.
+type libraryScene struct {
+	undoScene
+	library otherLibrary
+	home    cloneHome
+	bin     string
+}
+
+func TestPrimaryWithAnotherCLibrary(t *testing.T) {
+	for _, o := range otherLibraries {
+		t.Run(o.name, func(t *testing.T) {
+			bin, err := pgtest.Fetch(t.Context(), o.major)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s := libraryScene{undoScene: undoScene{T: t, node: newNode(t), primary: o.start(t), database: "shop"}, library: o, bin: bin}
+			s.home = newCloneHome(t, s.node)
+			s.common = []string{"--clones", s.home.Dir, "--pg-bin", bin}
+			s.testDiagnosis()
+			s.testRows()
+			s.testClone()
+			s.testBranches()
+			s.testRestore()
+		})
+	}
+}
+
+// says runs a command that must succeed and print a text.
+func (s libraryScene) says(text string, args ...string) {
+	s.Helper()
+	r := s.node.Run(s.Context(), args...)
+	if r.Code != 0 || !strings.Contains(r.Stdout+r.Stderr, text) {
+		s.Errorf("everpage %s: exit code %d, want 0 and %q:\n%s%s", strings.Join(args, " "), r.Code, text, r.Stdout, r.Stderr)
+	}
+}
+
+func (s libraryScene) onClone(args ...string) []string { return slices.Concat(args, s.common) }
+
+func (s libraryScene) testDiagnosis() {
+	s.says(saysDiffers, "attach", s.primary.ConnString("shop")+" user=follower", "--dry-run")
+	s.node.Must(s, "attach", s.primary.ConnString("postgres")+" user=follower", "--wait")
+	if out := s.node.Run(s.Context(), "doctor").Stdout; !strings.Contains(out, "WARNING sort order") {
+		s.Errorf("doctor does not warn:\n%s", out)
+	}
+	s.says(saysDiffers, s.onClone("prove", "--database", "shop", "--query", "select ("+foundByKey+") = 2000")...)
+}
+
+func (s libraryScene) testRows() {
+	xid := s.commit("update users set credit = 0")
+	s.commit("update users set note = 'later'")
+	for _, row := range s.primary.MustSQL(s, "shop", "select id from users where id ~ '^[yYā]' order by md5(id) limit 3") {
+		s.says("1 -> 0", s.onClone("row", "history", "users", "id="+row[0])...)
+	}
+	s.undo(0, xid, "--merge")
+	s.undo(0, xid, s.into("--merge")...)
+	s.want("select sum(credit) from users where note = 'later'", "2000")
+
+	into := s.primary.URI("shop")
+	s.undo(0, s.commit("drop table copied"), s.into()...)
+	s.want(copiedKey, "1")
+	xid = s.commit("drop table copied")
+	s.says("2000 rows", s.onClone("rescue", "--database", "shop", "--table", "copied", "--definition", "--xid", xid, "--before", "--into", into)...)
+	s.want(copiedKey, "1")
+
+	s.undo(0, dropShop(s.T, s.primary.URI("postgres")), s.into()...)
+	s.primary.MustSQL(s, "postgres", reopenShop)
+	s.want(copiedKey, "1")
+	s.primary.MustSQL(s, "shop", "analyze")
+}
+
+// dropShop closes and drops the database, and returns the transaction of the drop.
+func dropShop(t *testing.T, uri string) string {
+	t.Helper()
+	mustQuery(t, uri, "create extension if not exists pageinspect")
+	mustQuery(t, uri, "alter database shop allow_connections false")
+	tid := mustQuery(t, uri, "select ctid::text from pg_database where datname = 'shop'")
+	mustQuery(t, uri, "drop database shop")
+	return mustQuery(t, uri, fmt.Sprintf("select t_xmax::text from heap_page_items(get_raw_page('pg_database', 0)) where format('(0,%%s)', lp) = '%s'", tid))
+}
+
+func (s libraryScene) testClone() {
+	c := s.home.create(s.T, "one", "--pg-bin", s.bin)
+	want(s.T, c.URI, foundByKey, "2000")
+	rebuild := rebuildIn(s.T, strings.Join(c.Notes, "\n"))
+	mustQuery(s.T, c.URI, rebuild)
+	want(s.T, c.URI, invalidCount, "0")
+	want(s.T, c.URI, foundByKey, "2000")
+}
+
+// rebuildIn returns the statement that a message suggests.
+func rebuildIn(t *testing.T, message string) string {
+	t.Helper()
+	statement := regexp.MustCompile(`DO \$\$.*\$\$`).FindString(message)
+	if statement == "" {
+		t.Fatalf("no REINDEX is suggested in %q", message)
+	}
+	return statement
+}
+
+// hintsAtLogin returns those of the notices that a new session gets.
+func hintsAtLogin(t *testing.T, uri string) (hints string) {
+	t.Helper()
+	config, err := pgconn.ParseConfig(uri)
+	if err != nil {
+		t.Fatal(err)
+	}
+	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { hints += n.Hint + "\n" }
+	conn, err := pgconn.ConnectConfig(t.Context(), config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn.Close(t.Context())
+	return hints
+}
+
+func (s libraryScene) testBranches() {
+	t := s.T
+	d := newEndpointIn(t, s.node, s.home, everpage, "--pg-bin", s.bin)
+	marked := d.branch(s.node, "create", "marked", "--database", "shop")
+	want(t, marked, foundByKey, "2000")
+	d.stop(syscall.SIGTERM)
+	d.start()
+	rebuild := rebuildIn(t, hintsAtLogin(t, marked))
+
+	// The marks are part of this branch's history, but of no definition that is read from it.
+	mustQuery(t, marked, "create function lose() returns text language sql as 'drop table copied; select txid_current()::text'")
+	xid := mustQuery(t, marked, "select lose()")
+	s.says("Undid", s.onClone("undo", "--source", "marked", "--xid", xid, "--into", marked, "--apply")...)
+	want(t, marked, copiedKey, "1")
+	s.says("REINDEX", "restore", "--source", "marked", filepath.Join(t.TempDir(), "copy"))
+	admin := strings.Replace(marked, "/shop", "/postgres", 1)
+	xid = dropShop(t, admin)
+	s.says("Undid", s.onClone("undo", "--source", "marked", "--xid", xid, "--into", marked, "--apply")...)
+	mustQuery(t, admin, reopenShop)
+	want(t, marked, "select count(*) from pg_index where indrelid = 'users'::regclass and indisvalid", "1")
+
+	script := filepath.Join(t.TempDir(), "init.sql")
+	if err := os.WriteFile(script, []byte(rebuild+";\nupdate users set note = 'masked';"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	parent := d.branch(s.node, "create", "parent", "--database", "shop", "--init", script)
+	child := d.branch(s.node, "create", "child", "--from", "parent")
+	d.stop(syscall.SIGTERM)
+	d.start()
+	for _, uri := range []string{parent, child} {
+		if hints := hintsAtLogin(t, uri); strings.Contains(hints, "REINDEX") {
+			t.Errorf("after the rebuild, a login gets: %s", hints)
+		}
+		want(t, uri, invalidCount, "0")
+		mustQuery(t, uri, "insert into users table users on conflict (id) do nothing")
+		mustQuery(t, uri, "alter table copied add foreign key (id) references users")
+		want(t, uri, foundByKey, "2000")
+	}
+	if v := restoreSorted(t, s.node.Source("child")); v.SortOrder.Verdict != "" {
+		t.Errorf("the restore of a rebuilt branch warns: %+v", v)
+	}
+}
+
+// testRestore replaces the primary. Once the steps have run and the node follows the new primary, no difference is left.
+func (s libraryScene) testRestore() {
+	t := s.T
+	before := caughtUp(t, s.node, s.primary)
+	flags := []string{"--in-place"}
+	if s.library.verdict == "order_differs" {
+		for _, mode := range []string{"--in-place", "--standby"} {
+			refused(t, s.node, 1, []string{saysDiffers, "--allow-different-sort-order"}, "restore", filepath.Join(t.TempDir(), "new"), mode)
+		}
+		flags = append(flags, "--allow-different-sort-order")
+	}
+	if err := s.primary.Stop(t.Context(), pgtest.Fast); err != nil {
+		t.Fatal(err)
+	}
+	v := restoreSorted(t, s.node, flags...)
+	if v.SortOrder.Verdict != s.library.verdict {
+		t.Errorf("restore says %+v, want %s", v, s.library.verdict)
+	}
+	replacement, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: s.library.major, Port: s.primary.Port(), Settings: primarySettings()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pgtest.CloseWith(t, replacement)
+	found := mustQuery(t, replacement.URI("shop"), foundByKey)
+	if (found != "2000") != (s.library.verdict == "order_differs") {
+		t.Errorf("before REINDEX, PostgreSQL finds %s of 2000 rows, but the verdict is %s", found, s.library.verdict)
+	}
+	for _, step := range v.SortOrder.Steps {
+		replacement.MustSQL(t, step.Database, step.Statements...)
+	}
+	replacement.MustSQL(t, "shop", "insert into users table users on conflict do nothing")
+	want(t, replacement.URI("shop"), foundByKey, "2000")
+	caughtUp(t, s.node, replacement)
+	eventually(t, "the new primary has had its trial", func() (bool, string) {
+		out := s.node.Run(t.Context(), "doctor").Stdout
+		return strings.Contains(out, "ok     sort order"), out
+	})
+	if v := restoreSorted(t, s.node, "--lsn", before.String()); v.SortOrder.Verdict != s.library.verdict {
+		t.Errorf("a restore from before the failover says %+v", v)
+	}
+}
+
+// Every node has the trial, and so has the store once the nodes and the primary are lost.
+func TestSortOrderOutlivesTheNodes(t *testing.T) {
+	args := []string{"--store", "file://" + t.TempDir(), "--archive-every", "200ms", "--shards", "2"}
+	primary := otherLibrary{major: 15, locale: "lv_LV.UTF-8"}.start(t)
+	nodes := newCluster(t, 3, args...)
+	attach(t, nodes[0], primary)
+	check := func(n *nodetest.Node) {
+		eventually(t, "restore finds the difference", func() (bool, string) {
+			v := restoreSorted(t, n)
+			return v.SortOrder.Verdict == "order_differs", fmt.Sprintf("%+v", v)
+		})
+	}
+	for _, n := range nodes {
+		caughtUp(t, n, primary)
+		check(n)
+	}
+	nodes[0].Must(t, "backup", "now")
+	archivedAll(t, nodes[0], primary)
+	for _, n := range nodes {
+		n.Kill9()
+	}
+	primary.Close()
+	check(newNode(t, append(args, "--recover")...))
+}
+
+// The trial of a promoted standby says nothing about the time before its promotion.
+func TestSortOrderAcrossAPromotion(t *testing.T) {
+	primary := otherLibrary{major: 15, locale: "en_US.UTF-8", musl: true}.start(t)
+	standby, err := primary.Standby(t.Context(), "glibc", pgtest.Config{Settings: primarySettings()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pgtest.CloseWith(t, standby)
+	n := newNode(t)
+	attach(t, n, primary)
+	primary.MustSQL(t, "shop", "update users set credit = 2")
+	before := caughtUp(t, n, primary)
+	if v := restoreSorted(t, n); v.SortOrder.Verdict != "order_differs" {
+		t.Fatalf("restore says %+v", v)
+	}
+	if err := primary.Stop(t.Context(), pgtest.Fast); err != nil {
+		t.Fatal(err)
+	}
+	standby.MustSQL(t, "shop", "select pg_promote()", "reindex database shop")
+	attach(t, n, standby)
+	caughtUp(t, n, standby)
+	eventually(t, "the new primary has had its trial", func() (bool, string) {
+		v := restoreSorted(t, n)
+		return v.SortOrder.Verdict == "", fmt.Sprintf("%+v", v)
+	})
+	if v := restoreSorted(t, n, "--lsn", before.String()); v.SortOrder.Verdict != "order_differs" {
+		t.Errorf("a restore from before the promotion says %+v", v)
+	}
+}
