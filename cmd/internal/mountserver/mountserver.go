@@ -76,7 +76,9 @@ func Run(ctx context.Context, o Options) error {
 	if limit != nil {
 		limit.watch(s.dir.Allocated)
 	}
-	fmt.Fprintln(o.Output, "ready")
+	if _, err := fmt.Fprintln(o.Output, "ready"); err != nil { // the supervisor would wait for ever
+		return fmt.Errorf("could not report that the mount is ready: %w", err)
+	}
 	fs.Go(func(ctx context.Context) {
 		if o.Origin.Registration != nil {
 			s.runRegistered(ctx, limit)
