@@ -20,8 +20,11 @@ import (
 
 func await(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
+	deadline := time.After(time.Minute)
+	for poll := time.Tick(10 * time.Millisecond); !holds(); {
+		select {
+		case <-poll:
+		case <-deadline:
 			t.Error("timed out waiting until", what)
 			return
 		}

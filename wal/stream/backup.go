@@ -177,7 +177,7 @@ func (b *backup) run() error {
 			break
 		}
 		switch {
-		case s.manifest || major < 15 && n == len(order):
+		case s.manifest || (major < 15 && n == len(order)):
 			err = b.sums.verify(&b.out)
 			b.checked = true
 		case n >= len(order):

@@ -45,9 +45,12 @@ func makeContent(t *testing.T, s *pgtest.Server) {
 	if err := s.MakeDir(dir); err != nil {
 		t.Fatal(err)
 	}
-	// These are directories in pg_tblspc: in base.tar up to 15, and archives of their own later.
-	s.MustSQL(t, "postgres", "set allow_in_place_tablespaces = on", "create tablespace inplace location ''", "create tablespace empty location ''",
-		"create table ip tablespace inplace as select 1 a")
+	if s.Major() >= 15 { // a directory right in pg_tblspc: in base.tar on 15, an archive of its own later
+		s.MustSQL(t, "postgres", "alter system set allow_in_place_tablespaces = on", "select pg_reload_conf()")
+		eventually(t, "the setting is read", func() bool { return s.MustSQL(t, "postgres", "show allow_in_place_tablespaces")[0][0] == "on" })
+		s.MustSQL(t, "postgres", "create tablespace inplace location ''")
+		s.MustSQL(t, "postgres", "create table ip tablespace inplace as select 1 a")
+	}
 	s.MustSQL(t, "postgres", fmt.Sprintf("create tablespace spc location '%s'", dir))
 	s.MustSQL(t, "postgres", "create table t as select g a, repeat('x', 200) b from generate_series(1, 20000) g",
 		"create table s tablespace spc as select g a, md5(g::text) from generate_series(1, 5000) g", "create index on s(a) tablespace spc",
@@ -93,7 +96,6 @@ func testBackup(t *testing.T, s *pgtest.Server, major int) {
 	got, order := map[string]seen{}, []string{}
 	res, err := stream.Backup(t.Context(), connect(t, s.ConnString("postgres"), stream.Replication), stream.BackupOptions{
 		Label:    "it's a test",
-		InPlace:  true,
 		Begin:    func(b stream.BackupStart) error { began = b; return nil },
 		Progress: func(d, n int64) { done, total = d, n },
 	}, collect(got, &order))
@@ -105,9 +107,6 @@ func testBackup(t *testing.T, s *pgtest.Server, major int) {
 	}
 	if !res.Server.DataChecksums || res.Server.SegmentSize != 1<<20 || res.Server.Major != pg.Major(major) || res.Server.InRecovery || res.Server.SystemID == 0 {
 		t.Fatalf("server %+v", res.Server)
-	}
-	if all := slices.Concat(res.Tablespaces, res.InPlace); len(all) != 3 {
-		t.Fatalf("the tablespaces are %v", all)
 	}
 	spaces := linked(res.Tablespaces)
 	if done == 0 || done != total || res.Files != int64(len(got)) || len(spaces) != 1 || spaces[0].Size == 0 {
@@ -218,5 +217,23 @@ func eventually(t *testing.T, what string, done func() bool) {
 			t.Fatalf("not within 20 s: %s", what)
 		}
 		<-tick.C
+	}
+}
+
+// Up to 15, the header of a backup does not list them.
+func TestBackupHasInPlaceTablespaces(t *testing.T) {
+	for _, major := range []int{14, 15} {
+		s := startServer(t, major, map[string]string{"allow_in_place_tablespaces": "on"})
+		file := s.MustSQL(t, "postgres", "create tablespace empty location ''", "create tablespace used location ''",
+			"create table t tablespace used as select 1", "select pg_relation_filepath('t')")[0][0]
+		var names []string
+		conn := connect(t, s.ConnString("postgres"), stream.Replication)
+		result, err := stream.Backup(t.Context(), conn, stream.BackupOptions{InPlace: true}, collect(map[string]seen{}, &names))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(result.InPlace) != 2 || !slices.Contains(names, file) {
+			t.Errorf("PostgreSQL %d: %s is missing, or the tablespaces are wrong: %v", major, file, result.InPlace)
+		}
 	}
 }

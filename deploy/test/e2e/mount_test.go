@@ -32,7 +32,8 @@ func TestServerOnAMount_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	primary := pgtest.New(t, pgtest.Config{Settings: primarySettings(), InitdbArgs: []string{"--data-checksums"}})
-	c, err := nodetest.StartCluster(ctx, 2, nodetest.Config{Binary: everpage, Data: t.TempDir(), Args: []string{"--segment-blocks", "64", "--shards", "4", "--replicas", "2"}}, nil)
+	args := []string{"--segment-blocks", "64", "--shards", "4", "--replicas", "2"}
+	c, err := nodetest.StartCluster(ctx, 2, nodetest.Config{Binary: everpage, Data: t.TempDir(), Args: args}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
