@@ -20,10 +20,10 @@ host    all       all   ::1/128       md5
 // access returns the clone's pg_hba.conf. A standby also serves standbys of its own, before and after a promotion.
 func (s *settings) access() string {
 	const note = "the clone has its own pg_hba.conf and pg_ident.conf: its socket requires no password, and localhost requires the role's password"
-	if s.clone.Writer {
+	if s.clone.Kind() == KindWriter {
 		return "local all all trust\nlocal replication all trust\n"
 	}
-	if !s.clone.Standby {
+	if s.clone.Kind() != KindStandby {
 		s.clone.Differences = append(s.clone.Differences, note)
 		return localAccess
 	}

@@ -108,10 +108,10 @@ func TestUnused(t *testing.T) {
 		idle   time.Duration
 		unused bool
 	}{
-		{Clone{Shared: true}, phaseFailed, time.Hour, false},
-		{Clone{Shared: true}, phaseFailed, writtenFor + time.Minute, true},
-		{Clone{Once: true}, phaseFailed, time.Hour, true},
-		{Clone{Once: true}, phaseFailed, time.Minute, false},
+		{Clone{kindFields: KindShared.fields()}, phaseFailed, time.Hour, false},
+		{Clone{kindFields: KindShared.fields()}, phaseFailed, writtenFor + time.Minute, true},
+		{Clone{kindFields: KindPrivate.fields()}, phaseFailed, time.Hour, true},
+		{Clone{kindFields: KindPrivate.fields()}, phaseFailed, time.Minute, false},
 	} {
 		k := &keeper{home: Home(t.TempDir()), clone: &c.clone, phase: c.phase, used: time.Now().Add(-c.idle)}
 		if got := k.unused(t.Context()); got != c.unused {
@@ -121,7 +121,7 @@ func TestUnused(t *testing.T) {
 }
 
 func TestCloneOfARunningCommandIsKept(t *testing.T) {
-	k := &keeper{home: Home(t.TempDir()), clone: &Clone{Once: true}, used: time.Now().Add(-time.Hour)}
+	k := &keeper{home: Home(t.TempDir()), clone: &Clone{kindFields: KindPrivate.fields()}, used: time.Now().Add(-time.Hour)}
 	lock, err := lockInUse(k.home, k.name)
 	if err != nil {
 		t.Fatal(err)

@@ -33,16 +33,6 @@ const (
 	refuseUnsorted                       // the clone does not start, since it cannot be changed
 )
 
-func (c *Clone) unsortedPolicy() unsortedPolicy {
-	switch {
-	case c.Standby:
-		return refuseUnsorted
-	case c.Once:
-		return hideUnsorted
-	}
-	return markUnsorted
-}
-
 func (h Home) sortRecord(name string) string { return filepath.Join(h.dir(name), "sortorder.json") }
 
 // putSortRecord saves what the check needs to know of the source.
@@ -101,7 +91,7 @@ func (h Home) checkSortOrder(ctx context.Context, c *Clone, server *process) (*s
 		return nil, err
 	}
 	findings, names := s.findings(), s.names()
-	switch c.unsortedPolicy() {
+	switch c.policy().unsorted {
 	case refuseUnsorted:
 		if len(names) > 0 || findings.Verdict() == sortorder.OrderDiffers {
 			return nil, fmt.Errorf("cannot run a standby, because its indexes would miss rows (%s): %s",
@@ -150,7 +140,7 @@ const atOnce = 8 // connections
 // description may not have kept.
 func (s *sortCheck) visitAll(ctx context.Context, first *pgconn.PgConn, config *pgconn.Config) error {
 	const halfDropped = -2 // DATCONNLIMIT_INVALID_DB
-	templates := s.clone.Templates || s.clone.unsortedPolicy() == refuseUnsorted
+	templates := s.clone.Templates || s.clone.policy().unsorted == refuseUnsorted
 	rows, err := session.Query(ctx, first, fmt.Sprintf(`SELECT datname, datallowconn FROM pg_database
 		WHERE datconnlimit <> %d AND (%t OR NOT datistemplate OR NOT datallowconn) ORDER BY datname`, halfDropped, templates))
 	if err != nil {
@@ -203,7 +193,7 @@ func (s *sortCheck) check(ctx context.Context, conn *pgconn.PgConn, d *checkedDa
 		return err
 	}
 	d.findings = findings
-	policy := s.clone.unsortedPolicy()
+	policy := s.clone.policy().unsorted
 	for _, x := range indexes {
 		if x.verdict.Differs() || (x.verdict == sortorder.CannotTell && policy == hideUnsorted) {
 			d.unsorted = append(d.unsorted, x)
@@ -242,7 +232,7 @@ func (s *sortCheck) findings() (all sortorder.Findings) {
 
 // writes reports whether the check changes the clone.
 func (s *sortCheck) writes() bool {
-	return s.clone.unsortedPolicy() == markUnsorted && s.findings().Verdict().Differs()
+	return s.clone.policy().unsorted == markUnsorted && s.findings().Verdict().Differs()
 }
 
 func (s *sortCheck) closed() (names []string) {
@@ -273,7 +263,7 @@ func (s *sortCheck) describe(c *Clone) {
 		c.SortOrder = cmp.Or(c.SortOrder, sortorder.MarkedEarlier)
 	}
 	switch {
-	case c.unsortedPolicy() == hideUnsorted:
+	case c.policy().unsorted == hideUnsorted:
 		for _, d := range s.databases {
 			if len(d.unsorted) > 0 {
 				c.Hidden = append(c.Hidden, HiddenIndexes{[]byte(d.name), d.oids(), d.findings.Verdict()})

@@ -21,11 +21,12 @@ import (
 
 // options describes the clone's directory. Planning it fills in the clone's Notes and Differences.
 func (c *Clone) options(ctx context.Context, src *pageapi.Snapshot, home Home, r Request) datadir.Options {
-	continues := c.Writer && c.Timeline == r.writes
-	return datadir.Options{Standby: r.Standby, Continue: continues, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
+	continues := c.Kind() == KindWriter && c.Timeline == r.writes
+	configure := func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
 		s := settings{clone: c, request: r, src: src, cluster: cluster, source: source, locale: Locales(), values: map[string]string{}}
 		return s.files(ctx, home.sockets(c.Name))
-	}}
+	}
+	return datadir.Options{Standby: r.Standby, Continue: continues, Configuration: configure}
 }
 
 // settings builds a clone's configuration, and records how it differs from the source's.
@@ -51,12 +52,12 @@ func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigF
 	s.local(sockets)
 	s.limits()
 	files := []datadir.ConfigFile{{Path: "postgresql.auto.conf"}, {Path: "pg_ident.conf"}, {Path: "pg_hba.conf", Content: []byte(s.access())}}
-	if c.Network && !c.Standby && datadir.MayHaveSubscriptions(ctx, s.src, c.LSN) {
+	if c.Network && c.Kind() != KindStandby && datadir.MayHaveSubscriptions(ctx, s.src, c.LSN) {
 		guard, libraryPath := datadir.SubscriptionGuard(s.source)
 		files, s.values["dynamic_library_path"] = append(files, guard), libraryPath
 		c.Differences = append(c.Differences, fmt.Sprintf("dynamic_library_path is '%s': %s", libraryPath, datadir.SubscriptionGuardReason))
 	}
-	if c.Standby {
+	if c.Kind() == KindStandby {
 		for _, from := range s.request.Standby.Settings {
 			s.set(from[0], from[1], map[string]string{"hot_standby": "on"}[from[0]])
 		}
@@ -74,10 +75,10 @@ func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigF
 	if !c.Time.IsZero() {
 		s.values["everpage.time"] = c.Time.Format("2006-01-02 15:04:05.999999Z07:00")
 	}
-	if c.Writer {
+	if c.Kind() == KindWriter {
 		s.writer()
 	}
-	if c.Writer && c.Disk > 0 { // only pages from before the last checkpoint can be evicted
+	if c.Kind() == KindWriter && c.Disk > 0 { // only pages from before the last checkpoint can be evicted
 		s.values["max_wal_size"] = fmt.Sprint(min(c.Disk/8, 1<<30)>>20, "MB")
 		s.values["min_wal_size"] = s.values["max_wal_size"]
 		s.values["wal_keep_size"] = fmt.Sprint(min(c.Disk/8, 256<<20)>>20, "MB")
@@ -130,7 +131,7 @@ func (s *settings) differences() []string {
 func (s *settings) inherit() {
 	for _, name := range slices.Sorted(maps.Keys(s.source)) {
 		value := s.source[name]
-		if !inherits(name, s.clone.Standby) {
+		if !inherits(name, s.clone.Kind() == KindStandby) {
 			continue
 		}
 		if strings.HasPrefix(name, "lc_") && !strings.Contains(name, ".") && !s.locale(value) { // the server would not start
@@ -189,10 +190,10 @@ func (s *settings) local(sockets string) {
 		s.set("allow_in_place_tablespaces", "on", "off")
 		s.clone.Differences = append(s.clone.Differences, "tablespaces are in the clone's own directory")
 	}
-	if s.clone.Once { // freezing pg_index would reveal the indexes that withoutUnsorted hides
+	if s.clone.Kind() == KindPrivate { // freezing pg_index would reveal the indexes that withoutUnsorted hides
 		s.set("autovacuum", "off", "on")
 	}
-	if !s.clone.Standby { // a standby may be promoted, and go on for years
+	if s.clone.Kind() != KindStandby { // a standby may be promoted, and go on for years
 		// Else a clone of a source that allows more would read and write all of its old tables.
 		s.set("autovacuum_freeze_max_age", "2000000000", "200000000")
 		s.set("autovacuum_multixact_freeze_max_age", "2000000000", "400000000")
@@ -206,10 +207,10 @@ func (s *settings) limits() {
 	k.MaxConnections, k.MaxWALSenders = max(100, k.MaxConnections), max(10, k.MaxWALSenders)
 	k.MaxPreparedXacts = max(10, k.MaxPreparedXacts, int32(len(s.cluster.TwoPhase)))
 	k.MaxWorkerProcesses, k.WALLogHints = int32(s.request.Workers), false // with hints in the WAL, reading would write
-	if s.clone.Writer && !datadir.StartsWorkers(s.source["shared_preload_libraries"]) {
+	if s.clone.Kind() == KindWriter && !datadir.StartsWorkers(s.source["shared_preload_libraries"]) {
 		k.MaxWorkerProcesses = source.MaxWorkerProcesses // for parallel queries
 	}
-	if s.clone.Standby {
+	if s.clone.Kind() == KindStandby {
 		k.MaxWorkerProcesses, k.WALLogHints = max(k.MaxWorkerProcesses, source.MaxWorkerProcesses), source.WALLogHints
 	}
 	number := func(name string, value, was int32) { s.setFrom(name, fmt.Sprint(value), fmt.Sprint(was)) }

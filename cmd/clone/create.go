@@ -29,6 +29,7 @@ import (
 // Request says what clone is wanted.
 type Request struct {
 	Name     string
+	Kind     Kind // any but KindRestore
 	At       pageapi.Position
 	Time     time.Time   // of the last commit in it, as far as it is known
 	Servers  []string    // nodes of the page server
@@ -44,9 +45,7 @@ type Request struct {
 	NoHints  bool        // the mount sets no hint bits
 	Lease    time.Duration
 	Disk     int64            // space that a standby or a writer stays within; 0: no limit
-	Shared   bool             // sessions that name its moment share it
-	Once     bool             // one command uses it
-	Standby  *datadir.Standby // it follows the primary from a checkpoint on, whose redo pointer At is; nil: it does not
+	Standby  *datadir.Standby // of KindStandby: the checkpoint whose redo pointer At is
 	Progress func(datadir.Progress)
 
 	Wait        *time.Duration // for a page, before the server gets an I/O error; 0: no limit; nil: the default
@@ -57,7 +56,15 @@ type Request struct {
 	Supervisor *Client // will start the clone
 
 	whyCopied string        // why it cannot be mounted, if that is the reason for Copy
-	writes    pg.TimelineID // it is a Writer on this timeline; 0: it is not
+	writes    pg.TimelineID // of KindWriter
+}
+
+// limit returns the disk limit that applies.
+func (r *Request) limit() int64 {
+	if policies[r.Kind].limitedAs == "" {
+		return 0
+	}
+	return r.Disk
 }
 
 // Create makes a durable clone, which a supervisor can then start. What an error leaves behind is removed.
@@ -79,12 +86,9 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	}()
 	c = &Clone{
 		Name: r.Name, Phase: Unchecked, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time,
-		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil, Writer: r.writes != 0,
-		Hydrate: r.Standby != nil && !r.Copy && r.Disk == 0, // it is to stay, so it should not depend on the page server
+		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, kindFields: r.Kind.fields(), Disk: r.limit(),
 	}
-	if c.Standby || c.Writer {
-		c.Disk = r.Disk
-	}
+	c.Hydrate = c.policy().hydrates && c.Mounted && c.Disk == 0
 	src, err := client.Snapshot(ctx, r.At)
 	if err != nil {
 		return nil, err
@@ -205,7 +209,7 @@ func (c *Clone) writeCopy(ctx context.Context, tree *datadir.Tree, home Home, r 
 
 // writeOverlay writes the directory of a mounted clone, after checking the space that it will take.
 func (c *Clone) writeOverlay(ctx context.Context, client *pageapi.Client, tree *datadir.Tree, home Home, r Request) error {
-	from := overlay.Origin{Servers: r.Servers, Access: r.Access, Source: c.Source, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
+	from := overlay.Origin{Servers: r.Servers, Access: r.Access, Source: c.Source, Branch: c.Branch, Wait: r.Wait, HintBits: c.policy().hints && !r.NoHints}
 	if c.Hydrate {
 		if err := datadir.CheckSpace(tree, home.data(c.Name), RoomForWrites); err != nil {
 			return fmt.Errorf("a standby fetches all pages unless --disk limits its size: %w", err)
@@ -215,11 +219,7 @@ func (c *Clone) writeOverlay(ctx context.Context, client *pageapi.Client, tree *
 		if err := c.checkDisk(home.dir(c.Name)); err != nil {
 			return err
 		}
-		role := pageapi.MountStandby
-		if c.Writer {
-			role = pageapi.MountBranch
-		}
-		if err := c.register(ctx, client, home, role, tree, &from); err != nil {
+		if err := c.register(ctx, client, home, c.policy().limitedAs, tree, &from); err != nil {
 			return err
 		}
 	}
@@ -233,7 +233,7 @@ func (c *Clone) writeOverlay(ctx context.Context, client *pageapi.Client, tree *
 func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) (*datadir.Tree, error) {
 	o := c.options(ctx, src, home, r)
 	o.Reason = ancestry.CloneReason(c.LSN)
-	if c.Writer && !o.Continue { // later servers of the branch get this reason from the nodes
+	if c.Kind() == KindWriter && !o.Continue { // later servers of the branch get this reason from the nodes
 		fingerprint, err := client.Fingerprint(ctx, r.At)
 		if err != nil {
 			return nil, err
@@ -296,7 +296,7 @@ func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 	if c.Mounted {
 		defer c.prefetch(ctx, src)()
 	}
-	if c.Standby { // it gets indexes that are made later
+	if c.Kind() == KindStandby { // it gets indexes that are made later
 		return nil
 	}
 	g, looking := errgroup.WithContext(ctx)
@@ -322,7 +322,7 @@ func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 	if g.Wait() != nil || c.Templates { // the server finds out
 		return nil
 	}
-	if c.Writer { // without a stamp, its next server would take the indexes that this one builds for the source's
+	if c.Kind() == KindWriter { // without a stamp, its next server would take the indexes that this one builds for the source's
 		needs, err := sortorder.NeedsLibrary(ctx, datadir.CatalogSource(src), c.LSN)
 		if err != nil || needs {
 			return err

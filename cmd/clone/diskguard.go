@@ -15,7 +15,7 @@ import (
 // A server that cannot write WAL panics, and all clones of a home share a disk. So the clone that is filling the disk is
 // stopped while the others still have room.
 const (
-	// lowSpace is the free space below which growth is limited. It is twice what makes a mount refuse writes.
+	// lowSpace is the free space below which growth is limited.
 	lowSpace = 256 << 20
 	// lowGrowth is how much a clone may grow from then on: two WAL segments and some pages.
 	lowGrowth = 40 << 20
@@ -55,7 +55,7 @@ func (g *growth) excessive(free int64) (grown int64, stop bool) {
 // guardDisk stops the clone if it fills the disk while this server runs. running ends with the server.
 func (k *keeper) guardDisk(ctx, running context.Context, server *process) {
 	var reserved int64
-	if k.clone.Standby {
+	if k.clone.policy().reservesDisk {
 		reserved = k.clone.Disk
 	}
 	k.watched.Go(func() {

@@ -15,7 +15,7 @@ const nodeSlotPrefix = "everpage_"
 // checkNotFollowed fails if nodes follow a clone as their primary. The evidence is in the clone's own files, so it holds
 // for any cluster, and also while the server or the nodes are down.
 func (h Home) checkNotFollowed(name string) error {
-	if c, err := h.Get(name); err == nil && c.Writer { // its slot belongs to the SQL endpoint
+	if c, err := h.Get(name); err == nil && c.Kind() == KindWriter { // its slot belongs to the SQL endpoint
 		return nil
 	}
 	if _, err := os.Lstat(filepath.Join(h.data(name), "standby.signal")); err == nil {

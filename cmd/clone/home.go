@@ -51,17 +51,15 @@ type Clone struct {
 	Superuser string        `json:"superuser"` // that may log in
 	Databases []string      `json:"databases,omitempty"`
 
-	Shared    bool `json:"shared,omitempty"`    // sessions that named a moment share it, and it is removed when nobody uses it
+	kindFields
+
 	Templates bool `json:"templates,omitempty"` // there may be indexes in templates that this machine sorts differently
 	// Alone has each session of everpage sql get a clone of its own: triggers that run at a login may write, so nobody could tell whether a session did.
 	Alone    bool   `json:"alone,omitempty"`
-	Once     bool   `json:"once,omitempty"`    // one command uses it, and removes it; so does the supervisor if that was killed
 	NextXID  uint64 `json:"next_xid"`          // at its LSN, with the epoch
 	Prepared int    `json:"prepared"`          // transactions at its LSN
 	Hydrate  bool   `json:"hydrate,omitempty"` // all pages are to be fetched
-	Standby  bool   `json:"standby,omitempty"`
-	Writer   bool   `json:"writer,omitempty"` // it serves a branch: see StartWriter
-	Ran      bool   `json:"ran,omitempty"`    // the writer's server has accepted connections
+	Ran      bool   `json:"ran,omitempty"`     // the writer's server has accepted connections
 	// Unsorted are indexes that no query uses until REINDEX: this machine may sort text differently. Nil: that was not looked at yet.
 	Unsorted []string `json:"unsorted"`
 	Notes    []string `json:"notes,omitempty"` // on what it lacks
@@ -324,14 +322,11 @@ func (c *Clone) database() string {
 // holder is what the page server calls the clone's lease.
 func (c *Clone) holder() string {
 	host, _ := os.Hostname()
-	if c.Dir != "" {
+	if c.Kind() == KindRestore {
 		return c.Dir + " on " + host
 	}
 	return fmt.Sprintf("clone %s of %s on %s", c.Name, c.Account.Name, host)
 }
-
-// oneMoment tells whether the clone's lease may let the horizon pass. A standby needs the WAL since. A command like bisect goes on to other LSNs.
-func (c *Clone) oneMoment() bool { return !c.Standby && !c.Once }
 
 // SocketPort is the number in the name of the server's socket.
 func (c *Clone) SocketPort() int { return cmp.Or(c.Port, defaultPort) }

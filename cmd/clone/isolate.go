@@ -107,13 +107,13 @@ func Environment(a Account) []string {
 func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.Spec {
 	s := sandbox.Spec{
 		Args: []string{filepath.Join(c.Bin, "postgres"), "-D", c.pgdata(h)}, Env: Environment(c.Account), UID: c.Account.UID, GID: c.Account.GID,
-		Network: c.Network, Abstract: c.Standby, // its restore_command asks a node on this machine that way
+		Network: c.Network, Abstract: c.Kind() == KindStandby, // its restore_command asks a node on this machine that way
 	}
 	software := softwarePaths(ctx, c, s.Env)
 	s.Read = slices.Concat(software, c.Allowed.Read)
 	s.Write = slices.Concat([]string{c.pgdata(h), c.socketDir(h)}, c.Allowed.Write)
 	s.Sockets = c.socketDir(h)
-	if c.Mounted { // the mount has a link to it
+	if c.Mounted { // a mount process of release 0.5, which may still be running, has a link to it
 		s.Write = append(s.Write, filepath.Join(h.data(c.Name), "pg_wal"))
 	}
 	if c.Phase == Unchecked && c.Network {
@@ -132,7 +132,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 		sockets = filepath.Join(dir, filepath.Base(sockets))
 	}
 	s.Rename = map[string]string{c.socketDir(h): sockets}
-	if c.Standby {
+	if c.Kind() == KindStandby {
 		c.addRelays(h, &s)
 	}
 	return s

@@ -100,7 +100,7 @@ func (k *keeper) run(ctx context.Context) {
 	defer cancel()
 	defer k.closeGates()
 	k.adopt(ctx)
-	if k.clone.Writer && k.abandoned() {
+	if k.clone.policy().lifetime == withEndpoint && k.abandoned() {
 		k.mu.Lock()
 		k.phase = phaseRemoving
 		k.mu.Unlock()
@@ -139,9 +139,7 @@ func (k *keeper) step(ctx context.Context) {
 	default:
 	}
 	k.keepLease(ctx)
-	temporary := k.clone.Shared || k.clone.Once
-	expired := (temporary && k.unused(ctx)) || (k.clone.Writer && k.abandoned())
-	if expired && k.enter(phaseRemoving, nil) == nil {
+	if k.expired(ctx) && k.enter(phaseRemoving, nil) == nil {
 		return
 	}
 	select {
@@ -164,11 +162,8 @@ func (k *keeper) untilDue() time.Duration {
 	if k.clone.Hydrate && k.clone.Lease.ID != 0 {
 		d = min(d, hydratedPoll)
 	}
-	if k.clone.Shared || k.clone.Once {
-		d = min(d, lookEvery)
-	}
-	if k.clone.Writer {
-		d = min(d, writerPoll)
+	if poll := k.clone.policy().lifetime.poll(); poll > 0 {
+		d = min(d, poll)
 	}
 	if k.phase == phaseFailed {
 		d = min(d, time.Until(k.retryAt))
@@ -216,7 +211,7 @@ func (k *keeper) submit(ctx context.Context, r request) error {
 }
 
 func (k *keeper) handle(ctx context.Context, r request) error {
-	if k.clone.Dir != "" {
+	if k.clone.Kind() == KindRestore {
 		return k.handleRestore(ctx, r.verb)
 	}
 	switch r.verb {
@@ -254,7 +249,10 @@ func (k *keeper) handle(ctx context.Context, r request) error {
 		k.Mount.signal(syscall.SIGUSR1)
 		return nil
 	case keep:
-		return k.change(func(c *Clone) { c.Shared, c.Once = false, false })
+		if kind := k.clone.Kind(); kind != KindShared && kind != KindPrivate {
+			return nil
+		}
+		return k.change(func(c *Clone) { c.kindFields = KindOrdinary.fields() })
 	}
 	return fmt.Errorf("unrecognized request %q", r.verb)
 }
@@ -272,6 +270,17 @@ func (k *keeper) exited(e exit) error {
 	return nil
 }
 
+// expired reports whether the clone's lifetime has ended.
+func (k *keeper) expired(ctx context.Context) bool {
+	switch k.clone.policy().lifetime {
+	case untilIdle, withCommand:
+		return k.unused(ctx)
+	case withEndpoint:
+		return k.abandoned()
+	}
+	return false
+}
+
 // unused reports whether a temporary clone has expired. One that is not running cannot be asked whether it was written
 // to, so it is treated as if it was.
 func (k *keeper) unused(ctx context.Context) bool {
@@ -282,7 +291,7 @@ func (k *keeper) unused(ctx context.Context) bool {
 	if idle < unusedFor || k.home.checkNotFollowed(k.name) != nil {
 		return false
 	}
-	if k.clone.Once { // its command may be waiting for the copy of another clone
+	if k.clone.policy().lifetime == withCommand { // its command may be waiting for the copy of another clone
 		return k.abandoned()
 	}
 	if k.phase == phaseRunning {

@@ -31,12 +31,13 @@ func (c *Clone) takeLease(ctx context.Context, client *pageapi.Client, home Home
 			return source.write(home.dir(c.Name))
 		})
 	}
-	if c.Writer { // its epoch keeps the pages
+	lease := c.policy().lease
+	if lease == noLease {
 		return g.Wait()
 	}
-	want := pageapi.Lease{Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Holder: c.holder(), Moment: c.oneMoment()}
+	want := pageapi.Lease{Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Holder: c.holder(), Moment: lease == leaseMoment}
 	held, err := client.Lease(ctx, want, d)
-	if pageapi.CodeOf(err) == pageapi.OutOfWindow && c.Once && !c.Standby { // a kept point has no history behind it
+	if pageapi.CodeOf(err) == pageapi.OutOfWindow && lease == leaseHistoryIfAny {
 		want.Moment = true
 		held, err = client.Lease(ctx, want, d)
 	}
@@ -63,7 +64,8 @@ func (k *keeper) keepLease(ctx context.Context) {
 		return
 	}
 	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder(), Moment: k.clone.oneMoment()}
+		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder()}
+		want.Moment = k.clone.policy().lease == leaseMoment
 		renewed, err := client.Lease(ctx, want, l.For)
 		if pageapi.CodeOf(err) == pageapi.OutOfWindow { // it has ended: the pages may be there still
 			want.ID = 0

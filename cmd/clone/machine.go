@@ -128,7 +128,7 @@ func (r *Request) adapt(ctx context.Context) (err error) {
 	case r.whyCopied == "":
 	case r.MustMount:
 		return fmt.Errorf("cannot mount clones on this machine: %s; use --copy to write all pages to disk instead", r.whyCopied)
-	case r.Disk > 0 && (r.Standby != nil || r.writes != 0):
+	case r.limit() > 0:
 		return fmt.Errorf("cannot limit a server's disk space without a mount: %s; without the limit, all pages are copied", r.whyCopied)
 	default:
 		r.Copy = true

@@ -26,7 +26,7 @@ func (c *Clone) needs(h Home) (a Allowed, err error) {
 			a.Write = append(a.Write, target)
 		}
 	}
-	if !c.Standby {
+	if c.Kind() != KindStandby {
 		return a, nil
 	}
 	var files []datadir.ConfigFile

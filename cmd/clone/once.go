@@ -26,7 +26,7 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 // OnceWithClone is Once for a caller that also needs the clone's description.
 func (p *Pool) OnceWithClone(ctx context.Context, at pageapi.Position, fn func(*Clone, *pgconn.Config) error) (err error) {
 	r := p.Like
-	r.At, r.Name, r.Once, r.Supervisor = at, fmt.Sprintf("once-%X-%d", uint64(at.LSN), time.Now().UnixNano()), true, p.Supervisor
+	r.At, r.Name, r.Kind, r.Supervisor = at, fmt.Sprintf("once-%X-%d", uint64(at.LSN), time.Now().UnixNano()), KindPrivate, p.Supervisor
 	c, err := Create(ctx, p.Pages, p.Home, r)
 	if err != nil {
 		return err
@@ -67,11 +67,13 @@ func (h Home) config(c *Clone) (*pgconn.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	config.Host, config.Port, config.User, config.Database, config.Password = filepath.Dir(h.socket(c)), uint16(c.SocketPort()), c.Superuser, cmp.Or(c.Reachable, "template1"), ""
+	config.Host, config.Port = filepath.Dir(h.socket(c)), uint16(c.SocketPort())
+	config.User, config.Database, config.Password = c.Superuser, cmp.Or(c.Reachable, "template1"), ""
 	config.TLSConfig, config.Fallbacks = nil, nil
 	path := h.socket(c)
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) { return socket.Dial(ctx, path) }
-	if config.RuntimeParams = session.Params(c.Major); c.Writer {
+	config.RuntimeParams = session.Params(c.Major)
+	if c.Kind() == KindWriter {
 		config.RuntimeParams["synchronous_commit"] = "local"
 	}
 	return config, nil

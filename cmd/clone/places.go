@@ -105,7 +105,7 @@ func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release 
 	defer p.creating.Add(-1)
 	defer time.AfterFunc(turnWait, unlock).Stop()
 	r := p.Like
-	r.At, r.Time, r.Shared, r.Supervisor = d.At, d.Last, true, p.Supervisor
+	r.At, r.Time, r.Kind, r.Supervisor = d.At, d.Last, KindShared, p.Supervisor
 	r.Progress = func(datadir.Progress) { timeout.Reset(addWait) }
 	if d.Untrusted {
 		r.Isolation = SandboxMandatory

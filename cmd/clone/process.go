@@ -74,6 +74,14 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
+// exposeToOOMKiller takes away the protection that a process has inherited from a supervisor, which has it for its mounts.
+func (p *process) exposeToOOMKiller() {
+	name := fmt.Sprintf("/proc/%d/oom_score_adj", p.PID)
+	if score, err := os.ReadFile(name); err == nil && bytes.HasPrefix(score, []byte("-")) {
+		_ = os.WriteFile(name, []byte("0"), 0) // the server can run either way
+	}
+}
+
 // readyPoll is how often the output of a starting process is checked. Processes report through files, not pipes,
 // because they outlive their supervisor, and the next one, of whichever release, has to read the same.
 const readyPoll = 2 * time.Millisecond

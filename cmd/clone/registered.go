@@ -130,7 +130,7 @@ const LeastBranchDisk = 256 << 20
 
 // checkDisk refuses a limit that the server cannot stay within, or that the file system of dir cannot provide.
 func (c *Clone) checkDisk(dir string) error {
-	if c.Writer { // it is an upper bound that few branches reach
+	if !c.policy().reservesDisk {
 		return checkHoles(dir)
 	}
 	if least := c.wal.leastDisk(); c.Disk < least {

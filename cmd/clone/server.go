@@ -244,7 +244,7 @@ func (c *Clone) startMount(h Home, program string) (*process, error) {
 	}
 	defer out.Close()
 	where := []string{"--at", h.mount(name), "--user", c.Account.Name}
-	if c.Dir != "" {
+	if c.Kind() == KindRestore {
 		where = []string{"--at", c.Dir, "--user", fmt.Sprintf("%d:%d", c.Account.UID, c.Account.GID), "--restore"}
 	}
 	cmd := command(log, program, append([]string{"mount", "--overlay", h.data(name)}, where...)...)

@@ -208,7 +208,8 @@ func (p *Pool) again(v variant) *Clone {
 		return nil
 	}
 	now, err := p.Home.Get(h.clone.Name)
-	if err != nil || !now.Shared || now.Stopped || !now.Created.Equal(h.clone.Created) || !now.isAt(v.source, v.at) || readSharing(p.Home, now.Name).Restriction != v.restriction {
+	if err != nil || now.Kind() != KindShared || now.Stopped || !now.Created.Equal(h.clone.Created) ||
+		!now.isAt(v.source, v.at) || readSharing(p.Home, now.Name).Restriction != v.restriction {
 		return nil
 	}
 	return h.clone
@@ -218,7 +219,7 @@ func (p *Pool) again(v variant) *Clone {
 func (p *Pool) shared() (list []*Clone, err error) {
 	names, err := p.Home.names()
 	for _, name := range names {
-		if c, err := p.Home.Get(name); err == nil && c.Shared {
+		if c, err := p.Home.Get(name); err == nil && c.Kind() == KindShared {
 			list = append(list, c)
 		}
 	}

@@ -154,7 +154,7 @@ func (s Source) confirm(ctx context.Context, client *pageapi.Client) (Source, er
 
 // firstSource is the source of a clone as it was made.
 func (c *Clone) firstSource() Source {
-	return Source{Name: c.Source, Branch: c.Branch, LSN: c.LSN, Named: c.Servers, Access: c.Access, Registered: c.Dir != "" || c.Disk > 0}
+	return Source{Name: c.Source, Branch: c.Branch, LSN: c.LSN, Named: c.Servers, Access: c.Access, Registered: c.Kind() == KindRestore || c.Disk > 0}
 }
 
 // SourceOf reads the source of the clone that an overlay belongs to.

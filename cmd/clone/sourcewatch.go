@@ -30,7 +30,7 @@ const firstPollWait = time.Second
 // start starts polling, if the clone needs the cluster.
 func (w *sourceWatch) start(ctx context.Context, k *keeper) {
 	c := k.clone
-	if c.Lease.ID == 0 && (c.MountID == "" || c.Writer) {
+	if c.Lease.ID == 0 && (c.MountID == "" || c.Kind() == KindWriter) {
 		return
 	}
 	w.firstPoll()

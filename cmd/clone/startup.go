@@ -47,7 +47,7 @@ func (k *keeper) start(life context.Context) error {
 	})
 
 	run := k.startClone
-	if k.clone.Dir != "" {
+	if k.clone.Kind() == KindRestore {
 		run = k.startRestore
 	}
 	err := run(ctx, life)
@@ -192,7 +192,7 @@ func (k *keeper) open(ctx, life context.Context) error {
 		pid := k.Server.PID
 		k.gate = openGate(l, func(net.Conn) (net.Conn, error) { return dialIn(pid, c.Port) })
 	}
-	if c.Writer && !c.Ran {
+	if c.policy().startsOnce && !c.Ran {
 		return k.enter(phaseRunning, nil, func(c *Clone) { c.Ran = true })
 	}
 	return k.enter(phaseRunning, nil)
@@ -212,7 +212,7 @@ func (k *keeper) runServer(ctx, life context.Context) (private bool, err error) 
 			}
 		}
 	}
-	if k.clone.Standby && k.clone.Allowed != nil && k.relays == nil {
+	if k.clone.Kind() == KindStandby && k.clone.Allowed != nil && k.relays == nil {
 		if k.relays, err = k.clone.openRelays(k.home); err != nil {
 			k.closeGates()
 			return false, err
@@ -238,6 +238,7 @@ func (k *keeper) runServer(ctx, life context.Context) (private bool, err error) 
 	if warning := k.clone.IsolationWarning(); warning != "" {
 		k.log.Warn(warning)
 	}
+	l.server.exposeToOOMKiller()
 	k.own(k.Mount, l.server)
 	k.guardDisk(life, k.watch(life, l.server), l.server)
 	return l.private, l.Release()

@@ -57,13 +57,13 @@ func (k *keeper) tell(measure bool) State {
 	}
 	server, running := k.Server, k.phase == phaseRunning
 	k.mu.Unlock()
-	if running && s.Dir == "" {
+	if running && s.Kind() != KindRestore {
 		s.URI = k.home.URI(s.Clone, s.Clone.database())
 		if server.alive() {
 			s.Connections = connections(server)
 		}
 	}
-	if (measure && s.Lease.ID != 0) || (s.Dir != "" && running) {
+	if (measure && s.Lease.ID != 0) || (s.Kind() == KindRestore && running) {
 		k.source.awaitFirstPoll()
 	}
 	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
@@ -107,7 +107,7 @@ func (s *State) addSourceProblem(pages, lease error) {
 }
 
 func (c *Clone) startCommand() string {
-	if c.Dir != "" {
+	if c.Kind() == KindRestore {
 		return "everpage restore " + hint.Quote(c.Dir) + " --remount"
 	}
 	return "everpage clone start " + c.Name

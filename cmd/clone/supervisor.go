@@ -191,7 +191,7 @@ func (s *Supervisor) list(life context.Context) ([]State, error) {
 			states = append(states, State{Clone: &Clone{Name: name}, State: Unfinished, Problem: err.Error(), Bytes: disk.Used(s.home.data(name))})
 			continue
 		}
-		if state := k.tell(true); state.Dir == "" {
+		if state := k.tell(true); state.Kind() != KindRestore {
 			states = append(states, state)
 		}
 	}

@@ -42,6 +42,7 @@ func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi
 	freeSpace map[pg.RelFork][]byte, untrusted bool,
 ) (_ *Writer, err error) {
 	r := p.Like
+	r.Kind = KindWriter
 	r.Name = fmt.Sprintf("branch-%d-%s", at.Branch, strings.ToLower(rand.Text()[:8]))
 	r.At, r.writes, r.Network, r.Supervisor = at, timeline, false, p.Supervisor
 	if untrusted {

@@ -184,6 +184,7 @@ clients can also connect to localhost, with the password that their role had at 
 			short, cancel := context.WithTimeout(ctx, g.timeout)
 			defer cancel()
 			if err == nil && kind.standby {
+				r.Kind = clone.KindStandby
 				pos, r.Standby, err = newStandby(short, g, client, kind.primary)
 			}
 			if err != nil {
@@ -272,13 +273,13 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	if n := len(v.Unsorted); n > 0 {
 		fmt.Fprintf(w, "note: %d indexes are invalid until REINDEX: %s\n", n, strings.Join(v.Unsorted, ", "))
 	}
-	if v.Standby && v.LSN < r.LSN {
+	if v.Kind() == clone.KindStandby && v.LSN < r.LSN {
 		fmt.Fprintf(w, "note: this standby started at the last checkpoint, and is catching up with %s of WAL. It has the target once pg_last_wal_replay_lsn() reaches %s\n",
 			values.Size(r.LSN-v.LSN), r.LSN)
 	}
 	if v.Disk > 0 {
 		fmt.Fprintf(w, "note: this standby stays within %s, and depends on the cluster for its other pages\n", values.Size(v.Disk))
-	} else if v.Standby && !v.Complete {
+	} else if v.Kind() == clone.KindStandby && !v.Complete {
 		fmt.Fprintf(w, "note: this standby depends on the cluster until it has fetched all pages. Under Patroni, set the tag nofailover until \"everpage clone hydrate %s\" returns\n", v.Name)
 	}
 	for _, n := range slices.Concat(v.Notes, v.Differences) {

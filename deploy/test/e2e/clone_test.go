@@ -328,7 +328,7 @@ func TestAskThePast(t *testing.T) {
 		t.Errorf("the session hears %q", hint)
 	} else {
 		n.Must(t, words...)
-		kept := slices.IndexFunc(h.list(t), func(c clone.State) bool { return c.Name == words[2] && !c.Shared })
+		kept := slices.IndexFunc(h.list(t), func(c clone.State) bool { return c.Name == words[2] && c.Kind() == clone.KindOrdinary })
 		if kept < 0 {
 			t.Errorf("%q did not keep the clone: %+v", keep, h.list(t))
 		}

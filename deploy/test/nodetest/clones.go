@@ -146,7 +146,7 @@ func (c *Clones) Close() error {
 	errs := []error{err}
 	for _, s := range list {
 		r := c.node.Run(ctx, "clone", "rm", s.Name, "--clones", c.Dir)
-		if r.Code != 0 && s.Standby { // it may have become the primary; earlier releases lack the flag
+		if r.Code != 0 && s.Kind() == clone.KindStandby { // it may have become the primary; earlier releases lack the flag
 			r = c.node.Run(ctx, "clone", "rm", s.Name, "--clones", c.Dir, "--force")
 		}
 		if r.Code != 0 {
