@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"syscall"
 
 	"everpage/cmd/internal/sortorder"
@@ -12,7 +13,11 @@ import (
 
 // Sorter returns how this machine's PostgreSQL of a major version is asked for its sort order, without a clone.
 func Sorter(major pg.Major) sortorder.Machine {
-	return sortorder.Machine{Installation: func(ctx context.Context) (i sortorder.Installation, err error) {
+	var cache string
+	if dir, err := os.UserCacheDir(); err == nil {
+		cache = filepath.Join(dir, "everpage")
+	}
+	return sortorder.Machine{Cache: cache, Installation: func(ctx context.Context) (i sortorder.Installation, err error) {
 		// The errors of FindServer and AccountOf suggest flags that the commands without clones do not have.
 		if i.Bin, err = FindServer(ctx, major, ""); err != nil {
 			return i, fmt.Errorf("PostgreSQL %d is neither installed from a package nor on PATH", major)

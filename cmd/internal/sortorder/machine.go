@@ -18,6 +18,8 @@ import (
 type Machine struct {
 	// Installation finds the PostgreSQL for the scratch cluster.
 	Installation func(context.Context) (Installation, error)
+	// Cache is a directory for the answers of scratch clusters. It may be empty.
+	Cache string
 }
 
 // Installation says how to run PostgreSQL's programs.
@@ -78,16 +80,25 @@ func (p *prober) sample(ctx context.Context, l Locale) (Sample, error) {
 			return sample, err
 		}
 	}
+	installation, err := p.machine.Installation(ctx)
+	if err != nil {
+		return Sample{}, err
+	}
+	cache := p.machine.cacheFileOf(ctx, installation, l)
+	if sample, found := cache.load(); found {
+		return sample, nil
+	}
 	if p.scratch == nil {
-		installation, err := p.machine.Installation(ctx)
-		if err != nil {
-			return Sample{}, err
-		}
 		if p.scratch, err = newScratch(ctx, installation); err != nil {
 			return Sample{}, err
 		}
 	}
-	return p.scratch.sample(ctx, l)
+	sample, err := p.scratch.sample(ctx, l)
+	if err != nil {
+		return Sample{}, err
+	}
+	cache.store(sample)
+	return sample, nil
 }
 
 var errNotGNU = errors.New("this machine lacks glibc or GNU sort")

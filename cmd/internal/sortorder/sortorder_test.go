@@ -5,10 +5,13 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
@@ -64,10 +67,38 @@ func TestVerdicts(t *testing.T) {
 }
 
 func TestMissingLocaleIsNoProof(t *testing.T) {
-	machine := Machine{func(context.Context) (Installation, error) { return Installation{}, errors.New("none") }}
+	machine := Machine{Installation: func(context.Context) (Installation, error) { return Installation{}, errors.New("none") }}
 	source := Trial{Samples: []Sample{{Locale: Locale{Provider: libc, Name: "xx_XX.UTF-8"}, Order: []byte{0, 1}, Used: true}}}
 	if list := machine.Compare(t.Context(), source); list.Verdict() != CannotTell {
 		t.Error(list.Summary())
+	}
+}
+
+// A kept sample spares the scratch cluster, but only for the same locale and the same programs.
+func TestCacheEndsWithAnUpgrade(t *testing.T) {
+	installation := Installation{Bin: t.TempDir()} // without initdb
+	server := filepath.Join(installation.Bin, "postgres")
+	program, err := os.ReadFile("/bin/true")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(server, program, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	machine := Machine{Cache: t.TempDir(), Installation: func(context.Context) (Installation, error) { return installation, nil }}
+	answers := func(name string) bool {
+		_, err := machine.prober().sample(t.Context(), Locale{Provider: icu, Name: name})
+		return err == nil
+	}
+	machine.cacheFileOf(t.Context(), installation, Locale{Provider: icu, Name: "de"}).store(Sample{Order: make([]byte, len(words))})
+	if !answers("de") || answers("da") {
+		t.Error("the cache must answer for its own locale, and for no other")
+	}
+	if err := os.Chtimes(server, time.Time{}, time.Unix(1, 0)); err != nil {
+		t.Fatal(err)
+	}
+	if answers("de") {
+		t.Error("the cache answers for another server")
 	}
 }
 
@@ -90,7 +121,7 @@ func TestMachineAgreesWithItsServers_Slow(t *testing.T) {
 					"create database ruled template template0 locale_provider icu icu_locale 'en' icu_rules '&b < a'")
 				used["builtin"], used["ruled"] = 1, 2
 			}
-			local := Machine{func(ctx context.Context) (Installation, error) { return installationOf(ctx, s) }}.prober()
+			local := Machine{Installation: func(ctx context.Context) (Installation, error) { return installationOf(ctx, s) }}.prober()
 			defer local.close()
 			for database, want := range used {
 				samples := usedSamples(t, s, database)
