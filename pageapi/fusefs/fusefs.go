@@ -92,10 +92,10 @@ func (f *FS) serveAll() error {
 	return f.serve(newTree(f, ".", pg.DefaultTablespace), f.o.Mountpoint)
 }
 
-// adoptTablespace mounts a tablespace that is being created, if the overlay takes it. A clone's sandbox would not see
-// the mount, and a location within a mount is stored in an overlay anyway.
-func (f *FS) adoptTablespace(oid pg.Oid, location string) error {
-	if !f.o.Restore || f.o.Limiter == nil || !filepath.IsAbs(location) || isWithinMount(location) {
+// adoptTablespace mounts a tablespace that a process is creating, if the overlay takes it. A server in a container might
+// write beneath the new mount, and a location within a mount is stored in an overlay anyway.
+func (f *FS) adoptTablespace(oid pg.Oid, location string, pid uint32) error {
+	if !f.o.Restore || f.o.Limiter == nil || !sharesMounts(pid) || !filepath.IsAbs(location) || isWithinMount(location) {
 		return nil
 	}
 	adopted, err := f.dir.AdoptTablespace(oid, location)

@@ -44,3 +44,6 @@ func WorksIn(int, string) bool { return false }
 
 // Users returns nil.
 func Users(string, ...string) []int { return nil }
+
+// HasOtherLabel returns false.
+func HasOtherLabel(string, string) bool { return false }

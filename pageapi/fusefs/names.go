@@ -74,7 +74,7 @@ func (t *tree) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse
 func (t *tree) Symlink(_ <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
 	c := t.creationOf(h, name)
 	if oid, ok := overlay.TablespaceOfLink(c.path); ok {
-		if err := t.fs.adoptTablespace(oid, target); err != nil {
+		if err := t.fs.adoptTablespace(oid, target, h.Pid); err != nil {
 			t.fs.o.Log.Error("could not mount a new tablespace", "location", target, "error", err)
 			return status(err)
 		}

@@ -3,8 +3,10 @@
 package fusefs
 
 import (
+	"bytes"
 	"fmt"
 	"hash/crc32"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -51,4 +53,24 @@ func Users(label string, points ...string) (pids []int) {
 		}
 	}
 	return pids
+}
+
+// HasOtherLabel reports whether what is mounted at a point is known to have a different label. It sends no request either.
+func HasOtherLabel(point, label string) bool {
+	var st unix.Statx_t
+	if !IsMounted(point) || unix.Statx(unix.AT_FDCWD, point, unix.AT_STATX_DONT_SYNC, 0, &st) != nil {
+		return false
+	}
+	tag := uint32(st.Ino >> 32)
+	return tag != 0 && tag != tagOf(label)
+}
+
+// sharesMounts reports whether a process is certain to see what this one mounts.
+func sharesMounts(pid uint32) bool {
+	theirs, theirErr := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", pid))
+	ours, ourErr := os.ReadFile("/proc/self/mountinfo")
+	// The table begins with the ID of a mount, and each mount belongs to a single namespace.
+	theirFirst, _, _ := bytes.Cut(theirs, []byte("\n"))
+	ourFirst, _, _ := bytes.Cut(ours, []byte("\n"))
+	return theirErr == nil && ourErr == nil && bytes.Equal(theirFirst, ourFirst)
 }

@@ -4,8 +4,10 @@ package fusefs
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -26,6 +28,9 @@ func TestUsersAreFoundAfterTheMountIsGone(t *testing.T) {
 	must(t, err)
 	defer file.Close()
 	wantUsers(Users("", f.Mountpoint), os.Getpid())
+	if HasOtherLabel(f.Mountpoint, f.Label) || !HasOtherLabel(f.Mountpoint, "another") {
+		t.Error("the label is not recognized")
+	}
 	must(t, Abort(f.Mountpoint))
 	wantUsers(Users(f.Label, f.Mountpoint), os.Getpid())
 	wantUsers(Users("another", f.Mountpoint))
@@ -43,4 +48,20 @@ func TestFileOpenInABindMountPreventsUnmounting(t *testing.T) {
 	}
 	must(t, file.Close())
 	await(t, "it is unmounted", f.fs.unmountIfIdle)
+}
+
+func TestContainerDoesNotShareMounts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("creates a mount namespace")
+	}
+	for _, flags := range []uintptr{0, unix.CLONE_NEWNS} {
+		cmd := exec.Command("sleep", "600")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: flags}
+		must(t, cmd.Start())
+		if got := sharesMounts(uint32(cmd.Process.Pid)); got != (flags == 0) {
+			t.Errorf("with the flags %#x: %t", flags, got)
+		}
+		must(t, cmd.Process.Kill())
+		_ = cmd.Wait() // it reports the signal
+	}
 }

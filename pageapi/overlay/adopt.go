@@ -26,8 +26,8 @@ func (d *Dir) AdoptTablespace(oid pg.Oid, location string) (adopted bool, err er
 		return false, nil
 	}
 	outer, err := openOwned(location, d.o.UID)
-	if err != nil {
-		return false, err
+	if err != nil { // a link may lead anywhere
+		return false, nil
 	}
 	defer outer.close()
 	own := d.origin.Major.TablespaceVersionDir()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -21,7 +20,6 @@ const listTimeout = 10 * time.Minute
 var (
 	errNodesBehind = errors.New("the nodes have not received the server's WAL; check that they follow its primary")
 	errDiverged    = errors.New("the server has replayed WAL that is not in the history that the nodes follow")
-	errExpired     = errors.New("the nodes no longer have the history since")
 )
 
 // advance moves the base to a goal, or as close to it as the nodes have come.
@@ -47,9 +45,6 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 		return err
 	}
 	move, fingerprint, err := e.affordableMove(ctx, from, to, fingerprint)
-	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
-		return fmt.Errorf("%w: %w", errExpired, err)
-	}
 	if err != nil {
 		return err
 	}

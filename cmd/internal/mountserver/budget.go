@@ -1,6 +1,7 @@
 package mountserver
 
 import (
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -39,7 +40,7 @@ type budget struct {
 	gauge       atomic.Pointer[func() int64] // returns the space in use; nil until the overlay is open
 	active      atomic.Bool                  // the server has written since the evictor last looked
 	last        atomic.Int32                 // an outcome
-	usedAtLast  atomic.Int64                 // when that was recorded
+	allowance   atomic.Int64                 // size up to which pages are written although the mount is full
 	segmentSize atomic.Int64                 // of the WAL; 0: not known yet
 }
 
@@ -63,9 +64,16 @@ func (b *budget) share(percent int64) int64 {
 }
 
 func (b *budget) passed(o outcome) {
-	b.usedAtLast.Store(b.used())
+	switch o {
+	case progressing:
+		b.allowance.Store(0)
+	case exhausted:
+		b.allowGrowth()
+	}
 	b.last.Store(int32(o))
 }
+
+func (b *budget) allowGrowth() { b.allowance.Store(b.used() + b.share(growthPerPass)) }
 
 func (b *budget) lift()                    { b.passed(lifted) }
 func (b *budget) outcome() outcome         { return outcome(b.last.Load()) }
@@ -109,7 +117,7 @@ func (b *budget) Write(cancel <-chan struct{}, path string, _ int) error {
 	}
 	if segment, ok := segmentNameOf(path); ok {
 		b.admitWAL(cancel, segment)
-	} else if strings.HasPrefix(path, "base/") || strings.HasPrefix(path, "pg_tblspc/") {
+	} else if isBulk(path) {
 		b.admitPages()
 	}
 	if b.refuses() {
@@ -122,7 +130,7 @@ func (b *budget) refuses() bool { return b.outcome() == stranded && b.above(full
 
 // admitWAL holds a standby's WAL receiver back between two segments. PostgreSQL cannot limit how far that runs ahead, so it
 // would take the room that replay needs for pages. WAL that replay is waiting for is admitted, since old segments are
-// removed only after a later checkpoint, unless the mount is full and the nodes are away.
+// removed only after a later checkpoint, unless the mount is full and waits for eviction.
 func (b *budget) admitWAL(cancel <-chan struct{}, segment segmentName) {
 	finished, moves := b.replay.writing(segment)
 	if !moves {
@@ -132,19 +140,30 @@ func (b *budget) admitWAL(cancel <-chan struct{}, segment segmentName) {
 		if b.replay.before(finished) {
 			return b.above(tightAbove)
 		}
-		return b.outcome() == stalled && b.above(fullAbove)
+		return b.outcome() != exhausted && b.above(fullAbove)
 	})
 }
 
-// admitPages waits while the mount is full. If nothing can be evicted, a little passes after each attempt.
+// admitPages waits while the mount is full. A little passes after each attempt that found nothing to evict, and after the
+// longest delay, so that a shutdown or a promotion can finish.
 func (b *budget) admitPages() {
 	b.delay(nil, func(waited time.Duration) bool {
-		if waited >= longestPageDelay || !b.above(fullAbove) {
+		if !b.above(fullAbove) || b.used() <= b.allowance.Load() {
+			return false
+		}
+		if waited >= longestPageDelay {
+			b.allowGrowth()
 			return false
 		}
 		signal(b.pressure)
-		return b.outcome() != exhausted || b.used() > b.usedAtLast.Load()+b.share(growthPerPass)
+		return true
 	})
+}
+
+// isBulk reports whether a path is that of a relation or a temporary file, unlike pg_internal.init, which a login writes.
+func isBulk(path string) bool {
+	inDatabase := strings.HasPrefix(path, "base/") || strings.HasPrefix(path, "pg_tblspc/")
+	return inDatabase && !strings.HasPrefix(filepath.Base(path), "pg_")
 }
 
 // delay waits for as long as a condition holds.

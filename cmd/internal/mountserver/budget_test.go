@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
@@ -23,6 +24,7 @@ func standbyBudget(replaying int, percent int64, last outcome) *budget {
 	b := newBudget(1 << 30)
 	b.Open(nil, "standby.signal", startupPID, true)
 	b.Open(nil, walFile(1, replaying), startupPID, false)
+	b.Open(nil, walFile(1, 1), startupPID, false) // for a prepared transaction
 	_ = b.Write(nil, walFile(1, 9), 1)
 	b.Open(nil, walFile(1, 9), archiverPID, false)
 	b.watch(func() int64 { return b.share(percent) })
@@ -40,6 +42,9 @@ func TestWhoWaits(t *testing.T) {
 			b.Open(cancel, walFile(1, 4), pid, false)
 			return nil
 		}
+	}
+	twoPages := func(b *budget, _ <-chan struct{}) error {
+		return errors.Join(b.Write(nil, "base/5/16384", 1), b.Write(nil, "base/5/16384", 1))
 	}
 	receive := write(walFile(1, 10))
 	for name, c := range map[string]struct {
@@ -61,6 +66,8 @@ func TestWhoWaits(t *testing.T) {
 		"WAL can be archived":              {read(archiverPID), 3, 120, stalled, 0, nil},
 		"a checkpoint can finish":          {write("global/pg_control"), 3, 120, stalled, 0, nil},
 		"pages wait for eviction":          {write("base/5/16384"), 3, 95, progressing, longestPageDelay, nil},
+		"a shutdown can finish":            {twoPages, 3, 95, stalled, longestPageDelay, nil},
+		"a login can finish":               {write("base/5/pg_internal.init.7"), 3, 95, stalled, 0, nil},
 		"nothing can be evicted":           {write("base/5/16384"), 3, 95, exhausted, 0, nil},
 		"stranded, with room":              {receive, 9, 80, stranded, 0, nil},
 		"stranded, without room":           {receive, 3, 95, stranded, 0, syscall.ENOSPC},
@@ -88,4 +95,20 @@ func TestFirstPosition(t *testing.T) {
 			t.Errorf("got %s, want %s; error: %v", got, want, err)
 		}
 	}
+}
+
+func TestOnlyALastingLossStrands(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		expired := fmt.Errorf("cannot evict: %w", pageapi.Errorf(pageapi.OutOfWindow, "below the horizon"))
+		var e evictor
+		for i, c := range []struct {
+			err  error
+			want bool
+		}{{errNodesBehind, false}, {errNodesBehind, false}, {expired, false}, {expired, true}, {nil, false}, {errDiverged, false}, {errDiverged, true}} {
+			if got := e.isStranded(c.err); got != c.want {
+				t.Errorf("pass %d with %v: %t", i, c.err, got)
+			}
+			time.Sleep(strandedAfter)
+		}
+	})
 }

@@ -19,6 +19,8 @@ const (
 	shortestPause = 50 * time.Millisecond
 	// evictAgainAfter is the pause after an eviction that has taken all it could, unless the base moves.
 	evictAgainAfter = 10 * time.Second
+	// strandedAfter allows for nodes that are starting, and refuse what they will soon serve.
+	strandedAfter = refusalAttempts * refusalPause
 	// lastingAfter is how long a failure or an excess lasts before it is reported.
 	lastingAfter = time.Minute
 )
@@ -38,6 +40,7 @@ type evictor struct {
 	exhaustedAt       time.Time     // when eviction last ran out of pages at this base
 	usedWhenExhausted int64         // at that time
 	troubledAt        time.Time     // since when every pass has failed or ended above the limit
+	refusedAt         time.Time     // since when every move has been refused for good
 	recountAt         time.Time     // when all files are measured next
 }
 
@@ -96,7 +99,7 @@ func (e *evictor) pass(ctx context.Context) (outcome, error) {
 		moveErr = fmt.Errorf("cannot evict the pages that were written after %s: %w", e.dir.Base().LSN, moveErr)
 	}
 	switch {
-	case isPermanent(moveErr) && e.freed == 0:
+	case e.isStranded(moveErr) && e.freed == 0:
 		return stranded, fmt.Errorf("%w; the server stops when it reaches its limit: create it again", moveErr)
 	case err != nil || moveErr != nil:
 		return stalled, cmp.Or(err, moveErr)
@@ -106,9 +109,17 @@ func (e *evictor) pass(ctx context.Context) (outcome, error) {
 	return progressing, e.checkLimit()
 }
 
-// isPermanent reports whether a move has failed for a reason that no retry can change.
-func isPermanent(err error) bool {
-	return errors.Is(err, errDiverged) || errors.Is(err, errExpired)
+// isStranded is given the error of each pass's move, and reports whether the base can never move again: the server has
+// diverged, or the nodes no longer have the history since the base.
+func (e *evictor) isStranded(err error) bool {
+	if !errors.Is(err, errDiverged) && pageapi.CodeOf(err) != pageapi.OutOfWindow {
+		e.refusedAt = time.Time{}
+		return false
+	}
+	if e.refusedAt.IsZero() {
+		e.refusedAt = time.Now()
+	}
+	return time.Since(e.refusedAt) >= strandedAfter
 }
 
 // checkLimit fails if the server takes space that the limit should have prevented.

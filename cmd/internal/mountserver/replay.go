@@ -12,7 +12,7 @@ type replayWatch struct {
 	// startup has the processes that have opened standby.signal for writing, as the startup process does to sync it
 	// (readRecoverySignalFile). Others read WAL too, such as the archiver and WAL senders.
 	startup  map[uint32]bool
-	replayed string      // the position that one of them has opened last
+	replayed string      // the highest position that one of them has opened; it rereads older WAL for prepared transactions
 	written  segmentName // most recently
 }
 
@@ -36,13 +36,13 @@ func (w *replayWatch) opening(path string, pid uint32, writable bool) (next segm
 		w.startup[pid] = true
 	}
 	next, isSegment := segmentNameOf(path)
-	return next, isSegment && !writable && w.startup[pid] && next.position != w.replayed
+	return next, isSegment && !writable && w.startup[pid] && next.position > w.replayed
 }
 
 func (w *replayWatch) reached(segment segmentName) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.replayed = segment.position
+	w.replayed = max(w.replayed, segment.position)
 }
 
 // writing notes a write, and reports whether a standby's WAL receiver has finished a segment, and goes on to another.
