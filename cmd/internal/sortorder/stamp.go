@@ -35,6 +35,8 @@ const (
 	// Rebuild rebuilds the marked indexes of a database.
 	Rebuild = "DO $$DECLARE i regclass; BEGIN FOR i IN SELECT indexrelid FROM pg_index WHERE " + markFlags +
 		" LOOP EXECUTE 'REINDEX INDEX ' || i; END LOOP; END$$"
+	// IsMarked is the condition on a row of pg_index, in a copy that may have no stamp. 1664 is pg_global.
+	IsMarked = markFlags + " AND shobj_description(1664, 'pg_tablespace') ^@ '" + stampPrefix + "'"
 
 	markFlags = "NOT indisvalid AND indcheckxmin"
 )
@@ -43,7 +45,7 @@ const (
 func (r Record) HasStamp() bool { return r.Stamp.Timeline != 0 }
 
 // MarkedEarlier is the reason for marks that a copy has inherited.
-const MarkedEarlier = "the branch has indexes from a machine that may sort text differently"
+const MarkedEarlier = "the branch has data from a machine that may sort text differently"
 
 // EffectOfMarks completes a sentence about marked indexes.
 const EffectOfMarks = "queries do not use them, pg_dump omits them, ON CONFLICT and new foreign keys fail on them, and unique ones may accept duplicates"
@@ -88,8 +90,7 @@ func Unmark(ctx context.Context, config *pgconn.Config) error {
 		return err
 	}
 	defer conn.Close(ctx)
-	return session.Exec(ctx, conn, fmt.Sprintf("UPDATE pg_index SET indisvalid = true WHERE %s AND shobj_description(%d, 'pg_tablespace') ^@ '%s'",
-		markFlags, globalTablespace, stampPrefix))
+	return session.Exec(ctx, conn, "UPDATE pg_index SET indisvalid = true WHERE "+IsMarked)
 }
 
 // ReadStamp reads a copy's stamp from its pages.

@@ -103,6 +103,9 @@ func (r *restorer) plan(ctx context.Context) (err error) {
 			objects = append(objects, e.object)
 		}
 	}
+	if err := r.noteInvalidIndexes(ctx, objects); err != nil {
+		return err
+	}
 	for _, u := range r.used {
 		objects = append(objects, u.object)
 	}

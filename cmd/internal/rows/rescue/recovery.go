@@ -33,6 +33,7 @@ type Recovery struct {
 	Loss
 	Publications map[pg.Oid][]string // those that published each destroyed table, if the server could have subscribers
 
+	notes      []string
 	guarded    []guarded
 	reversions []reversion
 	dump       restorer
@@ -105,6 +106,7 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *Dumper, loss Loss
 	}
 	stages := []func(context.Context) error{
 		r.addObjects, r.addEntries, r.addDetails, r.addGrants, r.addReversions, r.narrow, r.findPublications, r.describeAccess,
+		r.noteInvalidIndexes,
 	}
 	for _, stage := range stages {
 		if err := stage(ctx); err != nil {

@@ -101,7 +101,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	for i, p := range tested {
 		s.present[p] = string(results[len(results)-len(tested)+i].Rows[0][0]) == "t"
 	}
-	result := &Schedule{Irrecoverable: map[string]string{}}
+	result := &Schedule{Irrecoverable: map[string]string{}, Notes: slices.Clone(r.notes)}
 	s.statements[phaseRest] = []string{resumeSuspended}
 	var verify strings.Builder
 	for _, p := range r.pieces {
@@ -135,7 +135,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	setUp := setUpStatements + existsFunction + definitionFunction + createSuspended +
 		"CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
 	result.Statements = s.raw
-	result.Notes = s.notes
+	result.Notes = append(result.Notes, s.notes...)
 	result.Refreshed = s.refreshed
 	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
 	result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String() + checkAccess

@@ -262,6 +262,13 @@ func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) e
 	if members := session.Display(ctx, conn, facts[0][2]); members != "" {
 		r.Notes = append(r.Notes, "these tables of extensions get their initial rows, and those that pg_dump writes: "+members)
 	}
+	invalid, err := rescue.InvalidIndexes(ctx, conn)
+	if err != nil {
+		return err
+	}
+	for _, x := range invalid {
+		r.Notes = append(r.Notes, session.Display(ctx, conn, x.Note))
+	}
 	tables, err := session.Query(ctx, conn, copiedTables)
 	if err != nil {
 		return err
