@@ -178,6 +178,7 @@ func TestUnsorted(t *testing.T) {
 				`create type plain as (a int, b text collate "C")`, "create table t (w text collate odd, s span, p pair, c plain, j jsonb, r int4range, u uuid)",
 				"create index by_word on t(w)", "create index by_span on t using gist(s)", "create index by_pair on t(u, p)",
 				"create index by_plain on t(c)", "create index by_json on t(j)", "create index by_range on t using gist(r)", "create index by_all on t(u)",
+				"create index partial on t(u) where w < 'a'", "create index by_row on t(((u, w) < (u, 'a')))", "create index known on t(u) where w is null",
 				"update pg_collation set collversion = 'older' where collname = 'odd'")
 			conn, err := s.Conn(t.Context(), "postgres")
 			if err != nil {
@@ -191,7 +192,7 @@ func TestUnsorted(t *testing.T) {
 					names = append(names, x.name)
 				}
 			}
-			if err != nil || !slices.Equal(names, []string{"by_word", "by_span", "by_pair"}) {
+			if err != nil || !slices.Equal(names, []string{"by_word", "by_span", "by_pair", "partial", "by_row"}) {
 				t.Errorf("%q, %v", names, err)
 			}
 		})

@@ -69,10 +69,11 @@ type sortCheck struct {
 
 // checkedDatabase is the outcome in one database.
 type checkedDatabase struct {
-	name     string
-	closed   bool // it accepts no connections
-	findings sortorder.Findings
-	unsorted []index // to which the policy applies, and those that are marked already
+	name      string
+	closed    bool // it accepts no connections
+	findings  sortorder.Findings
+	unsorted  []index  // to which the policy applies, and those that are marked already
+	misplaced []string // tables whose rows may be in the wrong range partitions
 }
 
 // checkSortOrder waits until a server accepts connections, and applies the clone's unsortedPolicy.
@@ -90,12 +91,17 @@ func (h Home) checkSortOrder(ctx context.Context, c *Clone, server *process) (*s
 	if err := s.visitAll(ctx, first, config); err != nil {
 		return nil, err
 	}
-	findings, names := s.findings(), s.names()
+	findings, names := s.findings(), append(s.names(), s.misplaced()...)
+	if len(s.misplaced()) > 0 && c.policy().unsorted != refuseUnsorted {
+		if err := distrustBounds(ctx, first); err != nil {
+			return nil, err
+		}
+	}
 	switch c.policy().unsorted {
 	case refuseUnsorted:
 		if len(names) > 0 || findings.Verdict() == sortorder.OrderDiffers {
 			return nil, fmt.Errorf("cannot run a standby, because its indexes would miss rows (%s): %s",
-				cmp.Or(strings.Join(names, ", "), "none is on text yet"), findings.Summary())
+				cmp.Or(strings.Join(names, ", "), "none is on text yet"), cmp.Or(findings.Summary(), sortorder.MarkedEarlier))
 		}
 	case markUnsorted:
 		if s.writes() {
@@ -193,6 +199,9 @@ func (s *sortCheck) check(ctx context.Context, conn *pgconn.PgConn, d *checkedDa
 		return err
 	}
 	d.findings = findings
+	if err := s.checkPartitions(ctx, conn, d); err != nil {
+		return err
+	}
 	policy := s.clone.policy().unsorted
 	for _, x := range indexes {
 		if x.verdict.Differs() || (x.verdict == sortorder.CannotTell && policy == hideUnsorted) {
@@ -200,7 +209,7 @@ func (s *sortCheck) check(ctx context.Context, conn *pgconn.PgConn, d *checkedDa
 		}
 	}
 	found := d.oids()
-	willStamp := policy == markUnsorted && findings.Verdict().Differs() // an interrupted check may have left marks
+	willStamp := policy == markUnsorted && d.findings.Verdict().Differs() // an interrupted check may have left marks
 	if willStamp || (s.record.HasStamp() && policy != refuseUnsorted) {
 		marked, err := session.Query(ctx, conn, sortorder.SelectMarked)
 		if err != nil {
@@ -259,14 +268,15 @@ func (s *sortCheck) names() []string {
 func (s *sortCheck) describe(c *Clone) {
 	findings := s.findings()
 	c.Unsorted, c.SortOrder = s.names(), findings.Summary()
-	if len(c.Unsorted) > 0 {
+	c.Misplaced = s.misplaced()
+	if len(c.Unsorted) > 0 || len(c.Misplaced) > 0 {
 		c.SortOrder = cmp.Or(c.SortOrder, sortorder.MarkedEarlier)
 	}
 	switch {
 	case c.policy().unsorted == hideUnsorted:
 		for _, d := range s.databases {
 			if len(d.unsorted) > 0 {
-				c.Hidden = append(c.Hidden, HiddenIndexes{[]byte(d.name), d.oids(), d.findings.Verdict()})
+				c.Hidden = append(c.Hidden, HiddenIndexes{[]byte(d.name), d.oids()})
 			}
 		}
 	case len(c.Unsorted) > 0:
@@ -274,5 +284,8 @@ func (s *sortCheck) describe(c *Clone) {
 			sortorder.EffectOfMarks, sortorder.Rebuild))
 	case findings.Verdict() == sortorder.CannotTell:
 		c.Notes = append(c.Notes, c.SortOrder+"; if it does not, queries miss rows until REINDEX DATABASE")
+	}
+	if warning := c.PartitionWarning(); warning != "" && c.policy().unsorted == markUnsorted {
+		c.Notes = append(c.Notes, warning+". "+sortorder.EffectOnPartitions)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
-	"everpage/cmd/internal/sortorder"
 )
 
 // Commands read definitions from their private clones, so no index may become invalid there: pg_dump would omit it.
@@ -19,6 +18,11 @@ import (
 
 // withoutUnsorted runs fn while no query on a private clone uses the indexes that its check has found.
 func withoutUnsorted(ctx context.Context, config *pgconn.Config, c *Clone, fn func() error) error {
+	if len(c.Misplaced) > 0 { // the settings of a role or a database would override the server's
+		for _, name := range trustBounds {
+			config.RuntimeParams[name] = "off"
+		}
+	}
 	if len(c.Hidden) == 0 {
 		return fn()
 	}
@@ -31,9 +35,6 @@ func withoutUnsorted(ctx context.Context, config *pgconn.Config, c *Clone, fn fu
 		return err
 	}
 	for _, indexes := range c.Hidden {
-		if indexes.Verdict == sortorder.OrderDiffers { // rows may be outside the bounds of range partitions on text
-			config.RuntimeParams["enable_partition_pruning"] = "off"
-		}
 		if err := indexes.hide(ctx, config); err != nil {
 			return fmt.Errorf("could not keep queries from using indexes that this machine may sort differently: %w", err)
 		}
@@ -49,9 +50,8 @@ func withoutUnsorted(ctx context.Context, config *pgconn.Config, c *Clone, fn fu
 
 // HiddenIndexes are the indexes of one database that a command must not search.
 type HiddenIndexes struct {
-	Database []byte            `json:"database"` // a name need not be UTF-8
-	OIDs     []string          `json:"oids"`
-	Verdict  sortorder.Verdict `json:"verdict"`
+	Database []byte   `json:"database"` // a name need not be UTF-8
+	OIDs     []string `json:"oids"`
 }
 
 func (h HiddenIndexes) hide(ctx context.Context, config *pgconn.Config) error {

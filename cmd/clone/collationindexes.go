@@ -15,7 +15,9 @@ import (
 )
 
 // byParts are the indexes whose operator classes compare values part by part: arrays, rows, ranges and jsonb. The collations of the parts are in no row of pg_index.
-const byParts = `SELECT indexrelid FROM pg_index WHERE indisvalid AND indclass::oid[] && ARRAY(
+const byParts = `SELECT indexrelid FROM pg_index WHERE indisvalid AND indclass::oid[] && ` + classesOfParts
+
+const classesOfParts = `ARRAY(
 	SELECT oid FROM pg_opclass WHERE opcintype IN ('anyarray'::regtype, 'record'::regtype, 'anyrange'::regtype, 'anymultirange'::regtype, 'jsonb'::regtype))`
 
 // parts has for the type of each such index all types within it, and their collations. jsonb sorts its strings by the default one (compareJsonbScalarValue).
@@ -77,7 +79,9 @@ func indexCollations(ctx context.Context, conn *pgconn.PgConn) ([][]string, erro
 	if err != nil {
 		return nil, err
 	}
-	pairs := "SELECT indexrelid, unnest(indcollation::oid[]) FROM pg_index WHERE indisvalid"
+	pairs := `SELECT indexrelid, unnest(indcollation::oid[]) FROM pg_index WHERE indisvalid
+		UNION SELECT indexrelid, unnest(string_to_array(found[1], ' ')::oid[])
+		FROM pg_index, regexp_matches(concat(indexprs, indpred), '` + sortorder.InputCollations + `', 'g') found WHERE indisvalid`
 	if len(some) > 0 { // few databases have any, and to plan this takes long
 		pairs = "WITH RECURSIVE " + parts + pairs +
 			" UNION SELECT attrelid, sorted FROM pg_attribute JOIN part ON whole = atttypid WHERE attrelid = ANY(ARRAY(" + byParts + "))"

@@ -66,6 +66,8 @@ type Clone struct {
 	unlogged int      // relations that start empty; set by Create, and not stored
 	// SortOrder says why this machine may sort text differently; empty if no difference was found.
 	SortOrder string `json:"sort_order,omitempty"`
+	// Misplaced are tables whose rows may be in the wrong range partitions for that reason.
+	Misplaced []string `json:"misplaced,omitempty"`
 	// Hidden identifies the Unsorted indexes in a clone that one command uses.
 	Hidden []HiddenIndexes `json:"hidden,omitempty"`
 	// Differences are those between its configuration and the source's.

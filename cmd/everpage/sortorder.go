@@ -55,6 +55,9 @@ func (r *restore) checkSortOrder(ctx context.Context, src *pageapi.Snapshot) (er
 	if r.standby {
 		effect = "A standby with another order misses rows, and its indexes can be rebuilt only after its promotion"
 	}
+	if r.inPlace {
+		effect += `. So do clones of the time before that, and once the cluster follows this server, they and "doctor" may give no warning`
+	}
 	message := findings.Summary() + ". " + effect
 	if verdict == sortorder.OrderDiffers && (r.inPlace || r.standby) && !r.allowSortOrder {
 		return fmt.Errorf("%s.\nRestore on a machine with the source's C library and ICU, or add --%s, which prints the REINDEX commands", message, allowSortOrderFlag)
@@ -70,5 +73,9 @@ func (s *sortWarning) print(w io.Writer) {
 	}
 	for _, step := range s.Steps {
 		fmt.Fprintf(w, "  in database %q: %s;\n", step.Database, strings.Join(step.Statements, "; "))
+		if len(step.Tables) > 0 {
+			fmt.Fprintf(w, "    Rows of %s may be in the wrong range partitions, which REINDEX does not mend. "+
+				"The DO block deletes and reinserts all their rows in one transaction, without triggers or cascades.\n", strings.Join(step.Tables, ", "))
+		}
 	}
 }

@@ -36,10 +36,12 @@ func testSorts(t *testing.T, major pg.Major) {
 		sorts bool
 		has   []string
 	}{
-		{"plain", false, []string{`create table t (a int primary key, b text, c name, d text collate "C", e text collate "POSIX")`, "create index on t(c, d, a, e)", "create index on t(a) include (b)", "create table u (a uuid primary key)"}},
+		{"plain", false, []string{`create table t (a int primary key, b text, c name, d text collate "C", e text collate "POSIX")`, "create index on t(c, d, a, e)", "create index on t(a) include (b)", "create table u (a uuid primary key) partition by range (a)", "create table v (a text) partition by list (a)"}},
 		{"second", true, []string{"create table t (a int, b text)", "create index on t(a, b)"}},
 		{"named", true, []string{"create table t (a int, b text)", `create index on t(b collate "ucs_basic")`}},
 		{"ranges", true, []string{"create type span as range (subtype = text)", "create table t (a span)", "create index on t(a)"}},
+		{"bounds", true, []string{"create table t (a int, b text) partition by range (a, b)"}},
+		{"partial", true, []string{"create table t (a int, b text)", "create index on t(a) where b < 'a'"}},
 		{"prepared", true, []string{"create table t (a text)", "begin", "create index on t(a)", "prepare transaction 'later'"}},
 	}
 	oids := map[string]pg.Oid{}

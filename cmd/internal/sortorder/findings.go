@@ -57,6 +57,7 @@ const Remedy = "run restores, clones and branches on a machine with the source's
 type Step struct {
 	Database   string   `json:"database"`
 	Statements []string `json:"statements"`
+	Tables     []string `json:"tables,omitempty"` // whose rows the last statement moves to the right partitions
 }
 
 // Steps returns what makes a writable copy right on this machine.
@@ -67,12 +68,15 @@ func (list Findings) Steps() (steps []Step) {
 		}
 		database := pg.Text(f.Database)
 		if len(steps) == 0 || steps[len(steps)-1].Database != database {
-			steps = append(steps, Step{database, []string{"REINDEX DATABASE " + identifier(database)}})
+			steps = append(steps, Step{Database: database, Statements: []string{"REINDEX DATABASE " + identifier(database)}})
 		}
 		if refresh := f.refresh(); refresh != "" {
 			last := &steps[len(steps)-1]
 			last.Statements = append(last.Statements, pg.Text(refresh))
 		}
+	}
+	for i := range steps {
+		steps[i].addTables(list)
 	}
 	return steps
 }

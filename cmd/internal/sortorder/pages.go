@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -25,6 +27,24 @@ const (
 
 // containers are anyarray, record, anyrange and anymultirange. pg_index does not name the collations of their parts.
 var containers = []pg.Oid{2277, 2249, 3831, 4537}
+
+// InputCollations is a regular expression, for Go and PostgreSQL. In a stored expression or predicate, it captures the OIDs
+// of the collations that an operator or a function is given.
+const InputCollations = `:inputcollids? (?:[(]o )?([0-9]+(?: [0-9]+)*)`
+
+// addInputs adds those collations to a set.
+func addInputs(set map[pg.Oid]bool, expressions string) error {
+	for _, match := range regexp.MustCompile(InputCollations).FindAllStringSubmatch(expressions, -1) {
+		for field := range strings.FieldsSeq(match[1]) {
+			oid, err := strconv.ParseUint(field, 10, 32)
+			if err != nil {
+				return err
+			}
+			set[pg.Oid(oid)] = true
+		}
+	}
+	return nil
+}
 
 // ReadRecord reads the Record of a position. The cluster of src must have the configuration files.
 func ReadRecord(ctx context.Context, src datadir.Catalogs, at pg.LSN) (r Record, _ error) {
@@ -76,9 +96,15 @@ func (m Machine) Examine(ctx context.Context, src datadir.Catalogs, at pg.LSN) F
 			list = append(list, Finding{Collation: d.own, Verdict: VersionsDiffer, Reason: MarkedEarlier})
 		}
 		for _, c := range append([]Collation{d.own}, d.others...) {
-			if !c.Locale.portable() {
-				list = append(list, local.judge(ctx, record, c))
+			if c.Locale.portable() {
+				continue
 			}
+			f := local.judge(ctx, record, c)
+			f.tables = d.ranged[c.OID]
+			if f.Verdict == NoDifference && len(f.tables) > 0 && record.Misplaces(f) {
+				f.Verdict, f.Reason = VersionsDiffer, MarkedEarlier
+			}
+			list = append(list, f)
 		}
 	}
 	return list
@@ -99,8 +125,9 @@ func NeedsLibrary(ctx context.Context, src pgcatalog.Source, at pg.LSN) (bool, e
 type database struct {
 	oid     pg.Oid
 	own     Collation
-	others  []Collation // of its indexes
-	flagged bool        // an index has the flags of a mark
+	others  []Collation        // of its indexes and range partition keys
+	ranged  map[pg.Oid][]table // by collation
+	flagged bool               // an index has the flags of a mark
 	err     error
 }
 
@@ -160,6 +187,9 @@ func (d *database) read(ctx context.Context, src pgcatalog.Source, at pg.LSN) er
 	for _, row := range rows {
 		schemas[oidOf(row[0])] = texts(row)[1]
 	}
+	if d.ranged, err = readRangeKeys(ctx, catalogs, schemas); err != nil {
+		return err
+	}
 	locale := localeColumns(catalogs.Major(), "coll")
 	rows, err = readAll(ctx, catalogs, pgCollation, append([]string{"oid", "collnamespace", "collname", "collversion"}, locale[:]...)...)
 	if err != nil {
@@ -171,7 +201,7 @@ func (d *database) read(ctx context.Context, src pgcatalog.Source, at pg.LSN) er
 		if borrows && d.own.Version == "" && c.Locale.Provider == libc {
 			d.own.Version = c.Version
 		}
-		if used[c.OID] {
+		if used[c.OID] || len(d.ranged[c.OID]) > 0 {
 			c.Name = identifier(schemas[oidOf(row[1])]) + "." + identifier(text[2])
 			d.others = append(d.others, c)
 		}
@@ -179,39 +209,54 @@ func (d *database) read(ctx context.Context, src pgcatalog.Source, at pg.LSN) er
 	return nil
 }
 
-// readIndexes sets d.flagged, and returns the collations that indexes may use. If one is on a container, these include
-// the collations of all columns and ranges.
+// readIndexes sets d.flagged, and returns the collations that indexes may use.
 func (d *database) readIndexes(ctx context.Context, catalogs *pgcatalog.Reader) (map[pg.Oid]bool, error) {
-	indexes, err := readAll(ctx, catalogs, pgIndex, "indcollation", "indclass", "indisvalid", "indcheckxmin")
+	indexes, err := readAll(ctx, catalogs, pgIndex, "indcollation", "indclass", "indisvalid", "indcheckxmin", "indexprs", "indpred")
 	if err != nil {
 		return nil, err
 	}
 	used, classes := map[pg.Oid]bool{}, map[pg.Oid]bool{}
+	var expressions strings.Builder
 	for _, row := range indexes {
+		expressions.WriteString(row[4] + row[5])
 		addVector(used, row[0])
 		addVector(classes, row[1])
 		if row[2] == "\x00" && row[3] != "\x00" {
 			d.flagged = true
 		}
 	}
+	if err := addInputs(used, expressions.String()); err != nil {
+		return nil, err
+	}
+	return used, addParts(ctx, catalogs, used, classes)
+}
+
+// addParts adds the collations that operator classes may use for the parts of values: the default for jsonb, and also
+// those of all columns and ranges for a container.
+func addParts(ctx context.Context, catalogs *pgcatalog.Reader, used, classes map[pg.Oid]bool) error {
 	rows, err := readAll(ctx, catalogs, pgOpclass, "oid", "opcintype")
 	if err != nil {
-		return nil, err
+		return err
+	}
+	const jsonb = 3802
+	if slices.ContainsFunc(rows, func(row []string) bool { return classes[oidOf(row[0])] && oidOf(row[1]) == jsonb }) {
+		used[DefaultCollation] = true
 	}
 	onContainer := func(row []string) bool { return classes[oidOf(row[0])] && slices.Contains(containers, oidOf(row[1])) }
 	if !slices.ContainsFunc(rows, onContainer) {
-		return used, nil
+		return nil
 	}
+	used[DefaultCollation] = true
 	for catalog, column := range map[pg.Oid]string{pgAttribute: "attcollation", pgRange: "rngcollation"} {
 		err := catalogs.Scan(ctx, catalog, []string{column}, func(values [][]byte) error {
 			used[oidOf(string(values[0]))] = true
 			return nil
 		})
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return used, nil
+	return nil
 }
 
 // readAll returns columns of a catalog in their stored form. NULL is empty, and so is a column without a name.

@@ -183,11 +183,12 @@ type Candidate struct {
 const maxSamples = 16
 
 // Candidates chooses the collations of a trial, without connecting to other databases. First come those with the locale
-// of any database, or of an index in this one. Columns elsewhere may have any other, so the rest is filled with ICU's
-// root locale and the locales of the C library.
+// of any database, or of an index or a partition key in this one. Columns elsewhere may have any other, so the rest is
+// filled with ICU's root locale and the locales of the C library.
 func (s Server) Candidates(ctx context.Context) ([]Candidate, error) {
 	rows, err := s.Query(ctx, fmt.Sprintf(`SELECT %s FROM pg_database WHERE datallowconn
-		UNION SELECT %s FROM pg_collation WHERE oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index)`,
+		UNION SELECT %s FROM pg_collation WHERE oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index
+			UNION ALL SELECT unnest(partcollation::oid[]) FROM pg_partitioned_table)`,
 		s.selectLocale("dat"), s.selectLocale("coll")))
 	if err != nil {
 		return nil, err

@@ -90,6 +90,7 @@ type Finding struct {
 	Verdict Verdict
 	Reason  string // empty for NoDifference
 	local   Sample
+	tables  []table // whose partition keys may use the collation; set by Examine
 }
 
 // Record is what a history knows of the order of its indexes at one position, apart from the versions in its catalogs.

@@ -168,20 +168,20 @@ func rebuildIn(t *testing.T, message string) string {
 	return statement
 }
 
-// hintsAtLogin returns those of the notices that a new session gets.
-func hintsAtLogin(t *testing.T, uri string) (hints string) {
+// noticesAtLogin returns the messages and hints that a new session gets.
+func noticesAtLogin(t *testing.T, uri string) (notices string) {
 	t.Helper()
 	config, err := pgconn.ParseConfig(uri)
 	if err != nil {
 		t.Fatal(err)
 	}
-	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { hints += n.Hint + "\n" }
+	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { notices += n.Message + "\n" + n.Hint + "\n" }
 	conn, err := pgconn.ConnectConfig(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)
 	}
 	conn.Close(t.Context())
-	return hints
+	return notices
 }
 
 func (s libraryScene) testBranches() {
@@ -191,7 +191,7 @@ func (s libraryScene) testBranches() {
 	want(t, marked, foundByKey, "2000")
 	d.stop(syscall.SIGTERM)
 	d.start()
-	rebuild := rebuildIn(t, hintsAtLogin(t, marked))
+	rebuild := rebuildIn(t, noticesAtLogin(t, marked))
 
 	// The marks are part of this branch's history, but of no definition that is read from it.
 	mustQuery(t, marked, "create function lose() returns text language sql as 'drop table copied; select txid_current()::text'")
@@ -214,8 +214,8 @@ func (s libraryScene) testBranches() {
 	d.stop(syscall.SIGTERM)
 	d.start()
 	for _, uri := range []string{parent, child} {
-		if hints := hintsAtLogin(t, uri); strings.Contains(hints, "REINDEX") {
-			t.Errorf("after the rebuild, a login gets: %s", hints)
+		if notices := noticesAtLogin(t, uri); strings.Contains(notices, "REINDEX") {
+			t.Errorf("after the rebuild, a login gets: %s", notices)
 		}
 		want(t, uri, invalidCount, "0")
 		mustQuery(t, uri, "insert into users table users on conflict (id) do nothing")
@@ -322,4 +322,107 @@ func TestSortOrderAcrossAPromotion(t *testing.T) {
 	if v := restoreSorted(t, n, "--lsn", before.String()); v.SortOrder.Verdict != "order_differs" {
 		t.Errorf("a restore from before the promotion says %+v", v)
 	}
+}
+
+// The database "bare" has no index, and only the partition key names a collation. Its bounds change places.
+func TestRangePartitionsInAnotherOrder(t *testing.T) {
+	primary := otherLibrary{major: 15, locale: "en_US.UTF-8", musl: true}.start(t)
+	primary.MustSQL(t, "shop", "create database bare template template0 locale 'C'",
+		`create table ranged (id text primary key, n int generated always as identity, twice int generated always as (2 * n) stored)
+			partition by range (id)`,
+		"create table low partition of ranged for values from (minvalue) to ('a')",
+		"create table high partition of ranged for values from ('a') to (maxvalue)",
+		"insert into ranged select id from users limit 200",
+		"create table orders (id text references ranged on delete cascade, n int)", "insert into orders select id, n from ranged")
+	primary.MustSQL(t, "bare", "create collation english (locale = 'en_US.UTF-8')",
+		"create table ranged (id text, n int) partition by range (id collate english)",
+		"create table low partition of ranged for values from (minvalue) to ('M')",
+		"create table middle partition of ranged for values from ('M') to ('c')",
+		"create table high partition of ranged for values from ('c') to (maxvalue)",
+		"insert into ranged select chr(65 + g % 58) || g, g from generate_series(1, 200) g")
+	const lookup = "select count(*) from ranged a where (select n from ranged b where b.id = a.id %s) is not null"
+	found := map[string]string{"shop": fmt.Sprintf(lookup, ""), "bare": fmt.Sprintf(lookup, "collate english")}
+	s := libraryScene{undoScene: undoScene{T: t, node: newNode(t)}}
+	attach(t, s.node, primary)
+	home := newCloneHome(t, s.node)
+
+	c := home.create(t, "one")
+	if notes := strings.Join(c.Notes, "\n"); !strings.Contains(notes, "(bare: public.ranged, shop: public.ranged)") {
+		t.Errorf("the notes do not name the tables:\n%s", notes)
+	}
+	d := newEndpointIn(t, s.node, home, everpage)
+	parent := d.branch(s.node, "create", "parent", "--database", "shop")
+	mustQuery(t, parent, rebuildIn(t, noticesAtLogin(t, parent)))
+	want(t, parent, found["shop"], "200")
+	child := d.branch(s.node, "create", "child", "--from", "parent")
+	d.stop(syscall.SIGTERM)
+	d.start()
+	for database, query := range found {
+		for _, uri := range []string{c.URI, parent, child} {
+			want(t, regexp.MustCompile(`/(shop|bare|postgres)(\?|$)`).ReplaceAllString(uri, "/"+database+"$2"), query, "200")
+		}
+	}
+	if notices := noticesAtLogin(t, child); !strings.Contains(notices, "shop: public.ranged") {
+		t.Errorf("a login does not name the table:\n%s", notices)
+	}
+	s.says(`Rows of "public"."ranged"`, "restore", "--source", "child", filepath.Join(t.TempDir(), "copy"))
+
+	v := restoreSorted(t, s.node)
+	restored, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: 15, Settings: primarySettings()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pgtest.CloseWith(t, restored)
+	for database, query := range found {
+		if mustQuery(t, restored.URI(database), query) == "200" {
+			t.Errorf("database %s needs no steps", database)
+		}
+	}
+	for _, step := range v.SortOrder.Steps {
+		restored.MustSQL(t, step.Database, step.Statements...)
+		if step.Database == "shop" {
+			testRefusedMoves(t, restored, step.Statements[len(step.Statements)-1])
+		}
+	}
+	for database, query := range found {
+		want(t, restored.URI(database), query, "200")
+	}
+	want(t, restored.URI("shop"), "select count(*) from orders join ranged using (id, n)", "200")
+}
+
+// testRefusedMoves runs the statement that moves rows where it would have side effects.
+func testRefusedMoves(t *testing.T, s *pgtest.Server, move string) {
+	conn, err := pgconn.Connect(t.Context(), s.URI("shop"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	for refusal, setup := range map[string]string{
+		"foreign key of its own": "create table direct (id text references low);",
+		"first disable":          "create rule lose as on insert to ranged do instead nothing; alter table ranged enable always rule lose;",
+	} {
+		_, err := conn.Exec(t.Context(), setup+move).ReadAll()
+		if err == nil || !strings.Contains(err.Error(), refusal) {
+			t.Errorf("after %s got %v, want %q", setup, err, refusal)
+		}
+	}
+}
+
+// Release 0.5 made the indexes of a branch invalid without a mark. pg_dump omits those.
+func TestInvalidIndexesAreNamed(t *testing.T) {
+	s := libraryScene{undoScene: undoScene{T: t, node: newNode(t), primary: newPrimary(t), database: "shop"}}
+	s.common = []string{"--clones", newCloneHome(t, s.node).Dir}
+	s.primary.MustSQL(t, "postgres", "create database shop")
+	s.commit(`create table keyed (id text primary key); create table indexed (id text); create unique index once on indexed (id);
+		create table kept (id text unique); update pg_index set indisvalid = false where indrelid::regclass::text in ('keyed', 'indexed', 'kept')`)
+	attach(t, s.node, s.primary)
+	into := s.primary.URI("shop")
+	undo := func(xid string) []string { return s.onClone("undo", "--xid", xid, "--into", into, "--apply") }
+	s.says("public.once was invalid", undo(s.commit("drop table indexed"))...)
+	xid := s.commit("drop table keyed")
+	s.says("public.keyed_pkey was invalid", undo(xid)...)
+	s.commit("drop table keyed")
+	s.says("public.keyed_pkey was invalid",
+		s.onClone("rescue", "--database", "shop", "--table", "keyed", "--definition", "--xid", xid, "--before", "--into", into)...)
+	s.says("public.kept_id_key was invalid", undo(dropShop(t, s.primary.URI("postgres")))...)
 }

@@ -271,7 +271,10 @@ var shares = []share{
 	{
 		name: "sort-order", suite: "sort-order", minutes: 5, covers: []string{"cmd/internal/sortorder", "cmd/clone", "cmd/node/internal/primaryconf"},
 		setup: "deploy/test/e2e/otherlibc.sh",
-		tests: []string{"TestPrimaryWithAnotherCLibrary", "TestSortOrderOutlivesTheNodes", "TestSortOrderAcrossAPromotion"},
+		tests: []string{
+			"TestPrimaryWithAnotherCLibrary", "TestSortOrderOutlivesTheNodes", "TestSortOrderAcrossAPromotion",
+			"TestRangePartitionsInAnotherOrder", "TestInvalidIndexesAreNamed",
+		},
 	},
 	{
 		name: "import-faults", suite: "imports", minutes: 2, covers: importCode,

@@ -77,6 +77,7 @@ func wake(ctx context.Context, host *branchserver.Host, name string, gone uint64
 	if s.Endpoint == "" {
 		server.Socket, server.Life, server.AwaitSafe, server.Lost, server.Release = s.Socket(), s.Life(), s.AwaitSafe, s.Lost, s.Release
 		server.Privileges, server.ReportUnlogged, server.Unsorted = s.Privileges, s.ReportUnlogged, s.Unsorted
+		server.PartitionWarning = s.PartitionWarning()
 	}
 	return server, nil
 }

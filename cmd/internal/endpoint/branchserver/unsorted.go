@@ -34,6 +34,9 @@ func (s *Session) Unsorted(ctx context.Context, database string) string {
 	return fmt.Sprintf("%s invalid until REINDEX, because %s", which, s.server.writer.SortOrder)
 }
 
+// PartitionWarning names the tables whose rows may be in the wrong range partitions, if there are any.
+func (s *Session) PartitionWarning() string { return s.server.writer.PartitionWarning() }
+
 func (s *server) markedIndexes(ctx context.Context, database string) ([][]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()

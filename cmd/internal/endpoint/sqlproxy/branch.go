@@ -50,6 +50,8 @@ type BranchServer struct {
 	ReportUnlogged func() bool
 	// Unsorted returns a warning if a database has indexes that await REINDEX for their order.
 	Unsorted func(ctx context.Context, database string) string
+	// PartitionWarning names the tables whose rows may be in the wrong range partitions, if there are any.
+	PartitionWarning string
 }
 
 // ErrTooMany marks an error that a client should get as too_many_connections.
@@ -115,6 +117,12 @@ func (s *BranchServer) warnings(ctx context.Context, database string) (list []pg
 			Severity: "WARNING", SeverityUnlocalized: "WARNING", Code: "01000", Message: message,
 			Detail: "While indexes are invalid, " + sortorder.EffectOfMarks + ".",
 			Hint:   "Run this once, preferably in the --init script of the parent branch: " + sortorder.Rebuild,
+		})
+	}
+	if s.PartitionWarning != "" {
+		list = append(list, pgproto3.NoticeResponse{
+			Severity: "WARNING", SeverityUnlocalized: "WARNING", Code: "01000", Message: s.PartitionWarning,
+			Detail: sortorder.EffectOnPartitions + ".",
 		})
 	}
 	return list
