@@ -61,8 +61,9 @@ func (k *keeper) startRestore(ctx, life context.Context) error {
 // long as files are open in it.
 func (k *keeper) remount(ctx context.Context) error {
 	if point := k.clone.unmountedPoint(); point != "" && k.Mount.alive() {
-		if len(k.clone.serverProcesses()) > 0 {
-			return fmt.Errorf("%s was unmounted under a running server: stop the server, and it is mounted again", point)
+		if servers := k.clone.serverProcesses(); len(servers) > 0 {
+			return fmt.Errorf("%s was unmounted under a running server (process %d): stop the server, by SIGINT to its postmaster if pg_ctl cannot find it, "+
+				"and it is mounted again", point, servers[0].PID)
 		}
 		if err := k.endMount(ctx); err != nil {
 			return err
@@ -126,6 +127,9 @@ func (k *keeper) endMount(ctx context.Context) error {
 }
 
 func (k *keeper) incompleteError() error {
+	if overlay.Emptied(OverlayOf(k.clone.Dir)) {
+		return fmt.Errorf("%s was emptied, so it cannot become a data directory: restore to it again, or give it up with --force", k.clone.Dir)
+	}
 	status := k.home.mountStatus(k.name)
 	reason := `wait until "everpage status" no longer lists it`
 	if base, err := overlay.ReadBase(OverlayOf(k.clone.Dir)); err != nil {

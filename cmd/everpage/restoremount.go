@@ -229,7 +229,15 @@ func (r *restore) manage(cmd *cobra.Command) error {
 	default:
 		v.State, v.Fetched, v.Total, v.Problem = directoryDependent, state.Fetched, state.Total, state.Problem
 	}
+	warnOfOldMount(cmd.ErrOrStderr(), dir)
 	return r.g.print(cmd.OutOrStdout(), v, v.print)
+}
+
+// warnOfOldMount recognizes a mount process of release 0.5 by its link to the WAL.
+func warnOfOldMount(w io.Writer, dir string) {
+	if target, _ := os.Readlink(filepath.Join(dir, "pg_wal")); target == filepath.Join(clone.OverlayOf(dir), "pg_wal") {
+		fmt.Fprintf(w, "warning: %s is still mounted by release 0.5, which can lose writes on a full disk: stop its server, run umount on it, and repeat this command\n", dir)
+	}
 }
 
 // mountAgain makes a restore available. If --server has its pages, it waits for the supervisor to notice that too.

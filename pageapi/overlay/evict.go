@@ -124,6 +124,7 @@ func (f *File) compare(ctx context.Context, blocks []pg.BlockNumber) ([]differen
 func (f *File) compareSerially(ctx context.Context, blocks []pg.BlockNumber) (differences []difference, err error) {
 	remote := make([]byte, min(len(blocks), comparePages)*pg.BlockSize)
 	page := make([]byte, pg.BlockSize)
+	dropHints := f.dir.mayDropHints()
 	for part := range slices.Chunk(blocks, comparePages) {
 		if err := f.dir.readAtBase(ctx, f.seg, part, remote[:len(part)*pg.BlockSize], nil); err != nil {
 			return nil, err
@@ -135,7 +136,7 @@ func (f *File) compareSerially(ctx context.Context, blocks []pg.BlockNumber) (di
 			if err != nil {
 				return nil, err
 			}
-			if f.dir.o.DropHints && addsOnlyHints(page, pageAt(remote, i)) {
+			if dropHints && addsOnlyHints(page, pageAt(remote, i)) {
 				copy(page, pageAt(remote, i))
 			}
 			if diff, ok := differenceOf(block, page, pageAt(remote, i)); ok {

@@ -197,6 +197,13 @@ func (s *server) role() pageapi.MountRole {
 		return first
 	case control.State == pg.DBInArchiveRecovery, control.State == pg.DBShutdownedInRecovery:
 		return pageapi.MountStandby
+	case first == pageapi.MountStandby && !s.dir.Base().Final && (s.has("backup_label") || s.has("standby.signal")):
+		return pageapi.MountStandby // a base backup has replaced its files, including the primary's pg_control
 	}
 	return pageapi.MountPrimary
+}
+
+func (s *server) has(name string) bool {
+	_, err := s.dir.Lstat(name)
+	return err == nil
 }

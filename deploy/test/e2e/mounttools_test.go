@@ -48,6 +48,7 @@ func TestStockToolsOnAMount_Slow(t *testing.T) {
 	refused(t, s.node, 1, []string{"mounted restore already"}, s.command()...)
 	s.shell(`rm -r "$1"/*`)
 	refused(t, s.node, 1, []string{"its tablespace in"}, create...)
+	refused(t, s.node, 1, []string{"was emptied"}, s.command("--unmount")...)
 	s.expect("dependent", "--remount")
 	s.shell(`rm -r "$1".tablespaces/*/*`)
 	s.node.Must(t, create...)

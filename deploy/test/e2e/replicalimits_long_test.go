@@ -172,3 +172,19 @@ func TestSmallReplicaKeepsNoHints(t *testing.T) {
 		t.Errorf("the differences take %d bytes", info.Size()-index)
 	}
 }
+
+// The backup has hint bits that the nodes lack, and a pg_control that says "in production".
+func TestBaseBackupIntoASmallReplica(t *testing.T) {
+	primary := newTinyPrimary(t)
+	r := newTinyReplica(t, primary)
+	primary.MustSQL(t, "postgres", wideTable("wide", beyondTinyLimit, 10), "checkpoint")
+	awaitReplay(t, r.replica, primary)
+	noError(t, r.replica.Stop(t.Context(), pgtest.Fast))
+	account := accountOfServer(t, primary)
+	runAs(t, account, "sh", "-c", `rm -r "$1"/*`, "sh", r.dir)
+	runAs(t, account, stockProgram(t, "pg_basebackup"), "-D", r.dir, "-d", primary.ConnString("postgres"), "-R", "-S", "small", "-c", "fast")
+	runAs(t, account, stockProgram(t, "pg_verifybackup"), r.dir)
+	r.replica = r.startServer(freePort(t))
+	primary.MustSQL(t, "postgres", "update wide set version = 1")
+	r.wantRowsWithinLimit("postgres")
+}

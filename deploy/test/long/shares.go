@@ -258,10 +258,10 @@ var shares = []share{
 		slice: []string{"-replica-mb=512"},
 	},
 	{
-		name: "replica-limits", suite: "mounts", minutes: 2, covers: mountCode,
+		name: "replica-limits", suite: "mounts", minutes: 4, covers: mountCode,
 		tests: []string{
 			"TestPausedReplicaReceivesWhileItHasRoom", "TestDatabaseIsCopiedUnderASmallReplica", "TestLaterTablespaceIsWithinTheLimit",
-			"TestRewoundReplicaStopsWhenFull", "TestSmallReplicaKeepsNoHints",
+			"TestRewoundReplicaStopsWhenFull", "TestSmallReplicaKeepsNoHints", "TestBaseBackupIntoASmallReplica",
 		},
 	},
 	{
