@@ -26,8 +26,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// A stock server runs on a mounted directory whose pages are fetched when they are read. What it writes survives the loss of the mounting process, the server and
-// a node. A full disk and a cluster that is away fail statements, no more. In the end the overlay is a data directory of its own.
+// A stock server runs on a mounted directory whose pages are fetched when they are read. What it writes survives the loss
+// of the mounting process, the server and a node. A table that fills the disk and a cluster that is away only fail
+// statements. In the end the overlay is a data directory of its own.
 func TestServerOnAMount_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
