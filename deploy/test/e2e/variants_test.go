@@ -41,6 +41,9 @@ var (
 		{File: "cmd/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`},
 	}
 
+	// fewBuffers makes the server of a branch write and read pages all the time.
+	fewBuffers = []nodetest.Edit{{File: "cmd/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`}}
+
 	// withoutDifferences is faulty: it returns the nodes' version of an evicted page.
 	withoutDifferences = slices.Concat(constantEviction, []nodetest.Edit{
 		{File: "pageapi/overlay/differences.go", Pattern: `func \(d difference\) apply\(.*\{`, Replacement: "${0} return true"},
@@ -49,7 +52,7 @@ var (
 
 // CI runs a long test only now and then, so a change that breaks its variant must show here.
 func TestVariantsFitTheCode(t *testing.T) {
-	for _, edit := range slices.Concat(pacedHydration, withoutDifferences) {
+	for _, edit := range slices.Concat(pacedHydration, fewBuffers, withoutDifferences) {
 		if err := edit.Check("../../.."); err != nil {
 			t.Error(err)
 		}

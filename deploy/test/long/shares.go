@@ -253,6 +253,15 @@ var shares = []share{
 		slice: []string{"-mount-fault-rounds=1"},
 	},
 	{
+		name: "mount-storm", suite: "mounts", minutes: 3, covers: slices.Concat(mountCode, branchCode),
+		tests: []string{"TestMountsKeepCommits"},
+		slice: []string{"-storm-rounds=8"},
+	},
+	{
+		name: "mount-storm-control", suite: "mounts", minutes: 1, when: onRequest,
+		tests: []string{"TestMountsOfAReleaseLoseCommits"},
+	},
+	{
 		name: "disk-limits", suite: "mounts", minutes: 4, covers: mountCode,
 		tests: []string{"TestSmallReplica", "TestBranchStaysWithinItsDisk"},
 		slice: []string{"-replica-mb=512"},
