@@ -28,7 +28,9 @@ func TestReadPlan(t *testing.T) {
 	const layer = "layers/1/00000001-0123456789abcdef0123456789abcdef-0123456789ab"
 	complete := func(branch uint32) string {
 		manifests := []backup.ManifestRoot{{Shard: 0}, {Shard: placement.Metadata}}
-		return sealed(t, backup.Root{SystemID: 1, Lines: []backup.BranchRecord{{Branch: branch}}, Branches: []backup.BranchRoot{{Branch: branch, Manifests: manifests}}})
+		return sealed(t, backup.Root{
+			SystemID: 1, Lines: []backup.BranchRecord{{Branch: branch}}, Branches: []backup.BranchRoot{{Branch: branch, Manifests: manifests}},
+		})
 	}
 	listing := func(sources ...backup.SourceRecord) string {
 		return sealed(t, backup.Root{Sources: sources, NextBranch: 5})
