@@ -29,8 +29,7 @@ type FS struct {
 	wanted  *period // ends when the data directory should be unmounted
 	mounted *period // ends when it and its tablespaces have been, and their last file is closed
 
-	mu    sync.Mutex
-	trees []*tree // that are being served
+	trees *treeSet // that are being served
 
 	starting sync.Mutex // keeps Go from adding to served during Wait
 	closing  sync.Once
@@ -68,7 +67,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	}
 	f := &FS{
 		dir: d, o: o, tag: tagOf(o.Label), passthrough: os.Geteuid() == 0 && o.Throttle == nil,
-		wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
+		trees: new(treeSet), wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
 	}
 	if err := f.serveAll(); err != nil {
 		f.detach()
@@ -126,9 +125,7 @@ func (f *FS) serve(t *tree, point string) error {
 	if err := readAhead(point); err != nil { // a file keeps the one that it was opened with
 		f.o.Log.Warn("could not set the read-ahead size; sequential scans will be slower", "error", err)
 	}
-	f.mu.Lock()
-	f.trees = append(f.trees, t)
-	f.mu.Unlock()
+	f.trees.add(t)
 	f.served.Go(func() {
 		server.Serve()
 		f.ended(t)

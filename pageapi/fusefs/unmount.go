@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,7 +36,7 @@ func (f *FS) unmountWhenWanted(mounted context.Context) {
 // unmountIfIdle reports whether all is unmounted. The kernel refuses only for users of the same mount point, so open files
 // are counted here as well: they may have been opened through a container's bind mount.
 func (f *FS) unmountIfIdle() bool {
-	trees := f.servedTrees()
+	trees := f.trees.list()
 	if slices.ContainsFunc(trees, func(t *tree) bool { return t.handles.Load() > 0 }) {
 		return false
 	}
@@ -50,18 +51,11 @@ func (f *FS) unmountIfIdle() bool {
 
 // detach unmounts all at once. Whoever is still there is served to the end.
 func (f *FS) detach() {
-	for _, t := range f.servedTrees() {
+	for _, t := range f.trees.list() {
 		if IsMounted(t.point) { // else this would unmount what lies beneath
 			_ = unmount(t.point, unix.MNT_DETACH) // the supervisor aborts what is left
 		}
 	}
-}
-
-// servedTrees lists the data directory first.
-func (f *FS) servedTrees() []*tree {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return slices.SortedFunc(slices.Values(f.trees), func(a, b *tree) int { return cmp.Compare(a.tablespace, b.tablespace) })
 }
 
 // ended records that the kernel has closed a tree's connection. Only a dropped tablespace may end alone.
@@ -69,11 +63,34 @@ func (f *FS) ended(t *tree) {
 	if t.tablespace == pg.DefaultTablespace || f.dir.HasTablespace(t.tablespace) {
 		f.wanted.end()
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.trees = slices.DeleteFunc(f.trees, func(other *tree) bool { return other == t })
-	if len(f.trees) == 0 {
+	if left := f.trees.remove(t); left == 0 {
 		f.wanted.end()
 		f.mounted.end()
 	}
+}
+
+// treeSet is safe for concurrent use.
+type treeSet struct {
+	mu    sync.Mutex
+	trees []*tree
+}
+
+func (s *treeSet) add(t *tree) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.trees = append(s.trees, t)
+}
+
+func (s *treeSet) remove(t *tree) (left int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.trees = slices.DeleteFunc(s.trees, func(other *tree) bool { return other == t })
+	return len(s.trees)
+}
+
+// list returns the data directory first.
+func (s *treeSet) list() []*tree {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.SortedFunc(slices.Values(s.trees), func(a, b *tree) int { return cmp.Compare(a.tablespace, b.tablespace) })
 }

@@ -47,11 +47,13 @@ func (f *File) evict(ctx context.Context, s segment, blocks []pg.BlockNumber) (i
 }
 
 // victims is a set of a file's blocks.
-type victims []bool
+type victims struct{ has []bool }
 
-// spare removes a range from the set.
-func (v victims) spare(first, end pg.BlockNumber) {
-	clear(v[min(int(first), len(v)):min(int(end), len(v))])
+// spare removes a range from the set, which may be nil.
+func (v *victims) spare(first, end pg.BlockNumber) {
+	if v != nil {
+		clear(v.has[min(int(first), len(v.has)):min(int(end), len(v.has))])
+	}
 }
 
 // chooseVictims starts to watch local pages for writes, and makes the page map cover them. It returns a copy of the map.
@@ -73,10 +75,10 @@ func (f *File) chooseVictims(s segment, blocks []pg.BlockNumber) (*pageMap, erro
 	}
 	f.pages.coverFile()
 	f.markDirty()
-	f.victims = make(victims, blocks[len(blocks)-1]+1)
+	f.victims = &victims{has: make([]bool, blocks[len(blocks)-1]+1)}
 	for _, block := range blocks {
 		if int64(block+1)*pg.BlockSize <= f.pages.size {
-			f.victims[block] = true
+			f.victims.has[block] = true
 		}
 	}
 	return f.pages.clone(), nil
@@ -152,7 +154,7 @@ func (f *File) markEvicted(differences []difference) (evicted []pg.BlockNumber) 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, diff := range differences {
-		if f.victims[diff.block] && !f.gone {
+		if f.victims.has[diff.block] && !f.gone {
 			f.pages.state[diff.block] = pageEvicted
 			evicted = append(evicted, diff.block)
 		}

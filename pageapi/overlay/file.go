@@ -33,8 +33,8 @@ type File struct {
 	pages *pageMap // nil: all is local
 	dirty bool     // pages are not as in durable
 
-	goneAt  pg.LSN  // the base when it lost its name; Advance does not preserve its pages
-	victims victims // pages that are being evicted, and have not been written meanwhile
+	goneAt  pg.LSN   // the base when it lost its name; Advance does not preserve its pages
+	victims *victims // pages that are being evicted, and have not been written meanwhile
 	recent  recentUse
 	hand    pg.BlockNumber // where the next eviction begins; by dir.evicting
 
