@@ -179,7 +179,8 @@ func TestCloneReachesNobody(t *testing.T) {
 	s.MustSQL(t, "shop", "create extension pg_prewarm", "create extension postgres_fdw",
 		fmt.Sprintf("create server source foreign data wrapper postgres_fdw options (host '127.0.0.1', port '%d', dbname 'shop')", s.Port()),
 		"create user mapping for postgres server source", "create foreign table far (id int) server source options (table_name 'orders')")
-	s.MustSQL(t, "shop", "create extension dblink", `create table words (w text collate "und-x-icu")`, "create index by_word on words (w)", "create index by_length on words (length(w))",
+	s.MustSQL(t, "shop", "create extension dblink", `create table words (w text collate "und-x-icu")`, "create index by_word on words (w)",
+		"create index by_length on words (length(w))", `create index by_bytes on words (w collate "C")`,
 		"update pg_collation set collversion = 'older' where collname = 'und-x-icu'")
 	s.MustSQL(t, "postgres", "create database latin encoding 'LATIN1' lc_collate 'C' lc_ctype 'C' template template0 is_template true")
 	s.MustSQL(t, "latin", `create database "café" encoding 'LATIN1' lc_collate 'C' lc_ctype 'C' template template0 is_template true`) // whose name is not UTF-8
@@ -203,11 +204,11 @@ func TestCloneReachesNobody(t *testing.T) {
 	if _, err := pgtest.Query(t.Context(), c.URI, startWorker); err == nil || !strings.Contains(err.Error(), "could not register") {
 		t.Errorf("a worker in a clone: %v", err)
 	}
-	// Nor does it go by the order of an index that it may not agree with.
-	if len(c.Unsorted) != 1 || c.Unsorted[0] != "shop: public.by_word" {
+	// Nor does it go by the order of an index that it may not agree with. Any function may depend on its input's collation.
+	if !slices.Equal(c.Unsorted, []string{"shop: public.by_word", "shop: public.by_length"}) {
 		t.Errorf("indexes that are not used: %q", c.Unsorted)
 	}
-	want(t, c.URI, "select string_agg(indexrelid::regclass::text, ',') from pg_index where not indisvalid", "by_word")
+	want(t, c.URI, "select string_agg(indexrelid::regclass::text, ',' order by indexrelid) from pg_index where not indisvalid", "by_word,by_length")
 
 	// All of that works where it is allowed.
 	r := n.Run(t.Context(), "clone", "create", "b", "--clones", h.Dir, "--allow-network", "--workers", "2", "-o", "json")
