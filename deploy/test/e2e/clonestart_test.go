@@ -156,21 +156,31 @@ func TestMountDuringThePostmastersSweep_Slow(t *testing.T) {
 	}
 	must(os.WriteFile(filepath.Join(template, "t3_16384"), nil, 0o600))
 	all := listed()
+	createOptions := func() {
+		options := filepath.Join(point, "postmaster.opts")
+		must(errors.Join(os.WriteFile(options, nil, 0o600), os.Remove(options)))
+	}
+	syncLock := func() {
+		pid, err := os.Create(filepath.Join(point, "postmaster.pid"))
+		must(errors.Join(err, pid.Sync(), pid.Close()))
+	}
+	createOptions()
+	if got := listed(); got != all {
+		t.Errorf("a tool that has copied postmaster.opts lists %d names, want %d", got, all)
+	}
+	syncLock()
 	for _, end := range []func(){
-		func() {
-			pid, err := os.Create(filepath.Join(point, "postmaster.pid"))
-			must(errors.Join(err, pid.Sync(), pid.Close()))
-		},
+		syncLock,
 		func() {
 			if out, err := exec.Command("ls", template).Output(); len(strings.Fields(string(out))) != all {
 				t.Errorf("another process lists %q, want %d names; error: %v", out, all, err)
 			}
 		},
 	} {
-		options := filepath.Join(point, "postmaster.opts")
-		must(errors.Join(os.WriteFile(options, nil, 0o600), os.Remove(options)))
+		createOptions()
 		during := listed()
-		if end(); during != 3 || listed() != all || all < 100 {
+		end()
+		if during != 3 || listed() != all || all < 100 {
 			t.Errorf("%d names before the search, %d during it and %d after it; want PG_VERSION, the map and the temporary file during it", all, during, listed())
 		}
 	}
