@@ -110,6 +110,7 @@ func (s libraryScene) onClone(args ...string) []string { return slices.Concat(ar
 func (s libraryScene) testDiagnosis() {
 	s.says(saysDiffers, "attach", s.primary.ConnString("shop")+" user=follower", "--dry-run")
 	s.node.Must(s, "attach", s.primary.ConnString("postgres")+" user=follower", "--wait")
+	waitTrial(s.T, s.node)
 	if out := s.node.Run(s.Context(), "doctor").Stdout; !strings.Contains(out, "WARNING sort order") {
 		s.Errorf("doctor does not warn:\n%s", out)
 	}
@@ -304,6 +305,7 @@ func TestSortOrderAcrossAPromotion(t *testing.T) {
 	pgtest.CloseWith(t, standby)
 	n := newNode(t)
 	attach(t, n, primary)
+	waitTrial(t, n)
 	primary.MustSQL(t, "shop", "update users set credit = 2")
 	before := caughtUp(t, n, primary)
 	if v := restoreSorted(t, n); v.SortOrder.Verdict != "order_differs" {
@@ -344,6 +346,7 @@ func TestRangePartitionsInAnotherOrder(t *testing.T) {
 	found := map[string]string{"shop": fmt.Sprintf(lookup, ""), "bare": fmt.Sprintf(lookup, "collate english")}
 	s := libraryScene{undoScene: undoScene{T: t, node: newNode(t)}}
 	attach(t, s.node, primary)
+	waitTrial(t, s.node)
 	home := newCloneHome(t, s.node)
 
 	c := home.create(t, "one")

@@ -7,6 +7,8 @@ import (
 
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
+	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
 // Keys and indexes on text return with their table, although this machine has another version of their collation.
@@ -44,26 +46,59 @@ func restoreSorted(t *testing.T, n *nodetest.Node, flags ...string) (v sortedRes
 	return v
 }
 
+// waitTrial waits until the latest state has a trial of the sort order, which "attach --wait" does not wait for.
+func waitTrial(t *testing.T, n *nodetest.Node) {
+	t.Helper()
+	client, err := n.Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	eventually(t, "the primary has had its trial", func() (bool, string) {
+		latest, err := client.Snapshot(t.Context(), pageapi.Position{})
+		if err != nil {
+			return false, err.Error()
+		}
+		cluster, err := latest.Cluster(t.Context(), latest.LSN())
+		if err != nil {
+			return false, err.Error()
+		}
+		for _, f := range cluster.Files {
+			if f.Path == pg.ReportFile {
+				return pg.ParseReport(f.Content).SortOrder != "", string(f.Content)
+			}
+		}
+		return false, "there is no report"
+	})
+}
+
 // C.UTF-8 has no version, so only a trial can tell. That takes a role that can run SQL.
 func TestSortOrderOnTheSameMachine_Slow(t *testing.T) {
 	t.Parallel()
-	s := pgtest.New(t, pgtest.Config{
-		Settings: primarySettings(), InitdbArgs: []string{"--lc-collate=C.UTF-8"}, HBA: []string{"host all nosql all reject"},
-	})
-	s.MustSQL(t, "postgres", "create role nosql login replication", "create role plain login replication",
-		`create table words (a text primary key, b text collate "de-x-icu" unique)`)
 	for role, verdict := range map[string]string{"plain": "", "nosql": "cannot_tell"} {
-		n := newNode(t)
-		r := n.Run(t.Context(), "attach", s.ConnString("postgres")+" user="+role, "--wait")
-		if r.Code != 0 || strings.Contains(r.Stderr, "sort order") {
-			t.Fatalf("attach as %s: %+v", role, r)
-		}
-		if v := restoreSorted(t, n, "--in-place"); v.SortOrder.Verdict != verdict {
-			t.Errorf("as %s, restore says %+v", role, v)
-		}
-		c := newCloneHome(t, n).create(t, "a")
-		if len(c.Unsorted) > 0 || (c.SortOrder == "") != (verdict == "") {
-			t.Errorf("as %s, the clone says %q of %q", role, c.SortOrder, c.Unsorted)
-		}
+		t.Run(role, func(t *testing.T) {
+			// The nodes have the same slot name, so each needs its own primary.
+			s := pgtest.New(t, pgtest.Config{
+				Settings: primarySettings(), InitdbArgs: []string{"--lc-collate=C.UTF-8"}, HBA: []string{"host all nosql all reject"},
+			})
+			s.MustSQL(t, "postgres", "create role "+role+" login replication",
+				`create table words (a text primary key, b text collate "de-x-icu" unique)`)
+			n := newNode(t)
+			r := n.Run(t.Context(), "attach", s.ConnString("postgres")+" user="+role, "--wait")
+			if r.Code != 0 || strings.Contains(r.Stderr, "sort order") {
+				t.Fatalf("attach: %+v", r)
+			}
+			waitState(t, n, "streaming", "")
+			if role == "plain" {
+				waitTrial(t, n)
+			}
+			if v := restoreSorted(t, n, "--in-place"); v.SortOrder.Verdict != verdict {
+				t.Errorf("restore says %+v", v)
+			}
+			c := newCloneHome(t, n).create(t, "a")
+			if len(c.Unsorted) > 0 || (c.SortOrder == "") != (verdict == "") {
+				t.Errorf("the clone says %q of %q", c.SortOrder, c.Unsorted)
+			}
+		})
 	}
 }
