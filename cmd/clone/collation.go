@@ -269,6 +269,9 @@ func (s *sortCheck) describe(c *Clone) {
 	findings := s.findings()
 	c.Unsorted, c.SortOrder = s.names(), findings.Summary()
 	c.Misplaced = s.misplaced()
+	if len(c.Misplaced) > 0 && !s.record.HasStamp() {
+		c.SortOrder = cmp.Or(c.SortOrder, sortorder.ChangedEarlier)
+	}
 	if len(c.Unsorted) > 0 || len(c.Misplaced) > 0 {
 		c.SortOrder = cmp.Or(c.SortOrder, sortorder.MarkedEarlier)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -44,12 +45,12 @@ func judgeIndexes(ctx context.Context, conn *pgconn.PgConn, major pg.Major, reco
 	if err != nil {
 		return nil, nil, err
 	}
-	verdicts := map[string]sortorder.Verdict{}
+	byCollation := map[string]sortorder.Finding{}
 	for _, row := range rows {
-		verdicts[row[2]] = sortorder.NoDifference
+		byCollation[row[2]] = sortorder.Finding{}
 	}
 	server := sortorder.On(conn, major)
-	collations, err := server.Collations(ctx, slices.Collect(maps.Keys(verdicts)))
+	collations, err := server.Collations(ctx, slices.Collect(maps.Keys(byCollation)))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -58,7 +59,7 @@ func judgeIndexes(ctx context.Context, conn *pgconn.PgConn, major pg.Major, reco
 		return nil, nil, err
 	}
 	for _, f := range findings {
-		verdicts[fmt.Sprint(f.OID)] = f.Verdict
+		byCollation[fmt.Sprint(f.OID)] = f
 	}
 	var indexes []index
 	for _, row := range rows {
@@ -67,12 +68,21 @@ func judgeIndexes(ctx context.Context, conn *pgconn.PgConn, major pg.Major, reco
 		}
 		last := &indexes[len(indexes)-1]
 		last.name = row[1]
-		last.verdict = max(last.verdict, verdicts[row[2]])
+		file, err := strconv.ParseUint(row[3], 10, 32)
+		if err != nil {
+			return nil, nil, err
+		}
+		f := record.OnIndex(byCollation[row[2]], pg.Oid(file))
+		last.verdict = max(last.verdict, f.Verdict)
+		i := slices.IndexFunc(findings, func(other sortorder.Finding) bool { return other.OID == f.OID })
+		if i >= 0 && f.Verdict > findings[i].Verdict {
+			findings[i] = f
+		}
 	}
 	return indexes, findings, nil
 }
 
-// indexCollations returns an index's OID and name with each of its collations but C and POSIX, index by index.
+// indexCollations returns an index's OID and name with each of its collations but C and POSIX and its file, index by index.
 // Partitioned indexes are left out: they have no entries, and REINDEX would not make them valid again.
 func indexCollations(ctx context.Context, conn *pgconn.PgConn) ([][]string, error) {
 	some, err := session.Query(ctx, conn, byParts+" LIMIT 1")
@@ -86,7 +96,7 @@ func indexCollations(ctx context.Context, conn *pgconn.PgConn) ([][]string, erro
 		pairs = "WITH RECURSIVE " + parts + pairs +
 			" UNION SELECT attrelid, sorted FROM pg_attribute JOIN part ON whole = atttypid WHERE attrelid = ANY(ARRAY(" + byParts + "))"
 	}
-	return session.Query(ctx, conn, `SELECT rel, rel::regclass, sorted FROM (`+pairs+`) p (rel, sorted)
+	return session.Query(ctx, conn, `SELECT rel, rel::regclass, sorted, pg_relation_filenode(rel) FROM (`+pairs+`) p (rel, sorted)
 		WHERE sorted NOT IN (0, 950, 951) AND pg_relation_filenode(rel) IS NOT NULL ORDER BY 1`)
 }
 

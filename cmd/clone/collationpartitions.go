@@ -48,7 +48,8 @@ func (s *sortCheck) checkPartitions(ctx context.Context, conn *pgconn.PgConn, d 
 	d.findings = append(d.findings, findings...)
 	misplaces := map[string]bool{}
 	for _, f := range findings {
-		doubted := f.Verdict == sortorder.CannotTell && s.clone.policy().unsorted != refuseUnsorted
+		_, changed := s.record.ChangeOf(f.Collation) // nothing shows whether the rows have been moved since
+		doubted := (changed || f.Verdict == sortorder.CannotTell) && s.clone.policy().unsorted != refuseUnsorted
 		misplaces[fmt.Sprint(f.OID)] = doubted || s.record.Misplaces(f)
 	}
 	for _, key := range keys {

@@ -55,7 +55,7 @@ func (r *restore) checkSortOrder(ctx context.Context, src *pageapi.Snapshot) (er
 	if r.standby {
 		effect = "A standby with another order misses rows, and its indexes can be rebuilt only after its promotion"
 	}
-	if r.inPlace {
+	if r.inPlace && verdict != sortorder.OrderDiffers { // otherwise the next trial shows the change
 		effect += `. So do clones of the time before that, and once the cluster follows this server, they and "doctor" may give no warning`
 	}
 	message := findings.Summary() + ". " + effect

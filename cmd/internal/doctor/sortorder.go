@@ -10,7 +10,7 @@ func sortOrder(r *Report) []Fault {
 	if !verdict.Differs() {
 		return nil
 	}
-	return []Fault{{Fault: verdict.String(), Cause: r.SortOrder.Reasons(), Cure: sortorder.Remedy, warning: true}}
+	return []Fault{{Fault: verdict.String(), Cause: r.SortOrder.Reasons(), Cure: r.SortOrder.Remedy(), warning: true}}
 }
 
 func sortOrderUnchecked(r *Report) []string {

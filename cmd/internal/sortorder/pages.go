@@ -21,6 +21,7 @@ import (
 const (
 	pgTablespace, pgAttribute, pgDatabase, pgShdescription pg.Oid = 1213, 1249, 1262, 2396
 	pgIndex, pgNamespace, pgOpclass, pgCollation, pgRange  pg.Oid = 2610, 2615, 2616, 3456, 3541
+	pgClass                                                pg.Oid = 1259
 
 	globalTablespace pg.Oid = 1664
 )
@@ -80,7 +81,7 @@ func (m Machine) Examine(ctx context.Context, src datadir.Catalogs, at pg.LSN) F
 	all.SetLimit(8)
 	for _, d := range databases {
 		all.Go(func() error {
-			d.err = d.read(ctx, catalogs, at)
+			d.err = d.read(ctx, catalogs, at, record.Source.Changes)
 			return nil
 		})
 	}
@@ -100,6 +101,10 @@ func (m Machine) Examine(ctx context.Context, src datadir.Catalogs, at pg.LSN) F
 				continue
 			}
 			f := local.judge(ctx, record, c)
+			change, changed := record.ChangeOf(c)
+			if changed && d.old[change][c.OID] {
+				f = f.withOldIndexes()
+			}
 			f.tables = d.ranged[c.OID]
 			if f.Verdict == NoDifference && len(f.tables) > 0 && record.Misplaces(f) {
 				f.Verdict, f.Reason = VersionsDiffer, MarkedEarlier
@@ -125,9 +130,10 @@ func NeedsLibrary(ctx context.Context, src pgcatalog.Source, at pg.LSN) (bool, e
 type database struct {
 	oid     pg.Oid
 	own     Collation
-	others  []Collation        // of its indexes and range partition keys
-	ranged  map[pg.Oid][]table // by collation
-	flagged bool               // an index has the flags of a mark
+	others  []Collation                // of its indexes and range partition keys
+	ranged  map[pg.Oid][]table         // by collation
+	old     map[Change]map[pg.Oid]bool // the collations of the indexes from before each change
+	flagged bool                       // an index has the flags of a mark
 	err     error
 }
 
@@ -162,7 +168,7 @@ func readDatabases(ctx context.Context, src pgcatalog.Source, at pg.LSN) (list [
 }
 
 // read adds what the database's own catalogs say.
-func (d *database) read(ctx context.Context, src pgcatalog.Source, at pg.LSN) error {
+func (d *database) read(ctx context.Context, src pgcatalog.Source, at pg.LSN, changes []Change) error {
 	borrows := d.own.Borrowed && d.own.Locale.versioned()
 	sorts, err := pgcatalog.Sorts(ctx, src, at, d.oid)
 	if err != nil {
@@ -175,7 +181,10 @@ func (d *database) read(ctx context.Context, src pgcatalog.Source, at pg.LSN) er
 	if err != nil {
 		return err
 	}
-	used, err := d.readIndexes(ctx, catalogs)
+	if err := d.readOldIndexes(ctx, catalogs, changes); err != nil {
+		return err
+	}
+	used, err := d.readIndexes(ctx, catalogs, func(pg.Oid, bool) bool { return true })
 	if err != nil {
 		return err
 	}
@@ -209,19 +218,23 @@ func (d *database) read(ctx context.Context, src pgcatalog.Source, at pg.LSN) er
 	return nil
 }
 
-// readIndexes sets d.flagged, and returns the collations that indexes may use.
-func (d *database) readIndexes(ctx context.Context, catalogs *pgcatalog.Reader) (map[pg.Oid]bool, error) {
-	indexes, err := readAll(ctx, catalogs, pgIndex, "indcollation", "indclass", "indisvalid", "indcheckxmin", "indexprs", "indpred")
+// readIndexes sets d.flagged, and returns the collations that the chosen indexes may use.
+func (d *database) readIndexes(ctx context.Context, catalogs *pgcatalog.Reader, chosen func(index pg.Oid, valid bool) bool) (map[pg.Oid]bool, error) {
+	indexes, err := readAll(ctx, catalogs, pgIndex, "indcollation", "indclass", "indisvalid", "indcheckxmin", "indexprs", "indpred", "indexrelid")
 	if err != nil {
 		return nil, err
 	}
 	used, classes := map[pg.Oid]bool{}, map[pg.Oid]bool{}
 	var expressions strings.Builder
 	for _, row := range indexes {
+		valid := row[2] != "\x00"
+		if !chosen(oidOf(row[6]), valid) {
+			continue
+		}
 		expressions.WriteString(row[4] + row[5])
 		addVector(used, row[0])
 		addVector(classes, row[1])
-		if row[2] == "\x00" && row[3] != "\x00" {
+		if !valid && row[3] != "\x00" {
 			d.flagged = true
 		}
 	}

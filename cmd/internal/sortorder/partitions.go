@@ -76,7 +76,7 @@ func (s *Step) addTables(list Findings) {
 
 // readRangeKeys returns the tables that are partitioned by range, under each collation that their keys may use.
 func readRangeKeys(ctx context.Context, catalogs *pgcatalog.Reader, schemas map[pg.Oid]string) (map[pg.Oid][]table, error) {
-	const pgClass, pgPartitionedTable = 1259, 3350
+	const pgPartitionedTable = 3350
 	keys, err := readAll(ctx, catalogs, pgPartitionedTable, "partrelid", "partstrat", "partcollation", "partclass")
 	if err != nil {
 		return nil, err

@@ -66,6 +66,32 @@ func TestVerdicts(t *testing.T) {
 	}
 }
 
+func TestChangesOutlastLaterTrials(t *testing.T) {
+	locale := Locale{Provider: libc, Name: "en_US.UTF-8"}
+	var stored Trial
+	for i, step := range []struct {
+		order          []byte // nil: the locale is not tried
+		lastFile, want pg.Oid
+	}{
+		{[]byte{0, 1}, 10, 0},
+		{nil, 20, 0},
+		{[]byte{1, 0}, 30, 30},
+		{nil, 40, 30},
+		{[]byte{1, 0}, 50, 30},
+		{[]byte{0, 1}, 60, 60},
+	} {
+		var trial Trial
+		trial.add(Sample{Locale: locale, Order: step.order})
+		stored = Decode(trial.After(stored, step.lastFile).Encode())
+		for file := pg.Oid(1); file < 70; file++ {
+			f := Record{Source: stored}.OnIndex(Finding{Collation: Collation{Locale: locale}}, file)
+			if f.Verdict.Differs() != (file <= step.want) {
+				t.Fatalf("after trial %d, file %d: %s", i, file, f.Verdict)
+			}
+		}
+	}
+}
+
 func TestMissingLocaleIsNoProof(t *testing.T) {
 	machine := Machine{Installation: func(context.Context) (Installation, error) { return Installation{}, errors.New("none") }}
 	source := Trial{Samples: []Sample{{Locale: Locale{Provider: libc, Name: "xx_XX.UTF-8"}, Order: []byte{0, 1}, Used: true}}}

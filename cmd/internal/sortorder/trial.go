@@ -21,11 +21,13 @@ type Trial struct {
 	Major    pg.Major      `json:"major"`
 	Timeline pg.TimelineID `json:"timeline"`
 	Samples  []Sample      `json:"samples"`
+	Changes  []Change      `json:"changes,omitempty"`
+	Untried  []Sample      `json:"untried,omitempty"` // the last samples of locales that only earlier trials had
 }
 
 // Encode returns the trial's stored form, which is empty without samples.
 func (t Trial) Encode() string {
-	if len(t.Samples) == 0 {
+	if len(t.Samples) == 0 && len(t.Untried) == 0 {
 		return ""
 	}
 	text, _ := json.Marshal(t) // its types cannot fail

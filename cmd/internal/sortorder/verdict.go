@@ -91,6 +91,8 @@ type Finding struct {
 	Reason  string // empty for NoDifference
 	local   Sample
 	tables  []table // whose partition keys may use the collation; set by Examine
+
+	oldIndexes bool // see withOldIndexes
 }
 
 // Record is what a history knows of the order of its indexes at one position, apart from the versions in its catalogs.

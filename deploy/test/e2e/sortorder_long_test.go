@@ -326,6 +326,74 @@ func TestSortOrderAcrossAPromotion(t *testing.T) {
 	}
 }
 
+// The primary moves from musl to this machine's library, and no version shows that its indexes have the old order.
+func TestSortOrderChangesOnTheSource(t *testing.T) {
+	for _, way := range []string{"upgrade", "restore"} {
+		t.Run(way, func(t *testing.T) {
+			old := otherLibrary{major: 15, locale: "en_US.UTF-8", musl: true}.start(t)
+			old.MustSQL(t, "shop", "create table ranged (like users) partition by range (id)",
+				"create table low partition of ranged for values from (minvalue) to ('a')",
+				"create table high partition of ranged for values from ('a') to (maxvalue)",
+				"insert into ranged table users limit 200")
+			s := libraryScene{undoScene: undoScene{T: t, node: newNode(t), database: "shop"}}
+			s.home = newCloneHome(t, s.node)
+			s.common = []string{"--clones", s.home.Dir}
+			s.node.Must(t, "attach", old.ConnString("postgres")+" user=follower", "--wait")
+			waitTrial(t, s.node)
+			if err := old.Stop(t.Context(), pgtest.Fast); err != nil {
+				t.Fatal(err)
+			}
+			dir := filepath.Join(t.TempDir(), "data")
+			if way == "restore" {
+				dir = restoreSorted(t, s.node, "--in-place", "--allow-different-sort-order").Dir
+			} else if err := old.CopyCold(dir); err != nil {
+				t.Fatal(err)
+			}
+			var err error
+			s.primary, err = pgtest.Open(t.Context(), dir, pgtest.Config{Major: 15, Port: old.Port(), Settings: primarySettings()})
+			if err != nil {
+				t.Fatal(err)
+			}
+			pgtest.CloseWith(t, s.primary)
+			s.testOldIndexes()
+		})
+	}
+}
+
+func (s libraryScene) testOldIndexes() {
+	const saysChanged = "the source has changed the order"
+	t := s.T
+	caughtUp(t, s.node, s.primary)
+	eventually(t, "the new primary has had its trial", func() (bool, string) {
+		v := restoreSorted(t, s.node)
+		return v.SortOrder.Verdict != "order_differs", fmt.Sprintf("%+v", v)
+	})
+	from := caughtUp(t, s.node, s.primary)
+	s.commit("reindex table copied; update users set credit = 0")
+	at := caughtUp(t, s.node, s.primary)
+	if out := s.node.Run(t.Context(), "doctor").Stdout; !strings.Contains(out, "run REINDEX DATABASE") {
+		t.Errorf("doctor names no REINDEX:\n%s", out)
+	}
+	between := s.home.create(t, "between")
+	want(t, between.URI, foundByKey, "2000")
+	if !slices.Equal(between.Unsorted, []string{"shop: public.users_pkey", "shop: public.part_pkey"}) {
+		t.Fatalf("the clone has marked %q", between.Unsorted)
+	}
+	id := mustQuery(t, s.primary.URI("shop"), "select max(id) from copied")
+	s.says(saysChanged, s.onClone("row", "history", "users", "id="+id, "--from", from.String())...)
+	s.says(saysChanged, s.onClone("prove", "--lsn", at.String(), "--database", "shop", "--query", "select ("+foundByKey+") = 2000")...)
+	s.says(`REINDEX DATABASE "shop"`, "restore", filepath.Join(t.TempDir(), "copy"))
+
+	s.primary.MustSQL(t, "shop", "reindex database shop")
+	caughtUp(t, s.node, s.primary)
+	if v := restoreSorted(t, s.node); v.SortOrder.Verdict != "" {
+		t.Errorf("after REINDEX, restore says %+v", v)
+	}
+	after := s.home.create(t, "after")
+	want(t, after.URI, invalidCount, "0")
+	want(t, after.URI, strings.ReplaceAll(foundByKey, "users", "ranged"), "200")
+}
+
 // The database "bare" has no index, and only the partition key names a collation. Its bounds change places.
 func TestRangePartitionsInAnotherOrder(t *testing.T) {
 	primary := otherLibrary{major: 15, locale: "en_US.UTF-8", musl: true}.start(t)

@@ -282,7 +282,7 @@ var shares = []share{
 		setup: "deploy/test/e2e/otherlibc.sh",
 		tests: []string{
 			"TestPrimaryWithAnotherCLibrary", "TestSortOrderOutlivesTheNodes", "TestSortOrderAcrossAPromotion",
-			"TestRangePartitionsInAnotherOrder", "TestInvalidIndexesAreNamed",
+			"TestRangePartitionsInAnotherOrder", "TestInvalidIndexesAreNamed", "TestSortOrderChangesOnTheSource",
 		},
 	},
 	{

@@ -3,12 +3,24 @@ package rowhistory
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 
 	"everpage/cmd/internal/rows/stored"
 	"everpage/cmd/internal/sortorder"
 	"everpage/wal/pg"
 )
+
+// lowestIndexFile returns the lowest relfilenode among the indexes that a search may use.
+func (p *period) lowestIndexFile() pg.Oid {
+	lowest := pg.Oid(math.MaxUint32)
+	for _, l := range p.leaves {
+		for _, x := range l.indexes {
+			lowest = min(lowest, x.file.Rel)
+		}
+	}
+	return lowest
+}
 
 // sortsAlike reports whether the clone compares a column's values in the order that its indexes had at both ends of a
 // period. A failover in between may have changed that order.
@@ -46,6 +58,7 @@ func (r *reader) sortsAlike(ctx context.Context, p *period, out *stored.Printer,
 		if err != nil {
 			return false, err
 		}
+		findings[0] = record.OnIndex(findings[0], p.lowestIndexFile())
 		if findings.Verdict() != sortorder.NoDifference {
 			r.note("no index on column %q is used: %s", c.Name, findings.Summary())
 			return false, nil

@@ -192,7 +192,11 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 	if err := c.trial.update(ctx, conn, seen); err != nil {
 		return fmt.Errorf("could not try the sort order: %w", err)
 	}
-	report, laterReport := c.trial.reports(have[pg.ReportFile], now.Files[pg.ReportFile], st.Identity.Timeline)
+	trial, trialFrom, err := c.nextTrial(ctx, conn, st, p, have[pg.ReportFile])
+	if err != nil {
+		return fmt.Errorf("could not record that the sort order has changed: %w", err)
+	}
+	report, laterReport := reports(have[pg.ReportFile], now.Files[pg.ReportFile], trial)
 	now.Files[pg.ReportFile] = report
 	v := command.FilesVersion{Branch: st.Branch, Partly: now.Partly, Files: changedFiles(have, now.Files)}
 	if len(v.Files) > 0 || !known || partly != v.Partly {
@@ -201,7 +205,7 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 		}
 	}
 	if laterReport != nil {
-		v.LSN, v.Files = p.Readable, []command.File{{Path: []byte(pg.ReportFile), Content: pack(laterReport)}}
+		v.LSN, v.Files = trialFrom, []command.File{{Path: []byte(pg.ReportFile), Content: pack(laterReport)}}
 		if _, err := c.opt.Cluster.Propose(ctx, &command.KeepFiles{FilesVersion: v}); err != nil {
 			return err
 		}

@@ -14,6 +14,7 @@ type sortTrial struct {
 	of         loadedFiles
 	candidates []sortorder.Candidate
 	result     sortorder.Trial
+	position   pg.LSN // of the server, soon after the trial; 0 until it is needed
 }
 
 // update repeats the trial if the server has restarted or reloaded, or uses other locales. A role that may not read the
@@ -34,7 +35,7 @@ func (t *sortTrial) update(ctx context.Context, conn *stream.Conn, of loadedFile
 	if err != nil {
 		return err
 	}
-	*t = sortTrial{of, candidates, result}
+	*t = sortTrial{of: of, candidates: candidates, result: result}
 	return nil
 }
 
@@ -43,13 +44,12 @@ func (t *sortTrial) update(ctx context.Context, conn *stream.Conn, of loadedFile
 //
 // A promoted standby has loaded its files while another server was still building the indexes. So after a failover that
 // is the stored trial, and fromNow is a report with the new one. Otherwise fromNow is nil.
-func (t *sortTrial) reports(stored, current []byte, timeline pg.TimelineID) (sinceLoad, fromNow []byte) {
-	t.result.Timeline = timeline
+func reports(stored, current []byte, trial sortorder.Trial) (sinceLoad, fromNow []byte) {
 	report := pg.ParseReport(current)
-	report.SortOrder = t.result.Encode()
+	report.SortOrder = trial.Encode()
 	withNew := report.Format()
 	report.SortOrder = pg.ParseReport(stored).SortOrder
-	if report.SortOrder == "" || sortorder.Decode(report.SortOrder).Timeline == timeline {
+	if report.SortOrder == "" || sortorder.Decode(report.SortOrder).Timeline == trial.Timeline {
 		return withNew, nil
 	}
 	return report.Format(), withNew
