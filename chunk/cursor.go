@@ -1,11 +1,9 @@
 package chunk
 
 import (
-	"bytes"
 	"sync"
 
 	"everpage/chunk/format"
-	"everpage/chunk/memtable"
 
 	"everpage/wal/pg"
 )
@@ -507,137 +505,4 @@ func (r *reader) corrupt(p *format.Prefix, lsn pg.LSN, err error) error {
 func (r *reader) newest(p *format.Prefix, lsn pg.LSN) (version, bool, error) {
 	r.seek(p, lsn)
 	return r.next()
-}
-
-// each calls fn with the newest version at or below lsn of every metadata object with lo <= prefix < hi, in order. fn
-// must not use the reader.
-func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix, v version) error) error {
-	defer func(on bool) { r.scan.on = on }(r.scan.on)
-	r.scan.on = true
-	branch, last := lo.Branch(), hi.Branch()
-	lines := []uint32{branch}
-	for f, ok := r.ancestry[branch]; ok && lo.Inherited(); f, ok = r.ancestry[f.parent] {
-		lines = append(lines, f.parent)
-	}
-	type line struct {
-		lo, hi format.Prefix
-		heads  [][]*memtable.Node
-	}
-	walk := make([]line, len(lines))
-	for k, b := range lines {
-		l := &walk[k]
-		l.lo, l.hi = lo.InParent(b), hi
-		if k > 0 {
-			l.hi = hi.InParent(b + last - branch)
-		}
-		for _, mem := range r.st.mems {
-			l.heads = append(l.heads, mem.MetadataWithin(&l.lo, &l.hi))
-		}
-	}
-	for at := lo; ; {
-		// Find the smallest prefix >= at in the memtables and tables, across the lineage and its ancestors.
-		found, best := false, hi
-		take := func(k int, p format.Prefix) {
-			if k > 0 {
-				p = p.InParent(branch)
-			}
-			if p.Compare(&best) < 0 {
-				found, best = true, p
-			}
-		}
-		for k := range walk {
-			l, from := &walk[k], at
-			if k > 0 {
-				from = at.InParent(lines[k])
-			}
-			for i := range l.heads {
-				for len(l.heads[i]) > 0 && l.heads[i][0].Prefix.Compare(&from) < 0 {
-					l.heads[i] = l.heads[i][1:]
-				}
-				if len(l.heads[i]) > 0 {
-					take(k, l.heads[i][0].Prefix)
-				}
-			}
-			if r.find(r.it, &r.scan.last, &from, from[:]) {
-				p, _, ok := format.SplitKey(r.it.Key())
-				if !ok {
-					return r.corrupt(&from, 0, format.ErrShape)
-				}
-				if p.Compare(&l.hi) < 0 {
-					take(k, p)
-				}
-			} else if err := r.it.Error(); err != nil {
-				return r.corrupt(&from, 0, err)
-			}
-		}
-		if !found {
-			return nil
-		}
-		if len(walk) == 1 { // most objects are in the tables only
-			end := hi
-			for _, heads := range walk[0].heads {
-				if len(heads) > 0 && heads[0].Prefix.Compare(&end) < 0 {
-					end = heads[0].Prefix
-				}
-			}
-			var err error
-			if at, err = r.eachInTables(best, end, lsn, fn); err != nil {
-				return err
-			}
-			if at != best {
-				continue
-			}
-		}
-		v, ok, err := r.newest(&best, lsn)
-		if err != nil {
-			return err
-		}
-		if ok {
-			if err := fn(&best, v); err != nil {
-				return err
-			}
-		}
-		at = best.Next()
-	}
-}
-
-// eachInTables is the fast path of each, for a run of objects that are in no memtable and no ancestor. The iterator
-// must be on the first pair at or after lo. It stops at the first object that needs a cursor because it changed after
-// lsn, has its newest version twice, or is corrupt. It returns the prefix at which each must continue.
-func (r *reader) eachInTables(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix, v version) error) (format.Prefix, error) {
-	p := &r.cur.prefix
-	for valid := r.it.Valid(); valid; {
-		key, v, ok := r.it.Key(), version{lent: true}, false
-		if *p, v.lsn, ok = format.SplitKey(key); !ok || v.lsn > lsn || p.Compare(&hi) >= 0 {
-			break
-		}
-		value, err := r.it.ValueAndErr()
-		if err == nil && len(key) > format.KeyLen {
-			var k format.Pack
-			if k, err = format.OpenPair(key, v.lsn, value); err == nil {
-				value = k.Value(0)
-			}
-		}
-		if err != nil || !format.Sealed(key[:format.KeyLen], value) {
-			break
-		}
-		r.valueBuf = append(r.valueBuf[:0], value...)
-		v.value, r.scan.last = r.valueBuf, *p
-		valid = r.it.Next()
-		older := valid && bytes.HasPrefix(r.it.Key(), p[:])
-		if older {
-			if _, next, ok := format.SplitKey(r.it.Key()); !ok || next == v.lsn {
-				break
-			}
-		} else if !valid && r.it.Error() != nil {
-			return lo, r.corrupt(p, v.lsn, r.it.Error())
-		}
-		if err := fn(p, v); err != nil {
-			return lo, err
-		}
-		if lo = p.Next(); older { // the caller skips the older versions
-			break
-		}
-	}
-	return lo, nil
 }
