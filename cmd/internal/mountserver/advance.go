@@ -97,31 +97,61 @@ func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want go
 // maxHalvings bounds how often a move is shortened, so that the base always advances.
 const maxHalvings = 5
 
-// affordableMove describes a move toward a position, and returns the fingerprint of its end. A move fetches the changed
-// pages that are still in the server's buffers, so it is halved until those fit.
+// affordableMove describes a move toward a position, and returns the fingerprint of its end.
 func (e *evictor) affordableMove(ctx context.Context, from, to pageapi.Position, fp pageapi.Fingerprint) (overlay.Move, pageapi.Fingerprint, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	for halvings := 0; ; halvings++ {
-		move, err := e.describeMove(ctx, from, to, fp)
-		if err != nil || halvings == maxHalvings {
-			return move, fp, err
-		}
-		cost, err := e.dir.MoveCost(move)
+	move, err := e.describeMove(ctx, from, to, fp)
+	if err != nil {
+		return move, fp, err
+	}
+	end, err := e.affordableEnd(ctx, from, move)
+	if err != nil || end == to {
+		return move, fp, err
+	}
+	fp, err = e.Client.Fingerprint(ctx, end)
+	if err != nil {
+		return move, fp, err
+	}
+	move, err = e.describeMove(ctx, from, end, fp)
+	return move, fp, err
+}
+
+// affordableEnd halves a move until the pages fit that it fetches, which are the changed ones that are still in the
+// server's buffers. The estimate keeps the sizes of the whole move, so that only its changed files are asked about.
+func (e *evictor) affordableEnd(ctx context.Context, from pageapi.Position, estimate overlay.Move) (pageapi.Position, error) {
+	end := positionOf(estimate.To)
+	for range maxHalvings {
+		cost, err := e.dir.MoveCost(estimate)
 		if err != nil || cost <= e.budget.share(moveShare) {
-			return move, fp, err
+			return end, err
 		}
-		to.LSN -= (to.LSN - from.LSN) / 2
-		if fp, err = e.Client.Fingerprint(ctx, to); err != nil {
-			return move, fp, err
+		end.LSN -= (end.LSN - from.LSN) / 2
+		estimate.Changed, err = e.changedBlocks(ctx, from, end, slices.Collect(maps.Keys(estimate.Changed)))
+		if err != nil {
+			return end, err
 		}
 	}
+	return end, nil
+}
+
+// changedBlocks lists the blocks of some files that changed between two positions. It reorders the files.
+func (e *evictor) changedBlocks(ctx context.Context, from, to pageapi.Position, files []pg.RelFileLocator) (map[pg.RelFileLocator][]pg.BlockNumber, error) {
+	changed := map[pg.RelFileLocator][]pg.BlockNumber{}
+	if len(files) == 0 {
+		return changed, nil
+	}
+	// For given files, the nodes look up single blocks only where several files of one request have the same number.
+	slices.SortFunc(files, func(a, b pg.RelFileLocator) int { return cmp.Compare(a.Rel, b.Rel) })
+	err := e.Client.ChangedBlocks(ctx, to, from.LSN, files, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
+		changed[file] = blocks
+		return nil
+	})
+	return changed, err
 }
 
 // describeMove asks the nodes what changed between two positions.
 func (e *evictor) describeMove(ctx context.Context, from, to pageapi.Position, fingerprint pageapi.Fingerprint) (move overlay.Move, err error) {
-	ctx, cancel := context.WithTimeout(ctx, listTimeout)
-	defer cancel()
 	move.To = overlay.Base{Branch: to.Branch, LSN: to.LSN}
 	if move.To.Fingerprint, err = json.Marshal(fingerprint); err != nil {
 		return move, err
@@ -129,13 +159,7 @@ func (e *evictor) describeMove(ctx context.Context, from, to pageapi.Position, f
 	if move.Sizes, err = e.sizesAt(ctx, to); err != nil {
 		return move, err
 	}
-	move.Changed = map[pg.RelFileLocator][]pg.BlockNumber{}
-	// For given files, the nodes look up single blocks only where several files of one request have the same number.
-	files := slices.SortedFunc(maps.Keys(move.Sizes), func(a, b pg.RelFileLocator) int { return cmp.Compare(a.Rel, b.Rel) })
-	err = e.Client.ChangedBlocks(ctx, to, from.LSN, files, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
-		move.Changed[file] = blocks
-		return nil
-	})
+	move.Changed, err = e.changedBlocks(ctx, from, to, slices.Collect(maps.Keys(move.Sizes)))
 	if err != nil {
 		return move, err
 	}
