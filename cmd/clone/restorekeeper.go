@@ -120,7 +120,8 @@ func (k *keeper) endMount(ctx context.Context) error {
 		return err
 	}
 	if points := c.mountPoints(); slices.ContainsFunc(points, fusefs.IsMounted) {
-		return fmt.Errorf(`cannot unmount %s while a process of another account or container uses it or its tablespaces: "fuser -m" finds it as root`, c.Dir)
+		return fmt.Errorf(`cannot unmount %s while a process of another account or container uses it or its tablespaces: "fuser -m" finds it as root. `+
+			"The mount restarts once it is unused, so end that process and repeat the command before you start the server", c.Dir)
 	}
 	k.Mount.kill()
 	return k.Mount.wait(ctx)
