@@ -60,6 +60,12 @@ func (r *mountRun) firstAnswer(ctx context.Context) error {
 	return nil
 }
 
+// replica measures a small replica. It has a node of its own, because the bulk loads of the part mounts leave compactions
+// behind, which would compete with it for the cores.
+func (b *bench) replica(ctx context.Context) error {
+	return b.withMountRun(ctx, b.mount.orders, func(r *mountRun) error { return r.smallReplica(ctx) })
+}
+
 // With the default max_wal_size, the smallest limit would exceed the database, and no page would be evicted.
 const smallMaxWAL, smallDisk = "128MB", "576MB"
 
@@ -117,14 +123,14 @@ func (r *mountRun) compareReplicas(ctx context.Context, small, stock *pgtest.Ser
 	}
 	r.report.add("lag of a small replica at p99: "+r.size, "≤ 1 s", steady.keptUp(), 0,
 		fmt.Sprintf("`--disk %s` with `max_wal_size = %s`, over %.0f s after a warm-up of a tenth of that. The time from the primary's flush until it "+
-			"learns of the replay, sampled every %s", smallDisk, smallMaxWAL, duration.Seconds(), lagEvery),
+			"learns of the replay, sampled every %s. The shop, the settings and the store are those of the previous section", smallDisk, smallMaxWAL, duration.Seconds(), lagEvery),
 		of("small replica", "ms", steady.small.p99()), of("stock standby", "ms", steady.stock.p99()),
 		of("load", "tps", steady.transactions), of("changed pages", "/s", steady.pages), of("peak disk", "MiB", float64(peak>>20)))
 	serverCPU, mountCPU, stockCPU := after[0]-before[0], after[1]-before[1], after[2]-before[2]
 	ours := serverCPU + mountCPU
 	r.report.add("CPU time of a small replica with its mount: "+r.size, "≤ 2×", ours <= 2*stockCPU, ours/stockCPU,
 		"over the same period. The node's work for the mount is not included", of("replica", "s", ours), of("stock standby", "s", stockCPU), of("the mount alone", "s", mountCPU))
-	if err := r.raiseLoad(ctx); err != nil {
+	if err := r.varyLoad(ctx, steady); err != nil {
 		return err
 	}
 	if err := r.checkReplica(ctx, small); err != nil {
@@ -133,18 +139,22 @@ func (r *mountRun) compareReplicas(ctx context.Context, small, stock *pgtest.Ser
 	return r.addMemory("small replica")
 }
 
-// raiseLoad measures higher rates, until the small replica falls behind.
-func (r *mountRun) raiseLoad(ctx context.Context) error {
-	for _, rate := range []string{"750", "1000", "1500"} {
+// varyLoad finds the rate up to which the small replica keeps up, which may be above or below the steady one.
+func (r *mountRun) varyLoad(ctx context.Context, steady followedLoad) error {
+	rates := []string{"750", "1000", "1500"}
+	if !steady.keptUp() {
+		rates = []string{"400", "300", "200"}
+	}
+	for _, rate := range rates {
 		load, err := r.followLoad(ctx, r.mount.duration, rate)
 		if err != nil {
 			return err
 		}
-		r.report.add(fmt.Sprintf("that lag under more load: %s tps offered", rate), "", true, 0,
-			fmt.Sprintf("%.0f s at each rate, until the lag exceeds 1 s. Changed pages are the primary's `pg_stat_wal.wal_fpi`", r.mount.duration.Seconds()),
+		r.report.add(fmt.Sprintf("that lag under another load: %s tps offered", rate), "", true, 0,
+			fmt.Sprintf("%.0f s at each rate, until the lag crosses 1 s. Changed pages are the primary's `pg_stat_wal.wal_fpi`", r.mount.duration.Seconds()),
 			of("small replica", "ms", load.small.p99()), of("stock standby", "ms", load.stock.p99()),
 			of("load", "tps", load.transactions), of("changed pages", "/s", load.pages))
-		if !load.keptUp() {
+		if load.keptUp() != steady.keptUp() {
 			break
 		}
 	}

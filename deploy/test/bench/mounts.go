@@ -60,7 +60,7 @@ type mountRun struct {
 // mounts measures real servers on mounted directories.
 func (b *bench) mounts(ctx context.Context) error {
 	err := b.withMountRun(ctx, b.mount.orders, func(r *mountRun) error {
-		return steps(ctx, r.firstAnswer, r.firstCommit, r.throughput, r.smallReplica)
+		return steps(ctx, r.firstAnswer, r.firstCommit, r.throughput)
 	})
 	if b.mount.largeOrders < 0 {
 		return err
