@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"

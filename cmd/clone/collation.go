@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/internal/session"
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/pageapi/datadir"
 	"everpage/wal/disk"
 	"everpage/wal/pg"

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/wal/pg"
 )
 

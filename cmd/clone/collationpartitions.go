@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/wal/pg"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cmd/internal/ancestry"
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"

@@ -19,7 +19,7 @@ import (
 )
 
 // A mounted restore, or a clone with a disk limit, has no lease that its keeper renews. It is registered in the cluster
-// under a MountID, and its mount process reports there: see cmd/internal/mountserver.
+// under a MountID, and its mount process reports there: see cmd/mountserver.
 
 // RoomForWrites is the space that stays free beside the pages and the WAL of a server that fetches all pages.
 const RoomForWrites = lowSpace

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/bench"
+	"everpage/cmd/everpage/internal/bench"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 )

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/rows/bisect"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/rows/incident/bisect"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

@@ -15,10 +15,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
+	"everpage/cmd/doctor"
+	"everpage/cmd/endpoint/masking"
 	"everpage/cmd/everpage/internal/branchinit"
 	"everpage/cmd/everpage/internal/branchlist"
-	"everpage/cmd/internal/doctor"
-	"everpage/cmd/internal/endpoint/masking"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"

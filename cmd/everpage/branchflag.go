@@ -11,7 +11,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"everpage/cmd/everpage/internal/branchinit"
 	"everpage/cmd/everpage/internal/branchlist"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/relation"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/pageapi/pgcatalog"

@@ -18,8 +18,8 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/internal/console"
+	"everpage/cmd/console"
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi"
 )

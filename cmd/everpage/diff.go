@@ -9,9 +9,9 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/relation"
-	"everpage/cmd/internal/rows/rowchange"
-	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 )

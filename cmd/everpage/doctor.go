@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/doctor"
+	"everpage/cmd/doctor/examine"
 	"everpage/cmd/everpage/internal/sourcelist"
-	"everpage/cmd/internal/doctor"
-	"everpage/cmd/internal/doctor/examine"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

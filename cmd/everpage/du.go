@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/sourcelist"
-	"everpage/cmd/internal/relation"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/internal/sources"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -15,9 +15,9 @@ import (
 
 	"everpage/cmd/everpage/internal/backupimport"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/replay"
 	"everpage/cmd/internal/restorecmd"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/replay"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

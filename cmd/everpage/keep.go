@@ -10,7 +10,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cmd/everpage/internal/retain"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

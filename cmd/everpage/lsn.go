@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

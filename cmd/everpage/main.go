@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/rows/rescue"
 	"everpage/cmd/node"
+	"everpage/cmd/rows/rescue"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

@@ -16,8 +16,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/mountserver"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/mountserver"
 	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"

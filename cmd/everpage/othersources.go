@@ -14,7 +14,7 @@ import (
 
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/sources"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 )
 

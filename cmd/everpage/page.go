@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

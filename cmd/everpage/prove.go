@@ -16,11 +16,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/prove"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/sources"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/prove"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

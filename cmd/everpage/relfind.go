@@ -8,9 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/relation"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"

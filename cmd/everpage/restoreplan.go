@@ -12,7 +12,7 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 )

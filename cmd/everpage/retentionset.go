@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/retain"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/relation"
-	"everpage/cmd/internal/rows/rowchange"
-	"everpage/cmd/internal/rows/rowhistory"
-	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowhistory"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 )

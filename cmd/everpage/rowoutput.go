@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/rows/change/rowout"
 	"everpage/pageapi"
 )
 

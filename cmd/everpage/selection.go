@@ -9,12 +9,12 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/internal/relation"
-	"everpage/cmd/internal/rows/changelist"
-	"everpage/cmd/internal/rows/rowchange"
-	"everpage/cmd/internal/rows/rowout"
-	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/incident/changelist"
+	"everpage/cmd/rows/undo"
+	"everpage/cmd/target"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 )

@@ -14,7 +14,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/cluster/link"
-	"everpage/cmd/internal/routine"
+	"everpage/cmd/everpage/internal/routine"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

@@ -15,9 +15,9 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/endpoint/backend"
-	"everpage/cmd/internal/endpoint/branchserver"
-	"everpage/cmd/internal/endpoint/sqlproxy"
+	"everpage/cmd/endpoint/backend"
+	"everpage/cmd/endpoint/branchserver"
+	"everpage/cmd/endpoint/sqlproxy"
 	"everpage/cmd/internal/hba"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"

@@ -11,8 +11,8 @@ import (
 	"slices"
 
 	"everpage/cluster/pki"
-	"everpage/cmd/internal/endpoint/servercert"
-	"everpage/cmd/internal/endpoint/sqlproxy"
+	"everpage/cmd/endpoint/servercert"
+	"everpage/cmd/endpoint/sqlproxy"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
 )

@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/doctor"
 	"everpage/cmd/everpage/internal/sourcelist"
-	"everpage/cmd/internal/doctor"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"

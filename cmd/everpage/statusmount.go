@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"everpage/cmd/internal/doctor"
+	"everpage/cmd/doctor"
 	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

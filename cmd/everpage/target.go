@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 )
 

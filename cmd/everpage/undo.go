@@ -15,12 +15,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/rows/changelist"
-	"everpage/cmd/internal/rows/rowchange"
-	"everpage/cmd/internal/rows/rowout"
-	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/rows/undoguard"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/incident/changelist"
+	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/undoguard"
+	"everpage/cmd/target"
 	"everpage/wal/pg"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/rows/changelist"
+	"everpage/cmd/rows/incident/changelist"
 )
 
 func TestSuggestedUndoCommands(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/internal/rows/sqlscript"
-	"everpage/cmd/internal/rows/undo"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo"
 )
 
 // undoDestination is the server of --into.

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/walrestore"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal"

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"everpage/cmd/internal/relation"
-	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -31,12 +31,12 @@ var (
 	// constantEviction evicts all that it can, and gives servers hardly any buffers. The mount logs "swept BASE PAGES" after
 	// each eviction, and "rebuilt BASE PAGES" when evicted pages are read.
 	constantEviction = []nodetest.Edit{
-		{File: "cmd/internal/mountserver/budget.go", Pattern: `(evictDownTo +=) \d+`, Replacement: "$1 0"},
-		{File: "cmd/internal/mountserver/budget.go", Pattern: `(evictAbove +=) \d+`, Replacement: "$1 0"},
-		{File: "cmd/internal/mountserver/evictor.go", Pattern: ` && e.budget.above\(tightAbove\) \{`, Replacement: " {"},
-		{File: "cmd/internal/mountserver/evictor.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
-		{File: "cmd/internal/mountserver/evictor.go", Pattern: `(idlePassEvery +=) .*`, Replacement: "$1 passEvery"},
-		{File: "cmd/internal/mountserver/evictor.go", Pattern: `e.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},
+		{File: "cmd/mountserver/budget.go", Pattern: `(evictDownTo +=) \d+`, Replacement: "$1 0"},
+		{File: "cmd/mountserver/budget.go", Pattern: `(evictAbove +=) \d+`, Replacement: "$1 0"},
+		{File: "cmd/mountserver/evictor.go", Pattern: ` && e.budget.above\(tightAbove\) \{`, Replacement: " {"},
+		{File: "cmd/mountserver/evictor.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
+		{File: "cmd/mountserver/evictor.go", Pattern: `(idlePassEvery +=) .*`, Replacement: "$1 passEvery"},
+		{File: "cmd/mountserver/evictor.go", Pattern: `e.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},
 		{File: "pageapi/overlay/remote.go", Pattern: `return d.applyDifferences\(`, Replacement: `println("rebuilt", d.Base().LSN, r.n); ${0}`},
 		{File: "cmd/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`},
 	}

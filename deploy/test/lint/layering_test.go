@@ -38,53 +38,47 @@ func TestLayersAreOrdered(t *testing.T) {
 	})
 }
 
-// The same holds for the main parts of cmd, which the compiler would let import each other's packages.
-func TestPartsOfCmdAreOrdered(t *testing.T) {
-	parts := []string{"cmd/node", "cmd/clone", "cmd/internal/rows", "cmd/internal/target", "cmd/internal/endpoint"}
-	partOf := func(pkg string) int {
-		return slices.IndexFunc(parts, func(part string) bool { return under(pkg, part) })
-	}
-	eachFile(t, func(path, pkg string, imports []string, test bool) {
-		for _, name := range imports {
-			if own := partOf(pkg); own >= 0 && !test && partOf(strings.TrimPrefix(name, "everpage/")) > own {
-				t.Errorf("%s imports %s: the order is %s", path, name, strings.Join(parts, " < "))
-			}
-		}
-	})
+// partsOfCmd are the directories of cmd, lowest first.
+var partsOfCmd = []string{
+	"cmd/internal", "cmd/sortorder", "cmd/node", "cmd/clone", "cmd/mountserver", "cmd/replay", "cmd/rows", "cmd/target",
+	"cmd/endpoint", "cmd/prove", "cmd/doctor", "cmd/console", "cmd/everpage",
 }
 
-// rowLayers are the packages of cmd/internal/rows, lowest first. Each may import only those of earlier layers.
-var rowLayers = [][]string{
-	{"bisect", "episode", "spoolfile", "sqlscript", "tabledef", "undomark"},
-	{"rowlife"},
-	{"pageread"},
-	{"sequences", "stored"},
-	{"rowchange"},
-	{"objects", "rowout", "rowtrace", "undoguard"},
-	{"rescue", "rowhistory"},
-	{"undo"},
-	{"changelist"},
+// partsOfRows are the directories of cmd/rows, lowest first.
+var partsOfRows = []string{
+	"cmd/rows/spoolfile", "cmd/rows/sqlscript", "cmd/rows/life", "cmd/rows/read", "cmd/rows/change", "cmd/rows/trace",
+	"cmd/rows/schema", "cmd/rows/rescue", "cmd/rows/undo", "cmd/rows/incident",
 }
 
-func TestRowPackagesAreOrdered(t *testing.T) {
-	const prefix = "cmd/internal/rows/"
-	layer := func(name string) int {
-		return slices.IndexFunc(rowLayers, func(names []string) bool { return slices.Contains(names, name) })
-	}
-	eachFile(t, func(path, pkg string, imports []string, test bool) {
-		own, inside := strings.CutPrefix(pkg, prefix)
-		if !inside || test {
-			return
-		}
-		if layer(own) < 0 {
-			t.Errorf("%s: package %s is not in rowLayers", path, own)
-		}
-		for _, name := range imports {
-			if dep, ok := strings.CutPrefix(name, "everpage/"+prefix); ok && layer(dep) >= layer(own) {
-				t.Errorf("%s imports %s, which is not in an earlier layer of rowLayers", path, dep)
+func partOf(parts []string, pkg string) int {
+	return slices.IndexFunc(parts, func(part string) bool { return under(pkg, part) })
+}
+
+// The same holds for these parts, which the compiler would let import each other's packages.
+func TestPartsAreOrdered(t *testing.T) {
+	for parent, parts := range map[string][]string{"cmd": partsOfCmd, "cmd/rows": partsOfRows} {
+		eachFile(t, func(path, pkg string, imports []string, test bool) {
+			if test || !strings.HasPrefix(pkg, parent+"/") {
+				return
 			}
-		}
-	})
+			own := partOf(parts, pkg)
+			if own < 0 {
+				t.Errorf("%s is in no part of %s", path, parent)
+			}
+			for _, name := range imports {
+				if partOf(parts, strings.TrimPrefix(name, "everpage/")) > own {
+					t.Errorf("%s imports %s: the order is %s", path, name, strings.Join(parts, " < "))
+				}
+			}
+		})
+	}
+}
+
+// shared reports whether the order of the parts alone decides on an import: within a part of cmd, and of the parts that
+// several others build on.
+func shared(pkg, dep string) bool {
+	own := partOf(partsOfCmd, pkg)
+	return own >= 0 && partOf([]string{partsOfCmd[own], "cmd/sortorder", "cmd/rows", "cmd/target"}, dep) >= 0
 }
 
 // may says which packages of the project a package may import, by path prefix. A package under none of the keys may import nothing.
@@ -134,51 +128,39 @@ var may = map[string][]string{
 	"backup":                   {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd":                      {""},
 	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
-	"cmd/internal/rows/bisect": {"redo", "wal", "wal/pg"},
-	"cmd/internal/console":     {},
-	"cmd/internal/doctor":      {"pageapi/pagepb", "wal/pg", "wal/stream"},
+	"cmd/rows/incident/bisect": {"redo", "wal", "wal/pg"},
+	"cmd/console":              {},
+	"cmd/doctor":               {"pageapi/pagepb", "wal/pg", "wal/stream"},
 	"cmd/internal":             {"pageapi/datadir", "wal/pg"},
-	"cmd/internal/prove":       {"wal/pg"},
-	"cmd/internal/rows/rescue": rows,
+	"cmd/prove":                {"wal/pg"},
 
-	"chunk/internal/notable":             {"redo", "wal", "wal/pg"},
-	"cmd/internal/branchquorum":          {"cluster/command", "wal/pg"},
-	"cmd/internal/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
-	"cmd/internal/endpoint/servercert":   {"cluster/pki"},
-	"cmd/internal/endpoint/freespace":    {"pageapi", "wal/disk", "wal/pg"},
-	"cmd/internal/rows/changelist":       rows,
-	"cmd/internal/rows/episode":          {"wal/pg"},
-	"cmd/internal/rows/pageread":         rows,
-	"cmd/internal/rows/rowchange":        rows,
-	"cmd/internal/rows/rowlife":          rows,
-	"cmd/internal/rows/rowtrace":         rows,
-	"cmd/internal/rows/sequences":        rows,
-	"cmd/internal/rows/stored":           rows,
-	"cmd/internal/rows/tabledef":         rows,
-	"cmd/internal/rows/objects":          rows,
-	"cmd/internal/rows/rowhistory":       rows,
-	"cmd/internal/rows/rowout":           rows,
-	"cmd/internal/rows/undomark":         rows,
-	"cmd/internal/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
-	"cmd/internal/rows/undoguard":        append([]string{"wal", "wal/retry"}, rows...),
-	"cmd/internal/rows/undo":             append([]string{"wal", "wal/retry"}, rows...),
-	"cmd/internal/hba":                   {"pageapi/datadir", "wal/disk", "wal/pg"},
+	"chunk/internal/notable":    {"redo", "wal", "wal/pg"},
+	"cmd/internal/branchquorum": {"cluster/command", "wal/pg"},
+	"cmd/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/endpoint/servercert":   {"cluster/pki"},
+	"cmd/endpoint/freespace":    {"pageapi", "wal/disk", "wal/pg"},
+	"cmd/rows/incident/episode": {"wal/pg"},
+	"cmd/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/rows":                  rows,
+	"cmd/endpoint":              {"pageapi/datadir", "wal/pg"},
+	"cmd/rows/undo":             append([]string{"wal", "wal/retry"}, rows...),
+	"cmd/internal/hba":          {"pageapi/datadir", "wal/disk", "wal/pg"},
 
-	"cmd/internal/endpoint/backend":  {"cluster/command", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},
-	"cmd/internal/endpoint/masking":  {"redo", "wal", "wal/pg"},
-	"cmd/internal/endpoint/rights":   {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
-	"cmd/internal/bench":             engine("chunk/offline", "pageapi"),
-	"cmd/internal/doctor/examine":    {"cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
-	"cmd/internal/relation":          {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
-	"cmd/internal/routine":           {"pageapi", "pageapi/pagepb", "wal/pg"},
-	"cmd/internal/sortorder":         {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
-	"cmd/internal/restorecmd":        {"wal"},
-	"cmd/internal/mountserver":       {"cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
-	"cmd/internal/replay":            {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
-	"cmd/internal/sources":           {"cluster/fsm", "pageapi", "pageapi/pagepb"},
-	"cmd/internal/endpoint/sqlproxy": {"pageapi/datadir", "wal/pg"},
-	"cmd/internal/values":            {"wal/pg"},
-	"deploy":                         {""},
+	"cmd/endpoint/backend":          {"cluster/command", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},
+	"cmd/endpoint/masking":          {"redo", "wal", "wal/pg"},
+	"cmd/endpoint/rights":           {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/everpage/internal/bench":   engine("chunk/offline", "pageapi"),
+	"cmd/doctor/examine":            {"cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
+	"cmd/target/relation":           {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/everpage/internal/routine": {"pageapi", "pageapi/pagepb", "wal/pg"},
+	"cmd/sortorder":                 {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/internal/restorecmd":       {"wal"},
+	"cmd/mountserver":               {"cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd/replay":                    {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
+	"cmd/internal/sources":          {"cluster/fsm", "pageapi", "pageapi/pagepb"},
+	"cmd/endpoint/sqlproxy":         {"pageapi/datadir", "wal/pg"},
+	"cmd/internal/values":           {"wal/pg"},
+	"deploy":                        {""},
 
 	// The rooms of a node, from the ground up.
 	"cmd/node/internal/peer":        engine("pageapi", "pageapi/pagepb"),
@@ -224,10 +206,10 @@ func engine(rooms ...string) []string {
 
 // outside says which foreign modules only some packages may import.
 var outside = map[string][]string{
-	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/internal/doctor/examine", "cmd/internal/sources", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
+	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/doctor/examine", "cmd/internal/sources", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
-	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/everpage", "cmd/internal", "deploy"},
+	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},
 	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
 	"github.com/hashicorp":                {"cluster"},
@@ -317,12 +299,12 @@ func TestImportsFollowTheTable(t *testing.T) {
 				}
 			}
 			own, inside := strings.CutPrefix(name, "everpage/")
-			if !inside || test && under(own, "deploy") || own == pkg {
+			if !inside || (test && under(own, "deploy")) || own == pkg {
 				continue
 			}
-			ok := internalTo(pkg, own)
+			ok := internalTo(pkg, own) || shared(pkg, own)
 			for _, a := range list {
-				ok = ok || a == own || a == "" || a == "pageapi/pagepb" && under(own, a)
+				ok = ok || a == own || a == "" || (a == "pageapi/pagepb" && under(own, a))
 			}
 			if !ok && !test {
 				t.Errorf("%s imports %s: the import table allows %s only %q", path, own, pkg, list)

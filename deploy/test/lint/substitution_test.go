@@ -12,7 +12,7 @@ import (
 func TestNoConnectionStringIsSubstituted(t *testing.T) {
 	substitution := regexp.MustCompile("(\\$\\(|(psql |=)\"?`)[^)`\n]*everpage [^)`\n]*(branch|clone) .*")
 	var paths []string
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "deploy/*.md", "deploy/*/*.md", "deploy/*/*.yaml", "cmd/internal/console/page/*.js"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "deploy/*.md", "deploy/*/*.md", "deploy/*/*.yaml", "cmd/console/page/*.js"} {
 		found, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)

@@ -39,10 +39,10 @@ var (
 	followCode = []string{"wal/stream", "cmd/node"}
 	storeCode  = []string{"backup", "chunk", "cmd/node"}
 	copyCode   = []string{"pageapi", "cmd/clone"}
-	rowCode    = []string{"cmd/internal/rows", "pageapi/mvcc", "pageapi/pgcatalog", "wal/heap"}
-	branchCode = []string{"cmd/internal/endpoint", "cmd/internal/branchquorum", "cmd/node/internal/named", "cmd/node/internal/branchrpc", "cmd/node/internal/columns"}
-	mountCode  = []string{"cmd/clone", "cmd/internal/mountserver", "pageapi/overlay", "pageapi/fusefs"}
-	importCode = []string{"cmd/internal/replay", "cmd/internal/restorecmd", "cmd/everpage/internal/backupimport", "cmd/everpage/internal/pgbackrest"}
+	rowCode    = []string{"cmd/rows", "pageapi/mvcc", "pageapi/pgcatalog", "wal/heap"}
+	branchCode = []string{"cmd/endpoint", "cmd/internal/branchquorum", "cmd/node/internal/named", "cmd/node/internal/branchrpc", "cmd/node/internal/columns"}
+	mountCode  = []string{"cmd/clone", "cmd/mountserver", "pageapi/overlay", "pageapi/fusefs"}
+	importCode = []string{"cmd/replay", "cmd/internal/restorecmd", "cmd/everpage/internal/backupimport", "cmd/everpage/internal/pgbackrest"}
 )
 
 const networkTools = "deploy/test/chaos/tools.sh"
@@ -143,30 +143,30 @@ var shares = []share{
 	},
 	{
 		name: "undo-ddl", suite: "rows", minutes: 2, covers: rowCode,
-		packages: []string{"cmd/internal/rows/undo"},
+		packages: []string{"cmd/rows/undo"},
 		tests:    []string{"TestUndoEachKindOfDDL", "TestUndoDDLOfConfiguredExtension", "TestLargeObjectAfterLaterDDL"},
 		slice:    []string{"-ddl-major=$dumpMajor"},
 	},
 	{
 		name: "undo-objects", suite: "rows", minutes: 5, covers: rowCode,
-		packages: []string{"cmd/internal/rows/undo"},
+		packages: []string{"cmd/rows/undo"},
 		tests:    []string{"TestRestoredObjectsInEachSituation", "TestUndoWithSubscribers", "TestUndoPartitionTwice", "TestUndoDropOfEveryKind"},
 		slice:    []string{"-ddl-major=$dumpMajor", "-ddl-sample=5"},
 	},
 	{
 		name: "undo-schema", suite: "rows", minutes: 4, covers: rowCode,
-		packages: []string{"cmd/internal/rows/undo"},
+		packages: []string{"cmd/rows/undo"},
 		tests:    []string{"TestUndoSchemaOfAThousandTables"},
 	},
 	{
 		name: "undo-repeats", suite: "rows", minutes: 2, covers: rowCode,
-		packages: []string{"cmd/internal/rows/undo"},
+		packages: []string{"cmd/rows/undo"},
 		tests:    []string{"TestUndosOfRandomUndos"},
 		slice:    []string{"-repeat-histories=30"},
 	},
 	{
 		name: "row-trace", suite: "rows", minutes: 1, covers: rowCode,
-		packages: []string{"cmd/internal/rows/rowtrace"},
+		packages: []string{"cmd/rows/trace/rowtrace"},
 		tests:    []string{"TestTraceOfCounter"},
 	},
 	{
@@ -177,7 +177,7 @@ var shares = []share{
 	},
 	{
 		name: "model-fold", suite: "undo-model", minutes: 1, covers: rowCode,
-		packages: []string{"cmd/internal/rows/rowlife"},
+		packages: []string{"cmd/rows/life/rowlife"},
 		tests:    []string{"TestFoldOfManyHistories"},
 		slice:    []string{"-fold-histories=20000"},
 	},
@@ -278,7 +278,7 @@ var shares = []share{
 		tests: []string{"TestEvictionKeepsAnswers/$major", "TestEvictionNeedsDifferences"},
 	},
 	{
-		name: "sort-order", suite: "sort-order", minutes: 5, covers: []string{"cmd/internal/sortorder", "cmd/clone", "cmd/node/internal/primaryconf"},
+		name: "sort-order", suite: "sort-order", minutes: 5, covers: []string{"cmd/sortorder", "cmd/clone", "cmd/node/internal/primaryconf"},
 		setup: "deploy/test/e2e/otherlibc.sh",
 		tests: []string{
 			"TestPrimaryWithAnotherCLibrary", "TestSortOrderOutlivesTheNodes", "TestSortOrderAcrossAPromotion",
@@ -339,9 +339,9 @@ var shares = []share{
 		slice: []string{"-year-steps=10"},
 	},
 	{
-		name: "console", suite: "console", minutes: 5, covers: []string{"cmd/internal/console", "cmd/everpage"},
+		name: "console", suite: "console", minutes: 5, covers: []string{"cmd/console", "cmd/everpage"},
 		setup:    "deploy/test/console/tools.sh",
-		packages: []string{"cmd/internal/console"},
+		packages: []string{"cmd/console"},
 		tests: []string{
 			"TestConsole",
 			"TestConsoleAfterFailover",

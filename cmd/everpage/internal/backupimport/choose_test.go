@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"everpage/cmd/everpage/internal/pgbackrest"
-	"everpage/cmd/internal/replay"
+	"everpage/cmd/replay"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/internal/endpoint/sqlproxy"
+	"everpage/cmd/endpoint/sqlproxy"
 	"everpage/wal/retry"
 )
 

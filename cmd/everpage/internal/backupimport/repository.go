@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"everpage/cmd/everpage/internal/pgbackrest"
-	"everpage/cmd/internal/replay"
+	"everpage/cmd/replay"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 )

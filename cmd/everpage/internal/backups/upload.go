@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"everpage/cluster/fsm"
-	"everpage/cmd/internal/target"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal"

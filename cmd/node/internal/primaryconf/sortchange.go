@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"everpage/chunk"
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"

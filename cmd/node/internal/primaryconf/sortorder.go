@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"everpage/cmd/internal/sortorder"
+	"everpage/cmd/sortorder"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )

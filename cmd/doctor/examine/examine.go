@@ -1,0 +1,170 @@
+// Package examine asks a cluster for the report that package doctor checks.
+package examine
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"everpage/cmd/clone"
+	"everpage/cmd/doctor"
+	"everpage/cmd/internal/hint"
+	"everpage/cmd/node"
+	"everpage/cmd/sortorder"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// Nodes gathers the state of the nodes and of the clients.
+func Nodes(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Report, error) {
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := &doctor.Report{Version: node.Version(), Began: time.Now()}
+	if r.Status, err = admin.Status(ctx, &pb.StatusRequest{}); err != nil {
+		return nil, pageapi.CallError(address, err)
+	}
+	r.Ended = time.Now()
+	service, err := pageapi.BranchesAt(c, address)
+	if err != nil {
+		return nil, err
+	}
+	branches, err := service.ListBranches(ctx, &pb.ListBranchesRequest{})
+	if r.Branches = branches.GetBranches(); err != nil && status.Code(err) != codes.Unimplemented {
+		return nil, pageapi.CallError(address, err)
+	}
+	return r, addClients(ctx, r, admin, address, home)
+}
+
+// Source gathers what the checks look at. Only that no node answers is an error: all else is for the checks.
+func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Report, error) {
+	r, err := Nodes(ctx, c, home)
+	if err != nil {
+		return nil, err
+	}
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if r.Info, err = admin.Info(ctx, &pb.InfoRequest{}); err != nil {
+		return nil, pageapi.CallError(address, err)
+	}
+	service, address, err := c.Backup(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if r.Retention, err = service.Retention(ctx, &pb.RetentionRequest{}); err != nil {
+		return nil, pageapi.CallError(address, err)
+	}
+	// The primary and the object store may each use up the time, so they come last and side by side.
+	var all errgroup.Group
+	if r.Status.Follow.State != "detached" {
+		all.Go(func() error {
+			resp, err := admin.Attach(ctx, &pb.AttachRequest{DryRun: true, Followed: true})
+			r.Primary = resp.GetChecks()
+			if err != nil {
+				r.PrimaryError = pageapi.CallError(address, err).Error()
+			}
+			return nil
+		})
+	}
+	if len(r.Info.Branches) > 0 {
+		all.Go(func() error {
+			r.SortOrder = sortOrder(ctx, c)
+			return nil
+		})
+	}
+	var alive []*pb.NodeStatus
+	for _, n := range r.Status.Nodes {
+		if n.Alive {
+			alive = append(alive, n)
+		}
+	}
+	r.Stores = make([]doctor.Store, len(alive))
+	for i, n := range alive {
+		all.Go(func() error {
+			r.Stores[i] = storeOf(ctx, c, n)
+			return nil
+		})
+	}
+	return r, all.Wait()
+}
+
+// sortOrderWait bounds the comparison of the sort order, since reads keep trying while nodes are down.
+const sortOrderWait = 10 * time.Second
+
+// sortOrder compares this machine with the latest state. If that cannot be read, no copy can be made here either.
+func sortOrder(ctx context.Context, c *pageapi.Client) sortorder.Findings {
+	ctx, cancel := context.WithTimeout(ctx, sortOrderWait)
+	defer cancel()
+	latest, err := c.Snapshot(ctx, pageapi.Position{})
+	if err != nil {
+		return nil
+	}
+	return clone.Sorter(latest.Major()).Examine(ctx, latest, latest.LSN())
+}
+
+// addClients adds the certificates of clients, and this account's clones.
+func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClient, address string, home clone.Home) error {
+	certificates, err := admin.ListCertificates(ctx, &pb.ListCertificatesRequest{})
+	if err != nil {
+		return pageapi.CallError(address, err)
+	}
+	for _, x := range certificates.Certificates {
+		if !x.Revoked {
+			renew := fmt.Sprintf("everpage cert issue %s --role %s", hint.Quote(x.Name), x.Role)
+			for _, source := range x.Sources {
+				renew += " --source " + source
+			}
+			r.Certificates = append(r.Certificates, doctor.Certificate{Name: x.Name, Ends: time.Unix(x.Expires, 0), Renew: renew})
+		}
+	}
+	clones, err := home.Reading()
+	if err != nil {
+		return err
+	}
+	for _, x := range clones {
+		r.Clones = append(r.Clones, doctor.Clone{Name: x.Name, Branch: x.Branch, LSN: x.LSN})
+	}
+	return nil
+}
+
+// storeOf asks a node what it sees of the object store, and has it write there.
+func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.Store {
+	s := doctor.Store{Node: n.Name}
+	err := func() error {
+		service, err := c.BackupOf(n.Address)
+		if err != nil {
+			return err
+		}
+		if s.Backups, err = service.Backups(ctx, &pb.BackupsRequest{}); status.Code(err) == codes.FailedPrecondition {
+			s.Absent = true
+			return nil
+		} else if err != nil {
+			return err
+		}
+		probed, err := service.ProbeStore(ctx, &pb.ProbeStoreRequest{Examine: true})
+		s.Examined, s.Problems = probed.GetExamined(), probed.GetProblems()
+		s.Denied = status.Code(err) == codes.PermissionDenied
+		return err
+	}()
+	switch {
+	case err != nil && s.Backups != nil && ctx.Err() != nil: // the node answers: it waits for the object store
+		s.Error = "timed out waiting for " + s.Backups.Store
+		if s.Backups.Error != "" {
+			s.Error += ": " + s.Backups.Error
+		}
+	case err != nil && s.Backups == nil:
+		s.NodeError = pg.Text(pageapi.CallError(n.Address, err).Error())
+	case err != nil:
+		s.Error = pg.Text(strings.TrimPrefix(err.Error(), fmt.Sprintf("rpc error: code = %s desc = ", status.Code(err))))
+	}
+	return s
+}

@@ -1,0 +1,376 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// Changes calls fn for each row that a transaction changed, one table or partition tree after another. fn may keep the
+// values.
+func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(Change) error) (*Report, error) {
+	report, err := s.compare(ctx, t.span(), t, f, fn)
+	if err == nil && t.Note != "" {
+		report.Notes = slices.Insert(report.Notes, 0, t.Note)
+	}
+	return report, err
+}
+
+func (t *Transaction) span() Span {
+	return Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}
+}
+
+func (t *Transaction) commit() mvcc.Commit {
+	return mvcc.Commit{XID: t.XID, Start: t.Start, End: t.End, Time: t.Time}
+}
+
+// Between is Changes for the rows that differ between two positions. Rows are paired by key. The rows of a partition
+// that was attached to or detached from a table of the filter count as inserted or deleted.
+func (s *Source) Between(ctx context.Context, span Span, f Filter, fn func(Change) error) (*Report, error) {
+	return s.compare(ctx, span, nil, f, fn)
+}
+
+// Diff is Between for one table. It determines Span.Since itself.
+func (s *Source) Diff(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName, progress func(done, total int64), fn func(Change) error) (*Report, error) {
+	start, err := s.moment(ctx, branch, from)
+	if err != nil {
+		return nil, err
+	}
+	span := Span{Branch: branch, From: from, To: to}
+	if span.Since, err = pageread.Since(ctx, s.Pages, start, pageapi.Position{Branch: branch, LSN: to}); err != nil {
+		return nil, err
+	}
+	report, err := s.Between(ctx, span, Filter{Tables: []pgcatalog.RelName{table}, Progress: progress}, fn)
+	if err == nil && slices.ContainsFunc(report.Events, func(e Event) bool { return e.Kind == Rewritten || e.Kind == Truncated }) {
+		report.Notes = append(report.Notes, "a rewrite or a truncation replaces all pages, so the whole table or partition was compared")
+	}
+	return report, err
+}
+
+// comparison is one call of Changes or Between.
+type comparison struct {
+	source        *Source
+	before, after *pageread.Moment
+	oneCommit     bool                                   // only a commit record lies between the moments
+	candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
+	transaction   *Transaction                           // of that commit, if it is known
+	clones        *clones
+	commitCache   *pageread.CommitCache // shared by its tallies
+	output
+
+	wrote      bool // tuples differ, even if no row does
+	sharedSeen map[pg.Oid]bool
+	unknown    []Unreadable // tables that were not asked for by name, and of which the history shows nothing
+}
+
+func (s *Source) newComparison(ctx context.Context, span Span, oneCommit bool) (c *comparison, err error) {
+	c = &comparison{source: s, oneCommit: oneCommit, sharedSeen: map[pg.Oid]bool{}}
+	if c.after, err = s.moment(ctx, span.Branch, span.To); err != nil {
+		return nil, err
+	}
+	if span.From == 0 || span.From > c.after.At.LSN || span.Since > span.From {
+		return nil, pageapi.Errorf(pageapi.Invalid, "the span from %s to %s is invalid", span.From, c.after.At.LSN)
+	}
+	c.before, err = s.moment(ctx, c.after.At.Branch, span.From)
+	return c, err
+}
+
+func (c *comparison) diff() pageread.Diff {
+	return pageread.Diff{Before: c.before, After: c.after, OneCommit: c.oneCommit, Candidates: c.candidates}
+}
+
+// compare reads no rows if fn is nil. t is nil unless the span is its commit record.
+func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filter, fn func(Change) error) (_ *Report, err error) {
+	c, err := s.newComparison(ctx, span, t != nil)
+	if err != nil {
+		return nil, err
+	}
+	c.fn, c.clones = fn, &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
+	defer func() { err = errors.Join(err, c.clones.close()) }()
+	c.Filter, c.transaction = f, t
+	if len(f.Tables) > 0 {
+		err = c.namedTables(ctx, span.Since, f.Tables)
+	} else {
+		err = c.allTables(ctx, span.Since)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &c.report, nil
+}
+
+// findCandidates lists the blocks of the given files, or of all, that may have tuples of the compared transactions.
+func (c *comparison) findCandidates(ctx context.Context, since pg.LSN, files []pg.RelFileLocator) (err error) {
+	c.candidates, err = pageread.ChangedBlocks(ctx, c.source.Pages, c.after.At, since, files)
+	if c.candidates == nil && err == nil {
+		c.report.Notes = append(c.report.Notes, "a transaction began before the retained history, so whole tables were read")
+	}
+	return err
+}
+
+func openDatabase(ctx context.Context, before, after *pageread.Moment, db pg.Oid) (d *database, err error) {
+	d = &database{oid: db}
+	if d.old, err = before.Catalog(ctx, db); err != nil {
+		return nil, err
+	}
+	d.new, err = after.Catalog(ctx, db)
+	return d, err
+}
+
+func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgcatalog.RelName) error {
+	databases := map[pg.Oid]*database{}
+	for _, name := range names {
+		name, err := c.source.spell(ctx, name, c.before, c.after)
+		if err != nil {
+			return err
+		}
+		ids, err := lookup(ctx, name, c.before, c.after)
+		if err != nil {
+			return err
+		}
+		for _, id := range ids {
+			if databases[id.db] == nil {
+				d, err := openDatabase(ctx, c.before, c.after, id.db)
+				if err != nil {
+					return err
+				}
+				d.named, databases[id.db] = map[pg.Oid]bool{}, d
+			}
+			if r := databases[id.db].pair(id.oid).latest(); !isTable(r) {
+				return notATable(r)
+			}
+			databases[id.db].named[id.oid] = true
+		}
+		if len(names) == 1 && !c.oneCommit {
+			for db, d := range databases {
+				at := func(id tableID) map[pg.Oid]bool { return map[pg.Oid]bool{id.oid: id.db == db} }
+				d.contents = &[2]map[pg.Oid]bool{at(ids[0]), at(ids[len(ids)-1])}
+			}
+		}
+	}
+	if len(names) == 1 && len(databases) > 1 {
+		c.report.Notes = append(c.report.Notes, "the table is in another database than at the start, so all its rows count as deleted and inserted")
+	}
+	var files []pg.RelFileLocator
+	for _, d := range databases {
+		files = append(files, d.files()...)
+	}
+	if err := c.findCandidates(ctx, since, files); err != nil {
+		return err
+	}
+	for _, db := range slices.Sorted(maps.Keys(databases)) {
+		if err := c.compareDatabase(ctx, databases[db]); err != nil {
+			return err
+		}
+		if err := c.noteAlteredTypes(ctx, databases[db]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writtenFiles returns the files that the transaction may have changed rows in, or nil if the nodes have no complete note
+// of it. That spares the search of indexes, and of the tables that only concurrent transactions wrote.
+func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocator, err error) {
+	if !c.oneCommit {
+		return nil, nil
+	}
+	if files = slices.Clone(c.transaction.files); !c.transaction.Plain {
+		notes, err := c.source.Pages.Notable(ctx, c.after.At, c.before.At.LSN, 0)
+		if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
+			return nil, ctx.Err()
+		}
+		if note := notes.Transactions[0]; !note.Partial && !note.DDL && note.End == c.after.At.LSN {
+			for _, f := range note.Files {
+				files = append(files, f.File)
+			}
+		}
+	}
+	var db pg.Oid
+	for _, file := range files {
+		db = max(db, file.DB)
+	}
+	if db == 0 {
+		return nil, nil
+	}
+	catalog, err := c.after.Catalog(ctx, db)
+	for _, r := range catalog.Relations { // notes count only the records of heap
+		if isTable(r) && r.File.Rel != 0 && r.Method != pageread.HeapMethod && !slices.Contains(files, r.File) {
+			files = append(files, r.File)
+		}
+	}
+	return files, err
+}
+
+func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
+	files, err := c.writtenFiles(ctx)
+	if err != nil {
+		return err
+	}
+	if err := c.findCandidates(ctx, since, files); err != nil {
+		return err
+	}
+	written := map[pg.Oid]bool{}
+	for file := range c.candidates {
+		written[file.DB] = true
+	}
+	names, err := c.after.Names(ctx)
+	if err != nil {
+		return err
+	}
+	databases := slices.Sorted(maps.Keys(names.Databases()))
+	empty := func() bool { return !c.wrote && len(c.report.Events)+len(c.report.Unreadable) == 0 }
+	// The other databases matter for the shared catalogs, and for unlogged tables if nothing else explains the commit.
+	for _, wanted := range []bool{true, false} {
+		for _, db := range databases {
+			if written[db] != wanted || !wanted && c.candidates != nil && len(c.sharedSeen) > 0 && !empty() {
+				continue
+			}
+			d, err := openDatabase(ctx, c.before, c.after, db)
+			if err != nil {
+				return err
+			}
+			if d.old.Database == "" { // it was created, which pg_database shows
+				continue
+			}
+			if err := c.compareDatabase(ctx, d); err != nil {
+				return err
+			}
+		}
+	}
+	if empty() {
+		c.report.Unreadable = c.unknown
+	} else if len(c.unknown) > 0 {
+		c.report.Notes = append(c.report.Notes, unknownNote(c.unknown))
+	}
+	return nil
+}
+
+// UnknownNote is the beginning of the note that names tables of which the history shows nothing.
+const UnknownNote = "the history cannot show whether these tables were changed too"
+
+func unknownNote(tables []Unreadable) string {
+	const listed = 5
+	var names []string
+	for _, t := range tables[:min(len(tables), listed)] {
+		names = append(names, t.Table)
+	}
+	if len(tables) > listed {
+		names = append(names, fmt.Sprintf("and %d more", len(tables)-listed))
+	}
+	return UnknownNote + ", because they are unlogged or not heap tables: " + strings.Join(names, ", ")
+}
+
+func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
+	events, err := c.tableEvents(ctx, d)
+	if err != nil {
+		return err
+	}
+	c.report.Events = append(c.report.Events, events...)
+	if c.report.Unreadable, err = d.appendExternal(ctx, c.report.Unreadable, c.before, c.after); err != nil {
+		return err
+	}
+	if d.named == nil {
+		if err := c.otherDDL(ctx, d, events); err != nil {
+			return err
+		}
+	}
+	trees := map[pg.Oid][]relationPair{}
+	for _, p := range d.tables() {
+		var root pg.Oid
+		if d.contents == nil {
+			root = d.root(p).Oid
+		} else if p = d.contained(p); p.latest() == nil {
+			continue
+		}
+		if reason := cmp.Or(pageread.WhyUnreadable(p.new), pageread.WhyUnreadable(p.old)); reason != "" {
+			if err := c.skip(ctx, d, p, reason); err != nil {
+				return err
+			}
+		} else if p.latest().Kind != 'p' && c.fn != nil {
+			if p.sameFile() {
+				c.advance(0, len(c.candidates[p.new.File]))
+			}
+			trees[root] = append(trees[root], p)
+		}
+	}
+	printer := &printer{clones: c.clones, database: d, tables: map[pg.Oid]*Table{}}
+	defer printer.close(ctx)
+	for _, root := range slices.Sorted(maps.Keys(trees)) {
+		if err := c.compareTree(ctx, printer, trees[root]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// skip records a table whose rows cannot be read.
+func (c *comparison) skip(ctx context.Context, d *database, p relationPair, reason string) error {
+	r := p.latest()
+	if d.named != nil {
+		c.unreadable(d, r, reason)
+		return nil
+	}
+	if r.Kind == 'f' {
+		return nil
+	}
+	written, err := c.mayBeWritten(ctx, d, p)
+	if written {
+		c.unreadable(d, r, reason)
+	} else {
+		c.unknown = append(c.unknown, d.unreadable(r, reason))
+	}
+	return err
+}
+
+// mayBeWritten reports whether the history has signs of a change to a table that cannot be read. Its changed blocks may be
+// those of other transactions, but only an access method with the handler of heap has tuple headers that tell.
+func (c *comparison) mayBeWritten(ctx context.Context, d *database, p relationPair) (written bool, err error) {
+	const heapHandler, handlerOffset = 3, 68 // heap_tableam_handler; pg_am.amhandler
+	if !p.sameFile() {
+		return true, nil
+	}
+	listed := len(c.candidates[p.new.File]) > 0
+	if p.new.Persistence == 'u' || !listed && c.candidates != nil {
+		return false, nil
+	}
+	likeHeap := false
+	err = c.after.EachVisible(ctx, d.new.Relations[pgAm].File, func(_ heap.TID, t heap.Tuple) error {
+		likeHeap = likeHeap || oidAt(t, 0) == p.new.Method && oidAt(t, handlerOffset) == heapHandler
+		return nil
+	})
+	if err != nil || !likeHeap {
+		return true, err
+	}
+	differs := func(heap.TID, heap.Tuple) error {
+		written = true
+		return nil
+	}
+	err = c.diff().Each(ctx, p.new.File, differs, differs)
+	return written, err
+}
+
+func (c *comparison) unreadable(d *database, r *pgcatalog.Relation, reason string) {
+	c.report.Unreadable = append(c.report.Unreadable, d.unreadable(r, reason))
+}
+
+func (c *comparison) emit(change Change) error {
+	if c.transaction != nil {
+		change.XID = c.transaction.XID
+	}
+	if c.Lives {
+		c.setStep(&change)
+	}
+	return c.output.emit(change)
+}

@@ -1,0 +1,227 @@
+package rowchange
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// tableEvents compares the definitions of the selected tables.
+func (c *comparison) tableEvents(ctx context.Context, d *database) (events []Event, err error) {
+	columnsChanged, err := c.changedRows(ctx, d.pair(pgAttribute))
+	if err != nil {
+		return nil, err
+	}
+	var columns map[pg.Oid][]ColumnEvent
+	for _, p := range d.tables() {
+		var kinds []EventKind
+		switch {
+		case p.old == nil:
+			kinds = append(kinds, Created)
+		case p.new == nil:
+			kinds = append(kinds, Dropped)
+		default:
+			if nameOf(p.old) != nameOf(p.new) || columnsChanged[p.new.Oid] {
+				kinds = append(kinds, Altered)
+			}
+			if p.old.Parent != p.new.Parent && p.old.Parent != 0 {
+				kinds = append(kinds, Detached)
+			}
+			if p.old.Parent != p.new.Parent && p.new.Parent != 0 {
+				kinds = append(kinds, Attached)
+			}
+			replaced, err := c.replacements(ctx, p)
+			if err != nil {
+				return nil, err
+			}
+			kinds = append(kinds, replaced...)
+		}
+		for _, kind := range kinds {
+			e := Event{Kind: kind, Database: d.name(), Table: nameOf(p.latest()), OID: p.latest().Oid, Encoding: d.encoding()}
+			if kind == Altered && columnsChanged[e.OID] {
+				if columns == nil {
+					if columns, err = c.source.ColumnEvents(ctx, c.after.At.Branch, c.before.At.LSN, c.after.At.LSN, d.oid); err != nil {
+						return nil, err
+					}
+				}
+				e.Columns = columns[e.OID]
+			}
+			events = append(events, e)
+		}
+	}
+	return events, nil
+}
+
+// replacement says why a commit gave a table a new file.
+func replacement(old, new *pgcatalog.Relation) EventKind {
+	if pageread.Rewritten(old, new) {
+		return Rewritten
+	}
+	return Truncated
+}
+
+// replacements says why a table has different files at the two moments.
+func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []EventKind, err error) {
+	if p.sameFile() || p.new.File.Rel == 0 {
+		return nil, nil
+	}
+	if c.oneCommit {
+		return []EventKind{replacement(p.old, p.new)}, nil
+	}
+	for r, at := p.new, c.after.At.LSN; r != nil && r.File != p.old.File && at > c.before.At.LSN && len(kinds) < 2; {
+		before, after, err := c.source.fileAssigned(ctx, c.after.At.Branch, r, c.before.At.LSN, at)
+		if err != nil {
+			return nil, err
+		}
+		d, err := openDatabase(ctx, before, after, r.File.DB)
+		if err != nil {
+			return nil, err
+		}
+		step := d.pair(r.Oid)
+		if step.both() && !slices.Contains(kinds, replacement(step.old, step.new)) {
+			kinds = slices.Insert(kinds, 0, replacement(step.old, step.new))
+		}
+		r, at = step.old, before.At.LSN
+	}
+	return kinds, nil
+}
+
+// fileAssigned returns the moments on both sides of the record in (from, to] that gave a relation the file it has at to.
+func (s *Source) fileAssigned(ctx context.Context, branch uint32, r *pgcatalog.Relation, from, to pg.LSN) (before, after *pageread.Moment, err error) {
+	lo, hi, err := pageread.SearchBack(to, pageread.Exactly, func(lsn pg.LSN) (bool, error) {
+		if lsn <= from {
+			return false, nil
+		}
+		m, err := s.moment(ctx, branch, lsn)
+		if err != nil {
+			return false, err
+		}
+		names, err := m.Names(ctx)
+		if err != nil {
+			return false, err
+		}
+		named, ok, err := names.Of(ctx, r.File)
+		return ok && named.Oid == r.Oid, err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	if before, err = s.moment(ctx, branch, max(lo, from)); err != nil {
+		return nil, nil, err
+	}
+	after, err = s.moment(ctx, branch, hi)
+	return before, after, err
+}
+
+// otherDDL reports the system catalogs that changed, except as a side effect of the given events or of temporary tables.
+func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) error {
+	truncated := slices.ContainsFunc(events, func(e Event) bool { return e.Kind == Truncated })
+	defined := slices.ContainsFunc(events, func(e Event) bool { return e.Kind != Truncated })
+	temporary := slices.ContainsFunc(d.pairs(func(r *pgcatalog.Relation) bool { return r.Persistence == 't' }),
+		func(p relationPair) bool { return !p.both() })
+	for _, p := range d.pairs(func(r *pgcatalog.Relation) bool { return isSystem(r) && r.Kind == 'r' }) {
+		r := p.latest()
+		name := d.name()
+		if r.File.Spc == pg.GlobalTablespace {
+			if name = ""; c.sharedSeen[r.Oid] {
+				continue
+			}
+			c.sharedSeen[r.Oid] = true
+		}
+		switch r.Oid {
+		case pgDepend, pgShdepend, pgStatistic, pgStatisticExtData:
+			continue // not DDL, or never changed alone
+		case pgType, pgAttrdef, pgConstraint, pgInherits:
+			if defined || temporary {
+				continue
+			}
+		case pgClass:
+			if defined {
+				continue
+			}
+		}
+		oids, err := c.changedRows(ctx, p)
+		if err != nil {
+			return err
+		}
+		switch r.Oid {
+		case pgClass:
+			maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
+				q := d.pair(oid)
+				return q.latest() != nil && q.latest().Persistence == 't' || truncated && q.both() && !q.sameFile()
+			})
+		case pgAttribute, pgIndex: // tables, and relations that came, went or were rebuilt, have other events
+			maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
+				q := d.pair(oid)
+				return !q.sameFile() || q.new.Persistence == 't' || isTable(q.new)
+			})
+		case pgNamespace:
+			if err := c.dropTemporarySchemas(ctx, p, oids); err != nil {
+				return err
+			}
+		}
+		switch {
+		case len(oids) == 0:
+		case r.Oid == pgLargeobject || r.Oid == pgLargeobjectMetadata:
+			c.unreadable(d, r, "large objects were changed, and they are not compared")
+		default:
+			c.report.Events = append(c.report.Events, Event{Kind: OtherDDL, Database: name, Table: nameOf(r), OID: r.Oid})
+		}
+	}
+	return nil
+}
+
+// noteAlteredTypes adds a note if a type was changed in a way that changes how stored values read.
+func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
+	attributes, err := c.changedRows(ctx, d.pair(pgAttribute))
+	if err != nil {
+		return err
+	}
+	altered := false
+	for oid := range attributes {
+		altered = altered || d.pair(oid).both() && d.pair(oid).new.Kind == 'c'
+	}
+	labels, err := c.rowBalance(ctx, d.pair(pgEnum))
+	if err != nil {
+		return err
+	}
+	changed := map[pg.Oid]bool{}
+	for r := range labels { // a renamed label has an old and a new row
+		altered, changed[r.oid] = altered || changed[r.oid], true
+	}
+	if altered {
+		c.report.Notes = append(c.report.Notes, "a composite type or the label of an enum type was changed; "+
+			"rows that only read differently for that reason are listed only if they were written again")
+	}
+	return nil
+}
+
+// dropTemporarySchemas removes the schemas that sessions make for their temporary tables from a set of OIDs.
+func (c *comparison) dropTemporarySchemas(ctx context.Context, p relationPair, oids map[pg.Oid]bool) error {
+	if len(oids) == 0 {
+		return nil
+	}
+	return c.after.EachVisible(ctx, p.new.File, func(_ heap.TID, t heap.Tuple) error {
+		if name := secondName(t); strings.HasPrefix(name, "pg_temp_") || strings.HasPrefix(name, "pg_toast_temp_") {
+			delete(oids, oidAt(t, 0))
+		}
+		return nil
+	})
+}
+
+// secondName returns the name that follows the OID in a row of pg_class, pg_attribute or pg_namespace.
+func secondName(t heap.Tuple) string {
+	const start, end = 4, 68
+	data := pageread.DataOf(t)
+	if len(data) < end {
+		return ""
+	}
+	name, _, _ := strings.Cut(string(data[start:end]), "\x00")
+	return name
+}

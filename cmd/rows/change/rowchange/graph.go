@@ -1,0 +1,373 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"math"
+	"os"
+	"slices"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/spoolfile"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// versionGraph has the versions of the rows that a set changed in one partition tree. Each row is a linked list. The
+// tuples themselves are in a temporary file.
+type versionGraph struct {
+	*netting
+	values  *valueReader
+	root    pg.Oid
+	top     netTable // the root, if it is partitioned
+	files   []*heapFile
+	commits map[pg.LSN]*commitRef
+	changed mvcc.Range // from the start of the first selected commit that changed the tree to the end of the last
+	spool   *os.File
+	size    int64 // of spool
+}
+
+type commitRef struct {
+	mvcc.Commit
+	label    undomark.Label
+	selected bool
+	moves    bool // it is not selected, and moved rows to other partitions
+}
+
+func (c *commitRef) isSelected() bool { return c != nil && c.selected }
+
+// heapFile is a file while it held the rows of a table.
+type heapFile struct {
+	definitions
+	table              *netTable
+	began, ended       *commitRef       // nil at the ends of the span
+	drops              []*commitRef     // the members that dropped columns, if the filter asks for their values
+	arrival, departure pageread.Rebuild // by began and by ended, as far as rows of the graph pass there
+	blocks             map[pg.BlockNumber]*heapBlock
+}
+
+type heapBlock struct {
+	file     *heapFile
+	number   pg.BlockNumber
+	complete bool  // it was read throughout the span, and has the versions of other transactions too
+	offset   int64 // in the spool
+	versions []rowVersion
+}
+
+// rowVersion is a committed tuple.
+type rowVersion struct {
+	block         *heapBlock
+	next          *rowVersion
+	born, died    *commitRef // nil before the span, and if not known
+	seen          pg.LSN     // as in mvcc.Version
+	xmin, updater pg.TransactionID
+	ctid          heap.TID
+	offset        uint32 // in the block's part of the spool
+	size          uint16
+	item          pg.OffsetNumber
+	link          rowlife.Link // to next
+	linked        bool         // it is the next of another
+}
+
+func (v *rowVersion) tid() heap.TID { return heap.TID{Block: v.block.number, Item: v.item} }
+
+func (v *rowVersion) updated() bool {
+	return v.died != nil && v.ctid != v.tid() && v.ctid.Item <= mvcc.MaxItems
+}
+
+// transient reports whether one transaction wrote and removed it.
+func (v *rowVersion) transient() bool { return v.born != nil && v.born == v.died }
+
+// survives reports whether it is visible both before and after a commit at which its block was read.
+func (v *rowVersion) survives(c *commitRef) bool {
+	return (v.born == nil || v.born.End < c.End) && (v.died == nil && v.seen >= c.End || v.died != nil && v.died.End > c.End)
+}
+
+func (v *rowVersion) losesColumn() bool { return slices.ContainsFunc(v.block.file.drops, v.survives) }
+
+func compareVersions(a, b rowVersion) int {
+	return cmp.Or(cmp.Compare(a.item, b.item), cmp.Compare(a.xmin, b.xmin))
+}
+
+func (f *heapFile) find(tid heap.TID, xmin pg.TransactionID) *rowVersion {
+	if b := f.blocks[tid.Block]; b != nil {
+		if i, ok := slices.BinarySearchFunc(b.versions, rowVersion{item: tid.Item, xmin: xmin}, compareVersions); ok {
+			return &b.versions[i]
+		}
+	}
+	return nil
+}
+
+// versionsIn yields the versions that are not transient, in physical order.
+func versionsIn(files ...*heapFile) iter.Seq[*rowVersion] {
+	return func(yield func(*rowVersion) bool) {
+		for _, f := range files {
+			for _, number := range slices.Sorted(maps.Keys(f.blocks)) {
+				versions := f.blocks[number].versions
+				for i := range versions {
+					if !versions[i].transient() && !yield(&versions[i]) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// tree emits the changes of one table, or of the partitions of one tree.
+func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, tables []definitions) (err error) {
+	g := &versionGraph{netting: n, values: values, root: root, commits: map[pg.LSN]*commitRef{}, changed: mvcc.Range{After: math.MaxUint64}}
+	if g.spool, err = spoolfile.Create(); err != nil {
+		return err
+	}
+	defer g.spool.Close()
+	for _, list := range tables {
+		table := &netTable{definitions: list, transient: n.transientColumns(list)}
+		for _, part := range list.byFile() {
+			f := &heapFile{definitions: part, table: table, began: g.commit(part[0].began), ended: g.commit(part.last().ended)}
+			f.blocks = map[pg.BlockNumber]*heapBlock{}
+			for i, d := range part[1:] {
+				if c := g.commit(d.began); c.selected && n.DroppedColumns && part[i].losesColumn(d) {
+					f.drops = append(f.drops, c)
+				}
+			}
+			if part[0].Kind != 'p' && pageread.WhyUnreadable(part[0].Relation) == "" {
+				g.files = append(g.files, f)
+			}
+		}
+	}
+	for _, step := range []func(context.Context) error{g.readSelected, g.readBetween, g.linkUpdates, g.examineRebuilds, g.linkKeys, g.emitRows} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
+	ref := g.commits[c.End]
+	if ref == nil && c.End != 0 {
+		ref = &commitRef{Commit: c, label: g.Undos.Label(c), selected: g.set.Contains(c.XID)}
+		g.commits[c.End] = ref
+		if ref.selected {
+			g.changed = mvcc.Range{After: min(g.changed.After, c.Start), Until: max(g.changed.Until, c.End)}
+		}
+	}
+	return ref
+}
+
+// readSelected reads the versions that members wrote or removed, from the pages as they were around their commits.
+func (g *versionGraph) readSelected(ctx context.Context) error {
+	for _, f := range g.files {
+		file, extent, whole := f.last().File, f.extent(), false
+		members := g.writersOf(file.DB, file.Rel)
+		for _, c := range append([]*commitRef{f.began, f.ended}, f.drops...) {
+			if c.isSelected() { // without a first write, all blocks are read
+				members = slices.DeleteFunc(members, func(t *Transaction) bool { return t.End == c.End })
+				members, whole = append(members, &Transaction{Start: c.Start, End: c.End}), true
+			}
+		}
+		ranges := map[pg.BlockNumber][]mvcc.Range{}
+		for _, w := range windows(inCommitOrder(members)) {
+			if w.After, w.Until = max(w.After, extent.After), min(w.Until, extent.Until); w.After > w.Until {
+				continue
+			}
+			blocks, err := g.values.blocks(ctx, file, w.since, w.Range)
+			if err != nil {
+				return err
+			}
+			points, err := w.readPoints(ctx, g.source.Pages, g.set, file, blocks)
+			if err != nil {
+				return err
+			}
+			for i, b := range blocks {
+				if points[i] == nil {
+					continue
+				}
+				// After wraparound, only a read at the start tells a frozen tuple from a new one with its xmin.
+				if ranges[b] == nil && points[i][0].After > extent.After && g.after.Counters.NextXID >= 1<<31 {
+					ranges[b] = []mvcc.Range{{After: extent.After, Until: extent.After}}
+				}
+				ranges[b] = append(ranges[b], points[i]...)
+			}
+		}
+		err := g.read(ctx, f, slices.Sorted(maps.Keys(ranges)), ranges, func(v *mvcc.Version) bool {
+			return !whole && !g.set.Contains(v.Xmin()) && !g.set.Contains(v.Xmax()) && v.Infomask()&heap.XmaxIsMulti == 0
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// read replaces the versions of some blocks. If ranges is nil, it reads the blocks completely. Otherwise it keeps what
+// members changed, and does not look up the transactions of irrelevant tuples.
+func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockNumber, ranges map[pg.BlockNumber][]mvcc.Range, irrelevant func(*mvcc.Version) bool) error {
+	extent, reported := f.extent(), 0
+	for _, number := range blocks {
+		f.blocks[number] = &heapBlock{file: f, number: number, complete: ranges == nil}
+	}
+	g.advance(0, len(blocks))
+	return mvcc.ScanVersions(ctx, g.values.lineage, f.last().File, blocks, func(b pg.BlockNumber) []mvcc.Range {
+		if ranges == nil {
+			return []mvcc.Range{extent}
+		}
+		return ranges[b]
+	}, nil, func(found []*mvcc.Version, done int) (err error) {
+		if ranges != nil {
+			found = slices.DeleteFunc(found, irrelevant)
+		}
+		if found, err = g.values.resolve(ctx, extent, found); err != nil {
+			return err
+		}
+		var data []byte
+		for _, t := range found {
+			b := f.blocks[t.TID.Block]
+			v := rowVersion{block: b, born: cmp.Or(g.commit(t.Born), f.began), died: g.commit(t.Died), seen: t.Seen,
+				xmin: t.Xmin(), updater: t.Updater, ctid: t.Ctid(), item: t.TID.Item, size: uint16(len(t.Tuple.Tuple))}
+			if v.died == nil && t.Seen == extent.Until {
+				v.died, v.ctid = f.ended, t.TID
+			}
+			wanted := v.born.isSelected() || v.died.isSelected() || v.losesColumn() || b.complete && v.born != nil
+			if !wanted || t.Seen < t.Born.End { // a speculative insertion may vanish before its transaction commits
+				continue
+			}
+			if b.versions == nil {
+				b.offset = g.size + int64(len(data))
+			}
+			v.offset = uint32(g.size + int64(len(data)) - b.offset)
+			b.versions, data = append(b.versions, v), append(data, t.Tuple.Tuple...)
+		}
+		for _, number := range blocks[reported:done] {
+			b := f.blocks[number]
+			b.versions = slices.Clone(b.versions) // without spare capacity
+			slices.SortFunc(b.versions, compareVersions)
+		}
+		g.advance(done-reported, 0)
+		if reported, g.size = done, g.size+int64(len(data)); len(data) > 0 && f.table.last().ended.End == 0 {
+			g.clones.launchAt(ctx, g.values.after.LSN)
+		}
+		if _, err := g.spool.Write(data); err != nil {
+			return fmt.Errorf("could not write rows to a temporary file (TMPDIR selects the directory): %w", err)
+		}
+		return nil
+	})
+}
+
+// readBetween reads the versions through which other transactions may have passed a row from one member to another.
+func (g *versionGraph) readBetween(ctx context.Context) error {
+	var horizon pg.LSN // the last commit of another transaction whose version a member changed
+	for v := range versionsIn(g.files...) {
+		if g.wrote = true; v.born != nil && !v.born.selected && (v.died.isSelected() || v.losesColumn()) {
+			horizon = max(horizon, v.born.End)
+		}
+	}
+	var written *netTable // by a member, in an earlier file
+	for _, f := range g.files {
+		if written == f.table && !f.began.selected && f.began.End <= horizon { // it may have copies of the rows
+			if err := g.readFile(ctx, f, horizon); err != nil {
+				return err
+			}
+			continue
+		}
+		var open []pageread.TupleID
+		for v := range versionsIn(f) {
+			if v.born.isSelected() && v.born.End < horizon || v.losesColumn() {
+				if written = f.table; !v.died.isSelected() && (v.died != nil || v.seen < horizon) {
+					open = append(open, pageread.TupleID{TID: v.tid(), Xmin: v.xmin})
+				}
+			}
+		}
+		if err := g.follow(ctx, f, open, horizon); err != nil {
+			return err
+		}
+	}
+	if !g.markMoves(horizon) {
+		return nil
+	}
+	for _, f := range g.files { // t_ctid does not tell where a row went
+		if err := g.readFile(ctx, f, horizon); err != nil {
+			return err
+		}
+	}
+	g.markMoves(horizon)
+	return nil
+}
+
+// markMoves sets commitRef.moves up to the horizon, and reports whether it found any. It skips the rows without a key,
+// which cannot be recognized in another partition.
+func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
+	for v := range versionsIn(g.files...) {
+		if c := v.died; c != nil && !c.selected && c.End <= horizon && v.ctid.Item == heap.MovedPartitionsItem && v.block.file.last().Key != nil {
+			c.moves, found = true, true
+		}
+	}
+	return found
+}
+
+// readFile completely reads the changed blocks of a file, or all if rows may pass through it without being written.
+func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN) (err error) {
+	since := f.extent().After
+	if f.began == nil {
+		since, err = pageread.Since(ctx, g.source.Pages, g.values.before, g.values.after.At)
+	} else if f.ended != nil && f.ended.End <= horizon {
+		since = 0
+	}
+	if err != nil {
+		return err
+	}
+	blocks, err := g.values.blocks(ctx, f.last().File, since, f.extent())
+	if err != nil {
+		return err
+	}
+	return g.read(ctx, f, blocks, nil, nil)
+}
+
+// follow reads the blocks through which the update chains of some versions lead, up to a member or the horizon.
+func (g *versionGraph) follow(ctx context.Context, f *heapFile, open []pageread.TupleID, horizon pg.LSN) error {
+	for len(open) > 0 {
+		missing, rest := map[pg.BlockNumber]bool{}, open[:0]
+		for _, id := range open {
+			v := f.find(id.TID, id.Xmin)
+			for v != nil && v.updated() && !v.died.selected && v.died.End <= horizon {
+				id = pageread.TupleID{TID: v.ctid, Xmin: v.updater}
+				v = f.find(id.TID, id.Xmin)
+			}
+			if b := f.blocks[id.TID.Block]; (v == nil || v.died == nil && v.seen < horizon) && (b == nil || !b.complete) {
+				missing[id.TID.Block], rest = true, append(rest, id)
+			}
+		}
+		if err := g.read(ctx, f, slices.Sorted(maps.Keys(missing)), nil, nil); err != nil {
+			return err
+		}
+		open = rest
+	}
+	return nil
+}
+
+// linkUpdates links the versions along t_ctid, past the transient ones.
+func (g *versionGraph) linkUpdates(context.Context) error {
+	for v := range versionsIn(g.files...) {
+		for v.next == nil && v.updated() {
+			next := v.block.file.find(v.ctid, v.updater)
+			if next == nil && v.died.selected {
+				return fmt.Errorf("the update chain of tuple %s is %w at %s", v.tid(), mvcc.ErrDamaged, v.died.End)
+			} else if next == nil {
+				break
+			}
+			if !next.transient() {
+				v.next, next.linked = next, true
+			} else if v.ctid, v.updater = next.ctid, next.updater; next.ctid == next.tid() {
+				v.ctid = v.tid()
+			}
+		}
+	}
+	return nil
+}

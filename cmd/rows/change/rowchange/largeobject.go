@@ -1,0 +1,75 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// DeletedLargeObjects finds the wanted large objects that any transaction deleted from the start of a set until an LSN,
+// at which none of them may exist. It returns for each the positions, including both ends, at which it had its last
+// state that members did not write.
+func (s *Source) DeletedLargeObjects(ctx context.Context, set *Set, until pg.LSN, db pg.Oid, wanted map[pg.Oid]bool) (map[pg.Oid]mvcc.Range, error) {
+	from := set.First().Start
+	commits := map[pg.Oid]map[mvcc.Commit]int{} // 1 for a creation, -1 for a deletion, 0 for another write
+	for _, catalog := range []pg.Oid{pgLargeobjectMetadata, pgLargeobject} {
+		last := from
+		err := s.scanCatalog(ctx, Span{Branch: set.Branch, From: from, To: until}, db, catalog, func(v *mvcc.Version) {
+			oid, weight := oidAt(v.Tuple.Tuple, 0), 0
+			if !wanted[oid] || v.Born == v.Died {
+				return
+			} else if catalog == pgLargeobjectMetadata {
+				weight, last = 1, max(last, v.Died.Start)
+			}
+			if commits[oid] == nil {
+				commits[oid] = map[mvcc.Commit]int{{}: 0} // the zero commit stands for all before the set
+			}
+			commits[oid][v.Born] += weight
+			commits[oid][v.Died] -= weight
+		})
+		if err != nil {
+			return nil, err
+		} else if until = last; until == from {
+			break
+		}
+	}
+	intact := map[pg.Oid]mvcc.Range{}
+	for oid, effects := range commits {
+		list := slices.SortedFunc(maps.Keys(effects), func(a, b mvcc.Commit) int { return cmp.Compare(b.End, a.End) })
+		for set.Contains(list[1].XID) && effects[list[1]] == 0 {
+			list = list[1:]
+		}
+		intact[oid] = mvcc.Range{After: max(from, list[1].End), Until: list[0].Start}
+	}
+	return intact, nil
+}
+
+// scanCatalog calls fn for the tuples of a system catalog that the commits of a span inserted or deleted.
+func (s *Source) scanCatalog(ctx context.Context, span Span, db, catalog pg.Oid, fn func(*mvcc.Version)) error {
+	c, err := s.newComparison(ctx, span, false)
+	if err != nil {
+		return err
+	}
+	t := c.tally()
+	t.db = db
+	if err := t.clampToDatabase(ctx, span.To); err != nil {
+		return err
+	}
+	d, err := openDatabase(ctx, t.before, t.after, db)
+	if err != nil {
+		return err
+	}
+	size, err := t.before.Past.Blocks(ctx, pg.RelFork{RelFileLocator: d.pair(catalog).old.File}, t.before.LSN)
+	if t.since = t.before.LSN; size > 0 {
+		t.since, err = pageread.Since(ctx, s.Pages, t.before, t.after.At)
+	}
+	if err != nil {
+		return err
+	}
+	return t.catalogVersions(ctx, d.pair(catalog), fn)
+}

@@ -1,0 +1,81 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi/mvcc"
+)
+
+// This file has what the readers of one transaction and of several share to tell the lives of rows.
+
+// examine reads the evidence of how a commit passed the rows of a table to a new file.
+func (c *comparison) examine(ctx context.Context, commit mvcc.Commit, p relationPair, t *Table) (*pageread.Rebuild, error) {
+	change := pageread.FileChange{Branch: c.after.At.Branch, Commit: commit, Old: p.old, New: p.new, Key: t.KeyNumbers(), TrustKeys: c.TrustKeys}
+	return change.Examine(ctx, c.source.Pages)
+}
+
+// mayLiveOn reports whether a row that has no partner after a rebuild may still be among the new rows. Rows are paired by
+// the text of their keys, which another type may print differently.
+func mayLiveOn(r *pageread.Rebuild, t *Table) bool {
+	retyped := slices.ContainsFunc(t.Key, func(i int) bool { return t.Columns[i].OldType != "" })
+	return r.Passage.Doubtful() || (r.Passage == rowlife.Copied && retyped)
+}
+
+// equalThroughout compares the columns that both versions have.
+func equalThroughout(columns []Column, before, after [][]byte) bool {
+	for i, c := range columns {
+		if !c.Added && !c.Dropped && !sameValue(before[i], after[i]) {
+			return false
+		}
+	}
+	return true
+}
+
+// split passes a change on. With Filter.Lives, an update that does not continue a row becomes a deletion and an insertion.
+func (c *comparison) split(change Change, fn func(Change) error) error {
+	if !c.Lives || change.Kind != Update || change.Link.Continues() {
+		return fn(change)
+	}
+	err := fn(Change{Table: change.Table, Kind: Delete, Old: change.Old, OldTID: change.OldTID, OldXmin: change.OldXmin, Link: change.Link})
+	if err != nil {
+		return err
+	}
+	return fn(Change{Table: change.Table, Kind: Insert, New: change.New, NewTID: change.NewTID, NewXmin: change.NewXmin})
+}
+
+// setStep describes a change of the compared transaction as a life.
+func (c *comparison) setStep(change *Change) {
+	commit := c.transaction.commit()
+	s := Step{Event: rowlife.Event{
+		Label: c.Undos.Label(commit), Kind: change.Kind, XID: commit.XID, At: commit.Start, Selected: true, Old: change.Old, New: change.New,
+	}}
+	if change.Kind != Insert {
+		s.From = Place{Table: cmp.Or(change.Moved, change.Table), TID: change.OldTID, Xmin: change.OldXmin, At: commit.Start}
+		change.Last = s.From
+	}
+	if change.Kind != Delete {
+		s.To = Place{Table: change.Table, TID: change.NewTID, Xmin: change.NewXmin, At: commit.End}
+		change.Last = s.To
+	}
+	if change.Kind == Update {
+		for i, column := range change.Table.Columns {
+			if c.loses(&s, i, column.Dropped) {
+				s.Changed = append(s.Changed, i)
+			}
+		}
+	}
+	change.Steps = []Step{s}
+}
+
+// loses reports whether a selected update replaced a value that an undo would restore. drops says that it dropped the
+// column. A column that the selected transactions added has an old value only if another transaction stored one.
+func (f Filter) loses(s *Step, i int, drops bool) bool {
+	if drops {
+		return f.losesValue(s.To.Table, i, s.Old[i])
+	}
+	return !sameValue(s.Old[i], s.New[i]) && (!s.To.Table.Columns[i].Added || s.Old[i] != nil)
+}

@@ -1,0 +1,137 @@
+package rowchange
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+func newTransaction(branch uint32, c pageapi.Commit) *Transaction {
+	return &Transaction{XID: c.XID, Branch: branch, Start: c.Start, End: c.End, Time: c.Time}
+}
+
+// note copies what the nodes know about the transaction, if that is complete.
+func (t *Transaction) note(c pageapi.CommitWrites) {
+	if c.Partial || t.First != 0 {
+		return
+	}
+	if t.First, t.Subtransactions, t.Plain = c.First, c.Subtransactions, !c.DDL; t.Plain {
+		for _, f := range c.Files {
+			t.files = append(t.files, f.File)
+		}
+	}
+}
+
+func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.TransactionID) (*Set, error) {
+	first, err := s.findCommit(ctx, branch, xids[0])
+	if err != nil {
+		return nil, err
+	}
+	set := &Set{Branch: first.Branch, Transactions: []*Transaction{first}}
+	var commits map[pg.TransactionID]pageapi.Commit
+	if len(xids) > 1 {
+		if first.Note != "" { // it was not found on main
+			branch = first.Branch
+		}
+		now, err := s.moment(ctx, branch, 0)
+		if err != nil {
+			return nil, err
+		}
+		if commits, err = s.Pages.CommitsOf(ctx, now.At, xids); err != nil {
+			return nil, err
+		}
+		set.Branch, first.Branch = now.At.Branch, now.At.Branch
+	}
+	for _, xid := range xids[1:] {
+		t := newTransaction(set.Branch, commits[xid])
+		if t.End == 0 {
+			if t, err = s.findCommit(ctx, set.Branch, xid); err != nil {
+				return nil, err
+			}
+		}
+		set.Transactions = append(set.Transactions, t)
+	}
+	set.Transactions = inCommitOrder(set.Transactions)
+	return set, s.complete(ctx, set)
+}
+
+// complete sets the first writes and the subtransactions of the members, from the nodes' notes or else from pg_xact.
+func (s *Source) complete(ctx context.Context, set *Set) error {
+	unnoted := func() []window {
+		return windows(slices.DeleteFunc(slices.Clone(set.Transactions), func(t *Transaction) bool { return t.First != 0 }))
+	}
+	for _, w := range unnoted() {
+		_, err := s.Pages.Writes(ctx, pageapi.Position{Branch: set.Branch, LSN: w.Until}, w.After, func(c pageapi.CommitWrites) error {
+			for ; len(w.members) > 0 && w.members[0].End <= c.End; w.members = w.members[1:] {
+				if w.members[0].End == c.End {
+					w.members[0].note(c)
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, w := range unnoted() {
+		if err := s.completeUnnoted(ctx, set.Branch, w.members); err != nil {
+			return err
+		}
+	}
+	for _, t := range set.Transactions {
+		if t.First != 0 && t.First < set.First().Start {
+			if _, err := s.moment(ctx, set.Branch, t.First); pageapi.CodeOf(err) == pageapi.OutOfWindow {
+				t.First = 0
+			} else if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// completeUnnoted halves a list of transactions until no subtransaction commits among them, or one is left.
+func (s *Source) completeUnnoted(ctx context.Context, branch uint32, members []*Transaction) error {
+	oldest := slices.MinFunc(members, func(a, b *Transaction) int { return int(int32(a.XID - b.XID)) })
+	first, err := pageread.FirstWrite(ctx, s.Pages, branch, oldest.XID, members[0].Start)
+	if err != nil {
+		return err
+	}
+	for todo := [][]*Transaction{members}; len(todo) > 0; todo = todo[1:] {
+		part := todo[0]
+		all := pageapi.Commit{XID: part[0].XID, Start: part[0].Start, End: part[len(part)-1].End}
+		for _, t := range part {
+			if t.First = first; mvcc.Precedes(t.XID, all.XID) {
+				all.XID = t.XID
+			}
+		}
+		xids, err := s.subtransactions(ctx, branch, all)
+		if len(part) == 1 {
+			if part[0].Subtransactions = xids; err != nil {
+				return err
+			}
+			continue
+		}
+		topLevel := 0
+		if err == nil {
+			err = s.Pages.Commits(ctx, pageapi.Position{Branch: branch, LSN: all.End}, all.Start, func(c pageapi.Commit) error {
+				if mvcc.Precedes(all.XID, c.XID) {
+					topLevel++
+				}
+				return nil
+			})
+		}
+		if err != nil && !errors.Is(err, mvcc.ErrAbsent) { // pg_xact may have been truncated in between
+			return err
+		}
+		if err != nil || topLevel != len(xids) {
+			todo = append(todo, part[:len(part)/2], part[len(part)/2:])
+		}
+	}
+	return nil
+}

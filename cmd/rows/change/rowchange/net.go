@@ -1,0 +1,276 @@
+package rowchange
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// NetChanges calls fn once for each row that a set of transactions changed, one table or partition tree after another.
+// fn may keep the values. The caller keeps garbage collection away from the transactions.
+func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Change) error) (_ *Report, err error) {
+	switch len(set.Transactions) {
+	case 0:
+		return &Report{}, nil
+	case 1:
+		return s.Changes(ctx, set.First(), f, fn)
+	}
+	c, err := s.newComparison(ctx, Span{Branch: set.Branch, From: set.First().Start, To: set.Last().End}, false)
+	if err != nil {
+		return nil, err
+	}
+	c.Filter, c.fn, c.clones = f, fn, &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
+	defer func() { err = errors.Join(err, c.clones.close()) }()
+	n := &netting{comparison: c, set: set, writers: map[filenode][]*Transaction{}}
+	// Another transaction may have run DDL before the first member began, and commit between the members. Beyond
+	// maxListed transactions, reading whole catalogs is cheaper than finding the oldest.
+	const maxListed = 2 << 20
+	var since pg.LSN
+	if c.after.Counters.NextXID <= c.before.Counters.NextXID+maxListed {
+		if since, err = pageread.Since(ctx, s.Pages, c.before, c.after.At); err != nil {
+			return nil, err
+		}
+	}
+	databases, err := c.databases(ctx, since)
+	if err != nil {
+		return nil, err
+	}
+	if err := n.lookUpTables(ctx, databases); err != nil {
+		return nil, err
+	}
+	written, err := n.findWriters(ctx, databases)
+	if err != nil {
+		return nil, err
+	}
+	for _, db := range slices.Sorted(maps.Keys(databases)) {
+		if t := databases[db]; len(t.named) > 0 || len(f.Tables) == 0 && (written[db] || written[0]) {
+			if err := n.database(ctx, t); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if len(c.report.Tables)+len(c.report.Events)+len(c.report.Unreadable) == 0 && !c.wrote {
+		c.report.Unreadable = c.unknown
+	} else if len(c.unknown) > 0 {
+		c.report.Notes = append(c.report.Notes, unknownNote(c.unknown))
+	}
+	return &c.report, nil
+}
+
+// netting is one call of NetChanges for several transactions.
+type netting struct {
+	*comparison
+	set       *Set
+	writers   map[filenode][]*Transaction // the members that may have written each file; the zero key stands for all
+	inspected []*Transaction              // the members whose events are in the report
+}
+
+// filenode is a file without its tablespace.
+type filenode struct{ db, number pg.Oid }
+
+func (n *netting) writersOf(db, number pg.Oid) []*Transaction {
+	return slices.Concat(n.writers[filenode{db, number}], n.writers[filenode{}])
+}
+
+func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*tally) error {
+	for _, name := range n.Tables {
+		name, err := n.source.spell(ctx, name, n.before, n.after)
+		if err != nil {
+			return err
+		}
+		t := n.tally()
+		if err := t.findTable(ctx, name); err != nil {
+			return err
+		}
+		if d := databases[t.db]; d != nil {
+			d.names = append(d.names, t.names...)
+			maps.Copy(d.named, t.named)
+		}
+	}
+	return nil
+}
+
+// findWriters sets n.writers, and returns the databases that the members may have written. 0 stands for any.
+func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*tally) (map[pg.Oid]bool, error) {
+	written := map[pg.Oid]bool{}
+	add := func(file pg.RelFileLocator, members ...*Transaction) {
+		key := filenode{file.DB, file.Rel}
+		n.writers[key], written[file.DB] = append(n.writers[key], members...), true
+	}
+	var others []*Transaction
+	for _, t := range n.set.Transactions {
+		if t.Note != "" {
+			n.report.Notes = appendNew(n.report.Notes, t.Note)
+		}
+		if !t.Plain {
+			others = append(others, t)
+		} else if len(t.files) == 0 {
+			written[0] = true
+		}
+		for _, file := range t.files {
+			add(file, t)
+		}
+	}
+	for _, w := range windows(others) {
+		changed, err := pageread.ChangedBlocks(ctx, n.source.Pages, pageapi.Position{Branch: n.set.Branch, LSN: w.Until}, w.since, nil)
+		if err != nil {
+			return nil, err
+		} else if changed == nil {
+			add(pg.RelFileLocator{}, w.members...)
+		}
+		for file := range changed {
+			add(file, w.members...)
+		}
+	}
+	for db := range written {
+		if db != 0 && databases[db] == nil {
+			return nil, pageapi.Errorf(pageapi.Invalid, "database %d was both created and dropped between the transactions; select a shorter span", db)
+		}
+	}
+	return written, nil
+}
+
+// database emits the changes in one database.
+func (n *netting) database(ctx context.Context, t *tally) error {
+	h, err := t.schemaHistory(ctx)
+	if err != nil {
+		return err
+	}
+	trees, selected := map[pg.Oid][]definitions{}, map[pg.Oid]bool{}
+	for _, oid := range h.oids() {
+		if !n.mayAffect(h, oid) {
+			continue
+		}
+		list, err := h.definitions(ctx, oid)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(list, func(d *definition) bool { return d.named || len(n.Tables) == 0 }) {
+			continue
+		}
+		root := list.last().root
+		if r := h.ends.new.Relations[root]; r != nil {
+			root = h.ends.new.Root(r).Oid
+		}
+		trees[root], selected[oid] = append(trees[root], list), true
+		if err := n.checkReadable(ctx, h, list); err != nil {
+			return err
+		}
+	}
+	if err := n.events(ctx, h, selected); err != nil {
+		return err
+	}
+	values := newValueReader(h, n.clones)
+	defer values.close(ctx)
+	for _, root := range slices.Sorted(maps.Keys(trees)) {
+		err := n.tree(ctx, values, root, trees[root])
+		if theirs, ok := errors.AsType[callbackError](err); ok {
+			return theirs.error
+		}
+		_, refused := errors.AsType[*pgconn.PgError](err)
+		_, ambiguous := errors.AsType[inexact](err)
+		for _, list := range trees[root] {
+			if r := list.last().Relation; (refused || ambiguous || isDamage(err)) && ctx.Err() == nil && n.clones.err == nil {
+				n.unreadable(h.ends, r, err.Error())
+			} else if err != nil {
+				return fmt.Errorf("could not read table %s: %w", nameOf(r), err)
+			}
+		}
+		values.pending = nil
+	}
+	return nil
+}
+
+// inexact says why the net changes of a table cannot be told exactly.
+type inexact struct{ error }
+
+// mayAffect reports whether a member may have written or redefined a table.
+func (n *netting) mayAffect(h *schemaHistory, table pg.Oid) bool {
+	for _, c := range h.commits[table] {
+		if n.set.Contains(c.XID) {
+			return true
+		}
+	}
+	p := h.ends.pair(table)
+	return pageread.WhyUnreadable(p.old)+pageread.WhyUnreadable(p.new) != "" ||
+		slices.ContainsFunc(h.filenodes[table], func(number pg.Oid) bool { return len(n.writersOf(h.db, number)) > 0 })
+}
+
+// checkReadable reports a table whose rows are not in the history.
+func (n *netting) checkReadable(ctx context.Context, h *schemaHistory, list definitions) error {
+	for _, d := range list {
+		reason, written := pageread.WhyUnreadable(d.Relation), d.named
+		if reason == "" || d.Kind == 'f' && !d.named {
+			continue
+		}
+		for _, w := range windows(n.set.Transactions) {
+			if r := (mvcc.Range{After: max(w.After, d.After), Until: min(w.Until, d.Until)}); !written && d.Persistence != 'u' && r.After < r.Until {
+				blocks, err := h.blocks(ctx, d.File, w.since, r)
+				if written = len(blocks) > 0; err != nil {
+					return err
+				}
+			}
+		}
+		if u := h.ends.unreadable(d.Relation, reason); written {
+			n.report.Unreadable = appendNew(n.report.Unreadable, u)
+		} else {
+			n.unknown = appendNew(n.unknown, u)
+		}
+	}
+	return nil
+}
+
+// events reports what the members did to system catalogs, one commit after another.
+func (n *netting) events(ctx context.Context, h *schemaHistory, selected map[pg.Oid]bool) (err error) {
+	members := map[*Transaction]bool{}
+	for _, p := range h.ends.pairs(func(r *pgcatalog.Relation) bool { return isSystem(r) && r.Kind == 'r' }) {
+		r := p.new
+		if r.Oid == pgStatistic || r.Oid == pgStatisticExtData || p.sameFile() && len(n.writersOf(r.File.DB, r.File.Rel)) == 0 {
+			continue
+		}
+		err := h.catalogVersions(ctx, p, func(v *mvcc.Version) {
+			for _, t := range []*Transaction{n.set.Of(v.Born.XID), n.set.Of(v.Died.XID)} {
+				switch {
+				case t == nil || v.Born == v.Died:
+				case r.Oid != pgLargeobject && r.Oid != pgLargeobjectMetadata:
+					members[t] = true
+				case len(n.Tables) == 0:
+					n.report.Unreadable = appendNew(n.report.Unreadable, h.ends.unreadable(r, "large objects were changed, and they are not compared"))
+				}
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, t := range n.set.Transactions {
+		if !members[t] || t.Plain || slices.Contains(n.inspected, t) {
+			continue
+		}
+		report, err := n.source.compare(ctx, t.span(), t, Filter{}, nil)
+		if err != nil {
+			return err
+		}
+		if len(n.Tables) > 0 {
+			report.Events = slices.DeleteFunc(report.Events, func(e Event) bool { return !selected[e.OID] || e.Database != h.ends.name() })
+		} else if n.inspected = append(n.inspected, t); len(report.Events) > 0 {
+			n.report.Unreadable = appendNew(n.report.Unreadable, report.Unreadable...)
+		}
+		n.report.Events = append(n.report.Events, report.Events...)
+	}
+	if len(n.Tables) > 0 {
+		h.ends.named = h.named
+		n.report.Unreadable, err = h.ends.appendExternal(ctx, n.report.Unreadable, h.before, h.after)
+	}
+	return err
+}

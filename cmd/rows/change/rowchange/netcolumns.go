@@ -1,0 +1,214 @@
+package rowchange
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/read/tabledef"
+	"everpage/wal/pg"
+)
+
+// netTable describes a table for all the changes of a set, although its columns may differ between them.
+type netTable struct {
+	definitions
+	described   *Table
+	missing     map[int][]byte           // by attnum: the values of rows that are older than the column
+	computed    int                      // the last column that another transaction added by a rewrite, or 0
+	lasting     []int                    // the indexes in described.Columns of those that exist throughout
+	identifying []int                    // the key among those, or else all
+	transient   map[int]pg.TransactionID // by attnum: the member that dropped a column which another member added
+}
+
+// describe sets the fields of t. Only DDL from the first to the last member that changed the tree counts. A column that
+// another transaction added in between is an ordinary one, and one that it dropped is left out.
+func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
+	if t.described != nil {
+		return nil
+	}
+	first, last := t.at(g.changed.After), t.at(g.changed.Until)
+	list := t.definitions[slices.Index(t.definitions, first) : slices.Index(t.definitions, last)+1]
+	table := g.values.ends.table(t.last().Relation)
+	t.missing = map[int][]byte{}
+	for number := 1; number <= len(last.Attributes); number++ {
+		life := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return !d.has(number) })
+		if len(life) == 0 {
+			continue
+		}
+		c, err := g.describeColumn(ctx, life, number)
+		if err != nil {
+			return err
+		}
+		t.missing[number] = c.Missing
+		c.Added, c.Dropped = life[0] != first && g.set.Contains(life[0].began.XID), life.last() != last
+		if c.Dropped && !g.set.Contains(life.last().ended.XID) {
+			if slices.ContainsFunc(last.Attributes, func(a tabledef.Attribute) bool { return a.Name == c.Name }) {
+				return inexact{fmt.Errorf("transaction %d replaced its column %q between the selected transactions; select those before and after it separately",
+					life.last().ended.XID, c.Name)}
+			}
+			g.report.Notes = appendNew(g.report.Notes, fmt.Sprintf("transaction %d, which is not selected, dropped column %q; its values are left out",
+				life.last().ended.XID, c.Name))
+			continue
+		}
+		if c.Added && c.Dropped {
+			continue
+		}
+		if !c.Added {
+			c.Missing = nil
+			if life[0] != first && life[0].File != t.at(life[0].began.Start).File {
+				t.computed = number
+			}
+		}
+		table.Columns = append(table.Columns, c)
+	}
+	if table.OID != g.root {
+		if g.top.definitions, err = g.values.definitions(ctx, g.root); err != nil {
+			return err
+		}
+		if err := g.describe(ctx, &g.top); err != nil {
+			return err
+		}
+		table.Root = g.top.described
+		sortLike(table.Columns, table.Root)
+	}
+	t.described = table
+	t.findKey(first, last)
+	return nil
+}
+
+// findKey sets the key of the described table, and the columns by which its rows are paired.
+func (t *netTable) findKey(first, last *definition) {
+	table := t.described
+	for _, number := range last.Key {
+		table.Key = append(table.Key, columnIndex(table.Columns, int(number)))
+	}
+	keyed := len(last.Key) > 0 && !slices.ContainsFunc(last.Key, func(number int16) bool { return !first.has(int(number)) })
+	for i, c := range table.Columns {
+		if !first.has(c.Number) || c.Dropped {
+			continue
+		}
+		t.lasting = append(t.lasting, i)
+		if !keyed || slices.Contains(table.Key, i) {
+			t.identifying = append(t.identifying, i)
+		}
+	}
+}
+
+// describeColumn describes a column that all of some definitions have.
+func (g *versionGraph) describeColumn(ctx context.Context, life definitions, number int) (c Column, err error) {
+	var old Column
+	for i, d := range slices.Compact(definitions{life[0], life.last()}) {
+		a, declared := d.Attributes[number-1], d.Declarations[number-1]
+		p, err := g.values.printerFor(ctx, d, a)
+		if err != nil {
+			return c, err
+		}
+		typ, err := session.Query(ctx, p.Conn, "SELECT format_type($1, $2)", fmt.Sprint(a.Type), fmt.Sprint(declared.Modifier))
+		if err != nil {
+			return c, err
+		}
+		if c = (Column{Number: number, Name: a.Name, Type: typ[0][0], Generated: declared.Generated, Identity: declared.Identity}); i > 0 {
+			break
+		}
+		if old, a.Collation = c, 0; a.Missing != nil {
+			value, err := a.Content(a.Missing, nil)
+			if err != nil {
+				return c, err
+			}
+			text, err := p.Print(ctx, []tabledef.Attribute{a}, [][][]byte{{value}})
+			if err != nil {
+				return c, err
+			}
+			old.Missing = text[0][0]
+		}
+	}
+	c.Missing = old.Missing
+	c.setOld(old.Name, old.Type)
+	return c, nil
+}
+
+// arrange turns the values of a tuple of some definition into those of the described columns.
+func (t *netTable) arrange(values [][]byte) [][]byte {
+	row := make([][]byte, len(t.described.Columns))
+	for i := range row {
+		if number := t.described.Columns[i].Number; number <= len(values) {
+			row[i] = values[number-1]
+		} else {
+			row[i] = t.missing[number]
+		}
+	}
+	return row
+}
+
+// checkComplete fails if a row of some definition lacks a value that a rewrite computed for the other rows.
+func (t *netTable) checkComplete(d *definition) error {
+	if t.computed <= len(d.Attributes) {
+		return nil
+	}
+	added := t.definitions[slices.IndexFunc(t.definitions, func(d *definition) bool { return d.has(t.computed) })]
+	return inexact{fmt.Errorf("transaction %d added column %q and rewrote the table between the selected transactions; select those before and after it separately",
+		added.began.XID, added.Attributes[t.computed-1].Name)}
+}
+
+// transientColumns returns netTable.transient, if the filter asks for the values of dropped columns.
+func (n *netting) transientColumns(list definitions) map[int]pg.TransactionID {
+	columns := map[int]pg.TransactionID{}
+	for number := len(list[0].Attributes) + 1; n.DroppedColumns && number <= len(list.last().Attributes); number++ {
+		life := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return !d.has(number) })
+		if len(life) > 0 && life.last() != list.last() && !life.last().Declarations[number-1].Generated &&
+			n.set.Contains(life[0].began.XID) && n.set.Contains(life.last().ended.XID) {
+			columns[number] = life.last().ended.XID
+		}
+	}
+	return columns
+}
+
+// checkBetween fails if a Change cannot express what other transactions did to a row, given its first version.
+func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error {
+	var previous *rowVersion
+	for v := first; v != nil && len(list) > 0; previous, v = v, v.next {
+		table := v.block.file.table
+		for number, dropper := range table.transient {
+			if v.born == nil || v.born.selected || !table.at(v.born.End).has(number) {
+				continue
+			}
+			a := table.at(v.born.End).Attributes[number-1]
+			is, err := g.storedValue(v, table.at(v.born.End), number)
+			if err != nil {
+				return err
+			}
+			if previous != nil && previous.block.file.table != table {
+				previous = nil
+			}
+			was, err := g.storedValue(previous, table.at(v.born.Start), number)
+			if err != nil {
+				return err
+			} else if is != nil && !sameValue(was, is) {
+				return inexact{fmt.Errorf("transaction %d wrote column %q, which the selected transactions added and dropped; select transaction %d separately",
+					v.born.XID, a.Name, dropper)}
+			}
+		}
+	}
+	return nil
+}
+
+// storedValue returns a column's content or TOAST pointer. Without a version, it is that of rows older than the column.
+func (g *versionGraph) storedValue(v *rowVersion, d *definition, number int) ([]byte, error) {
+	a := &d.Attributes[number-1]
+	value := a.Missing
+	if v != nil {
+		tuple, err := g.tuple(v)
+		if err != nil {
+			return nil, err
+		}
+		values, err := d.Values(tuple, number)
+		if value = values[number-1]; err != nil {
+			return nil, err
+		}
+	}
+	if value == nil || a.External(value) {
+		return value, nil
+	}
+	return a.Content(value, nil)
+}

@@ -1,0 +1,208 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"hash/maphash"
+	"slices"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/spoolfile"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// This file links the versions of a graph that no update chain connects.
+
+// looseEnd is a version that no update chain continues, or that none leads to.
+type looseEnd struct {
+	key     [15]byte // a hash
+	side    int8     // earlier for the end of a chain, later for a beginning
+	values  uint64   // a hash of all of them
+	version *rowVersion
+}
+
+func (e looseEnd) commit() *commitRef {
+	if side(e.side) == earlier {
+		return e.version.died
+	}
+	return e.version.born
+}
+
+// looseEnds yields those that members made, or that commits made by moving rows or replacing a table's file.
+func (g *versionGraph) looseEnds(yield func(looseEnd) bool) {
+	for v := range versionsIn(g.files...) {
+		f := v.block.file
+		if v.next == nil && v.died != nil && (v.died.selected || v.died.moves || v.died == f.ended) && !yield(looseEnd{side: int8(earlier), version: v}) ||
+			!v.linked && v.born != nil && (v.born.selected || v.born.moves || v.born == f.began) && !yield(looseEnd{side: int8(later), version: v}) {
+			return
+		}
+	}
+}
+
+// examineRebuilds reads the evidence for each change of file that a version of the graph reaches.
+func (g *versionGraph) examineRebuilds(ctx context.Context) error {
+	if g.changed.Until == 0 { // no member changed the tree
+		return nil
+	}
+	for i := 1; i < len(g.files); i++ {
+		old, next := g.files[i-1], g.files[i]
+		if old.table != next.table || old.ended != next.began || len(old.blocks) == 0 || len(next.blocks) == 0 {
+			continue
+		}
+		if err := g.describe(ctx, old.table); err != nil {
+			return err
+		}
+		pair := relationPair{old: old.last().Relation, new: next.definitions[0].Relation}
+		rebuild, err := g.examine(ctx, old.ended.Commit, pair, old.table.described)
+		if err != nil {
+			return err
+		}
+		old.departure = *rebuild
+		next.arrival = *rebuild
+	}
+	return nil
+}
+
+// linkKeys links the versions that have the same key, or without a key, the same values.
+func (g *versionGraph) linkKeys(ctx context.Context) error {
+	firstRemoved, lastAdded := g.after.LSN+1, pg.LSN(0)
+	for e := range g.looseEnds {
+		if side(e.side) == earlier {
+			firstRemoved = min(firstRemoved, e.commit().End)
+		} else {
+			lastAdded = max(lastAdded, e.commit().End)
+		}
+	}
+	var ends []looseEnd
+	var text []byte
+	encode := func(row [][]byte, columns []int) []byte {
+		text = text[:0]
+		for _, i := range columns {
+			text = spoolfile.AppendRecord(text, row[i:i+1])
+		}
+		return text
+	}
+	for e := range g.looseEnds {
+		if e.commit().End < firstRemoved || e.commit().End > lastAdded {
+			continue
+		}
+		err := g.print(ctx, e.version, [...]pg.LSN{e.commit().Start, e.commit().End}[e.side], func(row [][]byte) error {
+			table := e.version.block.file.table
+			sum := sha256.Sum256(encode(row, table.identifying))
+			copy(e.key[:], sum[:])
+			e.values = maphash.Bytes(digestSeed, encode(row, table.lasting))
+			ends = append(ends, e)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if err := g.values.flush(ctx); err != nil {
+		return err
+	}
+	slices.SortFunc(ends, func(a, b looseEnd) int {
+		if a.key != b.key {
+			return slices.Compare(a.key[:], b.key[:])
+		}
+		return cmp.Or(cmp.Compare(a.commit().End, b.commit().End), cmp.Compare(a.side, b.side))
+	})
+	for start, i := 0, 1; i <= len(ends); i++ {
+		if i == len(ends) || ends[i].key != ends[start].key {
+			g.linkEqual(ends[start:i])
+			start = i
+		}
+	}
+	return nil
+}
+
+// linkEqual links the loose ends of one key, which are in commit order. A key is unique only within its table, so it
+// connects partitions only if one commit moved just one row with it.
+func (g *versionGraph) linkEqual(ends []looseEnd) {
+	type scope struct {
+		table  *netTable
+		commit *commitRef // nil for all members
+	}
+	removed := map[scope][]looseEnd{}
+	var moved, added []*rowVersion // by the current commit
+	for i, e := range ends {
+		v, s := e.version, scope{table: e.version.block.file.table}
+		if !e.commit().selected {
+			s.commit = e.commit()
+		}
+		if side(e.side) == earlier {
+			removed[s] = append(removed[s], e)
+			if v.movedAway() {
+				moved = append(moved, v)
+			}
+		} else if j := g.predecessor(removed[s], e); j >= 0 {
+			removed[s][j].version.linkTo(v, decide(removed[s][j], e))
+			removed[s] = slices.Delete(removed[s], j, j+1)
+		} else {
+			added = append(added, v)
+		}
+		if i == len(ends)-1 || ends[i+1].commit() != e.commit() {
+			linkMove(moved, added)
+			moved, added = nil, nil
+		}
+	}
+}
+
+// predecessor returns the index of the removed version that an added one continues, or -1. Rows that another transaction
+// deleted are not continued, even if they return. Without Filter.Lives, members' versions are also paired by key alone.
+func (g *versionGraph) predecessor(removed []looseEnd, added looseEnd) int {
+	const maxTried = 16
+	selected := added.commit().selected
+	last := len(removed) - 1
+	for i := last; i >= 0 && i > last-maxTried; i-- {
+		link := decide(removed[i], added)
+		returned := link == rowlife.Returned && selected && removed[i].commit().label.Equal(added.commit().label)
+		if removed[i].version.next == nil && (link == rowlife.Same || returned) {
+			return i
+		}
+	}
+	if !g.Lives && selected && last >= 0 && removed[last].version.next == nil {
+		return last
+	}
+	return -1
+}
+
+// decide links a removed and an added version of one table.
+func decide(removed, added looseEnd) rowlife.Link {
+	old, next := removed.version, added.version
+	passage := rowlife.Removed
+	if next.born == next.block.file.began {
+		passage = next.block.file.arrival.To(next.tid())
+	}
+	// The evidence of a rebuild holds only between its two files.
+	rebuilt := old.died == next.born && old.block.file != next.block.file
+	if !rebuilt && (old.mayLiveOn() || passage != rowlife.Removed) {
+		return rowlife.Unknown
+	}
+	return rowlife.Decide(passage, removed.values == added.values)
+}
+
+func linkMove(moved, added []*rowVersion) {
+	if len(moved) != 1 || len(added) != 1 {
+		return
+	}
+	if old, next := moved[0], added[0]; old.next == nil && old.table() != next.table() && sameColumns(old.table(), next.table()) {
+		old.linkTo(next, rowlife.Same)
+	}
+}
+
+func (v *rowVersion) linkTo(next *rowVersion, link rowlife.Link) {
+	v.next = next
+	v.link = link
+	next.linked = true
+}
+
+func (v *rowVersion) movedAway() bool { return v.ctid.Item == heap.MovedPartitionsItem }
+
+// mayLiveOn reports whether a removed version may have a successor that cannot be recognized.
+func (v *rowVersion) mayLiveOn() bool {
+	f := v.block.file
+	return v.movedAway() || (v.died == f.ended && mayLiveOn(&f.departure, v.table()))
+}

@@ -1,0 +1,308 @@
+package rowchange
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// print queues a version. then receives its values at an LSN, in the order of its Table.Columns.
+func (g *versionGraph) print(ctx context.Context, v *rowVersion, at pg.LSN, then func([][]byte) error) error {
+	t, d := v.block.file.table, v.block.file.at(at)
+	if err := g.describe(ctx, t); err != nil {
+		return err
+	}
+	tuple, err := g.tuple(v)
+	if err != nil {
+		return err
+	}
+	return g.values.print(ctx, d, tuple, at, func(texts [][]byte) error { return then(t.arrange(texts)) })
+}
+
+func (g *versionGraph) tuple(v *rowVersion) (heap.Tuple, error) {
+	tuple := make(heap.Tuple, v.size)
+	if _, err := g.spool.ReadAt(tuple, v.block.offset+int64(v.offset)); err != nil {
+		return nil, fmt.Errorf("could not read rows from a temporary file: %w", err)
+	}
+	return tuple, nil
+}
+
+func (v *rowVersion) table() *Table { return v.block.file.table.described }
+
+// transition is a step from one version of a row to the next. Both are the same if a column was dropped.
+type transition struct {
+	old, new   *rowVersion // nil for an insertion and a deletion
+	start, end *commitRef  // that removed old and added new
+}
+
+// transitions appends those of the row that begins with a version, from the first selected one to the last. Consecutive
+// selected ones with the same label are combined.
+func transitions(list []transition, first *rowVersion) []transition {
+	add := func(t transition) {
+		switch n := len(list); {
+		case t.end == nil, n == 0 && !t.end.selected:
+		case n > 0 && t.end.selected && list[n-1].end.selected && list[n-1].end.label.Equal(t.end.label):
+			list[n-1].new, list[n-1].end = t.new, t.end
+		default:
+			list = append(list, t)
+		}
+	}
+	add(transition{nil, first, first.born, first.born})
+	for v := first; v != nil; v = v.next {
+		for _, c := range v.block.file.drops {
+			if v.survives(c) {
+				add(transition{v, v, c, c})
+			}
+		}
+		if v.next != nil {
+			add(transition{v, v.next, v.died, v.next.born})
+		} else {
+			add(transition{v, nil, v.died, v.died})
+		}
+	}
+	for len(list) > 0 && !list[len(list)-1].end.selected {
+		list = list[:len(list)-1]
+	}
+	return list
+}
+
+func (g *versionGraph) emitRows(ctx context.Context) error {
+	var list []transition
+	for first := range versionsIn(g.files...) {
+		if first.linked {
+			continue
+		}
+		list = transitions(list[:0], first)
+		if err := g.checkBetween(first, list); err != nil {
+			return err
+		}
+		if err := g.emitRow(ctx, first, list); err != nil {
+			return err
+		}
+	}
+	return g.values.flush(ctx)
+}
+
+// emitRow queues the versions of a row. Its change is emitted once the last has been printed.
+func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []transition) error {
+	row := &netRow{output: &g.output, tuple: g.tuple, first: first}
+	for v := first; v != nil; v = v.next {
+		row.link = max(row.link, v.link)
+		row.last = v
+	}
+	for i, t := range list {
+		if t.old != nil && t.end.selected {
+			err := g.print(ctx, t.old, t.start.Start, func(values [][]byte) error {
+				row.removed(t, values)
+				if t.new == nil {
+					return row.finish(t)
+				}
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+		}
+		if t.new == nil {
+			break
+		}
+		final := i == len(list)-1
+		err := g.print(ctx, t.new, t.end.End, func(values [][]byte) error {
+			if t.end.selected {
+				row.added(t, values)
+			} else {
+				row.passed(t, values)
+			}
+			row.previous = values
+			if final {
+				return row.finish(t)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (v *rowVersion) place(at pg.LSN) Place {
+	return Place{Table: v.table(), TID: v.tid(), Xmin: v.xmin, At: at}
+}
+
+// attachTuples sets Place.Tuple where a trace compares it. Each is visible at another LSN, so reading them again is slow.
+func (r *netRow) attachTuples(c *Change) (err error) {
+	if c.Kind == Delete {
+		if c.Last.Tuple, err = r.tuple(r.last); err != nil {
+			return err
+		}
+	}
+	v := r.first
+	for i := range c.Steps {
+		s := &c.Steps[i]
+		if len(s.UndoneBy) == 0 || s.Kind == Insert {
+			continue
+		}
+		for v.died != nil && v.died.End <= s.From.At {
+			v = v.next
+		}
+		if s.From.Tuple, err = r.tuple(v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// netRow builds the Change of a row from its versions, in their order.
+type netRow struct {
+	*output
+	steps       []Step
+	link        rowlife.Link // the weakest between its versions
+	first, last *rowVersion
+	tuple       func(*rowVersion) (heap.Tuple, error)
+	previous    [][]byte // the values of the latest version so far
+	nulled      []int    // the added columns in which another transaction replaced the default by NULL
+
+	// Of the latest selected step.
+	old       *definition
+	oldValues [][]byte
+	unwritten bool
+}
+
+func (r *netRow) step() *Step { return &r.steps[len(r.steps)-1] }
+
+// othersWrote reports whether the value of a column may be another transaction's.
+func (r *netRow) othersWrote(column int) bool {
+	if len(r.steps) == 0 || (r.steps[0].Old != nil && r.steps[0].Old[column] != nil) {
+		return true
+	}
+	return slices.ContainsFunc(r.steps, func(s Step) bool { return !s.Selected && slices.Contains(s.Changed, column) })
+}
+
+// removed takes the version that a selected transition begins with.
+func (r *netRow) removed(t transition, values [][]byte) {
+	if len(r.steps) > 0 && r.step().Selected && r.step().Label.Equal(t.end.label) { // the row was only copied in between
+		r.unwritten = r.unwritten && t.old == t.new
+		return
+	}
+	columns := t.old.table().Columns
+	d := t.old.block.file.table.at(t.start.Start)
+	for i, column := range columns {
+		if !column.Dropped || !d.hasLost(column.Number) {
+			continue
+		}
+		if r.oldValues != nil {
+			values[i] = r.oldValues[i]
+		} else if j := successor(columns, i); j >= 0 {
+			values[i] = values[j]
+		}
+	}
+	for i, column := range columns {
+		switch {
+		case !column.Added:
+		case sameValue(values[i], column.Missing), !r.othersWrote(i):
+			values[i] = nil
+		case values[i] == nil:
+			r.nulled = append(r.nulled, i)
+		}
+	}
+	if len(r.steps) > 0 && r.steps[0].Kind == Update && len(r.steps[0].Changed) == 0 { // nothing was lost so far
+		r.steps = nil
+	}
+	event := rowlife.Event{Label: t.end.label, Kind: Update, At: t.start.Start, Selected: true, Old: values}
+	r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
+	r.old = d
+	r.oldValues = values
+	r.unwritten = t.old == t.new
+}
+
+// added takes the version that a selected transition ends with.
+func (r *netRow) added(t transition, values [][]byte) {
+	if t.old == nil {
+		r.steps = []Step{{Event: rowlife.Event{Label: t.end.label, Kind: Insert, At: t.start.Start, Selected: true}}}
+	}
+	s := r.step()
+	s.XID = t.end.XID
+	s.New = values
+	s.To = t.new.place(t.end.End)
+	if s.Kind == Insert {
+		return
+	}
+	columns := t.new.table().Columns
+	d := t.new.block.file.at(t.end.End)
+	s.Changed = nil
+	for i, column := range columns {
+		lostBefore := column.Dropped && r.old.hasLost(s.From.Table.Columns[i].Number)
+		if !lostBefore && r.loses(s, i, d.hasLost(column.Number)) {
+			s.Changed = append(s.Changed, i)
+		}
+	}
+}
+
+// passed takes a version that another transaction wrote. A rebuild that changes no value is no step.
+func (r *netRow) passed(t transition, values [][]byte) {
+	event := rowlife.Event{Label: t.end.label, Kind: Update, XID: t.end.XID, At: t.start.Start, Old: r.previous, New: values}
+	columns := t.new.table().Columns
+	for i, column := range columns {
+		j := i
+		if column.Dropped && !t.new.block.file.at(t.end.End).has(column.Number) {
+			j = successor(columns, i)
+		}
+		if j >= 0 && !sameValue(r.previous[j], values[j]) {
+			event.Changed = append(event.Changed, i)
+		}
+	}
+	if t.end == t.new.block.file.began && len(event.Changed) == 0 {
+		return
+	}
+	if !r.step().Absorb(event) {
+		r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
+	}
+	r.step().To = t.new.place(t.end.End)
+}
+
+// finish emits the row, after its last transition.
+func (r *netRow) finish(t transition) error {
+	s := r.step()
+	c := Change{Table: s.To.Table, XID: t.end.XID, Steps: r.steps, Last: s.To}
+	switch {
+	case t.new == nil && s.Kind == Insert:
+		return nil
+	case t.new == nil:
+		*s = Step{Event: rowlife.Event{Label: s.Label, Kind: Delete, XID: c.XID, At: s.At, Selected: true, Old: s.Old}, From: s.From}
+		c.Table = s.From.Table
+		c.Last = r.last.place(t.end.Start)
+		if r.last.mayLiveOn() {
+			c.Link = rowlife.Unknown
+		}
+	case s.Kind == Update:
+		c.Link = r.link
+		c.Unwritten = r.unwritten
+		if s.From.Table != c.Table {
+			c.Moved = s.From.Table
+		}
+	}
+	c.Kind = s.Kind
+	c.Old, c.OldTID, c.OldXmin = s.Old, s.From.TID, s.From.Xmin
+	c.New, c.NewTID, c.NewXmin = s.New, s.To.TID, s.To.Xmin
+	for _, i := range r.nulled { // in Old, nil stands for the default
+		if c.New == nil || c.New[i] != nil {
+			return inexact{fmt.Errorf("another transaction stored NULL in the added column %q; select the transaction that added it separately", c.Table.Columns[i].Name)}
+		}
+	}
+	if c.Old != nil {
+		if err := t.old.block.file.table.checkComplete(r.old); err != nil {
+			return err
+		}
+	}
+	if r.Lives {
+		if err := r.attachTuples(&c); err != nil {
+			return err
+		}
+	}
+	return r.emit(c)
+}

@@ -1,0 +1,267 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/stored"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// printer has the clones describe the tables of one database and print their tuples.
+type printer struct {
+	clones   *clones
+	database *database
+	conns    [2]*pgconn.PgConn
+	tables   map[pg.Oid]*Table
+	spools   [2]stored.Spool
+}
+
+func (p *printer) connect(ctx context.Context) error {
+	p.clones.launch(ctx)
+	for i, name := range []string{p.database.old.Database, p.database.new.Database} {
+		if name == "" || p.conns[i] != nil {
+			continue
+		}
+		config, err := p.clones.start(ctx, p.clones.at[i].LSN)
+		if err != nil {
+			return err
+		}
+		config = session.ForDatabase(config, name)
+		for setting, value := range map[string]string{"timezone": "UTC", "enable_seqscan": "off", "enable_tidscan": "on", "jit": "off", "max_parallel_workers_per_gather": "0"} {
+			config.RuntimeParams[setting] = value
+		}
+		conn, err := pgconn.ConnectConfig(ctx, config)
+		if err != nil {
+			return err
+		}
+		p.conns[i] = conn
+		if err := session.Exec(ctx, conn, catalogPath); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+const catalogPath = "SET search_path = pg_catalog"
+
+func (p *printer) close(ctx context.Context) {
+	for i, conn := range p.conns {
+		if p.spools[i].Close(); conn != nil {
+			conn.Close(ctx)
+		}
+	}
+}
+
+// describe sets l.table.
+func (p *printer) describe(ctx context.Context, l *leaf) error {
+	if l.table != nil {
+		return nil
+	}
+	if err := p.connect(ctx); err != nil {
+		return err
+	}
+	var root *Table
+	if r := p.database.root(l.relationPair); r != l.latest() {
+		if root = p.tables[r.Oid]; root == nil {
+			var err error
+			if root, _, err = p.table(ctx, p.database.pair(r.Oid), nil); err != nil {
+				return err
+			}
+			p.tables[r.Oid] = root
+		}
+	}
+	t, sides, err := p.table(ctx, l.relationPair, root)
+	if err != nil {
+		return err
+	}
+	for i, r := range []*pgcatalog.Relation{l.old, l.new} {
+		if r != nil {
+			l.queries[i] = stored.Query{Conn: p.conns[i], Table: pgx.Identifier{r.Schema, r.Name}.Sanitize(), Columns: make([]string, len(t.Columns))}
+			for _, c := range sides[i] {
+				l.queries[i].Columns[columnIndex(t.Columns, c.Number)] = c.Name
+			}
+			if err := plan(ctx, p.conns[i], l.queries[i].ByTID()); err != nil {
+				return err
+			}
+		}
+	}
+	l.table = t
+	return nil
+}
+
+// plan makes sure that a query can be planned under the search path pg_catalog. The planner expands the SQL functions of
+// a table's indexes, which may need the database's own path; the session then keeps the expanded form.
+func plan(ctx context.Context, conn *pgconn.PgConn, query string) error {
+	explain := func() error {
+		_, err := session.Query(ctx, conn, "EXPLAIN "+query, "{}")
+		return err
+	}
+	if explain() == nil {
+		return nil
+	}
+	if err := session.Exec(ctx, conn, "SET search_path TO DEFAULT"); err != nil {
+		return err
+	}
+	failure := explain()
+	if err := session.Exec(ctx, conn, catalogPath); err != nil {
+		return err
+	}
+	return failure
+}
+
+// table describes a table at both moments, and returns its columns at each.
+func (p *printer) table(ctx context.Context, pair relationPair, root *Table) (t *Table, sides [2][]Column, err error) {
+	t = p.database.table(pair.latest())
+	t.Root = root
+	last := later
+	for i, r := range []*pgcatalog.Relation{pair.old, pair.new} {
+		if r != nil {
+			last = side(i)
+			if sides[i], err = columnsOf(ctx, p.conns[i], r.Oid); err != nil {
+				return nil, sides, err
+			}
+		}
+	}
+	if pair.both() {
+		t.Columns = mergeColumns(sides[earlier], sides[later])
+	} else {
+		t.Columns = mergeColumns(sides[last], sides[last])
+	}
+	if root != nil {
+		sortLike(t.Columns, root)
+	}
+	t.Key, err = keyOf(ctx, p.conns[last], t)
+	return t, sides, err
+}
+
+func columnsOf(ctx context.Context, conn *pgconn.PgConn, table pg.Oid) ([]Column, error) {
+	rows, err := session.Query(ctx, conn, `SELECT attnum, attname, format_type(atttypid, atttypmod), attgenerated <> '', attidentity,
+			atthasmissing, array_to_string(attmissingval, '')
+		FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' ORDER BY attnum`, fmt.Sprint(table))
+	if err != nil {
+		return nil, err
+	}
+	columns := make([]Column, len(rows))
+	for i, r := range rows {
+		columns[i] = Column{Name: r[1], Type: r[2], Generated: r[3] == "t"}
+		if r[4] != "" {
+			columns[i].Identity = r[4][0]
+		}
+		if r[5] == "t" {
+			columns[i].Missing = append([]byte{}, r[6]...)
+		}
+		if columns[i].Number, err = strconv.Atoi(r[0]); err != nil {
+			return nil, err
+		}
+	}
+	return columns, nil
+}
+
+func columnIndex(columns []Column, number int) int {
+	return slices.IndexFunc(columns, func(c Column) bool { return c.Number == number })
+}
+
+// mergeColumns matches the columns of two moments by number.
+func mergeColumns(old, new []Column) (merged []Column) {
+	for _, c := range new {
+		i := columnIndex(old, c.Number)
+		if c.Added = i < 0; !c.Added {
+			c.Missing = nil
+			c.setOld(old[i].Name, old[i].Type)
+		}
+		merged = append(merged, c)
+	}
+	for _, c := range old {
+		if c.Dropped = columnIndex(new, c.Number) < 0; c.Dropped {
+			c.Missing = nil
+			merged = append(merged, c)
+		}
+	}
+	slices.SortFunc(merged, func(a, b Column) int { return a.Number - b.Number })
+	return merged
+}
+
+func (c *Column) setOld(name, typ string) {
+	if name != c.Name {
+		c.OldName = name
+	}
+	if typ != c.Type {
+		c.OldType = typ
+	}
+}
+
+// sortLike puts the columns of a partition into the order of its root's.
+func sortLike(columns []Column, root *Table) {
+	position := func(c Column) uint {
+		return uint(slices.IndexFunc(root.Columns, func(r Column) bool { return r.Name == c.Name && r.Dropped == c.Dropped }))
+	}
+	slices.SortStableFunc(columns, func(a, b Column) int { return cmp.Compare(position(a), position(b)) })
+}
+
+// keyOf must agree with tabledef.Table.Key.
+func keyOf(ctx context.Context, conn *pgconn.PgConn, t *Table) (key []int, err error) {
+	rows, err := session.Query(ctx, conn, `SELECT unnest(columns) FROM (
+		SELECT columns FROM pg_index, LATERAL (SELECT (indkey::int2[])[0:indnkeyatts - 1]) k(columns)
+		WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL AND NOT EXISTS (
+			SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY (columns) AND (NOT attnotnull OR attgenerated = 'v'))
+			AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = indrelid AND contype = 'n' AND NOT convalidated AND conkey && columns)
+		ORDER BY indisprimary DESC, indisreplident DESC, indnkeyatts, indexrelid LIMIT 1) best`, fmt.Sprint(t.OID))
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range rows {
+		number, err := strconv.Atoi(r[0])
+		if err != nil {
+			return nil, err
+		}
+		key = append(key, columnIndex(t.Columns, number))
+	}
+	return key, nil
+}
+
+// each prints the gone tuples of a table as deletions, or its fresh ones as insertions.
+func (p *printer) each(ctx context.Context, s side, l *leaf, fn func(Change) error) error {
+	var tids []heap.TID
+	flush := func() error {
+		if len(tids) == 0 {
+			return nil
+		}
+		rows, err := p.spools[s].Fetch(ctx, &l.spooled[s], l.queries[s], tids)
+		if err != nil {
+			return err
+		}
+		defer rows.Close()
+		for _, tid := range tids {
+			row, err := rows.Next(tid)
+			if err == nil && s == earlier {
+				err = fn(Change{Table: l.table, Kind: Delete, Old: row, OldTID: tid, OldXmin: rows.Xmin})
+			} else if err == nil {
+				err = fn(Change{Table: l.table, Kind: Insert, New: row, NewTID: tid, NewXmin: rows.Xmin})
+			}
+			if err != nil {
+				return err
+			}
+		}
+		tids = tids[:0]
+		return nil
+	}
+	for tid := range [...]pageread.TIDSet{l.gone, l.fresh}[s].All() {
+		if tids = append(tids, tid); len(tids) == batchRows {
+			if err := flush(); err != nil {
+				return err
+			}
+		}
+	}
+	return flush()
+}

@@ -1,0 +1,78 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// afterRewrites adds the commit that began a definition by a rewrite, if it went on to write rows of the wanted kinds.
+// A new file has only copies until the table's row in pg_class names it.
+func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, d *definition) error {
+	commit, rows := d.began, values.classRows[tableAt{d.Oid, d.After}]
+	m, err := r.source.moment(ctx, r.after.At.Branch, commit.Start)
+	if err != nil {
+		return err
+	}
+	catalog, err := m.Catalog(ctx, values.db)
+	if err != nil {
+		return err
+	}
+	class, files := catalog.Relations[pgClass].File, map[pg.RelFileLocator][]*mvcc.Version{}
+	for _, v := range rows {
+		if file := values.classFile(v); file != old.File {
+			files[file] = append(files[file], v)
+		}
+	}
+	untested := false // the columns of an intermediate file are not known
+	for file, rows := range files {
+		probe := pageread.TupleProbe{Pages: m.Past, File: class}
+		_, filled, err := pageread.SearchBack(commit.Start, pageread.Exactly, func(lsn pg.LSN) (named bool, err error) {
+			for i := 0; lsn > r.since && i < len(rows) && !named && err == nil; i++ {
+				named, err = probe.Exists(ctx, rows[i], lsn)
+			}
+			return named, err
+		})
+		if err != nil {
+			return err
+		}
+		probe = pageread.TupleProbe{Pages: m.Past, File: file}
+		visit := func(v *mvcc.Version) error {
+			removal := "delete"
+			if pageread.HasSuccessor(v.TID, v.Tuple.Tuple) {
+				removal = "update"
+			}
+			if v.Died.End == 0 || !r.wants(removal) {
+				if v.Born.End == 0 || !r.wants("insert") || v.Infomask()&pageread.HeapUpdated != 0 {
+					return nil
+				} else if copied, err := probe.Exists(ctx, v, filled); copied || err != nil {
+					return err
+				}
+			}
+			if file != d.File && r.Matching != "" {
+				untested = true
+				return nil
+			}
+			return r.test(ctx, values, d, v.Tuple.Tuple, d.After, commit)
+		}
+		var failure error
+		record := mvcc.Range{After: commit.Start, Until: commit.End}
+		err = values.versionsOf(ctx, file, filled, record, mvcc.Range{After: commit.Start, Until: commit.Start}, func(v *mvcc.Version) {
+			if failure == nil {
+				failure = visit(v)
+			}
+		})
+		if err := cmp.Or(err, failure, values.flush(ctx)); err != nil {
+			return err
+		}
+	}
+	if untested && r.found[commit.End] == nil {
+		return pageapi.Errorf(pageapi.Invalid, "cannot evaluate the condition for the rows that transaction %d wrote between two rewrites of table %s; "+
+			"select the spans before and after it separately, or omit --matching", commit.XID, nameOf(d.Relation))
+	}
+	return nil
+}

@@ -1,0 +1,325 @@
+package rowchange
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/stored"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// batchRows are printed by one query.
+const batchRows = 4096
+
+// leaf is a table with storage, and those of its changed tuples that no update chain connects.
+type leaf struct {
+	relationPair
+	gone, fresh pageread.TIDSet
+	moved       pageread.TIDSet   // for one commit: those of gone whose rows went to another partition
+	table       *Table            // set once it has changes
+	queries     [2]stored.Query   // set with table
+	spooled     [2]stored.Segment // copies of gone and fresh
+}
+
+// compareTree emits the changes of one table, or of the partitions of one tree.
+func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relationPair) error {
+	d := p.database
+	var groups [][]*leaf // rows are paired within each
+	for _, pair := range pairs {
+		l := &leaf{relationPair: pair, gone: pageread.TIDSet{}, fresh: pageread.TIDSet{}, moved: pageread.TIDSet{}}
+		err := c.scanLeaf(ctx, p, l)
+		c.wrote = c.wrote || l.table != nil || len(l.gone)+len(l.fresh) > 0
+		if err == nil && len(l.gone)+len(l.fresh) == 0 {
+			continue
+		}
+		if err == nil {
+			err = p.describe(ctx, l)
+		}
+		if err != nil {
+			if err := c.failed(ctx, d, err, l); err != nil {
+				return err
+			}
+			continue
+		}
+		if i := slices.IndexFunc(groups, func(g []*leaf) bool { return d.exchangeRows(g[0], l) }); i >= 0 {
+			groups[i] = append(groups[i], l)
+		} else {
+			groups = append(groups, []*leaf{l})
+		}
+	}
+	for _, group := range groups {
+		if err := c.failed(ctx, d, c.emitUnchained(ctx, p, group), group...); err != nil {
+			return err
+		}
+		for _, l := range group {
+			c.noteLostDefault(l)
+		}
+	}
+	return nil
+}
+
+// noteLostDefault explains the rows that differ by a column that was added before a rewrite. The rewrite stores the
+// column's default in every row, and removes it from pg_attribute.
+func (c *comparison) noteLostDefault(l *leaf) {
+	if _, listed := c.counts[l.table]; !listed || !l.both() || l.sameFile() {
+		return
+	}
+	const note = "a column was added and the table was rewritten, so rows that have a value in that column count as changed, even if it is the default"
+	if slices.ContainsFunc(l.table.Columns, func(c Column) bool { return c.Added && c.Missing == nil }) && !slices.Contains(c.report.Notes, note) {
+		c.report.Notes = append(c.report.Notes, note)
+	}
+}
+
+// exchangeRows reports whether a row that left one partition is recognized in another.
+func (d *database) exchangeRows(a, b *leaf) bool {
+	stayed := func(l *leaf) bool { return l.both() && d.old.Root(l.old).Oid == d.new.Root(l.new).Oid }
+	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
+	return !child(a) && !child(b) && (d.contents != nil || stayed(a) && stayed(b)) && sameColumns(a.table, b.table)
+}
+
+func sameColumns(a, b *Table) bool {
+	return slices.Equal(a.Key, b.Key) && slices.EqualFunc(a.Columns, b.Columns, func(x, y Column) bool {
+		return x.Name == y.Name && x.Added == y.Added && x.Dropped == y.Dropped && bytes.Equal(x.Missing, y.Missing)
+	})
+}
+
+// failed marks tables as unreadable if err is their fault, and returns any other error.
+func (c *comparison) failed(ctx context.Context, d *database, err error, leaves ...*leaf) error {
+	if theirs, ok := errors.AsType[callbackError](err); ok {
+		return theirs.error
+	}
+	_, refused := errors.AsType[*pgconn.PgError](err)
+	if err == nil || ctx.Err() != nil || c.clones.err != nil || !refused && !isDamage(err) {
+		return err
+	}
+	for _, l := range leaves {
+		c.unreadable(d, l.latest(), err.Error())
+	}
+	return nil
+}
+
+// scanLeaf finds the changed tuples of a table. It emits the updates that t_ctid shows, and leaves the rest in l.
+func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
+	into := func(set pageread.TIDSet, s side) pageread.TupleFunc {
+		return func(tid heap.TID, t heap.Tuple) error {
+			c.clones.launch(ctx)
+			if set.Add(tid); !c.oneCommit { // the rows of a commit may be written back, so the clones confirm their visibility
+				p.spools[s].Add(&l.spooled[s], tid, t)
+			}
+			return nil
+		}
+	}
+	gone, fresh := into(l.gone, earlier), into(l.fresh, later)
+	was, is := l.old != nil, l.new != nil
+	if d := p.database; d.named != nil && d.contents == nil && !c.oneCommit {
+		was, is = d.old.Under(l.latest().Oid, d.named), d.new.Under(l.latest().Oid, d.named)
+	}
+	if was && is && l.sameFile() {
+		if c.oneCommit {
+			if err := c.emitUnwritten(ctx, p, l); err != nil {
+				return err
+			}
+			return c.scanChains(ctx, p, l, fresh)
+		}
+		return c.diff().Scan(ctx, l.new.File, c.advance, gone, fresh)
+	}
+	if was {
+		if err := c.before.ScanVisible(ctx, l.old.File, c.advance, gone); err != nil {
+			return err
+		}
+	}
+	if is {
+		return c.after.ScanVisible(ctx, l.new.File, c.advance, fresh)
+	}
+	return nil
+}
+
+// emitUnwritten emits the rows that a commit did not write, if it dropped a column of their table.
+func (c *comparison) emitUnwritten(ctx context.Context, p *printer, l *leaf) error {
+	if !c.DroppedColumns || !slices.ContainsFunc(c.report.Events, func(e Event) bool {
+		return e.OID == l.new.Oid && slices.ContainsFunc(e.Columns, func(e ColumnEvent) bool { return e.Kind == ColumnDropped })
+	}) {
+		return nil
+	}
+	var tids []heap.TID
+	err := c.before.ScanVisible(ctx, l.old.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
+		stays, err := c.after.Visible(ctx, t)
+		if stays {
+			tids = append(tids, tid)
+		}
+		if len(tids) == batchRows {
+			err, tids = c.emitUpdates(ctx, p, l, tids, tids), tids[:0]
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return c.emitUpdates(ctx, p, l, tids, tids)
+}
+
+func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh pageread.TupleFunc) error {
+	f := &follower{after: c.after, file: l.new.File, pages: map[pg.BlockNumber]pg.Page{}, moved: l.moved}
+	successors := pageread.TIDSet{}
+	var chains []chain
+	flush := func() error {
+		olds, news, deleted, err := f.follow(ctx, chains)
+		if err != nil {
+			return err
+		}
+		chains = chains[:0]
+		for _, tid := range deleted {
+			l.gone.Add(tid)
+		}
+		for _, tid := range news {
+			successors.Add(tid)
+		}
+		return c.emitUpdates(ctx, p, l, olds, news)
+	}
+	err := c.diff().Scan(ctx, l.new.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
+		c.clones.launch(ctx)
+		if !pageread.HasSuccessor(tid, t) {
+			if l.gone.Add(tid); pageread.MovedAway(t) {
+				l.moved.Add(tid)
+			}
+			return nil
+		}
+		updater, err := c.after.Updater(ctx, t)
+		if chains = append(chains, chain{tid, t.Ctid(), updater}); err != nil || len(chains) < batchRows {
+			return err
+		}
+		return flush()
+	}, fresh)
+	if err == nil {
+		err = flush()
+	}
+	l.fresh.Subtract(successors)
+	return err
+}
+
+// emitUpdates prints pairs of versions, from both clones in step, and emits those that differ.
+func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds, news []heap.TID) error {
+	if len(olds) == 0 {
+		return nil
+	}
+	if err := p.describe(ctx, l); err != nil {
+		return err
+	}
+	oldRows, newRows := l.queries[earlier].Fetch(ctx, olds), l.queries[later].Fetch(ctx, news)
+	defer oldRows.Close()
+	defer newRows.Close()
+	for i := range olds {
+		change := Change{Table: l.table, Kind: Update, OldTID: olds[i], NewTID: news[i]}
+		var err error
+		if change.Old, err = oldRows.Next(olds[i]); err != nil {
+			return err
+		}
+		if change.New, err = newRows.Next(news[i]); err != nil {
+			return err
+		}
+		change.OldXmin, change.NewXmin, change.Unwritten = oldRows.Xmin, newRows.Xmin, olds[i] == news[i]
+		if err := c.emit(change); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// emitUnchained emits the remaining tuples of some tables. A key is unique only within its table, so rows are paired there
+// first. What is left is paired across the tables where the key leaves no doubt.
+func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*leaf) error {
+	leaves := func(l *leaf) bool { return len(l.moved) > 0 || (!c.oneCommit && len(l.gone) > 0) }
+	var across *matcher
+	if len(group) > 1 && slices.ContainsFunc(group, leaves) && slices.ContainsFunc(group, func(l *leaf) bool { return len(l.fresh) > 0 }) {
+		across = c.matcher(group[0].table)
+		across.onlyUnique = true
+		defer across.close()
+	}
+	for _, l := range group {
+		err := c.linkWithin(ctx, p, l, func(change Change) error {
+			stays := change.Kind == Delete && c.oneCommit && !l.moved.Has(change.OldTID)
+			if across == nil || change.Kind == Update || stays {
+				return c.emit(change)
+			}
+			return across.add(change)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if across == nil {
+		return nil
+	}
+	return across.flush(func(change Change) error {
+		rekeyed := change.Kind == Delete || (change.Kind == Update && change.Moved == nil)
+		if rekeyed && c.oneCommit {
+			change.Link = rowlife.Unknown
+		}
+		return c.split(change, c.emit)
+	})
+}
+
+// linkWithin is pairWithin, and decides for one transaction which of the pairs are one row.
+func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn func(Change) error) error {
+	if c.transaction == nil {
+		return c.pairWithin(ctx, p, l, fn)
+	}
+	rebuild := &pageread.Rebuild{}
+	if l.both() && !l.sameFile() {
+		var err error
+		if rebuild, err = c.examine(ctx, c.transaction.commit(), l.relationPair, l.table); err != nil {
+			return err
+		}
+	}
+	return c.pairWithin(ctx, p, l, func(change Change) error {
+		switch {
+		case change.Kind == Insert:
+		case l.moved.Has(change.OldTID):
+			change.Link = rowlife.Unknown
+		case change.Kind == Update:
+			change.Link = rowlife.Decide(rebuild.To(change.NewTID), equalThroughout(l.table.Columns, change.Old, change.New))
+		case mayLiveOn(rebuild, l.table):
+			change.Link = rowlife.Unknown
+		}
+		return c.split(change, fn)
+	})
+}
+
+func (c *comparison) matcher(t *Table) *matcher {
+	m := newMatcher(t.Key, t.Columns)
+	m.unchanged = c.Unchanged || c.DroppedColumns
+	return m
+}
+
+// pairWithin calls fn for the remaining tuples of a table. If there are old and new ones, they are paired by key.
+func (c *comparison) pairWithin(ctx context.Context, p *printer, l *leaf, fn func(Change) error) error {
+	if len(l.gone) == 0 {
+		return p.each(ctx, later, l, fn)
+	} else if len(l.fresh) == 0 {
+		return p.each(ctx, earlier, l, fn)
+	}
+	m := c.matcher(l.table)
+	defer m.close()
+	deleted := make(chan error)
+	go func() { deleted <- p.each(ctx, earlier, l, m.add) }()
+	err := p.each(ctx, later, l, m.add)
+	if err := cmp.Or(<-deleted, err); err != nil {
+		return err
+	}
+	return m.flush(fn)
+}
+
+// isDamage reports whether an error is about a page that the nodes cannot reconstruct, or whose contents are invalid.
+func isDamage(err error) bool {
+	return pageapi.CodeOf(err) == pageapi.Corrupt || errors.Is(err, mvcc.ErrDamaged)
+}

@@ -1,0 +1,378 @@
+package rowchange
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/tabledef"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+var writeKinds = map[string]pageapi.WriteKinds{"insert": pageapi.Inserts, "update": pageapi.Updates, "delete": pageapi.Deletes, "truncate": 0, "drop": 0}
+
+// Select finds transactions. The set may be empty. The caller keeps garbage collection away from them.
+func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) {
+	if err := selection.check(); err != nil {
+		return nil, err
+	}
+	if len(selection.XIDs) > 0 {
+		return s.selectXIDs(ctx, selection.Branch, selection.XIDs)
+	}
+	c, err := s.newComparison(ctx, Span{Branch: selection.Branch, From: selection.From, To: selection.To}, false)
+	if err != nil {
+		return nil, err
+	}
+	r := &selector{Selection: selection, comparison: c, found: map[pg.LSN]*Transaction{}}
+	if r.since, err = pageread.Since(ctx, s.Pages, c.before, c.after.At); err != nil {
+		return nil, err
+	}
+	c.clones = &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
+	if err := errors.Join(r.run(ctx), c.clones.close()); err != nil {
+		return nil, err
+	}
+	set := &Set{Branch: c.after.At.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
+	return set, s.complete(ctx, set)
+}
+
+func (s Selection) check() error {
+	for _, kind := range s.Kinds {
+		if _, ok := writeKinds[kind]; !ok {
+			return pageapi.Errorf(pageapi.Invalid, "unknown kind of change %q; use insert, update, delete, truncate or drop", kind)
+		}
+	}
+	switch {
+	case len(s.XIDs) > 0 && (s.From != 0 || len(s.Touching)+len(s.Kinds)+len(s.Matching) > 0):
+		return pageapi.Errorf(pageapi.Invalid, "transactions are selected either by their IDs or by a span")
+	case len(s.XIDs)+len(s.Touching) == 0 && (s.writes() != 0 || s.Matching != ""):
+		return pageapi.Errorf(pageapi.Invalid, "a selection by changed rows needs a table; use --touching")
+	}
+	return nil
+}
+
+func (s Selection) wants(kind string) bool {
+	return len(s.Kinds) == 0 || slices.Contains(s.Kinds, kind)
+}
+
+func (s Selection) writes() (kinds pageapi.WriteKinds) {
+	for name, kind := range writeKinds {
+		if s.wants(name) {
+			kinds |= kind
+		}
+	}
+	return kinds
+}
+
+// selector is one call of Select for a span.
+type selector struct {
+	Selection
+	*comparison
+	since pg.LSN // as in Span
+	found map[pg.LSN]*Transaction
+}
+
+func (r *selector) add(c mvcc.Commit) {
+	if c.End != 0 && r.found[c.End] == nil {
+		r.found[c.End] = newTransaction(r.after.At.Branch, pageapi.Commit(c))
+	}
+}
+
+func (r *selector) run(ctx context.Context) error {
+	for _, name := range r.Touching {
+		if err := r.touching(ctx, name); err != nil {
+			return err
+		}
+	}
+	if len(r.Touching) > 0 {
+		return nil
+	}
+	databases, err := r.databases(ctx, r.since)
+	for _, t := range databases {
+		if err == nil {
+			err = r.destructive(ctx, t)
+		}
+	}
+	return err
+}
+
+// touching adds the transactions that changed one table.
+func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
+	name, err := r.source.spell(ctx, name, r.before, r.after)
+	if err != nil {
+		return err
+	}
+	t := r.tally()
+	if err := t.findTable(ctx, name); err != nil {
+		return err
+	}
+	t.since, r.report.Notes = r.since, appendNew(r.report.Notes, t.history.Notes...)
+	h, err := t.schemaHistory(ctx)
+	if err != nil {
+		return err
+	}
+	values := newValueReader(h, r.clones)
+	defer values.close(ctx)
+	files := map[pg.RelFileLocator]definitions{}
+	for _, oid := range h.oids() {
+		list, err := h.definitions(ctx, oid)
+		if err != nil {
+			return err
+		}
+		for i, d := range list {
+			if !d.named {
+				continue
+			}
+			if reason := pageread.WhyUnreadable(d.Relation); reason != "" {
+				return pageapi.Errorf(pageapi.Invalid, "cannot select transactions by table %s: %s", nameOf(d.Relation), reason)
+			}
+			if err := r.redefinitions(ctx, values, list, i); err != nil {
+				return err
+			}
+			if d.Kind != 'p' && r.writes() != 0 {
+				files[d.File] = list
+			}
+		}
+	}
+	if err := r.writers(ctx, values, files); err != nil {
+		return err
+	}
+	for file, list := range files {
+		i := slices.IndexFunc(list, func(d *definition) bool { return d.File == file })
+		if c := list[i].began; i > 0 && list.event(i-1) != Truncated && list.namedAround(c) && r.found[c.End] == nil {
+			if err := r.afterRewrites(ctx, values, list[i-1], list[i]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// redefinitions adds the commits that began and ended a table's i-th definition, if they are of the wanted kinds.
+func (r *selector) redefinitions(ctx context.Context, values *valueReader, list definitions, i int) error {
+	d := list[i]
+	byRows := func(commit mvcc.Commit, at pg.LSN) error { // adds the commit if one of the table's rows matches
+		if commit.End == 0 || d.Kind == 'p' {
+			return nil
+		}
+		m, err := r.source.moment(ctx, r.after.At.Branch, at)
+		if err != nil {
+			return err
+		}
+		return m.EachVisible(ctx, d.File, func(_ heap.TID, t heap.Tuple) error { return r.test(ctx, values, d, slices.Clone(t), at, commit) })
+	}
+	if filled := i == 0 || list.event(i-1) == Truncated; filled && r.wants("insert") {
+		if err := byRows(d.began, d.After); err != nil {
+			return err
+		}
+	}
+	if i == 0 && len(r.Kinds)+len(r.Matching) == 0 {
+		r.add(d.began)
+	}
+	switch event := list.event(i); {
+	case event == "" || !r.wantsEvent(list, i):
+	case r.Matching == "":
+		r.add(d.ended)
+	case event != Altered:
+		return byRows(d.ended, d.Until)
+	}
+	return nil
+}
+
+// wantsEvent tests what ended the i-th definition. One commit may both truncate a table and drop a column.
+func (s Selection) wantsEvent(list definitions, i int) bool {
+	return s.wants(string(list.event(i))) || s.wants("drop") && i+1 < len(list) && list[i].losesColumn(list[i+1])
+}
+
+// event says what ended the i-th definition: Dropped for the table or a column, Truncated, or Altered. It is empty for
+// maintenance.
+func (list definitions) event(i int) EventKind {
+	d := list[i]
+	if i == len(list)-1 {
+		return Dropped // d.ended is zero if the table remains
+	}
+	switch next := list[i+1]; {
+	case d.File != next.File && replacement(d.Relation, next.Relation) == Truncated:
+		return Truncated
+	case d.losesColumn(next):
+		return Dropped
+	case nameOf(d.Relation) != nameOf(next.Relation), !slices.Equal(d.Declarations, next.Declarations),
+		!slices.EqualFunc(d.Attributes, next.Attributes, func(a, b tabledef.Attribute) bool { return a.Name == b.Name && a.Type == b.Type }):
+		return Altered
+	case d.File != next.File && slices.ContainsFunc(d.Attributes, func(a tabledef.Attribute) bool {
+		return a.Missing == nil && slices.Contains(next.altered, a.Name) // any rewrite clears attmissingval
+	}):
+		return Altered // ALTER COLUMN TYPE ... USING may keep the type
+	}
+	return ""
+}
+
+// test adds a commit if a tuple that it wrote or removed satisfies the condition, possibly not until values is flushed.
+func (r *selector) test(ctx context.Context, values *valueReader, d *definition, t heap.Tuple, at pg.LSN, commit mvcc.Commit) error {
+	if r.Matching == "" || r.found[commit.End] != nil {
+		r.add(commit)
+		return nil
+	}
+	return values.test(ctx, d, t, at, r.Matching, func() { r.add(commit) })
+}
+
+// writers adds the transactions that wrote tuples of some files. It reads pages only for a condition, and where the
+// nodes' notes are incomplete.
+func (r *selector) writers(ctx context.Context, values *valueReader, files map[pg.RelFileLocator]definitions) error {
+	kinds := r.writes()
+	var unclear []*Transaction
+	gaps, err := r.source.Pages.Writes(ctx, r.after.At, r.before.LSN, func(c pageapi.CommitWrites) error {
+		wrote := slices.ContainsFunc(c.Files, func(f pageapi.FileWrites) bool {
+			list := files[f.File]
+			if list == nil || f.Kinds&kinds == 0 {
+				return false
+			}
+			// A rewrite inserts into the next file, and pg_repack writes that before the table has it.
+			return list.namedAround(mvcc.Commit(c.Commit)) &&
+				(list.at(c.Start).File == f.File || list.at(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts)
+		})
+		if wrote && r.Matching == "" {
+			r.add(mvcc.Commit(c.Commit))
+			r.found[c.End].note(c)
+		} else if wrote || c.Partial {
+			unclear = append(unclear, &Transaction{Start: c.Start, End: c.End, First: r.since})
+			if !c.Partial && (r.since != 0 || c.First > r.before.LSN) {
+				unclear[len(unclear)-1].First = c.First
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	scans := windows(unclear)
+	for _, gap := range gaps {
+		scans = append(scans, window{Range: mvcc.Range{After: gap.After, Until: gap.At}, since: r.since})
+	}
+	for file, list := range files {
+		held := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return d.File != file })
+		for _, w := range scans {
+			if err := r.scan(ctx, values, held, w); err != nil {
+				return fmt.Errorf("could not search table %s: %w", nameOf(list.last().Relation), err)
+			}
+		}
+	}
+	return values.flush(ctx)
+}
+
+// scan adds the transactions of a window that wrote tuples of one file, given the definitions that had that file.
+func (r *selector) scan(ctx context.Context, values *valueReader, list definitions, w window) error {
+	file, extent, kinds := list[0].File, list.extent(), r.writes()
+	var failure error
+	visit := func(v *mvcc.Version) {
+		test := func(c mvcc.Commit, kind pageapi.WriteKinds, updated bool, at pg.LSN) {
+			if updated {
+				kind = pageapi.Updates
+			}
+			if v.Born == v.Died { // its columns and TOAST values exist just after the commit
+				at = c.End
+			}
+			at = min(max(at, extent.After), extent.Until)
+			filled := c == list[0].began && kind == pageapi.Inserts // left to redefinitions and afterRewrites
+			if failure == nil && c.End != 0 && kinds&kind != 0 && !filled && list.namedAround(c) {
+				failure = r.test(ctx, values, list.at(at), v.Tuple.Tuple, at, c)
+			}
+		}
+		test(v.Born, pageapi.Inserts, v.Infomask()&pageread.HeapUpdated != 0, v.Born.End)
+		test(v.Died, pageapi.Deletes, pageread.HasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
+	}
+	err := values.versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), visit)
+	// The transactions that created and removed the file may have written rows too, as a migration does.
+	for _, c := range []mvcc.Commit{list[0].began, list.last().ended} {
+		if at := min(c.End, extent.Until); err == nil && w.After < c.End && c.End <= w.Until && r.found[c.End] == nil {
+			err = values.versionsOf(ctx, file, w.since, mvcc.Range{After: c.Start, Until: c.End}, mvcc.Range{After: at, Until: at}, visit)
+		}
+	}
+	return errors.Join(err, failure)
+}
+
+// namedAround reports whether the table is among the wanted ones before or after a commit.
+func (list definitions) namedAround(c mvcc.Commit) bool {
+	return list.at(c.Start).named || list.at(c.End).named
+}
+
+// objectCatalogs have a row for each object, which begins with its OID. pg_class must come first.
+var objectCatalogs = strings.Fields(`pg_class pg_type pg_constraint pg_trigger pg_rewrite pg_namespace pg_proc pg_extension
+	pg_policy pg_collation pg_conversion pg_cast pg_operator pg_opclass pg_opfamily pg_language pg_statistic_ext pg_publication
+	pg_event_trigger pg_foreign_server pg_foreign_data_wrapper pg_user_mapping pg_ts_config pg_ts_dict`)
+
+// containerOffsets tell where the rows of those catalogs have the OID of the object's schema or relation.
+var containerOffsets = map[string]int{"pg_class": 68, "pg_type": 68, "pg_constraint": 68, "pg_trigger": 4, "pg_rewrite": 68,
+	"pg_proc": 68, "pg_policy": 68, "pg_statistic_ext": 4}
+
+// destructive adds the transactions that truncated any table of a database, or destroyed any of its objects.
+func (r *selector) destructive(ctx context.Context, t *tally) error {
+	h, err := t.schemaHistory(ctx)
+	if err != nil {
+		return err
+	}
+	for _, oid := range h.oids() {
+		if len(h.commits[oid]) == 0 {
+			continue
+		}
+		list, err := h.definitions(ctx, oid)
+		if err != nil {
+			return err
+		}
+		for i, d := range list {
+			if r.wantsEvent(list, i) {
+				r.add(d.ended)
+			}
+		}
+	}
+	if !r.wants("drop") {
+		return nil
+	}
+	type object struct {
+		mvcc.Commit
+		oid pg.Oid
+	}
+	temporary := map[object]bool{} // the dropped temporary relations, and their schemas
+	for i, name := range objectCatalogs {
+		balance, offset := map[object]int{}, containerOffsets[name]
+		// ALTER COLUMN TYPE creates indexes, constraints and statistics objects again under their names.
+		rebuilt, names := name == "pg_constraint" || name == "pg_statistic_ext", map[object]string{}
+		catalog := h.ends.pairs(func(r *pgcatalog.Relation) bool { return isSystem(r) && r.Name == name })[0]
+		err := t.catalogVersions(ctx, catalog, func(v *mvcc.Version) {
+			oid, name := oidAt(v.Tuple.Tuple, 0), secondName(v.Tuple.Tuple)
+			container := object{v.Died, oidAt(v.Tuple.Tuple, offset)}
+			_, persistence, kind := t.classRow(v)
+			if data := pageread.DataOf(v.Tuple.Tuple); rebuilt || i == 0 && (kind == 'i' || kind == 'I') {
+				names[object{v.Born, oid}], names[object{v.Died, oid}] = string(data[4:72]), string(data[4:72]) // with the container
+			} else if catalog.latest().Name == "pg_trigger" && strings.Contains(string(data[12:72]), "_ConstraintTrigger_") {
+				return // its constraint counts
+			}
+			if i == 0 && persistence == 't' {
+				temporary[object{v.Died, oid}], temporary[container] = true, true
+			} else if !temporary[container] && !strings.HasPrefix(name, "pg_toast") && !strings.Contains(name, "_ccold") { // rewrites and REINDEX replace those
+				balance[object{v.Died, oid}]--
+			}
+			balance[object{v.Born, oid}]++
+		})
+		if err != nil {
+			return err
+		}
+		byName := map[string]int{}
+		for o, name := range names {
+			byName[o.End.String()+name] += balance[o]
+		}
+		for o, n := range balance {
+			if n < 0 && (names[o] == "" || byName[o.End.String()+names[o]] < 0) {
+				r.add(o.Commit)
+			}
+		}
+	}
+	return nil
+}

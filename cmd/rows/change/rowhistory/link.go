@@ -1,0 +1,63 @@
+package rowhistory
+
+import (
+	"context"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+)
+
+// noteLink says so if a version is not known to belong to the row that had the key before it.
+func (r *reader) noteLink(ctx context.Context, v *Version, before, after state) error {
+	link, err := r.link(ctx, mvcc.Commit(v.Commit), before, after)
+	switch link {
+	case rowlife.New:
+		v.Note = "another row took the key"
+	case rowlife.Unknown:
+		v.Note = "the table was rewritten, and another row may have taken the key"
+	}
+	return err
+}
+
+// link relates the tuples that had the key before and after a commit.
+func (r *reader) link(ctx context.Context, commit mvcc.Commit, before, after state) (rowlife.Link, error) {
+	old, next := before.tuple, after.tuple
+	equal := !changed(before, after)
+	switch {
+	case commit.End == 0:
+		return rowlife.Same, nil
+	case old.leaf.oid != next.leaf.oid && old.Ctid() != old.TID: // an update moved it
+		return rowlife.Same, nil
+	case old.leaf.oid != next.leaf.oid:
+		return rowlife.Decide(rowlife.Removed, equal), nil
+	case old.leaf.file == next.leaf.file && (old.TID == next.TID || old.Ctid() == next.TID):
+		return rowlife.Same, nil
+	}
+	m, err := pageread.Open(ctx, r.pages, r.Branch, commit.End)
+	if err != nil {
+		return 0, err
+	}
+	if old.leaf.file == next.leaf.file {
+		last, err := m.LastVersion(ctx, old.leaf.file, old.Tuple)
+		if err != nil || last.TID == next.TID {
+			return rowlife.Same, err
+		}
+		return rowlife.Decide(rowlife.Removed, equal), nil
+	}
+	catalog, err := m.Catalog(ctx, r.database)
+	if err != nil {
+		return 0, err
+	}
+	change := pageread.FileChange{Branch: r.Branch, Commit: commit, New: catalog.Relations[next.leaf.oid]}
+	change.Old = &pgcatalog.Relation{Oid: old.leaf.oid, File: old.leaf.file}
+	for _, position := range r.keyOf(before.period) {
+		change.Key = append(change.Key, int16(old.leaf.source[position]+1))
+	}
+	rebuild, err := change.Examine(ctx, r.pages)
+	if err != nil {
+		return 0, err
+	}
+	return rowlife.Decide(rebuild.To(next.TID), equal), nil
+}

@@ -1,0 +1,199 @@
+package rowhistory
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"everpage/cmd/internal/values"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// terminalLimit is how many versions a terminal shows by default.
+const terminalLimit = 20
+
+// report is a History in UTF-8, and its JSON form.
+type report struct {
+	rowout.Span
+	Database string         `json:"database"`
+	Table    string         `json:"table"`
+	Total    int            `json:"total"`
+	Versions []shownVersion `json:"versions"`
+	Notes    []string       `json:"notes"`
+}
+
+type shownVersion struct {
+	XID  pg.TransactionID `json:"xid,omitzero"`
+	Time time.Time        `json:"time,omitzero"`
+	LSN  pg.LSN           `json:"commit_lsn,omitzero"`
+	Kind Kind             `json:"kind"`
+	Row  rowout.Object    `json:"row"`
+	Note string           `json:"note,omitempty"`
+}
+
+// Print writes the newest versions that o.Limit allows. flags are appended to the command that it suggests.
+func (h *History) Print(w io.Writer, span rowout.Span, o rowout.Options, flags string) error {
+	r, err := h.decode(span, o.Decoder)
+	if err != nil {
+		return err
+	}
+	if o.Limit == rowout.DefaultLimit && o.Format == rowout.Terminal {
+		o.Limit = terminalLimit
+	}
+	var previous rowout.Object
+	if o.Limit != rowout.DefaultLimit && o.Limit < int64(r.Total) {
+		omitted := r.Total - int(o.Limit)
+		previous, r.Versions = r.Versions[omitted-1].Row, r.Versions[omitted:]
+	}
+	out := bufio.NewWriter(w)
+	switch o.Format {
+	case rowout.JSON:
+		e := json.NewEncoder(out)
+		e.SetIndent("", "  ")
+		err = e.Encode(r)
+	case rowout.CSV:
+		err = r.printCSV(out, o)
+	default:
+		err = r.printTable(out, h.Key, previous, flags)
+	}
+	return errors.Join(err, out.Flush())
+}
+
+func (h *History) decode(span rowout.Span, d *rowout.Decoder) (r *report, err error) {
+	text := func(s string) string {
+		if err == nil {
+			s, err = d.Text(h.Encoding, s)
+		}
+		return s
+	}
+	r = &report{
+		Span: span, Database: pg.Text(h.Table.Database), Table: text(pgcatalog.RelName{Schema: h.Table.Schema, Relation: h.Table.Relation}.String()),
+		Total: len(h.Versions), Versions: []shownVersion{}, Notes: append([]string{}, h.Notes...),
+	}
+	for _, v := range h.Versions {
+		shown := shownVersion{XID: v.Commit.XID, LSN: v.Commit.End, Kind: v.Kind, Note: text(v.Note)}
+		if v.Commit.End != 0 {
+			shown.Time = v.Commit.Time.Time().UTC()
+		}
+		for _, name := range v.Columns {
+			shown.Row.Names = append(shown.Row.Names, text(name))
+		}
+		if err != nil {
+			return nil, err
+		}
+		shown.Row.Values, err = d.Values(nil, h.Encoding, v.Values)
+		r.Versions = append(r.Versions, shown)
+	}
+	r.Notes = append(r.Notes, d.Notes()...)
+	return r, err
+}
+
+// printCSV writes a field for each column that the table had in any version.
+func (r *report) printCSV(w io.Writer, o rowout.Options) error {
+	header := []string{"xid", "time", "commit_lsn", "kind", "note"}
+	for _, v := range r.Versions {
+		for _, name := range v.Row.Names {
+			if !slices.Contains(header, "row."+name) {
+				header = append(header, "row."+name)
+			}
+		}
+	}
+	csv := rowout.NewCSV(w, o.ProtectFormulas, o.Messages)
+	if err := csv.Strings(header...); err != nil {
+		return err
+	}
+	for _, v := range r.Versions {
+		fields := make([][]byte, len(header))
+		if v.LSN != 0 {
+			fields[0], fields[1], fields[2] = fmt.Append(nil, v.XID), v.Time.AppendFormat(nil, time.RFC3339Nano), []byte(v.LSN.String())
+		}
+		if fields[3] = []byte(v.Kind); v.Note != "" {
+			fields[4] = []byte(v.Note)
+		}
+		for i, name := range v.Row.Names {
+			fields[slices.Index(header, "row."+name)] = v.Row.Values[i]
+		}
+		if err := csv.Write(fields...); err != nil {
+			return err
+		}
+	}
+	for _, note := range r.Notes {
+		fmt.Fprintln(o.Messages, "note:", rowout.Escape(note))
+	}
+	return nil
+}
+
+func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object, flags string) error {
+	var conditions []string
+	for _, k := range key {
+		conditions = append(conditions, k.Column+"="+k.Value)
+	}
+	fmt.Fprintf(w, "%s\n\n", rowout.Escape(fmt.Sprintf("Versions of %s in %s.%s %s", strings.Join(conditions, " "), r.Database, r.Table, r.Span)))
+	switch {
+	case r.Total == 0:
+		fmt.Fprintln(w, "No row had this key.")
+	case len(r.Versions) < r.Total:
+		fmt.Fprintf(w, "(the newest %d of %d versions; use --limit, -o csv or -o json for more)\n", len(r.Versions), r.Total)
+	}
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	var last pg.TransactionID
+	for i, v := range r.Versions {
+		if i == 0 {
+			fmt.Fprintln(t, "TIME\tXID\tKIND\tROW")
+		}
+		at, xid := "-", "-"
+		if v.LSN != 0 {
+			at, xid, last = values.Time(pg.TimestampOf(v.Time)), fmt.Sprint(v.XID), v.XID
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", at, xid, v.Kind, v.describe(previous))
+		previous = v.Row
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	if len(r.Notes) > 0 {
+		fmt.Fprintln(w)
+	}
+	for _, note := range r.Notes {
+		fmt.Fprintln(w, "note:", rowout.Escape(note))
+	}
+	if last != 0 {
+		fmt.Fprintf(w, "\nNext:\n  everpage changes --xid %d%s\n", last, rowout.Escape(flags))
+	}
+	return nil
+}
+
+// describe shows a whole row, or how it differs from the previous version.
+func (v *shownVersion) describe(previous rowout.Object) string {
+	var parts []string
+	difference := v.Kind == Update || v.Kind == Rewritten
+	for i, name := range v.Row.Names {
+		value := v.Row.Values[i]
+		switch j := slices.Index(previous.Names, name); {
+		case !difference:
+			parts = append(parts, rowout.Escape(name)+"="+rowout.Value(value))
+		case j < 0:
+			parts = append(parts, rowout.Escape(name)+": (added) -> "+rowout.Value(value))
+		case !rowout.Equal(previous.Values[j], value):
+			parts = append(parts, rowout.Escape(name)+": "+rowout.Transition(previous.Values[j], value))
+		}
+	}
+	for j, name := range previous.Names {
+		if difference && !slices.Contains(v.Row.Names, name) {
+			parts = append(parts, rowout.Escape(name)+": "+rowout.Value(previous.Values[j])+" -> (dropped)")
+		}
+	}
+	text := strings.Join(parts, ", ")
+	if v.Note != "" {
+		text = strings.TrimSpace(text + "  (" + rowout.Escape(v.Note) + ")")
+	}
+	return text
+}

@@ -1,0 +1,64 @@
+package rowout
+
+import (
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+)
+
+// WriteChange is Write for a change that package rowchange found.
+func (w *Writer) WriteChange(c rowchange.Change) error {
+	t, ok := w.described[c.Table]
+	if !ok {
+		t = &Table{Database: c.Table.Database, Name: c.Table.String(), Encoding: c.Table.Encoding}
+		for i, column := range c.Table.Columns {
+			t.Columns = append(t.Columns, Column{Name: column.Name, Key: slices.Contains(c.Table.Key, i), Added: column.Added, Dropped: column.Dropped})
+		}
+		w.described[c.Table] = t
+	}
+	return w.Write(Row{Table: t, Kind: Kind(c.Kind), Old: c.Old, New: c.New, Replaced: c.Kind == rowchange.Update && !c.Link.Continues()})
+}
+
+// Event converts an event of package rowchange to UTF-8.
+func (d *Decoder) Event(e rowchange.Event) (event Event, err error) {
+	event = Event{Kind: string(e.Kind), Table: e.Table, Columns: slices.Clone(e.Columns)}
+	names := []*string{&event.Table}
+	for i := range event.Columns {
+		names = append(names, &event.Columns[i].Name, &event.Columns[i].OldName)
+	}
+	for _, name := range names {
+		if *name, err = d.Text(e.Encoding, *name); err != nil {
+			return event, err
+		}
+	}
+	event.Database, err = d.Text("", e.Database)
+	return event, err
+}
+
+// FinishReport is Finish for a report of package rowchange. next are the commands to paste.
+func (w *Writer) FinishReport(r *rowchange.Report, next ...string) (err error) {
+	decode := func(encoding, text string) string {
+		if err == nil {
+			text, err = w.decoder.Text(encoding, text)
+		}
+		return text
+	}
+	s := Summary{Next: next}
+	for _, e := range r.Events {
+		event, err := w.decoder.Event(e)
+		if err != nil {
+			return w.Abort(err)
+		}
+		s.Events = append(s.Events, event)
+	}
+	for _, u := range r.Unreadable {
+		s.Unreadable = append(s.Unreadable, Unreadable{Database: decode("", u.Database), Table: decode(u.Encoding, u.Table), Reason: decode(u.Encoding, u.Reason)})
+	}
+	for _, note := range r.Notes {
+		s.Notes = append(s.Notes, decode("", note))
+	}
+	if err != nil {
+		return w.Abort(err)
+	}
+	return w.Finish(s)
+}

@@ -1,0 +1,229 @@
+package changelist
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/incident/episode"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/undo"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// State tells whether transactions remain to be undone.
+type State string
+
+// The values of State.
+const (
+	Open         State = "open"
+	PartlyUndone State = "partly_undone"
+	Undone       State = "undone"
+	Refused      State = "refused" // of an Incident: undo cannot revert it
+)
+
+// Status is what the marks of undos tell about transactions.
+type Status struct {
+	State    State              `json:"state,omitempty"`
+	UndoneBy []pg.TransactionID `json:"undone_by,omitempty"`
+	Undoes   []pg.TransactionID `json:"undoes,omitempty"`
+}
+
+func statusOf(marks *undomark.Marks, members ...*rowchange.Transaction) Status {
+	s := Status{State: Undone}
+	for _, t := range members {
+		by, whole := marks.UndoneBy(t.XID, t.End)
+		if s.UndoneBy = append(s.UndoneBy, by...); !whole {
+			s.State = PartlyUndone
+		}
+		if mark := marks.Of(t.XID); mark != nil {
+			s.Undoes = append(s.Undoes, mark.Undoes...)
+		}
+	}
+	if s.UndoneBy = slices.Compact(slices.Sorted(slices.Values(s.UndoneBy))); len(s.UndoneBy) == 0 {
+		s.State = Open
+	}
+	return s
+}
+
+// settled reports whether the transactions must not be suggested.
+func (s Status) settled() bool { return s.State == Undone || len(s.Undoes) > 0 }
+
+// Labels returns phrases such as "undone by transaction 750".
+func (s Status) Labels() (labels []string) {
+	if len(s.Undoes) > 0 {
+		labels = append(labels, "undo of "+undo.Describe(s.Undoes))
+	}
+	if s.State == Undone || s.State == PartlyUndone {
+		labels = append(labels, strings.ReplaceAll(string(s.State), "_", " ")+" by "+undo.Describe(s.UndoneBy))
+	}
+	return labels
+}
+
+// Incident is a possible accident: transactions that one command reverts.
+type Incident struct {
+	Kind      string    `json:"kind"` // drop, truncate, mass_change, run or change
+	Summary   string    `json:"summary"`
+	Time      time.Time `json:"time"` // of the first commit
+	Database  string    `json:"database,omitempty"`
+	Count     int64     `json:"transaction_count"`
+	Selection Selection `json:"selection"`
+	Status
+	Command string   `json:"command,omitempty"`
+	Flags   []string `json:"flags,omitempty"` // those of the command that make it undo more than by default
+	Note    string   `json:"note,omitempty"`  // the notes, as sentences
+
+	Rebuilds bool `json:"rebuilds,omitempty"` // the undo builds a dropped database, which no script can do
+
+	notes   []string
+	members []*rowchange.Transaction // in commit order
+	episode *episode.Episode         // nil for the user's own selection, and for a run that is not suggested
+	objects *objects.Difference
+}
+
+func (i *Incident) addNotes(notes ...string) {
+	for _, note := range notes {
+		if i.notes = append(i.notes, note); i.Note != "" {
+			note = ". " + strings.ToUpper(note[:1]) + note[1:]
+		}
+		i.Note += note
+	}
+}
+
+// Advisor suggests commands. It starts no clone.
+type Advisor struct {
+	Source *rowchange.Source
+	Now    pageapi.Position // the latest position of the lineage
+	Flags  string           // are appended to each command
+
+	// Preceding returns the span from a time, or from the start of the history, up to another span. If it is nil, only the
+	// searched span shows what is routine.
+	Preceding func(ctx context.Context, pages *pageapi.Client, next rowout.Span, since time.Time) (rowout.Span, error)
+}
+
+// OfSet returns the incident of transactions that the user has selected.
+func (a *Advisor) OfSet(ctx context.Context, s Selection, set *rowchange.Set) *Incident {
+	i := &Incident{Kind: "change", Selection: s, members: set.Transactions, Count: int64(len(set.Transactions)), Time: set.First().Time.Time().UTC()}
+	i.Summary = undo.Describe(i.XIDs())
+	a.advise(ctx, i)
+	return i
+}
+
+// Suggest returns the commands that follow the rows of a report, if there is anything to undo, and adds notes.
+func (i *Incident) Suggest(report *rowchange.Report, filtered bool) []string {
+	if i.Command == "" {
+		return nil
+	}
+	if i.objects != nil && !filtered {
+		report.Notes = append(report.Notes, i.objects.Alterations...)
+	}
+	var commands []string
+	if len(report.Tables) > 0 || (i.objects != nil && i.objects.Restores()) {
+		commands = append(commands, i.Command)
+	}
+	if i.State != Refused && len(i.objects.Redefined) > 0 {
+		commands = append(commands, i.Command+" "+revertDefinitions)
+	}
+	if len(commands) == 0 {
+		return nil
+	}
+	report.Notes = append(report.Notes, i.notes...)
+	if filtered && i.State != Refused {
+		report.Notes = append(report.Notes, "the undo also reverts any changes to other tables, such as cascades")
+	}
+	return commands
+}
+
+// XIDs lists the transactions in commit order.
+func (i *Incident) XIDs() (xids []pg.TransactionID) {
+	for _, t := range i.members {
+		xids = append(xids, t.XID)
+	}
+	return xids
+}
+
+// advise derives an incident's command from the outline of its undo. An undo that cannot be outlined would fail, so the
+// error becomes the incident's note.
+func (a *Advisor) advise(ctx context.Context, i *Incident) {
+	flags, obstacle, err := a.outline(ctx, i)
+	if err != nil {
+		obstacle = &undo.Obstacle{Reason: "could not plan the undo: " + err.Error()}
+	}
+	command := strings.Join(append([]string{"everpage undo", i.Selection.String()}, flags...), " ")
+	switch {
+	case i.settled():
+	case obstacle == nil:
+		i.Command = command + a.Flags
+		i.Flags = flags
+	case obstacle.Skippable:
+		i.Command = command + " --skip-conflicts" + a.Flags
+		i.Flags = flags
+		i.addNotes(obstacle.Reason)
+	default:
+		i.State = Refused
+		i.Command = fmt.Sprint("everpage clone create before-accident --before --xid ", i.members[0].XID, a.Flags)
+		i.addNotes(obstacle.Reason)
+	}
+}
+
+// outline sets the status and the objects of an incident, and returns the flags for its undo. A migration that destroyed
+// data keeps its new tables and definitions, which the application may need by now; the undo's report offers the flags.
+func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *undo.Obstacle, _ error) {
+	outline, err := undo.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
+	if err != nil {
+		return nil, nil, err
+	}
+	i.Status = statusOf(outline.Undos, i.members...)
+	i.objects = outline.Objects
+	i.Rebuilds = outline.Rebuilds()
+	switch e := i.episode; {
+	case e == nil:
+	case e.Load:
+		if flags, err = outline.Flags(ctx); err != nil {
+			return nil, nil, err
+		}
+	case e.Doubtful() && len(i.objects.Redefined) > 0:
+		flags = []string{revertDefinitions}
+	}
+	obstacle, err := outline.Obstacle(ctx)
+	return flags, obstacle, err
+}
+
+const revertDefinitions = "--revert-definitions"
+
+// isVague reports whether an event does not say which object changed, or how.
+func isVague(e Event) bool {
+	return e.Object == "catalog" || (e.Kind == string(rowchange.Altered) && len(e.Columns) == 0)
+}
+
+// NameObjects describes the objects of the latest transactions with vague events. Each takes two scans of the catalogs.
+func (a *Advisor) NameObjects(ctx context.Context, l *List) {
+	var group errgroup.Group
+	group.SetLimit(workers / 2)
+	budget := screenLines
+	for n := len(l.Transactions) - 1; n >= 0 && budget > 0; n-- {
+		t := &l.Transactions[n]
+		if t.Routine || len(t.Undoes) > 0 || !slices.ContainsFunc(t.Events, isVague) {
+			continue
+		}
+		budget--
+		group.Go(func() error {
+			d, err := objects.Compare(ctx, a.Source, &rowchange.Set{Branch: l.Branch, Transactions: []*rowchange.Transaction{t.member(l.Branch)}})
+			if err == nil {
+				t.Objects = d.Describe()
+			}
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
+		l.Notes = append(l.Notes, "could not name all altered objects: "+err.Error())
+	}
+}

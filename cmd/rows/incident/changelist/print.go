@@ -1,0 +1,140 @@
+package changelist
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"everpage/cmd/internal/values"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// linesShown is the number of events and tables that a terminal shows of one transaction.
+const linesShown = 6
+
+// FullName qualifies the name of a relation with its database. Either may be empty.
+func FullName(database, table string) string {
+	if database == "" {
+		return table
+	}
+	return strings.TrimSuffix(pgcatalog.RelName{Relation: database}.String()+"."+table, ".")
+}
+
+// phrases describes what a transaction did. Objects, if they are known, replace the events of definitions.
+func (t *Transaction) phrases() []string {
+	created := slices.IndexFunc(t.Objects, func(phrase string) bool { return strings.HasPrefix(phrase, "create ") })
+	if created < 0 {
+		created = len(t.Objects)
+	}
+	phrases := slices.Clone(t.Objects[:created])
+	for _, e := range t.Events {
+		if len(t.Objects) > 0 && e.Kind != string(rowchange.Truncated) && e.Kind != string(rowchange.Rewritten) {
+			continue
+		}
+		what := strings.TrimSpace(e.Kind + " " + e.Object)
+		if e.Object == "catalog" {
+			what = "DDL in"
+		}
+		phrases = append(phrases, what+" "+FullName(e.Database, e.Table)+e.ColumnList())
+	}
+	for _, c := range t.Tables {
+		var counts []string
+		for i, n := range []int64{c.Inserted, c.Updated, c.Deleted} {
+			if n > 0 {
+				counts = append(counts, fmt.Sprint(n, " ", []string{"inserted", "updated", "deleted"}[i]))
+			}
+		}
+		phrases = append(phrases, FullName(c.Database, c.Table)+": "+strings.Join(counts, ", "))
+	}
+	return append(phrases, t.Objects[created:]...)
+}
+
+func (t *Transaction) lines() []string {
+	lines := abridge(t.phrases())
+	if database := t.database(); len(t.Objects) > 0 && database != "" {
+		lines[0] = withDatabase(lines[0], FullName(database, ""))
+	}
+	if t.Routine {
+		lines[0] += " (routine)"
+	}
+	if t.Partial {
+		lines = append(lines, "(partial)")
+	}
+	for _, label := range t.Labels() {
+		lines = append(lines, "("+label+")")
+	}
+	return lines
+}
+
+// withDatabase completes a phrase whose names are not qualified by their database.
+func withDatabase(phrase, database string) string {
+	if strings.Contains(" "+phrase, " "+database+".") {
+		return phrase
+	}
+	return phrase + " in " + database
+}
+
+func abridge(lines []string) []string {
+	if len(lines) > linesShown {
+		return append(lines[:linesShown-1], fmt.Sprintf("and %d more", len(lines)-linesShown+1))
+	}
+	return lines
+}
+
+func toSecond(t time.Time) string { return values.Time(pg.TimestampOf(t.Truncate(time.Second))) }
+
+// remarks names the unreadable tables, and has the notes.
+func (l *List) remarks() (lines []string) {
+	for _, u := range l.Unreadable {
+		lines = append(lines, rowout.Escape("unreadable: "+FullName(u.Database, u.Table)+": "+u.Reason))
+	}
+	for _, note := range l.Notes {
+		lines = append(lines, "note: "+rowout.Escape(note))
+	}
+	return lines
+}
+
+// PrintRemarks writes the unreadable tables and the notes.
+func (l *List) PrintRemarks(w io.Writer) {
+	for _, line := range l.remarks() {
+		fmt.Fprintln(w, line)
+	}
+}
+
+// WriteCSV writes a line for each event and each table of a transaction.
+func (l *List) WriteCSV(w io.Writer, protectFormulas bool, warnings io.Writer) error {
+	out := bufio.NewWriter(w)
+	csv := rowout.NewCSV(out, protectFormulas, warnings)
+	err := csv.Strings("time", "xid", "commit_lsn", "before_lsn", "partial", "kind", "database", "table", "inserted", "updated", "deleted")
+	for _, t := range l.Transactions {
+		write := func(fields ...string) {
+			line := make([][]byte, 11)
+			head := []string{t.Time.Format(time.RFC3339Nano), fmt.Sprint(t.XID), t.Commit.String(), t.Before.String(), fmt.Sprint(t.Partial)}
+			for i, field := range append(head, fields...) {
+				if field != "" {
+					line[i] = []byte(pg.Text(field))
+				}
+			}
+			if err == nil {
+				err = csv.Write(line...)
+			}
+		}
+		for _, e := range t.Events {
+			write(e.Kind, e.Database, e.Table)
+		}
+		for _, c := range t.Tables {
+			write("rows", c.Database, c.Table, fmt.Sprint(c.Inserted), fmt.Sprint(c.Updated), fmt.Sprint(c.Deleted))
+		}
+		if len(t.Events)+len(t.Tables) == 0 {
+			write()
+		}
+	}
+	return errors.Join(err, out.Flush())
+}

@@ -1,0 +1,64 @@
+package changelist
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"everpage/cmd/internal/hint"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// Selection is the flags by which undo and changes select transactions. Episode takes precedence over the others.
+type Selection struct {
+	Episode  string             `json:"episode,omitempty"` // a Code
+	XIDs     []pg.TransactionID `json:"xids,omitempty"`
+	From     pg.LSN             `json:"from_lsn,omitempty"`
+	To       pg.LSN             `json:"to_lsn,omitempty"`
+	Touching []string           `json:"touching,omitempty"`
+	Kinds    []string           `json:"kinds,omitempty"`
+	Matching string             `json:"matching,omitempty"`
+	Database string             `json:"database,omitempty"` // of the tables
+}
+
+// SelectionOf returns a short selection of exactly the transactions of a set.
+func SelectionOf(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (s Selection, _ error) {
+	const maxListed = 4
+	for _, t := range set.Transactions {
+		s.XIDs = append(s.XIDs, t.XID)
+	}
+	if len(s.XIDs) <= maxListed {
+		return s, nil
+	}
+	code, ok, err := codeOf(ctx, pages, set)
+	if err == nil && ok {
+		s.Episode = code.String()
+	}
+	return s, err
+}
+
+// String returns the flags, quoted for a shell.
+func (s Selection) String() string {
+	if s.Episode != "" {
+		return "--episode " + s.Episode
+	}
+	if len(s.XIDs) > 0 {
+		return "--xid " + strings.ReplaceAll(strings.Trim(fmt.Sprint(s.XIDs), "[]"), " ", ",")
+	}
+	flags := fmt.Sprintf("--from %s --to %s", s.From, s.To)
+	for _, table := range s.Touching {
+		flags += " --touching " + hint.QuoteName(table)
+	}
+	for _, kind := range s.Kinds {
+		flags += " --kind " + kind
+	}
+	if s.Matching != "" {
+		flags += " --matching " + hint.Quote(s.Matching)
+	}
+	if s.Database != "" && len(s.Touching) > 0 {
+		flags += " --database " + hint.Quote(s.Database)
+	}
+	return flags
+}

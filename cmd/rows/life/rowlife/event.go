@@ -1,0 +1,54 @@
+package rowlife
+
+import (
+	"slices"
+
+	"everpage/cmd/rows/life/undomark"
+	"everpage/wal/pg"
+)
+
+// Kind says what happened to a row.
+type Kind string
+
+// The values of Kind.
+const (
+	Insert Kind = "insert"
+	Update Kind = "update"
+	Delete Kind = "delete"
+)
+
+// Event is the net effect on one row of consecutive transactions that are all selected or all not, and have one Label.
+type Event struct {
+	undomark.Label
+	Kind     Kind
+	XID      pg.TransactionID // of the last transaction
+	At       pg.LSN           // the start of the first commit record
+	Selected bool
+	Changed  []int // the columns
+	// Doubtful says that the link is unknown: a deleted row may live on, and any other may be another row from here on.
+	Doubtful bool
+
+	// Old and New are the row as text, by column. They are known up to the last selected event.
+	Old, New [][]byte
+	// Before and After are hashes of the values. An event that an undo names needs Before, and an undo needs After.
+	Before, After []uint64
+}
+
+// Absorb combines the event with the next one if both are updates of other transactions and have the same label. A row
+// that is often written thus takes little memory.
+func (e *Event) Absorb(next Event) bool {
+	if e.Kind != Update || next.Kind != Update || e.Selected || next.Selected || e.Doubtful != next.Doubtful || !e.Label.Equal(next.Label) {
+		return false
+	}
+	e.XID = next.XID
+	e.New = next.New
+	e.After = next.After
+	for _, column := range next.Changed {
+		if !slices.Contains(e.Changed, column) {
+			e.Changed = append(e.Changed, column)
+		}
+	}
+	return true
+}
+
+func (e *Event) namedBy(undo *undomark.Mark) bool { return slices.Contains(e.UndoneBy, undo) }

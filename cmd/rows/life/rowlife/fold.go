@@ -1,0 +1,257 @@
+package rowlife
+
+import (
+	"bytes"
+	"slices"
+
+	"everpage/cmd/rows/life/undomark"
+	"everpage/wal/pg"
+)
+
+// Column has the properties of a column that matter to Fold.
+type Column struct {
+	Key       bool // the row is found by it
+	Generated bool
+	Dropped   bool // by the selected transactions; later events write its successor
+	Counter   bool // the differences of the selected writes are added back
+}
+
+// State is what has become of the selected changes of a row.
+type State byte
+
+// The values of State. Those from Gone on are conflicts.
+const (
+	Pending      State = iota
+	Undone             // by an undo that still stands
+	Void               // they cancel each other
+	Gone               // the row has been deleted since
+	Rekeyed            // it has got another key
+	Unidentified       // it may exist, but nothing shows which row it is
+)
+
+// Reversal is what remains to be undone in a row.
+type Reversal struct {
+	State    State
+	Kind     Kind     // of the remaining change
+	Old, New [][]byte // the values to restore, and those that they replace
+	Written  []bool   // by column, or nil: another transaction has changed it from New
+	Stuck    []bool   // by column, or nil: it has a change that Old does not revert
+	Settled  []int    // the columns with such a change that an earlier undo has reported
+	// Overwritten says that an undo has updated this inserted row into a deleted one, whose life does not show that.
+	Overwritten bool
+	// Writer is the last other transaction that wrote the row after a remaining change, or 0.
+	Writer pg.TransactionID
+	// The values in Old were those of the row at positions from From through Until.
+	From, Until pg.LSN
+}
+
+// Fold returns what an undo of the selected events does to a row. The life begins with a selected event. sameKey says
+// that the row's latest version has the key that it had at the last selected event.
+func Fold(life []Event, columns []Column, sameKey bool) Reversal {
+	f := &folding{ledger: newLedger(life, columns), life: life, described: columns}
+	f.start()
+	inserted := slices.ContainsFunc(f.existence.standing(), func(w *write) bool { return w.Selected && w.Kind == Insert })
+	deleted := slices.ContainsFunc(f.existence.standing(), func(w *write) bool { return w.Selected && w.Kind == Delete })
+	for _, w := range f.existence.standing() {
+		if w.Selected {
+			f.remains(w.Event)
+		}
+	}
+	for i := range columns {
+		f.foldColumn(i, inserted)
+	}
+	f.Writer = f.lastWriter()
+	f.Overwritten = slices.ContainsFunc(f.existence, func(w *write) bool { return w.Kind == Update && w.Undo.Standing })
+	switch {
+	case inserted && deleted, !inserted && life[0].Kind == Insert, f.From == 0:
+		f.State = Void
+		if slices.ContainsFunc(life, func(e Event) bool { return e.Undo != nil && !e.Selected }) {
+			f.State = Undone
+		}
+		return f.Reversal
+	case inserted:
+		f.Kind = Insert
+		f.Old = nil
+	case deleted:
+		f.Kind = Delete
+		f.New = nil
+	}
+	f.State = f.state(sameKey)
+	return f.Reversal
+}
+
+// folding is one call of Fold.
+type folding struct {
+	Reversal
+	*ledger
+	life      []Event
+	described []Column
+}
+
+// start sets Old and New to the row at the last selected event.
+func (f *folding) start() {
+	var last *Event
+	for i := range f.life {
+		if f.life[i].Selected {
+			last = &f.life[i]
+		}
+	}
+	f.Kind = Update
+	f.Old = slices.Clone(last.Old)
+	f.New = slices.Clone(last.New)
+	switch last.Kind {
+	case Insert:
+		f.Old = slices.Clone(last.New)
+	case Delete:
+		f.New = slices.Clone(last.Old)
+	}
+}
+
+// remains records that something of a selected event has yet to be undone.
+func (f *folding) remains(e *Event) {
+	if f.From == 0 || e.At < f.From {
+		f.From = e.At
+	}
+	f.Until = max(f.Until, e.At)
+}
+
+// foldColumn divides the standing writes of a column into three parts. From the top, they are the writes after the last
+// selected event, the selected writes that Old reverts, and the rest.
+func (f *folding) foldColumn(i int, inserted bool) {
+	all := f.columns[i]
+	if len(all) == 0 {
+		return
+	}
+	rest := all.standing()
+	overwritten := false
+	for len(rest) > 0 && f.isLater(rest[len(rest)-1], i) {
+		rest = rest[:len(rest)-1]
+		overwritten = true
+		f.flag(&f.Written, i)
+	}
+	if len(rest) > 0 {
+		f.New[i] = rest[len(rest)-1].New[i]
+	} else if all[0].Old != nil {
+		f.New[i] = all[0].Old[i]
+	}
+	f.Old[i] = f.New[i]
+	if inserted { // deleting the row would lose what others wrote
+		if overwritten || slices.ContainsFunc(rest, func(w *write) bool { return !w.Selected }) {
+			f.flag(&f.Stuck, i)
+		}
+		return
+	}
+	n := len(rest)
+	for n > 0 && rest[n-1].Selected {
+		n--
+	}
+	switch top := rest[n:]; {
+	case len(top) == 0:
+	case overwritten && !f.described[i].Counter && !f.described[i].Dropped && f.reported(top):
+		f.Settled = append(f.Settled, i)
+	case f.described[i].Dropped || !equal(top[0].Old[i], f.New[i]):
+		f.Old[i] = top[0].Old[i]
+		f.remains(top[0].Event)
+	}
+	f.foldBuried(i, rest[:n])
+}
+
+// isLater reports whether a write to a column follows the last selected event, or goes to the column's successor.
+func (f *folding) isLater(w *write, column int) bool {
+	return w.New == nil || (!w.Selected && f.described[column].Dropped)
+}
+
+// foldBuried accounts for the selected ones among writes that end with another transaction's.
+func (f *folding) foldBuried(i int, writes stack) {
+	buried := slices.DeleteFunc(slices.Clone(writes), func(w *write) bool { return !w.Selected })
+	if len(buried) == 0 || f.described[i].Generated {
+		return
+	}
+	var sum difference
+	for _, w := range buried {
+		sum.add(w.Old[i], w.New[i])
+	}
+	switch {
+	case f.described[i].Counter && sum.addTo(&f.Old[i]):
+	case f.reported(buried):
+		f.Settled = append(f.Settled, i)
+		return
+	default:
+		f.flag(&f.Stuck, i)
+	}
+	f.remains(buried[0].Event)
+}
+
+// reported reports whether a standing undo that names some writes has merged the row without them. An undo fills a
+// dropped column even if it skips the rest of the row, so that does not count.
+func (f *folding) reported(writes stack) bool {
+	return slices.ContainsFunc(f.life, func(e Event) bool {
+		if e.Undo == nil || e.Selected || e.Doubtful || !e.Undo.Standing {
+			return false
+		}
+		merged := e.Kind == Insert || slices.ContainsFunc(e.Changed, func(i int) bool { return !f.described[i].Dropped })
+		return merged && !slices.ContainsFunc(writes, func(w *write) bool { return !w.namedBy(e.Undo) })
+	})
+}
+
+func (f *folding) flag(columns *[]bool, i int) {
+	if *columns == nil {
+		*columns = make([]bool, len(f.described))
+	}
+	(*columns)[i] = true
+}
+
+// lastWriter computes Reversal.Writer.
+func (f *folding) lastWriter() pg.TransactionID {
+	for i := len(f.life) - 1; i > 0 && f.life[i].At > f.From; i-- {
+		if e := &f.life[i]; !e.Selected && f.stands(e) {
+			return e.XID
+		}
+	}
+	return 0
+}
+
+// stands reports whether anything remains of an event. An update that changed no value counts until it is undone.
+func (f *folding) stands(e *Event) bool {
+	has := func(s stack) bool {
+		return slices.ContainsFunc(s, func(w *write) bool { return w.Event == e && w.effective() && !w.neutral })
+	}
+	if e.Kind != Update || len(e.Changed) > 0 || e.Doubtful {
+		return has(f.existence) || has(f.doubts) || slices.ContainsFunc(e.Changed, func(i int) bool { return has(f.columns[i]) })
+	}
+	return e.Undo == nil && !slices.ContainsFunc(e.UndoneBy, func(m *undomark.Mark) bool {
+		return m.Whole || slices.ContainsFunc(f.life, func(other Event) bool { return other.Undo == m })
+	})
+}
+
+// state judges a row that has a remaining change.
+func (f *folding) state(sameKey bool) State {
+	if len(f.doubts.standing()) > 0 {
+		return Unidentified
+	}
+	writes := f.existence.standing()
+	if f.Kind == Delete { // if it has returned and stayed, it is compared with the table
+		writes = writes[len(writes)-1:]
+	}
+	for _, w := range writes {
+		if w.Selected || w.Kind != Delete {
+			continue
+		}
+		// An undo of both the insertion and the deletion had nothing to write.
+		both := func(m *undomark.Mark) bool { return m.Standing && w.namedBy(m) }
+		if f.Kind == Insert && slices.ContainsFunc(f.life[0].UndoneBy, both) {
+			return Undone
+		}
+		return Gone
+	}
+	for i, written := range f.Written {
+		// Once an undo has written the key, New need not be the key that sameKey refers to.
+		undone := slices.ContainsFunc(f.columns[i], func(w *write) bool { return w.Undo != nil })
+		if written && f.described[i].Key && (!sameKey || undone) {
+			return Rekeyed
+		}
+	}
+	return Pending
+}
+
+func equal(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }

@@ -1,0 +1,166 @@
+package rowlife
+
+import (
+	"slices"
+
+	"everpage/cmd/rows/life/undomark"
+)
+
+// write is what an event did to one element of a row.
+type write struct {
+	*Event
+	canceledBy *write
+	neutral    bool // an undo only canceled other writes with it
+}
+
+// effective reports whether no undo has canceled the write. An undo that is canceled itself cancels nothing.
+func (w *write) effective() bool { return w.canceledBy == nil || !w.canceledBy.effective() }
+
+// stack is the writes to one element of a row, oldest first.
+type stack []*write
+
+// standing returns the writes that make up the present value.
+func (s stack) standing() (list stack) {
+	for _, w := range s {
+		if w.effective() && !w.neutral {
+			list = append(list, w)
+		}
+	}
+	return list
+}
+
+// top returns the writes that an undo can revert, newest first: those that it names, down to one that it does not.
+func (s stack) top(undo *undomark.Mark) (list stack) {
+	for _, w := range slices.Backward(s) {
+		revived := w.canceledBy != nil && slices.Contains(list, w.canceledBy)
+		switch {
+		case !w.effective() && !revived:
+		case w.namedBy(undo):
+			list = append(list, w)
+		case !w.neutral:
+			return list
+		}
+	}
+	return list
+}
+
+// revert pushes the write of an undo. restores tests whether that gave the element the value from before an event.
+//
+// If it restored no such value, it added a difference back, or also reverted transactions from before the life's first
+// event. The selected writes that it names then count as undone, but its own stands like any other transaction's.
+func (s stack) revert(e *Event, restores func(*Event) bool) stack {
+	own := &write{Event: e}
+	top := s.top(e.Undo)
+	for len(top) > 0 && !restores(top[len(top)-1].Event) {
+		top = top[:len(top)-1]
+	}
+	for _, w := range top {
+		w.canceledBy = own
+	}
+	own.neutral = len(top) > 0
+	if !own.neutral {
+		s.cancelSelected(own)
+	}
+	return append(s, own)
+}
+
+// cancelSelected cancels the selected writes that an undo names, wherever they are.
+func (s stack) cancelSelected(undo *write) {
+	for _, w := range s {
+		if w.Selected && w.effective() && w.namedBy(undo.Undo) {
+			w.canceledBy = undo
+		}
+	}
+}
+
+// ledger has the stacks of a row.
+type ledger struct {
+	existence stack
+	doubts    stack // the events whose links are unknown
+	columns   []stack
+}
+
+func newLedger(life []Event, columns []Column) *ledger {
+	l := &ledger{columns: make([]stack, len(columns))}
+	for i := range life {
+		e := &life[i]
+		// A partial undo that may have written another row proves nothing about this one.
+		if e.Undo != nil && !e.Selected && (e.Undo.Whole || !e.Doubtful) {
+			l.addUndo(e, columns)
+		} else {
+			l.addWrite(e)
+		}
+	}
+	return l
+}
+
+func (l *ledger) addWrite(e *Event) {
+	if e.Kind != Update {
+		l.existence = append(l.existence, &write{Event: e})
+	}
+	if e.Doubtful {
+		l.doubts = append(l.doubts, &write{Event: e})
+	}
+	for _, i := range e.Changed {
+		l.columns[i] = append(l.columns[i], &write{Event: e})
+	}
+}
+
+func (l *ledger) addUndo(e *Event, columns []Column) {
+	always := func(*Event) bool { return true }
+	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken.
+	overwrites := e.Kind == Update && l.removedBy(e.Undo)
+	if e.Kind != Update || overwrites {
+		l.existence = l.existence.revert(e, func(other *Event) bool { return other.Kind != e.Kind })
+	}
+	// An undo that removes a row although it names its deletion has reverted earlier transactions too. It may have restored
+	// the row under the key from before those.
+	wider := e.Kind == Delete && slices.ContainsFunc(l.existence.standing(), func(w *write) bool {
+		return w.Selected && w.Kind == Delete && w.namedBy(e.Undo)
+	})
+	if e.Doubtful || overwrites || wider {
+		l.doubts = append(l.doubts, &write{Event: e})
+	} else if len(l.doubts.top(e.Undo)) > 0 {
+		l.doubts = l.doubts.revert(e, always)
+	}
+	for i, s := range l.columns {
+		switch {
+		case columns[i].Dropped && len(s.top(e.Undo)) > 0: // the lost value may equal the successor's default
+			l.columns[i] = s.revert(e, always)
+		case slices.Contains(e.Changed, i):
+			l.columns[i] = s.revert(e, func(other *Event) bool { return other.Before != nil && other.Before[i] == e.After[i] })
+		}
+		if e.Kind == Delete {
+			s.cancelSelected(l.existence[len(l.existence)-1])
+		} else if e.Undo.Whole {
+			s.cancelSelected(&write{Event: e})
+		}
+	}
+}
+
+// removedBy reports whether the row did not exist before the events that an undo can revert.
+func (l *ledger) removedBy(undo *undomark.Mark) bool {
+	top := l.existence.top(undo)
+	return len(top) > 0 && top[len(top)-1].Kind == Insert
+}
+
+// Expected returns the hashes of the values with which an undo inserts a row, or nil if it does not. current are the
+// hashes after the events, or before the deletion with which they end.
+func Expected(life []Event, current []uint64, undo *undomark.Mark) []uint64 {
+	l := newLedger(life, make([]Column, len(current)))
+	if l.removedBy(undo) {
+		return nil
+	}
+	hashes := slices.Clone(current)
+	for i, s := range l.columns {
+		if top := s.top(undo); len(top) > 0 && top[len(top)-1].Before != nil {
+			hashes[i] = top[len(top)-1].Before[i]
+		}
+	}
+	return hashes
+}
+
+// Doubtful reports whether a life of some width has an unknown link that no undo has taken back.
+func Doubtful(life []Event, width int) bool {
+	return len(newLedger(life, make([]Column, width)).doubts.standing()) > 0
+}

@@ -1,0 +1,107 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// groupByForeignKeys puts tables that refer to each other into one group, after the groups that they refer to.
+func groupByForeignKeys(ctx context.Context, from *source, jobs []*job) (groups [][]*job, err error) {
+	var oids []string
+	for _, j := range jobs {
+		oids = append(oids, j.table.oid)
+	}
+	ancestors := map[*job][]string{} // including the table itself
+	for _, j := range jobs {
+		ancestors[j], err = firsts(session.Query(ctx, from.conn, `WITH RECURSIVE up (id) AS (SELECT $1::oid
+			UNION SELECT confrelid FROM up JOIN pg_constraint ON conrelid = id WHERE confrelid = ANY ($2::oid[])) TABLE up`, j.table.oid, "{"+strings.Join(oids, ",")+"}"))
+		if err != nil {
+			return nil, err
+		}
+	}
+	needs := func(j, other *job) bool {
+		return j.table.oid != other.table.oid && slices.Contains(ancestors[j], other.table.oid)
+	}
+	grouped := map[*job]bool{}
+	var visit func(*job)
+	visit = func(j *job) {
+		if grouped[j] {
+			return
+		}
+		var group []*job
+		for _, other := range jobs {
+			if !grouped[other] && (other == j || (needs(j, other) && needs(other, j))) {
+				grouped[other] = true
+				group = append(group, other)
+			} else if needs(j, other) {
+				visit(other)
+			}
+		}
+		groups = append(groups, group)
+	}
+	for _, j := range jobs {
+		visit(j)
+	}
+	return groups, nil
+}
+
+// appendTogether appends to tables that refer to each other. Foreign keys are checked at the end of a statement, so it
+// stages the rows of each table, and then inserts all of them in one.
+func (d *database) appendTogether(ctx context.Context, group []*job) error {
+	var appenders []*appender
+	for i, j := range group {
+		// Within the group, no job follows another.
+		j.batch = slices.Clone(j.batch)
+		first := slices.Index(j.batch, group[0])
+		j.batch[first], j.batch[first+i] = j, group[0]
+
+		a := &appender{job: j, conn: d.to, waiting: fmt.Sprint("everpage_waiting_", i)}
+		if err := j.load(ctx, func() error { return a.run(ctx) }); err != nil {
+			return err
+		}
+		appenders = append(appenders, a)
+		if !slices.Equal(a.muted, appenders[0].muted) {
+			return fmt.Errorf("tables %s and %s refer to each other, and subscribers have kept the rows of only one: drop a foreign key for the rescue",
+				group[0].target(), j.target())
+		}
+	}
+	insert := func() error { return insertTogether(ctx, appenders) }
+	for _, a := range appenders {
+		inner := insert
+		insert = func() error { return a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, inner) }
+	}
+	return appenders[0].muting(ctx, insert)
+}
+
+func insertTogether(ctx context.Context, appenders []*appender) error {
+	var inserts, counts, targets []string
+	for i, a := range appenders {
+		inserts = append(inserts, fmt.Sprintf("i%d AS (%s RETURNING 1)", i, a.insertFrom("pg_temp."+a.waiting)))
+		counts = append(counts, fmt.Sprintf("(SELECT pg_catalog.count(*) FROM i%d)", i))
+		targets = append(targets, a.target())
+	}
+	first := appenders[0]
+	var rows [][]string
+	err := under(ctx, first.sink, sqlscript.UseDatabaseSettings, func() (err error) {
+		rows, err = first.sink.query(ctx, "WITH "+strings.Join(inserts, ", ")+" SELECT "+strings.Join(counts, ", "))
+		return err
+	})
+	if err != nil {
+		return first.explain(err, strings.Join(targets, " or "))
+	}
+	for i, a := range appenders {
+		if a.result.Rows, err = strconv.ParseInt(rows[0][i], 10, 64); err != nil {
+			return err
+		}
+		if err := a.finish(ctx, "pg_temp."+a.waiting); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,57 @@
+package rescue
+
+import (
+	"fmt"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// alignPartition takes a new partition and its table, and adds the columns and check constraints that the table has
+// gained since.
+const alignPartition = `DECLARE
+    pair regclass[] := ARRAY[%s];
+    addition text;
+BEGIN
+    FOR addition IN SELECT concat(quote_ident(attname), ' ', format_type(atttypid, atttypmod), ' COLLATE ' || nullif(attcollation, 0)::regcollation,
+                CASE attgenerated WHEN '' THEN ' DEFAULT (' ELSE ' GENERATED ALWAYS AS (' END || pg_get_expr(adbin, adrelid) || ')',
+                CASE attgenerated WHEN 's' THEN ' STORED' END,
+                (SELECT ' CONSTRAINT ' || quote_ident(conname) FROM pg_constraint WHERE (conrelid, contype, conkey[1]) = (attrelid, 'n', attnum)),
+                CASE WHEN attnotnull THEN ' NOT NULL' END), attnum
+            FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+            WHERE attrelid = pair[2] AND NOT attisdropped AND attname NOT IN (SELECT attname FROM pg_attribute WHERE attrelid = pair[1])
+        UNION ALL SELECT concat('CONSTRAINT ', quote_ident(conname), ' ', pg_get_constraintdef(oid)), NULL FROM pg_constraint
+            WHERE conrelid = pair[2] AND contype = 'c' AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = pair[1]) ORDER BY 2
+    LOOP
+        CALL pg_temp.everpage_evaluate(concat('ALTER TABLE ', pair[1], ' ADD ', addition));
+    END LOOP;
+END`
+
+// attachWithRows encloses the statement that attaches a partition to an existing table. PostgreSQL refuses that while
+// the default partition has rows within the bounds, so those move to the new partition, where they would have gone
+// without the accident. arguments are the partition, the table and the partition's constraint, as literals.
+func attachWithRows(attach, arguments string) string {
+	return sqlscript.Do(fmt.Sprintf(`DECLARE
+    given text[] := ARRAY[%s];
+    attach text := %s;
+    fallback regclass := (SELECT nullif(partdefid, 0) FROM pg_partitioned_table WHERE partrelid = given[2]::regclass);
+    columns text := (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
+        WHERE attrelid = given[2]::regclass AND attnum > 0 AND NOT attisdropped AND attgenerated = '');
+    former_role text := current_setting('session_replication_role');
+BEGIN
+    CALL pg_temp.everpage_evaluate(attach);
+EXCEPTION WHEN check_violation THEN
+    IF fallback IS NULL OR EXISTS (SELECT FROM pg_partition_tree(given[2]::regclass)
+        WHERE relid IN (SELECT tgrelid FROM pg_trigger WHERE tgenabled IN ('A', 'R') UNION SELECT ev_class FROM pg_rewrite WHERE ev_enabled IN ('A', 'R')))
+    THEN
+        RAISE;
+    END IF;
+    SET LOCAL session_replication_role = replica;
+    CALL pg_temp.everpage_evaluate(format('CREATE TEMPORARY TABLE everpage_strays AS WITH d AS (DELETE FROM %%s WHERE %%s RETURNING %%s) TABLE d',
+        fallback, given[3], columns));
+    CALL pg_temp.everpage_evaluate(attach);
+    CALL pg_temp.everpage_evaluate(format('INSERT INTO %%s (%%s) OVERRIDING SYSTEM VALUE TABLE pg_temp.everpage_strays', given[1], columns));
+    DROP TABLE pg_temp.everpage_strays;
+    PERFORM set_config('session_replication_role', former_role, true);
+END`, arguments, session.Literal(attach)))
+}

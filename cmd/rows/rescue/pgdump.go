@@ -1,0 +1,131 @@
+package rescue
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/sortorder"
+)
+
+// Dumper runs pg_dump on a database of the source.
+type Dumper struct {
+	program string
+	config  *pgconn.Config
+}
+
+// NewDumper finds the pg_dump of the source's major version: in bin, which has the source's server, where packages
+// install it, or on PATH. config is that of a superuser, with session.Params.
+func NewDumper(ctx context.Context, bin string, major int, config *pgconn.Config, database string) (*Dumper, error) {
+	for _, dir := range []string{bin, fmt.Sprintf("/usr/lib/postgresql/%d/bin", major), fmt.Sprintf("/usr/pgsql-%d/bin", major), ""} {
+		program := filepath.Join(dir, "pg_dump")
+		out, err := exec.CommandContext(ctx, program, "--version").Output()
+		if err != nil {
+			continue
+		}
+		var found int
+		if _, err := fmt.Sscanf(string(out), "pg_dump (PostgreSQL) %d", &found); err == nil && found == major {
+			d := &Dumper{program, config.Copy()}
+			d.config.Database = database
+			return d, nil
+		}
+	}
+	return nil, fmt.Errorf("definitions are written by pg_dump of PostgreSQL %[1]d, which is neither in %[2]s nor on PATH: "+
+		"install it (Debian and Ubuntu: postgresql-client-%[1]d; Red Hat: postgresql%[1]d)", major, bin)
+}
+
+// definitions returns the definitions of all objects of the database, in an order in which they can be created.
+func (d *Dumper) definitions(ctx context.Context, encoding string) ([]*entry, error) {
+	var archive bytes.Buffer
+	if err := d.dump(ctx, &archive, "--schema-only", "--encoding="+encoding); err != nil {
+		return nil, err
+	}
+	return parseArchive(archive.Bytes())
+}
+
+// dump writes an archive in the custom format.
+func (d *Dumper) dump(ctx context.Context, w io.Writer, args ...string) error {
+	// The clone has not done this if the database accepted no connections, as often before it is dropped.
+	if err := sortorder.Unmark(ctx, d.config); err != nil {
+		return err
+	}
+	var options []string
+	escape := strings.NewReplacer(`\`, `\\`, " ", `\ `)
+	for name, value := range d.config.RuntimeParams {
+		options = append(options, "-c", escape.Replace(name+"="+value))
+	}
+	network, address := pgconn.NetworkAddress(d.config.Host, d.config.Port)
+	return relayedClient{
+		program: d.program, args: append(args, "--format=custom", "--no-subscriptions"), stdout: w,
+		// Unlike --dbname, PGDATABASE is never taken for a connection string.
+		env:     []string{"PGUSER=" + d.config.User, "PGDATABASE=" + d.config.Database, "PGOPTIONS=" + strings.Join(options, " ")},
+		connect: func(net.Conn) (net.Conn, error) { return d.config.DialFunc(ctx, network, address) },
+	}.run(ctx)
+}
+
+// relayedClient is a client program of PostgreSQL whose one connection passes through this process. By itself, it would
+// follow a link that a process of a clone has put in the place of the clone's socket.
+type relayedClient struct {
+	program   string
+	args, env []string
+	stdin     io.Reader
+	stdout    io.Writer
+	connect   func(client net.Conn) (server net.Conn, _ error)
+}
+
+func (c relayedClient) run(ctx context.Context) error {
+	dir, err := os.MkdirTemp("", "everpage-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	listener, err := net.Listen("unix", filepath.Join(dir, ".s.PGSQL.5432"))
+	if err != nil {
+		return fmt.Errorf("could not create a socket for %s: %w", filepath.Base(c.program), err)
+	}
+	var relay sync.WaitGroup
+	defer relay.Wait()
+	defer listener.Close()
+	relay.Go(func() { c.relay(listener) })
+
+	cmd := exec.CommandContext(ctx, c.program, append(c.args, "--no-password")...)
+	// The user's settings and passwords are not meant for the relay.
+	inherited := slices.DeleteFunc(cmd.Environ(), func(e string) bool { return strings.HasPrefix(e, "PG") })
+	cmd.Env = slices.Concat(inherited, c.env, []string{"PGHOST=" + dir, "PGPORT=5432", "PGPASSFILE=" + filepath.Join(dir, "none")})
+	var stderr strings.Builder
+	cmd.Stdin = c.stdin
+	cmd.Stdout = c.stdout
+	cmd.Stderr = &stderr
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s failed: %w: %s", c.program, err, strings.TrimSpace(stderr.String()))
+	}
+	return nil
+}
+
+// relay serves the connection. If it fails, so does the program.
+func (c relayedClient) relay(listener net.Listener) {
+	client, err := listener.Accept()
+	if err != nil {
+		return
+	}
+	defer client.Close()
+	server, err := c.connect(client)
+	if err != nil {
+		return
+	}
+	go func() {
+		_, _ = io.Copy(server, client)
+		server.Close()
+	}()
+	_, _ = io.Copy(client, server)
+}

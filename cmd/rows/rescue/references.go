@@ -1,0 +1,143 @@
+package rescue
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file keeps a restored foreign key from tying rows to parents that have only taken the keys of their own.
+
+const referencedRows = "pg_temp.everpage_referenced"
+
+// foreignKeysQuery describes the foreign keys $1 of the source that lead to none of the tables $2.
+const foreignKeysQuery = `SELECT k.oid, confrelid, confrelid::regclass, p.relkind = 'p', conrelid::regclass, c.relkind = 'p', x.*
+FROM pg_constraint k JOIN pg_class p ON p.oid = confrelid JOIN pg_class c ON c.oid = conrelid, LATERAL (
+    SELECT array_agg(a.attname),
+        string_agg(format('p.%I OPERATOR(%s.%s) s.%I', a.attname, oprnamespace::regnamespace, oprname, b.attname), ' AND ')
+    FROM unnest(confkey, conkey, conpfeqop) u (pk, fk, op) JOIN pg_operator o ON o.oid = op
+        JOIN pg_attribute a ON (a.attrelid, a.attnum) = (confrelid, pk) JOIN pg_attribute b ON (b.attrelid, b.attnum) = (conrelid, fk)) x
+WHERE k.oid = ANY ($1::oid[]) AND confrelid <> ALL ($2::oid[]) AND p.relpersistence = 'p' AND c.relpersistence = 'p' ORDER BY 1`
+
+// restoredKey is a row of foreignKeysQuery.
+type restoredKey struct {
+	unit             int
+	label            string
+	parentOID, name  string // of the parent
+	parents, rows    string // FROM items for the two tables
+	keyArray, refers string // the names of the parent's key; a test whether row s refers to row p
+}
+
+// checkReferences fails unless each referenced row of a table that was not rescued is the one that had its key in the
+// source. It follows the creation of the foreign keys, which has locked those tables against writers.
+func (r *restorer) checkReferences(ctx context.Context) error {
+	_, postData := r.ordered()
+	entries := map[string]*entry{}
+	for _, e := range postData {
+		if e.kind == "FK CONSTRAINT" {
+			entries[e.object.oid] = e
+		}
+	}
+	var rescued []string
+	for _, m := range r.filled() {
+		rescued = append(rescued, m.oid)
+	}
+	array := func(oids []string) string { return "{" + strings.Join(oids, ",") + "}" }
+	rows, err := session.Query(ctx, r.source.conn, foreignKeysQuery, array(slices.Collect(maps.Keys(entries))), array(rescued))
+	if err != nil {
+		return err
+	}
+	for _, row := range rows {
+		e := entries[row[0]]
+		k := restoredKey{
+			unit: r.unitOf(e).id, label: r.namings[e.object].label, parentOID: row[1], name: row[2],
+			parents: rowsOf(row[2], row[3] == "t"), rows: rowsOf(row[4], row[5] == "t"), keyArray: row[6], refers: row[7],
+		}
+		if err := r.checkReference(ctx, k); err != nil {
+			return fmt.Errorf("could not restore %s, so nothing was written: %w", k.label, err)
+		}
+	}
+	return nil
+}
+
+// checkReference sends the destination a digest and the latest xmin of each referenced row. A row there is the same if it
+// is that latest version, or has the old values.
+func (r *restorer) checkReference(ctx context.Context, k restoredKey) error {
+	if err := session.Exec(ctx, r.source.conn, "BEGIN; SET LOCAL timezone = 'UTC'"); err != nil {
+		return err
+	}
+	j := &job{Request: Request{TrustKeys: r.TrustKeys}, source: r.source, sink: r.sink, history: r.history}
+	referenced := fmt.Sprintf("EXISTS (SELECT FROM %s s WHERE %s)", k.rows, k.refers)
+	v, err := j.findVacancies(ctx, k.parentOID, k.keyArray, referenced)
+	if err != nil {
+		return err
+	}
+	columns, err := columnsOf(ctx, r.source.conn, k.parentOID)
+	if err != nil {
+		return err
+	}
+	keyNames, err := firsts(session.Query(ctx, r.source.conn, "SELECT unnest($1::name[])", k.keyArray))
+	if err != nil {
+		return err
+	}
+	key := slices.DeleteFunc(slices.Clone(columns), func(c column) bool { return !slices.Contains(keyNames, c.name) })
+	err = r.sink.exec(ctx, "CREATE TEMPORARY TABLE "+referencedRows+" (key text, digest text, latest xid) ON COMMIT DROP")
+	if err != nil {
+		return err
+	}
+	query := fmt.Sprintf(`SELECT %s, CASE WHEN NOT (%s) THEN %s END, coalesce(w[3]::pg_catalog.xid, p.xmin) FROM %s p
+LEFT JOIN (SELECT pg_catalog.string_to_array(pg_catalog.string_to_table('%s', ';'), ' ')) written (w)
+    ON w[1]::pg_catalog.oid OPERATOR(pg_catalog.=) p.tableoid AND w[2]::pg_catalog.tid OPERATOR(pg_catalog.=) p.ctid WHERE %s`,
+		digestOf(key), cmp.Or(v.unidentified, "false"), digestOf(columns), k.parents, v.written, referenced)
+	err = r.source.reading(ctx, &table{userPath: true}, func() error {
+		_, err := r.sink.copy(ctx, referencedRows, []string{"key", "digest", "latest"}, query)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := session.Exec(ctx, r.source.conn, "ROLLBACK"); err != nil {
+		return err
+	}
+	count := func(digest string) string {
+		return session.Literal(fmt.Sprintf(countStrangers, k.parents, digestOf(key), digest, referenced))
+	}
+	check := fmt.Sprintf(refuseStrangers, k.unit, count(digestOf(columns)), count("''"), session.Literal(k.name), r.TrustKeys)
+	return r.sink.exec(ctx, sqlscript.UseDatabasePath+sqlscript.Do(check)+";\n"+sqlscript.UseFixedSettings+"DROP TABLE "+referencedRows)
+}
+
+// digestOf hashes the text of some columns of row p.
+func digestOf(columns []column) string {
+	text := "ROW(p." + strings.Join(names(columns), ", p.") + ")::pg_catalog.text"
+	return "pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(pg_catalog.textsend(" + text + ")), 1, 15), 'base64')"
+}
+
+// countStrangers counts the referenced rows that are not known to be the same, and those that are known not to be.
+const countStrangers = `SELECT pg_catalog.count(*), pg_catalog.count(*) FILTER (WHERE r.latest = '0')
+FROM %s p LEFT JOIN ` + referencedRows + ` r ON r.key = %s
+WHERE r.latest IS DISTINCT FROM p.xmin AND r.digest IS DISTINCT FROM %s AND %s`
+
+const refuseStrangers = `DECLARE
+    doubtful bigint;
+    replaced bigint;
+BEGIN
+    IF (SELECT state FROM pg_temp.everpage_units WHERE id = %d) IS DISTINCT FROM 'created' THEN
+        RETURN;
+    END IF;
+    BEGIN
+        EXECUTE %s INTO doubtful, replaced;
+    EXCEPTION WHEN undefined_column THEN
+        EXECUTE %s INTO doubtful, replaced;
+    END;
+    IF replaced > 0 THEN
+        RAISE '%% rows of %% have taken the keys of rows that the rescued ones referred to: "everpage undo --skip-conflicts" restores a dropped table without those, and without --definition all rows go into a new table', replaced, %[4]s;
+    ELSIF doubtful > 0 AND NOT %[5]t THEN
+        RAISE '%% referenced rows of %% are different now, and ` + trustAdvice + `', doubtful, %[4]s;
+    END IF;
+END`

@@ -1,0 +1,90 @@
+package rescue
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// granteeName is the SQL for the name, as GRANT takes it, of the role in a row of aclexplode.
+const granteeName = "CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END"
+
+func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
+
+// names returns the quoted names of columns.
+func names(columns []column) []string {
+	list := make([]string, len(columns))
+	for i, c := range columns {
+		list[i] = c.quoted()
+	}
+	return list
+}
+
+// rawNames returns the unquoted names of columns.
+func rawNames(columns []column) (list []string) {
+	for _, c := range columns {
+		list = append(list, c.name)
+	}
+	return list
+}
+
+// definitions is the column list of CREATE TABLE.
+func definitions(columns []column) string {
+	list := make([]string, len(columns))
+	for i, c := range columns {
+		list[i] = "\n    " + c.quoted() + " " + c.typ
+	}
+	return strings.Join(list, ",")
+}
+
+// withColumns is a table with its column list, as COPY and INSERT take it. SQL has no empty column list.
+func withColumns(table string, columns []string) string {
+	if len(columns) == 0 {
+		return table
+	}
+	return table + " (" + strings.Join(columns, ", ") + ")"
+}
+
+func literals(texts []string) string {
+	list := make([]string, len(texts))
+	for i, text := range texts {
+		list[i] = session.Literal(text)
+	}
+	return strings.Join(list, ", ")
+}
+
+// checkColumns returns a statement that fails unless a table of the destination has the given columns of the source, and
+// generates those that were generated. Another type could round a value or shift it in time without an error, so only
+// other integer types and longer strings are accepted.
+func checkColumns(table string, columns []column, advice string) string {
+	var was, types, generated []string
+	for _, c := range columns {
+		was, types, generated = append(was, c.name), append(types, c.typ), append(generated, fmt.Sprint(c.generated))
+	}
+	return sqlscript.Do(fmt.Sprintf(`DECLARE
+    target regclass := %s;
+    c record;
+BEGIN
+    FOR c IN SELECT * FROM unnest(ARRAY[%s]::name[], ARRAY[%s]::text[], ARRAY[%s]::bool[]) old (name, was, generated)
+        WHERE NOT EXISTS (SELECT FROM pg_attribute, format_type(atttypid, atttypmod) today
+            WHERE attrelid = target AND attname = name AND (attgenerated <> '' OR NOT generated)
+                AND (today = was OR ARRAY[today, was] <@ '{smallint,integer,bigint}' OR was ~ '^(text|character varying([(][0-9]+[)])?)$'
+                    AND atttypid IN ('text'::regtype, 'varchar'::regtype) AND (atttypmod < 0 OR atttypmod - 4 >= substring(was, '[0-9]+')::numeric)))
+    LOOP
+        RAISE 'column %% of %%, which was of type %%, has been altered or dropped since: %%', quote_ident(c.name), target, c.was, %s;
+    END LOOP;
+END`, session.Literal(table), literals(was), literals(types), literals(generated), session.Literal(advice)))
+}
+
+// firsts returns the first column of a query's rows.
+func firsts(rows [][]string, err error) ([]string, error) {
+	list := make([]string, len(rows))
+	for i, r := range rows {
+		list[i] = r[0]
+	}
+	return list, err
+}

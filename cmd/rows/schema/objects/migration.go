@@ -1,0 +1,62 @@
+package objects
+
+import (
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/change/rowchange"
+)
+
+// RecordKind says how a table records the migrations that have run.
+type RecordKind int
+
+// The values of RecordKind.
+const (
+	NoRecords      RecordKind = iota
+	RecordsHistory            // a row for each migration
+	RecordsState              // the current version or a lock, which tools replace by deleting and inserting
+)
+
+const flywayBefore5 = "schema_version checksum description execution_time installed_by installed_on installed_rank script success type version"
+
+// recordTables has the default tables of migration tools, in lower case: a name, and all columns in alphabetical order.
+// A name without columns is one that no application would use.
+var recordTables = map[RecordKind][]string{
+	RecordsHistory: {
+		"schema_migrations", "migration apply_time version", "schemaversions applied schemaversionsid scriptname", // many tools, Yii, DbUp
+		"versioninfo appliedon description version", "migrations batch class group id namespace time version", // FluentMigrator, CodeIgniter
+		flywayBefore5, flywayBefore5 + " version_rank", "migrations applied_at id name",
+		"migrations id name timestamp", "migrations batch id migration", "migrations id name run_on", // TypeORM, Laravel, db-migrate
+		"migrations id name", "migrations executed_at hash id name", "migrations currentversion id name version",
+		"django_migrations", "flyway_schema_history", "_prisma_migrations", "knex_migrations", "sequelizemeta", "databasechangelog",
+		"goose_db_version", "__efmigrationshistory", "_sqlx_migrations", "__diesel_schema_migrations", "__drizzle_migrations",
+		"kysely_migration", "pgmigrations", "mikro_orm_migrations", "doctrine_migration_versions", "phinxlog", "gorp_migrations",
+		"seaql_migrations", "refinery_schema_history", "atlas_schema_revisions", "_yoyo_migration", "play_evolutions", "adonis_schema",
+	},
+	RecordsState: {
+		"alembic_version", "schema_migrations dirty version", "schema_info version", "schema_version version", // golang-migrate, Sequel, tern
+		"ar_internal_metadata", "knex_migrations_lock", "databasechangeloglock", "kysely_migration_lock",
+	},
+}
+
+// RecordsIn recognizes the table of a migration tool.
+func RecordsIn(t *rowchange.Table) RecordKind {
+	name, columns := strings.ToLower(t.Name), []string{}
+	for _, c := range t.Columns {
+		columns = append(columns, strings.ToLower(c.Name))
+	}
+	slices.Sort(columns)
+	for _, kind := range []RecordKind{RecordsState, RecordsHistory} { // both have schema_migrations
+		if known := recordTables[kind]; slices.Contains(known, name) || slices.Contains(known, name+" "+strings.Join(columns, " ")) {
+			return kind
+		}
+	}
+	return NoRecords
+}
+
+// IsMigrationTable reports whether a migration tool uses an unqualified name.
+func IsMigrationTable(name string) bool {
+	return slices.ContainsFunc(slices.Concat(recordTables[RecordsHistory], recordTables[RecordsState]), func(known string) bool {
+		return strings.EqualFold(strings.Fields(known)[0], name)
+	})
+}

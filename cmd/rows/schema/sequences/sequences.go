@@ -1,0 +1,100 @@
+// Package sequences generates the SQL that advances sequences past the values of restored rows. See
+// docs/internals/sequences.md.
+package sequences
+
+import (
+	"context"
+	_ "embed"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// State is an earlier state of a sequence.
+type State struct {
+	name      string // SCHEMA.NAME, unquoted, in the database's encoding
+	oid, file pg.Oid
+	logged    int64 // the sequence had returned no value beyond this one
+}
+
+// Read returns the states of a database's sequences at some LSNs of a lineage, without a clone. It ignores an LSN of 0.
+func Read(ctx context.Context, pages *pageapi.Client, branch uint32, db pg.Oid, lsns ...pg.LSN) (states []State, err error) {
+	past := pages.Past(branch)
+	for _, lsn := range slices.Compact(slices.Sorted(slices.Values(lsns))) {
+		if lsn == 0 {
+			continue
+		}
+		names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(past), lsn)
+		if err != nil {
+			return nil, err
+		} else if names.Databases()[db] == "" {
+			continue
+		}
+		relations, err := names.Relations(ctx, db)
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range relations {
+			if r.Kind != 'S' || r.Persistence != 'p' {
+				continue
+			}
+			err := Logged(ctx, past, r.File, lsn, func(value int64) { states = append(states, State{r.Schema + "." + r.Name, r.Oid, r.File.Rel, value}) })
+			if err != nil {
+				return nil, fmt.Errorf("could not read sequence %s.%s: %w", r.Schema, r.Name, err)
+			}
+		}
+	}
+	return states, nil
+}
+
+// Logged calls fn with the value that the WAL has for a sequence, unless the sequence is unused.
+func Logged(ctx context.Context, src mvcc.Pages, file pg.RelFileLocator, at pg.LSN, fn func(int64)) error {
+	return mvcc.Scan(ctx, src, file, at, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
+		const isCalled = 16 // after last_value and log_cnt
+		for _, t := range tuples {
+			if data := t.Tuple[t.Hoff():]; len(data) > isCalled && data[isCalled] != 0 {
+				fn(int64(binary.LittleEndian.Uint64(data)))
+			}
+		}
+		return nil
+	})
+}
+
+// Table is a table that has received rows or values.
+type Table struct {
+	Name string // qualified and quoted; resolved when the statement runs
+	// Rows is a query for the restored values, under the names and with the types of the table's columns. It may omit
+	// columns that were not restored. If it is empty, all rows of the table count as restored.
+	Rows string
+}
+
+//go:embed advance.sql
+var advance string
+
+// Advance returns a DO statement that advances the sequences that feed the tables. Its effect is transactional. It reads
+// rows under the caller's search path.
+func Advance(tables []Table, earlier []State) string {
+	var names, rows, states []string
+	for _, t := range tables {
+		names, rows = append(names, session.Literal(t.Name)), append(rows, session.Literal(t.Rows))
+	}
+	for _, s := range earlier { // in hexadecimal, a name is valid in every client encoding
+		states = append(states, fmt.Sprintf(`{"name":"%x","id":%d,"file":%d,"logged":%d}`, s.name, s.oid, s.file, s.logged))
+	}
+	slices.Sort(states)
+	return sqlscript.Do(fmt.Sprintf("DECLARE\n    tables pg_catalog.text[] := ARRAY[%s]::pg_catalog.text[];\n"+
+		"    queries pg_catalog.text[] := ARRAY[%s]::pg_catalog.text[];\n    history pg_catalog.jsonb := '[%s]';\n%s",
+		strings.Join(names, ", "), strings.Join(rows, ", "), strings.Join(slices.Compact(states), ","), advance))
+}
+
+// Notes is a query that returns a sentence for each sequence that the transaction's last Advance has changed.
+const Notes = `SELECT pg_catalog.unnest(NULLIF(pg_catalog.current_setting('everpage.sequences', true), '')::pg_catalog.text[]) AS note`

@@ -1,0 +1,326 @@
+package rowtrace
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/stored"
+	"everpage/cmd/rows/read/tabledef"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// epoch is a period in which one file holds the rows of a traced table, or of its successor.
+type epoch struct {
+	pageread.Period
+	tracer         *Tracer
+	table          *rowchange.Table
+	relation       *pgcatalog.Relation // at the start
+	previous, next *epoch              // nil unless they adjoin
+
+	// open sets these.
+	end  *pageread.Moment
+	size pg.BlockNumber // at the end
+
+	// describe sets these.
+	definition *tabledef.Table
+	attributes []*tabledef.Attribute // by Table.Columns; nil for those that the relation lacks
+	toast      stored.Toast
+
+	changed    []pg.BlockNumber         // since Tracer.From; nil before listChanged
+	listedFrom pg.LSN                   // before the first write of any commit since then; 0 if that is unknown
+	filled     []pg.BlockNumber         // those of changed that may have got new rows; nil before listFilled
+	traced     int                      // the number of rows so far
+	rebuild    *pageread.Rebuild        // into next; nil before examine
+	copies     *arrivalIndex            // the tuples at the start
+	inserted   map[string]*arrivalIndex // by the columns that identify them
+}
+
+// timeline is the epochs of a table, in order. It has gaps where no readable table has its OID or its name.
+type timeline []*epoch
+
+func (list timeline) at(lsn pg.LSN) *epoch {
+	for _, e := range list {
+		if e.After <= lsn && lsn <= e.Until {
+			return e
+		}
+	}
+	return nil
+}
+
+type catalogAt struct {
+	db  pg.Oid
+	lsn pg.LSN
+}
+
+func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.Catalog, error) {
+	const maxRelations = 1 << 18 // in the cache
+	if c, ok := t.catalogs[catalogAt{db, lsn}]; ok {
+		return c, nil
+	}
+	m, err := t.moment(ctx, lsn)
+	if err != nil {
+		return pageread.Catalog{}, err
+	}
+	c, err := m.Catalog(ctx, t.database(db, lsn))
+	if err != nil {
+		return c, err
+	}
+	if t.catalogs == nil || (len(t.catalogs) > 8 && len(t.catalogs)*len(c.Relations) > maxRelations) {
+		t.catalogs = map[catalogAt]pageread.Catalog{}
+	}
+	t.catalogs[catalogAt{db, lsn}] = c
+	return c, nil
+}
+
+// timeline returns that of a table which exists at an LSN. It begins before the selected transactions.
+func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg.LSN) (timeline, error) {
+	if t.tree != table.Top().OID {
+		t.tree = table.Top().OID
+		t.timelines = map[*rowchange.Table]timeline{}
+		t.accounts = map[*undomark.Mark]*account{}
+	}
+	if list, ok := t.timelines[table]; ok {
+		return list, nil
+	}
+	periods := pageread.Timeline[*pgcatalog.Relation]{
+		Lineage: t.lineage(),
+		Define:  func(ctx context.Context, at pg.LSN) (*pgcatalog.Relation, error) { return t.holder(ctx, table, at) },
+		Equal: func(a, b *pgcatalog.Relation) bool {
+			return a == b || (a != nil && b != nil && a.Oid == b.Oid && a.File == b.File)
+		},
+	}
+	probes, err := t.probes(ctx, table, exists)
+	if err != nil {
+		return nil, err
+	}
+	if err := periods.Begin(ctx, probes[0]); err != nil {
+		return nil, err
+	}
+	for _, at := range probes {
+		if err := periods.Extend(ctx, at); err != nil {
+			return nil, err
+		}
+	}
+	var list timeline
+	for i, relation := range periods.Definitions {
+		if relation == nil {
+			continue
+		}
+		e := &epoch{Period: periods.Periods[i], tracer: t, table: table, relation: relation, inserted: map[string]*arrivalIndex{}}
+		if i > 0 && periods.Definitions[i-1] != nil {
+			e.previous = list[len(list)-1]
+			e.previous.next = e
+		}
+		list = append(list, e)
+	}
+	t.timelines[table] = list
+	return list, nil
+}
+
+// probes returns the ascending LSNs at which a timeline is read in any case. A file is never used again, so bisection can
+// miss only a table that came and went, such as one that an undo restored.
+func (t *Tracer) probes(ctx context.Context, table *rowchange.Table, exists pg.LSN) ([]pg.LSN, error) {
+	probes := []pg.LSN{t.From, t.Until.LSN}
+	if t.Selected != nil {
+		probes = append(probes, t.Selected.First().Start)
+	}
+	final, err := t.catalog(ctx, table.DatabaseOID, t.Until.LSN)
+	if final.Relations[table.OID] == nil {
+		probes = append(probes, exists)
+		for _, m := range cmp.Or(t.Undos, &undomark.Marks{}).All {
+			probes = append(probes, min(max(m.End, t.From), t.Until.LSN))
+		}
+	}
+	slices.Sort(probes)
+	return probes, err
+}
+
+// holder returns the readable relation that has the table's OID or else its name at an LSN, or nil.
+func (t *Tracer) holder(ctx context.Context, table *rowchange.Table, at pg.LSN) (*pgcatalog.Relation, error) {
+	c, err := t.catalog(ctx, table.DatabaseOID, at)
+	if err != nil {
+		return nil, err
+	}
+	r := c.Relations[table.OID]
+	if r == nil {
+		r = namesake(c, table)
+	}
+	if r == nil { // a copy may get the name after the original was dropped
+		final, err := t.catalog(ctx, table.DatabaseOID, t.Until.LSN)
+		if err != nil {
+			return nil, err
+		}
+		if successor := namesake(final, table); successor != nil {
+			r = c.Relations[successor.Oid]
+		}
+	}
+	if r == nil || r.Kind == 'p' || pageread.WhyUnreadable(r) != "" {
+		return nil, nil
+	}
+	return r, nil
+}
+
+// namesake returns the table that has the name of another, or nil.
+func namesake(c pageread.Catalog, table *rowchange.Table) *pgcatalog.Relation {
+	for _, r := range c.Relations {
+		if (r.Kind == 'r' || r.Kind == 'p') && r.Schema == table.Schema && r.Name == table.Name {
+			return r
+		}
+	}
+	return nil
+}
+
+// open reads the end of the epoch, once.
+func (e *epoch) open(ctx context.Context) error {
+	if e.end != nil {
+		return nil
+	}
+	end, err := e.tracer.moment(ctx, e.Until)
+	if err != nil {
+		return err
+	}
+	if e.size, err = end.Past.Blocks(ctx, pg.RelFork{RelFileLocator: e.relation.File}, e.Until); err != nil {
+		return err
+	}
+	e.end = end
+	return nil
+}
+
+// describe reads the relation's definition once. A column is found by its number, or else by its name.
+func (e *epoch) describe(ctx context.Context) error {
+	const cachedPages = 2048 // of system catalogs
+	if e.definition != nil {
+		return nil
+	}
+	t := e.tracer
+	c, err := t.catalog(ctx, e.table.DatabaseOID, e.Until)
+	if err != nil {
+		return err
+	}
+	if t.definitions == nil {
+		t.definitions = tabledef.Cached(datadir.CatalogSource(t.lineage()), cachedPages)
+	}
+	s := tabledef.Open(ctx, t.definitions, e.Until, t.database(e.table.DatabaseOID, e.Until))
+	definition := s.Tables(ctx, func(oid pg.Oid) bool { return oid == e.relation.Oid })[e.relation.Oid]
+	if s.Err != nil {
+		return s.Err
+	}
+	if definition.ToastIndex != 0 {
+		e.toast = stored.Toast{Heap: c.Relations[definition.Toast].File, Index: c.Relations[definition.ToastIndex].File}
+	}
+	e.definition = definition
+	e.bindColumns()
+	return nil
+}
+
+func (e *epoch) bindColumns() {
+	e.attributes = make([]*tabledef.Attribute, len(e.table.Columns))
+	for i, column := range e.table.Columns {
+		for j := range e.definition.Attributes {
+			a := &e.definition.Attributes[j]
+			byNumber := e.relation.Oid == e.table.OID && a.Number == column.Number
+			byName := e.attributes[i] == nil && a.Name == column.Name
+			if !a.Hidden && (byNumber || byName) {
+				e.attributes[i] = a
+			}
+		}
+	}
+}
+
+// span is the part of the epoch from Tracer.From on.
+func (e *epoch) span() mvcc.Range {
+	return mvcc.Range{After: max(e.After, e.tracer.From), Until: e.Until}
+}
+
+// listChanged sets e.changed, once. Its cost grows with the table or with the range's WAL, whichever is smaller.
+func (e *epoch) listChanged(ctx context.Context) error {
+	if err := e.open(ctx); err != nil || e.changed != nil {
+		return err
+	}
+	t := e.tracer
+	since := e.After // a later epoch begins with an exclusive lock, so no other writer is open then
+	if since <= t.From {
+		if t.since == nil {
+			from, err := t.moment(ctx, t.From)
+			if err != nil {
+				return err
+			}
+			if since, err = pageread.Since(ctx, t.Pages, from, t.Until); err != nil {
+				return err
+			}
+			t.since = new(since)
+		}
+		since = *t.since
+	}
+	changed, err := pageread.ChangedBlocks(ctx, t.Pages, e.end.At, since, []pg.RelFileLocator{e.relation.File})
+	if err != nil {
+		return err
+	}
+	e.changed = append([]pg.BlockNumber{}, changed[e.relation.File]...)
+	if changed == nil {
+		e.changed = pageread.BlockRange(0, e.size)
+	} else {
+		e.listedFrom = since
+	}
+	return nil
+}
+
+// readTuples calls fn with the index of each TID and its version, whose Tuple is nil unless it is visible at a moment.
+func (e *epoch) readTuples(ctx context.Context, m *pageread.Moment, tids []heap.TID, fn func(int, version) error) error {
+	byBlock := map[pg.BlockNumber][]int{}
+	for i, tid := range tids {
+		byBlock[tid.Block] = append(byBlock[tid.Block], i)
+	}
+	for blocks := range slices.Chunk(slices.Sorted(maps.Keys(byBlock)), pageapi.MaxBatch) {
+		pages, err := m.ReadPages(ctx, e.relation.File, blocks)
+		if err != nil {
+			return err
+		}
+		for n, block := range blocks {
+			for _, i := range byBlock[block] {
+				tuple, err := m.VisibleAt(ctx, pages[n], tids[i])
+				if err != nil {
+					return err
+				}
+				if err := fn(i, version{e, tuple, tids[i], m.LSN}); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// versionScan returns a function that passes on the committed versions that some blocks had in a range.
+func (e *epoch) versionScan(ctx context.Context, r mvcc.Range, filter mvcc.Filter) (func([]pg.BlockNumber, func(*mvcc.Version) error) error, error) {
+	lineage := e.tracer.lineage()
+	span, err := mvcc.OpenSpan(ctx, lineage, r)
+	if err != nil {
+		return nil, err
+	}
+	whole := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{r} }
+	return func(blocks []pg.BlockNumber, fn func(*mvcc.Version) error) error {
+		return mvcc.ScanVersions(ctx, lineage, e.relation.File, blocks, whole, filter, func(found []*mvcc.Version, _ int) error {
+			found, err := span.Resolve(ctx, found)
+			if err != nil {
+				return err
+			}
+			for _, v := range found {
+				if err := fn(v); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}, nil
+}

@@ -1,0 +1,86 @@
+package rowtrace
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/read/tabledef"
+)
+
+// This file compares versions in all columns of their relations, including those that the traced table did not have yet.
+
+// equals reports whether the stored values prove that a later version equals this one, from the attribute at an index on.
+// A value whose type has changed must have kept its canonical form. Columns that were added after this version was
+// written say nothing about the row, and neither do those that the later one has lost.
+func (v version) equals(ctx context.Context, next version, from int) (bool, error) {
+	olds, err := v.stored(ctx)
+	if err != nil {
+		return false, err
+	}
+	news, err := next.stored(ctx)
+	if err != nil {
+		return false, err
+	}
+	for i := from; i < min(v.ColumnCount(), len(olds)); i++ {
+		a := &v.definition.Attributes[i]
+		b := v.counterpart(a, next.epoch)
+		if b == nil {
+			continue
+		}
+		was, is := olds[i], news[b.Number-1]
+		if a.Hidden || b.Hidden { // the type is no longer known, and a write after the drop stores NULL
+			if is != nil && !bytes.Equal(was, is) {
+				return false, nil
+			}
+			continue
+		}
+		if equal, err := (value{v, a, was}).equals(ctx, value{next, b, is}); err != nil || !equal {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// counterpart returns the attribute of a later epoch that continues one of this epoch, or nil.
+func (e *epoch) counterpart(a *tabledef.Attribute, later *epoch) *tabledef.Attribute {
+	list := later.definition.Attributes
+	i := slices.IndexFunc(list, func(b tabledef.Attribute) bool {
+		if e.relation.Oid == later.relation.Oid {
+			return b.Number == a.Number
+		}
+		return b.Name == a.Name && !b.Hidden
+	})
+	if i < 0 {
+		return nil
+	}
+	return &list[i]
+}
+
+// value is what a version stores for an attribute.
+type value struct {
+	version   version
+	attribute *tabledef.Attribute
+	stored    []byte
+}
+
+func (v value) equals(ctx context.Context, other value) (bool, error) {
+	a, b := v.attribute, other.attribute
+	switch {
+	case bytes.Equal(v.stored, other.stored):
+		return true, nil
+	case v.stored == nil, other.stored == nil:
+		return false, nil
+	case a.External(v.stored) && b.External(other.stored) && !bytes.Equal(tabledef.RawSize(v.stored), tabledef.RawSize(other.stored)):
+		return false, nil
+	}
+	was, err := a.Content(v.stored, v.version.fetcher(ctx))
+	if err != nil {
+		return false, err
+	}
+	is, err := b.Content(other.stored, other.version.fetcher(ctx))
+	if err != nil {
+		return false, err
+	}
+	return bytes.Equal(a.Canonical(was), b.Canonical(is)), nil
+}

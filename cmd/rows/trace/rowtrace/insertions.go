@@ -1,0 +1,166 @@
+package rowtrace
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// This file finds the rows that were inserted in an epoch.
+
+// insertions is what the nodes' notes say about insertions between Tracer.From and Until.
+type insertions struct {
+	unknown bool // the notes are incomplete
+	files   map[pg.RelFileLocator]bool
+}
+
+func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
+	if t.insertions != nil {
+		return t.insertions, nil
+	}
+	rates, err := t.Pages.WriteRates(ctx, t.Until, t.From, 1)
+	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
+		t.insertions = &insertions{unknown: true}
+		return t.insertions, nil
+	} else if err != nil {
+		return nil, err
+	}
+	notable, err := t.Pages.Notable(ctx, t.Until, t.From, 0)
+	if err != nil {
+		return nil, err
+	}
+	n := &insertions{unknown: len(rates.Gaps)+len(notable.Gaps) > 0, files: map[pg.RelFileLocator]bool{}}
+	for _, s := range rates.Series {
+		n.files[s.File] = n.files[s.File] || s.Kinds&pageapi.Inserts != 0
+	}
+	for _, c := range notable.Transactions {
+		n.unknown = n.unknown || c.Partial
+		for _, f := range c.Files {
+			n.files[f.File] = n.files[f.File] || f.Inserted > 0
+		}
+	}
+	t.insertions = n
+	return n, nil
+}
+
+// mayHaveInsertions reports whether any commit after Tracer.From may have inserted rows in the epoch.
+func (e *epoch) mayHaveInsertions(ctx context.Context) (bool, error) {
+	if e.After > e.tracer.From {
+		return true, nil
+	}
+	n, err := e.tracer.readInsertions(ctx)
+	if err != nil {
+		return false, err
+	}
+	return n.unknown || n.files[e.relation.File], nil
+}
+
+// indexInsertions fills an index with the rows that commits inserted, as they were at those commits.
+func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int) error {
+	add := func(commit mvcc.Commit, v version) error {
+		identity, err := v.identity(ctx, key)
+		if err == nil && x.wants(identity) {
+			x.list = append(x.list, arrival{identity, uint64(commit.End), v.TID})
+			x.commits[commit.End] = commit
+		}
+		return err
+	}
+	if err := e.eachInitial(ctx, func(v version) error { return add(e.Began, v) }); err != nil {
+		return err
+	}
+	notes, err := e.tracer.readInsertions(ctx)
+	if err != nil || (!notes.unknown && !notes.files[e.relation.File]) {
+		return err
+	}
+	if err := e.listFilled(ctx); err != nil {
+		return err
+	}
+	errExternal := errors.New("the value is external")
+	noFetch := func(heap.ToastPointer) ([]byte, error) { return nil, errExternal }
+	scan, err := e.versionScan(ctx, e.span(), func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
+		return slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool {
+			if t.Infomask()&pageread.HeapUpdated != 0 {
+				return true
+			}
+			identity, err := e.version(t, 0).identityWith(ctx, key, noFetch)
+			rekeyed := pageread.HasSuccessor(t.TID, t.Tuple) && t.Infomask2()&heap.KeysUpdated != 0
+			return err == nil && !x.wants(identity) && !rekeyed
+		}), nil
+	})
+	if err != nil {
+		return err
+	}
+	return scan(e.filled, func(v *mvcc.Version) error {
+		if v.Born.End == 0 || v.Seen < v.Born.End { // a speculative insertion may vanish before its transaction commits
+			return nil
+		}
+		final, err := e.atCommit(ctx, v)
+		if err != nil || final.Tuple == nil {
+			return err
+		}
+		return add(v.Born, final)
+	})
+}
+
+// listFilled sets e.filled, once.
+func (e *epoch) listFilled(ctx context.Context) (err error) {
+	if err := e.listChanged(ctx); err != nil || e.filled != nil {
+		return err
+	}
+	if e.listedFrom == 0 {
+		e.filled = e.changed
+		return nil
+	}
+	e.filled, err = e.tracer.lineage().InsertedInto(ctx, e.relation.File, e.changed, mvcc.Range{After: e.listedFrom, Until: e.Until})
+	return err
+}
+
+// eachInitial calls fn for the rows that the commit which began the epoch may have inserted.
+func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
+	if e.Began.End <= e.tracer.From {
+		return nil
+	}
+	rebuild := &pageread.Rebuild{}
+	if e.previous != nil {
+		var err error
+		if rebuild, err = e.previous.examine(ctx); err != nil {
+			return err
+		}
+	}
+	if rebuild.Passage == rowlife.Copied && len(rebuild.Inserted) == 0 {
+		return nil
+	}
+	if rebuild.Passage == rowlife.Renumbered && e.tracer.Undos.Label(e.Began).Undo == nil {
+		return nil
+	}
+	m, err := e.tracer.moment(ctx, e.After)
+	if err != nil {
+		return err
+	}
+	return m.EachVisible(ctx, e.relation.File, func(tid heap.TID, t heap.Tuple) error {
+		if rebuild.To(tid) == rowlife.Copied {
+			return nil
+		}
+		return fn(version{e, t, tid, m.LSN})
+	})
+}
+
+// atCommit returns the version of an inserted row that its transaction committed, whose Tuple is nil if there is none.
+func (e *epoch) atCommit(ctx context.Context, v *mvcc.Version) (version, error) {
+	if v.Died != v.Born {
+		return e.version(v.Tuple, v.Born.End), nil
+	}
+	m, err := e.tracer.moment(ctx, v.Born.End)
+	if err != nil {
+		return version{}, err
+	}
+	last, err := m.LastVersion(ctx, e.relation.File, v.Tuple)
+	return e.version(last, m.LSN), err
+}

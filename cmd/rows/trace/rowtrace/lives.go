@@ -1,0 +1,109 @@
+package rowtrace
+
+import (
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// Lives continues changes of the selected transactions in one partition tree up to Until. They must have been read with
+// rowchange.Filter.Lives. The events of each trace are the whole life from the first selected change on.
+func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace, error) {
+	t.findWiderUndos()
+	traces := make([]Trace, len(changes))
+	byTable := map[*rowchange.Table][]*Trace{}
+	for i := range changes {
+		c, r := &changes[i], &traces[i]
+		*r = Trace{TID: c.Last.TID, Xmin: c.Last.Xmin, At: t.Selected.Of(c.XID).End}
+		for _, s := range c.Steps {
+			r.Events = append(r.Events, s.Event)
+		}
+		if c.Kind == rowchange.Delete && r.At < t.Until.LSN {
+			last, err := t.locate(ctx, c.Last)
+			if err != nil {
+				return nil, err
+			}
+			r.last = *last
+			r.Fate = RowDeleted
+			r.AnyReturn = true
+		}
+		byTable[c.Table] = append(byTable[c.Table], r)
+	}
+	if err := t.hashSteps(ctx, changes, traces); err != nil {
+		return nil, err
+	}
+	for table, list := range byTable {
+		if err := t.Follow(ctx, table, list); err != nil {
+			return nil, err
+		}
+	}
+	for i := range traces {
+		if changes[i].Kind != rowchange.Delete {
+			continue
+		}
+		if err := t.doubtAbsence(ctx, &traces[i]); err != nil {
+			return nil, err
+		}
+	}
+	return traces, nil
+}
+
+func (t *Tracer) findWiderUndos() {
+	if t.wider != nil {
+		return
+	}
+	t.wider = map[*undomark.Mark]bool{}
+	for _, m := range t.Undos.All {
+		t.wider[m] = slices.ContainsFunc(m.Undoes, func(xid pg.TransactionID) bool { return !t.selects(xid) })
+	}
+}
+
+// locate returns the version at a place, without reading it.
+func (t *Tracer) locate(ctx context.Context, p rowchange.Place) (*version, error) {
+	epochs, err := t.timeline(ctx, p.Table, p.At)
+	if err != nil {
+		return nil, err
+	}
+	e := epochs.at(p.At)
+	if e == nil {
+		return nil, pageapi.Errorf(pageapi.Internal, "table %s does not exist at %s", p.Table, p.At)
+	}
+	return &version{epoch: e, Tuple: p.Tuple, TID: p.TID, at: p.At}, nil
+}
+
+// hashSteps sets Before and After in the events that need them.
+func (t *Tracer) hashSteps(ctx context.Context, changes []rowchange.Change, traces []Trace) (err error) {
+	var places []rowchange.Place
+	var results []*[]uint64
+	for i := range changes {
+		for j, s := range changes[i].Steps {
+			if len(s.UndoneBy) > 0 && s.Kind != rowchange.Insert {
+				places = append(places, s.From)
+				results = append(results, &traces[i].Events[j].Before)
+			}
+			if s.Undo != nil {
+				places = append(places, s.To)
+				results = append(results, &traces[i].Events[j].After)
+			}
+		}
+	}
+	versions := make([]*version, len(places))
+	for i, p := range places {
+		if versions[i], err = t.locate(ctx, p); err != nil {
+			return err
+		}
+	}
+	if err := load(ctx, versions); err != nil {
+		return err
+	}
+	for i, v := range versions {
+		if *results[i], err = v.hashes(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,264 @@
+package rowtrace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// This file continues the traces of deleted rows where they were inserted again.
+
+// search is that for the return of one row.
+type search struct {
+	*Trace
+	hashes   []uint64                    // of its last version
+	expected map[*undomark.Mark][]uint64 // those with which each undo would insert it
+
+	candidates []arrival // in commit order
+	found      version   // the first of them
+}
+
+// deletion returns the event with which the row's life has ended so far.
+func (r *Trace) deletion() *rowlife.Event {
+	for i := len(r.Events) - 1; ; i-- {
+		if r.Events[i].Kind == rowlife.Delete {
+			return &r.Events[i]
+		}
+	}
+}
+
+// undosOfDeletion returns the later undos that name the last deletion. If that took back an undo, the row is deleted again
+// as it was before, so the undos of the previous deletion count too.
+func (r *Trace) undosOfDeletion() (undos []*undomark.Mark) {
+	for _, e := range slices.Backward(r.Events) {
+		if e.Kind != rowlife.Delete {
+			continue
+		}
+		for _, undo := range e.UndoneBy {
+			if undo.End > r.At && !slices.Contains(undos, undo) {
+				undos = append(undos, undo)
+			}
+		}
+		if e.Undo == nil {
+			break
+		}
+	}
+	return undos
+}
+
+// restorers returns the undos in the epoch that may have inserted a deleted row. An undo itself updates some rows by
+// deleting and inserting them.
+func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
+	deletion := r.deletion()
+	if deletion.Undo != nil {
+		undos = append(undos, deletion.Undo)
+	}
+	return slices.DeleteFunc(append(undos, r.undosOfDeletion()...), func(m *undomark.Mark) bool { return m.End < e.After || m.End > e.Until })
+}
+
+// acceptsEqual reports whether any inserted row with equal values is a deleted one. Without a key, it is a duplicate.
+func (r *Trace) acceptsEqual() bool { return r.AnyReturn && len(r.last.table.Key) > 0 }
+
+// findReturns moves the traces of the deleted rows that return in the epoch, and returns those.
+func (e *epoch) findReturns(ctx context.Context, absent []*Trace) (returned []*Trace, _ error) {
+	byOrigin := map[*epoch][]*Trace{}
+	for _, r := range absent {
+		if r.Fate != RowRenumbered && (r.acceptsEqual() || len(e.restorers(r)) > 0) {
+			byOrigin[r.last.epoch] = append(byOrigin[r.last.epoch], r)
+		}
+	}
+	if len(byOrigin) == 0 {
+		return nil, nil
+	}
+	if possible, err := e.mayHaveInsertions(ctx); err != nil || !possible {
+		return nil, err
+	}
+	for origin, traces := range byOrigin {
+		if err := e.searchReturns(ctx, origin, traces); err != nil {
+			return nil, err
+		}
+		for _, r := range traces {
+			if r.exists() {
+				returned = append(returned, r)
+			}
+		}
+	}
+	return returned, nil
+}
+
+// searchReturns is findReturns for the rows that were deleted in one epoch.
+func (e *epoch) searchReturns(ctx context.Context, origin *epoch, traces []*Trace) error {
+	if err := errors.Join(origin.describe(ctx), e.describe(ctx)); err != nil {
+		return err
+	}
+	key := origin.identifying(e)
+	searches, err := e.startSearches(ctx, traces)
+	if err != nil {
+		return err
+	}
+	wanted := map[uint64]bool{}
+	for _, s := range searches {
+		wanted[combine(s.hashes, key)] = true
+		for _, hashes := range s.expected {
+			wanted[combine(hashes, key)] = true
+		}
+	}
+	index, err := e.inserted[fmt.Sprint(key)].cover(wanted, func(x *arrivalIndex) error { return e.indexInsertions(ctx, x, key) })
+	if err != nil {
+		return err
+	}
+	e.inserted[fmt.Sprint(key)] = index
+	for _, s := range searches {
+		s.listCandidates(index, key, origin.sharesKey(e))
+	}
+	return e.tryCandidates(ctx, searches, index, origin.common(e))
+}
+
+// tryCandidates reads the next candidate of each search, until all have ended. A key that is reused often gives many
+// searches the same candidates, so those that are known to differ in the compared columns are not read again.
+func (e *epoch) tryCandidates(ctx context.Context, searches []*search, index *arrivalIndex, compared []int) error {
+	contents := map[arrival]uint64{}
+	for {
+		var found []*version
+		searches = slices.DeleteFunc(searches, func(s *search) bool { return s.exists() || !s.skipDifferent(contents, compared) })
+		if len(searches) == 0 {
+			return nil
+		}
+		for _, s := range searches {
+			s.found = version{epoch: e, TID: s.candidates[0].tid, at: pg.LSN(s.candidates[0].order)}
+			found = append(found, &s.found)
+		}
+		if err := load(ctx, found); err != nil {
+			return err
+		}
+		for _, s := range searches {
+			hashes, err := s.found.hashes(ctx)
+			if err != nil {
+				return err
+			}
+			commit := index.commits[s.found.at]
+			if e.tracer.Undos.Label(commit).Undo == nil {
+				contents[s.candidates[0]] = combine(hashes, compared)
+			}
+			s.candidates = s.candidates[1:]
+			if err := s.try(ctx, commit, hashes); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// skipDifferent reports whether a candidate remains.
+func (s *search) skipDifferent(contents map[arrival]uint64, compared []int) bool {
+	own := combine(s.hashes, compared)
+	for ; len(s.candidates) > 0; s.candidates = s.candidates[1:] {
+		if content, read := contents[s.candidates[0]]; !read || content == own {
+			return true
+		}
+	}
+	return false
+}
+
+func (e *epoch) startSearches(ctx context.Context, traces []*Trace) (searches []*search, _ error) {
+	var versions []*version
+	for _, r := range traces {
+		versions = append(versions, &r.last)
+	}
+	if err := load(ctx, versions); err != nil {
+		return nil, err
+	}
+	for _, r := range traces {
+		hashes, err := r.last.hashes(ctx)
+		if err != nil {
+			return nil, err
+		}
+		s := &search{Trace: r, hashes: hashes, expected: map[*undomark.Mark][]uint64{}}
+		deletion := r.deletion()
+		for _, undo := range e.restorers(r) {
+			life := r.Events
+			if undo == deletion.Undo {
+				life = life[:len(life)-1]
+			}
+			if expected := rowlife.Expected(life, deletion.Before, undo); expected != nil {
+				s.expected[undo] = expected
+			}
+		}
+		searches = append(searches, s)
+	}
+	return searches, nil
+}
+
+func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
+	for _, undo := range slices.SortedFunc(maps.Keys(s.expected), func(a, b *undomark.Mark) int { return cmp.Compare(a.End, b.End) }) {
+		list := index.from(combine(s.expected[undo], key), uint64(undo.End))
+		if len(list) == 0 || list[0].order != uint64(undo.End) {
+			continue
+		}
+		if a, ok := index.take(list, keyed); ok {
+			s.candidates = append(s.candidates, a)
+			break
+		}
+	}
+	if !keyed || !s.acceptsEqual() {
+		return
+	}
+	later := index.from(combine(s.hashes, key), uint64(s.At))
+	if len(s.candidates) == 0 {
+		s.candidates = later // without a copy for each search
+		return
+	}
+	s.candidates = append(s.candidates, later...)
+	slices.SortStableFunc(s.candidates, func(a, b arrival) int { return cmp.Compare(a.order, b.order) })
+}
+
+// try continues the trace in the version that was found, if that is its row. If an undo of the deletion inserted the
+// expected key with other values, it may have added differences back or reverted earlier transactions too. The trace then
+// continues in doubt.
+func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) error {
+	if t := s.found.tracer; t.selects(commit.XID) && slices.Contains(t.Paired, t.tree) {
+		return nil
+	}
+	differing := func(other []uint64) []int {
+		return slices.DeleteFunc(s.last.common(s.found.epoch), func(i int) bool { return hashes[i] == other[i] })
+	}
+	deletion := s.deletion()
+	undo := s.found.tracer.Undos.Label(commit).Undo
+	event := rowlife.Event{Kind: rowlife.Insert}
+	if expected := s.expected[undo]; expected != nil {
+		equal := len(slices.DeleteFunc(differing(expected), s.last.generated)) == 0
+		event.Doubtful = rowlife.Decide(rowlife.Removed, equal) != rowlife.Returned
+		event.Changed = differing(deletion.Before)
+	} else {
+		columns, err := s.last.differences(ctx, s.found)
+		if err != nil || rowlife.Decide(rowlife.Removed, len(columns) == 0) != rowlife.Returned {
+			return err
+		}
+		proven, err := s.last.equals(ctx, s.found, 0)
+		if err != nil {
+			return err
+		}
+		// The undo itself compares the rows that the selected transactions deleted, as text.
+		event.Doubtful = !proven && !deletion.Selected && !s.found.tracer.TrustKeys
+	}
+	if _, err := s.move(ctx, s.last, s.found); err != nil {
+		return err
+	}
+	if s.last.distinguishes(s.found.epoch) {
+		s.found.explain(undo)
+	}
+	s.Resumed = s.Resumed || s.found.tracer.selects(commit.XID)
+	if s.expected[undo] == nil || undo != deletion.Undo {
+		return s.record(ctx, commit, event, version{}, s.found)
+	}
+	event.Kind = rowlife.Update
+	s.Events = s.Events[:len(s.Events)-1]
+	return s.record(ctx, commit, event, s.last, s.found)
+}

@@ -1,0 +1,224 @@
+// Package rowtrace follows the lives of rows forward in the history, by their stored values and without a clone. See
+// package rowlife, and docs/internals/undo-history.md.
+package rowtrace
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// Fate is what has become of a traced row.
+type Fate int
+
+// The values of Fate.
+const (
+	RowExists      Fate = iota
+	RowRekeyed          // it exists with another key or, if its table has none, with other values
+	RowDeleted          // also by TRUNCATE or DROP
+	RowLost             // it moved to another partition, or its table was rebuilt in a way that cannot be followed
+	RowRenumbered       // it was deleted, and a later rewrite has given the keys of its table another meaning
+	RowNotRestored      // it was deleted, and has not been found among the rows that an undo inserted; see Tracer.Accounted
+)
+
+// Trace is a tuple, which Tracer.Follow advances to the last version of its row.
+type Trace struct {
+	TID  heap.TID
+	Xmin pg.TransactionID
+	At   pg.LSN // the end of the commit that wrote the tuple, or a later LSN at which it is visible
+	// AnyReturn continues the trace wherever the row returns. Otherwise only an undo of its deletion does.
+	AnyReturn bool
+
+	Fate Fate
+	// Resumed says that after the row was deleted, a selected transaction inserted it again, or renumbered its table and
+	// so may have. What follows is then among the selected changes, as the life of an inserted row.
+	Resumed bool
+	// Events are appended to. Their columns are those of the traced table, where a dropped one stands for its successor.
+	Events []rowlife.Event
+
+	key   uint64  // the row's identity before its key first changed
+	last  version // the tuple at which t_ctid ended
+	first tupleAt // the version with which the row was first deleted
+}
+
+// tupleAt names a tuple in a table's timeline.
+type tupleAt struct {
+	epoch *epoch
+	pageread.TupleID
+}
+
+// Tracer follows rows up to a position. It is not safe for concurrent use.
+type Tracer struct {
+	Pages *pageapi.Client
+	From  pg.LSN // no trace begins earlier
+	Until pageapi.Position
+	Undos *undomark.Marks // may be nil; none is among Selected
+	// Selected, unless nil, are the transactions whose changes the traces continue. See Lives.
+	Selected  *rowchange.Set
+	TrustKeys bool // as in pageread.FileChange
+	// Paired are the partition trees in which the caller has found all rows that the selected transactions inserted again.
+	Paired []pg.Oid
+	// DatabaseAt, unless nil, returns the database that stands for another at an LSN.
+	DatabaseAt func(pg.Oid, pg.LSN) pg.Oid
+
+	since       *pg.LSN                 // pageread.Since for From; nil until it is needed
+	insertions  *insertions             // likewise
+	wider       map[*undomark.Mark]bool // whether an undo names transactions that are not selected
+	definitions pgcatalog.Source
+	catalogs    map[catalogAt]pageread.Catalog
+	tree        pg.Oid // the partition tree that timelines and accounts are of
+	timelines   map[*rowchange.Table]timeline
+	accounts    map[*undomark.Mark]*account
+}
+
+func (t *Tracer) selects(xid pg.TransactionID) bool {
+	return t.Selected != nil && t.Selected.Contains(xid)
+}
+
+func (t *Tracer) database(db pg.Oid, at pg.LSN) pg.Oid {
+	if t.DatabaseAt == nil {
+		return db
+	}
+	return t.DatabaseAt(db, at)
+}
+
+func (t *Tracer) lineage() pageread.Lineage { return pageread.NewLineage(t.Pages, t.Until.Branch) }
+
+func (t *Tracer) moment(ctx context.Context, at pg.LSN) (*pageread.Moment, error) {
+	return pageread.Open(ctx, t.Pages, t.Until.Branch, at)
+}
+
+// Follow advances traces of one table or partition to Until.
+func (t *Tracer) Follow(ctx context.Context, table *rowchange.Table, traces []*Trace) error {
+	traces = slices.DeleteFunc(slices.Clone(traces), func(r *Trace) bool { return r.At >= t.Until.LSN })
+	if len(traces) == 0 {
+		return nil
+	}
+	epochs, err := t.timeline(ctx, table, cmp.Or(traces[0].last.at, traces[0].At))
+	if err != nil {
+		return err
+	}
+	for _, r := range traces {
+		if r.exists() && epochs.at(r.At) == nil {
+			return pageapi.Errorf(pageapi.Internal, "table %s does not exist at %s", table, r.At)
+		}
+	}
+	for _, e := range epochs {
+		if err := e.advance(ctx, traces); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// advance takes traces through the epoch, and into the next one.
+func (e *epoch) advance(ctx context.Context, traces []*Trace) error {
+	var present, absent []*Trace
+	for _, r := range traces {
+		switch {
+		case r.At > e.Until:
+		case r.exists():
+			present = append(present, r)
+		default:
+			absent = append(absent, r)
+		}
+	}
+	reached := slices.Concat(present, absent)
+	if len(reached) == 0 {
+		return nil
+	}
+	for len(present)+len(absent) > 0 {
+		if err := e.followUpdates(ctx, present); err != nil {
+			return err
+		}
+		absent = append(absent, slices.DeleteFunc(present, (*Trace).exists)...)
+		var err error
+		if present, err = e.findReturns(ctx, absent); err != nil {
+			return err
+		}
+		absent = nil
+	}
+	if e.Until == e.tracer.Until.LSN {
+		return nil
+	}
+	return e.leave(ctx, reached)
+}
+
+func (r *Trace) exists() bool { return r.Fate < RowDeleted }
+
+// record appends the event of a commit. old or next is zero if the row was absent.
+func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event, old, next version) (err error) {
+	tracer := cmp.Or(old.epoch, next.epoch).tracer
+	e.Label = tracer.Undos.Label(commit)
+	e.XID = commit.XID
+	e.At = commit.Start
+	// The selected changes from here on are those of another trace, and only one of the two can write the row.
+	e.Doubtful = e.Doubtful || (e.Kind == rowlife.Update && tracer.selects(commit.XID))
+	if e.Undo != nil && next.epoch != nil {
+		if e.After, err = next.hashes(ctx); err != nil {
+			return err
+		}
+	}
+	if n := len(r.Events); n > 0 && r.Events[n-1].Absorb(e) {
+		return nil
+	}
+	if (e.Undo != nil || len(e.UndoneBy) > 0) && old.epoch != nil {
+		if e.Before, err = old.hashes(ctx); err != nil {
+			return err
+		}
+	}
+	r.Events = append(r.Events, e)
+	return nil
+}
+
+// end records that a commit removed the last version.
+func (r *Trace) end(ctx context.Context, commit mvcc.Commit, fate Fate) error {
+	r.Fate = fate
+	r.At = commit.End
+	r.last.at = commit.Start
+	r.first = cmp.Or(r.first, r.position())
+	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, Doubtful: fate == RowLost}, r.last, version{})
+}
+
+func (r *Trace) position() tupleAt {
+	return tupleAt{r.last.epoch, pageread.TupleID{TID: r.TID, Xmin: r.Xmin}}
+}
+
+// move makes the next version of a row its last, and returns the columns in which they differ.
+func (r *Trace) move(ctx context.Context, old, next version) ([]int, error) {
+	columns, err := old.differences(ctx, next)
+	if err != nil {
+		return nil, err
+	}
+	r.TID, r.Xmin, r.At = next.TID, next.Xmin(), next.at
+	r.Fate = RowExists
+	key := old.identifying(next.epoch)
+	if r.key == 0 && slices.ContainsFunc(columns, func(i int) bool { return slices.Contains(key, i) }) {
+		if r.key, err = old.identity(ctx, key); err != nil {
+			return nil, err
+		}
+	}
+	if r.key == 0 {
+		return columns, nil
+	}
+	now, err := next.identity(ctx, key)
+	if now != r.key {
+		r.Fate = RowRekeyed
+	}
+	return columns, err
+}
+
+// KeepsKey reports whether the row is known to exist under the key with which its trace began.
+func (r *Trace) KeepsKey(table *rowchange.Table) bool {
+	return r.Fate == RowExists && (len(r.Events) == 0 || !rowlife.Doubtful(r.Events, len(table.Columns)))
+}

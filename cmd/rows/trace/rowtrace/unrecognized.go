@@ -1,0 +1,122 @@
+package rowtrace
+
+import (
+	"cmp"
+	"context"
+	"math"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/wal/pg"
+)
+
+// An undo may restore a row in a form that no trace recognizes: converted to another type, in another partition, or with
+// other bytes for the same text. That it left a row out therefore needs evidence too: the traces must account for all rows
+// that it inserted.
+
+// account is that of one undo in the current partition tree.
+type account struct {
+	inserted  *int64 // nil unless the undo may have restored a row that has not been found
+	explained map[fileTuple]struct{}
+}
+
+type fileTuple struct {
+	file pg.Oid
+	pageread.TupleID
+}
+
+func (t *Tracer) accountOf(undo *undomark.Mark) *account {
+	if t.accounts[undo] == nil {
+		t.accounts[undo] = &account{explained: map[fileTuple]struct{}{}}
+	}
+	return t.accounts[undo]
+}
+
+// explain records that an undo inserted a version, or moved it to another partition. undo may be nil.
+func (v version) explain(undo *undomark.Mark) {
+	if undo != nil && v.tracer.Selected != nil {
+		id := fileTuple{v.relation.File.Rel, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}}
+		v.tracer.accountOf(undo).explained[id] = struct{}{}
+	}
+}
+
+// Accounted follows the last call of Lives for a partition tree. It reports whether the rows with the fate RowNotRestored
+// are known to be absent.
+func (t *Tracer) Accounted() bool {
+	for _, a := range t.accounts {
+		if a.inserted != nil && *a.inserted > int64(len(a.explained)) {
+			return false
+		}
+	}
+	return true
+}
+
+// doubtAbsence takes the finished trace of a row that the selected transactions deleted. An undo that also names other
+// transactions inserts rows that have no trace, and may restore this one under an earlier key.
+func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
+	if r.Fate != RowDeleted {
+		return nil
+	}
+	for _, undo := range r.undosOfDeletion() {
+		if !undo.Standing {
+			continue
+		}
+		a := t.accountOf(undo)
+		if a.inserted == nil {
+			n, err := t.countInserted(ctx, undo, r.last.table.Top())
+			if err != nil {
+				return err
+			}
+			a.inserted = &n
+		}
+		if *a.inserted == 0 {
+			continue
+		}
+		r.Fate = RowNotRestored
+		if t.wider[undo] {
+			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: undo.XID, At: undo.Start, Doubtful: true})
+		}
+	}
+	return nil
+}
+
+// countInserted returns an upper bound of the rows that an undo inserted into a partition tree or its successor.
+func (t *Tracer) countInserted(ctx context.Context, undo *undomark.Mark, top *rowchange.Table) (n int64, _ error) {
+	c, err := t.catalog(ctx, top.DatabaseOID, undo.End)
+	if err != nil {
+		return 0, err
+	}
+	root := cmp.Or(c.Relations[top.OID], namesake(c, top))
+	for _, r := range c.Relations {
+		if c.Root(r) != root {
+			continue
+		}
+		if undo.Inserted == nil || pageread.WhyUnreadable(r) != "" {
+			return math.MaxInt64, nil
+		}
+		n += undo.Inserted[r.File]
+	}
+	return n, nil
+}
+
+// distinguishes reports whether rows that differ are also told apart when they are looked up in a later epoch. Without a
+// key, that takes all columns that the table still has.
+func (e *epoch) distinguishes(later *epoch) bool {
+	if e.sharesKey(later) {
+		return true
+	}
+	for i, c := range e.table.Columns {
+		if later.attributes[i] == nil || c.Added || c.Generated {
+			continue
+		}
+		if c.Dropped || !e.comparable(later, i) {
+			return false
+		}
+		if e.relation.Oid == e.table.OID && e.attributes[i].Number != c.Number { // it has been replaced
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,198 @@
+package rowtrace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// This file follows rows along t_ctid.
+
+const (
+	traceRows  = 512      // are followed at once
+	traceBytes = 32 << 20 // bounds the tuple versions of a window, unless it is the shortest
+	minWindow  = 1 << 20  // in bytes of WAL
+)
+
+var errWindowFull = errors.New("the window has too many tuple versions")
+
+// followUpdates advances traces to the end of the epoch, or to the deletion of their rows.
+func (e *epoch) followUpdates(ctx context.Context, traces []*Trace) error {
+	if len(traces) == 0 {
+		return nil
+	}
+	open, err := e.superseded(ctx, traces)
+	if err != nil {
+		return err
+	}
+	for batch := range slices.Chunk(open, traceRows) {
+		if err := e.followBatch(ctx, batch); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// superseded returns the traces whose tuples are not visible at the end of the epoch.
+func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace, _ error) {
+	if err := e.open(ctx); err != nil {
+		return nil, err
+	}
+	// Reading the blocks of a few rows is cheaper than listing those that a long history changed.
+	e.traced += len(traces)
+	if e.traced > min(int(e.size), int((e.Until-e.After)/pg.BlockSize)) {
+		if err := e.listChanged(ctx); err != nil {
+			return nil, err
+		}
+	}
+	final := e.Until == e.tracer.Until.LSN
+	var doubtful []*Trace
+	var tids []heap.TID
+	for _, r := range traces {
+		r.last = version{epoch: e}
+		_, changed := slices.BinarySearch(e.changed, r.TID.Block)
+		if r.TID.Block >= e.size {
+			open = append(open, r)
+		} else if changed || e.changed == nil || !final {
+			doubtful = append(doubtful, r)
+			tids = append(tids, r.TID)
+		}
+	}
+	err := e.readTuples(ctx, e.end, tids, func(i int, v version) error {
+		if r := doubtful[i]; v.Tuple == nil || v.Xmin() != r.Xmin {
+			open = append(open, r)
+		} else if !final {
+			r.last = v.clone()
+		}
+		return nil
+	})
+	return open, err
+}
+
+// followBatch reads the history in windows of WAL whose versions fit in memory.
+func (e *epoch) followBatch(ctx context.Context, traces []*Trace) error {
+	window := e.Until - e.After
+	for len(traces) > 0 {
+		from := slices.MinFunc(traces, func(a, b *Trace) int { return cmp.Compare(a.At, b.At) }).At
+		r := mvcc.Range{After: from, Until: min(from+window, e.Until)}
+		err := e.followWindow(ctx, r, slices.DeleteFunc(slices.Clone(traces), func(t *Trace) bool { return t.At > r.Until }))
+		if errors.Is(err, errWindowFull) {
+			window = (r.Until - r.After) / 4
+			continue
+		}
+		if err != nil || r.Until == e.Until {
+			return err
+		}
+		window *= 2
+		traces = slices.DeleteFunc(traces, func(t *Trace) bool { return !t.exists() })
+	}
+	return nil
+}
+
+// followWindow advances traces by the commits in a range.
+func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace) error {
+	versions, err := e.readChains(ctx, r, traces)
+	if err != nil {
+		return err
+	}
+	for _, t := range traces {
+		v := versions[pageread.TupleID{TID: t.TID, Xmin: t.Xmin}]
+		for updated(v) {
+			successor := versions[successorOf(v)]
+			old, next := e.version(v.Tuple, v.Died.Start), e.version(successor.Tuple, v.Died.End)
+			columns, err := t.move(ctx, old, next)
+			if err != nil {
+				return err
+			}
+			if err := t.record(ctx, v.Died, rowlife.Event{Kind: rowlife.Update, Changed: columns}, old, next); err != nil {
+				return err
+			}
+			v = successor
+		}
+		t.At = r.Until
+		t.last = e.version(v.Tuple, r.Until)
+		if v.Died.End == 0 {
+			continue
+		}
+		fate := RowDeleted
+		if pageread.MovedAway(v.Tuple.Tuple) {
+			fate = RowLost
+			t.last.explain(e.tracer.Undos.Label(v.Died).Undo)
+		}
+		if err := t.end(ctx, v.Died, fate); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readChains returns all versions that the traces have in a range. Each round reads the blocks that they have reached.
+func (e *epoch) readChains(ctx context.Context, r mvcc.Range, traces []*Trace) (map[pageread.TupleID]*mvcc.Version, error) {
+	starts, missing := pageread.TIDSet{}, map[pg.BlockNumber]bool{}
+	heads := make([]pageread.TupleID, len(traces))
+	for i, t := range traces {
+		starts.Add(t.TID)
+		missing[t.TID.Block] = true
+		heads[i] = pageread.TupleID{TID: t.TID, Xmin: t.Xmin}
+	}
+	var size atomic.Int64
+	filter := func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
+		const overhead = 256 // of a Version and its commit
+		tuples = slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool { return t.Infomask()&pageread.HeapUpdated == 0 && !starts.Has(t.TID) })
+		for _, t := range tuples {
+			if size.Add(int64(len(t.Tuple)+overhead)) > traceBytes && r.Until-r.After > minWindow {
+				return nil, errWindowFull
+			}
+		}
+		return tuples, nil
+	}
+	scan, err := e.versionScan(ctx, r, filter)
+	if err != nil {
+		return nil, err
+	}
+	versions, read := map[pageread.TupleID]*mvcc.Version{}, map[pg.BlockNumber]bool{}
+	for len(missing) > 0 {
+		err := scan(slices.Sorted(maps.Keys(missing)), func(v *mvcc.Version) error {
+			versions[pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}] = v
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(read, missing)
+		clear(missing)
+		for i := range heads {
+			for n := len(versions); n > 0 && updated(versions[heads[i]]); n-- {
+				heads[i] = successorOf(versions[heads[i]])
+			}
+			if !read[heads[i].TID.Block] {
+				missing[heads[i].TID.Block] = true
+			}
+		}
+	}
+	for i, head := range heads {
+		if last := versions[head]; last == nil || updated(last) {
+			return nil, pageapi.Errorf(pageapi.Corrupt, "the update chain of tuple %s of table %s breaks off at %s", traces[i].TID, e.table, head.TID)
+		}
+	}
+	return versions, nil
+}
+
+// updated reports whether a commit has replaced a version by another in the same file.
+func updated(v *mvcc.Version) bool {
+	return v != nil && v.Died.End != 0 && pageread.HasSuccessor(v.TID, v.Tuple.Tuple)
+}
+
+func successorOf(v *mvcc.Version) pageread.TupleID {
+	return pageread.TupleID{TID: v.Ctid(), Xmin: v.Updater}
+}

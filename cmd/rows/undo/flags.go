@@ -1,0 +1,100 @@
+package undo
+
+import (
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/schema/objects"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// Flags returns those without which "everpage undo" would keep a part of the transactions' work. It starts no clone.
+func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
+	o = o.asRefill()
+	filled, err := o.fillsNewTables(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if filled {
+		flags = append(flags, "--empty-new-tables")
+	}
+	if len(o.Objects.Revertible(filled)) > 0 {
+		flags = append(flags, "--revert-definitions")
+	}
+	return flags, nil
+}
+
+func (o *Outline) catalogs() pgcatalog.Source {
+	return datadir.CatalogSource(o.Source.Pages.Past(o.Now.Branch))
+}
+
+// relationsIn returns nil if the database does not exist at the LSN.
+func (o *Outline) relationsIn(ctx context.Context, db pg.Oid, at pg.LSN) (map[pg.Oid]*pgcatalog.Relation, error) {
+	db = o.databaseAt(db, at)
+	names, err := pgcatalog.OpenNames(ctx, o.catalogs(), at)
+	if err != nil || names.Databases()[db] == "" {
+		return nil, err
+	}
+	return names.Relations(ctx, db)
+}
+
+// fillsNewTables reports whether the transactions inserted rows into a table that they created, and that still exists.
+func (o *Outline) fillsNewTables(ctx context.Context) (filled bool, _ error) {
+	tables := slices.DeleteFunc(slices.Clone(o.Objects.Created), func(t *objects.Object) bool {
+		return t.Kind != "table" || t.Internal || objects.IsMigrationTable(t.Name)
+	})
+	if len(tables) == 0 {
+		return false, nil
+	}
+	end := pageapi.Position{Branch: o.Set.Branch, LSN: o.Set.Last().End}
+	then, err := o.relationsIn(ctx, o.Objects.DatabaseOID, end.LSN)
+	if err != nil {
+		return false, err
+	}
+	now, err := o.relationsIn(ctx, o.Objects.DatabaseOID, o.Now.LSN)
+	if err != nil {
+		return false, err
+	}
+	files := map[pg.Oid]bool{}
+	for _, t := range tables {
+		if then[t.OID] != nil && now[t.OID] != nil {
+			files[t.OID] = true // its first file
+			files[then[t.OID].File.Rel] = true
+		}
+	}
+	fills := func(f pageapi.FileWrites) bool { return f.Kinds&pageapi.Inserts != 0 && files[f.File.Rel] }
+	_, err = o.Source.Pages.Writes(ctx, end, o.Set.First().Start, func(c pageapi.CommitWrites) error {
+		filled = filled || (o.Set.Contains(c.XID) && slices.ContainsFunc(c.Files, fills))
+		return nil
+	})
+	return filled, err
+}
+
+// reversionObstacle returns why a replaced definition cannot be reverted, or nil.
+func (o *Outline) reversionObstacle(ctx context.Context) (*Obstacle, error) {
+	filled, err := o.fillsNewTables(ctx)
+	if err != nil {
+		return nil, err
+	}
+	reverted := o.Objects.Revertible(filled)
+	if len(reverted) == 0 {
+		return nil, nil
+	}
+	now, err := objects.Read(ctx, o.catalogs(), o.Now.LSN, o.Objects.DatabaseOID)
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range reverted {
+		reason := d.Obstacle
+		if reason == "" && !d.StandsIn(now) {
+			reason = "it has been changed or dropped since"
+		}
+		if reason != "" {
+			return &Obstacle{Reason: "undo cannot restore " + d.Label() + ": " + reason, Skippable: true}, nil
+		}
+	}
+	return nil, nil
+}

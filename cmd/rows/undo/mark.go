@@ -1,0 +1,58 @@
+package undo
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/life/undomark"
+)
+
+// checkMark tells the user if the undo cannot be marked.
+func (p *Program) checkMark(ctx context.Context, conn *pgconn.PgConn) error {
+	permitted, err := session.Query(ctx, conn, "SELECT "+undomark.Permitted)
+	if err != nil {
+		return err
+	}
+	why := markDenied
+	if _, ok := undomark.Emit(p.XIDs(), ""); !ok {
+		why = "the transactions are too many to list in the WAL"
+	} else if permitted[0][0] == "t" {
+		return nil
+	}
+	if len(p.AddBack) > 0 {
+		return p.history.counters[0].errorf("%s%s", why, unmarked)
+	}
+	p.note("%s%s", why, unmarked)
+	return nil
+}
+
+const (
+	markDenied = "this role may not execute pg_logical_emit_message"
+	unmarked   = ", so later commands cannot recognize this undo"
+)
+
+// mark returns the statements that mark the transaction as an undo. whole is an SQL condition. A script may run under
+// another role than the one that checkMark saw.
+func (p *Program) mark(whole string) string {
+	if p.history.unreverted {
+		whole = "false"
+	}
+	emit, ok := undomark.Emit(p.XIDs(), whole)
+	if !ok {
+		return ""
+	}
+	level := "WARNING"
+	if len(p.AddBack) > 0 {
+		level = "EXCEPTION"
+	}
+	return fmt.Sprintf("IF %s THEN\n    PERFORM %s;\nELSE\n    RAISE %s '%s';\nEND IF;\n", undomark.Permitted, emit, level, markDenied+unmarked)
+}
+
+// idempotent reports whether conflicts would reveal that another undo of the transactions has committed.
+func (p *Program) idempotent() bool {
+	return len(p.AddBack) == 0 && !slices.ContainsFunc(p.steps, func(s *step) bool { return s.key == nil && s.has(insertRow) && s.found.oid != "" })
+}

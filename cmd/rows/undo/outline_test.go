@@ -1,0 +1,52 @@
+package undo_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/undo"
+	"everpage/deploy/test/recording"
+	"everpage/wal/pg"
+)
+
+// wantOutline looks for a text in the flags and the obstacle. Their source cannot start a clone.
+func wantOutline(t *testing.T, r *recording.Recording, now recording.Commit, want string, xids ...pg.TransactionID) {
+	t.Helper()
+	source := &rowchange.Source{Pages: r.Pages}
+	set, err := source.Select(t.Context(), rowchange.Selection{Branch: now.Branch, XIDs: xids})
+	succeed(t, err)
+	outline, err := undo.NewOutline(t.Context(), source, now.Position, set)
+	succeed(t, err)
+	flags, err := outline.Flags(t.Context())
+	succeed(t, err)
+	obstacle, err := outline.Obstacle(t.Context())
+	succeed(t, err)
+	if got := fmt.Sprint(flags, obstacle); !strings.Contains(got, want) {
+		t.Errorf("transactions %v: got %s, want %s", xids, got, want)
+	}
+}
+
+func TestOutlineOfDroppedDatabase(t *testing.T) {
+	r := recording.New(t, "create database app")
+	var now recording.Commit
+	run := func(database, sql string) pg.TransactionID {
+		r.Primary.MustSQL(t, database, sql)
+		now = r.Commit("select pg_logical_emit_message(true, 'test', '')")
+		return now.XID - 1
+	}
+	earlier := run("app", threeRows)
+	drop := run("postgres", "drop database app (force)")
+	wantOutline(t, r, now, "[] <nil>", drop)
+	wantOutline(t, r, now, "cannot be undone together with its drop", earlier, drop)
+	create := run("postgres", "create database app")
+	seed := run("app", threeRows)
+	wantOutline(t, r, now, "[] <nil>", drop)
+	wantOutline(t, r, now, "[--empty-new-tables] <nil>", drop, create, seed)
+	run("app", "create unlogged table cache ()")
+	again := run("postgres", "drop database app (force)")
+	wantOutline(t, r, now, "not in the WAL true", again)
+	run("postgres", "create database app template template0 encoding 'LATIN1' locale 'C'")
+	wantOutline(t, r, now, "another encoding", drop)
+}
