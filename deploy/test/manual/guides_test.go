@@ -25,7 +25,7 @@ var (
 
 // guides are the pages of docs/ whose blocks are run, in the order in which they run.
 var guides = []string{
-	"getting-started", "primary", "configuration", "accidents", "changes", "undo", "rescue", "inspecting", "clones",
+	"getting-started", "primary", "configuration", "accidents", "changes", "undo", "undo-conflicts", "rescue", "inspecting", "clones",
 	"sql", "cluster", "object-store", "retention", "disk", "security", "monitoring", "console", "restores", "failover",
 	"upgrading", "upgrading-0.3", "upgrading-older", "troubleshooting", "undo-rules", "mount-leases", "limits", "glossary",
 }
