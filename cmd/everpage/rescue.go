@@ -21,6 +21,7 @@ import (
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
@@ -285,7 +286,7 @@ func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, 
 }
 
 // dumper finds the pg_dump that belongs to the clone's server.
-func (r *rescueFlags) dumper(ctx context.Context, config *pgconn.Config, from *pgconn.PgConn) (*rescue.Dumper, error) {
+func (r *rescueFlags) dumper(ctx context.Context, config *pgconn.Config, from *pgconn.PgConn) (*pgdump.Dumper, error) {
 	var major pg.Major
 	if _, err := fmt.Sscanf(from.ParameterStatus("server_version"), "%d", &major); err != nil {
 		return nil, fmt.Errorf("could not parse the clone's version: %w", err)
@@ -294,7 +295,7 @@ func (r *rescueFlags) dumper(ctx context.Context, config *pgconn.Config, from *p
 	if err != nil {
 		return nil, err
 	}
-	return rescue.NewDumper(ctx, bin, int(major), config, r.database)
+	return pgdump.NewDumper(ctx, bin, int(major), config, r.database)
 }
 
 func (r *rescueFlags) copyInto(ctx context.Context, batch *rescue.Batch, from *pgconn.PgConn, stderr io.Writer) (*rescue.Result, error) {

@@ -41,7 +41,7 @@ func (a *appender) run(ctx context.Context) error {
 	if err := a.describe(ctx); err != nil {
 		return err
 	}
-	keys, err := firsts(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, literals(rawNames(a.columns))), a.oid))
+	keys, err := firsts(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, sqlscript.Literals(rawNames(a.columns))), a.oid))
 	if err != nil {
 		return err
 	}
@@ -339,14 +339,11 @@ const (
 	// keysQuery returns, for each unique index on copied columns only, the condition under which it identifies a row.
 	keysQuery = `SELECT CASE WHEN indpred IS NOT NULL THEN 'false' WHEN to_jsonb(i) ->> 'indnullsnotdistinct' = 'true' THEN 'true'
 			ELSE (SELECT coalesce(string_agg('(' || pg_get_indexdef(indexrelid, k, false) || ') IS NOT NULL', ' AND '), 'true') FROM generate_series(1, indnkeyatts) k
-				WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = indkey[k - 1] AND ` + notNull + `)) END
+				WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = indkey[k - 1] AND ` + sqlscript.NotNull + `)) END
 		FROM pg_index i WHERE indrelid = $1::oid AND indisunique AND indisvalid AND NOT EXISTS (
 			SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum > 0 AND attname <> ALL (ARRAY[%s]::name[])
 				AND (attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) OR indexprs IS NOT NULL AND attnum IN (
 					SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid)))`
-
-	// notNull is true for a row of pg_attribute whose column has no NULLs. From PostgreSQL 18 on, NOT NULL can be NOT VALID.
-	notNull = `(attnotnull AND NOT EXISTS (SELECT FROM pg_constraint WHERE (conrelid, conkey[1], contype) = (attrelid, attnum, 'n') AND NOT convalidated))`
 
 	firing = `('A', CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R' ELSE 'O' END::"char")`
 

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/sqlscript"
 )
 
@@ -18,7 +19,7 @@ type Batch struct {
 
 	// Definitions, if it is set, brings the tables and schemas back under their own names, with their definitions and
 	// with the objects that DROP ... CASCADE removes with them. Of a Request, only Table is used.
-	Definitions   *Dumper
+	Definitions   *pgdump.Dumper
 	Schemas       []string
 	EmptyUnlogged bool // create unlogged tables without rows, instead of failing
 	AllowPartial  bool // leave out the objects that cannot be restored, instead of failing

@@ -50,7 +50,7 @@ func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (e
 		}
 	}
 	dropped := rawNames(c.dropped)
-	found, err := session.Query(ctx, from.conn, fmt.Sprintf(keyQuery, literals(dropped)), t.oid)
+	found, err := session.Query(ctx, from.conn, fmt.Sprintf(keyQuery, sqlscript.Literals(dropped)), t.oid)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
 // stage copies the keys and the rescued values. A row that has given up its key also gets the texts of its other values,
 // followed by its xmin if that is only suspected, or by 'moved' if it may live on under another key.
 func (c *columnRestorer) stage(ctx context.Context) error {
-	key, err := firsts(session.Query(ctx, c.source.conn, "SELECT ARRAY["+literals(rawNames(c.key))+"]"))
+	key, err := firsts(session.Query(ctx, c.source.conn, "SELECT ARRAY["+sqlscript.Literals(rawNames(c.key))+"]"))
 	if err != nil {
 		return err
 	}
@@ -157,14 +157,14 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 		return fmt.Sprintf(unmatchedQuery, kind, session.Literal("("+strings.Join(key, ", ")+")="), keyColumns, from, other, match)
 	}
 	err = c.onRows(ctx, func() error {
-		err := c.sink.exec(ctx, sqlscript.Do(fmt.Sprintf(updateColumns, literals([]string{
+		err := c.sink.exec(ctx, sqlscript.Do(fmt.Sprintf(updateColumns, sqlscript.Literals([]string{
 			c.target(),
 			fmt.Sprintf("SELECT ROW(%[1]s)::pg_catalog.text FROM %[2]s t WHERE EXISTS (SELECT FROM %[3]s s WHERE %[4]s) GROUP BY %[1]s HAVING pg_catalog.count(*) > 1 LIMIT 1",
 				keyColumns, c.target(), staged, match),
 			fmt.Sprintf("SELECT FROM %s t JOIN %s s ON %s GROUP BY t.tableoid, t.ctid HAVING pg_catalog.count(*) > 1 LIMIT 1", c.target(), staged, match),
-			underDatabaseSettings(fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match)) + useComparisonSettings,
+			sqlscript.UnderDatabaseSettings(fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match)) + useComparisonSettings,
 			match, strings.Join(keep, ", "),
-		}), literals(dropped), literals(rawNames(c.others)), c.SkipConflicts, c.unverified)))
+		}), sqlscript.Literals(dropped), sqlscript.Literals(rawNames(c.others)), c.SkipConflicts, c.unverified)))
 		if err != nil {
 			return err
 		}
@@ -205,7 +205,7 @@ CREATE TEMPORARY TABLE everpage_existing ON COMMIT DROP AS SELECT attname FROM p
 	keyQuery = `WITH keys AS (SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns, indclass FROM pg_index
 			WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL)
 		SELECT attname, min('OPERATOR(' || oprnamespace::regnamespace || '.' || oprname || ')') FROM (SELECT * FROM keys WHERE NOT EXISTS (SELECT FROM pg_attribute
-				WHERE attrelid = $1::oid AND attnum = ANY (columns) AND (NOT ` + notNull + ` OR attname = ANY (ARRAY[%s]::name[])))
+				WHERE attrelid = $1::oid AND attnum = ANY (columns) AND (NOT ` + sqlscript.NotNull + ` OR attname = ANY (ARRAY[%s]::name[])))
 			ORDER BY indisprimary DESC, indexrelid LIMIT 1) chosen CROSS JOIN unnest(columns, indclass::oid[]) WITH ORDINALITY k (attnum, class, n)
 		JOIN pg_opclass c ON c.oid = class JOIN pg_amop ON (amopfamily, amoplefttype, amoprighttype, amopstrategy) = (opcfamily, opcintype, opcintype, 3)
 		JOIN pg_operator o ON o.oid = amopopr

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/pgdump"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 )
@@ -43,7 +44,7 @@ func prepareBatch(t *testing.T, r *recording.Recording, past, how string, tables
 			request.Append = true
 			request.As = table
 		case "definition", "partial":
-			b.Definitions, err = NewDumper(ctx, "", pgtest.DefaultMajor, config, past)
+			b.Definitions, err = pgdump.NewDumper(ctx, "", pgtest.DefaultMajor, config, past)
 			succeed(t, err)
 		default:
 			b.Columns = []string{how}

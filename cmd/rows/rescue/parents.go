@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
 )
 
 // parent is a table that a foreign key of the target, or of another parent, refers to.
@@ -32,7 +33,7 @@ func (a *appender) parents(ctx context.Context, oid string, columns []column) (l
 			SELECT string_agg('p.' || quote_ident(p.attname), ', '), string_agg('s.' || quote_ident(s.attname), ', '), array_agg(s.attname), array_agg(p.attname)
 			FROM unnest(confkey, conkey) u (pk, fk) JOIN pg_attribute p ON (p.attrelid, p.attnum) = (confrelid, pk)
 				JOIN pg_attribute s ON (s.attrelid, s.attnum) = (conrelid, fk)) x (key, referring, columns, key_array)
-		WHERE conrelid = $1::oid AND columns <@ ARRAY[`+literals(rawNames(columns))+`]::name[]
+		WHERE conrelid = $1::oid AND columns <@ ARRAY[`+sqlscript.Literals(rawNames(columns))+`]::name[]
 			AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = k.conparentid AND conrelid = k.conrelid) ORDER BY k.oid`, oid)
 	for _, r := range rows {
 		p := parent{table: table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t"}, file: r[4], key: r[5], foreign: r[6], keyArray: r[8]}

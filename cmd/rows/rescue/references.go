@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/sqlscript"
 )
 
@@ -27,7 +28,7 @@ WHERE k.oid = ANY ($1::oid[]) AND confrelid <> ALL ($2::oid[]) AND p.relpersiste
 
 // restoredKey is a row of foreignKeysQuery.
 type restoredKey struct {
-	unit             int
+	created          string
 	label            string
 	parentOID, name  string // of the parent
 	parents, rows    string // FROM items for the two tables
@@ -37,26 +38,19 @@ type restoredKey struct {
 // checkReferences fails unless each referenced row of a table that was not rescued is the one that had its key in the
 // source. It follows the creation of the foreign keys, which has locked those tables against writers.
 func (r *restorer) checkReferences(ctx context.Context) error {
-	_, postData := r.ordered()
-	entries := map[string]*entry{}
-	for _, e := range postData {
-		if e.kind == "FK CONSTRAINT" {
-			entries[e.object.oid] = e
-		}
-	}
-	var rescued []string
-	for _, m := range r.filled() {
-		rescued = append(rescued, m.oid)
+	keys := map[string]objectplan.ForeignKey{}
+	for _, key := range r.plan.ForeignKeys {
+		keys[key.OID] = key
 	}
 	array := func(oids []string) string { return "{" + strings.Join(oids, ",") + "}" }
-	rows, err := session.Query(ctx, r.source.conn, foreignKeysQuery, array(slices.Collect(maps.Keys(entries))), array(rescued))
+	rows, err := session.Query(ctx, r.source.conn, foreignKeysQuery, array(slices.Collect(maps.Keys(keys))), array(r.plan.Tables))
 	if err != nil {
 		return err
 	}
 	for _, row := range rows {
-		e := entries[row[0]]
+		key := keys[row[0]]
 		k := restoredKey{
-			unit: r.unitOf(e).id, label: r.namings[e.object].label, parentOID: row[1], name: row[2],
+			created: key.Created, label: key.Label, parentOID: row[1], name: row[2],
 			parents: rowsOf(row[2], row[3] == "t"), rows: rowsOf(row[4], row[5] == "t"), keyArray: row[6], refers: row[7],
 		}
 		if err := r.checkReference(ctx, k); err != nil {
@@ -108,7 +102,7 @@ LEFT JOIN (SELECT pg_catalog.string_to_array(pg_catalog.string_to_table('%s', ';
 	count := func(digest string) string {
 		return session.Literal(fmt.Sprintf(countStrangers, k.parents, digestOf(key), digest, referenced))
 	}
-	check := fmt.Sprintf(refuseStrangers, k.unit, count(digestOf(columns)), count("''"), session.Literal(k.name), r.TrustKeys)
+	check := fmt.Sprintf(refuseStrangers, k.created, count(digestOf(columns)), count("''"), session.Literal(k.name), r.TrustKeys)
 	return r.sink.exec(ctx, sqlscript.UseDatabasePath+sqlscript.Do(check)+";\n"+sqlscript.UseFixedSettings+"DROP TABLE "+referencedRows)
 }
 
@@ -127,7 +121,7 @@ const refuseStrangers = `DECLARE
     doubtful bigint;
     replaced bigint;
 BEGIN
-    IF (SELECT state FROM pg_temp.everpage_units WHERE id = %d) IS DISTINCT FROM 'created' THEN
+    IF NOT %s THEN
         RETURN;
     END IF;
     BEGIN

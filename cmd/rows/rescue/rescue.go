@@ -194,7 +194,7 @@ BEGIN
             EXECUTE format('REVOKE ALL ON %%s FROM %%s', rescued, who);
         END IF;
     END LOOP;
-END`, session.Literal(j.target()), literals(j.table.readers), granteeName))
+END`, session.Literal(j.target()), sqlscript.Literals(j.table.readers), sqlscript.GranteeName))
 	if err := j.sink.exec(ctx, sql); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
 )
 
 // source is a superuser's session on the server of the past. It starts with the database's own search path.
@@ -225,7 +226,7 @@ const (
 			WHERE classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass AND refobjid = $1::oid AND ev_class <> refobjid AND rulename = '_RETURN'
 		ORDER BY 1`
 
-	readersQuery = `SELECT DISTINCT ` + granteeName + ` FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+	readersQuery = `SELECT DISTINCT ` + sqlscript.GranteeName + ` FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
 		WHERE oid = $1::oid AND privilege_type = 'SELECT' ORDER BY 1`
 
 	childrenQuery = `WITH RECURSIVE family(oid) AS (SELECT $1::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = family.oid)

@@ -10,9 +10,6 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
-// granteeName is the SQL for the name, as GRANT takes it, of the role in a row of aclexplode.
-const granteeName = "CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END"
-
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
 
 // names returns the quoted names of columns.
@@ -49,14 +46,6 @@ func withColumns(table string, columns []string) string {
 	return table + " (" + strings.Join(columns, ", ") + ")"
 }
 
-func literals(texts []string) string {
-	list := make([]string, len(texts))
-	for i, text := range texts {
-		list[i] = session.Literal(text)
-	}
-	return strings.Join(list, ", ")
-}
-
 // checkColumns returns a statement that fails unless a table of the destination has the given columns of the source, and
 // generates those that were generated. Another type could round a value or shift it in time without an error, so only
 // other integer types and longer strings are accepted.
@@ -77,7 +66,7 @@ BEGIN
     LOOP
         RAISE 'column %% of %%, which was of type %%, has been altered or dropped since: %%', quote_ident(c.name), target, c.was, %s;
     END LOOP;
-END`, session.Literal(table), literals(was), literals(types), literals(generated), session.Literal(advice)))
+END`, session.Literal(table), sqlscript.Literals(was), sqlscript.Literals(types), sqlscript.Literals(generated), session.Literal(advice)))
 }
 
 // firsts returns the first column of a query's rows.

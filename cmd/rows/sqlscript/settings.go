@@ -72,3 +72,8 @@ func adopt(names []string) string {
 	return perform(fmt.Sprintf("pg_catalog.set_config(s, pg_catalog.current_setting(pg_catalog.concat('%s', s)), true) "+
 		"FROM pg_catalog.unnest('{%s}'::pg_catalog.text[]) s", savedPrefix, strings.Join(names, ",")))
 }
+
+// UnderDatabaseSettings encloses a statement that has no constants, and names no function or operator.
+func UnderDatabaseSettings(sql string) string {
+	return UseDatabaseSettings + sql + ";\n" + UseFixedSettings
+}

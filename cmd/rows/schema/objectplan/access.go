@@ -1,4 +1,4 @@
-package rescue
+package objectplan
 
 import (
 	"context"
@@ -83,7 +83,7 @@ func (r *Recovery) guardAccess(written []pg.Oid) (before, after string, refills 
 			refilled = g.lost
 			refills = true
 		}
-		rows = append(rows, "("+literals([]string{g.name, g.original, refilled})+")")
+		rows = append(rows, "("+sqlscript.Literals([]string{g.name, g.original, refilled})+")")
 	}
 	before = "EXECUTE " + session.Literal(accessRoutines+`CREATE TEMPORARY TABLE everpage_guarded ON COMMIT DROP AS
     SELECT name, original::jsonb, pg_temp.everpage_access(to_regclass(name)) AS recent, refilled::name[]
@@ -121,11 +121,11 @@ func (s *source) closeRoutines(ctx context.Context, e *entry) ([]string, error) 
 	const private = " FROM pg_proc WHERE NOT has_function_privilege('public', oid, 'EXECUTE') AND "
 	switch {
 	case ownedKinds[e.kind] == "ROUTINE":
-		return firsts(session.Query(ctx, s.conn, "SELECT format('REVOKE ALL ON ROUTINE %s FROM PUBLIC;', oid::regprocedure)"+private+"oid = $1::oid", e.object.oid))
+		return s.texts(ctx, "SELECT format('REVOKE ALL ON ROUTINE %s FROM PUBLIC;', oid::regprocedure)"+private+"oid = $1::oid", e.object.oid)
 	case e.kind == "EXTENSION": // its default version may have other members
-		return firsts(session.Query(ctx, s.conn, `SELECT format('DO %L;', format(
+		return s.texts(ctx, `SELECT format('DO %L;', format(
 			'BEGIN IF has_function_privilege(''public'', to_regprocedure(%1$L), ''EXECUTE'') THEN REVOKE ALL ON ROUTINE %1$s FROM PUBLIC; END IF; END',
-			oid::regprocedure))`+private+`(tableoid, oid) IN (SELECT classid, objid FROM pg_depend WHERE refobjid = $1::oid AND deptype = 'e') ORDER BY oid`, e.object.oid))
+			oid::regprocedure))`+private+`(tableoid, oid) IN (SELECT classid, objid FROM pg_depend WHERE refobjid = $1::oid AND deptype = 'e') ORDER BY oid`, e.object.oid)
 	}
 	return nil, nil
 }

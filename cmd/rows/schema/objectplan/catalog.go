@@ -1,11 +1,14 @@
-package rescue
+package objectplan
 
 import (
 	"context"
-	"fmt"
+	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
 )
 
 // OIDs of system catalogs, and the class of an entry that is not an object.
@@ -16,6 +19,15 @@ const (
 )
 
 func relationID(oid string) objectID { return objectID{relationClass, oid, "0"} }
+
+// source is a superuser's session on the clone that has the lost objects.
+type source struct{ conn *pgconn.PgConn }
+
+// texts returns the result of a query with one column.
+func (s *source) texts(ctx context.Context, sql string, args ...string) ([]string, error) {
+	rows, err := session.Query(ctx, s.conn, sql, args...)
+	return slices.Concat(rows...), err
+}
 
 // objectsItem is the FROM item for the objects that queryObjects passes.
 const objectsItem = "unnest($1::oid[], $2::oid[], $3::int[]) o (classid, objid, objsubid)"
@@ -70,7 +82,7 @@ func (s *source) namings(ctx context.Context, objects []objectID) (map[objectID]
 	namings := map[objectID]naming{}
 	return namings, s.queryObjects(ctx, `SELECT o.*, pg_describe_object(classid, objid, objsubid), (pg_identify_object(classid, objid, objsubid)).identity, a.*
 		FROM `+objectsItem+`, pg_identify_object_as_address(classid, objid, objsubid) a`,
-		objects, func(o objectID, r []string) { namings[o] = naming{r[0], r[1], literals(r[2:])} })
+		objects, func(o objectID, r []string) { namings[o] = naming{r[0], r[1], sqlscript.Literals(r[2:])} })
 }
 
 // inlineQuery returns the table or domain, and the statement, of those objects that pg_dump may write inside CREATE TABLE
@@ -91,9 +103,9 @@ const inlineQuery = `SELECT o.*, 'pg_class'::regclass::oid, adrelid,
 func (s *source) omissions(ctx context.Context, e *entry) (list []string, err error) {
 	switch e.kind {
 	case "SEQUENCE": // that of an unlogged table starts again with its table
-		return firsts(session.Query(ctx, s.conn, `SELECT format('the value of unlogged sequence %s, which is not in the WAL', oid::regclass)
+		return s.texts(ctx, `SELECT format('the value of unlogged sequence %s, which is not in the WAL', oid::regclass)
 			FROM pg_class s WHERE oid = $1::oid AND relpersistence = 'u' AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_class t ON t.oid = refobjid
-				WHERE (classid, objid, refclassid) = (s.tableoid, s.oid, t.tableoid) AND t.relpersistence = 'u')`, e.object.oid))
+				WHERE (classid, objid, refclassid) = (s.tableoid, s.oid, t.tableoid) AND t.relpersistence = 'u')`, e.object.oid)
 	case "EXTENSION":
 		tables, err := session.Query(ctx, s.conn, `SELECT c.oid::regclass, condition
 			FROM pg_extension x, unnest(extconfig, extcondition) t (oid, condition) JOIN pg_class c USING (oid)
@@ -143,7 +155,7 @@ func (s *source) identifyUserMappings(ctx context.Context, entries []*entry) err
 func (s *source) publicSchema(ctx context.Context) (*entry, error) {
 	rows, err := session.Query(ctx, s.conn, `SELECT oid, pg_get_userbyid(nspowner), format('COMMENT ON SCHEMA public IS %L;', obj_description(oid, 'pg_namespace')),
 			format('REVOKE ALL ON SCHEMA public FROM %s;', nspowner::regrole) || (
-				SELECT coalesce(string_agg(format(E'\nGRANT %s ON SCHEMA public TO %s%s;', privilege_type, `+granteeName+`,
+				SELECT coalesce(string_agg(format(E'\nGRANT %s ON SCHEMA public TO %s%s;', privilege_type, `+sqlscript.GranteeName+`,
 					CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END), ''), '') FROM aclexplode(coalesce(nspacl, acldefault('n', nspowner))))
 		FROM pg_namespace WHERE nspname = 'public'`)
 	if err != nil || len(rows) == 0 {
@@ -151,25 +163,4 @@ func (s *source) publicSchema(ctx context.Context) (*entry, error) {
 	}
 	r := rows[0]
 	return &entry{object: objectID{namespaceClass, r[0], "0"}, kind: "SCHEMA", owner: r[1], sql: "CREATE SCHEMA public;\n" + r[2], privileges: r[3]}, nil
-}
-
-// findSchema returns the schema of the given name, which is quoted as in SQL where needed.
-func (s *source) findSchema(ctx context.Context, typed string) (objectID, error) {
-	name, err := session.Encode(ctx, s.conn, typed)
-	if err != nil {
-		return objectID{}, fmt.Errorf("%w: %w", &absentError{"schema " + typed}, err)
-	}
-	if err := session.Exec(ctx, s.conn, "SET search_path = pg_catalog"); err != nil {
-		return objectID{}, err
-	}
-	rows, err := session.Query(ctx, s.conn, "SELECT oid, nspname ~ '^(pg_|information_schema$)' FROM pg_namespace WHERE oid = to_regnamespace($1)", name)
-	switch {
-	case err != nil:
-		return objectID{}, err
-	case len(rows) == 0:
-		return objectID{}, &absentError{"schema " + typed}
-	case rows[0][1] == "t":
-		return objectID{}, fmt.Errorf("cannot rescue the system schema %s", name)
-	}
-	return objectID{namespaceClass, rows[0][0], "0"}, nil
 }

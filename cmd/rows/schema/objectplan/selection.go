@@ -1,4 +1,4 @@
-package rescue
+package objectplan
 
 import (
 	"cmp"
@@ -35,15 +35,6 @@ const (
 // externalKinds are never created merely because something needs them: they have data, or connect to other servers.
 var externalKinds = []string{"TABLE", "VIEW", "MATERIALIZED VIEW", "FOREIGN TABLE", "PUBLICATION", "SERVER", "FOREIGN DATA WRAPPER"}
 
-// member is a table that went with the dropped ones, or is one of them.
-type member struct {
-	*table
-	parent   *member // if it is a partition of another member
-	hashed   bool    // it is partitioned by hash
-	unlogged bool
-	derived  bool // it takes columns from a table that it inherits from, or from a type
-}
-
 // selection picks what a rescue needs from the definitions of a whole database.
 type selection struct {
 	source   *source
@@ -55,14 +46,13 @@ type selection struct {
 	roots   []objectID            // the named tables and schemas
 	dropped map[objectID]bool     // what goes with them
 	wholes  map[objectID]objectID // see source.wholes
-	members map[objectID]*member
-	units   map[*entry]*unit // by the entry of the object itself
-	used    []*unit          // what went with the tables, and what that needs
+	units   map[*entry]*unit      // by the entry of the object itself
+	used    []*unit               // what went with the tables, and what that needs
 }
 
 // selectDefinitions selects from entries what went with the roots.
 func selectDefinitions(ctx context.Context, from *source, entries []*entry, roots []objectID) (_ *selection, err error) {
-	s := &selection{source: from, roots: roots, byID: map[int]*entry{}, byObject: map[objectID]*entry{}, members: map[objectID]*member{}, units: map[*entry]*unit{}}
+	s := &selection{source: from, roots: roots, byID: map[int]*entry{}, byObject: map[objectID]*entry{}, units: map[*entry]*unit{}}
 	if s.dropped, err = from.cascade(ctx, roots...); err != nil {
 		return nil, err
 	}
@@ -70,9 +60,6 @@ func selectDefinitions(ctx context.Context, from *source, entries []*entry, root
 		return nil, err
 	}
 	if s.wholes, err = from.wholes(ctx, slices.Collect(maps.Keys(s.byObject))); err != nil {
-		return nil, err
-	}
-	if err := s.findMembers(ctx); err != nil {
 		return nil, err
 	}
 	return s, s.findUnits(ctx)
@@ -120,27 +107,6 @@ func (s *selection) index(ctx context.Context, entries []*entry) error {
 	})
 }
 
-func (s *selection) findMembers(ctx context.Context) error {
-	var tables []objectID
-	for _, e := range s.entries {
-		if e.kind == "TABLE" && s.dropped[e.object] {
-			tables = append(tables, e.object)
-		}
-	}
-	parents := map[*member]objectID{}
-	err := s.source.queryObjects(ctx, `SELECT o.*, nspname, relname, relkind = 'p', relpersistence = 'u',
-			(SELECT partstrat = 'h' FROM pg_partitioned_table WHERE partrelid = objid), (SELECT inhparent FROM pg_inherits WHERE inhrelid = objid AND relispartition),
-			reloftype <> 0 OR NOT relispartition AND EXISTS (SELECT FROM pg_inherits WHERE inhrelid = objid)
-		FROM `+objectsItem+` JOIN pg_class c ON c.oid = objid JOIN pg_namespace n ON n.oid = relnamespace`, tables, func(o objectID, r []string) {
-		m := &member{table: &table{oid: o.oid, schema: r[0], name: r[1], partitioned: r[2] == "t"}, unlogged: r[3] == "t", hashed: r[4] == "t", derived: r[6] == "t"}
-		s.members[o], parents[m] = m, relationID(r[5])
-	})
-	for m, parent := range parents {
-		m.parent = s.members[parent]
-	}
-	return err
-}
-
 // wholeOf returns the entry that e is a part of, or nil if e stands for a unit.
 func (s *selection) wholeOf(e *entry) *entry {
 	if e.object.class == noClass {
@@ -168,7 +134,7 @@ func (s *selection) unitOf(e *entry) *unit {
 
 func (s *selection) roleOf(e *entry) role {
 	switch {
-	case s.members[e.object] != nil, e.object.class == relationClass && slices.Contains(s.roots, e.object):
+	case e.kind == "TABLE" && s.dropped[e.object], e.object.class == relationClass && slices.Contains(s.roots, e.object):
 		return roleTable
 	case s.dropped[e.object]:
 		return roleDependent
@@ -225,16 +191,6 @@ func (s *selection) findUnits(ctx context.Context) error {
 	}
 	slices.SortFunc(s.used, func(a, b *unit) int { return cmp.Compare(a.id, b.id) })
 	return nil
-}
-
-// filled returns the tables that are created, in pg_dump's order.
-func (s *selection) filled() (members []*member) {
-	for _, e := range s.entries {
-		if m := s.members[e.object]; m != nil {
-			members = append(members, m)
-		}
-	}
-	return members
 }
 
 // ordered returns the entries that may have to run, in the order in which they do.

@@ -1,4 +1,4 @@
-package rescue
+package objectplan
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
 	"everpage/wal/pg"
 )
 
@@ -273,7 +274,7 @@ BEGIN
     RAISE no_data_found; -- releases the lock on the object
 EXCEPTION
     WHEN no_data_found THEN RETURN acl IS NULL OR EXISTS (SELECT FROM aclexplode(nullif(items, '{}'))
-        WHERE ` + granteeName + ` = who AND privilege_type = privilege AND is_grantable >= grantable);
+        WHERE ` + sqlscript.GranteeName + ` = who AND privilege_type = privilege AND is_grantable >= grantable);
     WHEN wrong_object_type OR undefined_object OR undefined_table OR undefined_column OR undefined_function OR invalid_schema_name
         OR invalid_catalog_name OR invalid_parameter_value THEN RETURN false;
 END $$;

@@ -1,4 +1,10 @@
-package rescue
+// Package pgdump runs pg_dump on a private clone: to read the definitions of a database, or to copy all of it through
+// pg_restore.
+//
+// Neither program connects to a server itself. Each gets a socket of this process, which relays its one connection:
+//
+//	clone <- relay <- pg_dump | pg_restore -> relay -> a session that the caller has opened
+package pgdump
 
 import (
 	"bytes"
@@ -44,13 +50,14 @@ func NewDumper(ctx context.Context, bin string, major int, config *pgconn.Config
 		"install it (Debian and Ubuntu: postgresql-client-%[1]d; Red Hat: postgresql%[1]d)", major, bin)
 }
 
-// definitions returns the definitions of all objects of the database, in an order in which they can be created.
-func (d *Dumper) definitions(ctx context.Context, encoding string) ([]*entry, error) {
+// User returns the role as which pg_dump connects.
+func (d *Dumper) User() string { return d.config.User }
+
+// Definitions returns an archive in the custom format, with all objects of the database and no rows.
+func (d *Dumper) Definitions(ctx context.Context, encoding string) ([]byte, error) {
 	var archive bytes.Buffer
-	if err := d.dump(ctx, &archive, "--schema-only", "--encoding="+encoding); err != nil {
-		return nil, err
-	}
-	return parseArchive(archive.Bytes())
+	err := d.dump(ctx, &archive, "--schema-only", "--encoding="+encoding)
+	return archive.Bytes(), err
 }
 
 // dump writes an archive in the custom format.

@@ -1,4 +1,4 @@
-package rescue
+package objectplan
 
 import "everpage/cmd/rows/sqlscript"
 

@@ -1,4 +1,4 @@
-package rescue
+package objectplan
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/wal/pg"
 )
@@ -72,13 +73,13 @@ func idOf(id objects.ID) objectID {
 }
 
 // Recover reads the definitions from a private clone before the loss, which it modifies. conn has session.Params.
-func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *Dumper, loss Loss) (*Recovery, error) {
+func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, loss Loss) (*Recovery, error) {
 	from := &source{conn}
 	r := &Recovery{Loss: loss, ofID: map[objectID]*piece{}, ofEntry: map[int]*piece{}}
-	if err := session.Exec(ctx, conn, r.catchUp(dumper.config.User)); err != nil {
+	if err := session.Exec(ctx, conn, r.catchUp(dumper.User())); err != nil {
 		return nil, err
 	}
-	entries, err := dumper.definitions(ctx, conn.ParameterStatus("server_encoding"))
+	entries, err := dumpEntries(ctx, dumper, conn.ParameterStatus("server_encoding"))
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +101,7 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *Dumper, loss Loss
 	if err := s.index(ctx, entries); err != nil {
 		return nil, err
 	}
-	r.dump = restorer{Batch: &Batch{}, selection: s}
+	r.dump = restorer{selection: s}
 	if r.dump.namings, err = from.namings(ctx, named); err != nil {
 		return nil, err
 	}
@@ -266,7 +267,7 @@ func (r *Recovery) withoutInitialRows(sql string) (_ string, seeded bool) {
 BEGIN
     EXECUTE %s;
     EXECUTE (SELECT concat(string_agg('DELETE FROM ONLY ' || t, ';')) FROM unnest(absent) t WHERE to_regclass(t) IS NOT NULL);
-END`, literals(tables), session.Literal(sql))), seeded
+END`, sqlscript.Literals(tables), session.Literal(sql))), seeded
 }
 
 // addDetails adds what only the catalogs tell; see detailsQuery.
@@ -297,7 +298,7 @@ func (r *Recovery) addDetails(ctx context.Context) error {
 			follow("the properties", phaseColumns)
 		case "fill":
 			if !r.SomeRows {
-				follow("the default values", phaseColumns).sql = underDatabaseSettings(sqlscript.Do(sql))
+				follow("the default values", phaseColumns).sql = sqlscript.UnderDatabaseSettings(sqlscript.Do(sql))
 			}
 		case "not null":
 			follow("NOT NULL", phaseColumns)
@@ -395,7 +396,7 @@ func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost 
 		p := r.add(&piece{
 			kind: kindDetail, label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges, whole: whole, inline: true,
 			sql:      fmt.Sprintf("GRANT %s%s ON %s %s TO %s", g.Privilege, column, cmp.Or(grantKinds[o.Kind], o.Kind), name.identity, to),
-			present:  fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
+			present:  fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, sqlscript.Literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
 			selected: o.Class == objects.Relations && slices.Contains(r.Tables, o.OID),
 		})
 		if o.Kind == "role" {
@@ -465,7 +466,7 @@ const detailsQuery = `SELECT o.*, what, a, b FROM ` + objectsItem + `, LATERAL (
 			' GENERATED ALWAYS AS (' || pg_get_expr(adbin, adrelid) || CASE attgenerated WHEN 's' THEN ') STORED' WHEN 'v' THEN ')' END) END, ''),
 		('completion', interim <> final AND attinhcount = 0, format('ALTER TABLE %s ALTER %I TYPE %s%s USING coalesce(%2$I, %5$s)', attrelid::regclass, attname, final,
 			' COLLATE ' || nullif(attcollation, 0)::regcollation, coalesce(pg_get_expr(adbin, adrelid), 'NULL')), ''),
-		('fill', ` + notNull + ` AND atthasdef AND attgenerated = '',
+		('fill', ` + sqlscript.NotNull + ` AND atthasdef AND attgenerated = '',
 			format('BEGIN IF EXISTS (SELECT FROM %1$s t WHERE t.%2$I IS NOT DISTINCT FROM NULL) THEN
 				UPDATE %1$s t SET %2$I = DEFAULT WHERE t.%2$I IS NOT DISTINCT FROM NULL; END IF; END', attrelid::regclass, attname), ''),
 		('not null', attnotnull AND NOT EXISTS (SELECT FROM pg_constraint WHERE (conrelid, contype, conkey[1]) = (attrelid, 'n', attnum) AND NOT (convalidated AND conislocal)),

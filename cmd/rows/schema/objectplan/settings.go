@@ -1,0 +1,54 @@
+package objectplan
+
+import (
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/sqlscript"
+)
+
+// refreshView refreshes a materialized view. Its query runs as its owner, who may be subject to policies.
+func refreshView(name string) string {
+	return sqlscript.UnderDatabaseSettings(fmt.Sprintf("SET LOCAL row_security = on;\nREFRESH MATERIALIZED VIEW %s;\nSET LOCAL row_security = off", name))
+}
+
+// evaluatingKinds are the kinds of entry and piece whose statements may evaluate or inline the user's functions.
+var evaluatingKinds = []string{"", "INLINE", "TABLE", "TABLE ATTACH", "COLUMN", "INDEX", "CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"}
+
+// evaluated returns statements that run DDL of some kind under the settings that it needs.
+func evaluated(kind, sql string) string {
+	if !slices.Contains(evaluatingKinds, kind) {
+		return sql
+	}
+	return "CALL pg_temp.everpage_evaluate(" + sqlscript.DollarQuoted(sql) + ");"
+}
+
+// evaluateProcedure runs DDL under the database's time zone, formats and search path.
+//
+// PostgreSQL prints definitions without the schema pg_catalog. Although that comes first in the path, a user's function
+// or operator wins if it matches better than a polymorphic built-in one. So a statement that names such a rival keeps
+// the path pg_catalog, as in pg_restore.
+var evaluateProcedure = `CREATE OR REPLACE PROCEDURE pg_temp.everpage_evaluate(statements text) LANGUAGE plpgsql AS $$
+DECLARE
+    path text;
+    schemas name[];
+BEGIN
+    ` + sqlscript.UseDatabaseOutput + `
+    path := pg_catalog.current_setting('search_path');
+    schemas := pg_catalog.current_schemas(false);
+    SET LOCAL search_path = pg_catalog;
+    IF NOT EXISTS (SELECT FROM (
+            SELECT u.tableoid, u.oid, u.pronamespace, b.oid FROM pg_proc u JOIN pg_proc b USING (proname)
+                WHERE u.oid >= 16384 AND strpos(statements, quote_ident(proname) || '(') > 0
+            UNION ALL SELECT u.tableoid, u.oid, u.oprnamespace, b.oprcode::oid FROM pg_operator u JOIN pg_operator b USING (oprname)
+                WHERE u.oid >= 16384 AND (strpos(statements, ' ' || oprname || ' ') > 0 OR oprname = '=' AND statements ~ 'DISTINCT FROM|NULLIF|CASE ')
+                    AND (oprname = '||' OR EXISTS (SELECT FROM pg_type WHERE oid IN (u.oprleft, u.oprright) AND typcategory IN ('A', 'C', 'E', 'P', 'R')))
+        ) rival (class, id, schema, builtin) JOIN pg_namespace n ON n.oid = schema JOIN pg_proc b ON b.oid = builtin
+        WHERE nspname = ANY (schemas) AND builtin < 16384 AND EXISTS (SELECT FROM pg_type WHERE oid = ANY (b.proargtypes) AND typtype = 'p')
+            AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (class, id, 'e')))
+    THEN
+        PERFORM set_config('search_path', path, true);
+    END IF;
+    EXECUTE statements;
+    ` + sqlscript.UseFixedSettings + `END $$;
+`
