@@ -20,7 +20,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/changelist"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/cmd/target"
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
@@ -311,7 +311,7 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 		w = rowout.NewWriter(cmd.OutOrStdout(), options)
 		progress, stop := showDiffProgress(g, new(atomic.Int64))
 		defer stop()
-		report, err := source.NetChanges(ctx, set, rowchange.Filter{Tables: undo.Qualify(ctx, source, set, tables), Progress: progress}, w.WriteChange)
+		report, err := source.NetChanges(ctx, set, rowchange.Filter{Tables: plan.Qualify(ctx, source, set, tables), Progress: progress}, w.WriteChange)
 		finish = func() error {
 			report.Notes = slices.Concat(set.Notes, report.Notes, notes)
 			return w.FinishReport(report, incident.Suggest(report, len(tables) > 0)...)

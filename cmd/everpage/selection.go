@@ -12,7 +12,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/changelist"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/cmd/target"
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
@@ -130,7 +130,7 @@ func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *targe
 	read := func(span rowout.Span) error {
 		s.From, s.To = span.From, span.To
 		stop := showElapsed(g, "selecting transactions")
-		set, err := undo.Select(ctx, source, rowchange.Selection{
+		set, err := plan.Select(ctx, source, rowchange.Selection{
 			XIDs: s.XIDs, Branch: span.Branch, From: s.From, To: s.To, Touching: s.touching, Kinds: s.Kinds, Matching: s.Matching,
 		})
 		stop()

@@ -7,7 +7,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/sqlscript"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/apply"
+	"everpage/cmd/rows/undo/plan"
 )
 
 // undoDestination is the server of --into.
@@ -39,12 +40,16 @@ func connectUndoDestination(ctx context.Context, conninfo string, stderr io.Writ
 }
 
 // rebuild restores a dropped database whose name is free. into is nil for a rehearsal.
-func (u *undoFlags) rebuild(ctx context.Context, g *globals, outline *undo.Outline, into *undoDestination) (v undone, _ error) {
+func (u *undoFlags) rebuild(ctx context.Context, g *globals, outline *plan.Outline, into *undoDestination) (v undone, _ error) {
 	if u.file != "" {
 		return v, outline.RefuseDatabase("a script cannot create it, so use --into with --apply, or create the database first")
 	}
 	defer showElapsed(g, "copying the database")()
-	rebuild, err := undo.NewRebuild(ctx, outline, u.Options)
+	p, err := plan.ReadRebuild(ctx, outline, u.planning)
+	if err != nil {
+		return v, err
+	}
+	rebuild, err := apply.NewRebuild(p, u.running)
 	if err != nil {
 		return v, err
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/deploy/test/recording"
 	"everpage/wal/pg"
 )
@@ -48,24 +48,24 @@ func (s stage) exec(conn *pgconn.PgConn, sql string) {
 	s.must(conn.Exec(s.Context(), sql).Close())
 }
 
-func (s stage) plan(o undo.Options, accident recording.Commit) *undo.Plan {
+func (s stage) plan(o undoOptions, accident recording.Commit) *planned {
 	s.Helper()
 	now := s.Commit("select pg_logical_emit_message(true, 'test', '')").Position
 	source := &rowchange.Source{Pages: s.Pages, Clone: s.Clone}
 	set, err := source.Select(s.Context(), rowchange.Selection{Branch: now.Branch, XIDs: []pg.TransactionID{accident.XID}})
 	s.must(err)
-	outline, err := undo.NewOutline(s.Context(), source, now, set)
+	outline, err := plan.NewOutline(s.Context(), source, now, set)
 	s.must(err)
 	o.Wait = time.Minute
 	o.Limit = -1
-	plan, err := undo.Read(s.Context(), outline, o)
+	plan, err := readPlan(s.Context(), outline, o)
 	s.must(err)
 	s.Cleanup(func() { plan.Close() })
 	return plan
 }
 
 // apply takes conflicts that stop the undo for an error.
-func (s stage) apply(plan *undo.Plan, conn *pgconn.PgConn) error {
+func (s stage) apply(plan *planned, conn *pgconn.PgConn) error {
 	defer conn.Close(s.Context())
 	program, err := plan.Prepare(s.Context(), conn)
 	if err != nil {
@@ -84,7 +84,7 @@ func (s stage) apply(plan *undo.Plan, conn *pgconn.PgConn) error {
 }
 
 // script returns a function that runs the plan's script.
-func (s stage) script(plan *undo.Plan) func() error {
+func (s stage) script(plan *planned) func() error {
 	s.Helper()
 	program, err := plan.Prepare(s.Context(), s.connect(""))
 	s.must(err)
@@ -148,7 +148,7 @@ func TestUndoWaitsWithoutLocks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := stage{t, r}
 			s.Commit("drop table if exists t, c, log; create table log (n int);" + threeRows + children + "; alter table t add w int")
-			plan := s.plan(undo.Options{Merge: true, SkipConflicts: true}, s.Commit(c.accident))
+			plan := s.plan(undoOptions{Merge: true, SkipConflicts: true}, s.Commit(c.accident))
 			conn := s.connect("")
 			run := func() error { return s.apply(plan, conn) }
 			if c.script {
@@ -166,7 +166,7 @@ func TestUndoWaitsWithoutLocks(t *testing.T) {
 func TestWrittenSincePlan_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, threeRows+`alter table t add w int; create domain positive int check (value > 0);
 		create table d (id int primary key, v positive, w int); insert into d values (1, 1), (2, 2), (3, 3); create table log as select 1 n`)}
-	plan := s.plan(undo.Options{Merge: true}, s.Commit("update t set v = 0; alter table d drop v"))
+	plan := s.plan(undoOptions{Merge: true}, s.Commit("update t set v = 0; alter table d drop v"))
 	script := s.script(plan)
 	application := s.connect("set synchronous_commit = off; update t set v = 1 where id = 2")
 	s.exec(application, `update t set v = 0, w = 1; delete from t where id = 1; insert into t values (1, 0, 9);
@@ -177,11 +177,11 @@ func TestWrittenSincePlan_Slow(t *testing.T) {
 	s.wantRows("t", "(1,0,9) (2,0,1) (3,,1)")
 	s.wantRows("d", "(1,9,) (2,1,2) (3,,3)")
 
-	script = s.script(s.plan(undo.Options{}, s.Commit("delete from log")))
+	script = s.script(s.plan(undoOptions{}, s.Commit("delete from log")))
 	s.must(script())
 	s.wantError(script(), "may have run already")
 
-	plan = s.plan(undo.Options{}, s.Commit("delete from t where id = 1"))
+	plan = s.plan(undoOptions{}, s.Commit("delete from t where id = 1"))
 	s.Commit("alter table t alter id type int using id + 10")
 	s.wantError(s.apply(plan, s.connect("")), "has been altered")
 }
@@ -189,7 +189,7 @@ func TestWrittenSincePlan_Slow(t *testing.T) {
 // Two tables and a sequence are never free, and the application takes them in both orders.
 func TestUndoOfTablesInConstantUse_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, "create table a (n serial); create table b (n int); insert into a values (1000000); insert into b values (0)")}
-	plan := s.plan(undo.Options{}, s.Commit("delete from a; delete from b"))
+	plan := s.plan(undoOptions{}, s.Commit("delete from a; delete from b"))
 	running, stop := context.WithCancel(t.Context())
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -229,7 +229,7 @@ func (c stallingConn) Write(b []byte) (int, error) {
 
 func TestStalledUndoLosesLocks_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, threeRows)}
-	plan := s.plan(undo.Options{}, s.Commit("update t set v = 0"))
+	plan := s.plan(undoOptions{}, s.Commit("update t set v = 0"))
 	config, err := pgconn.ParseConfig(s.Primary.URI(recording.Database))
 	s.must(err)
 	config.RuntimeParams["idle_in_transaction_session_timeout"] = "2s"

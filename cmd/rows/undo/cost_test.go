@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 )
 
@@ -38,7 +37,7 @@ func TestCheckOfIndexedForeignKeyIsLinear(t *testing.T) {
 		"create index on orders (customer)",
 		"analyze customers, orders",
 	)}
-	plan := s.plan(undo.Options{}, s.Commit("delete from orders"))
+	plan := s.plan(undoOptions{}, s.Commit("delete from orders"))
 	s.must(s.apply(plan, s.connect(logPlans)))
 	if most := s.mostRows(); most < rows || most > 20*rows {
 		t.Errorf("the undo of %d rows has a plan node with %.0f rows", rows, most)

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -39,7 +39,7 @@ func play(t *testing.T, scripts map[string]string) {
 			for _, label := range words[1] {
 				selected = append(selected, xids[label])
 			}
-			var o undo.Options
+			var o undoOptions
 			for _, option := range words[2:] {
 				switch option {
 				case "merge":
@@ -87,16 +87,17 @@ func TestAddBackOnce(t *testing.T) {
 	r := recording.New(t, "create table t (id int primary key, n int); insert into t values (1, 50)")
 	accident, later := r.Commit("update t set n = 40"), r.Commit("update t set n = 41")
 	expect := func(err error, text string) {
-		if t.Helper(); (err == nil) != (text == "") || !strings.Contains(fmt.Sprint(err), text) {
+		t.Helper()
+		if (err == nil) != (text == "") || !strings.Contains(fmt.Sprint(err), text) {
 			t.Fatalf("got the error %v, want %q", err, text)
 		}
 	}
 	ctx, source := t.Context(), &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	set, err := source.Select(ctx, rowchange.Selection{XIDs: []pg.TransactionID{accident.XID}})
 	expect(err, "")
-	outline, err := undo.NewOutline(ctx, source, later.Position, set)
+	outline, err := plan.NewOutline(ctx, source, later.Position, set)
 	expect(err, "")
-	plan, err := undo.Read(ctx, outline, undo.Options{Merge: true, AddBack: []string{"public.t.n"}, Wait: time.Minute})
+	plan, err := readPlan(ctx, outline, undoOptions{Merge: true, AddBack: []string{"public.t.n"}, Wait: time.Minute})
 	expect(err, "")
 	defer plan.Close()
 	conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))

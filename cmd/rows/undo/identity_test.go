@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 )
 
@@ -222,7 +221,7 @@ func TestKeyWidenedBySynchronizedScan_Slow(t *testing.T) {
 	if first := r.Primary.MustSQL(t, recording.Database, "select id from t where ctid = '(0,1)'")[0][0]; first == "1" {
 		t.Fatal("the scan began with the first row")
 	}
-	if report, text := applyUndo(t, r, undo.Options{}, accident.XID); report.ConflictCount != 0 || report.Rows() != 2 {
+	if report, text := applyUndo(t, r, undoOptions{}, accident.XID); report.ConflictCount != 0 || report.Rows() != 2 {
 		t.Error(strings.TrimSpace(text))
 	}
 }

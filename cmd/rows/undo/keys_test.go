@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -99,18 +99,18 @@ func TestReusedKeys_Slow(t *testing.T) {
 
 func TestReplacedParents_Slow(t *testing.T) {
 	r := recording.New(t, threeRows+children)
-	expect := func(o undo.Options, want string, xids ...pg.TransactionID) {
+	expect := func(o undoOptions, want string, xids ...pg.TransactionID) {
 		if _, text := applyUndo(t, r, o, xids...); !strings.Contains(text, want+adopted) {
 			t.Errorf("no conflict of %s in\n%s", want, text)
 		}
 	}
 	first, _ := r.Commit("delete from c where id = 3"), r.Commit("insert into t values (4); insert into c values (4, 4)")
 	second, _ := r.Commit("delete from c where id = 4"), r.Commit("delete from t where id = 4; insert into t values (4, 99)")
-	expect(undo.Options{}, "c id=4", first.XID, second.XID, r.Commit("delete from c where id = 2").XID)
+	expect(undoOptions{}, "c id=4", first.XID, second.XID, r.Commit("delete from c where id = 2").XID)
 
 	seeded, _ := r.Commit(reseed), r.Commit("update t set v = v + 1")
-	expect(undo.Options{Tables: []pgcatalog.RelName{{Relation: "c"}}}, "c id=1", seeded.XID)
-	expect(undo.Options{Merge: true}, "c id=1", seeded.XID)
+	expect(undoOptions{Tables: []pgcatalog.RelName{{Relation: "c"}}}, "c id=1", seeded.XID)
+	expect(undoOptions{Merge: true}, "c id=1", seeded.XID)
 }
 
 func TestUnselectedChildren_Slow(t *testing.T) {
@@ -118,7 +118,7 @@ func TestUnselectedChildren_Slow(t *testing.T) {
 	accident := r.Commit(reseed + "; insert into c values (7, 1)")
 	r.Commit("alter table t rename to old; create table t (like old)")
 	tables := []pgcatalog.RelName{{Relation: "t"}, {Relation: "c"}}
-	for _, o := range []undo.Options{{Tables: tables[:1]}, {Tables: tables, Where: "id in (1, 2)"}} {
+	for _, o := range []undoOptions{{Tables: tables[:1]}, {Tables: tables, Where: "id in (1, 2)"}} {
 		_, text := applyUndo(t, r, o, accident.XID)
 		if !strings.Contains(text, "old id=1: a newer row") || strings.Contains(text, "id=2") || !strings.Contains(text, "renamed to public.old") {
 			t.Errorf("%+v: got\n%s", o, text)
@@ -156,9 +156,9 @@ func TestParentWrittenAfterPlan_Slow(t *testing.T) {
 		r.Commit(c.after)
 		set, err := source.Select(ctx, rowchange.Selection{XIDs: []pg.TransactionID{accident.XID}})
 		expect(err, "")
-		outline, err := undo.NewOutline(ctx, source, accident.Position, set)
+		outline, err := plan.NewOutline(ctx, source, accident.Position, set)
 		expect(err, "")
-		plan, err := undo.Read(ctx, outline, undo.Options{Wait: time.Minute, Merge: true, Limit: -1})
+		plan, err := readPlan(ctx, outline, undoOptions{Wait: time.Minute, Merge: true, Limit: -1})
 		expect(err, "")
 		defer plan.Close()
 		conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))

@@ -5,7 +5,6 @@ package undo_test
 import (
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 )
 
@@ -17,7 +16,7 @@ func TestLargeObjectAfterLaterDDL(t *testing.T) {
 		"vacuum pg_largeobject, pg_largeobject_metadata", "vacuum full pg_largeobject_metadata")
 	r.Primary.MustSQL(t, "template1", "set allow_in_place_tablespaces = on", "create tablespace other location ''",
 		"alter database "+recording.Database+" set tablespace other")
-	report, text := applyUndo(t, r, undo.Options{}, accident.XID)
+	report, text := applyUndo(t, r, undoOptions{}, accident.XID)
 	if got := r.Primary.MustSQL(t, recording.Database, "select encode(lo_get(o[2]), 'escape') from t")[0][0]; got != "new" || len(report.Restored) != 1 {
 		t.Errorf("got %q, and\n%s", got, text)
 	}

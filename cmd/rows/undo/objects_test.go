@@ -12,7 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
@@ -78,7 +79,8 @@ func runDDL(t *testing.T, major int, cases []ddlCase) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			check := func(err error) {
-				if t.Helper(); err != nil {
+				t.Helper()
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -99,17 +101,18 @@ func runDDL(t *testing.T, major int, cases []ddlCase) {
 			ctx, now := t.Context(), both(c.later)
 			set, err := source.Select(ctx, selection)
 			check(err)
-			outline, err := undo.NewOutline(ctx, source, now.Position, set)
+			outline, err := plan.NewOutline(ctx, source, now.Position, set)
 			check(err)
-			options := undo.Options{Wait: time.Minute, Where: c.where}
+			options := undoOptions{Wait: time.Minute, Where: c.where}
 			options.Bin, err = twin.Value(ctx, recording.Database, "select setting from pg_config where name = 'BINDIR'")
-			if check(err); c.table != "" {
+			check(err)
+			if c.table != "" {
 				options.Tables = []pgcatalog.RelName{{Schema: "s", Relation: c.table}}
 			}
-			plan, err := undo.Read(ctx, outline, options)
+			plan, err := readPlan(ctx, outline, options)
 			check(err)
 			defer plan.Close()
-			run := func() (*undo.Report, error) {
+			run := func() (*report.Report, error) {
 				conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))
 				check(err)
 				defer conn.Close(ctx)

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/apply"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 )
@@ -188,7 +188,7 @@ func TestUndoWithSubscribers(t *testing.T) {
 }
 
 // applyAfterRefusal expects a refusal, applies the plan with SkipConflicts, and returns the steps that the refusal gave.
-func (s *objectScene) applyAfterRefusal(t *testing.T, plan *undo.Plan, pattern string) string {
+func (s *objectScene) applyAfterRefusal(t *testing.T, plan *planned, pattern string) string {
 	_, err := s.apply(t, plan)
 	steps := regexp.MustCompile(pattern).FindString(fmt.Sprint(err))
 	if steps == "" {
@@ -222,7 +222,7 @@ func TestUndoSchemaOfAThousandTables(t *testing.T) {
 	s.Commit(numbered("create table s.t%[1]d (id int primary key, v text); insert into s.t%[1]d values (1, 'v');", tables))
 	accident := s.Commit("drop schema s cascade")
 	plan := s.plan(t, accident)
-	if _, err := s.execute(t, plan, (*undo.Program).Rehearse); err != nil {
+	if _, err := s.execute(t, plan, (*apply.Program).Rehearse); err != nil {
 		t.Log(err)
 		advice := regexp.MustCompile(`up to (\d+) locks. Raise max_locks_per_transaction`).FindStringSubmatch(err.Error())
 		if advice == nil {

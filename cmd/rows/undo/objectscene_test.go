@@ -11,7 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/apply"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 )
@@ -21,14 +23,14 @@ type objectScene struct {
 	*recording.Recording
 	config  pgtest.Config
 	bin     string
-	options undo.Options
+	options undoOptions
 }
 
 func newObjectScene(t *testing.T, setup ...string) *objectScene {
 	s := &objectScene{config: pgtest.Config{Major: *ddlMajor, Release: map[int]string{17: "17.10", 18: "18.4"}[*ddlMajor]}}
 	s.Recording = recording.NewOf(t, s.config.Major, s.config.Release, setup...)
 	s.bin = s.value(t, "select setting from pg_config where name = 'BINDIR'")
-	s.options = undo.Options{Wait: time.Minute, Bin: s.bin, Limit: -1}
+	s.options = undoOptions{Wait: time.Minute, Bin: s.bin, Limit: -1}
 	return s
 }
 
@@ -44,7 +46,7 @@ func (s *objectScene) value(t *testing.T, sql string) string {
 	return s.Primary.MustSQL(t, recording.Database, sql)[0][0]
 }
 
-func (s *objectScene) plan(t *testing.T, accident ...recording.Commit) *undo.Plan {
+func (s *objectScene) plan(t *testing.T, accident ...recording.Commit) *planned {
 	t.Helper()
 	now := s.Commit("select pg_logical_emit_message(true, 'test', '')")
 	source := &rowchange.Source{Pages: s.Pages, Clone: s.Clone}
@@ -54,20 +56,20 @@ func (s *objectScene) plan(t *testing.T, accident ...recording.Commit) *undo.Pla
 	}
 	set, err := source.Select(t.Context(), selection)
 	succeed(t, err)
-	outline, err := undo.NewOutline(t.Context(), source, now.Position, set)
+	outline, err := plan.NewOutline(t.Context(), source, now.Position, set)
 	succeed(t, err)
-	plan, err := undo.Read(t.Context(), outline, s.options)
+	plan, err := readPlan(t.Context(), outline, s.options)
 	succeed(t, err)
 	t.Cleanup(func() { plan.Close() })
 	return plan
 }
 
 // apply returns what the report says about objects. Conflicts are an error.
-func (s *objectScene) apply(t *testing.T, plan *undo.Plan) (string, error) {
-	return s.execute(t, plan, (*undo.Program).Apply)
+func (s *objectScene) apply(t *testing.T, plan *planned) (string, error) {
+	return s.execute(t, plan, (*apply.Program).Apply)
 }
 
-func (s *objectScene) execute(t *testing.T, plan *undo.Plan, how func(*undo.Program, context.Context, *pgconn.PgConn) (*undo.Report, error)) (string, error) {
+func (s *objectScene) execute(t *testing.T, plan *planned, how func(*apply.Program, context.Context, *pgconn.PgConn) (*report.Report, error)) (string, error) {
 	conn, err := pgconn.Connect(t.Context(), s.Primary.URI(recording.Database))
 	succeed(t, err)
 	defer conn.Close(t.Context())

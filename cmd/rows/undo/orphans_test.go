@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 	"everpage/wal/pg"
 )
@@ -18,7 +17,7 @@ func TestRefusalNamesDeletersOfParents_Slow(t *testing.T) {
 	r.Commit("delete from t where id = 4")
 	r.Commit("insert into c values (30, null)")
 
-	report, text := applyUndo(t, r, undo.Options{Examples: 3}, accident)
+	report, text := applyUndo(t, r, undoOptions{Examples: 3}, accident)
 	if !slices.Equal(report.ParentsDeletedBy, deleters) {
 		t.Errorf("the parents were deleted by %v, want %v", report.ParentsDeletedBy, deleters)
 	}
@@ -26,7 +25,7 @@ func TestRefusalNamesDeletersOfParents_Slow(t *testing.T) {
 	if !grouped {
 		t.Errorf("the conflicts are not grouped:\n%s", text)
 	}
-	report, text = applyUndo(t, r, undo.Options{SkipConflicts: true}, append(deleters, accident)...)
+	report, text = applyUndo(t, r, undoOptions{SkipConflicts: true}, append(deleters, accident)...)
 	if report.Rows() != 31 || report.ParentsDeletedBy != nil {
 		t.Error(text)
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/deploy/test/recording"
 	"everpage/wal/pg"
 )
@@ -17,7 +17,7 @@ func wantOutline(t *testing.T, r *recording.Recording, now recording.Commit, wan
 	source := &rowchange.Source{Pages: r.Pages}
 	set, err := source.Select(t.Context(), rowchange.Selection{Branch: now.Branch, XIDs: xids})
 	succeed(t, err)
-	outline, err := undo.NewOutline(t.Context(), source, now.Position, set)
+	outline, err := plan.NewOutline(t.Context(), source, now.Position, set)
 	succeed(t, err)
 	flags, err := outline.Flags(t.Context())
 	succeed(t, err)

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 )
 
@@ -25,7 +24,7 @@ func TestConflictCodes(t *testing.T) {
 		insert into duplicate values (1, 1); delete from parent where id > 1; insert into parent values (3, 9)`)
 
 	var out bytes.Buffer
-	report, _ := applyUndo(t, r, undo.Options{}, accident.XID)
+	report, _ := applyUndo(t, r, undoOptions{}, accident.XID)
 	if err := report.PrintJSON(&out, "rehearsal", nil); err != nil {
 		t.Fatal(err)
 	}

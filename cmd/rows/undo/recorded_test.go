@@ -10,14 +10,15 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
 // applyUndo undoes transactions on the primary, and returns the report with its text.
-func applyUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.TransactionID) (*undo.Report, string) {
+func applyUndo(t *testing.T, r *recording.Recording, o undoOptions, xids ...pg.TransactionID) (*report.Report, string) {
 	t.Helper()
 	report, text := tryUndo(t, r, o, xids...)
 	if report == nil {
@@ -27,7 +28,7 @@ func applyUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.
 }
 
 // tryUndo is applyUndo, but returns nil and the message if Prepare fails.
-func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.TransactionID) (*undo.Report, string) {
+func tryUndo(t *testing.T, r *recording.Recording, o undoOptions, xids ...pg.TransactionID) (*report.Report, string) {
 	t.Helper()
 	check := func(err error) {
 		t.Helper()
@@ -39,10 +40,10 @@ func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.Tr
 	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	set, err := source.Select(ctx, rowchange.Selection{Branch: now.Branch, XIDs: xids})
 	check(err)
-	outline, err := undo.NewOutline(ctx, source, now, set)
+	outline, err := plan.NewOutline(ctx, source, now, set)
 	check(err)
 	o.Wait, o.Limit = time.Minute, -1
-	plan, err := undo.Read(ctx, outline, o)
+	plan, err := readPlan(ctx, outline, o)
 	check(err)
 	defer plan.Close()
 	conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))
@@ -55,7 +56,7 @@ func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.Tr
 	report, err := program.Apply(ctx, conn)
 	check(err)
 	t.Cleanup(report.Close)
-	check(plan.NameTransactions(ctx, report))
+	check(program.NameTransactions(ctx, report))
 	var text strings.Builder
 	report.PrintWarning(&text)
 	check(report.Print(&text))
@@ -86,7 +87,7 @@ func undoScenarios(t *testing.T, scenarios map[string]scenario) {
 		xids = append(xids, r.Commit(second).XID)
 	}
 	r.Commit(phase(func(s scenario) string { return s.later }))
-	_, text := applyUndo(t, r, undo.Options{SkipConflicts: true}, xids...)
+	_, text := applyUndo(t, r, undoOptions{SkipConflicts: true}, xids...)
 	for name, s := range scenarios {
 		got := r.Primary.MustSQL(t, recording.Database, "set search_path = "+name, sortedRows(cmp.Or(s.from, "t")))[0][0]
 		if n := strings.Count(text, "\n  "+name+"."); got != s.want || n != len(s.conflicts) {
@@ -260,14 +261,14 @@ func TestSelectedRows(t *testing.T) {
 	r.Commit("insert into tenant values (2, 'stranger')")
 	for _, c := range []struct {
 		table string
-		undo.Options
+		undoOptions
 		want string
 	}{
-		{"tenant", undo.Options{Where: "name = 'a'", Related: true}, "(4 rows in all)"},
-		{"task", undo.Options{}, "public.task id=3" + adopted},
+		{"tenant", undoOptions{Where: "name = 'a'", Related: true}, "(4 rows in all)"},
+		{"task", undoOptions{}, "public.task id=3" + adopted},
 	} {
 		c.Tables = []pgcatalog.RelName{{Database: recording.Database, Relation: c.table}}
-		_, text := applyUndo(t, r, c.Options, accident.XID)
+		_, text := applyUndo(t, r, c.undoOptions, accident.XID)
 		got := r.Primary.MustSQL(t, recording.Database, sortedRows("task join pin on task = task.id"))[0][0]
 		if !strings.Contains(text, c.want) || got != "(2,,1,1,1,2)" {
 			t.Errorf("%s: got the rows %s, and\n%s", c.table, got, text)
@@ -279,7 +280,7 @@ func TestSuccessorLacksNewColumn_Slow(t *testing.T) {
 	r := recording.New(t, threeRows)
 	first, _, second := r.Commit("alter table t add w int"), r.Commit("update t set w = id"), r.Commit("delete from t")
 	r.Commit("drop table t; create table t (id int, v int)")
-	if _, text := tryUndo(t, r, undo.Options{}, first.XID, second.XID); !strings.Contains(text, "has no column w") {
+	if _, text := tryUndo(t, r, undoOptions{}, first.XID, second.XID); !strings.Contains(text, "has no column w") {
 		t.Errorf("got %s", text)
 	}
 }
@@ -288,11 +289,11 @@ func TestSuccessorLacksNewColumn_Slow(t *testing.T) {
 func TestRelatedObjects_Slow(t *testing.T) {
 	r := recording.New(t, partitioned+";"+children+"; create table g (id int references c); insert into g values (1), (2)")
 	accident := r.Commit("drop table t, g cascade; delete from c")
-	one := undo.Options{Tables: []pgcatalog.RelName{{Relation: "t"}}, Where: "id = 1", Related: true}
+	one := undoOptions{Tables: []pgcatalog.RelName{{Relation: "t"}}, Where: "id = 1", Related: true}
 	for i, want := range []string{"(1,10,1)", "(1,10,1) (2,20,2)", "(1,10,1) (2,20,2)"} {
-		report, text := applyUndo(t, r, [3]undo.Options{one}[i], accident.XID)
+		report, text := applyUndo(t, r, [3]undoOptions{one}[i], accident.XID)
 		got := r.Primary.MustSQL(t, recording.Database, sortedRows("t full join c using (id) full join g using (id)"))[0][0]
-		if got != want || report.Rows()+report.AlreadyUndone != min(3+3*int64(i), 6) || i == 2 && text != "" {
+		if got != want || report.Rows()+report.AlreadyUndone != min(3+3*int64(i), 6) || (i == 2 && text != "") {
 			t.Errorf("undo %d: got the rows %s, and\n%s", i, got, text)
 		}
 	}

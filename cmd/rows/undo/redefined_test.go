@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 	"everpage/wal/pg"
 )
@@ -43,12 +42,12 @@ func TestRevertedDefinitions_Slow(t *testing.T) {
 		drop policy wide on t; create policy wide on t for select to guest using (true);
 		create or replace trigger g after insert on tree for each row when (new.n > 9) execute function skip()`)
 
-	report, text := applyUndo(t, s.Recording, undo.Options{Bin: s.bin}, first.XID, second.XID)
+	report, text := applyUndo(t, s.Recording, undoOptions{Bin: s.bin}, first.XID, second.XID)
 	if len(report.Redefined) != 11 || report.Rows() != 1 || s.definitions(t) == want {
 		t.Fatalf("without the option, %q are offered:\n%s", report.Redefined, text)
 	}
 	for _, restored := range []int{11, 0} {
-		report, text = applyUndo(t, s.Recording, undo.Options{Bin: s.bin, RevertDefinitions: true}, first.XID, second.XID)
+		report, text = applyUndo(t, s.Recording, undoOptions{Bin: s.bin, RevertDefinitions: true}, first.XID, second.XID)
 		if got := s.definitions(t); got != want || len(report.Restored) != restored {
 			t.Fatalf("%s\nthe definitions are:\n%s\nwant:\n%s", text, got, want)
 		}
@@ -78,7 +77,7 @@ func TestDefinitionsThatStay_Slow(t *testing.T) {
 	stale := s.plan(t, first)
 	wantOutline(t, s.Recording, first, "[--revert-definitions] <nil>", first.XID)
 	wantOutline(t, s.Recording, s.Commit(define(3)), "changed or dropped since true", first.XID)
-	for refusal, plan := range map[string]*undo.Plan{"changed or dropped since": stale, "in between": s.plan(t, first, s.Commit(define(4)))} {
+	for refusal, plan := range map[string]*planned{"changed or dropped since": stale, "in between": s.plan(t, first, s.Commit(define(4)))} {
 		if _, err := s.apply(t, plan); !strings.Contains(fmt.Sprint(err), refusal) {
 			t.Errorf("the error is %v, want %q", err, refusal)
 		}
@@ -96,10 +95,10 @@ func TestEmptiedNewTables_Slow(t *testing.T) {
 	now := r.Commit("insert into t values (3)")
 	wantOutline(t, r, now, "[] <nil>", load[0], load[3])
 	wantOutline(t, r, now, "[--empty-new-tables] <nil>", load...)
-	if report, text := applyUndo(t, r, undo.Options{}, load...); report.Writes() || report.InNewTables != 4 {
+	if report, text := applyUndo(t, r, undoOptions{}, load...); report.Writes() || report.InNewTables != 4 {
 		t.Fatal(text)
 	}
-	_, text := applyUndo(t, r, undo.Options{EmptyNewTables: true}, load...)
+	_, text := applyUndo(t, r, undoOptions{EmptyNewTables: true}, load...)
 	if rows := r.Primary.MustSQL(t, recording.Database, "table t union all table c"); !slices.Equal(slices.Concat(rows...), []string{"3"}) {
 		t.Errorf("the rows are %v:\n%s", rows, text)
 	}

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
@@ -60,7 +59,7 @@ func TestUndosOfRandomUndos(t *testing.T) {
 		}
 		from := random.IntN(len(h.xids))
 		want := h.before[from]
-		if h.undo(undo.Options{Merge: true}, h.xids[from:]) == 0 {
+		if h.undo(undoOptions{Merge: true}, h.xids[from:]) == 0 {
 			h.expect(want)
 			restored++
 		}
@@ -110,7 +109,7 @@ func (h *repetition) write() {
 }
 
 // undo returns the number of conflicts.
-func (h *repetition) undo(o undo.Options, xids []pg.TransactionID) int64 {
+func (h *repetition) undo(o undoOptions, xids []pg.TransactionID) int64 {
 	before := h.rows()
 	report, _ := applyUndo(h.T, h.server, o, xids...)
 	h.script = append(h.script, fmt.Sprintf("%d: undo %v, merge %t, where %q => %d conflicts, %s",
@@ -125,7 +124,7 @@ func (h *repetition) undo(o undo.Options, xids []pg.TransactionID) int64 {
 func (h *repetition) undoTwice() {
 	certain := h.xids[h.random.IntN(len(h.xids))]
 	xids := slices.DeleteFunc(slices.Clone(h.xids), func(xid pg.TransactionID) bool { return xid != certain && h.random.IntN(3) > 0 })
-	o := undo.Options{Merge: h.random.IntN(2) == 0, SkipConflicts: true}
+	o := undoOptions{Merge: h.random.IntN(2) == 0, SkipConflicts: true}
 	if h.random.IntN(3) == 0 {
 		o.Tables = []pgcatalog.RelName{{Relation: "t"}}
 		o.Where = h.choose("id = 0", "id > 0")

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 )
 
@@ -15,9 +14,9 @@ func TestMovedDatabase_Slow(t *testing.T) {
 	r.Commit("update t set v = 1 where id = 1")
 	r.Primary.MustSQL(t, "template1", "alter database "+recording.Database+" set tablespace other")
 	r.Commit("delete from t where id in (2, 4); insert into t values (2, 0), (4, null)")
-	applyUndo(t, r, undo.Options{Merge: true, SkipConflicts: true}, first.XID)
+	applyUndo(t, r, undoOptions{Merge: true, SkipConflicts: true}, first.XID)
 	r.Primary.MustSQL(t, "template1", "alter database "+recording.Database+" set tablespace pg_default")
-	_, text := applyUndo(t, r, undo.Options{Merge: true, SkipConflicts: true}, second.XID)
+	_, text := applyUndo(t, r, undoOptions{Merge: true, SkipConflicts: true}, second.XID)
 	if got := r.Primary.MustSQL(t, recording.Database, sortedRows("t left join c using (id)"))[0][0]; got != "(1,1,1) (2,0,2) (3,,3) (4,,)" {
 		t.Errorf("got %s, and\n%s", got, text)
 	}
@@ -74,10 +73,10 @@ func TestRetargetedForeignKey_Slow(t *testing.T) {
 	accident := r.Commit("delete from c")
 	r.Commit(`alter table t rename to old; create table t (like old including all); insert into t values (1, 99);
 		alter table c drop constraint c_up_fkey, add foreign key (up) references t`)
-	if report, text := applyUndo(t, r, undo.Options{}, accident.XID); report.ConflictCount != 1 || !strings.Contains(text, "--trust-keys") {
+	if report, text := applyUndo(t, r, undoOptions{}, accident.XID); report.ConflictCount != 1 || !strings.Contains(text, "--trust-keys") {
 		t.Error(text)
 	}
-	report, text := applyUndo(t, r, undo.Options{TrustKeys: true, Stale: "detached"}, accident.XID)
+	report, text := applyUndo(t, r, undoOptions{TrustKeys: true, Stale: "detached"}, accident.XID)
 	if report.ConflictCount != 0 || report.Rows() != 3 || !strings.Contains(text, "not checked: if an undo") {
 		t.Error(text)
 	}

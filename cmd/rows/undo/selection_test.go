@@ -3,7 +3,6 @@ package undo_test
 import (
 	"testing"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
@@ -13,7 +12,7 @@ func TestWhereReadsMisfit_Slow(t *testing.T) {
 	accident := r.Commit("delete from t where id <> 2; update t set w = 0")
 	r.Commit("alter table t alter v type int")
 	for where, conflicts := range map[string]int64{"v < 3": 2, "to_jsonb(t) ->> 'v' = '1.5'": 2, "id = 3": 0} {
-		report, text := applyUndo(t, r, undo.Options{Tables: []pgcatalog.RelName{{Relation: "t"}}, Where: where}, accident.XID)
+		report, text := applyUndo(t, r, undoOptions{Tables: []pgcatalog.RelName{{Relation: "t"}}, Where: where}, accident.XID)
 		if report.ConflictCount != conflicts {
 			t.Errorf("%s: want %d conflicts, got\n%s", where, conflicts, text)
 		}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/rows/undo"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
@@ -62,7 +61,7 @@ func TestDatabaseSettings(t *testing.T) {
 		insert into log values (1); alter sequence t_id_seq restart; refresh materialized view daily`)
 	s.Commit(use + "update t set n = 14; alter table c alter id type bigint")
 	tables := []pgcatalog.RelName{{Relation: "t"}, {Relation: "log"}, {Relation: "daily"}}
-	plan := s.plan(undo.Options{Merge: true, AddBack: []string{"t.n"}, Tables: tables, Where: "true", Related: true, SettingsOf: "admin"}, accident)
+	plan := s.plan(undoOptions{Merge: true, AddBack: []string{"t.n"}, Tables: tables, Where: "true", Related: true, SettingsOf: "admin"}, accident)
 	s.Commit(use + "update t set n = 24")
 
 	config, err := pgconn.ParseConfig(s.Primary.URI(recording.Database))
@@ -91,7 +90,7 @@ func TestSettingsInDoubt(t *testing.T) {
 		create materialized view daily as select at::date from plain;
 		insert into plain values (1, '2025-03-02 03:00+00'); insert into generated table plain; insert into indexed table plain; refresh materialized view daily`)}
 	undoAs := func(role, zone, accident string) error {
-		plan := s.plan(undo.Options{SettingsOf: role}, s.Commit(accident))
+		plan := s.plan(undoOptions{SettingsOf: role}, s.Commit(accident))
 		config, err := pgconn.ParseConfig(s.Primary.URI(recording.Database))
 		s.must(err)
 		config.User = "owner"
@@ -143,7 +142,7 @@ func TestUndoAsOwner_Slow(t *testing.T) {
 		`alter table t add unique (v); alter table a add foreign key (up) references t on delete cascade; insert into a values (1, 1);
 		create function pass() returns trigger language plpgsql as 'begin return null; end'; create trigger pass after update on a execute function pass()`)}
 	asOwner := func(accident string) error {
-		return s.apply(s.plan(undo.Options{}, s.Commit(accident)), s.connect("set role app"))
+		return s.apply(s.plan(undoOptions{}, s.Commit(accident)), s.connect("set role app"))
 	}
 	s.must(asOwner("delete from t"))
 	s.must(asOwner("insert into t values (4); insert into a values (4, 4)"))

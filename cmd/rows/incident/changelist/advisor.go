@@ -14,7 +14,8 @@ import (
 	"everpage/cmd/rows/incident/episode"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/schema/objects"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -60,10 +61,10 @@ func (s Status) settled() bool { return s.State == Undone || len(s.Undoes) > 0 }
 // Labels returns phrases such as "undone by transaction 750".
 func (s Status) Labels() (labels []string) {
 	if len(s.Undoes) > 0 {
-		labels = append(labels, "undo of "+undo.Describe(s.Undoes))
+		labels = append(labels, "undo of "+report.Describe(s.Undoes))
 	}
 	if s.State == Undone || s.State == PartlyUndone {
-		labels = append(labels, strings.ReplaceAll(string(s.State), "_", " ")+" by "+undo.Describe(s.UndoneBy))
+		labels = append(labels, strings.ReplaceAll(string(s.State), "_", " ")+" by "+report.Describe(s.UndoneBy))
 	}
 	return labels
 }
@@ -112,7 +113,7 @@ type Advisor struct {
 // OfSet returns the incident of transactions that the user has selected.
 func (a *Advisor) OfSet(ctx context.Context, s Selection, set *rowchange.Set) *Incident {
 	i := &Incident{Kind: "change", Selection: s, members: set.Transactions, Count: int64(len(set.Transactions)), Time: set.First().Time.Time().UTC()}
-	i.Summary = undo.Describe(i.XIDs())
+	i.Summary = report.Describe(i.XIDs())
 	a.advise(ctx, i)
 	return i
 }
@@ -155,7 +156,7 @@ func (i *Incident) XIDs() (xids []pg.TransactionID) {
 func (a *Advisor) advise(ctx context.Context, i *Incident) {
 	flags, obstacle, err := a.outline(ctx, i)
 	if err != nil {
-		obstacle = &undo.Obstacle{Reason: "could not plan the undo: " + err.Error()}
+		obstacle = &plan.Obstacle{Reason: "could not plan the undo: " + err.Error()}
 	}
 	command := strings.Join(append([]string{"everpage undo", i.Selection.String()}, flags...), " ")
 	switch {
@@ -176,8 +177,8 @@ func (a *Advisor) advise(ctx context.Context, i *Incident) {
 
 // outline sets the status and the objects of an incident, and returns the flags for its undo. A migration that destroyed
 // data keeps its new tables and definitions, which the application may need by now; the undo's report offers the flags.
-func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *undo.Obstacle, _ error) {
-	outline, err := undo.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
+func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *plan.Obstacle, _ error) {
+	outline, err := plan.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
 	if err != nil {
 		return nil, nil, err
 	}

@@ -12,7 +12,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/changelist"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
@@ -42,7 +42,7 @@ func TestRecordedNotable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		names := undo.Qualify(t.Context(), source, set, []pgcatalog.RelName{{Relation: "twice"}, {Relation: "elsewhere"}})
+		names := plan.Qualify(t.Context(), source, set, []pgcatalog.RelName{{Relation: "twice"}, {Relation: "elsewhere"}})
 		if names[0].Database != recording.Database || names[1].Database != "" {
 			t.Errorf("%s: the names are %#v", sql, names)
 		}

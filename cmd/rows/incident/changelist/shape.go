@@ -9,7 +9,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/incident/episode"
 	"everpage/cmd/rows/schema/objects"
-	"everpage/cmd/rows/undo"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/pageapi/pgcatalog"
 )
 
@@ -86,7 +86,7 @@ func (t *Transaction) shape() *episode.Transaction {
 		}
 	}
 	// An undo builds a dropped database under such a name, partly in transactions that cannot carry its mark.
-	s.Effects = slices.DeleteFunc(s.Effects, func(e episode.Effect) bool { return strings.HasPrefix(e.Database, undo.InterimPrefix) })
+	s.Effects = slices.DeleteFunc(s.Effects, func(e episode.Effect) bool { return strings.HasPrefix(e.Database, plan.InterimPrefix) })
 	return s
 }
 

@@ -1,0 +1,88 @@
+package main
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/incident/changelist"
+	"everpage/cmd/rows/undo/apply"
+	"everpage/cmd/rows/undo/report"
+	"everpage/wal/pg"
+)
+
+// This file prints the outcome of an undo.
+
+// The modes of undo.
+const (
+	undoRehearsal = "rehearsal"
+	undoScript    = "script"
+	undoApplied   = "applied"
+)
+
+// undone is what undo prints.
+type undone struct {
+	Mode string // a run that conflicts stop was a rehearsal
+	XIDs []pg.TransactionID
+	*report.Report
+	program      *apply.Program // that made the report; nil for a rebuilt database
+	unscriptable bool
+
+	wider changelist.Selection // XIDs with ParentsDeletedBy
+}
+
+func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone) error {
+	steps := u.nextSteps(cmd, g, v)
+	for _, s := range steps {
+		v.Next = append(v.Next, s.commands...)
+	}
+	switch g.output {
+	case "json":
+		if u.file != "-" { // or else standard error is the JSON
+			defer v.PrintWarning(cmd.ErrOrStderr())
+		}
+		return v.PrintJSON(w, v.Mode, v.XIDs)
+	case "csv":
+		defer v.PrintWarning(cmd.ErrOrStderr())
+		if err := v.PrintCSV(w, u.rows.protectFormulas, cmd.ErrOrStderr()); err != nil {
+			return err
+		}
+		for _, note := range v.Notes {
+			fmt.Fprintln(cmd.ErrOrStderr(), "note:", rowout.Escape(note))
+		}
+		return nil
+	}
+
+	what, rows := report.Describe(v.XIDs), count(int(v.Rows()), "row")
+	if len(v.Restored) > 0 {
+		rows += " and " + count(len(v.Restored), "object")
+	}
+	switch {
+	case v.Blocked():
+		fmt.Fprintf(w, "The undo of %s is in conflict with later changes.\n", what)
+	case !v.Writes() && v.AlreadyUndone > 0:
+		fmt.Fprintf(w, "Nothing is left to undo of %s: %s undone already.\n", what, count(int(v.AlreadyUndone), "row"))
+	case v.UndoXID != 0:
+		fmt.Fprintf(w, "Undid %s in transaction %d: %s written.\n", what, v.UndoXID, rows)
+	case v.Mode == undoApplied:
+		fmt.Fprintf(w, "The undo of %s wrote nothing.\n", what)
+	default:
+		fmt.Fprintf(w, "Rehearsed the undo of %s on a clone: it writes %s. The database is not changed.\n", what, rows)
+	}
+	v.PrintWarning(w)
+	if err := v.Print(w); err != nil {
+		return err
+	}
+	if v.Mode != undoApplied && v.Writes() {
+		v.PrintLocks(w)
+	}
+	for _, s := range steps {
+		fmt.Fprintf(w, "\n%s\n", s.text)
+		for _, command := range s.commands {
+			fmt.Fprintln(w, " ", command)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,58 @@
+package main
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"everpage/cmd/internal/hint"
+	"everpage/cmd/rows/incident/changelist"
+)
+
+// This file spells the commands that an undo offers.
+
+// repeat returns the command line that rehearses the undo of a selection with the same flags. It omits --into, which may hold a
+// password, --output, what the environment sets, and the source or branch.
+func (u *undoFlags) repeat(cmd *cobra.Command, selection changelist.Selection) string {
+	selection.Database = ""
+	line := cmd.CommandPath() + " " + selection.String()
+	omitted := []string{"xid", "episode", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file", "output"}
+	if u.Database != "" && len(u.tables)+len(selection.Touching) == 0 {
+		omitted = append(omitted, "database")
+	}
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		values := []string{f.Value.String()}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			values = list.GetSlice()
+		}
+		_, inherited, ok := fromEnv(f.Name)
+		switch {
+		case ok && inherited == f.Value.String(), !f.Changed, slices.Contains(omitted, f.Name):
+		case f.Value.Type() == "bool":
+			line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")
+		default:
+			for _, value := range values {
+				line += " --" + f.Name + " " + hint.QuoteName(value)
+			}
+		}
+	})
+	return line
+}
+
+// inherited returns the flags by which a suggested command reaches the same lineage.
+func (u *undoFlags) inherited(cmd *cobra.Command, g *globals) string {
+	if u.span.Branch == "main" {
+		return g.inheritedFlags(cmd)
+	}
+	return g.inheritedFlags(cmd) + " --branch " + hint.Quote(u.span.Branch)
+}
+
+// psqlDatabase returns the argument for a database, whose name psql might take for an option or a connection string.
+func psqlDatabase(name string) string {
+	if !strings.ContainsAny(name, "=:") && !strings.HasPrefix(name, "-") {
+		return name
+	}
+	return "dbname='" + strings.NewReplacer(`\`, `\\`, "'", `\'`).Replace(name) + "'"
+}

@@ -1,0 +1,158 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// The application goes on between the plan and the locks. An xmin shows that a row was written in that time, but only
+// the history shows whether it is still the same row, which columns were written, and whether an undo did that. This
+// file brings the plan up to date, once the locks keep its rows as they are. Without the history, doubt.go applies.
+
+// readingDeadline limits the time for which locks are held while pages are read or a clone starts.
+func (p *Program) readingDeadline() time.Time {
+	return time.Now().Add(max(30*time.Second, 3*p.options.Wait))
+}
+
+// account follows match. It reports whether the plans now reflect all that was written since Outline.Now.
+func (p *Program) account(db database) (bool, error) {
+	if p.stale != "" || p.options.Forked {
+		return false, nil
+	}
+	written := map[*step][]int64{}
+	for _, s := range p.steps {
+		numbers, err := s.writtenSince(db)
+		if err != nil {
+			return false, err
+		}
+		if len(numbers) > 0 {
+			written[s] = numbers
+		}
+	}
+	newerParents, err := db.holds(p.newerParents())
+	if err != nil {
+		return false, err
+	}
+	if len(written) == 0 && !newerParents && p.idempotent() {
+		return true, nil
+	}
+	now, complete, err := p.catchUp(db)
+	if err != nil {
+		return false, err
+	}
+	if !complete {
+		p.stale = p.notReceived()
+		return false, nil
+	}
+
+	references := p.references
+	states := map[*step][]plan.LaterState{}
+	err = db.whileLocked(p.readingDeadline(), func(ctx context.Context) error {
+		undos, err := p.plan.UndosUntil(ctx, now)
+		if err != nil {
+			return err
+		}
+		for s, numbers := range written {
+			if states[s], err = p.plan.Since(ctx, s.Batch, numbers, now); err != nil {
+				return err
+			}
+		}
+		if newerParents {
+			references, err = p.plan.ReadReferences(ctx, p.pasts, now, undos)
+		}
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	for s, later := range states {
+		if err := s.restage(db, later); err != nil {
+			return false, err
+		}
+	}
+	if newerParents && stageTenures(references) != stageTenures(p.references) {
+		return true, p.replaceReferences(db, references)
+	}
+	return true, nil
+}
+
+// writtenSince returns the numbers of the staged rows that are not where and as the plan left them. Equal rows without a
+// key are paired at will, so there it returns all or none.
+func (s *step) writtenSince(db database) (numbers []int64, _ error) {
+	if s.role != roleTarget || (!s.Has(plan.Update) && !s.Has(plan.Delete)) {
+		return nil, nil
+	}
+	wanted := s.staged + " s WHERE " + matchable
+	found := s.planned + " WHERE NOT unseen"
+	all, err := db.holds(fmt.Sprintf("(SELECT pg_catalog.count(*) FROM %s) = (SELECT pg_catalog.count(*) FROM %s)", wanted, found))
+	if err != nil || all {
+		return nil, err
+	}
+	query := "SELECT n FROM " + wanted
+	if s.key != nil {
+		query += " EXCEPT SELECT n FROM " + found
+	}
+	err = db.fetch(query+" ORDER BY n", func(rows [][][]byte) error {
+		for _, row := range rows {
+			numbers = append(numbers, int64(integer(row[0])))
+		}
+		return nil
+	})
+	return numbers, err
+}
+
+// restage enters the later states of rows as if the plan had known them, and matches the step again.
+func (s *step) restage(db database, states []plan.LaterState) error {
+	var list strings.Builder
+	for _, state := range states {
+		written := s.mask(func(c column) bool { return element(state.Written, c.old) || element(state.Written, c.new) })
+		fmt.Fprintf(&list, "%d %d %d %s %t %t,", state.N, state.Xmin, state.Writer, written, state.Same, state.Deleted)
+	}
+	// A row that has been deleted does not need its dropped columns.
+	unfilled := s.mask(func(c column) bool { return !c.filled })
+	update := fmt.Sprintf(`UPDATE %[1]s s SET untouched = coalesce(p.version, l.f[2]::xid), writer = coalesce(nullif(l.f[3]::xid, '0'), s.writer),
+    written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit), refusal = CASE WHEN NOT l.f[5]::boolean THEN %[2]s END,
+    changed = CASE WHEN l.f[6]::boolean THEN s.changed & B'%[3]s' ELSE s.changed END
+FROM (SELECT string_to_array(string_to_table('%[4]s', ','), ' ')) l (f) LEFT JOIN %[5]s p ON p.n = l.f[1]::bigint AND p.rel IN (%[6]s)
+WHERE s.n = l.f[1]::bigint;
+DELETE FROM %[1]s WHERE action = 'u' AND refusal IS NOT NULL AND bit_count(changed) = 0 AND stuck IS NULL;
+`, s.staged, s.goneReason().sql(), unfilled, list.String(), s.planned, rewrittenTables)
+	return db.exec(sqlscript.UseFixedSettings + withoutNestedLoops(update) + sqlscript.UseDatabasePath + block(s.matchAgain()))
+}
+
+// mask returns the digits of a bit string with a bit for each column.
+func (s *step) mask(set func(column) bool) string {
+	digits := slices.Repeat([]byte{'0'}, len(s.now.columns))
+	for i, c := range s.now.columns {
+		if set(c) {
+			digits[i] = '1'
+		}
+	}
+	return string(digits)
+}
+
+func (s *step) matchAgain() string { return "DROP TABLE " + s.planned + ";\n" + s.match() }
+
+// replaceReferences gives the steps references with other tenures.
+func (p *Program) replaceReferences(db database, references []*plan.Reference) error {
+	if err := db.exec(sqlscript.UseFixedSettings); err != nil {
+		return err
+	}
+	p.references = references
+	for _, s := range p.allSteps {
+		s.foreignKeys = slices.DeleteFunc(s.foreignKeys, func(k *constraint) bool { return k.former })
+	}
+	if err := p.addReferences(db.ctx, db.conn, p.allSteps); err != nil {
+		return err
+	}
+	for _, s := range p.steps {
+		p.allSteps.findAbandoned(s)
+	}
+	return db.exec(sqlscript.UseDatabasePath + block(p.steps.join(roleParent, (*step).matchAgain)))
+}

@@ -1,0 +1,39 @@
+package apply
+
+import (
+	"slices"
+
+	"everpage/pageapi/pgcatalog"
+)
+
+// This file connects the counters of plan.Options.AddBack with the destination's columns. A counter is reverted by its
+// difference: if the transactions took it from 10 to 0 and it is 3 now, it becomes 13. See reversal in match.go.
+
+// addBackName returns the name of a column for Options.AddBack, or "" if a difference cannot be added to it exactly.
+func (s *step) addBackName(c column) string {
+	exact := slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, c.base)
+	if !exact || c.old < 0 || c.filled || c.generated || s.key == nil || slices.Contains(s.key.child.columns, c.number) {
+		return ""
+	}
+	return s.Table.String() + "." + pgcatalog.RelName{Relation: s.Table.Columns[c.old].Name}.String()
+}
+
+// resolveAddBack marks the counters among the destination's columns.
+func (p *Program) resolveAddBack() error {
+	for _, c := range p.plan.Counters {
+		if c.OID == 0 {
+			return c.Errorf("the transactions changed no table with such a column; for a partition, name its partitioned table")
+		}
+		for _, s := range p.steps {
+			if s.Table.OID != c.OID {
+				continue
+			}
+			i := slices.IndexFunc(s.now.columns, func(now column) bool { return now.old == c.Index })
+			if i < 0 || s.addBackName(s.now.columns[i]) == "" {
+				return c.Errorf("the table must have a key, and the column must be of an integer type or numeric, and not be generated, dropped or part of the key")
+			}
+			s.now.columns[i].addBack = true
+		}
+	}
+	return nil
+}

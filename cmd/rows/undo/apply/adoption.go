@@ -1,0 +1,151 @@
+package apply
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/rescue"
+)
+
+// This file generates the statements that keep a row from passing to another parent.
+
+// contestedKey is a referenced key of which some values have stood for more than one row.
+type contestedKey struct {
+	tenures    string // a subquery; see tenuresQuery
+	parent     side
+	enforcedAt int64 // a position at which the foreign key existed, as Plan.offset returns it
+}
+
+// dated adds to a subquery for planned rows the positions at which their old values were in use.
+func (s *step) dated(rows string) string {
+	return fmt.Sprintf("(SELECT x.*, s.valid_from, s.valid_until FROM %s x JOIN %s s USING (n))", rows, s.staged)
+}
+
+// strangers is a FROM clause for those of some dated rows c whose keys meant other rows than they will after the undo. A
+// key will then be held by the planned row that gets it back, or else by its current holder.
+func (all steps) strangers(k *constraint, children string) string {
+	held := func(row, tenure string) string {
+		return allOf(k.compare(tenure, row, k.operators), fmt.Sprintf("%[1]s.after < %[2]s.valid_until AND %[2]s.valid_from <= %[1]s.until", tenure, row))
+	}
+	key := k.contested
+	meant := fmt.Sprintf("%s c JOIN %s meant ON %s", children, key.tenures, held("c", "meant"))
+	parent := all.affecting(key.parent)
+	if parent == nil || !parent.carries(key.parent) {
+		return meant + " WHERE meant.life <> 0"
+	}
+	returning := parent.plannedKeys(key.parent, parent.carried(), "after", allOf("action <> 'k'", parent.repoints(key.parent)))
+	return fmt.Sprintf("%s\n    LEFT JOIN (%s p JOIN %s holder ON %s) ON %s WHERE meant.life <> coalesce(holder.life, 0)",
+		meant, parent.dated(returning), key.tenures, held("p", "holder"), k.compare("p", "c", k.operators))
+}
+
+// carries reports whether the plan has the keys of a side after the undo.
+func (s *step) carries(d side) bool {
+	carried := s.carried()
+	return !slices.ContainsFunc(s.columns(d.covers), func(c column) bool { return !carried(c) })
+}
+
+// rejectStrangers makes conflicts of the rows that would refer to other rows, or to another table, than they did.
+func (all steps) rejectStrangers(s *step) (sql string) {
+	for _, k := range s.foreignKeys {
+		if k.contested != nil && s.addsKeys(k.child) {
+			sql += s.reject(adoptedReason(k.name), selectUnblamed+all.strangers(k, s.dated(s.repointed(k.child))))
+		}
+		if k.retargeted && s.addsKeys(k.child) {
+			sql += s.reject(reason{codeReusedKey, "foreign key " + k.name + " refers to another table or column now; if its keys stand for the same rows, add --trust-keys"},
+				selectUnblamed+s.repointed(k.child)+" c WHERE "+k.refers())
+		}
+	}
+	return sql
+}
+
+// withdrawForeignKeys fails for a restored foreign key that ties rows which were never lost to other parents. With
+// SkipConflicts it drops the constraint again.
+func (p *Program) withdrawForeignKeys() (sql string) {
+	const reason = "its rows refer to keys that other rows have taken"
+	for _, label := range slices.Sorted(maps.Keys(p.revived)) {
+		var adopted []string
+		for _, l := range p.revived[label] {
+			children := "EXISTS (SELECT FROM " + l.child.current() + " c"
+			if l.contested != nil {
+				dated := fmt.Sprintf("(SELECT *, %d AS valid_from, %[1]d AS valid_until FROM %s x)", l.contested.enforcedAt, l.child.current())
+				adopted = append(adopted, "EXISTS (SELECT FROM "+p.steps.strangers(l.constraint, dated)+" OFFSET 0)")
+			}
+			if l.to.role != roleNone && l.parent.root != "" {
+				adopted = append(adopted, fmt.Sprintf("%s JOIN %s p ON %s JOIN %s t ON %s OFFSET 0)", children, l.to.stagedKeys(l.parent, oldVersion, l.to.forfeitsKey(l.parent)),
+					l.compare("p", "c", l.operators), l.parent.current(), l.compare("t", "c", l.operators)))
+			}
+		}
+		l, message := p.revived[label][0], label+" cannot be restored: "+reason
+		action := raise(message, "Correct those rows, or run the same command with --skip-conflicts to restore the rest.")
+		if p.options.SkipConflicts {
+			action = fmt.Sprintf("ALTER TABLE %s DROP CONSTRAINT IF EXISTS %s;\n    INSERT INTO %s VALUES (%s, '%s');\n    RAISE WARNING USING MESSAGE = %s;",
+				l.from.now.name, pgx.Identifier{l.name}.Sanitize(), rescue.Failures, session.Literal(label), reason, session.Literal(message))
+		}
+		sql += "IF " + anyOf(adopted...) + " THEN\n    " + action + "\nEND IF;\n"
+	}
+	return withoutNestedLoops(sql)
+}
+
+// replaces reports whether the step's updates at one end of a foreign key include rows that were absent for a time.
+func (s *step) replaces(d side) bool { return d.foreign && len(s.Returned) > 0 }
+
+// rejectAdopted makes conflicts of the rows that referred to a row which does not get its key back. Whichever row has
+// the key now is another one. That also disqualifies a row that seemed to have returned.
+func (l link) rejectAdopted() string {
+	if !l.restoresParents() {
+		return ""
+	}
+	missing := l.to.forfeitsKey(l.parent)
+	children := func(parents string) string {
+		return fmt.Sprintf("%s%s c JOIN %s p ON %s", selectUnblamed, l.from.repointed(l.child), l.to.stagedKeys(l.parent, oldVersion, parents), l.compare("p", "c", l.operators))
+	}
+	if !l.former {
+		return l.from.reject(adoptedReason(l.name), children(missing))
+	}
+	// Without the constraint, a row may return without a parent that the user has left out.
+	return l.from.reject(adoptedReason(l.name), children(missing)+" JOIN "+l.parent.current()+" t ON "+l.compare("t", "c", l.operators)) +
+		l.from.reject(reason{codeMissingParent, "the row that it referred to by foreign key " + l.name + " is in conflict"}, children(allOf(missing, "selected")))
+}
+
+// forfeitsKey tests whether staged row s has lost its key, and does not get it back.
+func (s *step) forfeitsKey(d side) string {
+	regained := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), func(c column) string {
+		return anyOf("p.revert"+c.slot, "NOT "+changed(c), fmt.Sprintf("pg_catalog.get_bit(p.changed, %d) = 0", c.index))
+	})
+	return allOf(s.lostKey(d), notExists(s.planned+" p", "p.n = s.n AND "+anyOf("p.action <> 'u'", allOf(regained...))))
+}
+
+// rejectAdopting makes conflicts of the parents that would hand their keys back, and newer rows with them.
+func (all steps) rejectAdopting(s *step) (sql string) {
+	for _, k := range s.foreignKeys {
+		if !s.addsKeys(k.parent) || !s.removesKeys(k.parent) {
+			continue
+		}
+		reused := fmt.Sprintf("%s b JOIN %s a ON %s", s.before(k.parent), s.after(k.parent), allOf(k.compare("a", "b", k.parentEquals), "a.n <> b.n"))
+		query := fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", reused, all.newerChildren(s.program, k), k.compare("b", "c", k.operators))
+		sql += "IF EXISTS (SELECT FROM " + reused + ") THEN\n" +
+			s.reject(reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + k.name}, query) + "END IF;\n"
+	}
+	return withoutNestedLoops(sql + s.rejectCoupled() + s.rejectReplacements())
+}
+
+// newerChildren is a subquery for the references that stay, and that may date from after the first selected transaction.
+// They are those of the rows that other transactions wrote, and the selected ones that are not undone.
+func (all steps) newerChildren(p *Program, k *constraint) string {
+	newer := anyOf(p.atStart.precedes("c.writer"), "c.rel IN ("+rewrittenTables+")")
+	if k.abandoned {
+		newer = anyOf(newer, "c.writer IN "+p.members())
+	}
+	var stays, remaining string
+	if child := all.affecting(k.child); child != nil {
+		reverted := fmt.Sprintf("(SELECT n, rel, tid FROM %s WHERE %s) r", child.planned, anyOf("action = 'd'", child.repoints(k.child)))
+		stays = notExists(reverted, "r.rel = c.rel AND r.tid = c.tid")
+		left := allOf("refusal IS DISTINCT FROM "+child.goneReason().sql(), anyOf("action = 'd'", child.lostKey(k.child)), notExists(reverted, "r.n = s.n"))
+		remaining = fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c", k.child.keyNames("c"), child.stagedKeys(k.child, newVersion, left))
+	}
+	return fmt.Sprintf("(SELECT writer, %s FROM %s c WHERE %s%s)", k.child.keyNames("c"), k.child.current(), allOf(newer, stays), remaining)
+}

@@ -1,0 +1,57 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// This file makes sure that the destination is a server whose history the plan describes, and not a copy that has gone
+// another way. Package undoguard has the tests. A probe is an empty transaction on the destination, whose arrival in
+// the history proves that.
+
+// indirect reports whether the server's commits can reach the history only through a standby or an archive.
+func (p *Program) indirect() bool { return p.probe.Slotless && !p.options.Forked }
+
+// confirmServer asks the cluster's history, unless the server itself has shown that it has the transactions. It sets
+// Stale if the history does not receive the server's commits, which a followed standby may be unaware of.
+func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error {
+	if p.idle() {
+		return nil
+	}
+	shown, wait := p.probe.Conclusive(), p.options.Wait
+	if p.stale != "" && p.probe.SameAncestry() {
+		relations, err := p.plan.RelationsAt(ctx, p.plan.Outline.Now.LSN)
+		if err == nil {
+			shown, err = p.plan.Guard.HasWitness(ctx, conn, p.plan.Outline.Source.Pages, p.plan.Outline.Now, relations)
+		}
+		if err != nil {
+			return fmt.Errorf("nothing was written: could not compare the server's pages with the history: %w", err)
+		}
+	}
+	if shown && (p.stale != "" || !p.indirect()) {
+		return nil
+	} else if shown {
+		wait = min(wait, standbyWait)
+	}
+	received, err := p.probe.Await(ctx, p.plan.Outline.Source.Pages, p.plan.Outline.Now.Branch, wait)
+	switch {
+	case received || err != nil:
+		return err
+	case shown:
+		p.stale = p.notReceived()
+		return nil
+	}
+	return p.plan.Guard.Unverified(p.stale != "")
+}
+
+// requireLaterHistory keeps a script from running on an earlier fork if it may omit rows because of later transactions.
+func (p *Program) requireLaterHistory() string {
+	fills := func(s *step) bool { return slices.ContainsFunc(s.now.columns, func(c column) bool { return c.filled }) }
+	if len(p.plan.Priors) == 0 && !slices.ContainsFunc(p.steps, fills) {
+		return ""
+	}
+	return p.plan.Guard.RequireHistoryUntil(p.plan.Outline.Now.LSN)
+}

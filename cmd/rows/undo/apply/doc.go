@@ -1,0 +1,50 @@
+// Package apply carries out a plan.Plan at a destination: the database that is written. It never changes the plan.
+// Package undo describes how the stages fit together.
+//
+// Prepare reads the destination's catalogs and returns a Program, which is one SQL transaction. It can be rehearsed,
+// applied, or written as a script for psql. A script has nobody to ask, so all decisions about rows are made in SQL. Most
+// functions here therefore return SQL: one that "tests" returns a condition, and one that "makes conflicts" or "fails"
+// returns PL/pgSQL statements that do so.
+//
+// # Terms
+//
+//   - The transactions are those that are undone. Old values are from before them, and new values from after them.
+//   - The history is the WAL and the pages that Everpage keeps. The plan has read it up to plan.Outline.Now. It is stale
+//     if the destination's later commits do not reach it.
+//   - A step is the part of the program for one table, with all its partitions. Its rows are a plan.Batch.
+//   - A staged row is a row of the batch, as text in a temporary table. It has a number n, and the alias s.
+//   - A planned row is a staged one that is still to be written, with the place of the table's row t. These are in a
+//     second temporary table, which comments also call the step's plan. See step.go.
+//   - A conflict is a row that cannot be reverted without harm to later work. To reject a row is to move it from the
+//     planned ones to conflictsTable. Any conflict stops the undo, unless Options.SkipConflicts is set.
+//   - To merge a row that was updated since is to revert only the columns that no other transaction wrote.
+//   - A returning row is a deleted one that is inserted again. A successor is a table or column with the name of a
+//     dropped one. To fill a column is to give it the values of the dropped one.
+//   - A child refers to a parent by a foreign key. Each is a side of that constraint.
+//
+// # The program
+//
+//  1. Check the server, turn triggers off, and stage the rows (load.go).
+//  2. Lock the tables (lock.go). From here on, the work is an attempt, which starts again if it meets a lock (attempt.go).
+//  3. Restore the objects that rows need (objects.go), and convert and select the staged rows.
+//  4. Find and lock the table's rows (match.go), and account for writes since the plan (account.go, doubt.go).
+//  5. Reject the rows that others wrote (judge.go), that would violate constraints (constraint.go), or that would get
+//     another parent (adoption.go).
+//  6. Write the planned rows, and verify them (write.go).
+//  7. Restore the other objects, advance sequences, and mark the transaction as an undo (mark.go).
+//
+// The statements run in blocks with three scratch variables: everpage_count, everpage_again and everpage_name. They switch
+// between fixed settings and those of the database (settings.go).
+//
+// # Example
+//
+// The transactions set credit, which is column 3, to 0 for Ann and Bob, and deleted Cy. Since then, Bob was renamed, and
+// Di has taken Cy's key.
+//
+//	n  staged                            planned after step 4         after step 5
+//	1  update, old3 = 100, new3 = 0      at (0,4), after3 = 100       is written
+//	2  the same, with another writer     at (0,6), after3 = 100       conflict "updated", or merged
+//	3  insert, with all old values       no place, all old values     conflict "duplicate"
+//
+// A dropped database cannot be restored in one transaction. Rebuild does that instead of a Program.
+package apply

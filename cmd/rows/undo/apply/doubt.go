@@ -1,0 +1,118 @@
+package apply
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/undoguard"
+)
+
+// This file refuses what only the history could decide, where that ends at Outline.Now: in a script, and on a server whose
+// later commits it does not receive. See docs/undo-rules.md.
+
+// rejectUnseen makes conflicts of the rows that would be merged or filled, but were written after the history's end.
+func (s *step) rejectUnseen() string {
+	if s.program.plan.Options.TrustKeys && s.key != nil {
+		return ""
+	}
+	why := reason{codeUnseen, "the row was written after the history's end, and may be another row with the same key"}
+	if s.key == nil {
+		why = s.goneReason()
+	}
+	return s.reject(why, "SELECT n, writer FROM "+s.planned+" WHERE unseen")
+}
+
+// refuseDoubts follows findConflicts. It fails if the undo may have run already, or a parent may be another row.
+func (p *Program) refuseDoubts() string {
+	sql := p.steps.join(roleTarget, (*step).refuseWrittenCounters) + p.refuseReturned()
+	if p.plan.Options.TrustKeys {
+		return sql
+	}
+	return sql + failIf(p.newerParents(),
+		"a referenced row has been written since the end of the history that the undo has read, and may be another row with the same key",
+		undoguard.ExtendHistory+" If keys are never reused, add --trust-keys instead.")
+}
+
+// refuseRetypedKey fails if rows are to return to a table whose keys a rewrite may have reassigned since the plan was
+// made. ALTER TYPE writes the catalog rows of both a column and its indexes. It needs the fixed settings.
+func (s *step) refuseRetypedKey() string {
+	if s.key == nil || s.succeeds() || !s.Has(plan.Insert) || s.program.plan.Options.TrustKeys {
+		return ""
+	}
+	retyped := fmt.Sprintf("EXISTS (SELECT FROM pg_index i JOIN pg_attribute a ON attrelid = indrelid AND a.xmin = i.xmin WHERE indrelid = '%s' AND attnum IN (%s) AND %s)",
+		s.now.oid, commas(each(s.columns(s.key.child.covers), func(c column) string { return fmt.Sprint(c.number) })...), s.program.atNow.precedes("a.xmin"))
+	return failIf(retyped, "the key of table "+s.now.name+" has been altered since the end of the history that the undo has read",
+		undoguard.ExtendHistory+" If the rows have kept their keys, add --trust-keys instead.")
+}
+
+// refuseWrittenCounters fails for a write of a counter's row, which cannot be told from an earlier run of the program.
+func (s *step) refuseWrittenCounters() string {
+	counters := s.columns(func(c column) bool { return c.addBack && c.touched })
+	if len(counters) == 0 {
+		return ""
+	}
+	return failIf(fmt.Sprintf("EXISTS (SELECT FROM %s WHERE unseen AND %s)", s.planned, anyOf(each(counters, field("revert"))...)),
+		"a counter of table "+s.now.name+" has been written since the undo was prepared, and may have its difference back already", undoguard.ExtendHistory)
+}
+
+// refuseReturned fails if rows are to be inserted although some have returned after the history's end. An earlier run
+// may have inserted all of them, and those that are missing may have been deleted on purpose. Without a key, any newer
+// row may be one that returned and was updated.
+func (p *Program) refuseReturned() string {
+	var pending, returned []string
+	var keyless string
+	newer := p.atNow.precedes("t.xmin")
+	for _, s := range p.steps {
+		if s.role != roleTarget || !s.Has(plan.Insert) {
+			continue
+		}
+		columns := s.columns(column.stable)
+		same := textArray(each(columns, printed)) + "::pg_catalog.text = " + textArray(each(columns, field("s.old"))) + "::pg_catalog.text"
+		if s.key != nil {
+			same = allOf(s.sameKey(field("s.old")), "coalesce("+same+", false)")
+		}
+		inserts := "EXISTS (SELECT FROM " + s.planned + " WHERE action = 'i')"
+		pending = append(pending, inserts)
+		returned = append(returned, fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s s JOIN %s t ON %s WHERE s.action = 'i' AND s.selected)",
+			newer, s.staged, s.now.from, same))
+		if s.key == nil && !p.plan.Options.TrustKeys {
+			keyless += failIf(fmt.Sprintf("%s AND (EXISTS (SELECT FROM %s t WHERE %s) OR %s)", inserts, s.now.from, newer, hidesNewer(side{root: s.now.oid})),
+				"table "+s.now.name+" has no key and was written after the history's end, so the undo may have run already",
+				undoguard.ExtendHistory+" If it has not run, add --trust-keys instead.")
+		}
+	}
+	return failIf(allOf(anyOf(pending...), anyOf(returned...)),
+		"deleted rows have returned after the history's end, so the undo may have run already", undoguard.ExtendHistory) + keyless
+}
+
+// newerParents tests whether a planned reference, or a restored foreign key, leads to a row that is newer than the plan.
+// An orphan may have lost its parent since then.
+func (p *Program) newerParents() string {
+	tests := []string{fmt.Sprint(p.steps.countOrphans(), " > ", p.knownOrphans)}
+	add := func(k *constraint, children string, parent side) {
+		tests = append(tests, hidesNewer(parent), fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s c JOIN %s p ON %s)",
+			p.atNow.precedes("p.writer"), children, parent.current(), k.compare("p", "c", k.operators)))
+	}
+	for _, s := range p.steps {
+		for _, k := range s.foreignKeys {
+			if s.role != roleTarget || k.referenced().root == "" || !s.addsKeys(k.child) {
+				continue
+			}
+			keys := fmt.Sprintf("SELECT DISTINCT %s FROM %s c", k.child.keyNames("c"), s.repointed(k.child))
+			if parent := p.steps.affecting(k.parent); parent != nil { // match compares the planned ones
+				keys += " WHERE " + notExists(parent.repointed(k.parent)+" p", k.compare("p", "c", k.operators))
+			}
+			add(k, "("+keys+")", k.referenced())
+		}
+	}
+	for _, label := range slices.Sorted(maps.Keys(p.revived)) {
+		for _, l := range p.revived[label] {
+			if l.parent.root != "" {
+				add(l.constraint, l.child.current(), l.parent)
+			}
+		}
+	}
+	return anyOf(tests...)
+}

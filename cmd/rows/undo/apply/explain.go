@@ -1,0 +1,52 @@
+package apply
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file adds advice to the errors of the destination.
+
+// explain is the function of that name, with advice that depends on the plan.
+func (p *Program) explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "53200" && strings.Contains(e.Hint, "max_locks_per_transaction") {
+		e.Hint = p.lockAdvice()
+	}
+	return explain(ctx, conn, err)
+}
+
+// explain converts an error to UTF-8, and says what to do about it.
+func explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		hint := e.Hint
+		switch e.Code {
+		case "55P03", "40P01": // lock_not_available, deadlock_detected
+			hint = lockHint
+		case "23503": // foreign_key_violation
+			hint = "Foreign keys are checked after each table, unless triggers are off. " + triggersHint
+		case "55000": // object_not_in_prerequisite_state
+			if e.Routine == "CheckCmdReplicaIdentity" {
+				hint = "Subscribers could not find the rows. Run ALTER TABLE ... REPLICA IDENTITY FULL for this table, and try again; or leave it out with --table."
+			}
+		case "23502", "23505", "23514", "23P01": // violations of NOT NULL, UNIQUE, CHECK and EXCLUDE
+			hint = `Leave the rows out with --table and --where, or recover them into a new table with "everpage rescue".`
+		}
+		if hint != "" {
+			err = fmt.Errorf("%w\nHINT: %s", err, hint)
+		}
+	}
+	return sqlscript.DisplayError(ctx, conn, err)
+}
+
+// lockAdvice says what to do if the server's lock table is too small for the undo.
+func (p *Program) lockAdvice() string {
+	const perTable, perObject = 40, 2 // generous; a table's share is for its temporary tables
+	locks := perTable*len(p.batches) + perObject*len(p.plan.Outline.Objects.Destroyed)
+	return fmt.Sprintf("The undo needs up to %d locks. Raise max_locks_per_transaction by that number divided by max_connections, and restart the server.", locks)
+}

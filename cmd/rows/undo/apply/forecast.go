@@ -1,0 +1,45 @@
+package apply
+
+import (
+	"slices"
+	"strconv"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/undo/report"
+)
+
+// This file counts the conflicts, and forecasts what Options.Merge would make of them.
+
+// forecastMerge judges the rows again, as Merge would.
+func (p *Program) forecastMerge(db database, r *report.Report) (err error) {
+	if p.options.Merge {
+		return nil
+	}
+	if err := db.exec("ROLLBACK TO everpage_matched;\n" + block(p.findConflicts(true))); err != nil {
+		return err
+	}
+	if r.WithMerge, err = p.countConflicts(db); err == nil {
+		r.Unseen = r.WithMerge.Unseen
+	}
+	return err
+}
+
+func (p *Program) countConflicts(db database) (*report.Forecast, error) {
+	counts, err := db.count(conflictsTable, "merged", "NOT merged", partlyMerged, codeUnseen.listed())
+	if err != nil {
+		return nil, err
+	}
+	f := &report.Forecast{Merged: counts[0], Conflicts: counts[1], Partial: report.Partial{PartlyMerged: counts[2]}, Unseen: counts[3]}
+	rows, err := session.Query(db.ctx, db.conn,
+		"SELECT step, name, pg_catalog.count(*) FROM "+conflictsTable+", pg_catalog.unnest(unreverted) name GROUP BY 1, 2 ORDER BY 1, 2")
+	for _, row := range rows {
+		s := p.steps[slices.IndexFunc(p.steps, func(s *step) bool { return strconv.Itoa(s.id) == row[0] })]
+		u := report.Unreverted{Table: s.tableName(), Column: row[1], Rows: int64(integer([]byte(row[2])))}
+		c := s.columns(func(c column) bool { return c.name == u.Column })[0]
+		if !c.addBack && !slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) }) {
+			u.AddBack = s.addBackName(c)
+		}
+		f.Unreverted = append(f.Unreverted, u)
+	}
+	return f, err
+}

@@ -1,0 +1,216 @@
+package apply
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/wal/pg"
+)
+
+// This file gives the steps the foreign keys of the history (plan.Reference), in terms of today's columns. Such a
+// former key is not enforced, but tells which parent an old row meant. adoption.go has the checks that use it.
+
+// addReferences gives the steps the references that have tenures, or that no present foreign key stands for.
+func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all steps) error {
+	p.revived = map[string][]link{}
+	for _, r := range p.references {
+		from := element(all, slices.IndexFunc(all, func(o *step) bool { return o.Batch == r.Batch }))
+		to := element(all, slices.IndexFunc(all, func(o *step) bool { return o.Table.OID == r.Parent.OID || o.Leaves[r.Parent.OID] != nil }))
+		enforced := from == nil || from.hasForeignKey(from.formerSide(r.Child, nil), formatOID(r.Parent.OID))
+		if enforced && to == nil && r.Tenures == nil && !p.restores(r) && !from.refersElsewhere(r) {
+			continue
+		}
+		from, err := p.stepOrEmpty(ctx, conn, from, r.Child)
+		if err != nil {
+			return err
+		}
+		if to, err = p.stepOrEmpty(ctx, conn, to, r.Parent); err != nil {
+			return err
+		}
+		if err := p.addReference(ctx, conn, r, from, to); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *plan.Reference, from, to *step) (err error) {
+	key, equals := to.keyColumns(r.Parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.Child.Key))
+	k := &constraint{
+		name: r.Name + " of table " + from.now.name, foreign: true, former: true,
+		child: from.formerSide(r.Child, key), parent: to.formerSide(r.Parent, key),
+		operators: equals, parentEquals: equals, collations: make([]string, len(equals)),
+	}
+	if k.child.root == "" {
+		return nil
+	}
+	holder := from
+	if r.Child.OID != from.Table.OID { // a partition's own foreign key
+		if holder, err = p.stepOrEmpty(ctx, conn, nil, r.Child); err != nil {
+			return err
+		}
+	}
+	if holder != from && holder.now.oid != "" {
+		bound, err := session.Query(ctx, conn, "SELECT "+partitionBound(holder.now.oid))
+		if err != nil {
+			return err
+		}
+		k.child.from, k.child.bound = holder.now.from, bound[0][0]
+	}
+	if err := p.findRetargeted(ctx, conn, r, link{k, from, to}); err != nil {
+		return err
+	}
+	if r.Tenures != nil {
+		k.contested = &contestedKey{tenures: tenuresQuery(r.Tenures, len(equals), key), parent: k.parent, enforcedAt: p.plan.Offset(r.At)}
+	}
+	if p.restores(r) {
+		revived := *k
+		revived.name = r.Name
+		p.revived[r.Dropped] = append(p.revived[r.Dropped], link{&revived, holder, to})
+	}
+	if from.Rows > 0 && !from.hasForeignKey(k.child, to.now.oid) {
+		k.unenforced = k.parent
+	}
+	k.parent = k.unenforced
+	if to.Rows == 0 {
+		k.parent = side{}
+	}
+	if k.unenforced.root != "" || k.contested != nil || k.retargeted {
+		from.foreignKeys = append(from.foreignKeys, k)
+	}
+	if k.parent.root != "" && to != from {
+		to.foreignKeys = append(to.foreignKeys, k)
+	}
+	return nil
+}
+
+// keyColumns returns the present columns of one end of a reference, or nil if the table lacks one.
+func (s *step) keyColumns(end *rowchange.Table) (list []column) {
+	for _, i := range plan.KeyPositions(end, s.Table) {
+		list = append(list, s.columns(func(c column) bool { return i >= 0 && c.old == i })...)
+	}
+	if len(list) != len(end.Key) {
+		return nil
+	}
+	return list
+}
+
+// comparands converts the values of a key so that = compares them as the parent's columns do, or else as text. Arrays
+// use the equality of their elements under any search path.
+func comparands(values []string, parent []column) (list []string) {
+	for i, v := range values {
+		if v += "::pg_catalog.text"; parent == nil || slices.Contains([]string{"smallint", "integer", "bigint", "uuid"}, parent[i].base) {
+			list = append(list, v+` COLLATE "C"`)
+		} else {
+			list = append(list, "CASE WHEN "+v+" IS NOT NULL THEN ARRAY["+parent[i].typed(v)+"] END")
+		}
+	}
+	return list
+}
+
+// formerSide is one end of a reference. It is the zero side if the table lacks a column.
+func (s *step) formerSide(end *rowchange.Table, parent []column) (d side) {
+	columns := s.keyColumns(end)
+	if columns != nil {
+		d = side{root: s.now.oid, from: s.now.from, foreign: true, keys: comparands(each(columns, column.quoted), parent)}
+	}
+	for _, c := range columns {
+		d.columns = append(d.columns, c.number)
+	}
+	return d
+}
+
+// refersElsewhere reports whether a present foreign key leads to other columns of a former one's parent. s may be nil.
+func (s *step) refersElsewhere(r *plan.Reference) bool {
+	return s != nil && slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool {
+		other := func(number int) bool { return !slices.Contains(r.Parent.KeyNumbers(), int16(number)) }
+		return k.parent.root == formatOID(r.Parent.OID) && slices.ContainsFunc(k.parent.columns, other)
+	})
+}
+
+func (p *Program) restores(r *plan.Reference) bool {
+	return slices.Contains(p.schedule.Restored, r.Dropped)
+}
+
+// stepOrEmpty returns s, or if that is nil, a step without rows that describes a table.
+func (p *Program) stepOrEmpty(ctx context.Context, conn *pgconn.PgConn, s *step, t *rowchange.Table) (*step, error) {
+	if s != nil {
+		return s, nil
+	}
+	b := &plan.Batch{Table: t, Leaves: map[pg.Oid]*rowchange.Table{t.OID: t}}
+	now, err := describe(ctx, conn, b)
+	if err != nil {
+		return nil, err
+	}
+	return p.newStep(-1, b, now, now), nil
+}
+
+// findRetargeted marks the foreign keys on the columns of a former one whose targets its tenures do not describe: the
+// parent's namesake, other columns of the parent, or a column of another type that has replaced the key.
+func (p *Program) findRetargeted(ctx context.Context, conn *pgconn.PgConn, r *plan.Reference, former link) error {
+	if p.plan.Options.TrustKeys {
+		return nil
+	}
+	former.retargeted = keyReplaced(r, former.to)
+	for _, k := range former.from.now.constraints {
+		overlaps := k.child.root == former.child.root && slices.ContainsFunc(former.from.columns(former.child.covers), k.child.covers)
+		if !k.foreign || !overlaps {
+			continue
+		}
+		if k.parent.root == former.to.now.oid {
+			moved := slices.Equal(k.child.columns, former.child.columns) && !slices.Equal(k.parent.columns, former.parent.columns)
+			k.retargeted = k.retargeted || moved
+			continue
+		}
+		oid, err := namesake(ctx, conn, r.Parent)
+		if err != nil {
+			return err
+		}
+		k.retargeted = k.retargeted || oid == k.parent.root
+	}
+	return nil
+}
+
+// keyReplaced reports whether a column of the parent's key has a successor whose stored values cannot be compared with it.
+func keyReplaced(r *plan.Reference, parent *step) bool {
+	integers := []string{formatOID(pgtype.Int2OID), formatOID(pgtype.Int4OID), formatOID(pgtype.Int8OID)}
+	for i, c := range parent.keyColumns(r.Parent) {
+		former := r.ParentColumns[r.Parent.Key[i]]
+		alike := c.typeOID == former.Type || (slices.Contains(integers, c.typeOID) && slices.Contains(integers, former.Type))
+		if parent.now.oid == formatOID(r.Parent.OID) && c.number != former.Number && !c.restored && !alike {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *step) hasForeignKey(child side, parent string) bool {
+	return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool {
+		return k.child.from == child.from && k.referenced().root == parent && slices.Equal(k.child.columns, child.columns)
+	})
+}
+
+// referenced returns the parent of a foreign key, even if it is a former one whose parent has no step.
+func (k *constraint) referenced() side {
+	if k.former {
+		return k.unenforced
+	}
+	return k.parent
+}
+
+// findAbandoned sets abandoned in the foreign keys to a table.
+func (all steps) findAbandoned(s *step) {
+	for _, k := range s.foreignKeys {
+		child := pg.Oid(integer([]byte(k.child.root)))
+		created := slices.ContainsFunc(s.program.plan.Outline.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && o.OID == child })
+		k.abandoned = slices.ContainsFunc(all, func(o *step) bool { return o.role != roleTarget && o.removesKeys(k.child) }) ||
+			(created && s.program.plan.PairedReload(child) == nil) || s.program.plan.Masked[child]
+	}
+}

@@ -1,0 +1,127 @@
+package apply
+
+import (
+	"fmt"
+	"slices"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file generates the statements that judge a matched row: it has returned, is merged, or is in conflict.
+
+// markReturned finds the deleted rows that the table has again, with the same values. In the table that lost it, an equal
+// row without a key is only a duplicate.
+func (s *step) markReturned() (sql string) {
+	if !s.Has(plan.Insert) {
+		return ""
+	}
+	wanted, pairs := "s.action = 'i'", ""
+	if s.key != nil {
+		known := s.columns(func(c column) bool { return (c.old >= 0 || c.touched) && !c.generated })
+		equal := each(known, func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
+		// coalesce keeps the planner from multiplying the selectivities down to one row.
+		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), "coalesce("+allOf(equal...)+", false)"))
+	} else if s.succeeds() {
+		pairs = s.pairEqual(wanted, column.stable, field("s.old"))
+	} else if s.program.plan.Narrowed() && len(s.columns(s.referenced)) > 0 {
+		pairs = s.pairEqual(wanted+" AND NOT s.selected", column.stable, field("s.old"))
+	}
+	if pairs != "" {
+		sql = fmt.Sprintf("UPDATE %s SET action = 'k' WHERE n IN (SELECT s.n FROM %s WHERE %s);\n", s.planned, pairs,
+			notExists(s.planned+" p", "p.action <> 'i' AND p.rel = t.tableoid AND p.tid = t.ctid"))
+	}
+	return sql + "DELETE FROM " + s.planned + " WHERE action = 'i' AND NOT selected;\n"
+}
+
+// rejectUpdated makes conflicts of the rows that other transactions wrote, unless they can be merged. A dropped column
+// is filled whatever was written to the others.
+func (s *step) rejectUpdated(merge bool) string {
+	reverted := s.columns(column.reverted)
+	filled, updated := s.columns(func(c column) bool { return c.reverted() && c.filled }), s.columns(func(c column) bool { return c.touched && !c.filled })
+	revertsAny := func(columns []column) string { return anyOf(each(columns, field("revert"))...) }
+	overwritten := func(c column) string {
+		if !c.reverted() {
+			return ""
+		}
+		return allOf(changed(c), "NOT revert"+c.slot)
+	}
+	intact := allOf("same", "stuck IS NULL", "NOT "+anyOf(each(reverted, overwritten)...),
+		anyOf("untouched", "action = 'u' AND NOT "+anyOf(each(updated, changed)...)))
+	names := textArray(each(s.columns(func(c column) bool { return !c.generated }), func(c column) string {
+		return fmt.Sprintf("CASE WHEN %s THEN %s END", anyOf(overwritten(c), marked("stuck", c)), session.Literal(c.name))
+	}))
+	merged := "false"
+	if merge {
+		// Deleting a row would lose what a later update put into a column that was added since.
+		added := slices.ContainsFunc(s.now.columns, func(c column) bool { return c.new < 0 && !c.generated && !c.restored })
+		merged = fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END", !added, revertsAny(reverted))
+	}
+	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
+		"'a later transaction updated the row')"
+	sql := fmt.Sprintf(`WITH later AS (
+    INSERT INTO %[1]s SELECT %[2]d, n, %[3]s, %[8]s, writer, unreverted
+    FROM (SELECT *, pg_catalog.array_remove(%[4]s, NULL) AS unreverted FROM %[6]s s WHERE action <> 'k' AND NOT %[5]s) s RETURNING n, merged)
+DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged AND NOT (action = 'u' AND %[7]s);
+IF FOUND THEN ANALYZE %[6]s (n, action, rel, tid); END IF;
+`, conflictsTable, s.id, merged, names, intact, s.planned, revertsAny(filled), codeUpdated.with(message))
+	if len(filled) > 0 && len(updated) > 0 {
+		keep := each(updated, func(c column) string { return fmt.Sprintf("revert%s = false, after%[1]s = %s", c.slot, printed(c)) })
+		sql += fmt.Sprintf("UPDATE %s p SET %s FROM %s t WHERE t.tableoid = p.rel AND t.ctid = p.tid\n    AND p.n IN (SELECT c.n FROM %s c WHERE c.step = %d AND NOT c.merged);\n",
+			s.planned, commas(keep...), s.now.from, conflictsTable, s.id)
+	}
+	return sql + fmt.Sprintf("DELETE FROM %s WHERE action = 'u' AND NOT %s;\n", s.planned, revertsAny(reverted))
+}
+
+// rejectCoupled makes conflicts of all inserts and deletes of a coupled batch, unless the plan has all of them.
+func (s *step) rejectCoupled() string {
+	if !s.Coupled || s.Actions[plan.Delete]+s.Vanished == 0 {
+		return ""
+	}
+	return fmt.Sprintf("IF (SELECT pg_catalog.count(*) FROM %s WHERE action IN ('i', 'd')) < %d THEN\n%sEND IF;\n",
+		s.planned, s.Actions[plan.Insert]+s.Actions[plan.Delete]+s.Vanished, s.reject(coupledReason, selectUnblamed+s.planned+" c WHERE action IN ('i', 'd', 'k')"))
+}
+
+// rejectReplacements keeps a row that took the key of one which cannot return. Applications also update rows by deleting
+// and inserting them, and would otherwise be left with neither version.
+func (s *step) rejectReplacements() string {
+	if s.key == nil || !s.Has(plan.Insert) || !s.Has(plan.Delete) {
+		return ""
+	}
+	key := func(prefix string) string { return commas(each(s.columns(s.key.child.covers), field(prefix))...) }
+	vacant := fmt.Sprintf("SELECT %s FROM %s WHERE action = 'i' AND selected EXCEPT SELECT %s FROM %s WHERE action <> 'd'",
+		key("old"), s.staged, key("after"), s.planned)
+	return s.reject(reason{codeReusedKey, "it took the key of a row that is in conflict"},
+		fmt.Sprintf("%s%s c WHERE action = 'd' AND (%s) IN (%s)", selectUnblamed, s.staged, key("new"), vacant))
+}
+
+// findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict.
+func (p *Program) findConflicts(merge bool) string {
+	judge := p.steps.join(roleParent, func(s *step) string { return s.judge(merge) })
+	return stageTenures(p.references) + judge + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
+DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
+`, conflictsTable) + p.narrowLargeObjects()
+}
+
+// partlyMerged tests an entry of conflictsTable.
+const partlyMerged = "merged AND pg_catalog.cardinality(unreverted) > 0"
+
+// judge makes conflicts of the selected rows that match has not found, or that other transactions wrote.
+func (s *step) judge(merge bool) string {
+	return fmt.Sprintf(`IF (SELECT pg_catalog.count(*) FROM %[1]s WHERE selected) <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE selected) THEN
+    INSERT INTO %[3]s SELECT %[4]d, n, false, coalesce(refusal, %[5]s), nullif(writer, '0') FROM %[2]s s
+    WHERE selected AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
+END IF;
+`, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markReturned() + s.rejectUpdated(merge) + s.rejectUnseen()
+}
+
+// reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame.
+func (s *step) reject(why reason, query string) string {
+	return fmt.Sprintf(`WITH violation (n, writer) AS (%s),
+    removed AS (DELETE FROM %s p USING violation v WHERE p.n = v.n RETURNING p.n, p.selected, v.writer),
+    listed AS (INSERT INTO %s SELECT %d, n, false, %s, writer FROM removed WHERE selected)
+SELECT pg_catalog.count(*) > 0 OR everpage_again INTO everpage_again FROM removed;
+`, query, s.planned, conflictsTable, s.id, why.sql())
+}
+
+const selectUnblamed = "SELECT c.n, NULL::pg_catalog.xid FROM "

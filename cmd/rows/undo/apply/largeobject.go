@@ -1,0 +1,51 @@
+package apply
+
+import (
+	"fmt"
+
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
+)
+
+// This file stages the deleted large objects that the plan has saved, and keeps those that a row which is written
+// refers to. They are created with the other objects, after the rows.
+
+func (p *Program) stageLargeObjects(to sink) error {
+	l := &p.plan.Restoration.Large
+	if l.Statements == nil {
+		return nil
+	} else if err := to.exec(l.Statements.Create); err != nil {
+		return err
+	}
+	return to.copy(l.Statements.Copy, l.Data())
+}
+
+// narrowLargeObjects returns the statement that discards the staged objects that no planned row refers to.
+func (p *Program) narrowLargeObjects() string {
+	l := &p.plan.Restoration.Large
+	if l.Statements == nil {
+		return ""
+	}
+	referred := p.steps.join(roleTarget, func(s *step) (sql string) {
+		for _, c := range s.columns(s.carried()) {
+			if plan.MayHoldOIDs(new(element(s.Table.Columns, c.old))) || plan.MayHoldOIDs(new(element(s.Table.Columns, c.new))) {
+				sql += fmt.Sprintf(" EXCEPT SELECT pg_catalog.regexp_split_to_table(after%s, '[{,}]') FROM %s WHERE selected AND action <> 'd'", c.slot, s.planned)
+			}
+		}
+		return sql
+	})
+	return withoutNestedLoops(fmt.Sprintf("DELETE FROM %[1]s WHERE loid::pg_catalog.text IN (SELECT loid::pg_catalog.text FROM %[1]s%s);\n", l.Statements.Table, referred))
+}
+
+// reportLargeObjects follows narrowLargeObjects.
+func (p *Program) reportLargeObjects(db database, r *report.Report) error {
+	l := &p.plan.Restoration.Large
+	if l.Statements == nil {
+		return nil
+	}
+	counts, err := db.count(l.Statements.Table, "start = 0")
+	if counts[0] > 0 {
+		r.Restored = append(r.Restored, fmt.Sprintf("large objects (%d)", counts[0]))
+	}
+	return err
+}

@@ -1,0 +1,71 @@
+package apply
+
+import (
+	"bytes"
+	"io"
+
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file begins the program's transaction, and copies the plan's rows into temporary tables. No table of the user is
+// locked yet.
+
+// Temporary tables that all steps share.
+const (
+	conflictsTable = "pg_temp.everpage_conflicts"
+	filesTable     = "pg_temp.everpage_files"
+	parentsTable   = "pg_temp.everpage_parents" // the keys of those that are locked
+	namesTable     = "pg_temp.everpage_names"
+)
+
+// sink receives the statements and rows of the program.
+type sink interface {
+	exec(sql string) error
+	copy(sql string, data io.Reader) error
+}
+
+// begin starts the transaction, and checks that the server is one on which the transactions ran.
+func (p *Program) begin() string {
+	checks := p.plan.Guard.SQL(p.plan.DatabaseOID, p.plan.Database) + p.checkSuccessorAccess()
+	// The server should notice a client that was killed, and release the locks. Not every platform can.
+	checks += `BEGIN
+    SET LOCAL client_connection_check_interval = '1s';
+EXCEPTION WHEN invalid_parameter_value THEN NULL;
+END;
+` + turnTriggersOff
+	return sqlscript.Begin(p.encoding, sqlscript.Settings{Role: p.options.SettingsOf, Pending: p.plan.Properties.Settings()}) + `;
+SET LOCAL jit = off;
+SET LOCAL cursor_tuple_fraction = 1;
+SET LOCAL work_mem = '64MB';
+SET CONSTRAINTS ALL IMMEDIATE;
+` + block(checks)
+}
+
+// load starts the transaction with the statements of begin, and stages the rows.
+func (p *Program) load(to sink, begin string) error {
+	sql := begin + ";\n" +
+		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text[], xid xid, unreverted text[]) ON COMMIT DROP;\n" +
+		"CREATE TEMPORARY TABLE " + filesTable + " (rel oid, filenode oid, newer boolean) ON COMMIT DROP;\n" +
+		"CREATE INDEX ON " + conflictsTable + " (step);\n" +
+		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP;\n" + createPrinters() +
+		"CREATE TEMPORARY TABLE " + parentsTable + ` (key text COLLATE "C") ON COMMIT DROP`
+	if err := to.exec(sql); err != nil {
+		return err
+	} else if err := p.stageLargeObjects(to); err != nil {
+		return err
+	}
+	for _, s := range p.steps {
+		if err := to.exec("CREATE TEMPORARY TABLE " + s.staged + " (" + s.stagingColumns() + ") ON COMMIT DROP"); err != nil {
+			return err
+		}
+		if err := to.copy("COPY "+s.staged+" FROM stdin", s.stagedRows()); err != nil {
+			return err
+		}
+		if len(s.names) > 0 {
+			if err := to.copy("COPY "+namesTable+" FROM stdin", bytes.NewReader(s.names)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,112 @@
+package apply
+
+import (
+	_ "embed"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/report"
+	"everpage/pageapi/pgcatalog"
+)
+
+// This file decides which tables and rows an attempt locks.
+
+// lockLevel is a mode of LOCK TABLE. Each excludes all that the lower ones do. locktables.sql has the same numbers.
+type lockLevel int
+
+const (
+	accessShare  lockLevel = iota + 1
+	rowShare               // rows of the table are locked
+	rowExclusive           // rows of the table are written
+	shareUpdateExclusive
+	shareRowExclusive
+	exclusive
+	accessExclusive
+)
+
+type tableLock struct {
+	from  string // a FROM item; it is ignored if there is no such relation yet
+	level lockLevel
+}
+
+// tableLocks may list a table several times.
+type tableLocks []tableLock
+
+//go:embed locktables.sql
+var lockTablesSQL string
+
+// harmlessWait is a lock_timeout that ends before any session checks for a deadlock. A session does that once, when it
+// has waited for deadlock_timeout.
+const harmlessWait = `(SELECT greatest(1, 1000 * extract(epoch FROM least(t / 4, (SELECT min(waitstart) + t / 2 - clock_timestamp() FROM pg_locks
+    WHERE waitstart > clock_timestamp() - t * 2))))::int::text FROM CAST(current_setting('deadlock_timeout') AS interval) t)`
+
+// acquire returns a statement that takes all locks, or fails after lock_timeout. From then on the session neither waits
+// for locks, nor survives being idle. It needs the fixed settings.
+func (locks tableLocks) acquire() string {
+	var names, recursing, levels []string
+	for _, l := range locks {
+		name, only := strings.CutPrefix(l.from, "ONLY ")
+		if name != "" {
+			names = append(names, session.Literal(name))
+			recursing = append(recursing, strconv.FormatBool(!only))
+			levels = append(levels, fmt.Sprint(l.level))
+		}
+	}
+	body := strings.NewReplacer("{hint}", session.Literal(lockHint), "{harmless wait}", harmlessWait).Replace(lockTablesSQL)
+	return sqlscript.Do(fmt.Sprintf("DECLARE\n    names text[] := ARRAY[%s]::text[];\n    recursing boolean[] := '{%s}';\n    levels int[] := '{%s}';\n%s",
+		commas(names...), commas(recursing...), commas(levels...), body))
+}
+
+// tableLocks returns the locks of the whole program.
+func (p *Program) tableLocks() tableLocks {
+	locks := slices.Concat(p.objectLocks(), p.refreshLocks)
+	for _, s := range p.steps {
+		locks = append(locks, tableLock{s.found.from, accessShare})
+		if s.role != roleTarget {
+			continue
+		}
+		locks = append(locks, tableLock{s.found.from, rowExclusive})
+		if s.excludesWriters() {
+			locks = append(locks, tableLock{s.found.from, exclusive})
+		}
+		for _, k := range s.foreignKeys {
+			if s.addsKeys(k.child) {
+				locks = append(locks, tableLock{k.referenced().from, rowShare})
+			}
+			if s.removesKeys(k.parent) {
+				locks = append(locks, tableLock{k.child.from, accessShare})
+			}
+		}
+	}
+	return locks
+}
+
+// excludesWriters reports whether row locks cannot protect the step: rows without a key are paired by counting them, a
+// session that waited for a replaced row would take it for deleted, and nothing enforces a deferrable constraint.
+func (s *step) excludesWriters() bool {
+	deferred := func(k *constraint) bool { return k.deferrable && s.addsKeys(k.child) }
+	return s.key == nil || s.markReplaced() != "" || slices.ContainsFunc(s.now.constraints, deferred)
+}
+
+// heldLocksQuery omits the relations that the transaction has created, whose OIDs follow that of its first table.
+const heldLocksQuery = `SELECT nspname, relname, CASE WHEN bool_or(mode = 'AccessExclusiveLock') THEN 'reads'
+		WHEN bool_or(mode !~ '^Row') THEN 'writes' ELSE 'rows' END
+	FROM pg_locks JOIN pg_class c ON c.oid = coalesce(pg_partition_root(relation)::oid, relation) JOIN pg_namespace n ON n.oid = relnamespace
+	WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode NOT IN ('AccessShareLock', 'ShareUpdateExclusiveLock')
+		AND (relkind IN ('r', 'p', 'm', 'v') OR (relkind = 'S' AND mode !~ '^Row')) AND nspname <> 'pg_catalog' AND relpersistence <> 't'
+		AND relation::bigint - '` + conflictsTable + `'::regclass::bigint NOT BETWEEN 0 AND 1 << 24
+	GROUP BY 1, 2 ORDER BY 1, 2`
+
+// heldLocks needs the fixed settings.
+func (d database) heldLocks() ([]report.Lock, error) {
+	rows, err := session.Query(d.ctx, d.conn, heldLocksQuery)
+	locks := []report.Lock{}
+	for _, row := range rows {
+		locks = append(locks, report.Lock{pgcatalog.RelName{Schema: row[0], Relation: row[1]}.String(), report.Blocking(row[2])})
+	}
+	return locks, err
+}

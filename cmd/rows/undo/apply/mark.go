@@ -1,0 +1,62 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file marks the program's transaction as an undo, with a message in the WAL that lists the undone transactions
+// (package undomark). By that, later commands know what has been undone, and whether as a whole.
+
+// checkMark tells the user if the undo cannot be marked.
+func (p *Program) checkMark(ctx context.Context, conn *pgconn.PgConn) error {
+	permitted, err := session.Query(ctx, conn, "SELECT "+undomark.Permitted)
+	if err != nil {
+		return err
+	}
+	why := markDenied
+	if _, ok := undomark.Emit(p.plan.Outline.XIDs(), ""); !ok {
+		why = "the transactions are too many to list in the WAL"
+	} else if permitted[0][0] == "t" {
+		return nil
+	}
+	if len(p.plan.Options.AddBack) > 0 {
+		return p.plan.Counters[0].Errorf("%s%s", why, unmarked)
+	}
+	p.note("%s%s", why, unmarked)
+	return nil
+}
+
+const (
+	markDenied = "this role may not execute pg_logical_emit_message"
+	unmarked   = ", so later commands cannot recognize this undo"
+)
+
+// mark returns the statements that mark the transaction as an undo. whole is an SQL condition. A script may run under
+// another role than the one that checkMark saw.
+func (p *Program) mark(whole string) string {
+	if p.plan.Unreverted {
+		whole = "false"
+	}
+	emit, ok := undomark.Emit(p.plan.Outline.XIDs(), whole)
+	if !ok {
+		return ""
+	}
+	level := "WARNING"
+	if len(p.plan.Options.AddBack) > 0 {
+		level = "EXCEPTION"
+	}
+	return fmt.Sprintf("IF %s THEN\n    PERFORM %s;\nELSE\n    RAISE %s '%s';\nEND IF;\n", undomark.Permitted, emit, level, markDenied+unmarked)
+}
+
+// idempotent reports whether conflicts would reveal that another undo of the transactions has committed.
+func (p *Program) idempotent() bool {
+	return len(p.plan.Options.AddBack) == 0 && !slices.ContainsFunc(p.steps, func(s *step) bool { return s.key == nil && s.Has(plan.Insert) && s.found.oid != "" })
+}

@@ -1,0 +1,120 @@
+package apply
+
+import (
+	"fmt"
+	"strings"
+
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file finds the row t of the table for each staged row s, by its key or else by all its values. It fills the
+// step's table planned with those pairs, and with the values that each row will have. judge.go then removes the
+// conflicts.
+
+// sameKey tests whether row t has the key of the given values.
+func (s *step) sameKey(value func(column) string) string {
+	var equal []string
+	for i, key := range s.key.child.keys {
+		for _, c := range s.columns(func(c column) bool { return key == c.name || key == c.quoted() }) {
+			equal = append(equal, fmt.Sprintf("t.%s::%s %s %s", key, c.base, s.key.operators[i], c.typed(value(c))))
+		}
+	}
+	return allOf(equal...)
+}
+
+// pairEqual is a FROM clause that pairs the staged rows s that meet a condition with equal rows t, one for one. It begins
+// with the untouched ones.
+func (s *step) pairEqual(condition string, compared func(column) bool, value func(column) string) string {
+	columns := s.columns(compared)
+	staged, current := textArray(each(columns, value))+"::pg_catalog.text", textArray(each(columns, printed))+"::pg_catalog.text"
+	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY writer <> '0', place, n) AS nth FROM %[3]s s WHERE %[6]s) s
+    JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s 
+            ORDER BY t.ctid NOT IN (SELECT DISTINCT place FROM %[3]s s WHERE %[6]s), NOT %[5]s, t.ctid, t.tableoid) AS nth
+        FROM %[4]s t WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE %[6]s)) m USING (whole, nth)
+    JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, s.untouched(), condition)
+}
+
+// untouched tests whether row t is the version that the transactions left. Equal rows without a key are interchangeable.
+func (s *step) untouched() string {
+	if s.key == nil {
+		return "(t.xmin IN (SELECT DISTINCT untouched FROM " + s.staged + "))"
+	}
+	return "t.xmin = s.untouched"
+}
+
+// matchable tests whether the table should have a row for staged row s.
+const matchable = "s.action <> 'i' AND s.selected AND s.refusal IS NULL"
+
+// matches is the FROM clause that pairs each staged row s with the table's row t. The pairs are in the table's order, so
+// that locking and writing each pass over its pages once.
+func (s *step) matches() string {
+	const order = " ORDER BY t.tableoid, t.ctid"
+	switch {
+	case s.role == roleParent:
+		return s.staged + " s JOIN " + s.now.from + " t ON false"
+	case s.key == nil: // the table is locked
+		return s.pairEqual(matchable, func(c column) bool { return c.new >= 0 && !c.filled && !c.generated }, field("s.new")) + order
+	}
+	return fmt.Sprintf("%s s JOIN %s t ON %s WHERE %s%s", s.staged, s.now.from, s.sameKey(field("s.new")), matchable, order)
+}
+
+// lost tests whether a column of row t has yet to get its old value back.
+func lost(c column) string {
+	if c.filled {
+		return allOf(changed(c), printed(c)+" IS DISTINCT FROM s.old"+c.slot)
+	}
+	return changed(c)
+}
+
+// reversal returns a test for whether a column of row t is reverted, and its text after the undo.
+func reversal(c column) (condition, after string) {
+	if !c.touched {
+		return "false", printed(c)
+	}
+	if condition = lost(c); !c.restored {
+		condition = allOf(condition, "NOT "+marked("written", c), unchanged(c))
+	}
+	after = fmt.Sprintf("CASE WHEN %s THEN s.old%s", condition, c.slot)
+	if c.addBack {
+		sum := fmt.Sprintf("(t.%s::numeric + s.old%s::numeric - s.new%[2]s::numeric)", c.quoted(), c.slot)
+		possible := allOf(changed(c), "pg_catalog.scale"+sum+" IS NOT NULL") // it is finite
+		condition, after = anyOf(condition, possible), fmt.Sprintf("%s WHEN %s THEN pg_catalog.concat(%s::%s)", after, possible, sum, c.typ)
+	}
+	return condition, after + " ELSE " + printed(c) + " END"
+}
+
+// match locks the rows and fills the plan. A row is unseen if it has a version that the history has not shown.
+func (s *step) match() string {
+	same := "true" // only a row that is to be deleted is compared as a whole
+	if s.Has(plan.Delete) {
+		same = anyOf("s.action <> 'd'", allOf(each(s.columns(func(c column) bool { return c.new >= 0 && !c.generated }), unchanged)...))
+	}
+	pending := "s.changed"
+	for _, c := range s.columns(func(c column) bool { return c.filled }) {
+		pending = fmt.Sprintf("pg_catalog.set_bit(%s, %d, %s::int)::pg_catalog.varbit", pending, c.index, lost(c))
+	}
+	list := []string{
+		"s.n, s.action, s.selected, s.stuck, t.tableoid AS rel, t.ctid AS tid, t.xmin AS version", pending + " AS changed", same + " AS same",
+		"s.writer = '0' AND " + s.untouched() + " AS untouched", "(" + s.untouched() + ") IS NOT TRUE AS unseen",
+		"CASE WHEN s.writer <> '0' THEN s.writer WHEN NOT " + s.untouched() + " THEN t.xmin END AS writer",
+	}
+	add := func(names, values []string) {
+		for i, name := range names {
+			list = append(list, values[i]+" AS "+name)
+		}
+	}
+	add(s.now.pack("revert", func(c column) bool { return c.touched }, func(c column) string { condition, _ := reversal(c); return condition }))
+	add(s.now.pack("after", s.carried(), func(c column) string { _, after := reversal(c); return after }))
+	add(s.now.pack("before", s.referenced, printed))
+	sql := s.lockRows(fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s", s.planned, strings.Join(list, ",\n    "), s.matches()))
+	sql += fmt.Sprintf("UPDATE %s SET unseen = false WHERE unseen AND %s IS NOT TRUE AND rel NOT IN (%s AND newer);\n",
+		s.planned, s.program.atNow.precedes("version"), rewrittenTables)
+
+	if s.Has(plan.Insert) {
+		names, values := s.now.pack("after", s.carried(), field("old"))
+		sql += fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE action = 'i' AND refusal IS NULL;\n", s.planned,
+			commas(append(names, "n, action, selected, stuck, same, untouched, writer")...),
+			commas(append(values, "n, action, selected, stuck, true, writer = '0', nullif(writer, '0')")...), s.staged)
+	}
+	return sql + "ANALYZE " + s.planned + " (n, action, selected, rel, tid);\n"
+}

@@ -1,0 +1,84 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
+)
+
+// This file generates the statements that restore the objects which the destination lacks. Some precede the rows, such
+// as tables and columns; the others follow them. A statement that fails is recorded in a temporary table, and ends the
+// undo unless Options.SkipConflicts is set.
+
+// prepareObjects returns the PL/pgSQL statements that run before and after the rows are written.
+func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (before, after string, err error) {
+	if err := p.keepRefilledRecords(ctx, conn); err != nil {
+		return "", "", err
+	}
+	if recovery := p.plan.Restoration.Recovery; recovery != nil {
+		if p.undoneAsAWhole() { // what is missing again has been dropped since
+			recovery = new(*recovery) // the plan keeps its own
+			recovery.KeepOnlyReversions()
+		}
+		s, err := recovery.Schedule(ctx, conn, p.plan.WrittenTables(p.batches))
+		if err != nil {
+			return "", "", err
+		}
+		p.schedule, before, after = *s, s.Before, s.After
+	}
+	if lost := p.irrecoverable(); len(lost) > 0 && !p.options.SkipConflicts {
+		var list []string
+		for _, l := range lost {
+			list = append(list, l.Object+" ("+l.Reason+")")
+		}
+		return "", "", plan.Refusef("cannot undo %s: these cannot be restored: %s; --skip-conflicts restores the rest, and this starts a server as it was: "+
+			"everpage clone create before --xid %d --before", p.plan.Subject(), report.Abridge(list), p.plan.Outline.Set.First().XID)
+	}
+	if before != "" && p.options.SkipConflicts {
+		after += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
+	} else if before != "" {
+		check := fmt.Sprintf(announceFailures, "EXCEPTION", "these objects cannot be restored",
+			"Remove the cause, or run the same command with --skip-conflicts to restore the rest.")
+		before, after = before+check, after+check
+	}
+	if p.plan.Restoration.Large.Statements != nil {
+		after += p.plan.Restoration.Large.Statements.Restore + ";\n"
+	}
+	retype, err := p.restoreTypes(ctx, conn)
+	return retype + before, after, err
+}
+
+// undoneAsAWhole reports whether an earlier undo claims to have left nothing out, and the rows bear that out.
+func (p *Program) undoneAsAWhole() bool {
+	_, whole := p.plan.Outline.Undos.UndoneBy(p.plan.Outline.Set.First().XID, p.plan.Outline.Set.First().End)
+	return whole && p.plan.AlreadyUndone > 0 && !slices.ContainsFunc(p.batches, func(b *plan.Batch) bool { return b.Rows > 0 })
+}
+
+// announceFailures takes a level, a message and a hint.
+const announceFailures = `IF EXISTS (TABLE ` + rescue.Failures + `) THEN
+    RAISE %s USING MESSAGE = '%s', HINT = '%s',
+        DETAIL = (SELECT string_agg(object || ': ' || reason, E'\n') FROM (TABLE ` + rescue.Failures + ` LIMIT 20) f);
+END IF;
+`
+
+func (p *Program) irrecoverable() (list []report.LeftOut) {
+	for _, object := range slices.Sorted(maps.Keys(p.schedule.Irrecoverable)) {
+		list = append(list, report.LeftOut{Object: object, Reason: p.schedule.Irrecoverable[object]})
+	}
+	return slices.Concat(list, p.plan.Restoration.Large.Lost, p.plan.Restoration.Diverged)
+}
+
+// restoredAll is a condition that holds after the statements of prepareObjects, unless one of them failed.
+func (p *Program) restoredAll() string {
+	if p.schedule.Before == "" {
+		return "true"
+	}
+	return notExists(rescue.Failures, "true")
+}

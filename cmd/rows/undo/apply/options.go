@@ -1,0 +1,20 @@
+package apply
+
+import (
+	"time"
+)
+
+// Options say what becomes of conflicts, what a report lists, and how the destination relates to the history.
+// One plan serves any of them.
+type Options struct {
+	Merge         bool   // in rows that were updated since, revert the columns that no other transaction wrote
+	SkipConflicts bool   // leave rows in conflict alone, instead of failing
+	SettingsOf    string // the role under whose settings values are computed; empty for the connecting one
+
+	Limit    int // how many conflicts and merged rows a report lists; negative for all
+	Examples int // unless 0, how many of those it lists for one table and reason
+
+	Forked bool          // the destination left the lineage at Outline.Now
+	Stale  string        // why the history may lack the destination's later work, and where it ends; empty if it is current
+	Wait   time.Duration // how long Apply waits for the cluster to receive a commit of the server
+}

@@ -1,0 +1,194 @@
+package apply
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file makes a Program. It reads the destination's catalogs, restores the missing objects on trial to see the
+// tables as the rows will find them, and rolls everything back.
+
+// Prepare generates the program for the definitions that a session on the plan's database sees. After an error the
+// caller must close conn.
+func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options Options) (_ *Program, err error) {
+	p := &Program{
+		plan:       from,
+		options:    options,
+		encoding:   conn.ParameterStatus("server_encoding"),
+		pasts:      plan.NewPasts(from.Outline),
+		references: from.References,
+		atStart:    (*snapshot)(from.AtStart),
+		stale:      options.Stale,
+		batches:    slices.Clone(from.Batches),
+		notes:      slices.Clone(from.Notes),
+	}
+	defer func() { err = p.explain(ctx, conn, err) }()
+	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(p.encoding)); err != nil {
+		return nil, err
+	}
+	if p.plan.DatabaseOID != 0 {
+		if p.probe, err = p.plan.Guard.SendProbe(ctx, conn, p.begin()); err != nil {
+			return nil, err
+		}
+	}
+	if p.plan.Empty() {
+		for _, b := range p.batches {
+			p.omitted = append(p.omitted, b.LeftOut(b.Rows))
+		}
+		return p, nil
+	}
+	if p.where, err = session.Encode(ctx, conn, p.plan.Options.Where); err != nil {
+		return nil, err
+	}
+	// One snapshot serves each definition and its digest. The savepoint releases the locks of each stage.
+	db := database{ctx, conn}
+	if err := db.exec(strings.Replace(p.begin(), "READ COMMITTED", "REPEATABLE READ", 1) + ";\nSAVEPOINT everpage_found"); err != nil {
+		return nil, err
+	}
+	found, err := p.inspect(db)
+	if err != nil {
+		return nil, err
+	}
+	if err := db.exec("ROLLBACK TO everpage_found"); err != nil {
+		return nil, err
+	}
+	if p.before != "" {
+		restore := block(p.refuseObjectTriggers() + p.before + sqlscript.UseFixedSettings)
+		if err := db.attempt(p.objectLocks(), func() error { return db.exec(restore) }); err != nil {
+			return nil, err
+		}
+	}
+	if err := p.makeSteps(ctx, conn, found); err != nil {
+		return nil, err
+	}
+	if err := db.exec("ROLLBACK TO everpage_found"); err != nil {
+		return nil, err
+	}
+	if err := p.digestTables(db); err != nil {
+		return nil, err
+	}
+	if err := db.exec("ROLLBACK"); err != nil {
+		return nil, err
+	}
+	for _, s := range p.steps {
+		if err := s.findTolerant(ctx); err != nil {
+			return nil, err
+		}
+		if err := s.compareTypes(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if err := p.resolveAddBack(); err != nil {
+		return nil, err
+	}
+	return p, p.readSnapshots(ctx)
+}
+
+// inspect finds out which objects the destination lacks, and describes the table of each batch as it is.
+func (p *Program) inspect(db database) (found []*table, err error) {
+	if p.before, p.after, err = p.prepareObjects(db.ctx, db.conn); err != nil {
+		return nil, err
+	}
+	if err := p.compareTraits(db); err != nil {
+		return nil, err
+	}
+	if err := p.restoreProperties(db); err != nil {
+		return nil, err
+	}
+	for _, b := range p.batches {
+		t, err := describe(db.ctx, db.conn, b)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, t)
+	}
+	for _, b := range p.plan.Refreshed {
+		names, err := session.Query(db.ctx, db.conn, "SELECT oid::regclass FROM pg_class WHERE oid = $1::oid", formatOID(b.Table.OID))
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			p.refreshLocks = append(p.refreshLocks, tableLock{name[0], accessExclusive})
+		}
+	}
+	name, err := session.Query(db.ctx, db.conn, "SELECT current_database()")
+	if err != nil {
+		return nil, err
+	}
+	p.destination = name[0][0]
+	return found, p.checkMark(db.ctx, db.conn)
+}
+
+// digestTables sets tableChecks.
+func (p *Program) digestTables(db database) error {
+	for _, s := range p.steps {
+		var conditions []string
+		for _, query := range s.found.queries {
+			condition, err := sqlscript.SameResult(db.ctx, db.conn, query)
+			if err != nil {
+				return err
+			}
+			conditions = append(conditions, condition)
+		}
+		p.tableChecks += stillHolds(allOf(conditions...), "table")
+	}
+	return nil
+}
+
+// makeSteps describes the tables as they are with the restored objects. It holds the locks for those, and therefore does
+// not read the history.
+func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*table) (err error) {
+	var all steps
+	for i, b := range p.batches {
+		now := found[i]
+		if p.before != "" {
+			if now, err = describe(ctx, conn, b); err != nil {
+				return err
+			}
+		}
+		all = append(all, p.newStep(i, b, found[i], now))
+	}
+	if err := p.addReferences(ctx, conn, all); err != nil {
+		return err
+	}
+	all.assignRoles(p.plan.Options.Related)
+	for _, s := range all {
+		if s.role != roleTarget {
+			p.omitted = append(p.omitted, s.LeftOut(s.Rows))
+		} else if err := s.check(); err != nil {
+			return err
+		}
+		if s.role == roleNone {
+			continue
+		}
+		if slices.ContainsFunc(p.steps, func(other *step) bool { return other.now.oid == s.now.oid }) {
+			return s.refuse("several tables of the name %s have lost rows", s.now.name)
+		}
+		all.findAbandoned(s)
+		if err := s.noteNamesake(ctx, conn); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(s.now.columns, func(c column) bool { return len(c.parts) > 0 }) {
+			condition, err := sqlscript.SameResult(ctx, conn, s.now.typesQuery())
+			if err != nil {
+				return err
+			}
+			p.typeChecks += stillHolds(condition, "type") + s.checkNames()
+		}
+		p.steps = append(p.steps, s)
+	}
+	p.allSteps = all
+	return nil
+}
+
+func stillHolds(check, object string) string {
+	return "IF NOT " + check + " THEN\n    " +
+		raise("the definition of a "+object+" has changed since the undo was prepared", `Run "everpage undo" again.`) + "\nEND IF;\n"
+}

@@ -1,0 +1,135 @@
+package apply
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/sequences"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
+	"everpage/cmd/rows/undo/undoguard"
+)
+
+// This file defines the Program, and has the order of its statements: setUp, then findConflicts (judge.go), then write.
+// run.go and script.go put these into a transaction.
+
+// Program is the SQL that carries out a plan at one destination. Its texts are in the database's encoding.
+type Program struct {
+	plan    *plan.Plan
+	options Options
+
+	// The destination.
+	probe       undoguard.Probe
+	destination string // the database's name now
+	encoding    string
+	where       string // plan.Options.Where in that encoding
+
+	// What the program knows of the history, beyond the plan.
+	pasts      *plan.Pasts
+	references []*plan.Reference // those of the plan, until account reads newer ones
+	atStart    *snapshot         // before the first transaction; nil unless it is needed
+	atNow      *snapshot         // at the end of the history that the plan has read
+	stale      string            // Options.Stale, or what a run has found out to that effect
+
+	// The rows.
+	batches         []*plan.Batch      // those of the plan, without refilledRecords
+	refilledRecords []*rowchange.Table // see records.go
+	steps           steps
+	allSteps        steps // including those without a role
+
+	// The objects.
+	schedule           rescue.Schedule // what the destination lacks of the plan's objects
+	retyped            []restoredType
+	before, after      string            // the statements that restore objects, around the writing of rows
+	revived            map[string][]link // restored foreign keys of tables that were not dropped, by label
+	refreshLocks       tableLocks        // of the materialized views to refresh
+	restoredProperties []string          // the labels of those of Plan.Properties that after restores
+
+	// Statements that fail unless the definitions are those that the program was made for.
+	tableChecks string // before it restores objects
+	typeChecks  string // after that
+
+	// For the report.
+	notes   []string         // including those of the plan
+	omitted []report.LeftOut // tables that are not written
+
+	outcome
+}
+
+// outcome is what a run leaves for later calls, besides its report.
+type outcome struct {
+	advanced     bool              // it advanced a sequence
+	orphans      []plan.OrphanKeys // the keys of missing parents, for NameTransactions
+	warnings     []string          // about what it left out, for a script to repeat
+	knownOrphans int64             // countOrphans in the rehearsal
+}
+
+// note adds a note to the report, unless that has it.
+func (p *Program) note(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !slices.Contains(p.notes, text) {
+		p.notes = append(p.notes, text)
+	}
+}
+
+// idle reports whether there is nothing to run.
+func (p *Program) idle() bool { return len(p.steps) == 0 && p.before+p.after == "" }
+
+// setUp restores the objects that the rows need, converts and selects the staged rows, and locks and matches them. It
+// returns the statements that precede the attempts, and those that begin one. No lock keeps a staged text from changing
+// its meaning, so types are checked both here and after the last write.
+func (p *Program) setUp() (unlocked, locked string) {
+	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, (*step).relabel) + sqlscript.UseDatabasePath
+	rows += p.steps.join(roleParent, func(s *step) string {
+		sql := s.adoptRewrite() + s.convert()
+		if p.where != "" && s.Selected > 0 {
+			sql += s.filter(p.where)
+		}
+		return sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
+	})
+	if p.plan.Options.Related {
+		rows += p.steps.selectRelated()
+	}
+	lockParents, _ := p.steps.lockParents()
+	match := p.steps.join(roleParent, (*step).match) + lockParents
+	checks := p.tableChecks + p.steps.join(roleTarget, (*step).refuseRetypedKey)
+	if p.before == "" {
+		return rows + sqlscript.UseFixedSettings, checks + p.steps.cacheIndexes() + match
+	}
+	var save, restore string
+	for _, s := range p.steps {
+		before, after := s.keepUntouched()
+		save += before
+		restore += after
+	}
+	objects := sqlscript.UseFixedSettings + p.before + p.steps.cacheIndexes() + sqlscript.UseFixedSettings
+	return "", checks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
+}
+
+// write carries out the plans, restores the remaining objects, and marks the transaction as an undo.
+func (p *Program) write() string {
+	_, checkParents := p.steps.lockParents()
+	sql := checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +
+		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews()) +
+		sqlscript.UseFixedSettings + sqlscript.CheckWritten + sqlscript.UseDatabasePath
+	var tables []sequences.Table
+	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
+	for _, s := range p.steps {
+		if s.role == roleTarget {
+			tables = append(tables, sequences.Table{Name: s.now.name, Rows: s.restoredValues()})
+		}
+		if p.plan.Narrowed() {
+			whole = append(whole, notExists(s.staged, "NOT selected"))
+		}
+	}
+	return sql + sequences.Advance(tables, p.plan.Sequences) + ";\n" + sqlscript.UseFixedSettings + dropFunctions + p.mark(allOf(whole...))
+}
+
+// dropFunctions drops the temporary functions. The end of the session would do so in another transaction with DDL.
+const dropFunctions = `FOR everpage_name IN SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = pg_my_temp_schema() AND proname ~ '^everpage_' LOOP
+    EXECUTE concat('DROP ROUTINE ', everpage_name);
+END LOOP;
+`

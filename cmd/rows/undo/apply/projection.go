@@ -1,0 +1,187 @@
+package apply
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/rowtrace"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file turns the rows of a batch into the COPY text for the table staged (staging.go). It arranges their values by
+// today's columns, and leaves out the values and rows that no statement needs.
+
+// stagedRows returns the batch as COPY text, arranged by the destination's columns. Of an update it has only the columns
+// that changed or that select the row.
+func (s *step) stagedRows() io.Reader {
+	p := &projection{step: s, in: s.Reader()}
+	for _, c := range s.now.columns {
+		p.always, p.parentKey = append(p.always, s.selectsBy(c)), append(p.parentKey, s.referenced(c))
+	}
+	p.olds, p.news, p.marks = make([][]byte, len(p.always)), make([][]byte, len(p.always)), make([]byte, len(p.always))
+	return p
+}
+
+type projection struct {
+	*step
+	in                *plan.RowReader
+	always, parentKey []bool // by column
+	out               bytes.Buffer
+
+	// The current row.
+	n          int64
+	row        *plan.Row
+	olds, news [][]byte
+	marks      []byte
+}
+
+func (p *projection) Read(b []byte) (_ int, err error) {
+	for p.out.Len() < len(b) && p.n < p.Rows {
+		if p.row, err = p.in.Next(); err != nil {
+			return 0, err
+		}
+		p.n++
+		if p.project() {
+			p.out.Write(p.appendLine(p.out.AvailableBuffer()))
+		}
+	}
+	return p.out.Read(b)
+}
+
+// project fills olds, news and marks, and reports whether the program needs the row.
+func (p *projection) project() (needed bool) {
+	action, marks := p.row.Action, p.row.Marks
+	gone := p.row.State == rowlife.Gone
+	needed = action == plan.Insert || (action == plan.Delete && p.role == roleTarget)
+	for i := range p.now.columns {
+		c := &p.now.columns[i]
+		source := c.old
+		if element(marks, c.new)&plan.MarkDiffers != 0 { // a successor has lost a value of its own
+			source = c.new
+		}
+		before, after, mark := p.row.Old(source), p.row.New(c.new), element(marks, source)
+		switch {
+		case action == plan.Insert:
+			if source < 0 {
+				before = c.missing
+			}
+			mark |= plan.MarkDiffers
+			if mark&plan.MarkWritten != 0 {
+				mark |= plan.MarkStuck
+			}
+		case action == plan.Update && c.filled:
+			if c.new < 0 {
+				after = c.missing
+			}
+			// A lost NULL replaces only the successor's initial value. That is unknown if a rewrite stored it.
+			mark |= element(marks, c.new) & plan.MarkWritten
+			unknownInitial := c.defaulted && c.missing == nil && after == nil && mark&plan.MarkWritten == 0
+			nothingLost := rowout.Equal(before, after) || (before == nil && !rowout.Equal(after, c.missing))
+			if gone || (nothingLost && !unknownInitial) {
+				before, mark = nil, 0
+			}
+		}
+		if action == plan.Update && mark&plan.MarkDiffers == 0 && !p.always[i] {
+			after = nil
+		}
+		if mark&(plan.MarkDiffers|plan.MarkStuck) != 0 {
+			needed = needed || (p.role == roleTarget && !c.generated) || (p.role == roleParent && (p.parentKey[i] || len(p.Returned) > 0))
+		}
+		p.olds[i], p.news[i], p.marks[i] = before, after, mark
+	}
+	return needed
+}
+
+// refusal returns why the row is in conflict whatever the table holds, or nil.
+func (p *projection) refusal() []byte {
+	for _, oid := range p.row.Leaves {
+		if p.now.expired[oid] {
+			return misfitReason(fmt.Sprintf("partition %s has been dropped or detached since", p.Leaves[oid])).text()
+		}
+	}
+	switch state := p.row.State; {
+	case p.row.Fate == rowtrace.RowNotRestored && !p.Accounted:
+		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
+	case state == rowlife.Pending:
+		return nil
+	case p.row.Fate == rowtrace.RowRenumbered:
+		return misfitReason("a later rewrite has changed the keys of the table").text()
+	case state == rowlife.Unidentified:
+		return unidentifiedReason.text()
+	}
+	return p.goneReason().text()
+}
+
+func (p *projection) appendLine(line []byte) []byte {
+	selected := byte('0')
+	if p.row.Selected {
+		selected = '1'
+	}
+	line = strconv.AppendInt(line, p.n, 10)
+	line = append(line, '\t', byte(p.row.Action), '\t', selected)
+	for _, n := range [...]int64{int64(p.row.Xmin), int64(p.row.Writer), p.row.ValidFrom, p.row.ValidUntil} {
+		line = strconv.AppendInt(append(line, '\t'), n, 10)
+	}
+	var place []byte // it tells equal rows without a key apart
+	if p.key == nil {
+		place = fmt.Appendf(nil, "(%d,%d)", p.row.TID.Block, p.row.TID.Item)
+	}
+	line = appendField(appendField(line, place), p.refusal())
+	for _, bit := range [...]byte{plan.MarkDiffers, plan.MarkWritten, plan.MarkStuck} {
+		line = append(line, '\t')
+		if bit != plan.MarkDiffers && !slices.ContainsFunc(p.marks, func(mark byte) bool { return mark&bit != 0 }) {
+			line = append(line, `\N`...)
+			continue
+		}
+		for _, mark := range p.marks {
+			line = append(line, '0'+min(mark&bit, 1))
+		}
+	}
+	for _, values := range [...][][]byte{p.olds, p.news} {
+		if p.now.packed() {
+			for group := range slices.Chunk(values, packedWidth) {
+				line = appendField(line, sqlscript.ArrayText(group))
+			}
+			continue
+		}
+		for _, value := range values {
+			line = appendField(line, value)
+		}
+	}
+	return append(line, '\n')
+}
+
+// appendField appends a tab and a value. No server encoding has ASCII bytes inside of other characters.
+func appendField(line, value []byte) []byte {
+	line = append(line, '\t')
+	if value == nil {
+		return append(line, `\N`...)
+	}
+	const special = "\\\t\n\r\x1a"
+	for {
+		i := bytes.IndexAny(value, special)
+		if i < 0 {
+			return append(line, value...)
+		}
+		line = append(append(line, value[:i]...), '\\')
+		switch value[i] {
+		case '\t':
+			line = append(line, 't')
+		case '\n':
+			line = append(line, 'n')
+		case '\r':
+			line = append(line, 'r')
+		case '\x1a': // ends a text file on Windows
+			line = append(line, "032"...)
+		default:
+			line = append(line, '\\')
+		}
+		value = value[i+1:]
+	}
+}

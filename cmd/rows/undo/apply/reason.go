@@ -1,0 +1,71 @@
+package apply
+
+import (
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file defines the reasons that a report gives for a row.
+
+// reasonCode classifies why a row is in conflict, or had to be merged. The values appear in JSON output.
+type reasonCode string
+
+const (
+	codeUpdated       reasonCode = "updated"        // another transaction wrote the row
+	codeGone          reasonCode = "gone"           // the row was deleted, or cannot be found under its key
+	codeUnseen        reasonCode = "unseen"         // the row was written after the history's end
+	codeUnidentified  reasonCode = "unidentified"   // the history does not show which row it has become
+	codeMisfit        reasonCode = "misfit"         // the old row does not fit today's table
+	codeDuplicate     reasonCode = "duplicate"      // it would violate a unique or exclusion constraint
+	codeMissingParent reasonCode = "missing_parent" // it would refer to no row
+	codeReferenced    reasonCode = "referenced"     // it would leave other rows without their parent
+	codeReusedKey     reasonCode = "reused_key"     // its key or its parent's now stands for another row
+)
+
+// reason is a code with a message for people. The temporary tables hold it as an array of those two texts.
+type reason struct {
+	code    reasonCode
+	message string
+}
+
+// The parts of the column reason in conflictsTable.
+const (
+	reasonCodeColumn    = "reason[1]"
+	reasonMessageColumn = "reason[2]"
+)
+
+var (
+	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
+	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
+)
+
+func misfitReason(detail string) reason {
+	return reason{codeMisfit, "the old row does not fit: " + detail}
+}
+
+func adoptedReason(foreignKey string) reason {
+	return reason{codeReusedKey, "another row has taken the key of the row that it referred to by foreign key " + foreignKey}
+}
+
+func (s *step) goneReason() reason {
+	if s.key == nil {
+		return reason{codeGone, "a later transaction deleted or updated the row"}
+	}
+	return reason{codeGone, "a later transaction deleted the row or changed its key"}
+}
+
+// sql returns the reason as an expression.
+func (r reason) sql() string { return r.code.with(session.Literal(r.message)) }
+
+// text returns the reason as a value for COPY.
+func (r reason) text() []byte {
+	return sqlscript.ArrayText([][]byte{[]byte(r.code), []byte(r.message)})
+}
+
+// with returns an expression for a reason whose message is an expression.
+func (c reasonCode) with(message string) string {
+	return "ARRAY['" + string(c) + "', " + message + "]::pg_catalog.text[]"
+}
+
+// listed tests whether an entry of conflictsTable has the code.
+func (c reasonCode) listed() string { return reasonCodeColumn + " = '" + string(c) + "'" }

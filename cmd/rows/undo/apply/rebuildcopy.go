@@ -1,0 +1,117 @@
+package apply
+
+import (
+	"context"
+	"errors"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/pageapi"
+)
+
+// This file copies the contents of a dropped database from a clone into the empty database that rebuild.go has created,
+// with pg_dump and pg_restore.
+
+// fill copies the dropped database from a clone, and returns the OID of the copy. The transaction has a mark, so that it is
+// not taken for an accident.
+func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ error) {
+	at := pageapi.Position{Branch: b.plan.Outline.Now.Branch, LSN: b.plan.Outline.Dropped.Drop.Start}
+	cluster, err := b.plan.Outline.Catalogs().Cluster(ctx, at.LSN)
+	if err != nil {
+		return "", err
+	}
+	old, err := b.plan.Outline.CatalogOf(ctx, b.plan.Outline.Dropped.OID, at.LSN)
+	if err != nil {
+		return "", err
+	}
+	err = b.plan.Outline.OpenSource().Clone(ctx, at, func(from *pgconn.Config) error {
+		from = from.Copy()
+		from.Database = old.Database
+		from.RuntimeParams = session.Params(cluster.Major)
+		dumper, err := rescue.NewDumper(ctx, b.plan.Options.Bin, int(cluster.Major), from, from.Database)
+		if err != nil {
+			return err
+		}
+		if err := b.describeContents(ctx, from); err != nil {
+			return err
+		}
+		db, err := connectForMaintenance(ctx, to)
+		if err != nil {
+			return err
+		}
+		defer db.conn.Close(ctx)
+		rows, err := session.Query(ctx, db.conn, "SELECT oid FROM pg_database WHERE datname = current_database()")
+		if err != nil {
+			return err
+		}
+		oid = rows[0][0]
+		if err := b.compareExtensions(ctx, from, db.conn); err != nil {
+			return err
+		}
+		if err := db.exec(b.begin() + ";\n" + b.mark(false) + ";\n" + sqlscript.UseDatabaseOutput); err != nil {
+			return err
+		}
+		return dumper.CopyDatabase(ctx, db.conn, old.Encoding)
+	})
+	return oid, err
+}
+
+// copiedTables lists those of which pg_dump writes all rows.
+const copiedTables = `SELECT oid::regclass FROM pg_class c WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
+	AND NOT ` + inExtension + " ORDER BY oid"
+
+const inExtension = "EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))"
+
+// describeContents fills the report from a clone of the dropped database, and fails if that cannot be copied exactly.
+func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) error {
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	if err := session.Exec(ctx, conn, b.begin()+";\n"+sqlscript.CheckDatabase+"ROLLBACK"); err != nil {
+		return err
+	}
+	facts, err := session.Query(ctx, conn, `SELECT EXISTS (TABLE pg_publication), EXISTS (SELECT FROM pg_extension WHERE extname = 'timescaledb'),
+		(SELECT string_agg(oid::regclass::text, ', ' ORDER BY oid) FROM pg_class c WHERE relkind = 'r' AND `+inExtension+")")
+	if err != nil {
+		return err
+	}
+	r := b.report
+	if facts[0][0] == "t" {
+		r.Notes = append(r.Notes, "logical replication slots were dropped with the database, so its subscribers must be set up again")
+	}
+	if facts[0][1] == "t" {
+		return errors.New("extension timescaledb needs its own steps around pg_restore")
+	}
+	if members := session.Display(ctx, conn, facts[0][2]); members != "" {
+		r.Notes = append(r.Notes, "these tables of extensions get their initial rows, and those that pg_dump writes: "+members)
+	}
+	invalid, err := rescue.InvalidIndexes(ctx, conn)
+	if err != nil {
+		return err
+	}
+	for _, x := range invalid {
+		r.Notes = append(r.Notes, session.Display(ctx, conn, x.Note))
+	}
+	tables, err := session.Query(ctx, conn, copiedTables)
+	if err != nil {
+		return err
+	}
+	for _, t := range tables {
+		counts, err := database{ctx, conn}.count("ONLY "+t[0], "true")
+		if err != nil {
+			return err
+		}
+		if counts[0] > 0 {
+			name := session.Display(ctx, conn, t[0])
+			r.Tables = append(r.Tables, rowout.Total{Database: r.Database, Table: name, Inserted: counts[0]})
+			r.SelectedTables = append(r.SelectedTables, rowout.Total{Database: r.Database, Table: name, Deleted: counts[0]})
+		}
+	}
+	return nil
+}

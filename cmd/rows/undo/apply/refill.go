@@ -1,0 +1,44 @@
+package apply
+
+import (
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
+)
+
+// This file concerns a database that was dropped and created again. Its objects and rows return like those of dropped
+// tables. What remains are the grants and settings of the database itself.
+
+// checkSuccessorAccess returns the statements that refuse a successor that has more readers.
+func (p *Program) checkSuccessorAccess() string {
+	if len(p.plan.Properties.Of(plan.PropertyPrivate)) == 0 {
+		return ""
+	}
+	return failIf("has_database_privilege('public', current_database(), 'CONNECT')",
+		"every role may connect to this database, unlike to the dropped one",
+		fmt.Sprintf("Run REVOKE CONNECT ON DATABASE %s FROM PUBLIC, and try again. The undo restores the other grants.", pgx.Identifier{p.plan.Database}.Sanitize()))
+}
+
+// restoreProperties adds the grants and settings that a successor lacks to the program.
+func (p *Program) restoreProperties(db database) error {
+	if p.undoneAsAWhole() {
+		return nil
+	}
+	for _, lost := range p.plan.Properties.Of(plan.PropertyGrant, plan.PropertySetting) {
+		present, err := db.holds(lost.Present)
+		switch {
+		case err != nil:
+			return err
+		case present:
+		case p.plan.Narrowed():
+			p.omitted = append(p.omitted, report.LeftOut{Object: lost.Label, Reason: report.NotSelected})
+		default:
+			p.after += "IF (" + lost.Present + ") IS NOT TRUE THEN\n" + lost.Statement(p.plan.Database) + ";\nEND IF;\n"
+			p.restoredProperties = append(p.restoredProperties, lost.Label)
+		}
+	}
+	return nil
+}

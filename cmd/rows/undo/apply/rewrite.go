@@ -1,0 +1,62 @@
+package apply
+
+import (
+	"fmt"
+	"slices"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// Restoring a column may rewrite its table. This file keeps what the xmins of its rows told before that.
+
+// saveFiles returns statements that fill filesTable for the tables that get columns back. Adding a column may rewrite a
+// table, which replaces every xmin.
+func (p *Program) saveFiles() string {
+	var oids []string
+	for _, o := range p.plan.Outline.Objects.Destroyed {
+		if o.Column != 0 && slices.Contains(p.schedule.Restored, o.Label) {
+			oids = append(oids, formatOID(o.OID))
+		}
+	}
+	for _, s := range p.steps {
+		if s.found.oid != "" && len(s.now.columns) > len(s.found.columns) {
+			oids = append(oids, s.found.oid)
+		}
+	}
+	if len(oids) == 0 {
+		return ""
+	}
+	insert := "INSERT INTO " + filesTable + " SELECT tableoid, pg_catalog.pg_relation_filenode(tableoid), pg_catalog.bool_or" + p.atNow.precedes("xmin") + " FROM "
+	return fmt.Sprintf(`FOR everpage_name IN SELECT oid::regclass FROM pg_class WHERE oid = ANY ('{%s}') AND relkind IN ('r', 'p') ORDER BY oid LOOP
+    EXECUTE pg_catalog.concat('LOCK TABLE ', everpage_name);
+    EXECUTE pg_catalog.concat(%s, everpage_name, ' GROUP BY 1');
+END LOOP;
+`, commas(oids...), session.Literal(insert))
+}
+
+// rewrittenTables is a query for the tables and partitions that the program has rewritten so far.
+const rewrittenTables = "SELECT rel FROM " + filesTable + " WHERE filenode <> pg_catalog.pg_relation_filenode(rel)"
+
+// hidesNewer tests whether the program has rewritten a table that had rows newer than the plan.
+func hidesNewer(d side) string {
+	return fmt.Sprintf("EXISTS (%s AND newer AND '%s'::pg_catalog.oid IN (rel, pg_catalog.pg_partition_root(rel)::pg_catalog.oid))", rewrittenTables, d.root)
+}
+
+// keepUntouched returns statements to run before and after the table gets its dropped columns back. Adding a column of a
+// constrained domain rewrites the table, which replaces the xmin by which an untouched row is recognized.
+func (s *step) keepUntouched() (before, after string) {
+	added := func(c column) bool {
+		return !slices.ContainsFunc(s.found.columns, func(f column) bool { return f.name == c.name && f.typ == c.typ })
+	}
+	rewrites := slices.ContainsFunc(s.columns(added), func(c column) bool { return c.userType || c.generated })
+	if !rewrites || s.role == roleParent || s.key == nil || !s.Has(plan.Update) || slices.ContainsFunc(s.columns(s.key.child.covers), added) {
+		return "", ""
+	}
+	versions := fmt.Sprintf("pg_temp.everpage_versions_%d", s.id)
+	before = fmt.Sprintf("LOCK TABLE %[1]s;\nCREATE TEMPORARY TABLE %[2]s ON COMMIT DROP AS SELECT %[3]s, xmin AS everpage_xmin FROM %[1]s;\nANALYZE %[2]s;\n",
+		s.found.from, versions, commas(each(s.columns(s.key.child.covers), column.quoted)...))
+	return before, fmt.Sprintf(`UPDATE %[1]s s SET untouched = t.xmin FROM %[2]s t WHERE s.action <> 'i' AND s.refusal IS NULL AND %[3]s
+    AND t.xmin <> s.untouched AND EXISTS (SELECT FROM %[4]s t WHERE %[3]s AND t.everpage_xmin = s.untouched);
+`, s.staged, s.now.from, s.sameKey(field("s.new")), versions)
+}

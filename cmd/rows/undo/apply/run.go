@@ -1,0 +1,124 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/undo/report"
+)
+
+// This file runs a Program over a connection, as a rehearsal or for good. Unlike a script, a run can consult the
+// history and fill a report between its statements.
+
+// Rehearse runs the program and rolls it back.
+func (p *Program) Rehearse(ctx context.Context, conn *pgconn.PgConn) (*report.Report, error) {
+	return p.run(ctx, conn, false)
+}
+
+// Apply runs the program, and commits unless the report is Blocked. After an error the caller must close conn.
+func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*report.Report, error) {
+	if err := p.confirmServer(ctx, conn); err != nil {
+		return nil, err
+	}
+	if p.plan.Outline.Dropped != nil {
+		if err := removeLeftover(database{ctx, conn}, p.plan.Outline.Dropped); err != nil {
+			return nil, err
+		}
+	}
+	return p.run(ctx, conn, true)
+}
+
+func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ *report.Report, err error) {
+	r := p.newReport()
+	defer func() {
+		if err != nil {
+			r.Close()
+		}
+	}()
+	if !p.idle() {
+		db := database{ctx, conn}
+		if err := p.execute(db, r, commit); err != nil {
+			return nil, fmt.Errorf("nothing was written: %w", p.explain(ctx, conn, err))
+		}
+		if !commit || r.Blocked() || (!r.Writes() && !p.advanced) {
+			if err := db.exec("ROLLBACK"); err != nil {
+				return nil, err
+			}
+		} else if r.UndoXID, err = db.commit(); err != nil {
+			return nil, err
+		}
+	}
+	_, undone := p.plan.Outline.Undos.UndoneBy(p.plan.Outline.Set.Last().XID, p.plan.Outline.Set.Last().End)
+	switch idle := !r.Writes() && r.ConflictCount == 0; {
+	case idle && (r.AlreadyUndone > 0 || undone):
+		r.Notes, r.Kept = append(r.Notes, report.NoteUndone), []string{} // the restored objects would count as created again
+	case idle && r.InNewTables == 0:
+		r.Notes = append(r.Notes, "there is nothing to undo: no selected row was changed")
+	case r.AlreadyUndone > 0:
+		r.Notes = append(r.Notes, "undone already, or back with equal values: "+report.CountRows(r.AlreadyUndone))
+	}
+	p.warnings = r.Omissions()
+	r.Convert(func(text string) string { return session.Display(ctx, conn, text) })
+	return r, nil
+}
+
+// execute runs the program up to its end, or up to the conflicts that stop it.
+func (p *Program) execute(db database, r *report.Report, commit bool) error {
+	if err := p.load(db, p.begin()); err != nil {
+		return err
+	}
+	unlocked, _ := p.setUp()
+	if err := db.exec(block(unlocked)); err != nil {
+		return err
+	}
+	return db.attempt(p.tableLocks(), func() error {
+		_, locked := p.setUp()
+		if err := db.exec(block(locked)); err != nil {
+			return err
+		}
+		var doubts string
+		if commit { // nothing is written on the clone of a rehearsal
+			accounted, err := p.account(db)
+			if err != nil {
+				return err
+			}
+			if !accounted {
+				doubts = p.refuseDoubts()
+			}
+		}
+		p.outcome = outcome{knownOrphans: p.knownOrphans}
+		r.Close()
+		*r = *p.newReport()
+		if err := db.exec("SAVEPOINT everpage_matched;\n" + block(p.findConflicts(p.options.Merge))); err != nil {
+			return err
+		}
+		if err := p.reportPlans(db, r); err != nil {
+			return err
+		}
+		if r.Blocked() {
+			var err error
+			if p.orphans, err = p.readOrphanKeys(db); err != nil {
+				return err
+			}
+			return p.forecastMerge(db, r)
+		}
+		if !commit {
+			orphans, err := session.Query(db.ctx, db.conn, "SELECT "+p.steps.countOrphans())
+			if err != nil {
+				return err
+			}
+			p.knownOrphans = int64(integer([]byte(orphans[0][0])))
+		}
+		if err := db.exec("RELEASE everpage_matched;\n" + block(doubts+p.write())); err != nil {
+			return err
+		}
+		if err := p.reportWrites(db, r); err != nil {
+			return err
+		}
+		// Dropping the temporary tables may overflow the lock table. That must fail the rehearsal too, and not the COMMIT.
+		return db.exec("DISCARD TEMPORARY")
+	})
+}

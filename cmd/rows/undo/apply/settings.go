@@ -1,0 +1,113 @@
+package apply
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// The program switches between the settings of package sqlscript:
+//
+//   - It reads catalogs under UseFixedSettings.
+//   - It matches rows under UseDatabasePath, where a value prints as the history printed it.
+//   - It evaluates the expressions of constraints, whose text is part of its own statements, under UseDatabaseOutput.
+//   - It writes rows and refreshes views under UseDatabaseSettings. These statements qualify every name, and convert
+//     values with functions that have the fixed settings.
+
+// evaluating wraps statements that contain the expressions of checks, indexes or partitions, and print no value.
+func evaluating(statements string) string {
+	if statements == "" {
+		return ""
+	}
+	return sqlscript.UseDatabaseOutput + statements + sqlscript.UseDatabasePath
+}
+
+// asApplication wraps statements for which PostgreSQL evaluates the user's expressions.
+func asApplication(statements string) string {
+	if statements == "" {
+		return ""
+	}
+	return sqlscript.UseDatabaseSettings + statements + sqlscript.UseDatabasePath
+}
+
+// equalsOperator is = under any search path.
+const equalsOperator = " OPERATOR(pg_catalog.=) "
+
+// Changing settings for each value is slow, so the common types do without. The maps have their names in pg_catalog.
+var (
+	// plainTypes are read and printed alike under all settings.
+	plainTypes = map[string]string{
+		"boolean": "bool", "smallint": "int2", "integer": "int4", "bigint": "int8", "numeric": "numeric", "text": "text",
+		"character varying": "varchar", "bpchar": "bpchar", "uuid": "uuid", "json": "json", "jsonb": "jsonb",
+	}
+	// formattedTypes depend only on sqlscript.OutputSettings.
+	formattedTypes = map[string]string{
+		"real": "float4", "double precision": "float8", "bytea": "bytea", "date": "date", "interval": "interval",
+		"timestamp without time zone": "timestamp", "timestamp with time zone": "timestamptz",
+	}
+)
+
+// Functions that print a value as under the fixed settings.
+const (
+	printFunction  = "pg_temp.everpage_print"
+	formatFunction = "pg_temp.everpage_format" // for formattedTypes
+)
+
+func createPrinters() string {
+	const create = "CREATE OR REPLACE FUNCTION %s(anyelement) RETURNS text LANGUAGE sql STABLE%s AS 'SELECT pg_catalog.concat($1)';\n"
+	output := sqlscript.FixedClauses(sqlscript.OutputSettings...)
+	return fmt.Sprintf(create, formatFunction, output) +
+		fmt.Sprintf(create, printFunction, output+sqlscript.FixedClauses("lc_monetary", "quote_all_identifiers", "search_path"))
+}
+
+// printedAnywhere is printed, for any settings.
+func printedAnywhere(c column) string {
+	switch {
+	case plainTypes[c.base] != "":
+		return printed(c)
+	case formattedTypes[c.base] != "":
+		return printedBy(formatFunction, c)
+	}
+	return printedBy(printFunction, c)
+}
+
+// commonType returns the name in pg_catalog of a type that is read alike under all settings, and "" for others.
+func (c column) commonType() string { return plainTypes[c.base] + formattedTypes[c.base] }
+
+func (c column) reader() string {
+	return fmt.Sprintf("pg_temp.everpage_read_%.8x", sha256.Sum256([]byte(c.base)))
+}
+
+// typedAnywhere is typed, for any settings.
+func (c column) typedAnywhere(text string) string {
+	if c.commonType() != "" {
+		return text + "::pg_catalog." + c.commonType()
+	}
+	return c.reader() + "(" + text + ")"
+}
+
+// createReaders creates the functions of typedAnywhere.
+func (all steps) createReaders() string {
+	clauses := sqlscript.FixedClauses("array_nulls", "lc_monetary", "xmloption") + " SET search_path FROM CURRENT"
+	var statements []string
+	for _, s := range all {
+		for _, c := range s.columns(s.carried()) {
+			if s.role == roleTarget && c.commonType() == "" {
+				statements = append(statements, fmt.Sprintf("CREATE OR REPLACE FUNCTION %s(text) RETURNS %s LANGUAGE sql STABLE STRICT%s AS %s;\n",
+					c.reader(), c.base, clauses, session.Literal("SELECT $1::"+c.base)))
+			}
+		}
+	}
+	slices.Sort(statements)
+	return strings.Join(slices.Compact(statements), "")
+}
+
+// cacheIndexes makes the session load the index expressions of the tables under the database's settings. It keeps them
+// with their functions inlined and their constants folded.
+func (all steps) cacheIndexes() string {
+	return asApplication(all.join(roleTarget, func(s *step) string { return "PERFORM FROM " + s.now.from + " LIMIT 0;\n" }))
+}

@@ -1,0 +1,66 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+
+	"everpage/cmd/rows/undo/plan"
+	"everpage/wal/pg"
+)
+
+// This file tests in SQL whether a row was written after a position of the history, by comparing its xmin with the
+// transactions that had ended there.
+
+// snapshot adds the tests in SQL to plan.Snapshot.
+type snapshot plan.Snapshot
+
+func (p *Program) snapshotAt(ctx context.Context, lsn pg.LSN) (*snapshot, error) {
+	s, err := p.plan.SnapshotAt(ctx, lsn)
+	return (*snapshot)(s), err
+}
+
+// readSnapshots reads those that the steps need.
+func (p *Program) readSnapshots(ctx context.Context) (err error) {
+	if p.atNow, err = p.snapshotAt(ctx, p.plan.Outline.Now.LSN); err != nil {
+		return err
+	}
+	reusesKeys := func(s *step) bool {
+		return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.addsKeys(k.parent) && s.removesKeys(k.parent) })
+	}
+	if p.atStart == nil && slices.ContainsFunc(p.steps, reusesKeys) {
+		p.atStart, err = p.snapshotAt(ctx, p.plan.Outline.Set.First().Start)
+	}
+	return err
+}
+
+// members is a subquery for the IDs of the selected transactions and their subtransactions.
+func (p *Program) members() string {
+	var xids []string
+	for _, t := range p.plan.Outline.Set.Transactions {
+		for _, xid := range append(slices.Clone(t.Subtransactions), t.XID) {
+			xids = append(xids, fmt.Sprint(xid))
+		}
+	}
+	return "(SELECT pg_catalog.unnest('{" + commas(xids...) + "}'::pg_catalog.xid[]))"
+}
+
+// precedes tests whether an xmin is that of another transaction, which committed after the snapshot.
+func (s *snapshot) precedes(xmin string) string {
+	full := fmt.Sprintf("(((%s::pg_catalog.text::bigint - %d) & %d) + %[2]d)", xmin, s.Base, int64(math.MaxUint32))
+	return fmt.Sprintf(`(CASE WHEN %s < (SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint) AND NOT %s
+    THEN coalesce(pg_catalog.pg_xact_status(%[1]s::pg_catalog.text::pg_catalog.xid8) = 'committed', true) END)`, full, s.Seen.Has(full))
+}
+
+// lacksCommitBefore tests whether a transaction with an ID below a bound has committed after the snapshot.
+func (s *snapshot) lacksCommitBefore(bound string) string {
+	var gaps string
+	from := s.Base
+	for _, r := range s.Seen {
+		gaps += fmt.Sprintf("(%d, %d), ", from, r[0])
+		from = r[1]
+	}
+	return fmt.Sprintf("EXISTS (SELECT FROM (VALUES %s(%d, %s)) g (a, b), pg_catalog.generate_series(a::bigint, least(b, %[3]s)::bigint - 1) x WHERE %s)",
+		gaps, from, bound, s.precedes("x"))
+}

@@ -1,0 +1,71 @@
+package apply
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"everpage/cmd/rows/sqlscript"
+	"everpage/wal/pg"
+)
+
+// This file has the small builders of SQL and PL/pgSQL that all other files use.
+
+// block runs PL/pgSQL statements.
+func block(statements string) string {
+	return sqlscript.Do("#variable_conflict use_column\nDECLARE\n    everpage_count bigint;\n    everpage_again boolean;\n" +
+		"    everpage_name text;\nBEGIN\n" + statements + "END")
+}
+
+func raise(message, hint string) string { return sqlscript.Raise(message, hint) }
+
+func commas(items ...string) string { return strings.Join(items, ", ") }
+
+func allOf(conditions ...string) string { return joinConditions(conditions, " AND ", "true") }
+
+func anyOf(conditions ...string) string { return joinConditions(conditions, " OR ", "false") }
+
+func joinConditions(conditions []string, operator, empty string) string {
+	conditions = slices.DeleteFunc(slices.Clone(conditions), func(c string) bool { return c == "" })
+	if len(conditions) == 0 {
+		return empty
+	}
+	return "(" + strings.Join(conditions, operator) + ")"
+}
+
+func textArray(items []string) string {
+	return "(ARRAY[" + commas(items...) + `]::pg_catalog.text[] COLLATE pg_catalog."C")`
+}
+
+// withoutNestedLoops is for statements that join only temporary tables. Those have no indexes, so a low row estimate
+// would take quadratic time.
+func withoutNestedLoops(statements string) string {
+	if statements == "" {
+		return ""
+	}
+	return "SET LOCAL enable_nestloop = off;\n" + statements + "SET LOCAL enable_nestloop = on;\n"
+}
+
+func failIf(condition, message, hint string) string {
+	return "IF " + condition + " THEN\n    " + raise(message, hint) + "\nEND IF;\n"
+}
+
+// untilStable repeats statements until none of them sets everpage_again.
+func untilStable(statements string) string {
+	if statements == "" {
+		return ""
+	}
+	return "LOOP\neverpage_again := false;\n" + statements + "EXIT WHEN NOT everpage_again;\nEND LOOP;\n"
+}
+
+func notExists(from, condition string) string {
+	return "NOT EXISTS (SELECT FROM " + from + " WHERE " + condition + ")"
+}
+
+// findsRows is EXISTS for a join that usually finds nothing. For EXISTS the planner counts on an early match, and may
+// choose a nested loop that takes quadratic time without one.
+func findsRows(query string) string {
+	return "(SELECT pg_catalog.count(*) > 0 FROM (" + query + ") q)"
+}
+
+func formatOID(oid pg.Oid) string { return strconv.FormatUint(uint64(oid), 10) }

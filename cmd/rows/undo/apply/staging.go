@@ -1,0 +1,88 @@
+package apply
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file defines the layout of a step's temporary tables.
+
+// A temporary table has up to three values for each column, and a value that is too short for TOAST takes up to 24 bytes
+// of the page. The values of tables with more than maxUnpacked columns are therefore packed into arrays.
+const (
+	maxUnpacked = 100
+	packedWidth = 32
+)
+
+func (t *table) packed() bool { return len(t.columns) > maxUnpacked }
+
+// assignSlots sets each column's place in the temporary tables.
+func (t *table) assignSlots() {
+	for i := range t.columns {
+		c := &t.columns[i]
+		c.index, c.slot = i, strconv.Itoa(c.number)
+		if t.packed() {
+			c.slot = fmt.Sprintf("%d[%d]", i/packedWidth, i%packedWidth+1)
+		}
+	}
+}
+
+// field names a value in a temporary table that belongs to a column of the table, such as s.new3.
+func field(prefix string) func(column) string {
+	return func(c column) string { return prefix + c.slot }
+}
+
+// pack returns the columns of a temporary table that hold the fields of the wanted columns, and their values.
+func (t *table) pack(prefix string, wanted func(column) bool, value func(column) string) (names, values []string) {
+	if !t.packed() {
+		columns := t.filter(wanted)
+		return each(columns, field(prefix)), each(columns, value)
+	}
+	for group := range slices.Chunk(t.columns, packedWidth) {
+		if slices.ContainsFunc(group, wanted) {
+			names = append(names, prefix+strconv.Itoa(group[0].index/packedWidth))
+			values = append(values, "ARRAY["+commas(each(group, func(c column) string {
+				if !wanted(c) {
+					return "NULL"
+				}
+				return value(c)
+			})...)+"]")
+		}
+	}
+	return names, values
+}
+
+func (s *step) stagingColumns() string {
+	list := []string{
+		`n bigint, action "char", selected boolean, untouched xid, writer xid, valid_from bigint, valid_until bigint`,
+		"place tid, refusal text[], changed varbit, written varbit, stuck varbit",
+	}
+	typ := " text"
+	if s.now.packed() {
+		typ += "[]"
+	}
+	for _, prefix := range []string{"old", "new"} {
+		names, _ := s.now.pack(prefix, func(column) bool { return true }, column.quoted)
+		for _, name := range names {
+			list = append(list, name+typ+` COLLATE "C"`)
+		}
+	}
+	return commas(list...)
+}
+
+// selectsBy reports whether rows are found, filtered or related to others by a column.
+func (s *step) selectsBy(c column) bool {
+	if options := &s.program.plan.Options; s.key == nil || options.Where != "" || options.Related {
+		return true
+	}
+	return slices.Contains(s.key.child.columns, c.number) || s.referenced(c) ||
+		slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.needs(k.child, c) })
+}
+
+// sent reports whether any staged row has a value of a column from the history.
+func (s *step) sent(c column) bool {
+	return c.known() && (s.Has(plan.Insert) || s.Has(plan.Delete) || c.touched || s.selectsBy(c))
+}

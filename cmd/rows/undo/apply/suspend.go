@@ -1,0 +1,129 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// Some definitions tolerate the old rows, but not the writes that bring them back: constraints that are NOT VALID, and
+// the replica identity of a published table that has yet to be restored. This file gets past them.
+
+// resumeSetting has the statements that reinstate the suspended definitions.
+const resumeSetting = "everpage.resume"
+
+// suspending wraps the writes.
+func (p *Program) suspending(writes string) string {
+	suspend := evaluating(p.steps.join(roleTarget, (*step).suspendChecks)) + p.steps.join(roleTarget, (*step).lendIdentity)
+	if suspend == "" {
+		return writes
+	}
+	return "SET LOCAL " + resumeSetting + " = '';\n" + suspend + sqlscript.UseDatabasePath + writes + sqlscript.UseFixedSettings +
+		"EXECUTE current_setting('" + resumeSetting + "');\n"
+}
+
+// suspend takes a query for pairs of statements. It runs the first of each, and keeps the second for later.
+func suspend(query string) string {
+	return sqlscript.UseFixedSettings + fmt.Sprintf(`FOR everpage_name IN SELECT a, set_config('%[1]s', concat(current_setting('%[1]s'), b, ';'), true)
+    FROM (%[2]s) x (a, b) LOOP
+    EXECUTE everpage_name;
+END LOOP;
+`, resumeSetting, query)
+}
+
+var constraintNames = nameCatalogOf(2606, "pg_constraint", "conname", "conrelid")
+
+// findTolerant marks the constraints that old rows may have violated: they are not validated, and are older than the
+// transactions. A merge must not be able to form new combinations of their values.
+func (s *step) findTolerant(ctx context.Context) error {
+	for _, k := range slices.Concat(s.now.checks, s.now.constraints) {
+		if k.notValid == "" || k.child.root != s.now.oid {
+			continue
+		}
+		combines := len(s.program.plan.Options.AddBack) > 0 || (s.program.options.Merge && len(k.child.columns) > 1)
+		if combines && s.updates(k.child) {
+			continue
+		}
+		if k.foreign { // rejectDisplaced finds the rows whose parents have gone since
+			k.tolerant = slices.ContainsFunc(s.program.references, func(r *plan.Reference) bool { return r.Batch == s.Batch && r.NotValid && r.Name == k.notValid })
+			continue
+		}
+		then, err := s.program.pasts.At(ctx, s.program.plan.Outline.Set.First().Start, s.Table.DatabaseOID)
+		if err != nil {
+			return err
+		}
+		names, err := then.NamesIn(constraintNames)
+		if err != nil {
+			return err
+		}
+		k.tolerant = slices.ContainsFunc(names, func(n plan.FormerName) bool {
+			return n.Name == k.notValid && n.Parent == formatOID(s.program.plan.FormerOID(s.Batch))
+		})
+	}
+	return nil
+}
+
+// countOrphans is an expression for the number of planned rows that tolerant foreign keys let return without a parent.
+func (all steps) countOrphans() string {
+	counts := []string{"0::bigint"}
+	for _, s := range all {
+		for _, k := range s.now.constraints {
+			if s.role == roleTarget && k.foreign && k.tolerant && s.addsKeys(k.child) {
+				counts = append(counts, "(SELECT pg_catalog.count(*) FROM "+all.orphans(s, k)+")")
+			}
+		}
+	}
+	return "(" + strings.Join(counts, " + ") + ")"
+}
+
+// suspendChecks drops the tolerant check constraints that a planned row violates. If the table is busy, the next attempt
+// locks it against readers first.
+func (s *step) suspendChecks() (sql string) {
+	for _, k := range s.now.checks {
+		if !k.tolerant {
+			continue
+		}
+		violations := []string{findsRows(fmt.Sprintf("SELECT FROM (SELECT tableoid, ctid FROM %s WHERE %s) t JOIN %s p ON (p.rel, p.tid) = (t.tableoid, t.ctid)",
+			s.now.from, k.child.predicate, s.planned))}
+		if s.addsKeys(k.child) {
+			violations = append(violations, "EXISTS "+s.after(k.child))
+		}
+		constraint := fmt.Sprintf("pg_catalog.pg_constraint WHERE conrelid = %s::regclass::oid AND conname = %s", session.Literal(s.now.name), session.Literal(k.notValid))
+		drop := suspend(`SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname),
+    format('ALTER TABLE %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %2$I ON %1$s IS %4$L', conrelid::regclass, conname,
+        pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint')) FROM ` + constraint)
+		sql += fmt.Sprintf(`IF %s THEN BEGIN
+%sEXCEPTION WHEN lock_not_available THEN
+    RAISE lock_not_available USING MESSAGE = SQLERRM, DETAIL = (SELECT pg_catalog.format('Object %%s is busy.', oid) FROM %s);
+END; END IF;
+`, anyOf(violations...), drop+sqlscript.UseDatabaseOutput, constraint)
+	}
+	return sql
+}
+
+var identityPattern = ddlPattern(`.*?ALTER TABLE {table}\s+(?:REPLICA IDENTITY|ADD CONSTRAINT {name} PRIMARY KEY)`)
+
+// lendIdentity gives REPLICA IDENTITY FULL to a table whose own identity returns only after its rows. While that lacks a
+// column, a subscriber finds no row. This is right only for filling the column, which the subscriber has kept.
+func (s *step) lendIdentity() string {
+	if s.found.oid == "" {
+		return ""
+	}
+	restored := slices.ContainsFunc(s.program.schedule.Statements, func(sql string) bool {
+		return strings.Contains(sql, s.now.name) && strings.TrimPrefix(element(identityPattern.FindStringSubmatch(sql), 1), "ONLY ") == s.now.name
+	})
+	fills := slices.ContainsFunc(s.now.columns, func(c column) bool { return c.filled })
+	reverts := s.Has(plan.Delete) || slices.ContainsFunc(s.now.columns, func(c column) bool { return c.touched && !c.filled })
+	if !restored || (fills && reverts) {
+		return ""
+	}
+	return suspend(`SELECT format('ALTER TABLE %s REPLICA IDENTITY FULL', oid::regclass),
+    format('ALTER TABLE %s REPLICA IDENTITY %s', oid::regclass, CASE relreplident WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END) FROM pg_class
+    WHERE oid IN ` + treeOf(s.now.name) + ` AND relkind = 'r' AND relreplident IN ('d', 'i') AND pg_get_replica_identity_index(oid) IS NULL
+        AND EXISTS (TABLE pg_publication)`)
+}

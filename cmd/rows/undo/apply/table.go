@@ -1,0 +1,96 @@
+package apply
+
+import (
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"everpage/wal/pg"
+)
+
+// This file describes a table of the destination, with its columns and constraints. definition.go reads that from the
+// catalogs.
+
+// table is the current definition of a table or partition tree. Its texts are SQL, except where noted.
+type table struct {
+	oid         string
+	name        string
+	schema      string // not quoted
+	relation    string // not quoted
+	from        string // the FROM item for its rows, without those of inheritance children
+	columns     []column
+	constraints []*constraint   // its unique indexes and exclusion constraints, and the foreign keys from and to it
+	triggers    []string        // descriptions of the triggers and rules that fire in a replica session
+	checks      []*constraint   // their child is the rows that violate them
+	virtual     []string        // select list items for its virtual generated columns
+	expired     map[pg.Oid]bool // partitions of the batch that it no longer has
+	partition   bool
+	queries     []string // that returned this definition
+}
+
+// partitioned tables are the only ones that are read without ONLY.
+func (t *table) partitioned() bool { return t.from == t.name }
+
+// filter returns the columns for which keep is true.
+func (t *table) filter(keep func(column) bool) []column {
+	return slices.DeleteFunc(slices.Clone(t.columns), func(c column) bool { return !keep(c) })
+}
+
+type column struct {
+	binding
+	index     int    // in its table's columns
+	slot      string // the suffix of its fields in the temporary tables
+	number    int
+	name      string // not quoted
+	typ       string
+	base      string // its type without domains and modifiers, which accepts NULL and has the operators
+	collate   string
+	generated bool
+	always    bool // GENERATED ALWAYS AS IDENTITY
+	notNull   bool
+	defaulted bool
+	missing   []byte // the value that existing rows got when it was added; nil for NULL
+	typeOID   string
+	userType  bool // its type is not built in
+	parts     []part
+}
+
+func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
+
+// typed converts a text expression to the column's type.
+func (c column) typed(text string) string { return "(" + text + ")::" + c.base + c.collate }
+
+// constraint compares the keys of two sets of rows. For an index both sides are the same.
+type constraint struct {
+	name          string
+	foreign       bool
+	contested     *contestedKey // of a former one; may be nil
+	former        bool          // it stands for a foreign key of the history, which is not enforced
+	unenforced    side          // of a former one: its parent, unless a present one stands for it
+	abandoned     bool          // references that stay may have the xmin of a selected transaction
+	retargeted    bool          // it leads to another table or column than the old rows referred to
+	child, parent side
+	operators     []string // parent's key to child's
+	parentEquals  []string // parent's key to parent's
+	collations    []string
+	nullsCompare  bool   // MATCH FULL or NULLS NOT DISTINCT
+	notValid      string // its name, not quoted, if it is not validated
+	tolerant      bool   // the old rows may violate it
+	deferrable    bool
+	temporal      bool // a foreign key with PERIOD
+	sortable      bool // it is unique by the default equality of its keys
+	identifies    bool // it is unique on plain columns that are NOT NULL, over the whole table
+}
+
+// side is the rows that one end of a constraint applies to.
+type side struct {
+	root      string // OID of the table or the root of its partition tree
+	from      string
+	foreign   bool   // the constraint is a foreign key
+	bound     string // the partition constraint, if it is a partition
+	predicate string
+	keys      []string // expressions
+	columns   []int    // numbers, in root, of the columns in keys and predicate
+}
+
+func (d side) covers(c column) bool { return slices.Contains(d.columns, c.number) }

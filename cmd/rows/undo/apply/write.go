@@ -1,0 +1,156 @@
+package apply
+
+import (
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file generates the statements that carry out the plans.
+
+// writeRows writes the planned rows, and verifies their values and the constraints.
+func (all steps) writeRows() string {
+	return all.createReaders() +
+		evaluating(all.join(roleTarget, (*step).markReplaced)) +
+		sqlscript.UseFixedSettings + all.refuseRowTriggers() + sqlscript.UseDatabasePath +
+		asApplication(all.inKeyOrder().join(roleTarget, func(s *step) string { return s.program.unpublished(s, s.write()) })) +
+		all.join(roleTarget, (*step).verifyValues) +
+		evaluating(all.join(roleTarget, (*step).verify))
+}
+
+// rewrittenColumns are those whose values are verified in an updated or replaced row.
+func (s *step) rewrittenColumns() []column {
+	return slices.DeleteFunc(s.columns(s.carried()), func(c column) bool { return c.generated })
+}
+
+// write carries the plan out, under any settings.
+func (s *step) write() string {
+	const planned = "t.tableoid" + equalsOperator + "p.rel AND t.ctid" + equalsOperator + "p.tid"
+	action := func(list string) string { return "p.action" + equalsOperator + "ANY ('{" + list + "}')" }
+	// Even without rows, a statement fires triggers and needs a replica identity.
+	ifAny := func(list, statements string) string {
+		return fmt.Sprintf("IF EXISTS (SELECT FROM %s p WHERE %s) THEN\n%sEND IF;\n", s.planned, action(list), statements)
+	}
+	value := func(c column) string { return c.typedAnywhere(field("p.after")(c)) }
+	record := func(statement string, columns []column) string {
+		return fmt.Sprintf("WITH w AS (%s\n    RETURNING t.tableoid, t.ctid, %s)\nINSERT INTO %s SELECT * FROM w;\n",
+			statement, digest(columns, printedAnywhere), s.written)
+	}
+	insert := func(kind string, columns []column) string {
+		names := ""
+		if len(columns) > 0 {
+			names = "(" + commas(each(columns, column.quoted)...) + ") "
+		}
+		return ifAny(kind, record(fmt.Sprintf("INSERT INTO %s AS t %sOVERRIDING SYSTEM VALUE SELECT %s FROM %s p WHERE %s",
+			s.now.name, names, commas(each(columns, value)...), s.planned, action(kind)), columns))
+	}
+
+	replaces := s.markReplaced() != ""
+	sql := "CREATE TEMPORARY TABLE " + s.written + " (rel pg_catalog.oid, tid pg_catalog.tid, digest bigint) ON COMMIT DROP;\n"
+	if s.Has(plan.Delete) || replaces {
+		sql += ifAny("d,r", s.now.byTID(fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE %[3]s AND %[4]s;
+GET DIAGNOSTICS everpage_count = ROW_COUNT;
+IF everpage_count OPERATOR(pg_catalog.<>) (SELECT pg_catalog.count(*) FROM %[2]s p WHERE %[3]s) THEN %[5]s END IF;
+`, s.now.from, s.planned, action("d,r"), planned, s.raiseInexact())))
+	}
+	set := each(s.columns(func(c column) bool { return c.reverted() && !c.always }), func(c column) string {
+		return fmt.Sprintf("%s = CASE WHEN p.revert%s THEN %s ELSE t.%[1]s END", c.quoted(), c.slot, value(c))
+	})
+	if len(set) > 0 {
+		update := fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE %s AND %s", s.now.from, commas(set...), s.planned, action("u"), planned)
+		sql += ifAny("u", s.allowExtension(s.now.byTID(record(update, s.rewrittenColumns()))))
+	}
+	if replaces {
+		sql += insert("r", s.rewrittenColumns())
+	}
+	if s.Has(plan.Insert) {
+		sql += insert("i", s.columns(column.inserted))
+	}
+	return sql
+}
+
+// allowExtension lets an update of many locked rows wait for the sessions that extend the table's files. Unless it fires
+// triggers or computes keys, it meets no lock that lasts for a transaction.
+func (s *step) allowExtension(update string) string {
+	if s.Rows < manyRows || len(s.now.triggers) > 0 || slices.ContainsFunc(s.now.columns, func(c column) bool { return c.generated }) {
+		return update
+	}
+	return "everpage_name := pg_catalog.current_setting('lock_timeout');\nSET LOCAL lock_timeout = '1s';\n" + update +
+		"PERFORM pg_catalog.set_config('lock_timeout', everpage_name, true);\n"
+}
+
+func (s *step) raiseInexact() string {
+	return raise(fmt.Sprintf("table %s did not store the rows exactly as they were", s.now.name),
+		"A trigger or rule that is enabled ALWAYS or REPLICA may have changed them. Disable it, and try again.")
+}
+
+// verifyValues fails unless the written rows hold the planned values.
+func (s *step) verifyValues() string {
+	expected := digest(s.rewrittenColumns(), field("after"))
+	if s.Has(plan.Insert) {
+		expected = fmt.Sprintf("CASE action WHEN 'i' THEN %s ELSE %s END", digest(s.columns(column.inserted), field("after")), expected)
+	}
+	written := s.written + " w"
+	if len(s.now.triggers) > 0 { // an AFTER trigger may have replaced the row that RETURNING showed
+		written += " JOIN " + s.now.from + " t ON t.tableoid = w.rel AND t.ctid = w.tid"
+	}
+	return fmt.Sprintf(`ANALYZE %s (rel, tid);
+IF EXISTS (SELECT pg_catalog.count(*), pg_catalog.sum(w.digest) FROM %s
+    EXCEPT SELECT pg_catalog.count(*), pg_catalog.sum(%s) FROM %s WHERE action NOT IN ('d', 'k')) THEN %s END IF;
+`, s.written, written, expected, s.planned, s.raiseInexact())
+}
+
+// digest hashes the texts of a row.
+func digest(columns []column, text func(column) string) string {
+	return "pg_catalog.hash_array_extended(" + textArray(each(columns, text)) + ", 0)"
+}
+
+// byTID makes statements fetch the planned rows by their TIDs. The planner takes those for random reads, and would scan the
+// whole table. In a partitioned table each TID would be tried in every partition, and triggers need their own joins.
+func (t *table) byTID(statements string) string {
+	if t.partitioned() || len(t.triggers) > 0 {
+		return statements
+	}
+	return "SET LOCAL enable_tidscan = on; SET LOCAL enable_nestloop = on; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;\n" +
+		statements + "SET LOCAL enable_hashjoin = on; SET LOCAL enable_mergejoin = on;\n"
+}
+
+// markReplaced selects the updates that UPDATE cannot do: of an identity column that is GENERATED ALWAYS, and to a unique
+// value that another row has yet to give up.
+func (s *step) markReplaced() (sql string) {
+	mark := "UPDATE " + s.planned + " SET action = 'r' WHERE action = 'u' AND %s;\n"
+	for _, c := range s.columns(func(c column) bool { return c.always && c.reverted() }) {
+		sql += fmt.Sprintf(mark, field("revert")(c))
+	}
+	for _, k := range s.now.constraints {
+		if s.maySwap(k) && !k.deferrable {
+			sql += fmt.Sprintf(mark, fmt.Sprintf("n IN (SELECT a.n FROM %s a JOIN %s t ON %s AND NOT (t.rel = a.rel AND t.tid = a.tid))",
+				s.after(k.child), k.child.current(), k.compare("t", "a", k.operators)))
+		}
+	}
+	return sql
+}
+
+// restoredValues is a query for the values that the step has written.
+func (s *step) restoredValues() string {
+	list := each(s.columns(func(c column) bool { return c.touched || s.Has(plan.Insert) }), func(c column) string {
+		return c.typed(field("after")(c)) + " AS " + c.quoted()
+	})
+	return fmt.Sprintf("SELECT %s FROM %s WHERE action <> 'd'", commas(list...), s.planned)
+}
+
+// unpublished encloses the statements that write a step's rows.
+func (p *Program) unpublished(s *step, write string) string {
+	names := p.plan.Publications(s.Batch)
+	if names == nil {
+		return write
+	}
+	if len(s.now.triggers) > 0 {
+		return raise("subscribers have the rows of table "+s.now.name+" already, and would miss the work of its "+s.now.triggers[0],
+			"Disable it for the undo.") + "\n"
+	}
+	return rescue.Mute(s.now.name, names) + write + rescue.Unmute
+}

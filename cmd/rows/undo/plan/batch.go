@@ -1,0 +1,58 @@
+package plan
+
+import (
+	"io"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/report"
+	"everpage/wal/pg"
+)
+
+// This file defines a batch: the rows that the undo writes in one table, or in one partitioned table with all its
+// partitions. A leaf is a table or partition that stores rows; the top is the table that the batch is named after.
+
+// Batch is the spooled rows of one table or partition tree.
+type Batch struct {
+	Table  *rowchange.Table
+	Leaves map[pg.Oid]*rowchange.Table // the tables that held the rows
+	alone  map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
+
+	Returned sqlscript.Ranges // the numbers of the updates whose rows were deleted and inserted again on the way
+
+	// Coupled says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any
+	// inserted one. Undoing only some of those could lose or duplicate rows.
+	Coupled bool
+	// Vanished counts the rows that the transactions inserted and deleted, and that others wrote in between; also
+	// those that are rowlife.Reversal.Overwritten.
+	Vanished int64
+	// Accounted is rowtrace.Tracer.Accounted after the last row.
+	Accounted bool
+
+	rescueXID  pg.TransactionID // before which rescue finds the table intact
+	formerName string           // at that time
+
+	Actions        map[Action]int64
+	Updated        []bool // by column: an update changed it
+	Rows, Selected int64
+
+	file       io.ReaderAt
+	start, end int64 // in the file
+}
+
+// position returns the index in a leaf of column i of its partition tree, or -1. A partition that the transactions
+// dropped or created has missed some of their DDL.
+func position(leaf, top *rowchange.Table, i int) int {
+	c, own := &top.Columns[i], leaf.Columns
+	if leaf == top || (len(own) == len(top.Columns) && own[i].Name == c.Name) {
+		return i
+	}
+	return slices.IndexFunc(own, func(o rowchange.Column) bool { return o.Name == c.Name || o.Name == c.OldName })
+}
+
+func (b *Batch) Has(action Action) bool { return b.Actions[action] > 0 }
+
+func (b *Batch) LeftOut(rows int64) report.LeftOut {
+	return report.LeftOut{Table: b.Table.String(), Rows: rows, Reason: report.NotSelected}
+}

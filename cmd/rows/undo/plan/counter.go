@@ -1,0 +1,80 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/rows/change/rowout"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// This file looks up the columns that Options.AddBack names. Such a counter is reverted by adding back the difference
+// that the transactions made, so that later increments stay.
+
+// Counter is an element of Options.AddBack. Its names are those of the time of the transactions.
+type Counter struct {
+	text, schema, table, column string
+
+	OID   pg.Oid // of the table, once it is found
+	Index int    // in its Columns
+}
+
+func (c *Counter) Errorf(format string, args ...any) error {
+	return pageapi.Errorf(pageapi.Invalid, "cannot use --add-back %s: %s", rowout.Escape(c.text), fmt.Sprintf(format, args...))
+}
+
+// parseCounters also refuses if the history cannot tell what has been added back already.
+func (h *history) parseCounters(ctx context.Context) error {
+	p := h.plan
+	for _, text := range p.Options.AddBack {
+		name, err := pgcatalog.ParseRelName(text)
+		c := &Counter{text: text, schema: name.Database, table: name.Schema, column: name.Relation}
+		h.plan.Counters = append(h.plan.Counters, c)
+		if err != nil || c.table == "" {
+			return c.Errorf("write TABLE.COLUMN or SCHEMA.TABLE.COLUMN")
+		}
+	}
+	if len(h.plan.Counters) == 0 {
+		return nil
+	}
+	rates, err := p.Outline.Source.Pages.WriteRates(ctx, p.Outline.Now, p.Outline.Set.Last().Start, 1)
+	if err == nil && slices.ContainsFunc(rates.Gaps, func(gap pageapi.LSNRange) bool { return gap.At >= p.Outline.Now.LSN }) {
+		return h.plan.Counters[0].Errorf("an older release ingested the latest WAL and does not record undos, so a difference could be added twice; upgrade all nodes")
+	}
+	return err
+}
+
+// findCounters looks up the counters in the current table.
+func (h *history) findCounters(ctx context.Context) (err error) {
+	h.addBack = nil
+	if len(h.plan.Counters) == 0 {
+		return nil
+	}
+	decoder := rowout.NewDecoder(ctx, func(fn func(*pgconn.Config) error) error {
+		return h.plan.Outline.Source.Clone(ctx, h.plan.Outline.Now, fn)
+	})
+	text := func(name string) string {
+		name, failure := decoder.Text(h.table.Encoding, name)
+		err = cmp.Or(err, failure)
+		return name
+	}
+	for _, c := range h.plan.Counters {
+		for i, column := range h.table.Columns {
+			if c.table != text(h.table.Name) || (c.schema != "" && c.schema != text(h.table.Schema)) || c.column != text(column.Name) || column.Added {
+				continue
+			}
+			if c.OID != 0 {
+				err = c.Errorf("several tables have this name; add the schema")
+			}
+			c.OID, c.Index, h.addBack = h.table.OID, i, append(h.addBack, column.Name)
+		}
+	}
+	return errors.Join(err, decoder.Close())
+}

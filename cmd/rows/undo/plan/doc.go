@@ -1,0 +1,42 @@
+// Package plan reads from the history what an undo has to do. It knows no destination; package apply turns a plan into
+// SQL for one. Package undo describes how the stages fit together.
+//
+// # Terms
+//
+//   - The history is the WAL and the pages that Everpage keeps. A position is an LSN in it.
+//   - The transactions are the selected ones, which are to be undone. Other transactions may come between or after them.
+//   - Now (Outline.Now) is the position up to which the history is read.
+//   - A clone is a temporary server at a position. It is slow to start, and needed to print values and definitions.
+//   - A net change is what the transactions together did to one row: they inserted, updated or deleted it.
+//   - An object is anything that DDL creates, such as a table, column, index or function.
+//   - A successor is a database, table or column that has the name of a dropped one.
+//   - A mark is the message that an undo leaves in the WAL, with the transactions that it has undone.
+//
+// # Stages
+//
+// An Outline has what catalog pages and marks tell without a clone: the objects that were dropped and created, and the
+// earlier undos. Read completes it to a Plan:
+//
+//   - a Batch of rows for each table, in a temporary file (spool.go, history.go);
+//   - the definitions of the objects to restore (objects.go);
+//   - the foreign keys of the time, and which rows their keys have stood for (reference.go).
+//
+// A dropped database with a successor is planned like dropped tables (refill.go). Without one, the outline is completed
+// to a Rebuild.
+//
+// Only the unexported planner writes to a plan. Callers must treat all that they reach through it as read-only. The
+// methods that read more of the history, such as Since, return new values.
+//
+// # Example
+//
+// Table users (id, name, credit) has Ann, Bob and Cy, each with a credit of 100. X is selected.
+//
+//	history                                    planned row
+//	X: Ann's credit = 0                        Update, credit from 0 back to 100
+//	X: Bob's credit = 0, other: name = 'Rob'   the same, with the other as Writer and name marked as written
+//	X: DELETE Cy                               Insert, with all old values
+//	X: INSERT Di                               Delete
+//	X: INSERT Ed, undo of X: DELETE Ed         none; it counts as AlreadyUndone
+//
+// Whether Bob is merged or in conflict, and whether Cy's key is free, is decided at the destination.
+package plan

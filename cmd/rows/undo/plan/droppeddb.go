@@ -1,0 +1,245 @@
+package plan
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/tabledef"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/undo/report"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// This file outlines the undo of a DROP DATABASE. If another database has the name, it is refilled (refill.go). Otherwise
+// the database is built again (rebuild.go).
+
+// DroppedDatabase is one that a selected transaction dropped. Its Successor is 0 if it is missing.
+type DroppedDatabase struct {
+	objects.Succession
+	Rebuilt bool             // an earlier undo has built it again
+	refusal string           // why it cannot be restored, if so
+	LeftOut []report.LeftOut // the other shared objects that the transactions dropped
+}
+
+// Rebuilds reports whether the undo is a Rebuild, and not a Plan.
+func (o *Outline) Rebuilds() bool {
+	return o.Dropped != nil && (o.Dropped.Successor == 0 || o.Dropped.Rebuilt)
+}
+
+// findDroppedDatabase sets o.dropped.
+func (o *Outline) findDroppedDatabase(ctx context.Context) error {
+	d := &DroppedDatabase{}
+	for _, lost := range o.Objects.Destroyed {
+		switch {
+		case lost.Kind != "database":
+			d.LeftOut = append(d.LeftOut, report.LeftOut{Object: lost.Label, Reason: lost.Irrecoverable})
+		case d.OID != 0:
+			d.refusal = "the transactions also dropped " + lost.Label + ", so undo each DROP DATABASE separately"
+		default:
+			d.OID = lost.OID
+			d.Name = lost.Name
+		}
+	}
+	if d.OID == 0 {
+		return nil
+	}
+	o.Dropped = d
+	for _, stage := range []func(context.Context) error{o.findDrop, o.findSuccessor, o.findLater, o.checkSuccessor} {
+		if err := stage(ctx); err != nil {
+			return fmt.Errorf("could not read the history of database %q: %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+// findDrop sets Drop. DROP DATABASE marks the database as invalid and removes its files before it commits.
+func (o *Outline) findDrop(ctx context.Context) error {
+	d := o.Dropped
+	for _, t := range o.Objects.DDL {
+		names, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), t.End)
+		if err != nil {
+			return err
+		}
+		if names[d.OID] != "" {
+			continue
+		}
+		d.Drop = new(*t)
+		d.Drop.Start, _, err = pageread.SearchBack(t.Start, pageread.Exactly, func(at pg.LSN) (bool, error) { return o.beingDropped(ctx, at) })
+		if err != nil || d.Drop.Start != 0 {
+			return err
+		}
+		break
+	}
+	return errors.New("the beginning of its drop is not in the retained history")
+}
+
+func (o *Outline) beingDropped(ctx context.Context, at pg.LSN) (damaged bool, _ error) {
+	const pgDatabase, invalidLimit = 1262, 1<<32 - 2
+	names, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), at)
+	if err != nil {
+		return false, err
+	}
+	var oid, limit pg.Oid
+	shared := tabledef.Open(ctx, o.Catalogs(), at, 0)
+	shared.Each(ctx, pgDatabase, tabledef.Fields{"oid": tabledef.Int(&oid), "datconnlimit": tabledef.Int(&limit)}, func() {
+		if oid == o.Dropped.OID {
+			damaged = limit == invalidLimit || names[oid] == ""
+		}
+	})
+	return damaged, shared.Err
+}
+
+// namesakeAt returns the database that has the name of the dropped one, or 0.
+func (o *Outline) namesakeAt(ctx context.Context, at pg.LSN) (pg.Oid, error) {
+	names, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), at)
+	for oid, name := range names {
+		if name == o.Dropped.Name {
+			return oid, nil
+		}
+	}
+	return 0, err
+}
+
+// findSuccessor sets Successor and rebuilt. A mark alone proves nothing; its transaction must have named the successor.
+func (o *Outline) findSuccessor(ctx context.Context) (err error) {
+	d := o.Dropped
+	if d.Successor, err = o.namesakeAt(ctx, o.Now.LSN); err != nil {
+		return err
+	}
+	for _, m := range o.Undos.All {
+		if !m.Covers(d.Drop.XID) {
+			continue
+		}
+		before, err := o.namesakeAt(ctx, m.Start)
+		if err != nil {
+			return err
+		}
+		after, err := o.namesakeAt(ctx, m.End)
+		if err != nil {
+			return err
+		}
+		switch {
+		case before != 0, after == 0:
+		case after == d.Successor:
+			d.Rebuilt = true
+		default:
+			d.refusal = fmt.Sprintf("transaction %d has restored it, and that database has been dropped or renamed since", m.XID)
+		}
+	}
+	return nil
+}
+
+// findLater sets Later. The remaining transactions may have changed only shared objects.
+func (o *Outline) findLater(ctx context.Context) error {
+	d := o.Dropped
+	written := map[pg.LSN]pg.Oid{d.Drop.End: 0}
+	end := pageapi.Position{Branch: o.Set.Branch, LSN: o.Set.Last().End}
+	_, err := o.Source.Pages.Writes(ctx, end, o.Set.First().Start, func(c pageapi.CommitWrites) error {
+		if o.Set.Contains(c.XID) {
+			written[c.End] = writtenDatabase(c)
+		}
+		return nil
+	})
+	d.Later = &rowchange.Set{Branch: o.Set.Branch}
+	for _, t := range o.Set.Transactions {
+		db, known := written[t.End]
+		switch {
+		case known && db == 0 && (t.End <= d.Drop.Start || t.End >= d.Drop.End):
+		case known && db == d.Successor && t.End > d.Drop.End:
+			d.Later.Transactions = append(d.Later.Transactions, t)
+		default:
+			d.refusal = fmt.Sprintf("transaction %d cannot be undone together with its drop, which --xid %d selects alone", t.XID, d.Drop.XID)
+		}
+	}
+	return err
+}
+
+// checkSuccessor refuses one that cannot take the rows, and otherwise compares the objects of both databases.
+func (o *Outline) checkSuccessor(ctx context.Context) error {
+	d := o.Dropped
+	if o.Rebuilds() || d.refusal != "" {
+		return nil
+	}
+	old, err := o.CatalogOf(ctx, d.OID, d.Drop.Start)
+	if err != nil {
+		return err
+	}
+	now, err := o.CatalogOf(ctx, d.Successor, o.Now.LSN)
+	if err != nil {
+		return err
+	}
+	remedy := fmt.Sprintf(" (rename that one, and the undo of transaction %d builds the old one)", d.Drop.XID)
+	for oid, r := range old.Relations {
+		if oid >= pg.FirstNormalOid && now.Relations[oid] != nil && r.File.Rel != 0 {
+			d.refusal = "the database that has its name was copied from a template with the same tables" + remedy
+		}
+	}
+	switch {
+	case old.Encoding != now.Encoding:
+		d.refusal = "the database that has its name has another encoding" + remedy
+	case old.Database != now.Database:
+		d.refusal = "it was renamed before it was dropped"
+	case d.refusal == "":
+		o.refill, err = objects.CompareSuccession(ctx, o.Source, d.Succession, o.Now.LSN)
+	}
+	return err
+}
+
+// unloggedRelations lists those of the dropped database.
+func (o *Outline) unloggedRelations(ctx context.Context) (lost []report.LeftOut, _ error) {
+	all, err := objects.Read(ctx, o.Catalogs(), o.Dropped.Drop.Start, o.Dropped.OID)
+	var labels []string
+	for _, object := range all {
+		if object.Irrecoverable == objects.Unlogged {
+			labels = append(labels, object.Label)
+		}
+	}
+	slices.Sort(labels)
+	for _, label := range labels {
+		lost = append(lost, report.LeftOut{Object: "the last state of " + label, Reason: objects.Unlogged})
+	}
+	return lost, err
+}
+
+// beforeDrop is a position before all selected transactions, at which the dropped database is intact.
+func (o *Outline) beforeDrop() pg.LSN { return min(o.Set.First().Start, o.Dropped.Drop.Start) }
+
+// RefuseDatabase returns the error for a dropped database that the undo does not restore.
+func (o *Outline) RefuseDatabase(reason string) error {
+	return Refusef("cannot restore database %q: %s; this starts a server that has it: everpage clone create before --lsn %s",
+		o.Dropped.Name, reason, o.beforeDrop())
+}
+
+// OpenSource returns a source whose clones accept connections to the dropped database, which is often closed first.
+func (o *Outline) OpenSource() *rowchange.Source {
+	open := func(ctx context.Context, config *pgconn.Config) error {
+		conn, err := pgconn.ConnectConfig(ctx, config)
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+		return session.Exec(ctx, conn, fmt.Sprintf("UPDATE pg_database SET datallowconn = true WHERE oid = '%d'", o.Dropped.OID))
+	}
+	source := *o.Source
+	source.Clone = func(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error {
+		if at.LSN > o.Dropped.Drop.Start {
+			return o.Source.Clone(ctx, at, fn)
+		}
+		return o.Source.Clone(ctx, at, func(config *pgconn.Config) error {
+			if err := open(ctx, config); err != nil {
+				return err
+			}
+			return fn(config)
+		})
+	}
+	return &source
+}

@@ -1,0 +1,114 @@
+package plan
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/trace/rowtrace"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// This file takes the work of other transactions into account. For each net change, it has the row's life traced up to
+// Outline.Now, and has rowlife.Fold decide what remains to be undone.
+
+// history applies the work of other transactions to a plan's rows. See package rowlife.
+type history struct {
+	plan   *planner
+	tracer *rowtrace.Tracer
+
+	// Of the partition tree whose rows are being resolved.
+	table   *rowchange.Table
+	addBack []string // the names of its counters
+	columns map[*rowchange.Table][]rowlife.Column
+}
+
+func newHistory(ctx context.Context, p *planner) (*history, error) {
+	h := &history{plan: p}
+	undos := p.Outline.Undos.Without(p.Outline.Set.Contains) // a selected undo is reverted like any other transaction, and cancels nothing
+	h.tracer = p.newTracer(p.Outline.Set.First().End, p.Outline.Now, undos)
+	h.tracer.Selected = p.Outline.Set
+	for _, m := range undos.All {
+		if slices.ContainsFunc(m.Undoes, p.Outline.Set.Contains) {
+			p.Priors = append(p.Priors, m)
+		}
+	}
+	return h, h.parseCounters(ctx)
+}
+
+// resolved is what remains to be undone of a change.
+type resolved struct {
+	rowlife.Reversal
+	change *rowchange.Change
+	trace  *rowtrace.Trace // up to Outline.Now
+}
+
+// mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
+func (r *resolved) mayLiveOn() bool { return r.change.Link == rowlife.Unknown || r.trace.Resumed }
+
+// resolve folds the lives of rows of one partition tree.
+func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]resolved, error) {
+	if top := changes[0].Table.Top(); h.table == nil || idOf(h.table) != idOf(top) {
+		h.table = top
+		h.columns = map[*rowchange.Table][]rowlife.Column{}
+		if err := h.findCounters(ctx); err != nil {
+			return nil, err
+		}
+	}
+	rows := make([]resolved, len(changes))
+	if h.table.Materialized { // its rows are only counted
+		for i := range changes {
+			c := &changes[i]
+			rows[i] = resolved{rowlife.Reversal{Kind: c.Kind, Old: c.Old, New: c.New}, c, &rowtrace.Trace{}}
+		}
+		return rows, nil
+	}
+	traces, err := h.tracer.Lives(ctx, changes)
+	if err != nil {
+		return nil, fmt.Errorf("could not read the later changes of table %s: %w", rowout.Escape(h.table.String()), err)
+	}
+	for i := range changes {
+		c, trace := &changes[i], &traces[i]
+		rows[i] = resolved{rowlife.Fold(trace.Events, h.describe(c.Table), trace.Fate != rowtrace.RowRekeyed), c, trace}
+		for _, column := range rows[i].Settled {
+			h.plan.Unreverted = true
+			h.plan.note("an earlier undo could not revert column %s in some rows of table %s", c.Table.Columns[column].Name, h.table)
+		}
+	}
+	return rows, nil
+}
+
+// describe returns the columns of a table for rowlife.Fold. Without a key, a row is found by all its lasting columns.
+func (h *history) describe(t *rowchange.Table) []rowlife.Column {
+	if columns, ok := h.columns[t]; ok {
+		return columns
+	}
+	columns := make([]rowlife.Column, len(t.Columns))
+	for i, c := range t.Columns {
+		columns[i] = rowlife.Column{
+			Key:       slices.Contains(t.Key, i) || (len(t.Key) == 0 && !c.Added && !c.Dropped),
+			Generated: c.Generated,
+			Dropped:   c.Dropped,
+			Counter:   slices.Contains(h.addBack, c.Name),
+		}
+	}
+	h.columns[t] = columns
+	return columns
+}
+
+// newTracer returns a tracer for a period of the history.
+func (p *Plan) newTracer(from pg.LSN, until pageapi.Position, undos *undomark.Marks) *rowtrace.Tracer {
+	return &rowtrace.Tracer{
+		Pages:      p.Outline.Source.Pages,
+		From:       from,
+		Until:      until,
+		Undos:      undos,
+		TrustKeys:  p.Options.TrustKeys,
+		DatabaseAt: p.Outline.databaseAt,
+	}
+}

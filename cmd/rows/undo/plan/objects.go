@@ -1,0 +1,154 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/undo/report"
+	"everpage/wal/pg"
+)
+
+// This file reads the definitions of the objects that the transactions dropped or replaced, from a clone from before
+// their first DDL. Package apply decides which of them a destination lacks.
+
+// Restoration is the part of a plan that concerns objects. See docs/internals/objects.md.
+type Restoration struct {
+	Now      objects.Snapshot               // the objects at Outline.Now; nil without DDL
+	Recovery *rescue.Recovery               // nil if nothing was destroyed, and no access has to be checked
+	Tables   map[*rowchange.Table]*Observed // by Batch.Table
+	Traits   Traits
+	Large    LargeObjects
+	Diverged []report.LeftOut // the published tables that the undo cannot repair on subscribers
+
+	reverted []objects.Redefinition // with Options.RevertDefinitions
+}
+
+// readObjects precedes the rows. It reads today's objects, and the definitions of those to restore.
+func (p *planner) readObjects(ctx context.Context) error {
+	o, d := p.Restoration, p.Outline.Objects
+	if d.DatabaseOID == 0 {
+		return nil
+	}
+	names, err := p.namesAt(ctx, p.Outline.Now.LSN)
+	if err != nil {
+		return err
+	}
+	if names.Databases()[d.DatabaseOID] != "" { // or else OnClone refuses
+		if o.Now, err = objects.Read(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, d.DatabaseOID); err != nil {
+			return err
+		}
+	}
+	if p.Options.RevertDefinitions {
+		o.reverted = d.Revertible(p.Options.EmptyNewTables)
+	}
+	if !p.restores() {
+		return nil
+	}
+	if err := p.useDatabase(d.DatabaseOID, d.Database); err != nil {
+		return err
+	}
+	return p.recover(ctx)
+}
+
+func (p *planner) restores() bool {
+	return p.Outline.Objects.Restores() || len(p.Restoration.reverted) > 0
+}
+
+// recover sets Restoration.Recovery.
+func (p *planner) recover(ctx context.Context) (err error) {
+	o, d := p.Restoration, p.Outline.Objects
+	loss := rescue.Loss{Difference: d, Now: o.Now, Reverted: o.reverted, Related: p.Options.Related, SomeRows: p.Options.Where != ""}
+	for id := range p.selected {
+		loss.Tables = append(loss.Tables, id.oid)
+	}
+	former := p.Outline.databaseAt(d.DatabaseOID, d.DDL[0].Start)
+	if loss.Then, err = objects.Read(ctx, p.Outline.Catalogs(), d.DDL[0].Start, former); err != nil {
+		return err
+	}
+	if loss.LastValues, err = d.LastValues(ctx, p.Outline.Catalogs(), former); err != nil {
+		return err
+	}
+	err = p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
+		if !p.restores() {
+			o.Recovery, err = rescue.RecoverAccess(ctx, conn, config.User, loss)
+			return err
+		}
+		if o.Traits, err = p.readLostTraits(ctx, conn); err != nil {
+			return err
+		}
+		dumper, err := rescue.NewDumper(ctx, p.Options.Bin, int(major), config, config.Database)
+		if err == nil {
+			o.Recovery, err = rescue.Recover(ctx, conn, dumper, loss)
+		}
+		return err
+	})
+	if err != nil || len(o.reverted) == 0 {
+		return err
+	}
+	return p.onCloneAt(ctx, p.Outline.Now.LSN, func(conn *pgconn.PgConn, _ *pgconn.Config, _ pg.Major) error {
+		return o.Recovery.GuardReversions(ctx, conn)
+	})
+}
+
+// completeObjects follows the last change.
+func (p *planner) completeObjects(ctx context.Context) error {
+	o := p.Restoration
+	if o.Recovery != nil { // a dropped table returns under its first name to its first schema, whatever that is called now
+		renamed := map[string]string{}
+		for id, then := range o.Recovery.Then {
+			if then.Kind == "schema" && o.Now[id] != nil {
+				renamed[then.Name] = o.Now[id].Name
+			}
+		}
+		for _, b := range p.Batches {
+			for _, t := range append(slices.Collect(maps.Values(b.Leaves)), b.Table) {
+				if id := (objects.ID{Class: objects.Relations, OID: t.OID}); o.Now[id] == nil && o.Recovery.Then[id] != nil {
+					then := o.Recovery.Then[id]
+					t.Schema, t.Name = cmp.Or(renamed[then.Schema], then.Schema), then.Name
+				}
+			}
+		}
+	}
+	opened := slices.ContainsFunc(p.WrittenTables(p.Batches), func(oid pg.Oid) bool { return p.Outline.Objects.Opened[oid] })
+	if opened && o.Recovery == nil && p.DatabaseOID == p.Outline.Objects.DatabaseOID {
+		if err := p.recover(ctx); err != nil {
+			return err
+		}
+	}
+	if err := p.findDiverged(ctx); err != nil {
+		return err
+	}
+	return p.readLargeObjects(ctx)
+}
+
+// lostContents reports whether a table is one that the transactions dropped, and whose rows are reported as lost
+// or need not be read.
+func (p *planner) lostContents(table string) bool {
+	return slices.ContainsFunc(p.Outline.Objects.Destroyed, func(d *objects.Object) bool {
+		return (d.Label == "table "+table && d.Irrecoverable == objects.Unlogged) || d.Label == "foreign table "+table ||
+			d.Label == "materialized view "+table
+	})
+}
+
+// mayWrite reports whether the undo may write rows of a batch.
+func (p *Plan) mayWrite(b *Batch) bool {
+	return b.Selected > 0 || (p.Options.Related && b.Rows > 0)
+}
+
+// WrittenTables returns the tables and partitions whose rows may return, by their OIDs at the time.
+func (p *Plan) WrittenTables(batches []*Batch) (oids []pg.Oid) {
+	for _, b := range batches {
+		if p.mayWrite(b) && (b.Has(Insert) || b.Has(Update)) {
+			oids = append(oids, b.Table.OID)
+			oids = slices.AppendSeq(oids, maps.Keys(b.Leaves))
+		}
+	}
+	return oids
+}

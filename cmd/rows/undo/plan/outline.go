@@ -1,0 +1,55 @@
+package plan
+
+import (
+	"context"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/undo/undoguard"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// This file makes the first, cheap stage of a plan. "everpage changes" makes one for each accident that it lists.
+
+// Outline is the first stage of a Plan: what the catalogs and the nodes' notes tell without a clone.
+type Outline struct {
+	Source  *rowchange.Source
+	Now     pageapi.Position // the latest position of the lineage
+	Set     *rowchange.Set   // not empty; it includes transactions that have been undone
+	Objects *objects.Difference
+	Undos   *undomark.Marks // from the first transaction until Now
+
+	Dropped *DroppedDatabase    // nil unless the transactions dropped a database
+	refill  *objects.Difference // replaces Objects if that has a successor; see asRefill
+}
+
+// NewOutline outlines the undo of a set, which must not be empty.
+func NewOutline(ctx context.Context, source *rowchange.Source, now pageapi.Position, set *rowchange.Set) (o *Outline, err error) {
+	now.LSN = max(now.LSN, set.Last().End)
+	o = &Outline{Source: source, Now: now, Set: set}
+	if o.Objects, err = objects.Compare(ctx, source, set); err != nil {
+		return nil, err
+	}
+	if o.Undos, err = undomark.Read(ctx, source.Pages, now, set.First().Start); err != nil {
+		return nil, err
+	}
+	return o, o.findDroppedDatabase(ctx)
+}
+
+// XIDs lists the transactions in the order of their commits.
+func (o *Outline) XIDs() (xids []pg.TransactionID) {
+	for _, t := range o.Set.Transactions {
+		xids = append(xids, t.XID)
+	}
+	return xids
+}
+
+func (o *Outline) newGuard(ctx context.Context) (*undoguard.Guard, error) {
+	state, err := o.Source.Pages.State(ctx, o.Now)
+	if err != nil {
+		return nil, err
+	}
+	return undoguard.New(state, o.Set.Transactions)
+}

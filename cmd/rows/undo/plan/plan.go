@@ -1,0 +1,65 @@
+package plan
+
+import (
+	"os"
+	"slices"
+
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/schema/sequences"
+	"everpage/cmd/rows/undo/report"
+	"everpage/cmd/rows/undo/undoguard"
+	"everpage/wal/pg"
+)
+
+// This file defines the Plan. read.go builds it.
+
+// Plan is all that the history contributes to an undo. Nothing changes it once Read has returned it, so it can be
+// prepared for any number of destinations. Its rows are in a temporary file, and the caller closes it.
+type Plan struct {
+	Outline *Outline
+	Options Options
+
+	// Where the undo may run.
+	Database    string           // its name at the time of the transactions
+	DatabaseOID pg.Oid           // 0 if nothing is selected
+	Guard       *undoguard.Guard // recognizes the servers on which the transactions ran
+
+	// What it writes.
+	Batches     []*Batch   // the rows, by table
+	Counters    []*Counter // the columns of Options.AddBack
+	Restoration *Restoration
+	Properties  Properties        // of a dropped database
+	Refreshed   []*Batch          // materialized views
+	Sequences   []sequences.State // as they were before the transactions
+
+	// What the checks at the destination need to know.
+	References []*Reference     // the foreign keys at the time of the transactions
+	Masked     map[pg.Oid]bool  // the tables in which a selected transaction's xmin may hide a write of another since the first
+	AtStart    *Snapshot        // before the first transaction; nil if there is only one
+	RanDDL     bool             // the transactions ran DDL other than TRUNCATE
+	Priors     []*undomark.Mark // the earlier undos of selected transactions, unless they are selected themselves
+	Unreverted bool             // one of those left columns that this undo leaves too
+
+	// What the report says.
+	Wrote         []rowout.Total // by the transactions, whatever is selected
+	AlreadyUndone int64          // rows
+	LeftOut       []report.LeftOut
+	Notes         []string
+	Unreadable    []rowout.Unreadable // tables that the transactions may have changed too
+
+	selected map[tableID]string       // the names of Options.Tables and their descendants; nil for all tables
+	paired   map[pg.Oid]*PairedReload // by the OIDs of both tables
+	file     *os.File                 // the rows of all batches
+}
+
+// Empty reports whether nothing that is selected remains to be undone.
+func (p *Plan) Empty() bool {
+	return p.Restoration.Recovery == nil && !slices.ContainsFunc(p.Batches, func(b *Batch) bool { return b.Selected > 0 })
+}
+
+// Close removes the temporary files.
+func (p *Plan) Close() error {
+	p.Restoration.Large.file.Close()
+	return p.file.Close()
+}

@@ -1,0 +1,83 @@
+package plan
+
+import (
+	"context"
+	_ "embed"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/pageapi"
+)
+
+// This file reads what the shared catalogs said about a dropped database: its locale, owner, limits, grants and
+// settings. Each comes with the statement that restores it.
+
+//go:embed properties.sql
+var propertiesQuery string
+
+type PropertyKind string
+
+const (
+	PropertyCreation  PropertyKind = "creation"
+	PropertyAttribute PropertyKind = "attribute" // a successor keeps its own
+	PropertyGrant     PropertyKind = "grant"
+	PropertySetting   PropertyKind = "setting"
+	PropertyClosed    PropertyKind = "closed"  // no statement: the database accepted no connections
+	PropertyPrivate   PropertyKind = "private" // no statement: PUBLIC could not connect
+)
+
+// Property is something that the shared catalogs say about a database. See properties.sql.
+type Property struct {
+	kind                       PropertyKind
+	Label, head, tail, Present string
+	setting                    sqlscript.PendingSetting
+}
+
+func (p Property) Statement(database string) string {
+	return p.head + " " + pgx.Identifier{database}.Sanitize() + " " + p.tail
+}
+
+type Properties []Property
+
+func (all Properties) Of(kinds ...PropertyKind) Properties {
+	return slices.DeleteFunc(slices.Clone(all), func(p Property) bool { return !slices.Contains(kinds, p.kind) })
+}
+
+func (all Properties) Statements(database string) (sql string) {
+	for _, p := range all {
+		sql += p.Statement(database) + ";\n"
+	}
+	return sql
+}
+
+func (all Properties) Settings() (list []sqlscript.PendingSetting) {
+	for _, p := range all.Of(PropertySetting) {
+		list = append(list, p.setting)
+	}
+	return list
+}
+
+// readProperties returns those that the dropped database had before the transactions.
+func (o *Outline) readProperties(ctx context.Context) (all Properties, _ error) {
+	err := o.Source.Clone(ctx, pageapi.Position{Branch: o.Now.Branch, LSN: o.beforeDrop()}, func(config *pgconn.Config) error {
+		conn, err := pgconn.ConnectConfig(ctx, config)
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+		rows, err := session.Query(ctx, conn, propertiesQuery, formatOID(o.Dropped.OID))
+		for _, r := range rows {
+			setting := sqlscript.PendingSetting{Role: r[5], Name: r[6], Value: r[7]}
+			all = append(all, Property{PropertyKind(r[0]), r[1], r[2], r[3], r[4], setting})
+		}
+		return err
+	})
+	if err == nil && len(all) == 0 {
+		err = o.RefuseDatabase("it is newer than the first selected transaction")
+	}
+	return all, err
+}

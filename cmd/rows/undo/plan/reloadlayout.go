@@ -1,0 +1,171 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/read/tabledef"
+	"everpage/wal/pg"
+)
+
+// This file puts the rows of a dropped table and of its successor (see reload.go) into one order of columns, so that
+// they can be compared.
+
+// jointLayout describes a dropped table and its successor as one table that was altered. Columns correspond by name. The
+// dropped table becomes a leaf of the successor, so that its rows are still traced from its own file.
+type jointLayout struct {
+	top    *rowchange.Table
+	shared []int                           // the columns that both tables have
+	leaves map[*rowchange.Table]*jointLeaf // by their original descriptions
+}
+
+type jointLeaf struct {
+	table   *rowchange.Table
+	sources []int // the original index of each column, or -1
+}
+
+func columnNamed(t *rowchange.Table, name string) int {
+	return slices.IndexFunc(t.Columns, func(c rowchange.Column) bool { return c.Name == name })
+}
+
+// joinLayouts returns nil if a table is nil, or if the transactions added a column to the one that they dropped.
+func joinLayouts(lost, loaded *rowchange.Table) *jointLayout {
+	if lost == nil || loaded == nil || slices.ContainsFunc(lost.Columns, func(c rowchange.Column) bool { return c.Added }) {
+		return nil
+	}
+	top := new(*loaded)
+	top.Columns = slices.DeleteFunc(slices.Clone(loaded.Columns), func(c rowchange.Column) bool { return c.Dropped })
+	l := &jointLayout{top: top, leaves: map[*rowchange.Table]*jointLeaf{}}
+	for i := range top.Columns {
+		c := &top.Columns[i]
+		j := columnNamed(lost, c.Name)
+		c.Added = j < 0
+		c.OldName = ""
+		c.OldType = ""
+		if c.Added {
+			continue
+		}
+		old := lost.Columns[j]
+		c.Generated = c.Generated && old.Generated
+		if former := cmp.Or(old.OldType, old.Type); former != c.Type {
+			c.OldType = former
+		}
+		l.shared = append(l.shared, i)
+	}
+	for _, c := range lost.Columns {
+		if columnNamed(top, c.Name) < 0 {
+			c.Number = 0
+			c.Dropped = true
+			top.Columns = append(top.Columns, c)
+		}
+	}
+	top.Key = l.sharedColumns(loaded, loaded.KeyNumbers())
+	if top.Key == nil {
+		top.Key = l.sharedColumns(lost, lost.KeyNumbers())
+	}
+	return l
+}
+
+// sharedColumns returns the joint indexes of columns of one table, or nil if the other lacks any.
+func (l *jointLayout) sharedColumns(t *rowchange.Table, numbers []int16) (indexes []int) {
+	for _, n := range numbers {
+		own := slices.IndexFunc(t.Columns, func(c rowchange.Column) bool { return c.Number == int(n) })
+		i := columnNamed(l.top, element(t.Columns, own).Name)
+		if !slices.Contains(l.shared, i) {
+			return nil
+		}
+		indexes = append(indexes, i)
+	}
+	return indexes
+}
+
+func (l *jointLayout) leaf(original *rowchange.Table) *jointLeaf {
+	if known := l.leaves[original]; known != nil {
+		return known
+	}
+	leaf := &jointLeaf{table: new(*original)}
+	leaf.table.Root = l.top
+	leaf.table.Key = l.top.Key
+	leaf.table.Columns = slices.Clone(l.top.Columns)
+	isLoaded := original.Top().OID == l.top.OID
+	for i, joint := range l.top.Columns {
+		source := slices.IndexFunc(original.Columns, func(c rowchange.Column) bool {
+			return c.Name == joint.Name && (!isLoaded || !c.Dropped)
+		})
+		leaf.sources = append(leaf.sources, source)
+		leaf.table.Columns[i].Number = element(original.Columns, source).Number
+	}
+	if original.OID == l.top.OID {
+		leaf.table = l.top
+	}
+	l.leaves[original] = leaf
+	return leaf
+}
+
+// arrange puts the values of a row, which may be nil, in the joint order.
+func (l *jointLayout) arrange(t *rowchange.Table, row [][]byte) [][]byte {
+	if row == nil {
+		return nil
+	}
+	values := make([][]byte, len(l.top.Columns))
+	for i, source := range l.leaf(t).sources {
+		values[i] = element(row, source)
+	}
+	return values
+}
+
+// convert returns a change of either table in the joint layout.
+func (l *jointLayout) convert(c rowchange.Change) rowchange.Change {
+	tables := []**rowchange.Table{&c.Table, &c.Moved, &c.Last.Table}
+	c.Old = l.arrange(c.Table, c.Old)
+	c.New = l.arrange(c.Table, c.New)
+	c.Steps = slices.Clone(c.Steps)
+	for i := range c.Steps {
+		s := &c.Steps[i]
+		s.Old = l.arrange(c.Table, s.Old)
+		s.New = l.arrange(c.Table, s.New)
+		var changed []int
+		for joint, source := range l.leaf(c.Table).sources {
+			if slices.Contains(s.Changed, source) {
+				changed = append(changed, joint)
+			}
+		}
+		s.Changed = changed
+		tables = append(tables, &s.From.Table, &s.To.Table)
+	}
+	for _, t := range tables {
+		if *t != nil {
+			*t = l.leaf(*t).table
+		}
+	}
+	return c
+}
+
+// secondKeys returns the unique indexes of a lost table that are evidence of a row's identity besides its key. Numbers
+// are none, because two databases assign the same ones to different rows.
+func (p *Plan) secondKeys(ctx context.Context, lost *rowchange.Table, l *jointLayout) (keys [][]int, _ error) {
+	const pgIndex = 2610
+	var table pg.Oid
+	var columns []int16
+	var unique, partial bool
+	inKey := func(i int) bool { return slices.Contains(l.top.Key, i) }
+	isName := func(i int) bool {
+		return !slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, l.top.Columns[i].Type)
+	}
+	start := p.Outline.Set.First().Start
+	catalogs := tabledef.Open(ctx, p.Outline.Catalogs(), start, p.Outline.databaseAt(lost.DatabaseOID, start))
+	catalogs.Each(ctx, pgIndex, tabledef.Fields{
+		"indrelid": tabledef.Int(&table), "indisunique": tabledef.Bool(&unique), "indkey": tabledef.Numbers(&columns),
+		"indpred": func(value []byte) { partial = value != nil },
+	}, func() {
+		if table != lost.OID || !unique || partial {
+			return
+		}
+		if key := l.sharedColumns(lost, columns); slices.ContainsFunc(key, isName) && !slices.ContainsFunc(key, inKey) {
+			keys = append(keys, key)
+		}
+	})
+	return keys, catalogs.Err
+}

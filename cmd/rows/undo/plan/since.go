@@ -1,0 +1,94 @@
+package plan
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/trace/rowtrace"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// This file answers what has happened after Outline.Now, since the application goes on while the undo is planned.
+// Package apply asks once it has locked the rows. The answers are new values; the plan stays as it is.
+
+// LaterState is what has become of a staged row after the plan was made.
+type LaterState struct {
+	N       int64
+	Same    bool // it still exists, with the same key
+	Deleted bool
+	Xmin    pg.TransactionID // of its latest version
+	Writer  pg.TransactionID // the last transaction that wrote it, or 0
+	Written []bool           // by column of batch.table: a transaction changed it
+}
+
+// Since follows the staged rows with some ascending numbers from Outline.Now to a later position.
+func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pageapi.Position) ([]LaterState, error) {
+	states := make([]LaterState, len(numbers))
+	traces := make([]*rowtrace.Trace, len(numbers))
+	leaves := make([]*rowchange.Table, len(numbers))
+	byLeaf := map[*rowchange.Table][]*rowtrace.Trace{}
+	in := b.Reader()
+	var row *Row
+	var read int64
+	for i, n := range numbers {
+		for ; read < n; read++ {
+			var err error
+			if row, err = in.Next(); err != nil {
+				return nil, err
+			}
+		}
+		states[i] = LaterState{N: n, Written: make([]bool, len(b.Table.Columns))}
+		if row.Action == Insert || row.State != rowlife.Pending {
+			continue
+		}
+		leaf := b.Leaves[row.Leaves[0]]
+		leaves[i] = leaf
+		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN}
+		traces[i].TID, traces[i].Xmin = row.TID, row.Xmin
+		byLeaf[leaf] = append(byLeaf[leaf], traces[i])
+	}
+	tracer := &rowtrace.Tracer{Pages: p.Outline.Source.Pages, From: p.Outline.Now.LSN, Until: until, TrustKeys: p.Options.TrustKeys}
+	for leaf, list := range byLeaf {
+		if err := tracer.Follow(ctx, leaf, list); err != nil {
+			return nil, fmt.Errorf("could not read the latest changes of table %s: %w", rowout.Escape(leaf.String()), err)
+		}
+	}
+	for i, t := range traces {
+		if t != nil {
+			states[i].set(t, leaves[i], b.Table)
+		}
+	}
+	return states, nil
+}
+
+func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table) {
+	s.Same = t.KeepsKey(leaf)
+	s.Deleted = t.Fate == rowtrace.RowDeleted
+	s.Xmin = t.Xmin
+	for _, e := range t.Events {
+		s.Writer = e.XID
+		for i := range s.Written {
+			s.Written[i] = s.Written[i] || slices.Contains(e.Changed, position(leaf, top, i))
+		}
+	}
+}
+
+// UndosUntil fails if another undo of the transactions has committed since the plan was made.
+func (p *Plan) UndosUntil(ctx context.Context, now pageapi.Position) (*undomark.Marks, error) {
+	undos, err := undomark.Read(ctx, p.Outline.Source.Pages, now, p.Outline.Set.First().Start)
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range undos.All {
+		if m.End > p.Outline.Now.LSN && slices.ContainsFunc(m.Undoes, p.Outline.Set.Contains) {
+			return nil, fmt.Errorf("transaction %d has undone selected changes in the meantime; run the command again", m.XID)
+		}
+	}
+	return undos, nil
+}

@@ -1,0 +1,246 @@
+package plan
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/spoolfile"
+	"everpage/wal/pg"
+)
+
+// This file turns the net changes of the transactions into the rows of batches. The changes arrive table by table. They
+// are collected into portions, history.go finds out what remains to be undone of each, and that is spooled: appended to
+// the plan's temporary file.
+
+// spooler writes the plan's file.
+type spooler struct {
+	*planner
+	filter  rowchange.Filter
+	w       *bufio.Writer
+	size    int64
+	held    *heldFile
+	current *Batch
+	pending []rowchange.Change
+	bytes   int // of the values in pending
+	fields  [][]byte
+}
+
+// spool reads the changes to all tables. Those that are not selected are counted, and may be parents of those that are.
+func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
+	if p.file, err = spoolfile.Create(); err != nil {
+		return nil, err
+	}
+	if len(p.Outline.Set.Transactions) > 1 {
+		if p.AtStart, err = p.SnapshotAt(ctx, p.Outline.Set.First().Start); err != nil {
+			return nil, err
+		}
+	}
+	s := &spooler{planner: p, w: bufio.NewWriterSize(p.file, 1<<16), fields: make([][]byte, valuesField)}
+	s.filter = rowchange.Filter{
+		Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.history.tracer.Undos, TrustKeys: p.Options.TrustKeys, Progress: p.Options.Progress,
+		Succeeded: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
+	}
+	if p.Options.EmptyNewTables {
+		p.reloads = findReloads(p.Outline.Objects)
+		if s.held, err = newHeldFile(); err != nil {
+			return nil, err
+		}
+		defer s.held.file.Close()
+	}
+	report, err := p.netChanges(ctx, s.filter, func(c rowchange.Change) error { return s.addOrHold(ctx, c) })
+	if err != nil {
+		return nil, err
+	}
+	if err := s.addReloads(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.flush(ctx); err != nil {
+		return nil, err
+	}
+	return report, s.w.Flush()
+}
+
+// mayHaveSuccessor reports whether a column may have the name of a dropped one now. In doubt it does: that only stages rows
+// which are not needed.
+func (p *planner) mayHaveSuccessor(ctx context.Context, t *rowchange.Table, dropped *rowchange.Column) bool {
+	now, err := p.pasts.At(ctx, p.Outline.Now.LSN, t.DatabaseOID)
+	if err != nil {
+		return true
+	}
+	columns := now.Columns[formatOID(t.OID)]
+	return columns == nil || slices.ContainsFunc(columns, func(c FormerColumn) bool { return c.Name == dropped.Name || c.Name == dropped.OldName })
+}
+
+func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
+	const maxRows, maxBytes = 4096, 16 << 20
+	top := c.Table.Top()
+	if s.masksWriter(&c) {
+		s.Masked[top.OID] = true
+	}
+	if !s.filter.Differs(&c) {
+		return nil
+	}
+	next := s.current == nil || idOf(s.current.Table) != idOf(top)
+	if next || len(s.pending) == maxRows || s.bytes > maxBytes {
+		if err := s.flush(ctx); err != nil {
+			return err
+		}
+	}
+	if next {
+		if s.selected == nil {
+			if err := s.useDatabase(top.DatabaseOID, top.Database); err != nil {
+				return err
+			}
+		}
+		s.current = &Batch{
+			file: s.file, Table: top, rescueXID: c.XID, formerName: top.String(), start: s.size, Updated: make([]bool, len(top.Columns)),
+			Leaves: map[pg.Oid]*rowchange.Table{}, alone: map[pg.Oid]*rowchange.Table{}, Actions: map[Action]int64{},
+		}
+		s.Batches, s.Wrote = append(s.Batches, s.current), append(s.Wrote, rowout.Total{Database: top.Database, Table: top.String()})
+	}
+	total := &s.Wrote[len(s.Wrote)-1]
+	switch c.Kind {
+	case rowchange.Insert:
+		total.Inserted++
+	case rowchange.Update:
+		total.Updated++
+	case rowchange.Delete:
+		total.Deleted++
+	}
+	if s.keeps(&c) {
+		return nil
+	}
+	s.pending = append(s.pending, c)
+	for _, step := range c.Steps {
+		for _, values := range [...][][]byte{step.Old, step.New} {
+			for _, v := range values {
+				s.bytes += len(v) + 24
+			}
+		}
+	}
+	return nil
+}
+
+// masksWriter reports whether a selected transaction wrote a row that another had written since the first of them.
+func (s *spooler) masksWriter(c *rowchange.Change) bool {
+	return s.AtStart != nil && c.Kind != rowchange.Delete && slices.ContainsFunc(c.Steps, func(step rowchange.Step) bool {
+		return step.Kind == rowchange.Update && s.AtStart.lacks(step.From.Xmin)
+	})
+}
+
+func (s *spooler) flush(ctx context.Context) error {
+	if len(s.pending) == 0 {
+		return nil
+	}
+	rows, err := s.history.resolve(ctx, s.pending)
+	if err != nil {
+		return err
+	}
+	s.current.Accounted = s.history.tracer.Accounted()
+	for i := range rows {
+		r := &rows[i]
+		if r.State != rowlife.Undone && r.State != rowlife.Void {
+			if err := s.write(r); err != nil {
+				return err
+			}
+			continue
+		}
+		if r.State == rowlife.Undone && s.SelectsTable(r.change.Table) {
+			s.AlreadyUndone++
+		}
+		if r.Overwritten || (r.From != 0 && r.Writer != 0) {
+			s.current.Vanished++
+			s.current.Coupled = s.current.Coupled || r.Overwritten || r.mayLiveOn()
+		}
+	}
+	s.pending = s.pending[:0]
+	s.bytes = 0
+	return nil
+}
+
+// write appends a row to the current batch, unless it only gained values in new columns.
+func (s *spooler) write(r *resolved) error {
+	b, c, action := s.current, r.change, Update
+	switch r.Kind {
+	case rowchange.Insert:
+		action = Delete
+	case rowchange.Delete:
+		action = Insert
+	}
+	if lost, err := s.setValues(r, action); err != nil || !lost {
+		return err
+	}
+	selected := s.SelectsTable(c.Table) || s.SelectsTable(b.Table)
+	if selected {
+		b.Selected++
+		if action != Update && !s.SelectsTable(b.Table) {
+			b.alone[c.Table.OID] = c.Table
+		}
+	}
+	b.Rows++
+	b.Actions[action]++
+	if action == Update && c.Link == rowlife.Returned {
+		b.Returned.Add(b.Rows)
+	}
+	b.Coupled = b.Coupled || (action == Insert && r.mayLiveOn())
+
+	former := cmp.Or(c.Moved, c.Table)
+	b.Leaves[c.Table.OID] = c.Table
+	b.Leaves[former.OID] = former
+	row := Row{
+		Action: action, Selected: selected, State: r.State, Fate: r.trace.Fate,
+		Leaves: [2]pg.Oid{c.Table.OID, former.OID},
+		TID:    r.trace.TID, Xmin: r.trace.Xmin, Writer: r.Writer,
+		ValidFrom: s.Offset(r.From), ValidUntil: s.Offset(r.Until),
+	}
+	s.fields[headField] = row.appendHead(s.fields[headField][:0])
+	n, err := s.w.Write(spoolfile.AppendRecord(s.w.AvailableBuffer(), s.fields))
+	s.size += int64(n)
+	b.end = s.size
+	return err
+}
+
+// setValues fills marksField and the fields after it, and reports whether there is anything to undo.
+func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
+	b, leaf := s.current, r.change.Table
+	fields, marks := s.fields[:valuesField], s.fields[marksField][:0]
+	lost = action != Update
+	for i, c := range b.Table.Columns {
+		j := position(leaf, b.Table, i)
+		if j < 0 && !c.Added && action != Delete {
+			return false, s.Refuse(b, "%s lacks column %s of its table", rowout.Escape(leaf.String()), rowout.Escape(c.Name))
+		}
+		before, after, mark := element(r.Old, j), element(r.New, j), byte(0)
+		if c.Added && r.change.Unwritten { // any other value is another transaction's
+			after = element(leaf.Columns, j).Missing
+		}
+		existed := !c.Added || before != nil // another transaction may have stored a value in a new column
+		updated := action == Update && (c.Dropped || !rowout.Equal(before, after))
+		if existed && (action == Insert || updated) {
+			mark = MarkDiffers
+			b.Updated[i] = b.Updated[i] || updated || c.Added
+		} else {
+			before = nil
+		}
+		if element(r.Stuck, j) {
+			mark |= MarkStuck
+		}
+		lost = lost || mark != 0
+		if element(r.Written, j) {
+			mark |= MarkWritten
+		}
+		fields = append(fields, before, after)
+		marks = append(marks, mark)
+	}
+	fields[marksField] = marks
+	s.fields = fields
+	return lost, nil
+}
+
+// Offset returns a position as the temporary tables have it: counted from the start of the first selected commit.
+func (p *Plan) Offset(lsn pg.LSN) int64 { return int64(lsn - p.Outline.Set.First().Start) }

@@ -1,0 +1,65 @@
+package plan
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+)
+
+// This file finds the tables whose changes the history cannot show: unlogged and foreign ones, and those of other
+// access methods.
+
+const heapMethod = 2 // the OID of the access method
+
+const otherTables = "--table undoes its changes to other tables"
+
+func (p *Plan) refuseUnreadable(table, reason string) error {
+	return fmt.Errorf("cannot undo %s: its changes to table %s are not known (%s); %s", p.Subject(), rowout.Escape(table), reason, otherTables)
+}
+
+// findUnreadable lists the tables that the transactions may have changed without a trace in the history. That is no reason
+// to refuse them, unless such a table was named, or rows may have moved between it and one that is undone.
+func (p *planner) findUnreadable(ctx context.Context) error {
+	relations, err := p.RelationsAt(ctx, p.Outline.Set.Last().End)
+	if err != nil {
+		return err
+	}
+	for _, oid := range slices.Sorted(maps.Keys(relations)) {
+		r := relations[oid]
+		u := rowout.Unreadable{Database: p.Database, Table: nameOf(r)}
+		switch {
+		case r.Kind == 'f':
+			u.Reason = "it is a foreign table"
+		case r.Kind != 'r' || r.Persistence == 't':
+			continue
+		case r.Persistence == 'u':
+			u.Reason = "it is unlogged"
+		case r.Method != heapMethod:
+			u.Reason = "its access method is not heap"
+		default:
+			continue
+		}
+		if p.Narrowed() && p.selects(oid) {
+			return p.refuseUnreadable(u.Table, u.Reason)
+		} else if p.Narrowed() && !p.Options.Related {
+			continue
+		}
+		for relations[r.Parent] != nil {
+			r = relations[r.Parent]
+		}
+		for _, b := range p.Batches {
+			if b.Table.OID == r.Oid && (b.Has(Insert) || b.Has(Delete)) {
+				return p.Refuse(b, "rows may have moved to or from partition %s, whose changes are not known (%s), and would be duplicated or lost; %s",
+					rowout.Escape(u.Table), u.Reason, otherTables)
+			}
+		}
+		p.Unreadable = append(p.Unreadable, u)
+	}
+	p.Notes = slices.DeleteFunc(p.Notes, func(note string) bool { return strings.HasPrefix(note, rowchange.UnknownNote) })
+	return nil
+}

@@ -1,0 +1,34 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/undo/report"
+)
+
+// This file finds the materialized views that have to be refreshed although the transactions did not refresh them.
+
+// refreshSuccessors adds the materialized views that a load or a new database created again, from the wrong rows.
+func (p *planner) refreshSuccessors() {
+	if !p.Options.EmptyNewTables && p.Outline.Dropped == nil {
+		return
+	}
+	var views []*objects.Object
+	for _, v := range p.Restoration.Now {
+		if v.Kind == "materialized view" && slices.ContainsFunc(p.Outline.Objects.Destroyed, func(d *objects.Object) bool { return d.Label == v.Label }) {
+			views = append(views, v)
+		}
+	}
+	slices.SortFunc(views, func(a, b *objects.Object) int { return cmp.Compare(a.OID, b.OID) })
+	for _, v := range views {
+		if !p.selects(v.OID) {
+			p.LeftOut = append(p.LeftOut, report.LeftOut{Object: "the rows of " + v.Label, Reason: report.NotSelected})
+			continue
+		}
+		p.Refreshed = append(p.Refreshed, &Batch{Table: &rowchange.Table{OID: v.OID}})
+		p.note("%s is refreshed after the rows are written", v.Label)
+	}
+}

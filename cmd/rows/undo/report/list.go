@@ -1,0 +1,124 @@
+package report
+
+import (
+	"bufio"
+	"io"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/spoolfile"
+	"everpage/wal/pg"
+)
+
+// This file keeps the rows that a report lists. They may be millions, so they are in a temporary file.
+
+// Conflict is a row that later work affects.
+type Conflict struct {
+	Table  string           `json:"table"`
+	Key    rowout.Object    `json:"key"` // the whole row, if the table has no key
+	Reason string           `json:"reason"`
+	Code   string           `json:"code"`
+	XID    pg.TransactionID `json:"xid,omitempty"` // of the later transaction, if it is known
+
+	Omitted int64 `json:"-"` // the rows with the same table and reason that follow it, beyond Options.Examples
+}
+
+// List is a sequence of conflicts in a temporary file. The zero value is empty.
+type List struct {
+	file   *os.File
+	w      *bufio.Writer
+	length int
+
+	// What NameTransactions looks up and what it finds. It has at most maxSearches of each.
+	xids    []pg.TransactionID
+	parents map[pg.TransactionID]pg.TransactionID
+}
+
+func (l *List) Add(c Conflict) (err error) {
+	if l.file == nil {
+		if l.file, err = spoolfile.Create(); err != nil {
+			return err
+		}
+		l.w = bufio.NewWriterSize(l.file, 1<<16)
+	}
+	if c.XID != 0 && len(l.xids) < maxSearches && !slices.Contains(l.xids, c.XID) {
+		l.xids = append(l.xids, c.XID)
+	}
+	fields := [][]byte{[]byte(c.Table), []byte(c.Reason), strconv.AppendUint(nil, uint64(c.XID), 10), []byte(c.Code), strconv.AppendInt(nil, c.Omitted, 10)}
+	for i, name := range c.Key.Names {
+		fields = append(fields, []byte(name), c.Key.Values[i])
+	}
+	l.length++
+	_, err = l.w.Write(spoolfile.AppendRecord(l.w.AvailableBuffer(), fields))
+	return err
+}
+
+// Flush must precede each.
+func (l *List) Flush() error {
+	if l.file == nil {
+		return nil
+	}
+	return l.w.Flush()
+}
+
+func (l *List) each(fn func(Conflict) error) error {
+	in := bufio.NewReaderSize(io.NewSectionReader(l.file, 0, math.MaxInt64), 1<<16)
+	for range l.length {
+		fields, err := spoolfile.ReadRecord(in, nil)
+		if err != nil {
+			return err
+		}
+		c := Conflict{Table: string(fields[0]), Reason: string(fields[1]), XID: pg.TransactionID(integer(fields[2])), Code: string(fields[3])}
+		c.Omitted = int64(integer(fields[4]))
+		for pair := range slices.Chunk(fields[5:], 2) {
+			c.Key.Names, c.Key.Values = append(c.Key.Names, string(pair[0])), append(c.Key.Values, pair[1])
+		}
+		if xid, ok := l.parents[c.XID]; ok {
+			c.XID = xid
+		}
+		if err := fn(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l *List) close() {
+	if l.file != nil {
+		l.file.Close()
+	}
+}
+
+// maxSearches bounds the searches of the history for one list. A search reads some dozens of pages.
+const maxSearches = 100
+
+// Len returns the number of rows in the list.
+func (l *List) Len() int { return l.length }
+
+// NameTransactions replaces the IDs of subtransactions in the lists. parent returns the transaction of an ID.
+func (r *Report) NameTransactions(parent func(pg.TransactionID) (pg.TransactionID, error)) error {
+	parents := map[pg.TransactionID]pg.TransactionID{0: 0}
+	for _, l := range []*List{&r.Conflicts, &r.Merged} {
+		l.parents = parents
+		for _, xid := range l.xids {
+			if _, ok := parents[xid]; ok {
+				continue
+			}
+			top, err := parent(xid)
+			if err != nil {
+				return err
+			}
+			parents[xid] = top
+		}
+	}
+	return nil
+}
+
+// integer parses a number that Add has printed.
+func integer(text []byte) uint64 {
+	n, _ := strconv.ParseUint(string(text), 10, 64)
+	return n
+}

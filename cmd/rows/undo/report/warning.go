@@ -1,0 +1,76 @@
+package report
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"everpage/cmd/rows/change/rowout"
+)
+
+// This file words the warnings that an undo is incomplete. They accompany every format, and a script repeats them.
+
+// leftOut lists what cannot be restored, or what is not selected.
+func (r *Report) leftOut(lost bool) string {
+	var items []string
+	var rows int64
+	for _, l := range r.LeftOut {
+		item := l.Table + l.Object
+		if l.Rows > 0 {
+			item = CountRows(l.Rows) + " of " + item
+		}
+		if lost {
+			item += " (" + l.Reason + ")"
+		}
+		if strings.HasPrefix(l.Reason, NotSelected) != lost {
+			items, rows = append(items, item), rows+l.Rows
+		}
+	}
+	if len(items) > 1 && rows > 0 {
+		return Abridge(items) + " (" + CountRows(rows) + " in all)"
+	}
+	return Abridge(items)
+}
+
+// Omissions has a sentence for each reason why only a part of the transactions is undone.
+func (r *Report) Omissions() (sentences []string) {
+	if list := r.leftOut(false); list != "" {
+		sentences = append(sentences, "the undo is partial: the selection leaves out "+list)
+	}
+	if list := r.leftOut(true); list != "" {
+		sentences = append(sentences, "the undo cannot restore "+list)
+	}
+	if r.PartlyMerged > 0 {
+		var columns []string
+		for _, u := range r.Unreverted {
+			columns = append(columns, u.Table+"."+u.Column)
+		}
+		sentences = append(sentences, fmt.Sprintf("the merge undoes %s only in part, because later transactions also wrote %s", CountRows(r.PartlyMerged), Abridge(columns)))
+	}
+	return sentences
+}
+
+// PrintWarning says so if the undo is or may be incomplete.
+func (r *Report) PrintWarning(w io.Writer) {
+	for _, sentence := range r.Omissions() {
+		fmt.Fprintln(w, "WARNING:", rowout.Escape(sentence))
+	}
+	if len(r.Unreadable) > 0 {
+		fmt.Fprintf(w, "WARNING: %s\nHINT: %s\n", rowout.Escape(Incomplete(r.Unreadable)), IncompleteHint)
+	}
+}
+
+// The texts of the warning about unreadable tables.
+const (
+	incompleteMessage = "the undo may be incomplete: the history cannot show changes to these tables, so any are not undone: "
+	IncompleteHint    = "Check these tables yourself. With --table, only the named tables are considered."
+)
+
+// Incomplete is the warning about some unreadable tables.
+func Incomplete(tables []rowout.Unreadable) string {
+	var list []string
+	for _, u := range tables {
+		list = append(list, u.Table+" ("+u.Reason+")")
+	}
+	return incompleteMessage + Abridge(list)
+}
