@@ -29,8 +29,10 @@ keys, and the parents that they need. Changes whose undo still stands are not un
 
 A row that a later transaction changed, or that a constraint keeps from being reverted, is a
 conflict. Then nothing is written, and the exit code is 7. --merge reverts the columns that no other
-transaction wrote. --add-back reverts a counter by its difference. --skip-conflicts leaves out what
-remains in conflict, and the objects that cannot be restored.
+transaction wrote. --add-back reverts a counter by its difference. --skip-transactions leaves out
+each transaction that still has a conflict, with the earlier ones that it blocks, and undoes the
+others. --skip-conflicts instead leaves out single rows, and the objects that cannot be restored; it
+may undo a transaction only in part. A refusal prints the combinations that succeed in a rehearsal.
 
 The history cannot show changes to unlogged and foreign tables: if the database has any, the undo
 warns that it may be incomplete.
@@ -45,6 +47,9 @@ warns that it may be incomplete.
 
   # Undo a job that deleted users in many transactions
   everpage undo --from 09:00 --to 09:10 --touching users --kind delete
+
+  # Undo those edits of a job that nobody has built on since
+  everpage undo --from 09:00 --to 09:10 --touching pages --skip-transactions
 
   # Bring back one customer, in all tables
   everpage undo 4711 --table tenants --where 'id = 7' --related

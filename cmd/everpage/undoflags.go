@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"everpage/cmd/internal/values"
 	"everpage/cmd/rows/undo/apply"
 	"everpage/cmd/rows/undo/plan"
 )
@@ -24,6 +25,8 @@ type undoFlags struct {
 	tables     []string
 	file, into string
 	apply      bool
+
+	skipTransactions bool
 }
 
 // define adds the flags to the command.
@@ -37,7 +40,9 @@ func (u *undoFlags) define(c *cobra.Command) {
 	f.BoolVar(&u.planning.Related, "related", false, "with --table: include the rows that depend on these by foreign keys, and the parents that they need")
 	f.BoolVar(&u.running.Merge, "merge", false, "in rows that were updated since, revert the columns that no other transaction wrote")
 	f.StringArrayVar(&u.planning.AddBack, "add-back", nil, "revert the numeric column `TABLE.COLUMN` by its difference; implies --merge (can be repeated)")
-	f.BoolVar(&u.running.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others")
+	f.BoolVar(&u.skipTransactions, "skip-transactions", false, "leave out the transactions that have a conflict, and those that they block")
+	_ = f.SetAnnotation("skip-transactions", values.CommandLineOnly, []string{"true"}) // the flag exists
+	f.BoolVar(&u.running.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others, even of the same transactions")
 	f.BoolVar(&u.planning.TrustKeys, "trust-keys", false, "where the history cannot tell, assume that no key was reused or renumbered, and that the undo has not run")
 	f.BoolVar(&u.planning.RevertDefinitions, "revert-definitions", false, "also revert replaced functions, views, policies, row security, defaults and triggers")
 	f.BoolVar(&u.planning.EmptyNewTables, "empty-new-tables", false, "also delete the rows that the transactions inserted into tables that they created")
@@ -61,6 +66,8 @@ func (u *undoFlags) check(f *pflag.FlagSet) error {
 		return errors.New(`a transaction ID or --xid is required, or --from with --touching; "everpage changes" lists transactions`)
 	case u.file != "" && (u.into != "" || u.apply):
 		return errors.New("specify either a script with --file, or a database with --into and --apply")
+	case u.skipTransactions && u.running.SkipConflicts:
+		return errors.New("specify either --skip-transactions, which keeps transactions whole, or --skip-conflicts")
 	case u.apply && u.into == "":
 		return errors.New("--apply requires --into")
 	case u.into != "" && !u.apply:

@@ -1,21 +1,15 @@
 package main
 
 import (
-	"context"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
-	"everpage/cmd/rows/incident/changelist"
-	"everpage/cmd/rows/undo/report"
 )
 
-// This file decides which commands the outcome of an undo offers.
+// This file lists the commands that end the report of an undo. Those that get past a refusal come from undoremedies.go.
 
 // nextStep is advice, with the commands that follow it.
 type nextStep struct {
@@ -25,35 +19,19 @@ type nextStep struct {
 
 func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps []nextStep) {
 	add := func(text string, commands ...string) { steps = append(steps, nextStep{text, commands}) }
-	again, unreverted := u.repeat(cmd, u.Selection)+g.selection(), v.Unreverted
-	steps = loadSteps(again, v)
-	if len(v.ParentsDeletedBy) > 0 {
-		steps = append(steps, u.widerUndo(cmd, g, v))
-	}
-	m := v.WithMerge
-	if v.Blocked() && m != nil && m.Merged > 0 {
-		text := "--merge merges " + count(int(m.Merged), "row")
-		unreverted = m.Unreverted
-		if m.PartlyMerged > 0 {
-			text += fmt.Sprintf(", %d of them only in part", m.PartlyMerged)
-		}
-		add(fmt.Sprintf("%s, and leaves %d in conflict:", text, m.Conflicts), again+" --merge")
-	} else if v.Blocked() && m != nil {
-		unreverted = m.Unreverted
+	again := u.repeat(cmd, u.Selection) + g.selection()
+	if v.WithMerge != nil && v.WithMerge.Merged == 0 {
 		add("--merge resolves none of the conflicts.")
 	}
-	if v.Blocked() && v.Unseen > 0 {
-		add(fmt.Sprintf("If keys are never reused, this also merges %s written after the history's end:", count(int(v.Unseen), "row")),
-			strings.TrimSuffix(again, " --merge")+" --merge --trust-keys --into CONNINFO --apply")
+	for _, offer := range v.Offers {
+		add(describeOffer(offer), offer.Command)
 	}
-	var counters string
-	for _, c := range unreverted {
-		if c.AddBack != "" {
-			counters += " --add-back " + hint.QuoteName(c.AddBack)
+	if counters := v.Counters(); len(counters) > 0 && !v.Blocked() {
+		command := again
+		for _, name := range counters {
+			command += " --add-back " + hint.QuoteName(name)
 		}
-	}
-	if counters != "" {
-		add("If these columns are counters, --add-back reverts them by their difference:", again+counters)
+		add("If these columns are counters, --add-back reverts them by their difference:", command)
 	}
 	for _, command := range v.Rescue {
 		add("To recover the values that do not fit:", rowout.Escape(command)+u.inherited(cmd, g))
@@ -62,7 +40,6 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 	case v.Blocked() && !v.Writes():
 		add("--skip-conflicts undoes no row.")
 	case v.Blocked():
-		add(fmt.Sprintf("--skip-conflicts undoes %s, and leaves %d alone:", count(int(v.Rows()), "row"), v.ConflictCount), again+" --skip-conflicts")
 	case v.Mode == undoScript && u.file != "-":
 		add("Wrote the script. To run it:", fmt.Sprintf("psql -X -f %s %s", hint.Quote(u.file), hint.QuoteName(psqlDatabase(v.Database))))
 	case v.Mode == undoRehearsal && v.Writes() && v.unscriptable:
@@ -74,44 +51,6 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 		}
 	}
 	return append(steps, optionalSteps(again, v)...)
-}
-
-// widen sets v.wider. If it cannot get a code, the list of IDs selects the same.
-func (v *undone) widen(ctx context.Context, source *rowchange.Source, branch uint32) {
-	if len(v.ParentsDeletedBy) == 0 {
-		return
-	}
-	v.wider = changelist.Selection{XIDs: slices.Concat(v.XIDs, v.ParentsDeletedBy)}
-	set, err := source.Select(ctx, rowchange.Selection{XIDs: v.wider.XIDs, Branch: branch})
-	if err != nil {
-		return
-	}
-	if short, err := changelist.SelectionOf(ctx, source.Pages, set); err == nil {
-		v.wider = short
-	}
-}
-
-// widerUndo offers to include the transactions that deleted the missing parents.
-func (u *undoFlags) widerUndo(cmd *cobra.Command, g *globals, v undone) nextStep {
-	text := "The missing parents were deleted by " + report.Describe(v.ParentsDeletedBy) + "."
-	command := u.repeat(cmd, v.wider) + g.selection()
-	if len(u.tables) > 0 && !u.planning.Related {
-		command += " --related"
-	}
-	return nextStep{text + " If that was part of the accident:", []string{command}}
-}
-
-// loadSteps offers the flags for conflicts with loaded rows.
-func loadSteps(again string, v undone) []nextStep {
-	switch {
-	case v.Blocked() && v.InNewTables > 0:
-		text := "The transactions loaded " + count(int(v.InNewTables), "row") + " into new tables. To delete those too:"
-		return []nextStep{{text, []string{again + " --empty-new-tables"}}}
-	case v.Blocked() && v.Unproven > 0:
-		text := "If the loaded rows are an older copy of this database, in which each key means the same row:"
-		return []nextStep{{text, []string{again + " --trust-keys"}}}
-	}
-	return nil
 }
 
 // optionalSteps offers the flags that undo what is kept by default.

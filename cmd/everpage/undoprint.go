@@ -7,8 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/rows/change/rowout"
-	"everpage/cmd/rows/incident/changelist"
-	"everpage/cmd/rows/undo/apply"
 	"everpage/cmd/rows/undo/report"
 	"everpage/wal/pg"
 )
@@ -27,10 +25,7 @@ type undone struct {
 	Mode string // a run that conflicts stop was a rehearsal
 	XIDs []pg.TransactionID
 	*report.Report
-	program      *apply.Program // that made the report; nil for a rebuilt database
 	unscriptable bool
-
-	wider changelist.Selection // XIDs with ParentsDeletedBy
 }
 
 func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone) error {

@@ -1,18 +1,17 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"math"
 	"sync/atomic"
 
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/undo/apply"
 	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/remedy"
 	"everpage/cmd/rows/undo/undoguard"
 	"everpage/cmd/target"
 )
@@ -62,7 +61,12 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	}
 
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
-	var p *plan.Plan
+	runner := &remedy.Runner{Source: source, Now: now, Hold: targets.WithHistory}
+	defer runner.Close()
+	if into != nil {
+		runner.Destination = into.conn
+	}
+	var request *remedy.Request // nil for a database that is rebuilt
 	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
 		u.planning.Tables = plan.Qualify(ctx, source, set, u.planning.Tables)
 		outline, err := plan.NewOutline(ctx, source, now, set)
@@ -72,7 +76,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 		case outline.Rebuilds():
 			v, err := u.rebuild(ctx, g, outline, into)
 			if err != nil {
-				return err
+				return u.offerRolesToRebuild(cmd, g, err)
 			}
 			return u.print(cmd, g, cmd.OutOrStdout(), v)
 		case into != nil && into.missing != nil:
@@ -81,74 +85,52 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 		progress, stop := showDiffProgress(g, new(atomic.Int64))
 		defer stop()
 		u.planning.Progress = progress
-		p, err = plan.Read(ctx, outline, u.planning)
+		request = &remedy.Request{Set: set, Planning: u.planning, Running: u.running, SkipTransactions: u.skipTransactions}
+		_, err = runner.Read(ctx, outline, u.planning)
 		return err
 	})
-	if p != nil {
-		defer p.Close()
-	}
-	if err != nil || p == nil {
+	if err != nil || request == nil {
 		return err
 	}
-	return u.runPlan(cmd, g, p, into)
+	return u.runRequest(cmd, g, runner, *request)
 }
 
-// runPlan rehearses or applies a plan, and prints the report.
-func (u *undoFlags) runPlan(cmd *cobra.Command, g *globals, p *plan.Plan, into *undoDestination) (err error) {
-	ctx := cmd.Context()
-	v, out := undone{Mode: undoRehearsal, XIDs: p.Outline.XIDs()}, cmd.OutOrStdout()
+// runRequest rehearses or applies the undo, and prints the report.
+func (u *undoFlags) runRequest(cmd *cobra.Command, g *globals, runner *remedy.Runner, request remedy.Request) error {
+	activity := "rehearsing on a clone"
+	if u.apply {
+		activity = "applying"
+	}
+	stop := showElapsed(g, activity)
+	outcome, err := runner.Run(cmd.Context(), request)
+	stop()
+	if err != nil {
+		return u.offerRoles(cmd, g, runner, request, err)
+	}
+
+	v := undone{Mode: undoRehearsal, XIDs: outcome.XIDs, Report: outcome.Report}
+	switch {
+	case v.Blocked():
+		u.offerRemedies(cmd, g, runner, outcome)
+	case u.apply:
+		v.Mode = undoApplied
+	case u.file != "":
+		v.Mode = undoScript
+		if err := u.writeScript(cmd.OutOrStdout(), outcome.Program); err != nil {
+			return err
+		}
+	}
+	out := cmd.OutOrStdout()
 	if u.file == "-" {
 		out = cmd.ErrOrStderr()
 	}
-	if u.apply {
-		err = u.applyTo(ctx, g, p, into.conn, &v)
-	} else {
-		stop := showElapsed(g, "rehearsing on a clone")
-		err = p.OnClone(ctx, func(conn *pgconn.PgConn) error { return u.rehearse(ctx, p, conn, &v, cmd.OutOrStdout()) })
-		stop()
-	}
-	if v.Report != nil {
-		defer v.Close()
-	}
-	if err != nil {
-		return err
-	}
-	v.Notes = append(v.Notes, p.Outline.Set.Notes...)
-	// The undo may have committed, so a failed search must not fail the command.
-	if err := v.program.NameTransactions(ctx, v.Report); err != nil {
-		v.Notes = append(v.Notes, "could not look up all later transactions: "+err.Error())
-	}
-	v.widen(ctx, p.Outline.Source, p.Outline.Set.Branch)
 	if err := u.print(cmd, g, out, v); err != nil || !v.Blocked() {
 		return err
 	}
 	return conflictError{fmt.Errorf("nothing was written: %s in conflict with later changes", count(int(v.ConflictCount), "row"))}
 }
 
-func (u *undoFlags) applyTo(ctx context.Context, g *globals, p *plan.Plan, conn *pgconn.PgConn, v *undone) error {
-	defer showElapsed(g, "applying")()
-	program, err := apply.Prepare(ctx, conn, p, u.running)
-	if err != nil {
-		return err
-	}
-	v.program = program
-	if v.Report, err = program.Apply(ctx, conn); err == nil && !v.Blocked() {
-		v.Mode = undoApplied
-	}
-	return err
-}
-
-// rehearse runs the undo on a clone. If that succeeds, it writes the script of --file.
-func (u *undoFlags) rehearse(ctx context.Context, p *plan.Plan, conn *pgconn.PgConn, v *undone, stdout io.Writer) error {
-	program, err := apply.Prepare(ctx, conn, p, u.running)
-	if err != nil {
-		return err
-	}
-	v.program = program
-	if v.Report, err = program.Rehearse(ctx, conn); err != nil || v.Blocked() || u.file == "" {
-		return err
-	}
-	v.Mode = undoScript
+func (u *undoFlags) writeScript(stdout io.Writer, program *apply.Program) error {
 	if u.file == "-" {
 		return program.WriteScript(stdout)
 	}

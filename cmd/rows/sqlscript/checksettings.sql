@@ -29,7 +29,8 @@ BEGIN
         ) found (relation);
 
         IF affected IS NOT NULL THEN
-            RAISE 'the computed values of % may depend on settings, but %', affected, current_setting(concat(@doubt, kind));
+            RAISE 'the computed values of % may depend on settings, but %', affected, current_setting(concat(@doubt, kind))
+                USING ERRCODE = @state;
         END IF;
     END LOOP;
 END

@@ -37,12 +37,12 @@ var (
 	checkSettings string
 )
 
-// doubtPrefix begins the parameters that describe a doubt about a format, and one about the search path.
+// doubtPrefix begins the parameters that describe a doubt about a format, one about the search path, and the roles that differ.
 const doubtPrefix = "everpage.doubt_"
 
 var (
 	// CheckWritten fails if a relation that the transaction wrote has values that depend on a setting in doubt. It runs
-	// under the fixed settings, after the last write.
+	// under the fixed settings, after the last write. It goes by locks, so it can also run once those are taken.
 	CheckWritten = check(`oid IN (SELECT relation FROM pg_locks WHERE pid = pg_backend_pid()
                 AND mode IN ('RowExclusiveLock', 'ShareLock', 'AccessExclusiveLock'))`)
 
@@ -51,7 +51,8 @@ var (
 )
 
 func check(scope string) string {
-	return Do(strings.NewReplacer("@doubt", session.Literal(doubtPrefix), "@scope", scope).Replace(strings.TrimSpace(checkSettings))) + ";\n"
+	values := strings.NewReplacer("@doubt", session.Literal(doubtPrefix), "@scope", scope, "@state", session.Literal(doubtState))
+	return Do(values.Replace(strings.TrimSpace(checkSettings))) + ";\n"
 }
 
 // save records the settings and the doubts about them. It leaves the search path at pg_catalog.

@@ -11,6 +11,7 @@ DECLARE
     meaning pg_catalog.text;
     own_meaning pg_catalog.text;
     problem pg_catalog.text;
+    differing pg_catalog.name[] := '{}';
 BEGIN
     SET LOCAL search_path TO DEFAULT;
     SELECT setting, source INTO client_path, path_source FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) 'search_path';
@@ -79,6 +80,7 @@ BEGIN
                 own := value;
                 own_meaning := meaning;
             ELSIF meaning IS DISTINCT FROM own_meaning THEN
+                differing := differing || ARRAY[session_user, r.rolname];
                 problem := format('roles %I and %I may differ in %s (%s and %s); name the application''s role with --settings-of',
                     session_user, r.rolname, s.name, coalesce(own, 'the server''s'), coalesce(value, 'the server''s'));
             END IF;
@@ -99,4 +101,5 @@ BEGIN
             PERFORM set_config(concat(@doubt, CASE s.name WHEN 'search_path' THEN 'path' ELSE 'format' END), problem, true);
         END IF;
     END LOOP;
+    PERFORM set_config(concat(@doubt, 'roles'), differing::text, true);
 END

@@ -11,6 +11,7 @@
 // changing. Package undoguard makes sure that the two belong together.
 //
 // A plan never changes. A command may prepare it several times, for other destinations or with other apply.Options.
+// Package remedy does so to get past conflicts, and asks package blocking what those mean for whole transactions.
 //
 // # Example
 //

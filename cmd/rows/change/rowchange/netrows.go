@@ -40,12 +40,12 @@ type transition struct {
 }
 
 // transitions appends those of the row that begins with a version, from the first selected one to the last. Consecutive
-// selected ones with the same label are combined.
-func transitions(list []transition, first *rowVersion) []transition {
+// selected ones with the same label are combined, except for Source.Writes.
+func (g *versionGraph) transitions(list []transition, first *rowVersion) []transition {
 	add := func(t transition) {
 		switch n := len(list); {
 		case t.end == nil, n == 0 && !t.end.selected:
-		case n > 0 && t.end.selected && list[n-1].end.selected && list[n-1].end.label.Equal(t.end.label):
+		case g.written == nil && n > 0 && t.end.selected && list[n-1].end.selected && list[n-1].end.label.Equal(t.end.label):
 			list[n-1].new, list[n-1].end = t.new, t.end
 		default:
 			list = append(list, t)
@@ -76,7 +76,7 @@ func (g *versionGraph) emitRows(ctx context.Context) error {
 		if first.linked {
 			continue
 		}
-		list = transitions(list[:0], first)
+		list = g.transitions(list[:0], first)
 		if err := g.checkBetween(first, list); err != nil {
 			return err
 		}
@@ -89,6 +89,9 @@ func (g *versionGraph) emitRows(ctx context.Context) error {
 
 // emitRow queues the versions of a row. Its change is emitted once the last has been printed.
 func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []transition) error {
+	if g.written != nil {
+		return g.emitWrites(ctx, list)
+	}
 	row := &netRow{output: &g.output, tuple: g.tuple, first: first}
 	for v := first; v != nil; v = v.next {
 		row.link = max(row.link, v.link)

@@ -228,6 +228,8 @@ type Filter struct {
 	TrustKeys bool
 	// Progress, unless nil, is told how many pages have been read. The total may grow.
 	Progress func(done, total int64)
+
+	written func(WrittenRow) // receives the rows of Source.Writes, in place of their net changes
 }
 
 // Activity is what one transaction did to a table. Its counts are net, but only rows of one partition that were deleted

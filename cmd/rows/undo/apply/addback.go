@@ -21,7 +21,7 @@ func (s *step) addBackName(c column) string {
 // resolveAddBack marks the counters among the destination's columns.
 func (p *Program) resolveAddBack() error {
 	for _, c := range p.plan.Counters {
-		if c.OID == 0 {
+		if c.OID == 0 && len(p.options.Staying.SkippedXIDs) == 0 { // the transactions that stay may be all that changed it
 			return c.Errorf("the transactions changed no table with such a column; for a partition, name its partitioned table")
 		}
 		for _, s := range p.steps {

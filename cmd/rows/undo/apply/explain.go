@@ -15,10 +15,13 @@ import (
 
 // explain is the function of that name, with advice that depends on the plan.
 func (p *Program) explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
+	if err == nil {
+		return nil
+	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "53200" && strings.Contains(e.Hint, "max_locks_per_transaction") {
 		e.Hint = p.lockAdvice()
 	}
-	return explain(ctx, conn, err)
+	return explain(ctx, conn, sqlscript.AskForRole(ctx, conn, p.begin(), err))
 }
 
 // explain converts an error to UTF-8, and says what to do about it.

@@ -2,6 +2,8 @@ package apply
 
 import (
 	"time"
+
+	"everpage/cmd/rows/undo/report"
 )
 
 // Options say what becomes of conflicts, what a report lists, and how the destination relates to the history.
@@ -10,6 +12,8 @@ type Options struct {
 	Merge         bool   // in rows that were updated since, revert the columns that no other transaction wrote
 	SkipConflicts bool   // leave rows in conflict alone, instead of failing
 	SettingsOf    string // the role under whose settings values are computed; empty for the connecting one
+
+	Staying report.Staying // what the user has selected besides the transactions of the plan
 
 	Limit    int // how many conflicts and merged rows a report lists; negative for all
 	Examples int // unless 0, how many of those it lists for one table and reason

@@ -62,10 +62,11 @@ type Program struct {
 
 // outcome is what a run leaves for later calls, besides its report.
 type outcome struct {
-	advanced     bool              // it advanced a sequence
-	orphans      []plan.OrphanKeys // the keys of missing parents, for NameTransactions
-	warnings     []string          // about what it left out, for a script to repeat
-	knownOrphans int64             // countOrphans in the rehearsal
+	advanced     bool                   // it advanced a sequence
+	orphans      []plan.OrphanKeys      // the keys of missing parents, for NameTransactions
+	judged       map[*step][]judgedRows // for JudgeTransactions
+	warnings     []string               // about what it left out, for a script to repeat
+	knownOrphans int64                  // countOrphans in the rehearsal
 }
 
 // note adds a note to the report, unless that has it.
@@ -109,12 +110,16 @@ func (p *Program) setUp() (unlocked, locked string) {
 	return "", checks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
 }
 
+// checkSettings fails if a table that the program writes has values that depend on a setting in which roles differ. It runs
+// before the first row is written, and again for the indexes and views that are restored after the rows.
+var checkSettings = sqlscript.UseFixedSettings + sqlscript.CheckWritten + sqlscript.UseDatabasePath
+
 // write carries out the plans, restores the remaining objects, and marks the transaction as an undo.
 func (p *Program) write() string {
 	_, checkParents := p.steps.lockParents()
-	sql := checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +
+	sql := checkSettings + checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +
 		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews()) +
-		sqlscript.UseFixedSettings + sqlscript.CheckWritten + sqlscript.UseDatabasePath
+		checkSettings
 	var tables []sequences.Table
 	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
 	for _, s := range p.steps {

@@ -106,6 +106,9 @@ func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) e
 		if removeLeftover(db, b.plan.Outline.Dropped) != nil {
 			err = fmt.Errorf("%w; database %s may remain until the undo runs again", err, b.plan.Outline.Dropped.InterimName())
 		}
+		if _, ok := errors.AsType[*sqlscript.RoleNeeded](err); ok { // the caller has a better command to offer
+			return err
+		}
 		return errors.Join(ctx.Err(), b.plan.Outline.RefuseDatabase(err.Error()))
 	}
 	b.report.Restored = append(b.report.Restored, "database "+b.plan.Outline.Dropped.Name)

@@ -74,7 +74,7 @@ func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) e
 	}
 	defer conn.Close(ctx)
 	if err := session.Exec(ctx, conn, b.begin()+";\n"+sqlscript.CheckDatabase+"ROLLBACK"); err != nil {
-		return err
+		return sqlscript.AskForRole(ctx, conn, b.begin(), err)
 	}
 	facts, err := session.Query(ctx, conn, `SELECT EXISTS (TABLE pg_publication), EXISTS (SELECT FROM pg_extension WHERE extname = 'timescaledb'),
 		(SELECT string_agg(oid::regclass::text, ', ' ORDER BY oid) FROM pg_class c WHERE relkind = 'r' AND `+inExtension+")")

@@ -17,6 +17,8 @@ import (
 func (p *Program) newReport() *report.Report {
 	r := report.New(cmp.Or(p.destination, p.plan.Database), len(p.plan.Outline.Set.Transactions))
 	r.AlreadyUndone = p.plan.AlreadyUndone
+	r.SkippedXIDs = p.options.Staying.SkippedXIDs
+	r.SkippedTables = slices.Clone(p.options.Staying.SkippedTables)
 	r.SelectedTables = append(r.SelectedTables, p.plan.Wrote...)
 	r.Notes = append(r.Notes, p.notes...)
 	r.Unreadable = append(r.Unreadable, p.plan.Unreadable...)
@@ -46,6 +48,9 @@ func (p *Program) reportPlans(db database, r *report.Report) error {
 		if err := db.addTotal(r, s); err != nil {
 			return err
 		}
+	}
+	if err := p.readJudgedRows(db, r); err != nil {
+		return err
 	}
 	if err := p.listRows(db, r); err != nil {
 		return err

@@ -13,12 +13,29 @@ import (
 // This file runs a Program over a connection, as a rehearsal or for good. Unlike a script, a run can consult the
 // history and fill a report between its statements.
 
-// Rehearse runs the program and rolls it back.
-func (p *Program) Rehearse(ctx context.Context, conn *pgconn.PgConn) (*report.Report, error) {
-	return p.run(ctx, conn, false)
+// purpose is that of a run.
+type purpose int
+
+const (
+	toRehearse purpose = iota
+	toForecast
+	toCommit
+)
+
+// Stale returns Options.Stale, or what the last run has found out to that effect.
+func (p *Program) Stale() string { return p.stale }
+
+// Forecast is like Apply, but rolls back before it writes a row.
+func (p *Program) Forecast(ctx context.Context, conn *pgconn.PgConn) (*report.Report, error) {
+	return p.run(ctx, conn, toForecast)
 }
 
-// Apply runs the program, and commits unless the report is Blocked. After an error the caller must close conn.
+// Rehearse runs the program and rolls it back.
+func (p *Program) Rehearse(ctx context.Context, conn *pgconn.PgConn) (*report.Report, error) {
+	return p.run(ctx, conn, toRehearse)
+}
+
+// Apply runs the program, and commits unless the report is Blocked. After an error the caller must roll back.
 func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*report.Report, error) {
 	if err := p.confirmServer(ctx, conn); err != nil {
 		return nil, err
@@ -28,10 +45,10 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*report.Repor
 			return nil, err
 		}
 	}
-	return p.run(ctx, conn, true)
+	return p.run(ctx, conn, toCommit)
 }
 
-func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ *report.Report, err error) {
+func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ *report.Report, err error) {
 	r := p.newReport()
 	defer func() {
 		if err != nil {
@@ -40,10 +57,10 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 	}()
 	if !p.idle() {
 		db := database{ctx, conn}
-		if err := p.execute(db, r, commit); err != nil {
+		if err := p.execute(db, r, why); err != nil {
 			return nil, fmt.Errorf("nothing was written: %w", p.explain(ctx, conn, err))
 		}
-		if !commit || r.Blocked() || (!r.Writes() && !p.advanced) {
+		if why != toCommit || r.Blocked() || (!r.Writes() && !p.advanced) {
 			if err := db.exec("ROLLBACK"); err != nil {
 				return nil, err
 			}
@@ -66,7 +83,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 }
 
 // execute runs the program up to its end, or up to the conflicts that stop it.
-func (p *Program) execute(db database, r *report.Report, commit bool) error {
+func (p *Program) execute(db database, r *report.Report, why purpose) error {
 	if err := p.load(db, p.begin()); err != nil {
 		return err
 	}
@@ -80,7 +97,7 @@ func (p *Program) execute(db database, r *report.Report, commit bool) error {
 			return err
 		}
 		var doubts string
-		if commit { // nothing is written on the clone of a rehearsal
+		if why != toRehearse { // nothing is written on the clone of a rehearsal
 			accounted, err := p.account(db)
 			if err != nil {
 				return err
@@ -105,7 +122,10 @@ func (p *Program) execute(db database, r *report.Report, commit bool) error {
 			}
 			return p.forecastMerge(db, r)
 		}
-		if !commit {
+		if why == toForecast {
+			return db.exec(block(doubts + checkSettings))
+		}
+		if why == toRehearse {
 			orphans, err := session.Query(db.ctx, db.conn, "SELECT "+p.steps.countOrphans())
 			if err != nil {
 				return err

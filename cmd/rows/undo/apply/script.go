@@ -61,7 +61,8 @@ func (p *Program) WriteScript(w io.Writer) error {
 	}
 	write := unlocked + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.write())
 	if p.options.SkipConflicts {
-		write += p.announce("NOTICE", false, "rows in conflict that are left alone", details)
+		write += p.announce("WARNING", false, "rows in conflict that are left alone",
+			"Their transactions may be undone only in part, so "+report.SplitRisk+". "+details)
 	}
 	if p.options.Merge {
 		write += p.announce("NOTICE", true, "rows that are merged with later changes", details)

@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/schema/sequences"
@@ -50,6 +51,7 @@ type Plan struct {
 
 	selected map[tableID]string       // the names of Options.Tables and their descendants; nil for all tables
 	paired   map[pg.Oid]*PairedReload // by the OIDs of both tables
+	filter   rowchange.Filter         // with which the rows were read
 	file     *os.File                 // the rows of all batches
 }
 

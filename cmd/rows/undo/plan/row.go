@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"io"
 
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
 	"everpage/cmd/rows/spoolfile"
 	"everpage/cmd/rows/trace/rowtrace"
@@ -33,6 +34,7 @@ const (
 
 // Row is one row of a batch.
 type Row struct {
+	ID       rowchange.RowID
 	Action   Action
 	Selected bool          // by Options.Tables
 	State    rowlife.State // unless it is Pending, the row is in conflict whatever the destination holds
@@ -76,7 +78,10 @@ func (r *Row) appendHead(head []byte) []byte {
 	head = binary.LittleEndian.AppendUint32(head, r.Writer)
 	head = binary.LittleEndian.AppendUint64(head, uint64(r.ValidFrom))
 	head = binary.LittleEndian.AppendUint64(head, uint64(r.ValidUntil))
-	return appendPlace(head, r.TID, r.Xmin)
+	head = appendPlace(head, r.TID, r.Xmin)
+	head = binary.LittleEndian.AppendUint32(head, r.ID.Table)
+	head = binary.LittleEndian.AppendUint32(head, r.ID.XID)
+	return appendPlace(head, r.ID.TID, r.ID.Xmin)
 }
 
 // parseHead decodes headField.
@@ -91,6 +96,9 @@ func (r *Row) parseHead(head []byte) {
 	r.ValidFrom = int64(binary.LittleEndian.Uint64(head[16:]))
 	r.ValidUntil = int64(binary.LittleEndian.Uint64(head[24:]))
 	r.TID, r.Xmin = parsePlace(head[32:])
+	r.ID.Table = binary.LittleEndian.Uint32(head[44:])
+	r.ID.XID = binary.LittleEndian.Uint32(head[48:])
+	r.ID.TID, r.ID.Xmin = parsePlace(head[52:])
 }
 
 // RowReader reads the rows of a batch in the order of their numbers, which begin at 1.

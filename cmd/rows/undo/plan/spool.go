@@ -20,7 +20,6 @@ import (
 // spooler writes the plan's file.
 type spooler struct {
 	*planner
-	filter  rowchange.Filter
 	w       *bufio.Writer
 	size    int64
 	held    *heldFile
@@ -193,6 +192,7 @@ func (s *spooler) write(r *resolved) error {
 	b.Leaves[c.Table.OID] = c.Table
 	b.Leaves[former.OID] = former
 	row := Row{
+		ID:     c.RowID(),
 		Action: action, Selected: selected, State: r.State, Fate: r.trace.Fate,
 		Leaves: [2]pg.Oid{c.Table.OID, former.OID},
 		TID:    r.trace.TID, Xmin: r.trace.Xmin, Writer: r.Writer,

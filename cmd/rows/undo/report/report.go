@@ -20,19 +20,23 @@ type Report struct {
 	ConflictCount int64          `json:"conflict_count"`
 	MergedCount   int64          `json:"merged_count"`
 	Partial
-	AlreadyUndone int64     `json:"already_undone"` // rows
-	Skipped       int64     `json:"skipped"`
-	WithMerge     *Forecast `json:"with_merge,omitempty"` // set if there are conflicts and Merge is off
-	Notes         []string  `json:"notes"`
+	AlreadyUndone int64 `json:"already_undone"` // rows
+	Skipped       int64 `json:"skipped"`
+	// PartlyUndone are the transactions of which SkipConflicts undoes some changes, and not others.
+	PartlyUndone []pg.TransactionID `json:"partly_undone,omitempty"`
+	Staying
+	WithMerge *Forecast `json:"with_merge,omitempty"` // set if there are conflicts and Merge is off
+	Notes     []string  `json:"notes"`
 	// Unreadable are the tables that the transactions may have changed too, and that are not undone.
 	Unreadable []rowout.Unreadable `json:"unreadable"`
 	Restored   []string            `json:"restored"` // objects
 	Kept       []string            `json:"kept"`     // what the transactions created or altered
 	LeftOut    []LeftOut           `json:"left_out"`
-	Locks      []Lock              `json:"locks"` // empty if conflicts stopped the undo
-	Rescue     []string            `json:"-"`     // commands that recover the tables whose old rows no longer fit
-	Unseen     int64               `json:"-"`     // the conflicts that Merge with TrustKeys resolves
-	Next       []string            `json:"next"`  // commands; the caller sets them
+	Locks      []Lock              `json:"locks"`            // empty if conflicts stopped the undo
+	Rescue     []string            `json:"-"`                // commands that recover the tables whose old rows no longer fit
+	Unseen     int64               `json:"-"`                // the conflicts that Merge with TrustKeys resolves
+	Next       []string            `json:"next"`             // commands; the caller sets them
+	Offers     []Offer             `json:"offers,omitempty"` // those of them that get past conflicts
 
 	// What other options or a wider selection would undo.
 	Redefined        []string           `json:"redefined,omitempty"`          // with RevertDefinitions
@@ -106,7 +110,7 @@ func (r *Report) Convert(display func(string) string) {
 			texts = append(texts, &list[i])
 		}
 	}
-	for _, list := range [][]rowout.Total{r.Tables, r.SelectedTables} {
+	for _, list := range [][]rowout.Total{r.Tables, r.SelectedTables, r.SkippedTables} {
 		for i := range list {
 			texts = append(texts, &list[i].Database, &list[i].Table)
 		}

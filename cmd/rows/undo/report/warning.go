@@ -34,6 +34,12 @@ func (r *Report) leftOut(lost bool) string {
 
 // Omissions has a sentence for each reason why only a part of the transactions is undone.
 func (r *Report) Omissions() (sentences []string) {
+	if len(r.SkippedXIDs) > 0 {
+		sentences = append(sentences, r.skippedWarning())
+	}
+	if len(r.PartlyUndone) > 0 {
+		sentences = append(sentences, UndoneInPart(r.PartlyUndone))
+	}
 	if list := r.leftOut(false); list != "" {
 		sentences = append(sentences, "the undo is partial: the selection leaves out "+list)
 	}

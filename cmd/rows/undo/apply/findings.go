@@ -1,0 +1,128 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/undo/blocking"
+	"everpage/cmd/rows/undo/report"
+	"everpage/wal/pg"
+)
+
+// This file hands the conflicts of a run to package blocking, which tells what they mean for whole transactions. Under the
+// locks, only the numbers of the rows are read. The history is asked after the run.
+
+// judgedRows is consecutive staged rows with one verdict. Their numbers are in [from, to).
+type judgedRows struct {
+	from, to int64
+	verdict  blocking.Verdict
+}
+
+// judgedRowsQuery lists the ranges of a step's rows that are written, and then those in conflict. A row is in both if it
+// only gets a dropped column back.
+const judgedRowsQuery = `SELECT pg_catalog.lower(numbers), pg_catalog.upper(numbers), code, writer
+FROM (
+    SELECT code, writer, pg_catalog.unnest(pg_catalog.range_agg(pg_catalog.int8range(n, n + 1))) AS numbers
+    FROM (
+        SELECT n, '' AS code, '0' AS writer FROM %[1]s WHERE selected AND action <> 'k'
+        UNION ALL
+        SELECT n, ` + reasonCodeColumn + `, xid::pg_catalog.text FROM ` + conflictsTable + ` WHERE step = %[2]d AND NOT merged
+    ) judged
+    GROUP BY code, writer
+) ranges
+ORDER BY code`
+
+// readJudgedRows follows findConflicts.
+func (p *Program) readJudgedRows(db database, r *report.Report) error {
+	if r.ConflictCount == 0 || r.TransactionCount == 1 {
+		return nil
+	}
+	p.judged = map[*step][]judgedRows{}
+	for _, s := range p.steps {
+		err := db.fetch(fmt.Sprintf(judgedRowsQuery, s.planned, s.id), func(rows [][][]byte) error {
+			for _, row := range rows {
+				verdict := blocking.Verdict{Conflict: conflictOf(reasonCode(row[2])), Writer: pg.TransactionID(integer(row[3]))}
+				p.judged[s] = append(p.judged[s], judgedRows{int64(integer(row[0])), int64(integer(row[1])), verdict})
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func conflictOf(code reasonCode) blocking.Conflict {
+	switch code {
+	case "":
+		return blocking.None
+	case codeUpdated:
+		return blocking.Updated
+	case codeDuplicate:
+		return blocking.Duplicate
+	}
+	return blocking.Other
+}
+
+// JudgeTransactions takes the report of the last run, which must have conflicts.
+func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (blocking.Verdicts, error) {
+	outline := p.plan.Outline
+	xids := outline.XIDs()
+	if len(xids) == 1 {
+		v := blocking.Verdicts{Staying: xids}
+		if r.Writes() {
+			v.Split = xids
+		}
+		return v, nil
+	}
+	f := &blocking.Findings{
+		Rows:       map[rowchange.RowID]blocking.Verdict{},
+		SelectsAll: func(t *rowchange.Table) bool { return p.where == "" && p.plan.SelectsTable(t) },
+		Undone:     map[pg.TransactionID]bool{},
+		Restored:   map[pg.TransactionID]bool{},
+		Merge:      p.options.Merge,
+	}
+	for _, t := range outline.Set.Transactions {
+		_, f.Undone[t.XID] = outline.Undos.UndoneBy(t.XID, t.End)
+	}
+	for _, t := range outline.Objects.DDL {
+		f.Restored[t.XID] = len(r.Restored) > 0
+	}
+	for _, s := range p.steps {
+		ids, err := s.RowIDs()
+		if err != nil {
+			return blocking.Verdicts{}, err
+		}
+		for _, rows := range p.judged[s] {
+			for n := rows.from; n < rows.to; n++ {
+				f.Rows[ids[n-1]] = rows.verdict
+			}
+		}
+		s.describeKeys(f)
+	}
+	return blocking.Judge(xids, f, func(add func(rowchange.WrittenRow)) error { return p.plan.Writes(ctx, add) })
+}
+
+// describeKeys adds the step's counters, and those of its constraints that apply to all its rows.
+func (s *step) describeKeys(f *blocking.Findings) {
+	key := func(root string, columns ...int) blocking.Key {
+		return blocking.Key{Table: pg.Oid(integer([]byte(root))), Columns: columns}
+	}
+	for _, c := range s.now.columns {
+		if c.addBack {
+			f.Counters = append(f.Counters, key(s.now.oid, c.number))
+		}
+	}
+	for _, k := range s.now.constraints {
+		child := key(k.child.root, k.child.columns...)
+		switch {
+		case k.child.root != s.now.oid, k.child.bound != "", k.child.predicate != "":
+		case k.foreign:
+			f.References = append(f.References, blocking.Reference{Child: child, Parent: key(k.parent.root, k.parent.columns...)})
+		case k.sortable:
+			f.Unique = append(f.Unique, child)
+		}
+	}
+}

@@ -1,0 +1,49 @@
+package blocking
+
+import (
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/wal/pg"
+)
+
+// Findings is what a run of an undo with conflicts has learned from the database.
+type Findings struct {
+	// Rows has the selected rows that the undo would write, and those in conflict.
+	Rows map[rowchange.RowID]Verdict
+	// SelectsAll reports whether the undo would select any row of a table.
+	SelectsAll func(*rowchange.Table) bool
+	// Undone has the transactions that an earlier undo claims to have reverted as a whole.
+	Undone map[pg.TransactionID]bool
+	// Restored has the transactions whose objects the undo restores.
+	Restored map[pg.TransactionID]bool
+
+	Merge      bool
+	Counters   []Key // each has one column, whose difference the merge adds back
+	Unique     []Key
+	References []Reference
+}
+
+// Verdict is what becomes of a row.
+type Verdict struct {
+	Conflict Conflict
+	Writer   pg.TransactionID // with Updated: the last other transaction that wrote the row, or 0 if that is unknown
+}
+
+// Conflict distinguishes the conflicts that are charged to different transactions.
+type Conflict byte
+
+// The values of Conflict.
+const (
+	None      Conflict = iota // the row is written
+	Updated                   // by another transaction; the selected changes after that one can still be reverted
+	Duplicate                 // another row has its unique value, so no row that gave that up can have it back
+	Other
+)
+
+// Key is some columns of a table, or of the root of a partition tree.
+type Key struct {
+	Table   pg.Oid
+	Columns []int // attnums
+}
+
+// Reference is a foreign key. The columns of its ends correspond by position.
+type Reference struct{ Child, Parent Key }

@@ -1,0 +1,22 @@
+// Package remedy runs an undo as often as it takes to get past its conflicts. It has no SQL and no rules about rows: each
+// answer comes from a run of packages plan and apply, with other options or other transactions.
+//
+// A Request is an undo as a command line describes it. A Runner turns that into an Outcome. Two things take several runs:
+//
+//   - Request.SkipTransactions. After a run with conflicts, package blocking names the transactions that must stay. They
+//     leave the selection, and the next round plans the others anew. The round that succeeds is therefore an ordinary
+//     undo, and its script and its mark know only the transactions that remain.
+//   - Offers, which are the commands that a refusal prints. The report suggests flags that may help. Each such request is
+//     tried without effect, and gets further flags until it succeeds. One that never does is not offered.
+//
+// # Example
+//
+// Transactions 750 and 751 each added a revision and pointed a page to it. Later, an indexer stamped the page of 750, and
+// an author pointed the page of 751 to yet another revision. The undo has two conflicts, and these requests are tried:
+//
+//	--merge                      the page of 751 is still in conflict         not offered
+//	--merge --skip-transactions  undoes 750                                   offered
+//	--skip-transactions          both would stay                              not offered
+//	--merge --skip-conflicts     undoes 750, and the revision of 751          offered, with a warning
+//	--skip-conflicts             deletes both revisions, and keeps the pages  offered, with a warning
+package remedy

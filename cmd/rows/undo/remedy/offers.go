@@ -1,0 +1,197 @@
+package remedy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/report"
+	"everpage/pageapi"
+)
+
+// This file tries proposals, and offers those that succeed. A trial is a rehearsal on a clone, so that it takes no locks
+// in the user's database. Only where the history lacks that database's latest work does it run there, and writes no row.
+
+// The limits of a search. Each trial takes about as long as a rehearsal.
+const (
+	maxProposals = 8 // that are tried without skipping anything
+	maxRoles     = 3 // whose settings are tried
+)
+
+// Offer is a request that has succeeded in a trial.
+type Offer struct {
+	report.Offer
+	Wider *rowchange.Set // nil if it selects the same transactions
+}
+
+// Advice is the result of a search.
+type Advice struct {
+	// Offers begins with those that resolve all conflicts, and ends with those that split transactions.
+	Offers []Offer
+	// Failures has a sentence for each error that kept a proposal from being offered.
+	Failures []string
+	// NeedsDestination says that a rehearsal would not see the conflicts.
+	NeedsDestination bool
+}
+
+type search struct {
+	Advice
+	runner  *Runner
+	how     mode
+	refused Request  // without SkipTransactions
+	tried   []string // the names of the proposals that resolve has seen
+}
+
+// stuck is a proposal whose run has conflicts.
+type stuck struct {
+	proposal
+	outcome *Outcome
+}
+
+// newSearch lets trials on a clone see the conflicts that have appeared since the command began.
+func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error) {
+	refused.SkipTransactions = false
+	refused.Running.Limit = 0 // a trial lists no rows
+	s := &search{runner: r, refused: refused}
+	switch {
+	case r.Destination == nil:
+	case refused.Running.Stale != "" || refused.Running.Forked:
+		s.how = forecasting
+		s.NeedsDestination = true
+	default:
+		latest, err := r.Source.Pages.Resolve(ctx, pageapi.Target{Branch: r.Now.Branch})
+		if err != nil {
+			return nil, err
+		}
+		r.Now.LSN = latest.LSN
+	}
+	return s, nil
+}
+
+// ForConflicts finds the offers for an outcome that is Blocked.
+func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
+	refused := o.request
+	refused.Running.Stale = o.Program.Stale()
+	s, err := r.newSearch(ctx, refused)
+	if err != nil {
+		return Advice{}, err
+	}
+	same := proposal{Request: s.refused}
+	proposals := same.next(o.Report)
+	if len(o.ParentsDeletedBy) > 0 {
+		wider, err := same.widened(ctx, r.Source, o)
+		if err != nil {
+			return Advice{}, err
+		}
+		proposals = slices.Insert(proposals, 0, wider)
+	}
+	remaining := append(s.resolve(ctx, proposals), stuck{same, o})
+	for _, p := range remaining {
+		s.skipTransactions(ctx, p)
+	}
+	for _, p := range remaining {
+		s.skipConflicts(ctx, p)
+	}
+	return s.Advice, ctx.Err()
+}
+
+// ForSettings finds the offers for a request that has failed because it names no role.
+func (r *Runner) ForSettings(ctx context.Context, refused Request, cause *sqlscript.RoleNeeded) (Advice, error) {
+	s, err := r.newSearch(ctx, refused)
+	if err != nil {
+		return Advice{}, err
+	}
+	s.conclude(ctx, proposal{Request: refused}, nil, cause, "")
+	return s.Advice, ctx.Err()
+}
+
+// resolve tries proposals, and those that their own conflicts suggest. It returns the ones that are worth combining with
+// skipping: they still have conflicts, and each further remedy would need another premise.
+func (s *search) resolve(ctx context.Context, queue []proposal) (remaining []stuck) {
+	for len(queue) > 0 && len(s.tried) < maxProposals {
+		p := queue[0]
+		queue = queue[1:]
+		if slices.Contains(s.tried, s.name(p)) {
+			continue
+		}
+		s.tried = append(s.tried, s.name(p))
+		o, err := s.runner.run(ctx, p.Request, s.how)
+		if err != nil || !o.Blocked() {
+			s.conclude(ctx, p, o, err, "")
+			continue
+		}
+		next := p.next(o.Report)
+		queue = append(queue, next...)
+		if !slices.ContainsFunc(next, func(n proposal) bool { return len(n.premises) == len(p.premises) }) {
+			remaining = append(remaining, stuck{p, o})
+		}
+	}
+	return remaining
+}
+
+func (s *search) skipTransactions(ctx context.Context, p stuck) {
+	p.SkipTransactions = true
+	o, err := s.runner.skipTransactions(ctx, p.outcome, s.how)
+	s.conclude(ctx, p.proposal, o, err, "")
+}
+
+func (s *search) skipConflicts(ctx context.Context, p stuck) {
+	if !p.outcome.Writes() {
+		return
+	}
+	p.Running.SkipConflicts = true
+	verdicts, err := p.outcome.judge(ctx)
+	if err != nil {
+		s.fail(p.proposal, err)
+		return
+	}
+	o, err := s.runner.run(ctx, p.Request, s.how)
+	s.conclude(ctx, p.proposal, o, err, report.UndoneInPart(verdicts.Split))
+}
+
+// conclude takes the result of a trial. If that asks for a role, it is repeated under the settings of each candidate.
+func (s *search) conclude(ctx context.Context, p proposal, o *Outcome, err error, warning string) {
+	needed, asksForRole := errors.AsType[*sqlscript.RoleNeeded](err)
+	switch {
+	case asksForRole && p.Running.SettingsOf == "":
+		for _, role := range needed.Roles[:min(len(needed.Roles), maxRoles)] {
+			named := p.assuming("Use it only if the application has the settings of role %s.", role)
+			named.Running.SettingsOf = role
+			o, err := s.runner.run(ctx, named.Request, s.how)
+			s.conclude(ctx, named, o, err, warning)
+		}
+	case err != nil:
+		s.fail(p, err)
+	case !o.Blocked() && o.Writes():
+		offer := Offer{Offer: report.Offer{Flags: s.addedFlags(p), Premises: p.premises, Effect: o.Effect(), Warning: warning}}
+		if p.Set != s.refused.Set {
+			offer.Wider = p.Set
+			offer.Widens = true
+		}
+		s.Offers = append(s.Offers, offer)
+	}
+}
+
+func (s *search) fail(p proposal, err error) {
+	reason, _, _ := strings.Cut(err.Error(), "\n")
+	s.Failures = append(s.Failures, fmt.Sprintf("with %s, the undo would fail: %s", s.name(p), reason))
+}
+
+// addedFlags returns those that the refused command lacks.
+func (s *search) addedFlags(p proposal) []string {
+	given := s.refused.flags()
+	return slices.DeleteFunc(p.flags(), func(flag string) bool { return slices.Contains(given, flag) })
+}
+
+// name says how a proposal differs from the refused command.
+func (s *search) name(p proposal) string {
+	words := s.addedFlags(p)
+	if p.Set != s.refused.Set {
+		words = append(words, "the transactions that deleted the parents")
+	}
+	return strings.Join(words, " and ")
+}

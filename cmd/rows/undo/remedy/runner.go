@@ -1,0 +1,195 @@
+package remedy
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/undo/apply"
+	"everpage/cmd/rows/undo/blocking"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// This file takes one request through the stages of an undo.
+
+// Request is an undo with its flags.
+type Request struct {
+	Set      *rowchange.Set
+	Planning plan.Options
+	Running  apply.Options
+	// SkipTransactions leaves out the transactions that have a conflict, and those that they block.
+	SkipTransactions bool
+}
+
+// Outcome is the result of a run. It is valid until its Runner is closed.
+type Outcome struct {
+	*report.Report
+	Program *apply.Program
+	XIDs    []pg.TransactionID // the transactions of the program
+
+	request  Request
+	verdicts *blocking.Verdicts // nil until they are needed
+}
+
+// judge returns what the conflicts of the run mean for its transactions.
+func (o *Outcome) judge(ctx context.Context) (*blocking.Verdicts, error) {
+	if o.verdicts != nil {
+		return o.verdicts, nil
+	}
+	verdicts, err := o.Program.JudgeTransactions(ctx, o.Report)
+	if err != nil {
+		return nil, err
+	}
+	o.verdicts = &verdicts
+	return o.verdicts, nil
+}
+
+// Runner runs the requests of one command. The caller closes it.
+type Runner struct {
+	Source      *rowchange.Source
+	Now         pageapi.Position // up to which the history is read
+	Destination *pgconn.PgConn   // the database to write; nil for a rehearsal
+	// Hold keeps garbage collection away from the history up to a position while read runs.
+	Hold func(ctx context.Context, to pageapi.Position, read func() error) error
+
+	plans   []keptPlan
+	reports []*report.Report
+}
+
+// keptPlan is a plan with what it was read for.
+type keptPlan struct {
+	*plan.Plan
+	set *rowchange.Set
+	now pageapi.Position
+}
+
+// Close removes the temporary files of all runs.
+func (r *Runner) Close() {
+	for _, p := range r.plans {
+		p.Close()
+	}
+	for _, result := range r.reports {
+		result.Close()
+	}
+}
+
+// mode says where a run takes place, and how far it goes.
+type mode int
+
+const (
+	rehearsing  mode = iota // on a clone, where it writes and rolls back
+	applying                // at the destination, where it commits
+	forecasting             // at the destination, up to the writing of rows
+)
+
+// Run applies a request, or without a destination rehearses it. If the outcome is Blocked, it describes the whole selection.
+func (r *Runner) Run(ctx context.Context, request Request) (*Outcome, error) {
+	how := rehearsing
+	if r.Destination != nil {
+		how = applying
+	}
+	o, err := r.run(ctx, request, how)
+	if err != nil {
+		return nil, err
+	}
+	// The undo may have committed, so a failed search must not fail the command.
+	o.Notes = append(o.Notes, request.Set.Notes...)
+	if err := o.Program.NameTransactions(ctx, o.Report); err != nil {
+		o.Notes = append(o.Notes, "could not look up all later transactions: "+err.Error())
+	}
+	if o.Blocked() && request.SkipTransactions {
+		o.Notes = append(o.Notes, "--skip-transactions leaves no transaction to undo")
+	}
+	if o.Skipped == 0 || !o.Writes() {
+		return o, nil
+	}
+	verdicts, err := o.judge(ctx)
+	if err != nil {
+		o.Notes = append(o.Notes, "could not find out which transactions are undone in part, so all are named: "+err.Error())
+		verdicts = &blocking.Verdicts{Split: o.XIDs}
+	}
+	o.PartlyUndone = verdicts.Split
+	return o, nil
+}
+
+func (r *Runner) run(ctx context.Context, request Request, how mode) (*Outcome, error) {
+	o, err := r.runOnce(ctx, request, how)
+	if err != nil || !o.Blocked() || !request.SkipTransactions {
+		return o, err
+	}
+	return r.skipTransactions(ctx, o, how)
+}
+
+// runOnce ignores SkipTransactions.
+func (r *Runner) runOnce(ctx context.Context, request Request, how mode) (*Outcome, error) {
+	p, err := r.planOf(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	o := &Outcome{XIDs: p.Outline.XIDs(), request: request}
+	execute := func(conn *pgconn.PgConn) (err error) {
+		if o.Program, err = apply.Prepare(ctx, conn, p, request.Running); err != nil {
+			return err
+		}
+		switch how {
+		case rehearsing:
+			o.Report, err = o.Program.Rehearse(ctx, conn)
+		case applying:
+			o.Report, err = o.Program.Apply(ctx, conn)
+		case forecasting:
+			o.Report, err = o.Program.Forecast(ctx, conn)
+		}
+		if err == nil {
+			r.reports = append(r.reports, o.Report)
+		}
+		return err
+	}
+	if how == rehearsing {
+		return o, p.OnClone(ctx, execute)
+	}
+	if err := execute(r.Destination); err != nil {
+		_ = session.Exec(ctx, r.Destination, "ROLLBACK") // releases the locks; a session that is lost has none
+		return nil, err
+	}
+	return o, nil
+}
+
+// Read reads the plan of an outline ahead of the runs that need it. The caller holds its history.
+func (r *Runner) Read(ctx context.Context, outline *plan.Outline, options plan.Options) (*plan.Plan, error) {
+	p, err := plan.Read(ctx, outline, options)
+	if err != nil {
+		return nil, err
+	}
+	r.plans = append(r.plans, keptPlan{p, outline.Set, r.Now})
+	return p, nil
+}
+
+// planOf reads a plan only if no earlier run had the same.
+func (r *Runner) planOf(ctx context.Context, request Request) (*plan.Plan, error) {
+	for _, p := range r.plans {
+		sameFlags := slices.Equal(Request{Planning: p.Options}.flags(), Request{Planning: request.Planning}.flags())
+		if sameFlags && p.now == r.Now && slices.Equal(p.set.Transactions, request.Set.Transactions) {
+			return p.Plan, nil
+		}
+	}
+	var p *plan.Plan
+	err := r.Hold(ctx, pageapi.Position{Branch: request.Set.Branch, LSN: request.Set.Last().End}, func() error {
+		outline, err := plan.NewOutline(ctx, r.Source, r.Now, request.Set)
+		if err != nil {
+			return err
+		}
+		if outline.Rebuilds() {
+			return fmt.Errorf("the database of %s has been dropped in the meantime", report.Describe(outline.XIDs()))
+		}
+		p, err = r.Read(ctx, outline, request.Planning)
+		return err
+	})
+	return p, err
+}
