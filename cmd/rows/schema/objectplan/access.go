@@ -53,7 +53,7 @@ func (r *Recovery) describeAccess(ctx context.Context) error {
 			affected[idOf(id)] = true
 		}
 	}
-	if err := session.Exec(ctx, r.dump.source.conn, accessRoutines); err != nil {
+	if err := session.Exec(ctx, r.source.conn, accessRoutines); err != nil {
 		return err
 	}
 	const query = `WITH RECURSIVE family (holder, lost, relation) AS (
@@ -62,7 +62,7 @@ func (r *Recovery) describeAccess(ctx context.Context) error {
 			UNION SELECT holder, lost, inhparent FROM family JOIN pg_inherits ON inhrelid = relation)
 		SELECT c.tableoid, holder, 0, relation::regclass, pg_temp.everpage_access(relation), lost
 		FROM family JOIN pg_class c ON c.oid = relation WHERE relkind IN ('r', 'p', 'v', 'm', 'f') ORDER BY relation, holder`
-	return r.dump.source.queryObjects(ctx, query, slices.Collect(maps.Keys(affected)), func(o objectID, row []string) {
+	return r.source.queryObjects(ctx, query, slices.Collect(maps.Keys(affected)), func(o objectID, row []string) {
 		r.guarded = append(r.guarded, guarded{holder: o.oid, name: row[0], original: row[1], lost: row[2]})
 	})
 }
@@ -96,36 +96,4 @@ BEGIN
     END LOOP;
 END`) + ";\n"
 	return before, after, refills
-}
-
-// addPolicyRoles adds the roles that surviving policies have lost, as by DROP OWNED. roles has the names by OID.
-func (r *Recovery) addPolicyRoles(o *objects.Object, roles map[string]string) {
-	for _, g := range r.Then[o.ID].Grants {
-		if !slices.Contains(o.Grants, g) {
-			continue
-		}
-		role := roles[fmt.Sprint(g.Grantee)]
-		alter := "ALTER POLICY " + r.dump.namings[idOf(o.ID)].identity + " TO "
-		r.add(&piece{
-			kind: kindDetail, label: "role " + role + " in " + o.Label, phase: phaseRest, selected: slices.Contains(r.Tables, o.Whole.OID),
-			present: fmt.Sprintf("NOT EXISTS (SELECT FROM pg_policy WHERE oid = '%d' AND NOT polroles && ARRAY[0, to_regrole(%s)]::oid[])", o.OID, session.Literal(role)),
-			sql: sqlscript.Do(fmt.Sprintf("BEGIN EXECUTE concat(%s, array_to_string(polroles::regrole[], ', '), ', ', %s) FROM pg_policy WHERE oid = '%d'; END",
-				session.Literal(alter), session.Literal(role), o.OID)),
-		})
-	}
-}
-
-// closeRoutines returns the statements that revoke from PUBLIC a new routine, or those of a new extension, if the
-// original was not public. pg_dump does so together with the grants, which fail if a role is gone.
-func (s *source) closeRoutines(ctx context.Context, e *entry) ([]string, error) {
-	const private = " FROM pg_proc WHERE NOT has_function_privilege('public', oid, 'EXECUTE') AND "
-	switch {
-	case ownedKinds[e.kind] == "ROUTINE":
-		return s.texts(ctx, "SELECT format('REVOKE ALL ON ROUTINE %s FROM PUBLIC;', oid::regprocedure)"+private+"oid = $1::oid", e.object.oid)
-	case e.kind == "EXTENSION": // its default version may have other members
-		return s.texts(ctx, `SELECT format('DO %L;', format(
-			'BEGIN IF has_function_privilege(''public'', to_regprocedure(%1$L), ''EXECUTE'') THEN REVOKE ALL ON ROUTINE %1$s FROM PUBLIC; END IF; END',
-			oid::regprocedure))`+private+`(tableoid, oid) IN (SELECT classid, objid FROM pg_depend WHERE refobjid = $1::oid AND deptype = 'e') ORDER BY oid`, e.object.oid)
-	}
-	return nil, nil
 }

@@ -1,16 +1,12 @@
 package objectplan
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strconv"
-
-	"everpage/cmd/rows/schema/pgdump"
 )
 
-// objectID identifies an object of the source as pg_depend does. column is "0" for a whole object.
-type objectID struct{ class, oid, column string }
+// This file parses the table of contents of pg_dump's output.
 
 // entry is an item in the table of contents of a pg_dump archive.
 type entry struct {
@@ -138,13 +134,4 @@ func (r *archiveReader) skipTexts(n int) {
 	for range n {
 		r.text()
 	}
-}
-
-// dumpEntries returns the definitions of all objects of a database, in an order in which they can be created.
-func dumpEntries(ctx context.Context, dumper *pgdump.Dumper, encoding string) ([]*entry, error) {
-	archive, err := dumper.Definitions(ctx, encoding)
-	if err != nil {
-		return nil, err
-	}
-	return parseArchive(archive)
 }

@@ -1,2 +1,31 @@
-// Package objectplan plans the DDL that brings lost objects back, for an undo and for a rescue.
+// Package objectplan plans the DDL that brings lost objects back, for an undo and for a rescue. It reads a source, which
+// is a private clone from before the loss, and writes statements for a destination. Its texts are in the encoding of
+// the source's session.
+//
+// # Pieces
+//
+// pg_dump lists the source's definitions as entries. A piece is something to restore, usually with the statements of an
+// entry. It may be a part of another piece, its whole, and may need others. After DROP TABLE orders CASCADE:
+//
+//	piece                     whole    needs         phase
+//	table orders                                     define
+//	constraint orders_pkey    orders   orders        keys
+//	foreign key of lines               orders_pkey   foreign keys
+//	view totals                        orders        define
+//	grants on totals          totals   totals        privileges
+//
+// The pieces form a graph (graph.go). An agenda puts each into its phase, or into a later one if something that it
+// needs comes later (agenda.go). The caller writes the rows between two phases.
+//
+// # Two ways to choose pieces
+//
+// An undo knows from the history what was destroyed, and has a connection to the destination. Recover makes the pieces
+// of a Loss, and Recovery.Schedule asks the destination about each. An object there that has the name of a lost one is
+// its successor. It stays, and gets the parts that it lacks: if orders has been created again without a key, it gets
+// orders_pkey.
+//
+// A rescue may have neither: it must work at a kept point without later history, and write a script for any database.
+// PlanRescue therefore makes the pieces of all that DROP ... CASCADE would remove, and of all that those need. The
+// destination decides when the statements run. It does so for units, which are the pieces without a whole, each with all
+// its parts (unit.go, decide.go). If orders exists, the rescue fails.
 package objectplan

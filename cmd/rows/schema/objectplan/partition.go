@@ -7,6 +7,8 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file has the SQL with which an undo attaches a restored partition to a table that has changed in the meantime.
+
 // alignPartition takes a new partition and its table, and adds the columns and check constraints that the table has
 // gained since.
 const alignPartition = `DECLARE

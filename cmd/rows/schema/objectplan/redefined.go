@@ -13,7 +13,9 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
-// This file reverts the definitions of objects that still exist.
+// This file reverts the definitions of objects that still exist, as after CREATE OR REPLACE. A reversion is a piece whose
+// statements the source prints with redefined.sql. It runs only if the destination still has the definition that the
+// undone transactions left, so that nobody's later work is overwritten.
 
 //go:embed redefined.sql
 var definitionSQL string
@@ -33,12 +35,12 @@ func (v reversion) definition() string { return "pg_temp.everpage_definition(" +
 
 // addReversions adds pieces with the old definitions. GuardReversions completes them.
 func (r *Recovery) addReversions(ctx context.Context) error {
-	conn := r.dump.source.conn
+	conn := r.source.conn
 	if err := session.Exec(ctx, conn, existsFunction+definitionFunction); err != nil {
 		return err
 	}
 	for _, d := range r.Reverted {
-		v := reversion{address: r.dump.namings[idOf(d.Old.ID)].address}
+		v := reversion{address: r.namings[idOf(d.Old.ID)].address}
 		v.piece = r.add(&piece{
 			kind: kindDetail, label: d.Label(), phase: phaseRest, present: "false", irrecoverable: d.Obstacle,
 			selected: slices.Contains(r.Tables, d.Old.OID) || slices.Contains(r.Tables, d.Old.Whole.OID),

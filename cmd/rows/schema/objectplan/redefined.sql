@@ -3,7 +3,7 @@ CREATE OR REPLACE FUNCTION pg_temp.everpage_definition(type text, names text[], 
 DECLARE
     id oid;
 BEGIN
-    IF NOT pg_temp.everpage_exists(type, names, arguments) THEN
+    IF pg_temp.everpage_exists(type, names, arguments) IS NOT TRUE THEN
         RETURN NULL;
     END IF;
     id := (pg_get_object_address(type, names, arguments)).objid;

@@ -11,9 +11,12 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file finds the part that lost tables played in logical replication: the publications that sent their rows, and the
+// subscriptions that filled them.
+
 // findPublications sets r.Publications.
 func (r *Recovery) findPublications(ctx context.Context) error {
-	rows, err := session.Query(ctx, r.dump.source.conn, "SELECT leaf, name FROM "+replication.PublishedItem)
+	rows, err := session.Query(ctx, r.source.conn, "SELECT leaf, name FROM "+replication.PublishedItem)
 	if err != nil {
 		return err
 	}
@@ -37,10 +40,12 @@ func unsubscribed(subscription, table string) string {
 }
 
 // planReplication makes an omission of each subscription that a restored table has left, and notes if one was published.
-func (r *restorer) planReplication(ctx context.Context) error {
+func (r *rescuer) planReplication(ctx context.Context) error {
 	var tables []objectID
-	for _, oid := range r.result.Tables {
-		tables = append(tables, relationID(oid))
+	for _, p := range r.pieces {
+		if p.kind == "TABLE" {
+			tables = append(tables, p.entry.object)
+		}
 	}
 	const subscriptions = "SELECT o.*, subname FROM " + objectsItem + " JOIN pg_subscription_rel ON srrelid = objid JOIN pg_subscription s ON s.oid = srsubid"
 	err := r.source.queryObjects(ctx, subscriptions, tables, func(o objectID, row []string) {
@@ -53,20 +58,5 @@ func (r *restorer) planReplication(ctx context.Context) error {
 		return err
 	}
 	const published = "SELECT o.* FROM " + objectsItem + " JOIN " + replication.PublishedItem + " ON leaf = objid LIMIT 1"
-	return r.source.queryObjects(ctx, published, tables, func(objectID, []string) { r.result.Notes = append(r.result.Notes, replication.UnpublishedNote) })
+	return r.source.queryObjects(ctx, published, tables, func(objectID, []string) { r.notes = append(r.notes, replication.UnpublishedNote) })
 }
-
-// replicaIdentityDetails continues detailsQuery. A successor of a table or an index that has no replica identity of its
-// own choice gets the original's.
-const replicaIdentityDetails = `
-	UNION ALL SELECT 'the replica identity', relreplident = 'f', format('ALTER TABLE %s REPLICA IDENTITY FULL', oid::regclass),
-			format('(SELECT relreplident <> ''d'' FROM pg_class WHERE oid = to_regclass(%L))', oid::regclass)
-		FROM pg_class WHERE (tableoid, oid, 0) = (classid, objid, objsubid)
-	UNION ALL SELECT 'the replica identity', indisreplident, format('DO %L', format('BEGIN EXECUTE concat(%L, (%s LIMIT 1)); END',
-				format('ALTER TABLE %s REPLICA IDENTITY USING INDEX ', indrelid::regclass), candidates)), format('NOT EXISTS (%s)', candidates)
-		FROM pg_index, format('SELECT quote_ident(i.relname) FROM pg_index JOIN pg_class i ON i.oid = indexrelid JOIN pg_class t ON t.oid = indrelid
-			WHERE t.oid = to_regclass(%L) AND t.relreplident IN (''d'', ''i'') AND indisunique AND substring(pg_get_indexdef(indexrelid), '' USING .*'') = %L
-				AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = t.oid AND indisreplident)',
-			indrelid::regclass, substring(pg_get_indexdef(indexrelid), ' USING .*')) candidates
-		WHERE indexrelid = CASE classid WHEN 'pg_class'::regclass THEN objid
-			ELSE (SELECT conindid FROM pg_constraint WHERE (tableoid, oid) = (classid, objid) AND contype <> 'f') END`

@@ -9,44 +9,10 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
-	"everpage/cmd/rows/sqlscript"
 	"everpage/wal/pg"
 )
 
-// phase orders the pieces of a Recovery. The undo writes its rows before phaseDefaults.
-type phase int
-
-const (
-	phaseDefine phase = iota
-	phaseKeys
-	phaseAttach // a partition that has its indexes joins an existing table, which adopts them
-	phaseForeignKeys
-	phaseDefaults // and generated columns, which rewrite their tables
-	phaseColumns
-	phaseRest
-	phasePrivileges
-	phaseRefresh
-	phases
-)
-
-// phaseOf returns the earliest phase of an entry.
-func phaseOf(e *entry) phase {
-	switch {
-	case e.kind == "CONSTRAINT" && strings.Contains(e.sql, " NOT VALID;"): // a NOT NULL that old rows may violate
-		return phaseRest
-	case e.kind == "CONSTRAINT", e.kind == "INDEX", e.kind == "INDEX ATTACH":
-		return phaseKeys
-	case e.kind == "FK CONSTRAINT":
-		return phaseForeignKeys
-	case e.kind == "ACL", e.kind == "DEFAULT ACL", e.kind == "EVENT TRIGGER":
-		return phasePrivileges
-	case e.kind == "":
-		return phaseDefaults
-	case e.postData:
-		return phaseRest
-	}
-	return phaseDefine
-}
+// This file turns the pieces that an undo creates into PL/pgSQL, and lists what it restores and leaves out.
 
 // Schedule is the part of a Recovery that a destination lacks.
 type Schedule struct {
@@ -67,166 +33,129 @@ type Schedule struct {
 // Failures is a temporary table with the columns object and reason.
 const Failures = "pg_temp.everpage_failures"
 
-// fate is what a Schedule does with a piece.
-type fate int
-
-const (
-	fateNone fate = iota // it comes with another piece, or is not needed
-	fatePresent
-	fateOmitted
-	fateCreated
-)
-
 // Schedule asks the destination, in a transaction with the search path pg_catalog, which pieces it has. written are the
 // tables whose rows return, by their former OIDs.
 func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []pg.Oid) (*Schedule, error) {
-	tested := slices.DeleteFunc(slices.Clone(r.pieces), func(p *piece) bool { return p.present == "" })
-	var tests strings.Builder
-	for _, p := range tested {
-		tests.WriteString("SELECT " + p.present + ";\n")
-	}
-	results, err := conn.Exec(ctx, existsFunction+definitionFunction+tests.String()).ReadAll()
+	decisions, err := askDestination(ctx, conn, r.pieces)
 	if err != nil {
 		return nil, err
 	}
-	s := &scheduler{
-		present: map[*piece]bool{}, fates: map[*piece]fate{}, phases: map[*piece]phase{},
-		children: map[*piece][]*piece{}, comments: map[*piece]string{},
-	}
+	result := &Schedule{Irrecoverable: map[string]string{}, Notes: slices.Clone(r.notes)}
+	s := &scheduler{fates: decisions, agenda: newAgenda(), result: result, children: map[*piece][]*piece{}, comments: map[*piece]string{}}
 	for _, p := range r.pieces {
 		s.children[p.parent] = append(s.children[p.parent], p)
 		if p.kind == "COMMENT" {
 			s.comments[p.whole] += p.sql
 		}
 	}
-	for i, p := range tested {
-		s.present[p] = string(results[len(results)-len(tested)+i].Rows[0][0]) == "t"
-	}
-	result := &Schedule{Irrecoverable: map[string]string{}, Notes: slices.Clone(r.notes)}
-	s.statements[phaseRest] = []string{resumeSuspended}
-	var verify strings.Builder
+	s.agenda.add(phaseRest, "the suspended constraints", resumeSuspended)
 	for _, p := range r.pieces {
-		fate := s.fate(p)
-		listed := p.present != "" && s.fate(p.whole) != fate
-		switch {
-		case fate == fateCreated && p.irrecoverable != "":
-			result.Irrecoverable[p.label] = p.irrecoverable
-		case fate == fateCreated:
-			s.place(p)
-			s.recordRefresh(p)
-			if listed {
-				result.Restored = append(result.Restored, p.label)
-			}
-			if p.seeded {
-				result.Seeded = append(result.Seeded, p.label)
-			}
-			if p.present != "" && p.sql == "" {
-				fmt.Fprintf(&verify, "INSERT INTO %s SELECT %s, 'pg_dump does not write it' WHERE (%s) IS NOT TRUE;\n", Failures, session.Literal(p.label), p.present)
-			}
-		case fate == fateOmitted && listed:
-			result.Unselected = append(result.Unselected, p.label)
-		case fate == fatePresent && listed && p.kind != "" && p.kind != kindDetail:
-			result.Successors = append(result.Successors, p.label)
-		}
+		s.take(p)
 	}
 	describeAccess, checkAccess, refills := r.guardAccess(written)
 	if len(result.Restored) == 0 && !refills {
 		return result, nil
 	}
-	setUp := setUpStatements + existsFunction + definitionFunction + createSuspended +
+	setUp := setUpStatements + definitionFunction + createSuspended +
 		"CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
-	result.Statements = s.raw
-	result.Notes = append(result.Notes, s.notes...)
-	result.Refreshed = s.refreshed
-	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
-	result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String() + checkAccess
+	before, after := s.agenda.split(phaseDefaults)
+	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + joinSteps(before)
+	result.After = joinSteps(after) + joinSteps(s.undefined) + checkAccess
 	return result, nil
 }
 
+func joinSteps(steps []Step) string {
+	var sql strings.Builder
+	for _, step := range steps {
+		sql.WriteString(step.SQL)
+	}
+	return sql.String()
+}
+
+// scheduler fills a Schedule.
 type scheduler struct {
-	present    map[*piece]bool
-	fates      map[*piece]fate
-	phases     map[*piece]phase
-	children   map[*piece][]*piece // by their parent
-	comments   map[*piece]string
-	notes      []string
-	refreshed  []string
-	statements [phases][]string
-	raw        []string
+	*fates
+	result    *Schedule
+	agenda    *agenda
+	undefined []Step              // each records a failure unless a piece without statements has come with another
+	children  map[*piece][]*piece // by their parent
+	comments  map[*piece]string   // the COMMENT statements, by their object
 }
 
-func (s *scheduler) created(p *piece) bool { return s.fate(p) == fateCreated }
-
-func (s *scheduler) omitted(p *piece) bool { return s.fate(p) == fateOmitted }
-
-func (s *scheduler) fate(p *piece) (f fate) {
-	if f, ok := s.fates[p]; ok || p == nil {
-		return f
-	}
-	s.fates[p] = fateNone // ends a cycle
-	fresh := s.created(p.whole)
+// take carries out the fate of a piece. The lists name it unless it shares the fate of its whole.
+func (s *scheduler) take(p *piece) {
+	result, fate := s.result, s.fate(p)
+	listed := p.present != "" && s.fate(p.whole) != fate
 	switch {
-	case p.kind == "INDEX ATTACH": // an existing table attaches the indexes of its partitions itself
-		if slices.ContainsFunc(p.needs, func(n *piece) bool { return s.created(n) && s.created(n.parent) && s.created(n.parent.whole) }) {
-			f = fateCreated
+	case fate == fateCreated && p.irrecoverable != "":
+		result.Irrecoverable[p.label] = p.irrecoverable
+	case fate == fateCreated:
+		s.create(p)
+		if listed {
+			result.Restored = append(result.Restored, p.label)
 		}
-	case p.present == "" && !fresh, p.inline && fresh:
-	case s.present[p] && (!fresh || p.irrecoverable != ""):
-		f = fatePresent
-	case !p.selected, s.omitted(p.whole), slices.ContainsFunc(p.needs, s.omitted):
-		f = fateOmitted
-	case p.kind == "ALIGN" && s.created(p.parent):
-	case p.phase == phaseKeys && p.parent != nil && !fresh: // the index of the partitioned table recurses
-	default:
-		f = fateCreated
+		if p.seeded {
+			result.Seeded = append(result.Seeded, p.label)
+		}
+		if p.populated != "" {
+			result.Refreshed = append(result.Refreshed, p.populated)
+		}
+		if p.kind == "PUBLICATION" || (p.kind == "PUBLICATION TABLE" && !s.created(p.whole)) {
+			result.Notes = append(result.Notes, "subscribers have missed the changes that were made without "+p.label)
+		}
+	case fate == fateOmitted && listed:
+		result.Unselected = append(result.Unselected, p.label)
+	case fate == fatePresent && listed && p.kind != "" && p.kind != kindDetail:
+		result.Successors = append(result.Successors, p.label)
 	}
-	s.fates[p] = f
-	return f
 }
 
-// place adds the statements of a piece to their phase. Keys and foreign keys precede the rows where they can, because
-// the undo finds its conflicts by them.
-func (s *scheduler) place(p *piece) {
-	in, sql, fresh := p.phase, p.sql, s.created(p.whole)
+// earliest returns the first phase in which a piece can be created. A new table is empty, so its parts keep their
+// phases. A table that exists has rows, which may satisfy a key or a check only once the undo has written them.
+func (s *scheduler) earliest(p *piece) phase {
+	key := p.phase == phaseKeys
 	switch {
 	case p.kind == "TABLE ATTACH" && !s.created(p.parent):
-		in = phaseAttach
-	case p.kind == "PUBLICATION", p.kind == "PUBLICATION TABLE" && !fresh:
-		s.notes = append(s.notes, "subscribers have missed the changes that were made without "+p.label)
-	case p.kind == kindDetail && in == phaseKeys: // a successor's replica identity
-	case fresh, p.kind == "INDEX ATTACH":
-		in = max(in, s.phases[p.whole])
+		return phaseAttach
+	case p.kind == kindDetail && key: // a successor's replica identity, which the writes may need
+		return p.phase
+	case s.created(p.whole), p.kind == "INDEX ATTACH":
+		return max(p.phase, s.agenda.placed[p.whole])
 	case p.kind == "DEFAULT":
-		in = phaseDefaults
-	case p.kind == "FK CONSTRAINT" && p.validate != "":
-		sql = strings.TrimSuffix(sql, ";") + " NOT VALID"
-		defer s.add(phaseRest, "the validity of "+p.label, p.validate, evaluated(p.kind, p.validate))
-	case in == phaseKeys && p.partitioned:
-		in = phaseRest
-		sql = s.withPartitions(p)
-	case p.kind == "IDENTITY", p.kind == "FK CONSTRAINT", in == phaseKeys && (p.whole == nil || slices.ContainsFunc(p.needs, s.created)):
-		in = phaseRest
-	case p.kind == "INLINE" && strings.HasPrefix(p.label, "constraint"):
-		in = phaseRest
+		return phaseDefaults
+	case p.kind == kindIdentity,
+		p.kind == "FK CONSTRAINT" && p.validate == "",
+		p.kind == kindInline && strings.HasPrefix(p.label, "constraint"):
+		return phaseRest
+	case key && (p.partitioned || p.whole == nil || slices.ContainsFunc(p.needs, s.created)):
+		return phaseRest // only the successor of a plain table gets a key first, on columns that it has
 	}
-	for _, n := range p.needs {
-		in = max(in, s.phases[n])
-	}
-	s.phases[p] = in
-	run := p.guard + evaluated(p.kind, sql)
-	if in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "" {
-		run = attachWithRows(sql, p.whole.bounds)
-	}
-	s.add(in, p.label, sql, run)
-	if p.completion != "" {
-		s.phases[p] = max(in, phaseDefaults)
-		s.add(s.phases[p], "the type of "+p.label, p.completion, evaluated(p.kind, p.completion))
-	}
+	return p.phase
 }
 
-func (s *scheduler) recordRefresh(p *piece) {
-	if p.populated != "" {
-		s.refreshed = append(s.refreshed, p.populated)
+// create adds the statements of a piece. In four cases, an existing table needs others than pg_dump's.
+func (s *scheduler) create(p *piece) {
+	in := s.agenda.place(p, s.earliest(p))
+	existing := !s.created(p.whole)
+	add := func(in phase, label, ddl string) { s.add(in, label, ddl, p.guard+evaluated(p.kind, ddl)) }
+	switch {
+	case existing && p.kind == "FK CONSTRAINT" && p.validate != "": // the undo finds conflicts by this foreign key before the rows satisfy it
+		add(in, p.label, strings.TrimSuffix(p.sql, ";")+" NOT VALID")
+		add(phaseRest, "the validity of "+p.label, p.validate)
+	case existing && p.phase == phaseKeys && p.partitioned:
+		add(in, p.label, s.withPartitions(p))
+	case in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "":
+		s.add(in, p.label, p.sql, attachWithRows(p.sql, p.whole.bounds))
+	case p.completion != "": // what needs this column waits for its type
+		add(in, p.label, p.sql)
+		add(s.agenda.place(p, max(in, phaseDefaults)), "the type of "+p.label, p.completion)
+	default:
+		add(in, p.label, p.sql)
+	}
+	if p.present != "" && p.sql == "" {
+		check := fmt.Sprintf("INSERT INTO %s SELECT %s, 'pg_dump does not write it' WHERE (%s) IS NOT TRUE;\n",
+			Failures, session.Literal(p.label), p.present)
+		s.undefined = append(s.undefined, Step{p.label, check})
 	}
 }
 
@@ -245,8 +174,8 @@ func (s *scheduler) withPartitions(p *piece) (sql string) {
 // add adds DDL to a phase. run is the statement that carries it out.
 func (s *scheduler) add(in phase, label, ddl, run string) {
 	if ddl != "" {
-		s.raw = append(s.raw, ddl)
-		s.statements[in] = append(s.statements[in], fmt.Sprintf(attempt, session.Literal(run), session.Literal(label)))
+		s.result.Statements = append(s.result.Statements, ddl)
+		s.agenda.add(in, label, fmt.Sprintf(attempt, session.Literal(run), session.Literal(label)))
 	}
 }
 
@@ -256,26 +185,4 @@ const attempt = `BEGIN
 EXCEPTION WHEN lock_not_available OR transaction_rollback OR insufficient_resources OR insufficient_privilege THEN RAISE;
     WHEN OTHERS THEN INSERT INTO ` + Failures + ` VALUES (%s, SQLERRM);
 END;
-`
-
-// existsFunction tests for an object by its address, or for a privilege in its catalog's column acl.
-const existsFunction = `CREATE OR REPLACE FUNCTION pg_temp.everpage_exists(type text, names text[], arguments text[],
-    acl text = NULL, who text = NULL, privilege text = NULL, grantable bool = NULL) RETURNS boolean LANGUAGE plpgsql AS $$
-DECLARE
-    o record;
-    items aclitem[];
-BEGIN
-    SELECT * INTO o FROM pg_get_object_address(type, names, arguments);
-    IF acl = 'attacl' THEN
-        items := (SELECT attacl FROM pg_attribute WHERE (attrelid, attnum) = (o.objid, o.objsubid));
-    ELSIF acl IS NOT NULL THEN
-        EXECUTE format('SELECT %I FROM %s WHERE oid = $1', acl, o.classid::regclass) INTO items USING o.objid;
-    END IF;
-    RAISE no_data_found; -- releases the lock on the object
-EXCEPTION
-    WHEN no_data_found THEN RETURN acl IS NULL OR EXISTS (SELECT FROM aclexplode(nullif(items, '{}'))
-        WHERE ` + sqlscript.GranteeName + ` = who AND privilege_type = privilege AND is_grantable >= grantable);
-    WHEN wrong_object_type OR undefined_object OR undefined_table OR undefined_column OR undefined_function OR invalid_schema_name
-        OR invalid_catalog_name OR invalid_parameter_value THEN RETURN false;
-END $$;
 `

@@ -7,13 +7,16 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file chooses the settings of DDL that computes values. An index on a date, for example, must be built in the time
+// zone that the application uses, and not in the fixed one of the restoring transaction.
+
 // refreshView refreshes a materialized view. Its query runs as its owner, who may be subject to policies.
 func refreshView(name string) string {
 	return sqlscript.UnderDatabaseSettings(fmt.Sprintf("SET LOCAL row_security = on;\nREFRESH MATERIALIZED VIEW %s;\nSET LOCAL row_security = off", name))
 }
 
 // evaluatingKinds are the kinds of entry and piece whose statements may evaluate or inline the user's functions.
-var evaluatingKinds = []string{"", "INLINE", "TABLE", "TABLE ATTACH", "COLUMN", "INDEX", "CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"}
+var evaluatingKinds = []string{kindInline, "TABLE", "TABLE ATTACH", kindColumn, "INDEX", "CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"}
 
 // evaluated returns statements that run DDL of some kind under the settings that it needs.
 func evaluated(kind, sql string) string {

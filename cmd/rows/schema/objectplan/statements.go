@@ -12,6 +12,8 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file completes the statements of an entry, and has the temporary routines that the destination needs for them.
+
 // ownedKinds has the kinds of entry whose objects have an owner, and for those with privileges, their kind in GRANT.
 var ownedKinds = map[string]string{
 	"TABLE": "TABLE", "VIEW": "TABLE", "MATERIALIZED VIEW": "TABLE", "FOREIGN TABLE": "TABLE", "SEQUENCE": "SEQUENCE", "SCHEMA": "SCHEMA",
@@ -22,16 +24,13 @@ var ownedKinds = map[string]string{
 }
 
 // statements returns an entry's definition with what pg_restore would add to it, and with a sequence's value.
-func (r *restorer) statements(ctx context.Context, e *entry) (string, error) {
-	list, identity := []string{strings.TrimSpace(e.sql)}, r.namings[e.object].identity
+func (s *source) statements(ctx context.Context, e *entry, identity string) (string, error) {
+	list := []string{strings.TrimSpace(e.sql)}
 	with := func(setting, value, usual string) {
 		if value != "" && value != usual {
 			set := func(to string) []string { return []string{"SET LOCAL " + setting + " = " + session.Literal(to) + ";"} }
 			list = slices.Concat(set(value), list, set(usual))
 		}
-	}
-	if e.kind == "FK CONSTRAINT" && r.SkipConflicts {
-		list[0] = sqlscript.Do(fmt.Sprintf(addForeignKey, session.Literal(strings.TrimSuffix(list[0], ";")), session.Literal(r.namings[e.object].label))) + ";"
 	}
 	with("default_tablespace", e.tablespace, "")
 	if !e.partitioned {
@@ -40,7 +39,7 @@ func (r *restorer) statements(ctx context.Context, e *entry) (string, error) {
 		list = append(list, fmt.Sprintf("ALTER TABLE %s SET ACCESS METHOD %s;", identity, pgx.Identifier{e.accessMethod}.Sanitize()))
 	}
 	if e.kind == "SEQUENCE" {
-		value, err := r.source.sequenceValue(ctx, identity)
+		value, err := s.sequenceValue(ctx, identity)
 		if err != nil {
 			return "", err
 		}
@@ -56,7 +55,7 @@ func (r *restorer) statements(ctx context.Context, e *entry) (string, error) {
 			list = append(list, fmt.Sprintf("CALL pg_temp.everpage_reset_privileges(%s);", sqlscript.Literals([]string{granted, identity})))
 		}
 	}
-	closing, err := r.source.closeRoutines(ctx, e)
+	closing, err := s.closeRoutines(ctx, e)
 	if err != nil {
 		return "", err
 	}
@@ -64,9 +63,33 @@ func (r *restorer) statements(ctx context.Context, e *entry) (string, error) {
 	return strings.TrimSpace(strings.Join(append(list, e.privileges), "\n")), nil
 }
 
-// setUpStatements precedes the results of restorer.statements. pg_dump's grants start from the built-in default
+// sequenceValue returns the statement that gives a sequence the value that it has on the source.
+func (s *source) sequenceValue(ctx context.Context, identity string) (string, error) {
+	rows, err := session.Query(ctx, s.conn, "SELECT last_value, is_called FROM "+identity)
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("SELECT setval(%s, %s, %t);", session.Literal(identity), session.Literal(rows[0][0]), rows[0][1] == "t"), nil
+}
+
+// closeRoutines returns the statements that revoke from PUBLIC a new routine, or those of a new extension, if the
+// original was not public. pg_dump does so together with the grants, which fail if a role is gone.
+func (s *source) closeRoutines(ctx context.Context, e *entry) ([]string, error) {
+	const private = " FROM pg_proc WHERE NOT has_function_privilege('public', oid, 'EXECUTE') AND "
+	switch {
+	case ownedKinds[e.kind] == "ROUTINE":
+		return s.texts(ctx, "SELECT format('REVOKE ALL ON ROUTINE %s FROM PUBLIC;', oid::regprocedure)"+private+"oid = $1::oid", e.object.oid)
+	case e.kind == "EXTENSION": // its default version may have other members
+		return s.texts(ctx, `SELECT format('DO %L;', format(
+			'BEGIN IF has_function_privilege(''public'', to_regprocedure(%1$L), ''EXECUTE'') THEN REVOKE ALL ON ROUTINE %1$s FROM PUBLIC; END IF; END',
+			oid::regprocedure))`+private+`(tableoid, oid) IN (SELECT classid, objid FROM pg_depend WHERE refobjid = $1::oid AND deptype = 'e') ORDER BY oid`, e.object.oid)
+	}
+	return nil, nil
+}
+
+// setUpStatements precedes the results of source.statements. pg_dump's grants start from the built-in default
 // privileges, so everpage_reset_privileges takes back what ALTER DEFAULT PRIVILEGES has done to a new object.
-var setUpStatements = evaluateProcedure + `SET LOCAL check_function_bodies = off;
+var setUpStatements = evaluateProcedure + existsFunction + `SET LOCAL check_function_bodies = off;
 SET LOCAL default_tablespace = '';
 SET LOCAL default_table_access_method = heap;
 CREATE OR REPLACE PROCEDURE pg_temp.everpage_reset_privileges(kind text, object text) LANGUAGE plpgsql SET search_path = pg_catalog AS $$
@@ -94,12 +117,26 @@ BEGIN
 END $$;
 `
 
-// addForeignKey takes the statement that adds a foreign key, and the key's label.
-const addForeignKey = `DECLARE
-    statement text := %s;
+// existsFunction tests for an object by its address, or for a privilege in its catalog's column acl. It returns NULL if
+// an object of another kind has the name.
+const existsFunction = `CREATE OR REPLACE FUNCTION pg_temp.everpage_exists(type text, names text[], arguments text[],
+    acl text = NULL, who text = NULL, privilege text = NULL, grantable bool = NULL) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    o record;
+    items aclitem[];
 BEGIN
-    EXECUTE statement;
-EXCEPTION WHEN foreign_key_violation THEN
-    EXECUTE statement || ' NOT VALID';
-    RAISE WARNING '%% is added as NOT VALID, because existing rows violate it', %s;
-END`
+    SELECT * INTO o FROM pg_get_object_address(type, names, arguments);
+    IF acl = 'attacl' THEN
+        items := (SELECT attacl FROM pg_attribute WHERE (attrelid, attnum) = (o.objid, o.objsubid));
+    ELSIF acl IS NOT NULL THEN
+        EXECUTE format('SELECT %I FROM %s WHERE oid = $1', acl, o.classid::regclass) INTO items USING o.objid;
+    END IF;
+    RAISE no_data_found; -- releases the lock on the object
+EXCEPTION
+    WHEN no_data_found THEN RETURN acl IS NULL OR EXISTS (SELECT FROM aclexplode(nullif(items, '{}'))
+        WHERE ` + sqlscript.GranteeName + ` = who AND privilege_type = privilege AND is_grantable >= grantable);
+    WHEN wrong_object_type THEN RETURN NULL;
+    WHEN undefined_object OR undefined_table OR undefined_column OR undefined_function OR invalid_schema_name
+        OR invalid_catalog_name OR invalid_parameter_value THEN RETURN false;
+END $$;
+`

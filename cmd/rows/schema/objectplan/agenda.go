@@ -1,0 +1,74 @@
+package objectplan
+
+import (
+	"slices"
+	"strings"
+)
+
+// This file orders the statements of the chosen pieces.
+
+// phase is a stage of a restoration. A rescue writes its rows before phaseKeys, which is fastest. An undo writes them
+// before phaseDefaults, because it finds its conflicts by the keys. No restored trigger exists by then.
+type phase int
+
+const (
+	phaseDefine phase = iota
+	phaseKeys
+	phaseAttach // a partition that has its indexes joins an existing table, which adopts them
+	phaseForeignKeys
+	phaseDefaults // and generated columns, which rewrite their tables
+	phaseColumns
+	phaseRest
+	phasePrivileges
+	phaseRefresh
+	phases
+)
+
+// phaseOf returns the earliest phase of an entry.
+func phaseOf(e *entry) phase {
+	switch {
+	case e.kind == "CONSTRAINT" && strings.Contains(e.sql, " NOT VALID;"): // a NOT NULL that old rows may violate
+		return phaseRest
+	case e.kind == "CONSTRAINT", e.kind == "INDEX", e.kind == "INDEX ATTACH":
+		return phaseKeys
+	case e.kind == "FK CONSTRAINT":
+		return phaseForeignKeys
+	case e.kind == "ACL", e.kind == "DEFAULT ACL", e.kind == "EVENT TRIGGER":
+		return phasePrivileges
+	case e.kind == kindInline:
+		return phaseDefaults
+	case e.postData:
+		return phaseRest
+	}
+	return phaseDefine
+}
+
+// Step is a statement on the destination, and what it creates.
+type Step struct{ Label, SQL string }
+
+// agenda collects steps. Within a phase, they keep the order in which they were added.
+type agenda struct {
+	placed map[*piece]phase
+	steps  [phases][]Step
+}
+
+func newAgenda() *agenda { return &agenda{placed: map[*piece]phase{}} }
+
+// place chooses the phase of a piece: the earliest one, unless a piece that it needs has been placed later.
+func (a *agenda) place(p *piece, earliest phase) phase {
+	in := earliest
+	for _, needed := range p.needs {
+		in = max(in, a.placed[needed])
+	}
+	a.placed[p] = in
+	return in
+}
+
+func (a *agenda) add(in phase, label, sql string) {
+	a.steps[in] = append(a.steps[in], Step{label, sql})
+}
+
+// split returns the steps before a phase, and those from it on.
+func (a *agenda) split(at phase) (before, after []Step) {
+	return slices.Concat(a.steps[:at]...), slices.Concat(a.steps[at:]...)
+}

@@ -1,0 +1,112 @@
+package objectplan
+
+import (
+	"context"
+	_ "embed"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file completes the pieces of an undo with what pg_dump does not tell. That describes whole objects for an empty
+// database, whereas an undo also adds single parts to tables that exist. details.sql finds these facts, and explains each.
+
+//go:embed details.sql
+var detailsSQL string
+
+// detailsQuery returns the facts about objects. Their order is that of the statements within a phase: a column is
+// filled before it becomes NOT NULL.
+var detailsQuery = "SELECT o.*, what, a, b FROM " + objectsItem + ", LATERAL (\n" +
+	strings.ReplaceAll(detailsSQL, "{not null}", sqlscript.NotNull) + suspensionDetails +
+	"\n) fact (what, holds, a, b) WHERE holds ORDER BY what, 1, 2, 3"
+
+func (r *Recovery) addDetails(ctx context.Context) error {
+	if err := session.Exec(ctx, r.source.conn, nullableFunction); err != nil {
+		return err
+	}
+	return r.source.queryObjects(ctx, detailsQuery, slices.Collect(maps.Keys(r.ofID)), func(o objectID, row []string) {
+		r.applyFact(o, row[0], row[1], row[2])
+	})
+}
+
+// applyFact takes a row of details.sql. Usually a is a statement, and b a condition under which the destination does not
+// need it.
+func (r *Recovery) applyFact(o objectID, what, a, b string) {
+	p := r.ofID[o]
+	forSuccessor := func(in phase) {
+		detail := r.addDetail(p, what, in, a)
+		detail.present = b
+		detail.inline = true
+	}
+	switch what {
+	// The statements of the piece itself.
+	case "column":
+		p.sql = a
+		p.phase = phaseDefine
+	case "generated":
+		p.sql = a
+		p.phase = phaseDefaults
+	case "member":
+		p.sql = a
+		p.kind = kindDetail
+	case "completion":
+		p.completion = a
+	case "validate":
+		p.validate = a
+
+	// Further pieces.
+	case "suspension":
+		r.addDetail(p, "the unchecked rows", phaseDefine, sqlscript.Do(a))
+	case "properties":
+		r.addDetail(p, "the properties", phaseColumns, a)
+	case "fill":
+		if !r.SomeRows {
+			r.addDetail(p, "the default values", phaseColumns, sqlscript.UnderDatabaseSettings(sqlscript.Do(a)))
+		}
+	case "not null":
+		r.addDetail(p, "NOT NULL", phaseColumns, a)
+	case "row security", "the value":
+		forSuccessor(phaseRest)
+	case "the replica identity":
+		forSuccessor(phaseKeys)
+	case "partition":
+		align := r.addDetail(p, "the later columns", phaseKeys, sqlscript.Do(fmt.Sprintf(alignPartition, a)))
+		align.kind = kindAlign
+		align.parent = r.ofID[relationID(b)]
+
+	// How to recognize a successor.
+	case "identity":
+		p.kind = kindIdentity
+		p.present = b
+	case "equivalent":
+		p.present += " OR " + b
+
+	// Its ties to other objects.
+	case "bounds":
+		p.bounds = a
+	case "partitioned":
+		p.partitioned = true
+	case "parent":
+		p.parent = r.ofID[objectID{o.class, a, "0"}]
+	case "user":
+		if user := r.ofID[objectID{a, b, "0"}]; user != nil && user != p.whole {
+			user.needs = append(user.needs, p)
+		}
+	}
+}
+
+// nullableFunction returns a type, or if it is a domain that rejects NULL, its nearest base type that does not. A
+// restored column has that type until it has its values.
+const nullableFunction = `CREATE FUNCTION pg_temp.everpage_nullable(type oid, modifier int) RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE 'SELECT NULL::' || format_type(type, modifier);
+    RETURN format_type(type, modifier);
+EXCEPTION WHEN not_null_violation OR check_violation THEN
+    RETURN (SELECT pg_temp.everpage_nullable(typbasetype, typtypmod) FROM pg_type WHERE oid = type);
+WHEN OTHERS THEN
+    RETURN format_type(type, modifier);
+END $$`

@@ -1,0 +1,84 @@
+package objectplan
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// This file decides which pieces an undo creates, by asking the destination what it has.
+
+// fate is what a Schedule does with a piece.
+type fate int
+
+const (
+	fateNone    fate = iota // it comes with another piece, or is not needed
+	fatePresent             // the destination has it, or a successor
+	fateOmitted             // it is not selected, or needs something that is not
+	fateCreated
+)
+
+// fates are the decisions for one destination.
+type fates struct {
+	present map[*piece]bool
+	decided map[*piece]fate
+}
+
+// askDestination evaluates piece.present, in one round trip.
+func askDestination(ctx context.Context, conn *pgconn.PgConn, pieces []*piece) (*fates, error) {
+	tested := slices.DeleteFunc(slices.Clone(pieces), func(p *piece) bool { return p.present == "" })
+	var tests strings.Builder
+	for _, p := range tested {
+		tests.WriteString("SELECT " + p.present + ";\n")
+	}
+	results, err := conn.Exec(ctx, existsFunction+definitionFunction+tests.String()).ReadAll()
+	if err != nil {
+		return nil, err
+	}
+	f := &fates{present: map[*piece]bool{}, decided: map[*piece]fate{}}
+	for i, answer := range results[len(results)-len(tested):] {
+		f.present[tested[i]] = string(answer.Rows[0][0]) == "t"
+	}
+	return f, nil
+}
+
+func (f *fates) created(p *piece) bool { return f.fate(p) == fateCreated }
+
+func (f *fates) omitted(p *piece) bool { return f.fate(p) == fateOmitted }
+
+// fate returns fateNone for nil.
+func (f *fates) fate(p *piece) fate {
+	if _, known := f.decided[p]; !known && p != nil {
+		f.decided[p] = fateNone // ends a cycle
+		f.decided[p] = f.decide(p)
+	}
+	return f.decided[p]
+}
+
+func (f *fates) decide(p *piece) fate {
+	withWhole := f.created(p.whole)
+	switch {
+	case p.kind == "INDEX ATTACH": // an existing table attaches the indexes of its partitions itself
+		joinsNewTable := func(index *piece) bool {
+			return f.created(index) && f.created(index.parent) && f.created(index.parent.whole)
+		}
+		if !slices.ContainsFunc(p.needs, joinsNewTable) {
+			return fateNone
+		}
+	case p.present == "" && !withWhole: // such as the comment of a table that has a successor
+		return fateNone
+	case p.inline && withWhole: // such as a column in CREATE TABLE
+		return fateNone
+	case f.present[p] && (!withWhole || p.irrecoverable != ""): // no existing object can stand for a part of a new one
+		return fatePresent
+	case !p.selected, f.omitted(p.whole), slices.ContainsFunc(p.needs, f.omitted):
+		return fateOmitted
+	case p.kind == kindAlign && f.created(p.parent): // a restored table has gained nothing
+		return fateNone
+	case p.phase == phaseKeys && p.parent != nil && !withWhole: // see scheduler.withPartitions
+		return fateNone
+	}
+	return fateCreated
+}

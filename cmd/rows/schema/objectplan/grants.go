@@ -1,0 +1,110 @@
+package objectplan
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file gives an undo a piece for each lost privilege. pg_dump's grants serve only objects that are created again:
+// one that still exists, or has a successor, must keep its newer grants and get just those that it lacks.
+
+// grantKinds maps the kinds of object whose keyword in GRANT differs.
+var grantKinds = map[string]string{
+	"view": "table", "materialized view": "table", "foreign table": "table", "column": "table", "function": "routine",
+	"server": "foreign server", "foreign-data wrapper": "foreign data wrapper",
+}
+
+// addGrants adds the privileges that were revoked, and those of destroyed objects for their successors, among which
+// are the members of a restored extension.
+func (r *Recovery) addGrants(ctx context.Context) error {
+	rows, err := session.Query(ctx, r.source.conn, `SELECT oid, quote_ident(rolname) FROM pg_roles UNION ALL SELECT 0, 'PUBLIC'`)
+	if err != nil {
+		return err
+	}
+	roles := map[string]string{}
+	for _, row := range rows {
+		roles[row[0]] = row[1]
+	}
+	for _, o := range r.Destroyed {
+		if r.Then[o.ID] == nil || o.Catalog.Shared || o.Kind == "policy" || (r.ofID[idOf(o.ID)] == nil && !o.Internal) {
+			continue
+		}
+		r.addGrantsOf(o, roles, func(g objects.Grant) bool { // other than those of a new object
+			if g.Grantee == 0 {
+				return o.Kind != "function" && o.Kind != "type" && o.Kind != "language"
+			}
+			return g.Grantee != o.Owner
+		})
+	}
+	for _, o := range r.Revoked {
+		if o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
+			r.add(&piece{label: "the grants on " + o.Label, present: "false", irrecoverable: o.Irrecoverable, selected: slices.Contains(r.Tables, o.OID)})
+		}
+		switch {
+		case r.Then[o.ID] == nil, r.Now[o.ID] == nil:
+		case o.Kind == "policy":
+			r.addPolicyRoles(o, roles)
+		default:
+			r.addGrantsOf(o, roles, func(g objects.Grant) bool { return slices.Contains(o.Grants, g) })
+		}
+	}
+	return nil
+}
+
+// addGrantsOf adds those of an object's original grants that are lost. roles has the names by OID.
+func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost func(objects.Grant) bool) {
+	name := r.namings[idOf(o.ID)]
+	whole := r.ofID[idOf(o.ID)]
+	column := ""
+	if o.Column != 0 {
+		table := cmp.Or(r.Now[o.Whole], r.Then[o.Whole])
+		column = " (" + pgx.Identifier{cmp.Or(r.Now[o.ID], r.Then[o.ID]).Name}.Sanitize() + ")"
+		name.identity = pgx.Identifier{table.Schema, table.Name}.Sanitize()
+		whole = r.ofID[idOf(o.Whole)]
+	}
+	for _, g := range r.Then[o.ID].Grants {
+		if !lost(g) {
+			continue
+		}
+		role := roles[fmt.Sprint(g.Grantee)]
+		to := role
+		if g.Option {
+			to += " WITH GRANT OPTION"
+		}
+		p := r.add(&piece{
+			kind: kindDetail, label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges, whole: whole, inline: true,
+			sql:      fmt.Sprintf("GRANT %s%s ON %s %s TO %s", g.Privilege, column, cmp.Or(grantKinds[o.Kind], o.Kind), name.identity, to),
+			present:  fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, sqlscript.Literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
+			selected: o.Class == objects.Relations && slices.Contains(r.Tables, o.OID),
+		})
+		if o.Kind == "role" {
+			p.irrecoverable = o.Irrecoverable
+			p.present = fmt.Sprintf("pg_has_role(to_regrole(%s), '%d'::oid, 'MEMBER')", session.Literal(role), o.OID)
+		}
+	}
+}
+
+// addPolicyRoles adds the roles that surviving policies have lost, as by DROP OWNED. roles has the names by OID.
+func (r *Recovery) addPolicyRoles(o *objects.Object, roles map[string]string) {
+	for _, g := range r.Then[o.ID].Grants {
+		if !slices.Contains(o.Grants, g) {
+			continue
+		}
+		role := roles[fmt.Sprint(g.Grantee)]
+		alter := "ALTER POLICY " + r.namings[idOf(o.ID)].identity + " TO "
+		r.add(&piece{
+			kind: kindDetail, label: "role " + role + " in " + o.Label, phase: phaseRest, selected: slices.Contains(r.Tables, o.Whole.OID),
+			present: fmt.Sprintf("NOT EXISTS (SELECT FROM pg_policy WHERE oid = '%d' AND NOT polroles && ARRAY[0, to_regrole(%s)]::oid[])", o.OID, session.Literal(role)),
+			sql: sqlscript.Do(fmt.Sprintf("BEGIN EXECUTE concat(%s, array_to_string(polroles::regrole[], ', '), ', ', %s) FROM pg_policy WHERE oid = '%d'; END",
+				session.Literal(alter), session.Literal(role), o.OID)),
+		})
+	}
+}

@@ -1,0 +1,136 @@
+package objectplan
+
+import (
+	"context"
+	"slices"
+	"strings"
+)
+
+// This file turns entries into pieces. An undo and a rescue both put a piece for each object of interest into graph.ofID,
+// call addEntry for all entries, and then writeStatements.
+
+// piece is an object, or something that belongs to one, with the statements that restore it.
+type piece struct {
+	kind  string // that of its entry, or one of the constants below; empty if nothing defines it
+	label string // for messages
+	entry *entry // nil if it has none
+	sql   string
+	phase phase // the earliest
+
+	whole  *piece // nil if it is a part of nothing that is lost
+	parent *piece // of a partition's index or attachment: the index or the table that it joins
+	needs  []*piece
+
+	populated string // the qualified name of a materialized view that had rows
+
+	// Only an undo uses the remaining fields.
+	present       string // a condition under which the destination has it; if empty, it is restored when whole is
+	guard         string // statements that precede sql, and fail if it must not run
+	irrecoverable string // the reason, if so
+	inline        bool   // the statements of whole include it
+	selected      bool   // the user's choice of tables includes it
+	survives      bool   // the relation or type that it was a part of still exists
+	partitioned   bool   // it is an index or a constraint of a partitioned table, or refers to one
+	validate      string // of a foreign key that can be added as NOT VALID: the statement that validates it
+	bounds        string // of a partition: the arguments of attachWithRows
+	completion    string // of a column: the statement that gives it its type once it has values
+	seeded        bool   // it is an extension whose tables may keep their initial rows
+}
+
+// Kinds of piece that pg_dump does not know.
+const (
+	kindInline   = "INLINE"   // a default or a check that is added to an existing table or domain
+	kindColumn   = "COLUMN"   // a column that is added to an existing table
+	kindIdentity = "IDENTITY" // the sequence of an identity column
+	kindAlign    = "ALIGN"    // what a partition must gain to match its table
+	kindDetail   = "DETAIL"   // it is no object, and its statements choose their own settings
+)
+
+// graph has the pieces that may be restored.
+type graph struct {
+	*definitions
+	namings map[objectID]naming
+	pieces  []*piece // in an order in which they can be created
+	ofID    map[objectID]*piece
+	ofEntry map[int]*piece
+	notes   []string // for the report
+}
+
+func newGraph(d *definitions) *graph {
+	return &graph{definitions: d, ofID: map[objectID]*piece{}, ofEntry: map[int]*piece{}}
+}
+
+func (g *graph) add(p *piece) *piece {
+	g.pieces = append(g.pieces, p)
+	return p
+}
+
+// addEntry adds the piece of an entry, if it has one. There are three cases:
+//
+//   - An object has the piece in g.ofID.
+//   - A comment, a grant or a partition's attachment is no object. It is a part of its first dependency.
+//   - The attachment of an index has no whole, because the order of its dependencies varies.
+func (g *graph) addEntry(e *entry) {
+	p := g.ofID[e.object]
+	label := strings.ToLower(e.kind) + " " + e.tag
+	switch {
+	case e.kind == "INDEX ATTACH":
+		p = &piece{label: label}
+	case e.object.class == noClass && g.dependency(e, 0) != nil:
+		p = &piece{label: label, whole: g.dependency(e, 0), parent: g.dependency(e, 1)}
+	case p == nil:
+		return
+	}
+	p.entry = e
+	p.kind = e.kind
+	p.inline = e.kind == kindInline
+	p.needs = g.needsOf(e)
+	p.phase = phaseOf(e)
+	g.ofEntry[e.id] = g.add(p)
+}
+
+// dependency returns the piece of an entry's dependency number i, or nil.
+func (g *graph) dependency(e *entry, i int) *piece {
+	if i >= len(e.dependencies) {
+		return nil
+	}
+	return g.ofEntry[e.dependencies[i]]
+}
+
+func (g *graph) needsOf(e *entry) (needs []*piece) {
+	for _, id := range e.dependencies {
+		// A foreign key comes after the attached indexes of all partitions that it refers to, but needs none of them.
+		if p := g.ofEntry[id]; p != nil && p.kind != "INDEX ATTACH" {
+			needs = append(needs, p)
+		}
+	}
+	return needs
+}
+
+// writeStatements gives the pieces the statements of their entries. It adds a piece for the rows of each materialized
+// view that had some.
+func (g *graph) writeStatements(ctx context.Context) error {
+	populated, err := g.source.texts(ctx, "SELECT oid FROM pg_class WHERE relkind = 'm' AND relispopulated")
+	if err != nil {
+		return err
+	}
+	for _, p := range g.pieces {
+		if p.entry == nil {
+			continue
+		}
+		identity := g.namings[p.entry.object].identity
+		if p.sql, err = g.source.statements(ctx, p.entry, identity); err != nil {
+			return err
+		}
+		if p.kind == "MATERIALIZED VIEW" && slices.Contains(populated, p.entry.object.oid) {
+			p.populated = identity
+			g.addDetail(p, "the rows", phaseRefresh, refreshView(identity))
+		}
+	}
+	return nil
+}
+
+// addDetail adds a part to a piece.
+func (g *graph) addDetail(whole *piece, what string, in phase, sql string) *piece {
+	return g.add(&piece{kind: kindDetail, label: what + " of " + whole.label, sql: sql, phase: in, whole: whole})
+}

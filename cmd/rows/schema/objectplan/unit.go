@@ -1,0 +1,189 @@
+package objectplan
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"everpage/cmd/internal/session"
+)
+
+// This file groups the pieces of a rescue into units, and keeps the units that the rescue may have to do with.
+
+// A unit is an object with its parts, such as a view with its triggers, comments and grants. It is created whole or not
+// at all.
+type unit struct {
+	id     int
+	object objectID
+	role   role
+	needs  map[*unit]bool
+	omits  []string // what it lacks if it is created
+}
+
+// role says what happens to a unit that the destination lacks. One that the destination has is left alone.
+type role string
+
+const (
+	roleTable        role = "table"        // it gets rows, or was named; the rescue fails if it exists or cannot be created
+	roleDependent    role = "dependent"    // it went with the tables, and is created if all that it needs is there
+	rolePrerequisite role = "prerequisite" // it is created if a created unit needs it
+	roleExternal     role = "external"     // it is never created
+	roleLost         role = "lost"         // it went with the tables, but cannot be created
+)
+
+// externalKinds are never created merely because something needs them: they have data, or connect to other servers.
+var externalKinds = []string{"TABLE", "VIEW", "MATERIALIZED VIEW", "FOREIGN TABLE", "PUBLICATION", "SERVER", "FOREIGN DATA WRAPPER"}
+
+func (u *unit) creatable() bool { return u.role != roleExternal && u.role != roleLost }
+
+// addPieces adds those of the whole database.
+func (r *rescuer) addPieces(ctx context.Context) error {
+	for id := range r.byObject {
+		r.ofID[id] = &piece{}
+	}
+	wholes, err := r.source.wholes(ctx, slices.Collect(maps.Keys(r.byObject)))
+	if err != nil {
+		return err
+	}
+	for part, whole := range wholes {
+		if r.dropped[whole] || !r.dropped[part] { // what went from a table that remains is a unit of its own
+			r.ofID[part].whole = r.ofID[whole]
+		}
+	}
+	for _, e := range r.entries {
+		r.addEntry(e)
+		if e.kind == "INDEX ATTACH" { // it goes with either of its indexes
+			r.ofEntry[e.id].whole = r.dependency(e, 0)
+		}
+	}
+	return nil
+}
+
+func (r *rescuer) unitOf(p *piece) *unit {
+	for p.whole != nil {
+		p = p.whole
+	}
+	if r.units[p] == nil {
+		r.units[p] = &unit{id: p.entry.id, object: p.entry.object, role: r.roleOf(p.entry), needs: map[*unit]bool{}}
+	}
+	return r.units[p]
+}
+
+func (r *rescuer) roleOf(e *entry) role {
+	named := e.object.class == relationClass && slices.Contains(r.Tables, e.object.oid)
+	switch {
+	case named, e.kind == "TABLE" && r.dropped[e.object]:
+		return roleTable
+	case r.dropped[e.object]:
+		return roleDependent
+	case slices.Contains(externalKinds, e.kind):
+		return roleExternal
+	}
+	return rolePrerequisite
+}
+
+// addLostColumns adds a unit for each column that a remaining table loses with a dropped type. A rescue does not restore
+// such a column, and what used it cannot return before it does.
+func (r *rescuer) addLostColumns(ctx context.Context) error {
+	byNumber := func(a, b objectID) int { return cmp.Or(cmp.Compare(a.oid, b.oid), cmp.Compare(a.column, b.column)) }
+	for _, o := range slices.SortedFunc(maps.Keys(r.dropped), byNumber) {
+		if o.column == "0" || r.dropped[relationID(o.oid)] {
+			continue
+		}
+		users, err := r.source.cascade(ctx, o)
+		if err != nil {
+			return err
+		}
+		r.lastID++
+		lost := &unit{id: r.lastID, object: o, role: roleLost}
+		r.use(lost)
+		for user := range users {
+			if p := r.ofID[user]; p != nil && r.unitOf(p).creatable() {
+				r.unitOf(p).needs[lost] = true
+			}
+		}
+	}
+	return nil
+}
+
+// selectUnits sets r.used, removes the pieces that will never be created, and reads the names of the rest.
+func (r *rescuer) selectUnits(ctx context.Context) (err error) {
+	for _, p := range r.pieces {
+		u := r.unitOf(p)
+		for _, needed := range p.needs {
+			if u.creatable() && r.unitOf(needed) != u {
+				u.needs[r.unitOf(needed)] = true
+			}
+		}
+	}
+	for _, u := range r.units {
+		if r.dropped[u.object] {
+			r.use(u)
+		}
+	}
+	r.pieces = slices.DeleteFunc(r.pieces, func(p *piece) bool { return !r.used[r.unitOf(p)] || !r.unitOf(p).creatable() })
+
+	var named []objectID
+	for u := range r.used {
+		named = append(named, u.object)
+	}
+	for _, p := range r.pieces {
+		if p.entry.object.class != noClass {
+			named = append(named, p.entry.object)
+		}
+	}
+	r.namings, err = r.source.namings(ctx, named)
+	return err
+}
+
+// use adds a unit to r.used, with all that it needs.
+func (r *rescuer) use(u *unit) {
+	if r.used[u] {
+		return
+	}
+	r.used[u] = true
+	for needed := range u.needs {
+		r.use(needed)
+	}
+}
+
+// findOmissions sets unit.omits.
+func (r *rescuer) findOmissions(ctx context.Context) error {
+	for _, p := range r.pieces {
+		omits, err := r.source.omissions(ctx, p.entry)
+		if err != nil {
+			return err
+		}
+		u := r.unitOf(p)
+		u.omits = append(u.omits, omits...)
+	}
+	return nil
+}
+
+// omissions returns the data of an object that its definition does not bring back, other than the rows of a table.
+func (s *source) omissions(ctx context.Context, e *entry) (list []string, err error) {
+	switch e.kind {
+	case "SEQUENCE": // that of an unlogged table starts again with its table
+		return s.texts(ctx, `SELECT format('the value of unlogged sequence %s, which is not in the WAL', oid::regclass)
+			FROM pg_class s WHERE oid = $1::oid AND relpersistence = 'u' AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_class t ON t.oid = refobjid
+				WHERE (classid, objid, refclassid) = (s.tableoid, s.oid, t.tableoid) AND t.relpersistence = 'u')`, e.object.oid)
+	case "EXTENSION":
+		tables, err := session.Query(ctx, s.conn, `SELECT c.oid::regclass, condition
+			FROM pg_extension x, unnest(extconfig, extcondition) t (oid, condition) JOIN pg_class c USING (oid)
+			WHERE x.oid = $1::oid AND relkind <> 'S' ORDER BY c.oid`, e.object.oid)
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range tables {
+			rows, err := session.Query(ctx, s.conn, "SELECT WHERE EXISTS (SELECT FROM "+t[0]+" "+t[1]+"\n)")
+			if err != nil {
+				return nil, err
+			}
+			if len(rows) > 0 {
+				list = append(list, "the rows of the extension's table "+t[0]+", which --append brings back")
+			}
+		}
+	}
+	return list, nil
+}
