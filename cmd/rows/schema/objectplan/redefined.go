@@ -100,10 +100,12 @@ const reversionGuard = `BEGIN
     END IF;
 END`
 
-// KeepOnlyReversions leaves out the destroyed objects and the revoked privileges.
-func (r *Recovery) KeepOnlyReversions() {
-	r.pieces = nil
+// OnlyReversions returns a copy without the destroyed objects and the revoked privileges.
+func (r *Recovery) OnlyReversions() *Recovery {
+	reduced := *r
+	reduced.graph = newGraph(r.definitions)
 	for _, v := range r.reversions {
-		r.add(v.piece)
+		reduced.add(v.piece)
 	}
+	return &reduced
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"everpage/cmd/internal/session"
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/objectplan"
 )
 
 // This file generates the statements that keep a row from passing to another parent.
@@ -83,7 +83,7 @@ func (p *Program) withdrawForeignKeys() (sql string) {
 		action := raise(message, "Correct those rows, or run the same command with --skip-conflicts to restore the rest.")
 		if p.options.SkipConflicts {
 			action = fmt.Sprintf("ALTER TABLE %s DROP CONSTRAINT IF EXISTS %s;\n    INSERT INTO %s VALUES (%s, '%s');\n    RAISE WARNING USING MESSAGE = %s;",
-				l.from.now.name, pgx.Identifier{l.name}.Sanitize(), rescue.Failures, session.Literal(label), reason, session.Literal(message))
+				l.from.now.name, pgx.Identifier{l.name}.Sanitize(), objectplan.Failures, session.Literal(label), reason, session.Literal(message))
 		}
 		sql += "IF " + anyOf(adopted...) + " THEN\n    " + action + "\nEND IF;\n"
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"everpage/cmd/internal/session"
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/undo/report"
 )
@@ -84,7 +84,7 @@ func (p *Program) reportFailures(db database, r *report.Report) error {
 	if p.schedule.Before == "" {
 		return nil
 	}
-	rows, err := session.Query(db.ctx, db.conn, "TABLE "+rescue.Failures)
+	rows, err := session.Query(db.ctx, db.conn, "TABLE "+objectplan.Failures)
 	for _, row := range rows {
 		r.Restored = slices.DeleteFunc(r.Restored, func(label string) bool { return label == row[0] })
 		r.LeftOut = append(r.LeftOut, report.LeftOut{Object: row[0], Reason: row[1]})

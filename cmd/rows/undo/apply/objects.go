@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/undo/plan"
 	"everpage/cmd/rows/undo/report"
 )
@@ -24,8 +24,7 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 	}
 	if recovery := p.plan.Restoration.Recovery; recovery != nil {
 		if p.undoneAsAWhole() { // what is missing again has been dropped since
-			recovery = new(*recovery) // the plan keeps its own
-			recovery.KeepOnlyReversions()
+			recovery = recovery.OnlyReversions()
 		}
 		s, err := recovery.Schedule(ctx, conn, p.plan.WrittenTables(p.batches))
 		if err != nil {
@@ -62,9 +61,9 @@ func (p *Program) undoneAsAWhole() bool {
 }
 
 // announceFailures takes a level, a message and a hint.
-const announceFailures = `IF EXISTS (TABLE ` + rescue.Failures + `) THEN
+const announceFailures = `IF EXISTS (TABLE ` + objectplan.Failures + `) THEN
     RAISE %s USING MESSAGE = '%s', HINT = '%s',
-        DETAIL = (SELECT string_agg(object || ': ' || reason, E'\n') FROM (TABLE ` + rescue.Failures + ` LIMIT 20) f);
+        DETAIL = (SELECT string_agg(object || ': ' || reason, E'\n') FROM (TABLE ` + objectplan.Failures + ` LIMIT 20) f);
 END IF;
 `
 
@@ -80,5 +79,5 @@ func (p *Program) restoredAll() string {
 	if p.schedule.Before == "" {
 		return "true"
 	}
-	return notExists(rescue.Failures, "true")
+	return notExists(objectplan.Failures, "true")
 }

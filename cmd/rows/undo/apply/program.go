@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/schema/sequences"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/cmd/rows/undo/plan"
@@ -42,7 +42,7 @@ type Program struct {
 	allSteps        steps // including those without a role
 
 	// The objects.
-	schedule           rescue.Schedule // what the destination lacks of the plan's objects
+	schedule           objectplan.Schedule // what the destination lacks of the plan's objects
 	retyped            []restoredType
 	before, after      string            // the statements that restore objects, around the writing of rows
 	revived            map[string][]link // restored foreign keys of tables that were not dropped, by label

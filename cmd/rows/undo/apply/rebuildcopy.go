@@ -8,7 +8,8 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowout"
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/objectplan"
+	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/pageapi"
 )
@@ -32,7 +33,7 @@ func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ er
 		from = from.Copy()
 		from.Database = old.Database
 		from.RuntimeParams = session.Params(cluster.Major)
-		dumper, err := rescue.NewDumper(ctx, b.plan.Options.Bin, int(cluster.Major), from, from.Database)
+		dumper, err := pgdump.NewDumper(ctx, b.plan.Options.Bin, int(cluster.Major), from, from.Database)
 		if err != nil {
 			return err
 		}
@@ -91,7 +92,7 @@ func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) e
 	if members := session.Display(ctx, conn, facts[0][2]); members != "" {
 		r.Notes = append(r.Notes, "these tables of extensions get their initial rows, and those that pg_dump writes: "+members)
 	}
-	invalid, err := rescue.InvalidIndexes(ctx, conn)
+	invalid, err := objectplan.InvalidIndexes(ctx, conn)
 	if err != nil {
 		return err
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/replication"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/cmd/rows/undo/plan"
 )
@@ -152,5 +152,5 @@ func (p *Program) unpublished(s *step, write string) string {
 		return raise("subscribers have the rows of table "+s.now.name+" already, and would miss the work of its "+s.now.triggers[0],
 			"Disable it for the undo.") + "\n"
 	}
-	return rescue.Mute(s.now.name, names) + write + rescue.Unmute
+	return replication.Mute(s.now.name, names) + write + replication.Unmute
 }

@@ -15,7 +15,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/read/tabledef"
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/largeobject"
 	"everpage/cmd/rows/spoolfile"
 	"everpage/cmd/rows/undo/report"
 	"everpage/pageapi/mvcc"
@@ -32,7 +32,7 @@ const pgLargeobjectMetadata = 2995
 type LargeObjects struct {
 	handled    bool // a removed value referred to a large object
 	Lost       []report.LeftOut
-	Statements *rescue.LargeObjectStatements
+	Statements *largeobject.Statements
 	file       *os.File
 }
 
@@ -90,7 +90,7 @@ func (p *planner) readLargeObjects(ctx context.Context) error {
 			break
 		}
 		err = p.onCloneAt(ctx, at, func(conn *pgconn.PgConn, _ *pgconn.Config, _ pg.Major) (err error) {
-			l.Statements, err = rescue.DumpLargeObjects(ctx, conn, l.file, oids)
+			l.Statements, err = largeobject.Dump(ctx, conn, l.file, oids)
 			return err
 		})
 	}

@@ -9,8 +9,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/undo/report"
 	"everpage/wal/pg"
 )
@@ -21,7 +22,7 @@ import (
 // Restoration is the part of a plan that concerns objects. See docs/internals/objects.md.
 type Restoration struct {
 	Now      objects.Snapshot               // the objects at Outline.Now; nil without DDL
-	Recovery *rescue.Recovery               // nil if nothing was destroyed, and no access has to be checked
+	Recovery *objectplan.Recovery           // nil if nothing was destroyed, and no access has to be checked
 	Tables   map[*rowchange.Table]*Observed // by Batch.Table
 	Traits   Traits
 	Large    LargeObjects
@@ -64,7 +65,7 @@ func (p *planner) restores() bool {
 // recover sets Restoration.Recovery.
 func (p *planner) recover(ctx context.Context) (err error) {
 	o, d := p.Restoration, p.Outline.Objects
-	loss := rescue.Loss{Difference: d, Now: o.Now, Reverted: o.reverted, Related: p.Options.Related, SomeRows: p.Options.Where != ""}
+	loss := objectplan.Loss{Difference: d, Now: o.Now, Reverted: o.reverted, Related: p.Options.Related, SomeRows: p.Options.Where != ""}
 	for id := range p.selected {
 		loss.Tables = append(loss.Tables, id.oid)
 	}
@@ -77,15 +78,15 @@ func (p *planner) recover(ctx context.Context) (err error) {
 	}
 	err = p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
 		if !p.restores() {
-			o.Recovery, err = rescue.RecoverAccess(ctx, conn, config.User, loss)
+			o.Recovery, err = objectplan.RecoverAccess(ctx, conn, config.User, loss)
 			return err
 		}
 		if o.Traits, err = p.readLostTraits(ctx, conn); err != nil {
 			return err
 		}
-		dumper, err := rescue.NewDumper(ctx, p.Options.Bin, int(major), config, config.Database)
+		dumper, err := pgdump.NewDumper(ctx, p.Options.Bin, int(major), config, config.Database)
 		if err == nil {
-			o.Recovery, err = rescue.Recover(ctx, conn, dumper, loss)
+			o.Recovery, err = objectplan.Recover(ctx, conn, dumper, loss)
 		}
 		return err
 	})

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"everpage/cmd/rows/rescue"
+	"everpage/cmd/rows/schema/replication"
 	"everpage/cmd/rows/undo/report"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -39,7 +39,7 @@ func (p *planner) findDiverged(ctx context.Context) error {
 		if p.Publications(b) == nil || !p.mayWrite(b) {
 			continue
 		}
-		p.note("%s", rescue.UnpublishedNote)
+		p.note("%s", replication.UnpublishedNote)
 		for _, oid := range slices.Sorted(maps.Keys(b.Leaves)) {
 			leaf := b.Leaves[oid]
 			if _, ok := untouched[oid]; ok || (!p.Options.Related && !p.SelectsTable(leaf)) {
@@ -47,7 +47,7 @@ func (p *planner) findDiverged(ctx context.Context) error {
 			}
 			p.Restoration.Diverged = append(p.Restoration.Diverged, report.LeftOut{
 				Object: "the subscribers' rows of table " + leaf.String(),
-				Reason: "they have received the writes, but not the drop; after the undo, " + rescue.CopyToSubscriber(leaf.Quoted()),
+				Reason: "they have received the writes, but not the drop; after the undo, " + replication.CopyToSubscriber(leaf.Quoted()),
 			})
 		}
 	}
