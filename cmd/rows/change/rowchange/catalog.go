@@ -3,7 +3,6 @@ package rowchange
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -39,15 +38,6 @@ const (
 
 func nameOf(r *pgcatalog.Relation) string {
 	return pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}.String()
-}
-
-func isSystem(r *pgcatalog.Relation) bool {
-	return r.Schema == "pg_catalog" && r.Oid < pg.FirstNormalOid
-}
-
-// isTable reports whether a relation is a user's table, partitioned, foreign or not, or a materialized view.
-func isTable(r *pgcatalog.Relation) bool {
-	return (r.Kind == 'r' || r.Kind == 'p' || r.Kind == 'm' || r.Kind == 'f') && r.Persistence != 't' && !isSystem(r)
 }
 
 // tableID identifies a table in a cluster.
@@ -139,7 +129,7 @@ func (d *database) pairs(want func(*pgcatalog.Relation) bool) (pairs []relationP
 // tables returns the selected tables.
 func (d *database) tables() []relationPair {
 	return d.pairs(func(r *pgcatalog.Relation) bool {
-		return isTable(r) && (d.named == nil || d.old.Under(r.Oid, d.named) || d.new.Under(r.Oid, d.named))
+		return pageread.IsTable(r) && (d.named == nil || d.old.Under(r.Oid, d.named) || d.new.Under(r.Oid, d.named))
 	})
 }
 
@@ -172,14 +162,6 @@ func (d *database) root(p relationPair) *pgcatalog.Relation {
 	return d.old.Root(p.old)
 }
 
-// oidAt returns the OID at an offset of a catalog row.
-func oidAt(t heap.Tuple, offset int) pg.Oid {
-	if data := pageread.DataOf(t); len(data) >= offset+4 {
-		return binary.LittleEndian.Uint32(data[offset:])
-	}
-	return 0
-}
-
 // catalogRow identifies a version of a row of a system catalog by its first column and its xmin, which VACUUM FULL keeps.
 type catalogRow struct {
 	oid  pg.Oid
@@ -191,7 +173,7 @@ func (c *comparison) rowBalance(ctx context.Context, p relationPair) (map[catalo
 	rows := map[catalogRow]int{}
 	count := func(n int) pageread.TupleFunc {
 		return func(_ heap.TID, t heap.Tuple) error {
-			rows[catalogRow{oidAt(t, 0), t.Xmin()}] += n
+			rows[catalogRow{pageread.OidAt(t, 0), t.Xmin()}] += n
 			return nil
 		}
 	}

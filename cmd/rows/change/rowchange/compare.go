@@ -96,8 +96,9 @@ func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filte
 	if err != nil {
 		return nil, err
 	}
-	c.fn, c.clones = fn, &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
-	defer func() { err = errors.Join(err, c.clones.close()) }()
+	c.fn = fn
+	c.clones = s.newClones(c.before, c.after)
+	defer func() { err = errors.Join(err, c.clones.Close()) }()
 	c.Filter, c.transaction = f, t
 	if len(f.Tables) > 0 {
 		err = c.namedTables(ctx, span.Since, f.Tables)
@@ -147,7 +148,7 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 				}
 				d.named, databases[id.db] = map[pg.Oid]bool{}, d
 			}
-			if r := databases[id.db].pair(id.oid).latest(); !isTable(r) {
+			if r := databases[id.db].pair(id.oid).latest(); !pageread.IsTable(r) {
 				return notATable(r)
 			}
 			databases[id.db].named[id.oid] = true
@@ -206,7 +207,7 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 	}
 	catalog, err := c.after.Catalog(ctx, db)
 	for _, r := range catalog.Relations { // notes count only the records of heap
-		if isTable(r) && r.File.Rel != 0 && r.Method != pageread.HeapMethod && !slices.Contains(files, r.File) {
+		if pageread.IsTable(r) && r.File.Rel != 0 && r.Method != pageread.HeapMethod && !slices.Contains(files, r.File) {
 			files = append(files, r.File)
 		}
 	}
@@ -347,7 +348,7 @@ func (c *comparison) mayBeWritten(ctx context.Context, d *database, p relationPa
 	}
 	likeHeap := false
 	err = c.after.EachVisible(ctx, d.new.Relations[pgAm].File, func(_ heap.TID, t heap.Tuple) error {
-		likeHeap = likeHeap || oidAt(t, 0) == p.new.Method && oidAt(t, handlerOffset) == heapHandler
+		likeHeap = likeHeap || pageread.OidAt(t, 0) == p.new.Method && pageread.OidAt(t, handlerOffset) == heapHandler
 		return nil
 	})
 	if err != nil || !likeHeap {

@@ -2,14 +2,10 @@ package rowchange
 
 import (
 	"cmp"
-	"context"
 	"hash/maphash"
 
-	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/tabledef"
-	"everpage/pageapi/datadir"
 	"everpage/wal/heap"
-	"everpage/wal/pg"
 )
 
 // digest is a hash of a tuple's stored values. Tuples whose digests differ only in pointers may have the same values.
@@ -24,35 +20,18 @@ func (d digest) compare(o digest) int {
 
 var digestSeed = maphash.MakeSeed()
 
-// layout says how a table's tuples are stored. It is zero for a table without columns.
-type layout struct {
-	tabledef.Layout
-	key []int16 // the attnums of the primary key
-}
+// layout says how a table's tuples are stored, and which columns are its key.
+type layout struct{ *tabledef.Table }
 
-// layoutsAt reads pg_attribute and pg_index for some tables of a database.
-func layoutsAt(ctx context.Context, m *pageread.Moment, db pg.Oid, tables map[pg.Oid]*Table) (map[pg.Oid]layout, error) {
-	s, layouts := tabledef.Open(ctx, datadir.CatalogSource(m.Past), m.LSN, db), map[pg.Oid]layout{}
-	for table, l := range s.Layouts(ctx, func(table pg.Oid) bool { return tables[table] != nil }) {
-		layouts[table] = layout{Layout: l}
-	}
-	s.Indexes(ctx, func(x tabledef.Index) {
-		if l, ok := layouts[x.Table]; ok && x.Primary {
-			layouts[x.Table] = layout{l.Layout, x.Columns}
-		}
-	})
-	return layouts, s.Err
-}
-
-// keyDigest is a hash of the stored values of a tuple's primary key, or 0 if it has none.
+// keyDigest is a hash of the stored values of a tuple's key, or 0 if it has none.
 func (l layout) keyDigest(t heap.Tuple) uint64 {
-	if len(l.key) == 0 {
+	if len(l.Key) == 0 {
 		return 0
 	}
 	values, err := l.Values(t, len(l.Attributes))
 	var h maphash.Hash
 	h.SetSeed(digestSeed)
-	for _, number := range l.key {
+	for _, number := range l.Key {
 		if err != nil || number < 1 || int(number) > len(values) || values[number-1] == nil {
 			return 0
 		}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"maps"
 
-	"everpage/pageapi"
+	"everpage/cmd/rows/read/pageread"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
@@ -20,14 +20,14 @@ func (s *Source) DroppedRows(ctx context.Context, drop *Transaction, db pg.Oid, 
 	c.fn = fn
 	c.Filter = f
 	c.transaction = drop
-	c.clones = &clones{source: s, at: [2]pageapi.Position{c.before.At, c.before.At}}
-	defer func() { err = errors.Join(err, c.clones.close()) }()
+	c.clones = s.newClones(c.before, c.before)
+	defer func() { err = errors.Join(err, c.clones.Close()) }()
 	d, err := openDatabase(ctx, c.before, c.after, db)
 	if err != nil {
 		return nil, err
 	}
 	// Every database has its own tables of the information schema.
 	d.old.Relations = maps.Clone(d.old.Relations)
-	maps.DeleteFunc(d.old.Relations, func(oid pg.Oid, r *pgcatalog.Relation) bool { return oid < pg.FirstNormalOid && isTable(r) })
+	maps.DeleteFunc(d.old.Relations, func(oid pg.Oid, r *pgcatalog.Relation) bool { return oid < pg.FirstNormalOid && pageread.IsTable(r) })
 	return &c.report, c.compareDatabase(ctx, d)
 }

@@ -75,7 +75,7 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 		return []EventKind{replacement(p.old, p.new)}, nil
 	}
 	for r, at := p.new, c.after.At.LSN; r != nil && r.File != p.old.File && at > c.before.At.LSN && len(kinds) < 2; {
-		before, after, err := c.source.fileAssigned(ctx, c.after.At.Branch, r, c.before.At.LSN, at)
+		before, after, err := pageread.FileAssigned(ctx, c.source.Pages, c.after.At.Branch, r, c.before.At.LSN, at)
 		if err != nil {
 			return nil, err
 		}
@@ -92,40 +92,13 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 	return kinds, nil
 }
 
-// fileAssigned returns the moments on both sides of the record in (from, to] that gave a relation the file it has at to.
-func (s *Source) fileAssigned(ctx context.Context, branch uint32, r *pgcatalog.Relation, from, to pg.LSN) (before, after *pageread.Moment, err error) {
-	lo, hi, err := pageread.SearchBack(to, pageread.Exactly, func(lsn pg.LSN) (bool, error) {
-		if lsn <= from {
-			return false, nil
-		}
-		m, err := s.moment(ctx, branch, lsn)
-		if err != nil {
-			return false, err
-		}
-		names, err := m.Names(ctx)
-		if err != nil {
-			return false, err
-		}
-		named, ok, err := names.Of(ctx, r.File)
-		return ok && named.Oid == r.Oid, err
-	})
-	if err != nil {
-		return nil, nil, err
-	}
-	if before, err = s.moment(ctx, branch, max(lo, from)); err != nil {
-		return nil, nil, err
-	}
-	after, err = s.moment(ctx, branch, hi)
-	return before, after, err
-}
-
 // otherDDL reports the system catalogs that changed, except as a side effect of the given events or of temporary tables.
 func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) error {
 	truncated := slices.ContainsFunc(events, func(e Event) bool { return e.Kind == Truncated })
 	defined := slices.ContainsFunc(events, func(e Event) bool { return e.Kind != Truncated })
 	temporary := slices.ContainsFunc(d.pairs(func(r *pgcatalog.Relation) bool { return r.Persistence == 't' }),
 		func(p relationPair) bool { return !p.both() })
-	for _, p := range d.pairs(func(r *pgcatalog.Relation) bool { return isSystem(r) && r.Kind == 'r' }) {
+	for _, p := range d.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == 'r' }) {
 		r := p.latest()
 		name := d.name()
 		if r.File.Spc == pg.GlobalTablespace {
@@ -159,7 +132,7 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 		case pgAttribute, pgIndex: // tables, and relations that came, went or were rebuilt, have other events
 			maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
 				q := d.pair(oid)
-				return !q.sameFile() || q.new.Persistence == 't' || isTable(q.new)
+				return !q.sameFile() || q.new.Persistence == 't' || pageread.IsTable(q.new)
 			})
 		case pgNamespace:
 			if err := c.dropTemporarySchemas(ctx, p, oids); err != nil {
@@ -208,20 +181,9 @@ func (c *comparison) dropTemporarySchemas(ctx context.Context, p relationPair, o
 		return nil
 	}
 	return c.after.EachVisible(ctx, p.new.File, func(_ heap.TID, t heap.Tuple) error {
-		if name := secondName(t); strings.HasPrefix(name, "pg_temp_") || strings.HasPrefix(name, "pg_toast_temp_") {
-			delete(oids, oidAt(t, 0))
+		if name := pageread.SecondName(t); strings.HasPrefix(name, "pg_temp_") || strings.HasPrefix(name, "pg_toast_temp_") {
+			delete(oids, pageread.OidAt(t, 0))
 		}
 		return nil
 	})
-}
-
-// secondName returns the name that follows the OID in a row of pg_class, pg_attribute or pg_namespace.
-func secondName(t heap.Tuple) string {
-	const start, end = 4, 68
-	data := pageread.DataOf(t)
-	if len(data) < end {
-		return ""
-	}
-	name, _, _ := strings.Cut(string(data[start:end]), "\x00")
-	return name
 }

@@ -13,6 +13,7 @@ import (
 	"everpage/cmd/rows/life/rowlife"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/cmd/rows/spoolfile"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
@@ -44,7 +45,7 @@ func (c *commitRef) isSelected() bool { return c != nil && c.selected }
 
 // heapFile is a file while it held the rows of a table.
 type heapFile struct {
-	definitions
+	timeline.Definitions
 	table              *netTable
 	began, ended       *commitRef       // nil at the ends of the span
 	drops              []*commitRef     // the members that dropped columns, if the filter asks for their values
@@ -121,19 +122,19 @@ func versionsIn(files ...*heapFile) iter.Seq[*rowVersion] {
 }
 
 // tree emits the changes of one table, or of the partitions of one tree.
-func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, tables []definitions) (err error) {
+func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, tables []timeline.Definitions) (err error) {
 	g := &versionGraph{netting: n, values: values, root: root, commits: map[pg.LSN]*commitRef{}, changed: mvcc.Range{After: math.MaxUint64}}
 	if g.spool, err = spoolfile.Create(); err != nil {
 		return err
 	}
 	defer g.spool.Close()
 	for _, list := range tables {
-		table := &netTable{definitions: list, transient: n.transientColumns(list)}
-		for _, part := range list.byFile() {
-			f := &heapFile{definitions: part, table: table, began: g.commit(part[0].began), ended: g.commit(part.last().ended)}
+		table := &netTable{Definitions: list, transient: n.transientColumns(list)}
+		for _, part := range list.ByFile() {
+			f := &heapFile{Definitions: part, table: table, began: g.commit(part[0].Began), ended: g.commit(part.Last().Ended)}
 			f.blocks = map[pg.BlockNumber]*heapBlock{}
 			for i, d := range part[1:] {
-				if c := g.commit(d.began); c.selected && n.DroppedColumns && part[i].losesColumn(d) {
+				if c := g.commit(d.Began); c.selected && n.DroppedColumns && part[i].LosesColumn(d) {
 					f.drops = append(f.drops, c)
 				}
 			}
@@ -165,7 +166,7 @@ func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 // readSelected reads the versions that members wrote or removed, from the pages as they were around their commits.
 func (g *versionGraph) readSelected(ctx context.Context) error {
 	for _, f := range g.files {
-		file, extent, whole := f.last().File, f.extent(), false
+		file, extent, whole := f.Last().File, f.Extent(), false
 		members := g.writersOf(file.DB, file.Rel)
 		for _, c := range append([]*commitRef{f.began, f.ended}, f.drops...) {
 			if c.isSelected() { // without a first write, all blocks are read
@@ -178,7 +179,7 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 			if w.After, w.Until = max(w.After, extent.After), min(w.Until, extent.Until); w.After > w.Until {
 				continue
 			}
-			blocks, err := g.values.blocks(ctx, file, w.since, w.Range)
+			blocks, err := g.values.Blocks(ctx, file, w.since, w.Range)
 			if err != nil {
 				return err
 			}
@@ -210,12 +211,12 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 // read replaces the versions of some blocks. If ranges is nil, it reads the blocks completely. Otherwise it keeps what
 // members changed, and does not look up the transactions of irrelevant tuples.
 func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockNumber, ranges map[pg.BlockNumber][]mvcc.Range, irrelevant func(*mvcc.Version) bool) error {
-	extent, reported := f.extent(), 0
+	extent, reported := f.Extent(), 0
 	for _, number := range blocks {
 		f.blocks[number] = &heapBlock{file: f, number: number, complete: ranges == nil}
 	}
 	g.advance(0, len(blocks))
-	return mvcc.ScanVersions(ctx, g.values.lineage, f.last().File, blocks, func(b pg.BlockNumber) []mvcc.Range {
+	return mvcc.ScanVersions(ctx, g.values.Lineage, f.Last().File, blocks, func(b pg.BlockNumber) []mvcc.Range {
 		if ranges == nil {
 			return []mvcc.Range{extent}
 		}
@@ -224,7 +225,7 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 		if ranges != nil {
 			found = slices.DeleteFunc(found, irrelevant)
 		}
-		if found, err = g.values.resolve(ctx, extent, found); err != nil {
+		if found, err = g.values.Resolve(ctx, extent, found); err != nil {
 			return err
 		}
 		var data []byte
@@ -251,8 +252,8 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 			slices.SortFunc(b.versions, compareVersions)
 		}
 		g.advance(done-reported, 0)
-		if reported, g.size = done, g.size+int64(len(data)); len(data) > 0 && f.table.last().ended.End == 0 {
-			g.clones.launchAt(ctx, g.values.after.LSN)
+		if reported, g.size = done, g.size+int64(len(data)); len(data) > 0 && f.table.Last().Ended.End == 0 {
+			g.clones.Launch(ctx, g.values.After.LSN)
 		}
 		if _, err := g.spool.Write(data); err != nil {
 			return fmt.Errorf("could not write rows to a temporary file (TMPDIR selects the directory): %w", err)
@@ -305,7 +306,7 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 // which cannot be recognized in another partition.
 func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
 	for v := range versionsIn(g.files...) {
-		if c := v.died; c != nil && !c.selected && c.End <= horizon && v.ctid.Item == heap.MovedPartitionsItem && v.block.file.last().Key != nil {
+		if c := v.died; c != nil && !c.selected && c.End <= horizon && v.ctid.Item == heap.MovedPartitionsItem && v.block.file.Last().Key != nil {
 			c.moves, found = true, true
 		}
 	}
@@ -314,16 +315,16 @@ func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
 
 // readFile completely reads the changed blocks of a file, or all if rows may pass through it without being written.
 func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN) (err error) {
-	since := f.extent().After
+	since := f.Extent().After
 	if f.began == nil {
-		since, err = pageread.Since(ctx, g.source.Pages, g.values.before, g.values.after.At)
+		since, err = pageread.Since(ctx, g.source.Pages, g.values.Before, g.values.After.At)
 	} else if f.ended != nil && f.ended.End <= horizon {
 		since = 0
 	}
 	if err != nil {
 		return err
 	}
-	blocks, err := g.values.blocks(ctx, f.last().File, since, f.extent())
+	blocks, err := g.values.Blocks(ctx, f.Last().File, since, f.Extent())
 	if err != nil {
 		return err
 	}

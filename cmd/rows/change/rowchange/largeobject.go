@@ -20,7 +20,7 @@ func (s *Source) DeletedLargeObjects(ctx context.Context, set *Set, until pg.LSN
 	for _, catalog := range []pg.Oid{pgLargeobjectMetadata, pgLargeobject} {
 		last := from
 		err := s.scanCatalog(ctx, Span{Branch: set.Branch, From: from, To: until}, db, catalog, func(v *mvcc.Version) {
-			oid, weight := oidAt(v.Tuple.Tuple, 0), 0
+			oid, weight := pageread.OidAt(v.Tuple.Tuple, 0), 0
 			if !wanted[oid] || v.Born == v.Died {
 				return
 			} else if catalog == pgLargeobjectMetadata {
@@ -55,18 +55,18 @@ func (s *Source) scanCatalog(ctx context.Context, span Span, db, catalog pg.Oid,
 	if err != nil {
 		return err
 	}
-	t := c.tally()
-	t.db = db
+	t := c.scope()
+	t.Database = db
 	if err := t.clampToDatabase(ctx, span.To); err != nil {
 		return err
 	}
-	d, err := openDatabase(ctx, t.before, t.after, db)
+	d, err := openDatabase(ctx, t.Before, t.After, db)
 	if err != nil {
 		return err
 	}
-	size, err := t.before.Past.Blocks(ctx, pg.RelFork{RelFileLocator: d.pair(catalog).old.File}, t.before.LSN)
-	if t.since = t.before.LSN; size > 0 {
-		t.since, err = pageread.Since(ctx, s.Pages, t.before, t.after.At)
+	size, err := t.Before.Past.Blocks(ctx, pg.RelFork{RelFileLocator: d.pair(catalog).old.File}, t.Before.LSN)
+	if t.Since = t.Before.LSN; size > 0 {
+		t.Since, err = pageread.Since(ctx, s.Pages, t.Before, t.After.At)
 	}
 	if err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
@@ -29,8 +30,10 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 	if err != nil {
 		return nil, err
 	}
-	c.Filter, c.fn, c.clones = f, fn, &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
-	defer func() { err = errors.Join(err, c.clones.close()) }()
+	c.Filter = f
+	c.fn = fn
+	c.clones = s.newClones(c.before, c.after)
+	defer func() { err = errors.Join(err, c.clones.Close()) }()
 	n := &netting{comparison: c, set: set, writers: map[filenode][]*Transaction{}}
 	// Another transaction may have run DDL before the first member began, and commit between the members. Beyond
 	// maxListed transactions, reading whole catalogs is cheaper than finding the oldest.
@@ -82,17 +85,17 @@ func (n *netting) writersOf(db, number pg.Oid) []*Transaction {
 	return slices.Concat(n.writers[filenode{db, number}], n.writers[filenode{}])
 }
 
-func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*tally) error {
+func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*scope) error {
 	for _, name := range n.Tables {
 		name, err := n.source.spell(ctx, name, n.before, n.after)
 		if err != nil {
 			return err
 		}
-		t := n.tally()
+		t := n.scope()
 		if err := t.findTable(ctx, name); err != nil {
 			return err
 		}
-		if d := databases[t.db]; d != nil {
+		if d := databases[t.Database]; d != nil {
 			d.names = append(d.names, t.names...)
 			maps.Copy(d.named, t.named)
 		}
@@ -101,7 +104,7 @@ func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*tally)
 }
 
 // findWriters sets n.writers, and returns the databases that the members may have written. 0 stands for any.
-func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*tally) (map[pg.Oid]bool, error) {
+func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) (map[pg.Oid]bool, error) {
 	written := map[pg.Oid]bool{}
 	add := func(file pg.RelFileLocator, members ...*Transaction) {
 		key := filenode{file.DB, file.Rel}
@@ -141,36 +144,35 @@ func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*tally) 
 }
 
 // database emits the changes in one database.
-func (n *netting) database(ctx context.Context, t *tally) error {
-	h, err := t.schemaHistory(ctx)
-	if err != nil {
+func (n *netting) database(ctx context.Context, t *scope) error {
+	if err := t.readSchema(ctx); err != nil {
 		return err
 	}
-	trees, selected := map[pg.Oid][]definitions{}, map[pg.Oid]bool{}
-	for _, oid := range h.oids() {
-		if !n.mayAffect(h, oid) {
+	trees, selected := map[pg.Oid][]timeline.Definitions{}, map[pg.Oid]bool{}
+	for _, oid := range t.schema.OIDs() {
+		if !n.mayAffect(t, oid) {
 			continue
 		}
-		list, err := h.definitions(ctx, oid)
+		list, err := t.schema.Table(ctx, oid)
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(list, func(d *definition) bool { return d.named || len(n.Tables) == 0 }) {
+		if !slices.ContainsFunc(list, func(d *timeline.Definition) bool { return t.covers(d) || len(n.Tables) == 0 }) {
 			continue
 		}
-		root := list.last().root
-		if r := h.ends.new.Relations[root]; r != nil {
-			root = h.ends.new.Root(r).Oid
+		root := list.Last().Root
+		if r := t.ends.new.Relations[root]; r != nil {
+			root = t.ends.new.Root(r).Oid
 		}
 		trees[root], selected[oid] = append(trees[root], list), true
-		if err := n.checkReadable(ctx, h, list); err != nil {
+		if err := n.checkReadable(ctx, t, list); err != nil {
 			return err
 		}
 	}
-	if err := n.events(ctx, h, selected); err != nil {
+	if err := n.events(ctx, t, selected); err != nil {
 		return err
 	}
-	values := newValueReader(h, n.clones)
+	values := newValueReader(t, n.clones)
 	defer values.close(ctx)
 	for _, root := range slices.Sorted(maps.Keys(trees)) {
 		err := n.tree(ctx, values, root, trees[root])
@@ -180,8 +182,8 @@ func (n *netting) database(ctx context.Context, t *tally) error {
 		_, refused := errors.AsType[*pgconn.PgError](err)
 		_, ambiguous := errors.AsType[inexact](err)
 		for _, list := range trees[root] {
-			if r := list.last().Relation; (refused || ambiguous || isDamage(err)) && ctx.Err() == nil && n.clones.err == nil {
-				n.unreadable(h.ends, r, err.Error())
+			if r := list.Last().Relation; (refused || ambiguous || isDamage(err)) && ctx.Err() == nil && n.clones.Err == nil {
+				n.unreadable(t.ends, r, err.Error())
 			} else if err != nil {
 				return fmt.Errorf("could not read table %s: %w", nameOf(r), err)
 			}
@@ -195,33 +197,33 @@ func (n *netting) database(ctx context.Context, t *tally) error {
 type inexact struct{ error }
 
 // mayAffect reports whether a member may have written or redefined a table.
-func (n *netting) mayAffect(h *schemaHistory, table pg.Oid) bool {
-	for _, c := range h.commits[table] {
+func (n *netting) mayAffect(t *scope, table pg.Oid) bool {
+	for _, c := range t.schema.Commits(table) {
 		if n.set.Contains(c.XID) {
 			return true
 		}
 	}
-	p := h.ends.pair(table)
+	p := t.ends.pair(table)
 	return pageread.WhyUnreadable(p.old)+pageread.WhyUnreadable(p.new) != "" ||
-		slices.ContainsFunc(h.filenodes[table], func(number pg.Oid) bool { return len(n.writersOf(h.db, number)) > 0 })
+		slices.ContainsFunc(t.schema.Filenodes(table), func(number pg.Oid) bool { return len(n.writersOf(t.Database, number)) > 0 })
 }
 
 // checkReadable reports a table whose rows are not in the history.
-func (n *netting) checkReadable(ctx context.Context, h *schemaHistory, list definitions) error {
+func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Definitions) error {
 	for _, d := range list {
-		reason, written := pageread.WhyUnreadable(d.Relation), d.named
-		if reason == "" || d.Kind == 'f' && !d.named {
+		reason, written := pageread.WhyUnreadable(d.Relation), t.covers(d)
+		if reason == "" || d.Kind == 'f' && !t.covers(d) {
 			continue
 		}
 		for _, w := range windows(n.set.Transactions) {
 			if r := (mvcc.Range{After: max(w.After, d.After), Until: min(w.Until, d.Until)}); !written && d.Persistence != 'u' && r.After < r.Until {
-				blocks, err := h.blocks(ctx, d.File, w.since, r)
+				blocks, err := t.Blocks(ctx, d.File, w.since, r)
 				if written = len(blocks) > 0; err != nil {
 					return err
 				}
 			}
 		}
-		if u := h.ends.unreadable(d.Relation, reason); written {
+		if u := t.ends.unreadable(d.Relation, reason); written {
 			n.report.Unreadable = appendNew(n.report.Unreadable, u)
 		} else {
 			n.unknown = appendNew(n.unknown, u)
@@ -231,21 +233,21 @@ func (n *netting) checkReadable(ctx context.Context, h *schemaHistory, list defi
 }
 
 // events reports what the members did to system catalogs, one commit after another.
-func (n *netting) events(ctx context.Context, h *schemaHistory, selected map[pg.Oid]bool) (err error) {
+func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool) (err error) {
 	members := map[*Transaction]bool{}
-	for _, p := range h.ends.pairs(func(r *pgcatalog.Relation) bool { return isSystem(r) && r.Kind == 'r' }) {
+	for _, p := range t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == 'r' }) {
 		r := p.new
 		if r.Oid == pgStatistic || r.Oid == pgStatisticExtData || p.sameFile() && len(n.writersOf(r.File.DB, r.File.Rel)) == 0 {
 			continue
 		}
-		err := h.catalogVersions(ctx, p, func(v *mvcc.Version) {
-			for _, t := range []*Transaction{n.set.Of(v.Born.XID), n.set.Of(v.Died.XID)} {
+		err := t.catalogVersions(ctx, p, func(v *mvcc.Version) {
+			for _, member := range []*Transaction{n.set.Of(v.Born.XID), n.set.Of(v.Died.XID)} {
 				switch {
-				case t == nil || v.Born == v.Died:
+				case member == nil || v.Born == v.Died:
 				case r.Oid != pgLargeobject && r.Oid != pgLargeobjectMetadata:
-					members[t] = true
+					members[member] = true
 				case len(n.Tables) == 0:
-					n.report.Unreadable = appendNew(n.report.Unreadable, h.ends.unreadable(r, "large objects were changed, and they are not compared"))
+					n.report.Unreadable = appendNew(n.report.Unreadable, t.ends.unreadable(r, "large objects were changed, and they are not compared"))
 				}
 			}
 		})
@@ -253,24 +255,24 @@ func (n *netting) events(ctx context.Context, h *schemaHistory, selected map[pg.
 			return err
 		}
 	}
-	for _, t := range n.set.Transactions {
-		if !members[t] || t.Plain || slices.Contains(n.inspected, t) {
+	for _, member := range n.set.Transactions {
+		if !members[member] || member.Plain || slices.Contains(n.inspected, member) {
 			continue
 		}
-		report, err := n.source.compare(ctx, t.span(), t, Filter{}, nil)
+		report, err := n.source.compare(ctx, member.span(), member, Filter{}, nil)
 		if err != nil {
 			return err
 		}
 		if len(n.Tables) > 0 {
-			report.Events = slices.DeleteFunc(report.Events, func(e Event) bool { return !selected[e.OID] || e.Database != h.ends.name() })
-		} else if n.inspected = append(n.inspected, t); len(report.Events) > 0 {
+			report.Events = slices.DeleteFunc(report.Events, func(e Event) bool { return !selected[e.OID] || e.Database != t.ends.name() })
+		} else if n.inspected = append(n.inspected, member); len(report.Events) > 0 {
 			n.report.Unreadable = appendNew(n.report.Unreadable, report.Unreadable...)
 		}
 		n.report.Events = append(n.report.Events, report.Events...)
 	}
 	if len(n.Tables) > 0 {
-		h.ends.named = h.named
-		n.report.Unreadable, err = h.ends.appendExternal(ctx, n.report.Unreadable, h.before, h.after)
+		t.ends.named = t.named
+		n.report.Unreadable, err = t.ends.appendExternal(ctx, n.report.Unreadable, t.Before, t.After)
 	}
 	return err
 }

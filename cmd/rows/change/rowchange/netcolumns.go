@@ -7,12 +7,13 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/read/tabledef"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/wal/pg"
 )
 
 // netTable describes a table for all the changes of a set, although its columns may differ between them.
 type netTable struct {
-	definitions
+	timeline.Definitions
 	described   *Table
 	missing     map[int][]byte           // by attnum: the values of rows that are older than the column
 	computed    int                      // the last column that another transaction added by a rewrite, or 0
@@ -27,12 +28,12 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 	if t.described != nil {
 		return nil
 	}
-	first, last := t.at(g.changed.After), t.at(g.changed.Until)
-	list := t.definitions[slices.Index(t.definitions, first) : slices.Index(t.definitions, last)+1]
-	table := g.values.ends.table(t.last().Relation)
+	first, last := t.At(g.changed.After), t.At(g.changed.Until)
+	list := t.Definitions[slices.Index(t.Definitions, first) : slices.Index(t.Definitions, last)+1]
+	table := g.values.ends.table(t.Last().Relation)
 	t.missing = map[int][]byte{}
 	for number := 1; number <= len(last.Attributes); number++ {
-		life := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return !d.has(number) })
+		life := slices.DeleteFunc(slices.Clone(list), func(d *timeline.Definition) bool { return !d.Has(number) })
 		if len(life) == 0 {
 			continue
 		}
@@ -41,14 +42,14 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 			return err
 		}
 		t.missing[number] = c.Missing
-		c.Added, c.Dropped = life[0] != first && g.set.Contains(life[0].began.XID), life.last() != last
-		if c.Dropped && !g.set.Contains(life.last().ended.XID) {
+		c.Added, c.Dropped = life[0] != first && g.set.Contains(life[0].Began.XID), life.Last() != last
+		if c.Dropped && !g.set.Contains(life.Last().Ended.XID) {
 			if slices.ContainsFunc(last.Attributes, func(a tabledef.Attribute) bool { return a.Name == c.Name }) {
 				return inexact{fmt.Errorf("transaction %d replaced its column %q between the selected transactions; select those before and after it separately",
-					life.last().ended.XID, c.Name)}
+					life.Last().Ended.XID, c.Name)}
 			}
 			g.report.Notes = appendNew(g.report.Notes, fmt.Sprintf("transaction %d, which is not selected, dropped column %q; its values are left out",
-				life.last().ended.XID, c.Name))
+				life.Last().Ended.XID, c.Name))
 			continue
 		}
 		if c.Added && c.Dropped {
@@ -56,14 +57,14 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 		}
 		if !c.Added {
 			c.Missing = nil
-			if life[0] != first && life[0].File != t.at(life[0].began.Start).File {
+			if life[0] != first && life[0].File != t.At(life[0].Began.Start).File {
 				t.computed = number
 			}
 		}
 		table.Columns = append(table.Columns, c)
 	}
 	if table.OID != g.root {
-		if g.top.definitions, err = g.values.definitions(ctx, g.root); err != nil {
+		if g.top.Definitions, err = g.values.schema.Table(ctx, g.root); err != nil {
 			return err
 		}
 		if err := g.describe(ctx, &g.top); err != nil {
@@ -78,14 +79,14 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 }
 
 // findKey sets the key of the described table, and the columns by which its rows are paired.
-func (t *netTable) findKey(first, last *definition) {
+func (t *netTable) findKey(first, last *timeline.Definition) {
 	table := t.described
 	for _, number := range last.Key {
 		table.Key = append(table.Key, columnIndex(table.Columns, int(number)))
 	}
-	keyed := len(last.Key) > 0 && !slices.ContainsFunc(last.Key, func(number int16) bool { return !first.has(int(number)) })
+	keyed := len(last.Key) > 0 && !slices.ContainsFunc(last.Key, func(number int16) bool { return !first.Has(int(number)) })
 	for i, c := range table.Columns {
-		if !first.has(c.Number) || c.Dropped {
+		if !first.Has(c.Number) || c.Dropped {
 			continue
 		}
 		t.lasting = append(t.lasting, i)
@@ -96,9 +97,9 @@ func (t *netTable) findKey(first, last *definition) {
 }
 
 // describeColumn describes a column that all of some definitions have.
-func (g *versionGraph) describeColumn(ctx context.Context, life definitions, number int) (c Column, err error) {
+func (g *versionGraph) describeColumn(ctx context.Context, life timeline.Definitions, number int) (c Column, err error) {
 	var old Column
-	for i, d := range slices.Compact(definitions{life[0], life.last()}) {
+	for i, d := range slices.Compact(timeline.Definitions{life[0], life.Last()}) {
 		a, declared := d.Attributes[number-1], d.Declarations[number-1]
 		p, err := g.values.printerFor(ctx, d, a)
 		if err != nil {
@@ -142,23 +143,23 @@ func (t *netTable) arrange(values [][]byte) [][]byte {
 }
 
 // checkComplete fails if a row of some definition lacks a value that a rewrite computed for the other rows.
-func (t *netTable) checkComplete(d *definition) error {
+func (t *netTable) checkComplete(d *timeline.Definition) error {
 	if t.computed <= len(d.Attributes) {
 		return nil
 	}
-	added := t.definitions[slices.IndexFunc(t.definitions, func(d *definition) bool { return d.has(t.computed) })]
+	added := t.Definitions[slices.IndexFunc(t.Definitions, func(d *timeline.Definition) bool { return d.Has(t.computed) })]
 	return inexact{fmt.Errorf("transaction %d added column %q and rewrote the table between the selected transactions; select those before and after it separately",
-		added.began.XID, added.Attributes[t.computed-1].Name)}
+		added.Began.XID, added.Attributes[t.computed-1].Name)}
 }
 
 // transientColumns returns netTable.transient, if the filter asks for the values of dropped columns.
-func (n *netting) transientColumns(list definitions) map[int]pg.TransactionID {
+func (n *netting) transientColumns(list timeline.Definitions) map[int]pg.TransactionID {
 	columns := map[int]pg.TransactionID{}
-	for number := len(list[0].Attributes) + 1; n.DroppedColumns && number <= len(list.last().Attributes); number++ {
-		life := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return !d.has(number) })
-		if len(life) > 0 && life.last() != list.last() && !life.last().Declarations[number-1].Generated &&
-			n.set.Contains(life[0].began.XID) && n.set.Contains(life.last().ended.XID) {
-			columns[number] = life.last().ended.XID
+	for number := len(list[0].Attributes) + 1; n.DroppedColumns && number <= len(list.Last().Attributes); number++ {
+		life := slices.DeleteFunc(slices.Clone(list), func(d *timeline.Definition) bool { return !d.Has(number) })
+		if len(life) > 0 && life.Last() != list.Last() && !life.Last().Declarations[number-1].Generated &&
+			n.set.Contains(life[0].Began.XID) && n.set.Contains(life.Last().Ended.XID) {
+			columns[number] = life.Last().Ended.XID
 		}
 	}
 	return columns
@@ -170,18 +171,18 @@ func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error 
 	for v := first; v != nil && len(list) > 0; previous, v = v, v.next {
 		table := v.block.file.table
 		for number, dropper := range table.transient {
-			if v.born == nil || v.born.selected || !table.at(v.born.End).has(number) {
+			if v.born == nil || v.born.selected || !table.At(v.born.End).Has(number) {
 				continue
 			}
-			a := table.at(v.born.End).Attributes[number-1]
-			is, err := g.storedValue(v, table.at(v.born.End), number)
+			a := table.At(v.born.End).Attributes[number-1]
+			is, err := g.storedValue(v, table.At(v.born.End), number)
 			if err != nil {
 				return err
 			}
 			if previous != nil && previous.block.file.table != table {
 				previous = nil
 			}
-			was, err := g.storedValue(previous, table.at(v.born.Start), number)
+			was, err := g.storedValue(previous, table.At(v.born.Start), number)
 			if err != nil {
 				return err
 			} else if is != nil && !sameValue(was, is) {
@@ -194,7 +195,7 @@ func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error 
 }
 
 // storedValue returns a column's content or TOAST pointer. Without a version, it is that of rows older than the column.
-func (g *versionGraph) storedValue(v *rowVersion, d *definition, number int) ([]byte, error) {
+func (g *versionGraph) storedValue(v *rowVersion, d *timeline.Definition, number int) ([]byte, error) {
 	a := &d.Attributes[number-1]
 	value := a.Missing
 	if v != nil {

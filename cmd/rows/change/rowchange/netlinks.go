@@ -54,7 +54,7 @@ func (g *versionGraph) examineRebuilds(ctx context.Context) error {
 		if err := g.describe(ctx, old.table); err != nil {
 			return err
 		}
-		pair := relationPair{old: old.last().Relation, new: next.definitions[0].Relation}
+		pair := relationPair{old: old.Last().Relation, new: next.Definitions[0].Relation}
 		rebuild, err := g.examine(ctx, old.ended.Commit, pair, old.table.described)
 		if err != nil {
 			return err

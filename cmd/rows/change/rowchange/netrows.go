@@ -6,13 +6,14 @@ import (
 	"slices"
 
 	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
 // print queues a version. then receives its values at an LSN, in the order of its Table.Columns.
 func (g *versionGraph) print(ctx context.Context, v *rowVersion, at pg.LSN, then func([][]byte) error) error {
-	t, d := v.block.file.table, v.block.file.at(at)
+	t, d := v.block.file.table, v.block.file.At(at)
 	if err := g.describe(ctx, t); err != nil {
 		return err
 	}
@@ -171,7 +172,7 @@ type netRow struct {
 	nulled      []int    // the added columns in which another transaction replaced the default by NULL
 
 	// Of the latest selected step.
-	old       *definition
+	old       *timeline.Definition
 	oldValues [][]byte
 	unwritten bool
 }
@@ -193,9 +194,9 @@ func (r *netRow) removed(t transition, values [][]byte) {
 		return
 	}
 	columns := t.old.table().Columns
-	d := t.old.block.file.table.at(t.start.Start)
+	d := t.old.block.file.table.At(t.start.Start)
 	for i, column := range columns {
-		if !column.Dropped || !d.hasLost(column.Number) {
+		if !column.Dropped || !d.HasLost(column.Number) {
 			continue
 		}
 		if r.oldValues != nil {
@@ -236,11 +237,11 @@ func (r *netRow) added(t transition, values [][]byte) {
 		return
 	}
 	columns := t.new.table().Columns
-	d := t.new.block.file.at(t.end.End)
+	d := t.new.block.file.At(t.end.End)
 	s.Changed = nil
 	for i, column := range columns {
-		lostBefore := column.Dropped && r.old.hasLost(s.From.Table.Columns[i].Number)
-		if !lostBefore && r.loses(s, i, d.hasLost(column.Number)) {
+		lostBefore := column.Dropped && r.old.HasLost(s.From.Table.Columns[i].Number)
+		if !lostBefore && r.loses(s, i, d.HasLost(column.Number)) {
 			s.Changed = append(s.Changed, i)
 		}
 	}
@@ -252,7 +253,7 @@ func (r *netRow) passed(t transition, values [][]byte) {
 	columns := t.new.table().Columns
 	for i, column := range columns {
 		j := i
-		if column.Dropped && !t.new.block.file.at(t.end.End).has(column.Number) {
+		if column.Dropped && !t.new.block.file.At(t.end.End).Has(column.Number) {
 			j = successor(columns, i)
 		}
 		if j >= 0 && !sameValue(r.previous[j], values[j]) {

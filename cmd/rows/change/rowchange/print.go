@@ -33,7 +33,7 @@ func (p *printer) connect(ctx context.Context) error {
 		if name == "" || p.conns[i] != nil {
 			continue
 		}
-		config, err := p.clones.start(ctx, p.clones.at[i].LSN)
+		config, err := p.clones.Start(ctx, p.clones.at[i])
 		if err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
@@ -12,22 +13,19 @@ import (
 
 // afterRewrites adds the commit that began a definition by a rewrite, if it went on to write rows of the wanted kinds.
 // A new file has only copies until the table's row in pg_class names it.
-func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, d *definition) error {
-	commit, rows := d.began, values.classRows[tableAt{d.Oid, d.After}]
+func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, d *timeline.Definition) error {
+	commit := d.Began
 	m, err := r.source.moment(ctx, r.after.At.Branch, commit.Start)
 	if err != nil {
 		return err
 	}
-	catalog, err := m.Catalog(ctx, values.db)
+	catalog, err := m.Catalog(ctx, values.Database)
 	if err != nil {
 		return err
 	}
-	class, files := catalog.Relations[pgClass].File, map[pg.RelFileLocator][]*mvcc.Version{}
-	for _, v := range rows {
-		if file := values.classFile(v); file != old.File {
-			files[file] = append(files[file], v)
-		}
-	}
+	class := catalog.Relations[pgClass].File
+	files := values.schema.Files(d)
+	delete(files, old.File)
 	untested := false // the columns of an intermediate file are not known
 	for file, rows := range files {
 		probe := pageread.TupleProbe{Pages: m.Past, File: class}
@@ -61,7 +59,7 @@ func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, 
 		}
 		var failure error
 		record := mvcc.Range{After: commit.Start, Until: commit.End}
-		err = values.versionsOf(ctx, file, filled, record, mvcc.Range{After: commit.Start, Until: commit.Start}, func(v *mvcc.Version) {
+		err = values.VersionsOf(ctx, file, filled, record, mvcc.Range{After: commit.Start, Until: commit.Start}, func(v *mvcc.Version) {
 			if failure == nil {
 				failure = visit(v)
 			}

@@ -233,7 +233,7 @@ type Filter struct {
 }
 
 // Activity is what one transaction did to a table. Its counts are net, but only rows of one partition that were deleted
-// and inserted with the same primary key are paired: unlike in Changes, a row that moved counts as deleted and inserted.
+// and inserted with the same key are paired: unlike in Changes, a row that moved counts as deleted and inserted.
 type Activity struct {
 	XID        pg.TransactionID
 	Start, End pg.LSN // of its commit record

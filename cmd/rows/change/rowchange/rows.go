@@ -99,7 +99,7 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 		return theirs.error
 	}
 	_, refused := errors.AsType[*pgconn.PgError](err)
-	if err == nil || ctx.Err() != nil || c.clones.err != nil || !refused && !isDamage(err) {
+	if err == nil || ctx.Err() != nil || c.clones.Err != nil || !refused && !isDamage(err) {
 		return err
 	}
 	for _, l := range leaves {

@@ -10,6 +10,7 @@ import (
 
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/tabledef"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
@@ -35,8 +36,8 @@ func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) 
 	if r.since, err = pageread.Since(ctx, s.Pages, c.before, c.after.At); err != nil {
 		return nil, err
 	}
-	c.clones = &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
-	if err := errors.Join(r.run(ctx), c.clones.close()); err != nil {
+	c.clones = s.newClones(c.before, c.after)
+	if err := errors.Join(r.run(ctx), c.clones.Close()); err != nil {
 		return nil, err
 	}
 	set := &Set{Branch: c.after.At.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
@@ -109,25 +110,25 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 	if err != nil {
 		return err
 	}
-	t := r.tally()
+	t := r.scope()
 	if err := t.findTable(ctx, name); err != nil {
 		return err
 	}
-	t.since, r.report.Notes = r.since, appendNew(r.report.Notes, t.history.Notes...)
-	h, err := t.schemaHistory(ctx)
-	if err != nil {
+	t.Since = r.since
+	r.report.Notes = appendNew(r.report.Notes, t.notes...)
+	if err := t.readSchema(ctx); err != nil {
 		return err
 	}
-	values := newValueReader(h, r.clones)
+	values := newValueReader(t, r.clones)
 	defer values.close(ctx)
-	files := map[pg.RelFileLocator]definitions{}
-	for _, oid := range h.oids() {
-		list, err := h.definitions(ctx, oid)
+	files := map[pg.RelFileLocator]timeline.Definitions{}
+	for _, oid := range t.schema.OIDs() {
+		list, err := t.schema.Table(ctx, oid)
 		if err != nil {
 			return err
 		}
 		for i, d := range list {
-			if !d.named {
+			if !t.covers(d) {
 				continue
 			}
 			if reason := pageread.WhyUnreadable(d.Relation); reason != "" {
@@ -145,8 +146,8 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 		return err
 	}
 	for file, list := range files {
-		i := slices.IndexFunc(list, func(d *definition) bool { return d.File == file })
-		if c := list[i].began; i > 0 && list.event(i-1) != Truncated && list.namedAround(c) && r.found[c.End] == nil {
+		i := slices.IndexFunc(list, func(d *timeline.Definition) bool { return d.File == file })
+		if c := list[i].Began; i > 0 && endingEvent(list, i-1) != Truncated && values.coversAround(list, c) && r.found[c.End] == nil {
 			if err := r.afterRewrites(ctx, values, list[i-1], list[i]); err != nil {
 				return err
 			}
@@ -156,7 +157,7 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 }
 
 // redefinitions adds the commits that began and ended a table's i-th definition, if they are of the wanted kinds.
-func (r *selector) redefinitions(ctx context.Context, values *valueReader, list definitions, i int) error {
+func (r *selector) redefinitions(ctx context.Context, values *valueReader, list timeline.Definitions, i int) error {
 	d := list[i]
 	byRows := func(commit mvcc.Commit, at pg.LSN) error { // adds the commit if one of the table's rows matches
 		if commit.End == 0 || d.Kind == 'p' {
@@ -168,46 +169,46 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 		}
 		return m.EachVisible(ctx, d.File, func(_ heap.TID, t heap.Tuple) error { return r.test(ctx, values, d, slices.Clone(t), at, commit) })
 	}
-	if filled := i == 0 || list.event(i-1) == Truncated; filled && r.wants("insert") {
-		if err := byRows(d.began, d.After); err != nil {
+	if filled := i == 0 || endingEvent(list, i-1) == Truncated; filled && r.wants("insert") {
+		if err := byRows(d.Began, d.After); err != nil {
 			return err
 		}
 	}
 	if i == 0 && len(r.Kinds)+len(r.Matching) == 0 {
-		r.add(d.began)
+		r.add(d.Began)
 	}
-	switch event := list.event(i); {
+	switch event := endingEvent(list, i); {
 	case event == "" || !r.wantsEvent(list, i):
 	case r.Matching == "":
-		r.add(d.ended)
+		r.add(d.Ended)
 	case event != Altered:
-		return byRows(d.ended, d.Until)
+		return byRows(d.Ended, d.Until)
 	}
 	return nil
 }
 
 // wantsEvent tests what ended the i-th definition. One commit may both truncate a table and drop a column.
-func (s Selection) wantsEvent(list definitions, i int) bool {
-	return s.wants(string(list.event(i))) || s.wants("drop") && i+1 < len(list) && list[i].losesColumn(list[i+1])
+func (s Selection) wantsEvent(list timeline.Definitions, i int) bool {
+	return s.wants(string(endingEvent(list, i))) || s.wants("drop") && i+1 < len(list) && list[i].LosesColumn(list[i+1])
 }
 
-// event says what ended the i-th definition: Dropped for the table or a column, Truncated, or Altered. It is empty for
+// endingEvent says what ended the i-th definition: Dropped for the table or a column, Truncated, or Altered. It is empty for
 // maintenance.
-func (list definitions) event(i int) EventKind {
+func endingEvent(list timeline.Definitions, i int) EventKind {
 	d := list[i]
 	if i == len(list)-1 {
-		return Dropped // d.ended is zero if the table remains
+		return Dropped // d.Ended is zero if the table remains
 	}
 	switch next := list[i+1]; {
 	case d.File != next.File && replacement(d.Relation, next.Relation) == Truncated:
 		return Truncated
-	case d.losesColumn(next):
+	case d.LosesColumn(next):
 		return Dropped
 	case nameOf(d.Relation) != nameOf(next.Relation), !slices.Equal(d.Declarations, next.Declarations),
 		!slices.EqualFunc(d.Attributes, next.Attributes, func(a, b tabledef.Attribute) bool { return a.Name == b.Name && a.Type == b.Type }):
 		return Altered
 	case d.File != next.File && slices.ContainsFunc(d.Attributes, func(a tabledef.Attribute) bool {
-		return a.Missing == nil && slices.Contains(next.altered, a.Name) // any rewrite clears attmissingval
+		return a.Missing == nil && slices.Contains(next.Altered, a.Name) // any rewrite clears attmissingval
 	}):
 		return Altered // ALTER COLUMN TYPE ... USING may keep the type
 	}
@@ -215,7 +216,7 @@ func (list definitions) event(i int) EventKind {
 }
 
 // test adds a commit if a tuple that it wrote or removed satisfies the condition, possibly not until values is flushed.
-func (r *selector) test(ctx context.Context, values *valueReader, d *definition, t heap.Tuple, at pg.LSN, commit mvcc.Commit) error {
+func (r *selector) test(ctx context.Context, values *valueReader, d *timeline.Definition, t heap.Tuple, at pg.LSN, commit mvcc.Commit) error {
 	if r.Matching == "" || r.found[commit.End] != nil {
 		r.add(commit)
 		return nil
@@ -225,7 +226,7 @@ func (r *selector) test(ctx context.Context, values *valueReader, d *definition,
 
 // writers adds the transactions that wrote tuples of some files. It reads pages only for a condition, and where the
 // nodes' notes are incomplete.
-func (r *selector) writers(ctx context.Context, values *valueReader, files map[pg.RelFileLocator]definitions) error {
+func (r *selector) writers(ctx context.Context, values *valueReader, files map[pg.RelFileLocator]timeline.Definitions) error {
 	kinds := r.writes()
 	var unclear []*Transaction
 	gaps, err := r.source.Pages.Writes(ctx, r.after.At, r.before.LSN, func(c pageapi.CommitWrites) error {
@@ -235,8 +236,8 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 				return false
 			}
 			// A rewrite inserts into the next file, and pg_repack writes that before the table has it.
-			return list.namedAround(mvcc.Commit(c.Commit)) &&
-				(list.at(c.Start).File == f.File || list.at(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts)
+			return values.coversAround(list, mvcc.Commit(c.Commit)) &&
+				(list.At(c.Start).File == f.File || list.At(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts)
 		})
 		if wrote && r.Matching == "" {
 			r.add(mvcc.Commit(c.Commit))
@@ -257,10 +258,10 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 		scans = append(scans, window{Range: mvcc.Range{After: gap.After, Until: gap.At}, since: r.since})
 	}
 	for file, list := range files {
-		held := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return d.File != file })
+		held := slices.DeleteFunc(slices.Clone(list), func(d *timeline.Definition) bool { return d.File != file })
 		for _, w := range scans {
 			if err := r.scan(ctx, values, held, w); err != nil {
-				return fmt.Errorf("could not search table %s: %w", nameOf(list.last().Relation), err)
+				return fmt.Errorf("could not search table %s: %w", nameOf(list.Last().Relation), err)
 			}
 		}
 	}
@@ -268,8 +269,8 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 }
 
 // scan adds the transactions of a window that wrote tuples of one file, given the definitions that had that file.
-func (r *selector) scan(ctx context.Context, values *valueReader, list definitions, w window) error {
-	file, extent, kinds := list[0].File, list.extent(), r.writes()
+func (r *selector) scan(ctx context.Context, values *valueReader, list timeline.Definitions, w window) error {
+	file, extent, kinds := list[0].File, list.Extent(), r.writes()
 	var failure error
 	visit := func(v *mvcc.Version) {
 		test := func(c mvcc.Commit, kind pageapi.WriteKinds, updated bool, at pg.LSN) {
@@ -280,27 +281,22 @@ func (r *selector) scan(ctx context.Context, values *valueReader, list definitio
 				at = c.End
 			}
 			at = min(max(at, extent.After), extent.Until)
-			filled := c == list[0].began && kind == pageapi.Inserts // left to redefinitions and afterRewrites
-			if failure == nil && c.End != 0 && kinds&kind != 0 && !filled && list.namedAround(c) {
-				failure = r.test(ctx, values, list.at(at), v.Tuple.Tuple, at, c)
+			filled := c == list[0].Began && kind == pageapi.Inserts // left to redefinitions and afterRewrites
+			if failure == nil && c.End != 0 && kinds&kind != 0 && !filled && values.coversAround(list, c) {
+				failure = r.test(ctx, values, list.At(at), v.Tuple.Tuple, at, c)
 			}
 		}
 		test(v.Born, pageapi.Inserts, v.Infomask()&pageread.HeapUpdated != 0, v.Born.End)
 		test(v.Died, pageapi.Deletes, pageread.HasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
 	}
-	err := values.versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), visit)
+	err := values.Versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), visit)
 	// The transactions that created and removed the file may have written rows too, as a migration does.
-	for _, c := range []mvcc.Commit{list[0].began, list.last().ended} {
+	for _, c := range []mvcc.Commit{list[0].Began, list.Last().Ended} {
 		if at := min(c.End, extent.Until); err == nil && w.After < c.End && c.End <= w.Until && r.found[c.End] == nil {
-			err = values.versionsOf(ctx, file, w.since, mvcc.Range{After: c.Start, Until: c.End}, mvcc.Range{After: at, Until: at}, visit)
+			err = values.VersionsOf(ctx, file, w.since, mvcc.Range{After: c.Start, Until: c.End}, mvcc.Range{After: at, Until: at}, visit)
 		}
 	}
 	return errors.Join(err, failure)
-}
-
-// namedAround reports whether the table is among the wanted ones before or after a commit.
-func (list definitions) namedAround(c mvcc.Commit) bool {
-	return list.at(c.Start).named || list.at(c.End).named
 }
 
 // objectCatalogs have a row for each object, which begins with its OID. pg_class must come first.
@@ -313,22 +309,21 @@ var containerOffsets = map[string]int{"pg_class": 68, "pg_type": 68, "pg_constra
 	"pg_proc": 68, "pg_policy": 68, "pg_statistic_ext": 4}
 
 // destructive adds the transactions that truncated any table of a database, or destroyed any of its objects.
-func (r *selector) destructive(ctx context.Context, t *tally) error {
-	h, err := t.schemaHistory(ctx)
-	if err != nil {
+func (r *selector) destructive(ctx context.Context, t *scope) error {
+	if err := t.readSchema(ctx); err != nil {
 		return err
 	}
-	for _, oid := range h.oids() {
-		if len(h.commits[oid]) == 0 {
+	for _, oid := range t.schema.OIDs() {
+		if len(t.schema.Commits(oid)) == 0 {
 			continue
 		}
-		list, err := h.definitions(ctx, oid)
+		list, err := t.schema.Table(ctx, oid)
 		if err != nil {
 			return err
 		}
 		for i, d := range list {
 			if r.wantsEvent(list, i) {
-				r.add(d.ended)
+				r.add(d.Ended)
 			}
 		}
 	}
@@ -344,17 +339,17 @@ func (r *selector) destructive(ctx context.Context, t *tally) error {
 		balance, offset := map[object]int{}, containerOffsets[name]
 		// ALTER COLUMN TYPE creates indexes, constraints and statistics objects again under their names.
 		rebuilt, names := name == "pg_constraint" || name == "pg_statistic_ext", map[object]string{}
-		catalog := h.ends.pairs(func(r *pgcatalog.Relation) bool { return isSystem(r) && r.Name == name })[0]
+		catalog := t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Name == name })[0]
 		err := t.catalogVersions(ctx, catalog, func(v *mvcc.Version) {
-			oid, name := oidAt(v.Tuple.Tuple, 0), secondName(v.Tuple.Tuple)
-			container := object{v.Died, oidAt(v.Tuple.Tuple, offset)}
-			_, persistence, kind := t.classRow(v)
-			if data := pageread.DataOf(v.Tuple.Tuple); rebuilt || i == 0 && (kind == 'i' || kind == 'I') {
+			oid, name := pageread.OidAt(v.Tuple.Tuple, 0), pageread.SecondName(v.Tuple.Tuple)
+			container := object{v.Died, pageread.OidAt(v.Tuple.Tuple, offset)}
+			class := pageread.ClassRow(v.Tuple.Tuple, t.After.Major) // meaningful only for pg_class
+			if data := pageread.DataOf(v.Tuple.Tuple); rebuilt || i == 0 && (class.Kind == 'i' || class.Kind == 'I') {
 				names[object{v.Born, oid}], names[object{v.Died, oid}] = string(data[4:72]), string(data[4:72]) // with the container
 			} else if catalog.latest().Name == "pg_trigger" && strings.Contains(string(data[12:72]), "_ConstraintTrigger_") {
 				return // its constraint counts
 			}
-			if i == 0 && persistence == 't' {
+			if i == 0 && class.Persistence == 't' {
 				temporary[object{v.Died, oid}], temporary[container] = true, true
 			} else if !temporary[container] && !strings.HasPrefix(name, "pg_toast") && !strings.Contains(name, "_ccold") { // rewrites and REINDEX replace those
 				balance[object{v.Died, oid}]--

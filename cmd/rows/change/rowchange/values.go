@@ -12,6 +12,7 @@ import (
 
 	"everpage/cmd/rows/read/stored"
 	"everpage/cmd/rows/read/tabledef"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi/datadir"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -19,7 +20,7 @@ import (
 
 // valueReader has clones interpret tuples of any time in a window, in batches.
 type valueReader struct {
-	*schemaHistory
+	*scope
 	clones   *clones
 	printers map[pg.LSN]*stored.Printer
 	shapes   map[pg.LSN]func(pg.Oid) tabledef.Shape
@@ -31,14 +32,14 @@ type valueReader struct {
 
 // tupleValues is a tuple on its way through a valueReader.
 type tupleValues struct {
-	definition *definition
+	definition *timeline.Definition
 	at         pg.LSN   // at which its TOAST values exist
 	values     [][]byte // by attnum - 1: first as stored, then detoasted, then as text
 	then       func([][]byte) error
 }
 
-func newValueReader(h *schemaHistory, c *clones) *valueReader {
-	return &valueReader{schemaHistory: h, clones: c, printers: map[pg.LSN]*stored.Printer{}, shapes: map[pg.LSN]func(pg.Oid) tabledef.Shape{}}
+func newValueReader(h *scope, c *clones) *valueReader {
+	return &valueReader{scope: h, clones: c, printers: map[pg.LSN]*stored.Printer{}, shapes: map[pg.LSN]func(pg.Oid) tabledef.Shape{}}
 }
 
 func (r *valueReader) close(ctx context.Context) {
@@ -48,7 +49,7 @@ func (r *valueReader) close(ctx context.Context) {
 }
 
 // print queues a tuple. The functions receive the texts in the order of the calls.
-func (r *valueReader) print(ctx context.Context, d *definition, t heap.Tuple, at pg.LSN, then func([][]byte) error) error {
+func (r *valueReader) print(ctx context.Context, d *timeline.Definition, t heap.Tuple, at pg.LSN, then func([][]byte) error) error {
 	values, err := d.Values(t, len(d.Attributes))
 	if err != nil {
 		return err
@@ -72,7 +73,7 @@ func (r *valueReader) print(ctx context.Context, d *definition, t heap.Tuple, at
 }
 
 // test queues a tuple, and calls then if it satisfies a condition. A reader either prints, or tests one condition.
-func (r *valueReader) test(ctx context.Context, d *definition, t heap.Tuple, at pg.LSN, condition string, then func()) error {
+func (r *valueReader) test(ctx context.Context, d *timeline.Definition, t heap.Tuple, at pg.LSN, condition string, then func()) error {
 	r.condition = condition
 	return r.print(ctx, d, t, at, func([][]byte) error {
 		then()
@@ -81,7 +82,7 @@ func (r *valueReader) test(ctx context.Context, d *definition, t heap.Tuple, at 
 }
 
 func (r *valueReader) flush(ctx context.Context) error {
-	batch, groups := r.pending, map[*definition][]*tupleValues{}
+	batch, groups := r.pending, map[*timeline.Definition][]*tupleValues{}
 	r.pending, r.bytes = nil, 0
 	if err := r.detoast(ctx, batch); err != nil {
 		return err
@@ -126,7 +127,9 @@ func (r *valueReader) detoast(ctx context.Context, batch []*tupleValues) error {
 				continue
 			}
 			group.Go(func() (err error) {
-				t.values[i], err = a.Content(v, func(p heap.ToastPointer) ([]byte, error) { return t.definition.toast.Fetch(ctx, r.lineage, t.at, p) })
+				t.values[i], err = a.Content(v, func(p heap.ToastPointer) ([]byte, error) {
+					return t.definition.ToastFiles.Fetch(ctx, r.Lineage, t.at, p)
+				})
 				return err
 			})
 		}
@@ -145,7 +148,7 @@ func project(group []*tupleValues, columns []tabledef.Attribute) [][][]byte {
 	return rows
 }
 
-func (r *valueReader) printGroup(ctx context.Context, d *definition, columns []tabledef.Attribute, group []*tupleValues) error {
+func (r *valueReader) printGroup(ctx context.Context, d *timeline.Definition, columns []tabledef.Attribute, group []*tupleValues) error {
 	byPrinter := map[*stored.Printer][]tabledef.Attribute{}
 	for _, a := range columns {
 		p, err := r.printerFor(ctx, d, a)
@@ -169,7 +172,7 @@ func (r *valueReader) printGroup(ctx context.Context, d *definition, columns []t
 	return nil
 }
 
-func (r *valueReader) testGroup(ctx context.Context, d *definition, columns []tabledef.Attribute, group []*tupleValues) error {
+func (r *valueReader) testGroup(ctx context.Context, d *timeline.Definition, columns []tabledef.Attribute, group []*tupleValues) error {
 	p, err := r.earliestPrinter(ctx, d, columns...)
 	if err != nil {
 		return err
@@ -188,29 +191,29 @@ func (r *valueReader) testGroup(ctx context.Context, d *definition, columns []ta
 
 // printerFor returns a clone that knows the values of a column. That is the one at the end of the window if the column
 // keeps its type until then, since PostgreSQL does not change the stored form of a type that is in use.
-func (r *valueReader) printerFor(ctx context.Context, d *definition, a tabledef.Attribute) (*stored.Printer, error) {
-	list, err := r.definitions(ctx, d.Oid)
+func (r *valueReader) printerFor(ctx context.Context, d *timeline.Definition, a tabledef.Attribute) (*stored.Printer, error) {
+	list, err := r.schema.Table(ctx, d.Oid)
 	if err != nil {
 		return nil, err
 	}
 	for _, next := range list[slices.Index(list, d):] {
-		if !next.has(a.Number) || next.Attributes[a.Number-1].Type != a.Type {
+		if !next.Has(a.Number) || next.Attributes[a.Number-1].Type != a.Type {
 			break
 		}
 		d = next
 	}
-	if d.ended.End == 0 {
-		return r.printerAt(ctx, r.after.LSN)
+	if d.Ended.End == 0 {
+		return r.printerAt(ctx, r.After.LSN)
 	}
 	return r.earliestPrinter(ctx, d, a)
 }
 
 // earliestPrinter returns the clone at the start of the window, or else a running one, in which the types of some
 // columns are as at the end of a definition. Failing that, it starts one there.
-func (r *valueReader) earliestPrinter(ctx context.Context, d *definition, columns ...tabledef.Attribute) (_ *stored.Printer, err error) {
+func (r *valueReader) earliestPrinter(ctx context.Context, d *timeline.Definition, columns ...tabledef.Attribute) (_ *stored.Printer, err error) {
 	shape := func(at pg.LSN, typ pg.Oid) tabledef.Shape {
 		if r.shapes[at] == nil {
-			s := tabledef.Open(ctx, datadir.CatalogSource(r.lineage), at, r.db)
+			s := tabledef.Open(ctx, datadir.CatalogSource(r.Lineage), at, r.Database)
 			shapes := s.Shapes(ctx)
 			if err = errors.Join(err, s.Err); err != nil {
 				return nil
@@ -219,7 +222,7 @@ func (r *valueReader) earliestPrinter(ctx context.Context, d *definition, column
 		}
 		return r.shapes[at](typ)
 	}
-	for _, at := range slices.Insert(slices.Sorted(maps.Keys(r.printers)), 0, r.before.LSN) {
+	for _, at := range slices.Insert(slices.Sorted(maps.Keys(r.printers)), 0, r.Before.LSN) {
 		differs := slices.ContainsFunc(columns, func(a tabledef.Attribute) bool {
 			return a.Type >= pg.FirstNormalOid && !shape(d.Until, a.Type).Within(shape(at, a.Type))
 		})
@@ -240,11 +243,11 @@ func (r *valueReader) printerAt(ctx context.Context, lsn pg.LSN) (*stored.Printe
 	if len(r.printers) == maxClones {
 		return nil, errors.New("the data types changed too often between the transactions; select a shorter span")
 	}
-	config, err := r.clones.start(ctx, lsn)
+	config, err := r.clones.Start(ctx, lsn)
 	if err != nil {
 		return nil, err
 	}
-	p, err := stored.OpenPrinter(ctx, config, r.db)
+	p, err := stored.OpenPrinter(ctx, config, r.Database)
 	if err == nil {
 		r.printers[lsn] = p
 	}

@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"slices"
 
-	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
@@ -51,14 +51,9 @@ func (r *reader) periods(ctx context.Context, named pg.LSN) ([]*period, error) {
 
 // divide returns the periods from an LSN up to the last of the ascending probes.
 func (r *reader) divide(ctx context.Context, from pg.LSN, probes []pg.LSN) ([]*period, error) {
-	t := pageread.Timeline[*definition]{Lineage: r.past, Define: r.define, Equal: func(a, b *definition) bool { return reflect.DeepEqual(a, b) }}
-	if err := t.Begin(ctx, from); err != nil {
+	t := timeline.Timeline[*definition]{Lineage: r.past, Define: r.define, Equal: func(a, b *definition) bool { return reflect.DeepEqual(a, b) }}
+	if err := t.Read(ctx, append([]pg.LSN{from}, probes...), nil); err != nil {
 		return nil, err
-	}
-	for _, probe := range probes {
-		if err := t.Extend(ctx, probe); err != nil {
-			return nil, err
-		}
 	}
 	var periods []*period
 	for i, p := range t.Periods {

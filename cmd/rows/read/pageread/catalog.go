@@ -71,3 +71,23 @@ func WhyUnreadable(r *pgcatalog.Relation) string {
 
 // Rewritten reports whether the commit that gave a table a new file copied its rows, unlike TRUNCATE.
 func Rewritten(old, new *pgcatalog.Relation) bool { return new.Copied || new.File.Spc != old.File.Spc }
+
+// Table returns the plain or partitioned table that has a name, or nil.
+func (c Catalog) Table(schema, name string) *pgcatalog.Relation {
+	for _, r := range c.Relations {
+		if (r.Kind == 'r' || r.Kind == 'p') && r.Schema == schema && r.Name == name {
+			return r
+		}
+	}
+	return nil
+}
+
+// IsSystem reports whether a relation is one of PostgreSQL's own in pg_catalog.
+func IsSystem(r *pgcatalog.Relation) bool {
+	return r.Schema == "pg_catalog" && r.Oid < pg.FirstNormalOid
+}
+
+// IsTable reports whether a relation is a user's table, partitioned, foreign or not, or a materialized view.
+func IsTable(r *pgcatalog.Relation) bool {
+	return (r.Kind == 'r' || r.Kind == 'p' || r.Kind == 'm' || r.Kind == 'f') && r.Persistence != 't' && !IsSystem(r)
+}

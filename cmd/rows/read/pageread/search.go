@@ -6,6 +6,7 @@ import (
 
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -85,4 +86,31 @@ func ChangedBlocks(ctx context.Context, pages *pageapi.Client, at pageapi.Positi
 		return nil, nil
 	}
 	return changed, err
+}
+
+// FileAssigned returns the moments on both sides of the record in (from, to] that gave a relation the file it has at to.
+func FileAssigned(ctx context.Context, pages *pageapi.Client, branch uint32, r *pgcatalog.Relation, from, to pg.LSN) (before, after *Moment, err error) {
+	lo, hi, err := SearchBack(to, Exactly, func(lsn pg.LSN) (bool, error) {
+		if lsn <= from {
+			return false, nil
+		}
+		m, err := Open(ctx, pages, branch, lsn)
+		if err != nil {
+			return false, err
+		}
+		names, err := m.Names(ctx)
+		if err != nil {
+			return false, err
+		}
+		named, ok, err := names.Of(ctx, r.File)
+		return ok && named.Oid == r.Oid, err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	if before, err = Open(ctx, pages, branch, max(lo, from)); err != nil {
+		return nil, nil, err
+	}
+	after, err = Open(ctx, pages, branch, hi)
+	return before, after, err
 }

@@ -1,10 +1,8 @@
 package pageread
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"slices"
 
@@ -14,6 +12,11 @@ import (
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
+
+// This file looks inside one transaction. Nothing is pruned before it commits, so the pages then have every version that
+// it wrote, also those that it replaced itself. In the catalogs, those show the steps of a migration.
+
+const pgAttribute, pgClass pg.Oid = 1249, 1259
 
 // commitReader reads what one transaction wrote, from the pages just before its commit. They include the files that the
 // commit removes.
@@ -81,15 +84,13 @@ type newFile struct {
 
 // newFiles returns those of a table, in order.
 func (r *commitReader) newFiles(ctx context.Context, old *pgcatalog.Relation) (files []newFile, _ error) {
-	const pgClass, relfilenode, reltablespace = 1259, 88, 92
-	oid := binary.LittleEndian.Uint32
 	probe := TupleProbe{Pages: r.before.Past, File: r.catalog.Relations[pgClass].File}
 	err := r.eachWritten(ctx, probe.File, r.first, func(t writtenTuple) error {
-		row := DataOf(t.Tuple.Tuple)
-		if !t.created || len(row) < reltablespace+4 || oid(row) != old.Oid || oid(row[relfilenode:]) == old.File.Rel {
+		row := ClassRow(t.Tuple.Tuple, r.before.Major)
+		if !t.created || row.Oid != old.Oid || row.File.Rel == old.File.Rel {
 			return nil
 		}
-		file := pg.RelFileLocator{Spc: cmp.Or(oid(row[reltablespace:]), probe.File.Spc), DB: old.File.DB, Rel: oid(row[relfilenode:])}
+		file := pg.RelFileLocator{Spc: cmp.Or(row.File.Spc, probe.File.Spc), DB: old.File.DB, Rel: row.File.Rel}
 		_, named, err := SearchBack(r.before.LSN, Exactly, func(lsn pg.LSN) (bool, error) {
 			if lsn <= r.first {
 				return false, nil
@@ -105,12 +106,9 @@ func (r *commitReader) newFiles(ctx context.Context, old *pgcatalog.Relation) (f
 
 // alteredColumns returns the names in the rows of pg_attribute that the transaction wrote for a table.
 func (r *commitReader) alteredColumns(ctx context.Context, table pg.Oid) (names []string, _ error) {
-	const pgAttribute, attname = 1249, 4
 	err := r.eachWritten(ctx, r.catalog.Relations[pgAttribute].File, r.first, func(t writtenTuple) error {
-		row := DataOf(t.Tuple.Tuple)
-		if t.created && len(row) > attname && binary.LittleEndian.Uint32(row) == table {
-			name, _, _ := bytes.Cut(row[attname:], []byte{0})
-			names = append(names, string(name))
+		if t.created && OidAt(t.Tuple.Tuple, 0) == table {
+			names = append(names, SecondName(t.Tuple.Tuple))
 		}
 		return nil
 	})

@@ -11,6 +11,7 @@ import (
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/stored"
 	"everpage/cmd/rows/read/tabledef"
+	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/mvcc"
@@ -19,9 +20,12 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file divides the history of a traced table into epochs, and reads tuples within one. A TID means something only in
+// its own file, so a trace follows updates within an epoch, and has to find its row again in the next.
+
 // epoch is a period in which one file holds the rows of a traced table, or of its successor.
 type epoch struct {
-	pageread.Period
+	timeline.Period
 	tracer         *Tracer
 	table          *rowchange.Table
 	relation       *pgcatalog.Relation // at the start
@@ -45,10 +49,10 @@ type epoch struct {
 	inserted   map[string]*arrivalIndex // by the columns that identify them
 }
 
-// timeline is the epochs of a table, in order. It has gaps where no readable table has its OID or its name.
-type timeline []*epoch
+// epochs are those of a table, in order. They have gaps where no readable table has its OID or its name.
+type epochs []*epoch
 
-func (list timeline) at(lsn pg.LSN) *epoch {
+func (list epochs) at(lsn pg.LSN) *epoch {
 	for _, e := range list {
 		if e.After <= lsn && lsn <= e.Until {
 			return e
@@ -82,17 +86,17 @@ func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.C
 	return c, nil
 }
 
-// timeline returns that of a table which exists at an LSN. It begins before the selected transactions.
-func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg.LSN) (timeline, error) {
+// timeline returns the epochs of a table which exists at an LSN. They begin before the selected transactions.
+func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg.LSN) (epochs, error) {
 	if t.tree != table.Top().OID {
 		t.tree = table.Top().OID
-		t.timelines = map[*rowchange.Table]timeline{}
+		t.timelines = map[*rowchange.Table]epochs{}
 		t.accounts = map[*undomark.Mark]*account{}
 	}
 	if list, ok := t.timelines[table]; ok {
 		return list, nil
 	}
-	periods := pageread.Timeline[*pgcatalog.Relation]{
+	periods := timeline.Timeline[*pgcatalog.Relation]{
 		Lineage: t.lineage(),
 		Define:  func(ctx context.Context, at pg.LSN) (*pgcatalog.Relation, error) { return t.holder(ctx, table, at) },
 		Equal: func(a, b *pgcatalog.Relation) bool {
@@ -103,15 +107,10 @@ func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg
 	if err != nil {
 		return nil, err
 	}
-	if err := periods.Begin(ctx, probes[0]); err != nil {
+	if err := periods.Read(ctx, probes, nil); err != nil {
 		return nil, err
 	}
-	for _, at := range probes {
-		if err := periods.Extend(ctx, at); err != nil {
-			return nil, err
-		}
-	}
-	var list timeline
+	var list epochs
 	for i, relation := range periods.Definitions {
 		if relation == nil {
 			continue
@@ -172,12 +171,7 @@ func (t *Tracer) holder(ctx context.Context, table *rowchange.Table, at pg.LSN) 
 
 // namesake returns the table that has the name of another, or nil.
 func namesake(c pageread.Catalog, table *rowchange.Table) *pgcatalog.Relation {
-	for _, r := range c.Relations {
-		if (r.Kind == 'r' || r.Kind == 'p') && r.Schema == table.Schema && r.Name == table.Name {
-			return r
-		}
-	}
-	return nil
+	return c.Table(table.Schema, table.Name)
 }
 
 // open reads the end of the epoch, once.
@@ -211,14 +205,12 @@ func (e *epoch) describe(ctx context.Context) error {
 		t.definitions = tabledef.Cached(datadir.CatalogSource(t.lineage()), cachedPages)
 	}
 	s := tabledef.Open(ctx, t.definitions, e.Until, t.database(e.table.DatabaseOID, e.Until))
-	definition := s.Tables(ctx, func(oid pg.Oid) bool { return oid == e.relation.Oid })[e.relation.Oid]
-	if s.Err != nil {
-		return s.Err
+	described, err := timeline.Describe(ctx, s, c, func(oid pg.Oid) bool { return oid == e.relation.Oid })
+	if err != nil {
+		return err
 	}
-	if definition.ToastIndex != 0 {
-		e.toast = stored.Toast{Heap: c.Relations[definition.Toast].File, Index: c.Relations[definition.ToastIndex].File}
-	}
-	e.definition = definition
+	e.definition = described[e.relation.Oid].Table
+	e.toast = described[e.relation.Oid].ToastFiles
 	e.bindColumns()
 	return nil
 }

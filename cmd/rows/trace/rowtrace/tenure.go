@@ -60,8 +60,8 @@ type keySearch struct {
 	KeySearch
 	*Tracer
 	leaves    []leaf
-	timelines []timeline // by leaf
-	bitwise   []int      // the columns of the key that are so in all epochs
+	timelines []epochs // by leaf
+	bitwise   []int    // the columns of the key that are so in all epochs
 	current   map[uint64]tupleAt
 	holders   []holder
 	doubtful  map[*rowchange.Table]bool // its rows may live on under other keys
@@ -117,7 +117,7 @@ func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) 
 func (s *keySearch) readTimelines(ctx context.Context) error {
 	s.doubtful = map[*rowchange.Table]bool{}
 	s.left = map[*rowchange.Table]bool{}
-	s.timelines = make([]timeline, len(s.leaves))
+	s.timelines = make([]epochs, len(s.leaves))
 	var first *epoch
 	for i, leaf := range s.leaves {
 		epochs, err := s.timeline(ctx, leaf.Table, leaf.exists)

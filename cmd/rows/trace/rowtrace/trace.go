@@ -77,7 +77,7 @@ type Tracer struct {
 	definitions pgcatalog.Source
 	catalogs    map[catalogAt]pageread.Catalog
 	tree        pg.Oid // the partition tree that timelines and accounts are of
-	timelines   map[*rowchange.Table]timeline
+	timelines   map[*rowchange.Table]epochs
 	accounts    map[*undomark.Mark]*account
 }
 

@@ -1,11 +1,14 @@
-package pageread
+package timeline
 
 import (
 	"context"
 
+	"everpage/cmd/rows/read/pageread"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
+
+// This file divides a span into periods.
 
 // Period is a part of a table's timeline: the positions at which it has one definition.
 type Period struct {
@@ -17,7 +20,7 @@ type Period struct {
 
 // Timeline divides a span of a lineage into periods. D is as much of a table's definition as the caller depends on.
 type Timeline[D any] struct {
-	Lineage Lineage
+	Lineage pageread.Lineage
 	Define  func(ctx context.Context, at pg.LSN) (D, error)
 	Equal   func(a, b D) bool
 
@@ -25,20 +28,47 @@ type Timeline[D any] struct {
 	Definitions []D // at the start of each period
 }
 
-// Begin starts the first period.
-func (t *Timeline[D]) Begin(ctx context.Context, at pg.LSN) error {
-	d, err := t.Define(ctx, at)
+// Read sets the periods from the first to the last of some ascending probes. The definition is read at each probe, and on
+// both sides of each of some commits, which are in order and within that span. A change that is taken back between two
+// of those positions may be missed.
+func (t *Timeline[D]) Read(ctx context.Context, probes []pg.LSN, commits []mvcc.Commit) error {
+	first, err := t.Define(ctx, probes[0])
 	if err != nil {
 		return err
 	}
-	t.Periods = []Period{{Range: mvcc.Range{After: at, Until: at}}}
-	t.Definitions = []D{d}
+	t.Periods = []Period{{Range: mvcc.Range{After: probes[0], Until: probes[0]}}}
+	t.Definitions = []D{first}
+	for _, probe := range probes {
+		for ; len(commits) > 0 && commits[0].End <= probe; commits = commits[1:] {
+			if err := t.pass(ctx, commits[0]); err != nil {
+				return err
+			}
+		}
+		if err := t.extend(ctx, probe); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-// Extend continues the timeline up to an LSN, unless it is there already. It finds the changes by bisection, and so may
-// miss one that has been taken back by then.
-func (t *Timeline[D]) Extend(ctx context.Context, to pg.LSN) error {
+// pass continues the timeline through a commit that may have changed the definition.
+func (t *Timeline[D]) pass(ctx context.Context, commit mvcc.Commit) error {
+	if err := t.extend(ctx, commit.Start); err != nil {
+		return err
+	}
+	next, err := t.Define(ctx, commit.End)
+	if err != nil {
+		return err
+	}
+	if !t.Equal(t.Definitions[len(t.Definitions)-1], next) {
+		t.change(commit, next)
+	}
+	t.last().Until = commit.End
+	return nil
+}
+
+// extend continues the timeline up to an LSN, unless it is there already.
+func (t *Timeline[D]) extend(ctx context.Context, to pg.LSN) error {
 	if to <= t.last().Until {
 		return nil
 	}
@@ -55,7 +85,7 @@ func (t *Timeline[D]) Extend(ctx context.Context, to pg.LSN) error {
 	return nil
 }
 
-// findChange starts the next period, given another definition at a later LSN.
+// findChange bisects for the start of the next period, given another definition at a later LSN.
 func (t *Timeline[D]) findChange(ctx context.Context, at pg.LSN, next D) error {
 	current := t.last()
 	for at-current.Until > 1 {
