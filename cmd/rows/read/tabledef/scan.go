@@ -65,8 +65,8 @@ func Name(to *string) func([]byte) {
 	}
 }
 
-// elements returns the data of a one-dimensional array without NULLs, which has no varlena header.
-func elements(array []byte) []byte {
+// Elements returns the data of a one-dimensional array without NULLs, which has no varlena header.
+func Elements(array []byte) []byte {
 	const header = 20
 	return array[min(header, len(array)):]
 }
@@ -77,9 +77,9 @@ func Numbers(to *[]int16) func([]byte) { return vector(to, 2) }
 // vector stores an int2vector or an oidvector, whose elements have the given size.
 func vector[T int16 | pg.Oid](to *[]T, size int) func([]byte) {
 	return func(v []byte) {
-		*to = make([]T, len(elements(v))/size)
+		*to = make([]T, len(Elements(v))/size)
 		for i := range *to {
-			Int(&(*to)[i])(elements(v)[i*size:])
+			Int(&(*to)[i])(Elements(v)[i*size:])
 		}
 	}
 }

@@ -53,7 +53,7 @@ func (s *Scanner) Layouts(ctx context.Context, wanted func(table pg.Oid) bool) m
 		"attrelid": Int(&row.table), "attnum": Int(&row.number), "attname": Name(&row.Name), "atttypid": Int(&row.Type),
 		"attlen": Int(&row.length), "attalign": Int(&row.align), "attcollation": Int(&row.Collation),
 		"attisdropped": Bool(&row.dropped), "attgenerated": Int(&row.generated), "atthasmissing": Bool(&row.hasMissing),
-		"attmissingval": func(v []byte) { row.missing = elements(v) },
+		"attmissingval": func(v []byte) { row.missing = Elements(v) },
 	}, func() {
 		if row.number < 1 || !wanted(row.table) {
 			return

@@ -1,0 +1,123 @@
+package pageread
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/read/tabledef"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// This file tells what a transaction did to columns, from every version that it wrote of their rows in pg_attribute. The
+// catalogs after its commit do not show all of that: ALTER COLUMN TYPE may keep the type, and a rewrite forgets the value
+// that ADD COLUMN gave to the existing rows.
+
+// ColumnID identifies a column in a database.
+type ColumnID struct {
+	Table  pg.Oid
+	Number int
+}
+
+// ColumnWrite is what one transaction did to a column.
+type ColumnWrite struct {
+	Retyped bool // it ran ALTER COLUMN TYPE, with any type
+	// Missing is the content of attmissingval in one of the versions that it wrote, by the type of that version.
+	Missing map[pg.Oid][]byte
+}
+
+// attributeRow is a version of a row of pg_attribute.
+type attributeRow struct {
+	writtenTuple
+	fields map[string][]byte // the stored values, by the names of the catalog's columns
+}
+
+// ColumnWrites returns an entry for each column whose row a transaction wrote.
+func ColumnWrites(ctx context.Context, pages *pageapi.Client, branch uint32, commit mvcc.Commit, db pg.Oid) (map[ColumnID]ColumnWrite, error) {
+	r, err := openCommit(ctx, pages, branch, commit, db)
+	if err != nil {
+		return nil, err
+	}
+	rows, err := r.attributeRows(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	writes := map[ColumnID]ColumnWrite{}
+	for tid, row := range rows {
+		id := ColumnID{pg.Oid(row.integer("attrelid")), row.integer("attnum")}
+		w, ok := writes[id]
+		if !ok {
+			w.Missing = map[pg.Oid][]byte{}
+		}
+		if row.removed && HasSuccessor(tid, row.Tuple.Tuple) && row.retypedTo(rows[row.Ctid()]) {
+			w.Retyped = true
+		}
+		if row.created && row.integer("atthasmissing") != 0 {
+			if w.Missing[pg.Oid(row.integer("atttypid"))], err = row.missing(); err != nil {
+				return nil, err
+			}
+		}
+		writes[id] = w
+	}
+	return writes, nil
+}
+
+// attributeRows returns the versions that the transaction wrote or replaced, without those of system columns.
+func (r *commitReader) attributeRows(ctx context.Context, db pg.Oid) (map[heap.TID]*attributeRow, error) {
+	s := tabledef.Open(ctx, datadir.CatalogSource(r.before.Past), r.before.LSN, db)
+	layout := s.Layouts(ctx, func(oid pg.Oid) bool { return oid == pgAttribute })[pgAttribute]
+	if s.Err != nil {
+		return nil, s.Err
+	}
+	rows := map[heap.TID]*attributeRow{}
+	err := r.eachWritten(ctx, r.catalog.Relations[pgAttribute].File, r.first, func(t writtenTuple) error {
+		t.Tuple.Tuple = slices.Clone(t.Tuple.Tuple)
+		values, err := layout.Values(t.Tuple.Tuple, len(layout.Attributes))
+		if err != nil {
+			return err
+		}
+		row := &attributeRow{t, map[string][]byte{}}
+		for i, a := range layout.Attributes {
+			row.fields[a.Name] = values[i]
+		}
+		if row.integer("attnum") > 0 {
+			rows[t.TID] = row
+		}
+		return nil
+	})
+	return rows, err
+}
+
+func (a *attributeRow) integer(name string) int { return int(tabledef.Integer(a.fields[name])) }
+
+// retypedTo reports whether ALTER COLUMN TYPE may have written the next version. That command sets the fields which
+// depend on the type, and no others. With the same type, it writes an equal version.
+func (a *attributeRow) retypedTo(next *attributeRow) bool {
+	if next == nil {
+		return true
+	}
+	for _, name := range []string{"atttypid", "atttypmod", "attcollation", "attndims", "attstorage", "attcompression"} {
+		if !bytes.Equal(a.fields[name], next.fields[name]) {
+			return true
+		}
+	}
+	return bytes.Equal(DataOf(a.Tuple.Tuple), DataOf(next.Tuple.Tuple))
+}
+
+// missing returns the content of the one element of attmissingval.
+func (a *attributeRow) missing() ([]byte, error) {
+	array, err := heap.Detoast(a.fields["attmissingval"], nil) // pg_attribute has no TOAST table
+	if err != nil {
+		return nil, err
+	}
+	column := heap.Column{Length: a.integer("attlen"), Align: heap.Alignment(a.fields["attalign"][0])}
+	value, _, err := column.Read(tabledef.Elements(array), 0)
+	if err != nil {
+		return nil, err
+	}
+	return column.Content(value, nil)
+}

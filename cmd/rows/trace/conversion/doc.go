@@ -1,0 +1,31 @@
+// Package conversion tells how a row of the past fits its table's definition of today, for undo and rescue.
+//
+// An old row missed the DDL that ran while it was away. It is converted by three rules:
+//
+//   - A value goes to the column with the same number. If that is gone, it goes to the successor: the column that has
+//     the name now. A table has a successor in the same way. See Match.
+//   - A value of another type is cast. See sqlscript.Converter.
+//   - A column that was added since gets the initial value: the one that the existing rows got. See Table.Initial.
+//
+// A migration may have done something else, and the history has no statements. But it has the witnesses: the rows that
+// lived through the DDL. The rules must turn every witness as it was before into what it was afterwards. If they do not,
+// or if a rewrite could have computed anything and there is no witness, the old values are in Doubt, and the caller must
+// not write them. No other conversion is ever inferred.
+//
+// In these examples the row (1, 25) was deleted, and (2, 40) stayed:
+//
+//	ALTER price TYPE bigint                     40 became 40, so the row returns with 25
+//	ALTER price TYPE bigint USING price * 100   40 became 4000, so 25 is in doubt
+//	the same two, on an empty table             nothing tells them apart, so 25 is in doubt
+//	ADD plan text DEFAULT 'legacy'              the row gets 'legacy', whatever the default is today
+//	ADD token uuid DEFAULT gen_random_uuid()    no value could be reproduced, so the row gets the default
+//	ADD net int; UPDATE ... SET net = price     the witness has 40 and not NULL, so the row is in doubt
+//
+// Witnesses are compared across the whole transaction of the DDL. An UPDATE in another transaction is the application's
+// work, which a returning row misses like any other.
+//
+// # Cost
+//
+// Without DDL since the old rows, only the nodes' notes are read. DDL that wrote no rows is judged by catalog pages.
+// Otherwise two private clones compare all witnesses, once for each column in question.
+package conversion

@@ -1,0 +1,46 @@
+package conversion
+
+import "slices"
+
+// This file decides which column of today continues which old one.
+
+// Column is a column as Match sees it.
+type Column struct {
+	Number int      // its attnum
+	Names  []string // that it has had, the most relevant first
+}
+
+// Match returns for each of today's columns the index of the old one that it continues, or -1. A column is found by its
+// number, whatever its name. Failing that, it succeeds an old column that had its name and has vanished. Unless both
+// lists are of the same table, numbers mean nothing, and all old columns have vanished.
+func Match(old, today []Column, sameTable bool) []int {
+	survives := map[int]bool{}
+	for _, c := range today {
+		survives[c.Number] = sameTable
+	}
+	matches := make([]int, len(today))
+	for i, c := range today {
+		matches[i] = slices.IndexFunc(old, func(o Column) bool { return sameTable && o.Number == c.Number })
+		for _, name := range c.Names {
+			if matches[i] < 0 {
+				matches[i] = vanished(old, survives, name)
+			}
+		}
+	}
+	return matches
+}
+
+// vanished returns the index of the vanished column to which a name is most relevant, or -1.
+func vanished(old []Column, survives map[int]bool, name string) int {
+	best := -1
+	for i, c := range old {
+		rank := slices.Index(c.Names, name)
+		if rank < 0 || survives[c.Number] {
+			continue
+		}
+		if best < 0 || rank < slices.Index(old[best].Names, name) {
+			best = i
+		}
+	}
+	return best
+}

@@ -1,0 +1,157 @@
+package conversion
+
+import (
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/read/tabledef"
+	"everpage/cmd/rows/read/timeline"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// This file describes a migration by catalog pages and notes alone. That tells whether its witnesses have to be read.
+
+// state is a table at one position.
+type state struct {
+	position
+	table *timeline.Definition
+	// leaves store the rows: the table itself, or all partitions of its tree. DDL on a column applies to the whole tree,
+	// so the rows of one partition are witnesses for all.
+	leaves map[pg.Oid]*timeline.Definition
+}
+
+// state reads the table at a position of a period.
+func (r *Reader) state(ctx context.Context, p *period, lsn pg.LSN) (*state, error) {
+	s := &state{position: position{p.database, lsn}, leaves: map[pg.Oid]*timeline.Definition{}}
+	definitions, err := r.definitions(ctx, s.position)
+	if err != nil {
+		return nil, err
+	}
+	s.table = definitions[p.table.Oid]
+	for oid, d := range definitions {
+		if d.Root == s.table.Root && d.Kind != 'p' {
+			s.leaves[oid] = d
+		}
+	}
+	return s, nil
+}
+
+// migration leads from the end of one period to the start of a later one. It is a single transaction, unless a column or
+// table was replaced or filled in several steps.
+type migration struct {
+	before, after *state
+	commit        mvcc.Commit                                // the last
+	writes        map[pageread.ColumnID]pageread.ColumnWrite // of that commit; nil if it is not about the same table
+}
+
+func (r *Reader) migration(ctx context.Context, from, to *period) (m *migration, err error) {
+	m = &migration{commit: to.Began}
+	if m.before, err = r.state(ctx, from, from.Until); err != nil {
+		return nil, err
+	}
+	if m.after, err = r.state(ctx, to, to.After); err != nil {
+		return nil, err
+	}
+	if !m.sameTable() {
+		return m, nil
+	}
+	if r.writes[m.commit] == nil {
+		r.writes[m.commit], err = pageread.ColumnWrites(ctx, r.history.Pages, r.history.Until.Branch, m.commit, to.database)
+	}
+	m.writes = r.writes[m.commit]
+	return m, err
+}
+
+func (m *migration) sameTable() bool {
+	return m.before.database == m.after.database && m.before.table.Oid == m.after.table.Oid
+}
+
+// retyped reports whether ALTER COLUMN TYPE ran for a column.
+func (m *migration) retyped(number int) bool {
+	return m.writes[pageread.ColumnID{Table: m.after.table.Oid, Number: number}].Retyped
+}
+
+// mayRewrite reports whether PostgreSQL copied the rows to new files, and so could compute new values. If no table with
+// storage lived through the migration, nothing shows that it would not have.
+func (m *migration) mayRewrite() bool {
+	survivors := 0
+	for oid, old := range m.before.leaves {
+		next := m.after.leaves[oid]
+		if next == nil {
+			continue
+		}
+		if old.File != next.File && pageread.Rewritten(old.Relation, next.Relation) {
+			return true
+		}
+		survivors++
+	}
+	return survivors == 0
+}
+
+// mayWrite reports whether the transaction may have given rows new versions, by a rewrite or by statements of its own.
+func (r *Reader) mayWrite(m *migration) bool {
+	i := slices.IndexFunc(r.notes.Transactions, func(n pageapi.NotableTransaction) bool { return n.End == m.commit.End })
+	if i < 0 || r.notes.Transactions[i].Partial || m.mayRewrite() {
+		return true
+	}
+	written := map[pg.RelFileLocator]bool{}
+	for _, f := range r.notes.Transactions[i].Files {
+		written[f.File] = f.Inserted+f.Updated > 0
+	}
+	for _, leaf := range m.after.leaves {
+		if written[leaf.File] {
+			return true
+		}
+	}
+	return false
+}
+
+// missing returns the content that ADD COLUMN recorded for the existing rows, or nil. Only leaves have that record, and
+// their columns may have other numbers than the root's.
+func (m *migration) missing(c column) []byte {
+	for oid, leaf := range m.after.leaves {
+		number := 1 + slices.IndexFunc(leaf.Attributes, func(a tabledef.Attribute) bool { return a.Name == c.Name })
+		content := m.writes[pageread.ColumnID{Table: oid, Number: number}].Missing[c.Type]
+		if content != nil && m.before.leaves[oid] != nil {
+			return content
+		}
+	}
+	return nil
+}
+
+// identifying returns the names, before and after the migration, of the columns by which a witness is recognized when
+// another column is examined. They are the key if that has stayed comparable, and otherwise all columns that have.
+func (m *migration) identifying(examined column) (before, after []string) {
+	old, next := m.before.table, m.after.table
+	counterparts := map[int16]string{}
+	var untouched []int16
+	for i, a := range old.Attributes {
+		j := i
+		if !m.sameTable() {
+			j = slices.IndexFunc(next.Attributes, func(b tabledef.Attribute) bool { return b.Name == a.Name })
+		}
+		if a.Hidden || j < 0 || next.Attributes[j].Hidden || j+1 == examined.Number || old.Declarations[i].Generated {
+			continue
+		}
+		b := next.Attributes[j]
+		kept := a.Type == b.Type && old.Declarations[i].Modifier == next.Declarations[j].Modifier && !m.retyped(b.Number)
+		if kept {
+			untouched = append(untouched, int16(a.Number))
+		}
+		if kept || (a.Printable() && b.Printable()) { // a key that was only widened has the same text
+			counterparts[int16(a.Number)] = b.Name
+		}
+	}
+	numbers := old.Key
+	if len(numbers) == 0 || slices.ContainsFunc(numbers, func(n int16) bool { return counterparts[n] == "" }) {
+		numbers = untouched
+	}
+	for _, n := range numbers {
+		before = append(before, old.Attributes[n-1].Name)
+		after = append(after, counterparts[n])
+	}
+	return before, after
+}
