@@ -47,7 +47,7 @@ func (s *step) rejectMisfits() (sql string) {
 
 // resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
 // conflict, so it repeats until none is left.
-func (all steps) resolve() string {
+func (all steps) resolve(cutShort string) string {
 	var sql strings.Builder
 	for _, s := range all {
 		if s.role != roleTarget {
@@ -78,8 +78,9 @@ func (all steps) resolve() string {
 		adopted += l.rejectAdopted()
 	}
 	// The inner loop finds all orphans first, so that they are not reported as having another parent.
-	round := countRound + all.join(roleTarget, all.rejectAdopting) + evaluating(sql.String())
-	return evaluating(all.join(roleTarget, (*step).rejectMisfits)) + "everpage_count := 0;\n" + untilStable(untilStable(round)+withoutNestedLoops(adopted))
+	round := cutShort + countRound + all.join(roleTarget, all.rejectAdopting) + evaluating(sql.String())
+	search := searchLabel + untilStable(untilStable(round)+withoutNestedLoops(adopted))
+	return evaluating(all.join(roleTarget, (*step).rejectMisfits)) + "everpage_count := 0;\n" + search
 }
 
 // orphans is a FROM clause for the planned rows c that would lack their parents.

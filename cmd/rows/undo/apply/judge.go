@@ -98,7 +98,7 @@ func (s *step) rejectReplacements() string {
 // findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict.
 func (p *Program) findConflicts(merge bool) string {
 	judge := p.steps.join(roleParent, func(s *step) string { return s.judge(merge) })
-	return stageTenures(p.references) + judge + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
+	return stageTenures(p.references) + judge + p.steps.resolve(p.cutShort()) + fmt.Sprintf(`ANALYZE %[1]s;
 DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
 `, conflictsTable) + p.narrowLargeObjects()
 }

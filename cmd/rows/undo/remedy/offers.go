@@ -74,6 +74,9 @@ func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error
 
 // ForConflicts finds the offers for an outcome that is Blocked.
 func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
+	if o.MoreConflicts { // each trial would take the time that this run has saved
+		return Advice{}, nil
+	}
 	refused := o.request
 	refused.Running.Stale = o.Program.Stale()
 	s, err := r.newSearch(ctx, refused)

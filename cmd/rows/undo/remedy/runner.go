@@ -107,6 +107,9 @@ func (r *Runner) Run(ctx context.Context, request Request) (*Outcome, error) {
 	if o.Blocked() && request.SkipTransactions {
 		o.Notes = append(o.Notes, "--skip-transactions leaves no transaction to undo")
 	}
+	if o.MoreConflicts {
+		o.Notes = append(o.Notes, "more rows may be in conflict; without that flag, the command finds all, and other ways to continue")
+	}
 	if o.Skipped == 0 || !o.Writes() {
 		return o, nil
 	}
@@ -127,13 +130,14 @@ func (r *Runner) run(ctx context.Context, request Request, how mode) (*Outcome, 
 	return r.skipTransactions(ctx, o, how)
 }
 
-// runOnce ignores SkipTransactions.
+// runOnce leaves out no transaction.
 func (r *Runner) runOnce(ctx context.Context, request Request, how mode) (*Outcome, error) {
 	p, err := r.planOf(ctx, request)
 	if err != nil {
 		return nil, err
 	}
 	o := &Outcome{XIDs: p.Outline.XIDs(), request: request}
+	request.Running.SomeConflicts = request.SkipTransactions
 	execute := func(conn *pgconn.PgConn) (err error) {
 		if o.Program, err = apply.Prepare(ctx, conn, p, request.Running); err != nil {
 			return err
@@ -154,11 +158,11 @@ func (r *Runner) runOnce(ctx context.Context, request Request, how mode) (*Outco
 	if how == rehearsing {
 		return o, p.OnClone(ctx, execute)
 	}
-	if err := execute(r.Destination); err != nil {
+	err = execute(r.Destination)
+	if err != nil && r.Destination.TxStatus() != 'I' {
 		_ = session.Exec(ctx, r.Destination, "ROLLBACK") // releases the locks; a session that is lost has none
-		return nil, err
 	}
-	return o, nil
+	return o, err
 }
 
 // Read reads the plan of an outline ahead of the runs that need it. The caller holds its history.

@@ -56,6 +56,7 @@ func (r *Runner) skipTransactions(ctx context.Context, first *Outcome, how mode)
 // without returns the request for the transactions that do not stay.
 func (q Request) without(stays map[pg.TransactionID]bool) Request {
 	all := q.Set
+	q.SkipTransactions = true
 	q.Set = &rowchange.Set{Branch: all.Branch}
 	for _, t := range all.Transactions {
 		if stays[t.XID] {
