@@ -190,7 +190,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 
 	// A conflict gives no script, but the later transaction and the ways to continue.
 	b.do(chromedp.Click(`.undo`))
-	b.shows(".outcome", "No script was written", "id = 7", "This merges 1 row", "Undo 1,199 rows",
+	b.shows(".outcome", "No script was written", "id = 7", "it merges 1 row", "This undoes 1199 rows", "only in part",
 		"everpage undo --xid "+in.update+" --merge --file undo-"+in.update+"-merge.sql"+server)
 	if got := text(b, ".outcome tbody a"); got != in.later {
 		t.Errorf("the later transaction is %q, want %s", got, in.later)

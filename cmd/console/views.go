@@ -60,7 +60,8 @@ var views = map[string]view{
 		command: []string{"undo", "--limit=20"},
 		flags: []string{
 			"episode", "xid", "from", "to", "touching", "kind", "branch", "table",
-			"merge", "add-back", "skip-conflicts", "empty-new-tables", "revert-definitions",
+			"merge", "add-back", "skip-transactions", "skip-conflicts", "empty-new-tables", "revert-definitions",
+			"trust-keys", "settings-of",
 		},
 		effect: startsClones, output: writesScript,
 	},

@@ -9,17 +9,16 @@ const objectsShown = 50;
 // to that command's output.
 export function undo(selection, branch, signal) {
   let tables = [];
-  let skip = false; // the suggested command leaves out what cannot be restored
-  let extras = []; // its flags that undo more than by default
+  let extras = []; // the flags of the suggested command
   const which = h('select', { 'aria-label': 'Tables to undo', hidden: true });
   const button = h('button', { class: 'undo' }, 'Download the undo script');
-  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1], skip, extras }); } }, which, button);
+  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1], extras }); } }, which, button);
   const outcome = h('div', { class: 'outcome', 'aria-live': 'polite' });
   const offer = (found) => {
     const incident = found.incidents?.[0] ?? {};
     tables = found.tables;
     extras = incident.flags ?? [];
-    skip = /^[^']* --skip-conflicts/.test(incident.command ?? '');
+    if (/^[^']* --skip-conflicts/.test(incident.command ?? '')) extras = [...extras, '--skip-conflicts'];
     put(which, tables.map(fullName), () => [h('option', {}, 'All tables'), tables.map((t) => h('option', {}, fullName(t)))]);
     which.hidden = tables.length === 0 || tables.length + found.events.length + found.unreadable.length < 2;
     which.onchange = () => { button.disabled = incident.state === 'undone' || incident.rebuilds || (incident.state === 'refused' && which.selectedIndex === 0); };
@@ -30,14 +29,15 @@ export function undo(selection, branch, signal) {
   const selected = selection.episode ? { episode: selection.episode }
     : { xid: selection.xids?.join(','), from: selection.from_lsn, to: selection.to_lsn, touching: selection.touching, kind: selection.kinds };
 
-  // A way is { table, extras, merge, addBack, skip }. flagsOf returns the flags of "everpage undo" for it.
-  const flagsOf = (way) => ({
-    ...selected, ...Object.fromEntries(way.extras.map((flag) => [flag.slice(2), true])), branch,
-    table: way.table && fullName(way.table), merge: Boolean(way.merge), 'add-back': way.addBack, 'skip-conflicts': Boolean(way.skip),
-  });
+  // A way is { table, extras }, where an extra is "--flag" or "--flag=value". flagsOf returns the flags of "everpage undo" for it.
+  const flagsOf = (way) => {
+    const flags = { ...selected, branch, table: way.table && fullName(way.table) };
+    for (const [name, text] of way.extras.map(splitFlag)) flags[name] = [...flags[name] ?? [], text ?? true];
+    return flags;
+  };
   const fileOf = (way) => `${['undo', selection.xids?.[0] ?? selection.from_lsn?.replace('/', '-'),
     way.table && `table-${tables.findIndex((t) => fullName(t) === fullName(way.table)) + 1}`,
-    ...way.extras.map((flag) => flag.slice(2)), way.merge && 'merge', way.addBack && 'add-back', way.skip && 'skip-conflicts'].filter(Boolean).join('-')}.sql`;
+    ...new Set(way.extras.map((flag) => splitFlag(flag)[0]))].filter(Boolean).join('-')}.sql`;
   const lineOf = (way) => command(['everpage undo', ...Object.entries({ ...flagsOf(way), file: fileOf(way) })
     .flatMap(([flag, values]) => [values].flat().filter(Boolean).map((v) => (v === true ? `--${flag}` : `--${flag} ${quote(v)}`)))].join(' '));
   const show = (...children) => outcome.replaceChildren(h('section', {}, children));
@@ -55,7 +55,7 @@ export function undo(selection, branch, signal) {
     running = mine;
     show(working('Rehearsing the undo on a clone of the latest state', () => { mine.abort(); outcome.replaceChildren(); }));
     try {
-      const fields = { ...flagsOf(way), branch: branch || 'main' };
+      const fields = { merge: false, 'skip-conflicts': false, ...flagsOf(way), branch: branch || 'main' }; // whatever the environment says
       const parts = await (await call('script', fields, acting(stop))).formData(); // fails unless all of it arrives
       if (stop.aborted) return;
       const report = JSON.parse(parts.get('report'));
@@ -91,18 +91,21 @@ export function undo(selection, branch, signal) {
       report.in_new_tables > 0 && add('--empty-new-tables', `Also delete ${count(report.in_new_tables, 'row')} from the new tables.`)];
   };
 
+  // offered presents a command that the rehearsal has found to succeed.
+  const offered = (found, way) => {
+    const text = [[`This ${found.effect}.`, ...found.premises ?? []].join(' '), found.warning && h('strong', {}, ` Warning: ${found.warning}.`)];
+    const kept = way.extras.filter((flag) => flag !== '--skip-transactions');
+    return choice(`Download with ${found.flags.join(' ')}`, text, { ...way, extras: [...kept, ...found.flags] });
+  };
+
   const blocked = (report, way) => {
-    const merge = report.with_merge;
-    const addBack = ((merge ?? report).unreverted ?? []).map((u) => u.add_back).filter(Boolean);
+    const offers = (report.offers ?? []).filter((found) => !found.widens);
     return [
       h('h2', {}, 'No script was written'),
       problem(h('p', {}, `The undo is in conflict with later changes in ${count(report.conflict_count, 'row')}.`)),
       affected(report), unknown(report), notes(report), h('h3', {}, 'How to continue'),
-      merge?.merged > 0 && choice('Download with --merge',
-        `Revert the columns that still hold the transaction’s values, and keep the others. This merges ${count(merge.merged, 'row')}, and leaves ${merge.conflicts ? count(merge.conflicts, 'row') : 'none'} in conflict. ${partlyMerged(merge)}`, { ...way, merge: true }),
-      addBack.length > 0 && choice('Download with --add-back', `If these are counters, add the difference back to their current values: ${addBack.join(', ')}.`, { ...way, merge: true, addBack }),
-      merge?.merged === 0 && h('p', {}, '--merge resolves none of the conflicts.'),
-      choice(`Download with ${way.merge ? '--merge ' : ''}--skip-conflicts`, `Undo ${count(written(report), 'row')}, and leave the ${count(report.conflict_count, 'row')} in conflict alone.`, { ...way, skip: true }),
+      offers.map((found) => offered(found, way)),
+      offers.length === 0 && [h('p', {}, 'No flag undoes anything of this selection. For other ways, run:'), lineOf(way)],
     ];
   };
 
@@ -121,6 +124,9 @@ export function undo(selection, branch, signal) {
   return { form, outcome, offer };
 }
 
+// splitFlag returns the name of "--name=value", and its value if it has one.
+const splitFlag = (flag) => flag.match(/^--([^=]+)(?:=(.*))?$/s).slice(1);
+
 // remedy matches the command that ends a refusal. It is strict, so that a name in the message cannot pass for a command.
 // It drops the flags for the connection, because the console appends its own.
 const remedy = /: (everpage (?:rescue|clone create(?: --source [\w-]+)? before)(?: --source [\w-]+| --table (?:[\w.]+|'[ -&(-~]*')| --(?:xid|branch) \d+| --before| --definition| --file \w+\.sql)+)(?: --(?:server|clones|source)=[\w./:,-]+)*$/;
@@ -137,8 +143,10 @@ const partlyMerged = (merge) => (merge.partly_merged > 0
   ? `The merge undoes ${count(merge.partly_merged, 'row')} only in part, because later transactions also wrote ${merge.unreverted.map((u) => `${u.table}.${u.column}`).join(', ')}.` : '');
 
 // omissions lists the rows and objects of the transactions that the undo leaves out.
-const omissions = (report) => report.left_out.length + report.partly_merged > 0 && problem(
+const omissions = (report) => Boolean(report.left_out.length || report.partly_merged || report.skipped_xids || report.partly_undone) && problem(
   h('p', {}, h('strong', {}, 'The undo is partial. '), partlyMerged(report)),
+  lines(report.skipped_xids ?? [], (xid) => `Left out because of a conflict: transaction ${xid}`, objectsShown),
+  lines(report.partly_undone ?? [], (xid) => `Undone only in part: transaction ${xid}`, objectsShown),
   lines(report.left_out, (l) => ['Left out: ', l.rows > 0 && `${count(l.rows, 'row')} of `, h('bdi', {}, l.table ?? l.object), ` (${l.reason})`], objectsShown));
 
 // unknown warns of the tables that the transaction may have changed without a trace in the history.
