@@ -51,7 +51,8 @@ func (s twinScene) testLoadUndoneInSteps() {
 	s.repair(xids, "--empty-new-tables", "--revert-definitions")
 }
 
-// Key 1 is another user in the load, and gets an order. Key 2 passes to another user afterwards. User 3 is an older version.
+// Key 1 is another user in the load, and gets an order. Key 2 passes to another user afterwards. User 3 may be an older
+// version, but an equal address does not prove that.
 func (s twinScene) testLoadedStrangers() {
 	xid := s.commit("drop schema public cascade; create schema public;" + twinSchema +
 		"insert into users values (1, 'stranger', 0), (2, 'u2', 0), (3, 'u3', -5), (4, 'u4', 0)")
@@ -59,8 +60,8 @@ func (s twinScene) testLoadedStrangers() {
 	s.commit("insert into users values (2, 'newcomer')")
 	s.wantOutput(7, " --trust-keys", xid, "--empty-new-tables")
 	s.undo(0, xid, s.into("--empty-new-tables", "--skip-conflicts", "--add-back", "users.logins")...)
-	s.wantRows("users", "(1,stranger,0) (2,newcomer,0) (3,u3,1) (4,u4,0) (5,u5,0) (6,u6,0)")
-	s.wantRows("orders", "(100,1,open) (3,3,open) (4,4,open)")
+	s.wantRows("users", "(1,stranger,0) (2,newcomer,0) (3,u3,-4) (4,u4,0) (5,u5,0) (6,u6,0)")
+	s.wantRows("orders", "(100,1,open) (4,4,open)")
 }
 
 func (s twinScene) leftovers() string {

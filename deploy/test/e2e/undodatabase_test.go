@@ -139,7 +139,7 @@ func (s twinScene) oldDump(flags ...string) string {
 func (s twinScene) repairLoad(xids string) {
 	s.Helper()
 	s.both("update users set logins = 3 where id = 4; delete from orders where id = 4; insert into orders values (100, 2); insert into log values ('z')")
-	s.repair(xids, "--empty-new-tables", "--revert-definitions")
+	s.repair(xids, "--empty-new-tables", "--revert-definitions", "--trust-keys") // the buyer of order 100 differs from the lost user
 }
 
 func (s twinScene) restoreOver(flags ...string) string {

@@ -364,7 +364,7 @@ func (g *versionGraph) linkUpdates(context.Context) error {
 				break
 			}
 			if !next.transient() {
-				v.next, next.linked = next, true
+				v.linkTo(next, rowlife.Chained())
 			} else if v.ctid, v.updater = next.ctid, next.updater; next.ctid == next.tid() {
 				v.ctid = v.tid()
 			}

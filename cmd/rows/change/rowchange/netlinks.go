@@ -158,8 +158,8 @@ func (g *versionGraph) predecessor(removed []looseEnd, added looseEnd) int {
 	last := len(removed) - 1
 	for i := last; i >= 0 && i > last-maxTried; i-- {
 		link := decide(removed[i], added)
-		returned := link == rowlife.Returned && selected && removed[i].commit().label.Equal(added.commit().label)
-		if removed[i].version.next == nil && (link == rowlife.Same || returned) {
+		mayReturn := selected && removed[i].commit().label.Equal(added.commit().label)
+		if removed[i].version.next == nil && link.Continues() && (!link.Returned() || mayReturn) {
 			return i
 		}
 	}
@@ -179,7 +179,7 @@ func decide(removed, added looseEnd) rowlife.Link {
 	// The evidence of a rebuild holds only between its two files.
 	rebuilt := old.died == next.born && old.block.file != next.block.file
 	if !rebuilt && (old.mayLiveOn() || passage != rowlife.Removed) {
-		return rowlife.Unknown
+		return rowlife.Untraced()
 	}
 	return rowlife.Decide(passage, removed.values == added.values)
 }
@@ -189,7 +189,7 @@ func linkMove(moved, added []*rowVersion) {
 		return
 	}
 	if old, next := moved[0], added[0]; old.next == nil && old.table() != next.table() && sameColumns(old.table(), next.table()) {
-		old.linkTo(next, rowlife.Same)
+		old.linkTo(next, rowlife.Chained())
 	}
 }
 

@@ -95,7 +95,7 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 	}
 	row := &netRow{output: &g.output, tuple: g.tuple, first: first}
 	for v := first; v != nil; v = v.next {
-		row.link = max(row.link, v.link)
+		row.link = row.link.Then(v.link)
 		row.last = v
 	}
 	for i, t := range list {
@@ -263,6 +263,7 @@ func (r *netRow) passed(t transition, values [][]byte) {
 	if t.end == t.new.block.file.began && len(event.Changed) == 0 {
 		return
 	}
+	event.Restates = len(event.Changed) == 0
 	if !r.step().Absorb(event) {
 		r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
 	}
@@ -281,7 +282,7 @@ func (r *netRow) finish(t transition) error {
 		c.Table = s.From.Table
 		c.Last = r.last.place(t.end.Start)
 		if r.last.mayLiveOn() {
-			c.Link = rowlife.Unknown
+			c.Link = rowlife.Untraced()
 		}
 	case s.Kind == Update:
 		c.Link = r.link

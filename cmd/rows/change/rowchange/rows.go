@@ -219,7 +219,7 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 	defer oldRows.Close()
 	defer newRows.Close()
 	for i := range olds {
-		change := Change{Table: l.table, Kind: Update, OldTID: olds[i], NewTID: news[i]}
+		change := Change{Table: l.table, Kind: Update, OldTID: olds[i], NewTID: news[i], Link: rowlife.Chained()}
 		var err error
 		if change.Old, err = oldRows.Next(olds[i]); err != nil {
 			return err
@@ -262,8 +262,12 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 	}
 	return across.flush(func(change Change) error {
 		rekeyed := change.Kind == Delete || (change.Kind == Update && change.Moved == nil)
-		if rekeyed && c.oneCommit {
-			change.Link = rowlife.Unknown
+		switch {
+		case !c.oneCommit:
+		case rekeyed:
+			change.Link = rowlife.Untraced()
+		case change.Kind == Update:
+			change.Link = rowlife.Chained()
 		}
 		return c.split(change, c.emit)
 	})
@@ -285,11 +289,11 @@ func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn fun
 		switch {
 		case change.Kind == Insert:
 		case l.moved.Has(change.OldTID):
-			change.Link = rowlife.Unknown
+			change.Link = rowlife.Untraced()
 		case change.Kind == Update:
 			change.Link = rowlife.Decide(rebuild.To(change.NewTID), equalThroughout(l.table.Columns, change.Old, change.New))
 		case mayLiveOn(rebuild, l.table):
-			change.Link = rowlife.Unknown
+			change.Link = rowlife.Untraced()
 		}
 		return c.split(change, fn)
 	})

@@ -12,11 +12,11 @@ import (
 // noteLink says so if a version is not known to belong to the row that had the key before it.
 func (r *reader) noteLink(ctx context.Context, v *Version, before, after state) error {
 	link, err := r.link(ctx, mvcc.Commit(v.Commit), before, after)
-	switch link {
-	case rowlife.New:
-		v.Note = "another row took the key"
-	case rowlife.Unknown:
+	switch {
+	case link.Unknown():
 		v.Note = "the table was rewritten, and another row may have taken the key"
+	case link.Breaks():
+		v.Note = "another row took the key"
 	}
 	return err
 }
@@ -27,28 +27,28 @@ func (r *reader) link(ctx context.Context, commit mvcc.Commit, before, after sta
 	equal := !changed(before, after)
 	switch {
 	case commit.End == 0:
-		return rowlife.Same, nil
+		return rowlife.Chained(), nil
 	case old.leaf.oid != next.leaf.oid && old.Ctid() != old.TID: // an update moved it
-		return rowlife.Same, nil
+		return rowlife.Chained(), nil
 	case old.leaf.oid != next.leaf.oid:
 		return rowlife.Decide(rowlife.Removed, equal), nil
 	case old.leaf.file == next.leaf.file && (old.TID == next.TID || old.Ctid() == next.TID):
-		return rowlife.Same, nil
+		return rowlife.Chained(), nil
 	}
 	m, err := pageread.Open(ctx, r.pages, r.Branch, commit.End)
 	if err != nil {
-		return 0, err
+		return rowlife.Link{}, err
 	}
 	if old.leaf.file == next.leaf.file {
 		last, err := m.LastVersion(ctx, old.leaf.file, old.Tuple)
 		if err != nil || last.TID == next.TID {
-			return rowlife.Same, err
+			return rowlife.Chained(), err
 		}
 		return rowlife.Decide(rowlife.Removed, equal), nil
 	}
 	catalog, err := m.Catalog(ctx, r.database)
 	if err != nil {
-		return 0, err
+		return rowlife.Link{}, err
 	}
 	change := pageread.FileChange{Branch: r.Branch, Commit: commit, New: catalog.Relations[next.leaf.oid]}
 	change.Old = &pgcatalog.Relation{Oid: old.leaf.oid, File: old.leaf.file}
@@ -57,7 +57,7 @@ func (r *reader) link(ctx context.Context, commit mvcc.Commit, before, after sta
 	}
 	rebuild, err := change.Examine(ctx, r.pages)
 	if err != nil {
-		return 0, err
+		return rowlife.Link{}, err
 	}
 	return rowlife.Decide(rebuild.To(next.TID), equal), nil
 }

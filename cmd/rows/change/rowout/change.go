@@ -16,7 +16,7 @@ func (w *Writer) WriteChange(c rowchange.Change) error {
 		}
 		w.described[c.Table] = t
 	}
-	return w.Write(Row{Table: t, Kind: Kind(c.Kind), Old: c.Old, New: c.New, Replaced: c.Kind == rowchange.Update && !c.Link.Continues()})
+	return w.Write(Row{Table: t, Kind: Kind(c.Kind), Old: c.Old, New: c.New, Replaced: c.Kind == rowchange.Update && c.Link.Breaks()})
 }
 
 // Event converts an event of package rowchange to UTF-8.

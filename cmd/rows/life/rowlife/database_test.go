@@ -138,6 +138,7 @@ func (db *database) event(x entry) Event {
 			e.Changed = append(e.Changed, i)
 		}
 	}
+	e.Restates = x.old.exists && x.next.exists && len(e.Changed) == 0
 	return e
 }
 
@@ -151,7 +152,7 @@ type plan struct {
 }
 
 // read returns the events of a log that begins with a selected entry, and how many entries the selected ones span. As in
-// rowchange and rowtrace, those end with the first deletion, and another transaction's deletion is followed only by its undo.
+// rowchange and rowtrace, those end with the first deletion, and another transaction's deletion is not followed by a selected return.
 func (db *database) read(log []entry, selected []int) (events []Event, span int) {
 	for i, x := range log {
 		if slices.Contains(selected, x.step) {
@@ -165,11 +166,12 @@ func (db *database) read(log []entry, selected []int) (events []Event, span int)
 		e, member := db.event(x), slices.Contains(selected, x.step)
 		if i < span {
 			e.Selected = member
+			e.Restates = e.Restates && !member
 			e.Doubtful = false
 			events = append(events, e)
 			continue
 		}
-		if e.Kind == Insert && log[span-1].next.exists && e.Undo == nil {
+		if e.Kind == Insert && log[span-1].next.exists && member {
 			break
 		}
 		if member && !x.old.exists && !x.next.exists {

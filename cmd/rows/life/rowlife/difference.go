@@ -5,6 +5,9 @@ import (
 	"math/big"
 )
 
+// This file has the arithmetic for counters. Writes from 100 to 90 and from 91 to 90.5 took away 10.5 in all, so a counter
+// that is 95 now is restored to 105.5. Values are decimal texts, and the result has the largest scale among them.
+
 // difference is an exact sum of differences between decimal numbers.
 type difference struct {
 	sum     big.Rat
@@ -26,13 +29,17 @@ func (d *difference) parse(text []byte) *big.Rat {
 }
 
 func (d *difference) add(before, after []byte) {
-	d.sum.Sub(d.sum.Add(&d.sum, d.parse(before)), d.parse(after))
+	d.sum.Add(&d.sum, d.parse(before))
+	d.sum.Sub(&d.sum, d.parse(after))
 }
 
 // addTo reports whether it could add the sum to a value.
 func (d *difference) addTo(value *[]byte) bool {
-	if n := d.parse(*value); !d.unknown {
-		*value = []byte(n.Add(n, &d.sum).FloatString(d.scale))
+	n := d.parse(*value)
+	if d.unknown {
+		return false
 	}
-	return !d.unknown
+	n.Add(n, &d.sum)
+	*value = []byte(n.FloatString(d.scale))
+	return true
 }

@@ -1,5 +1,5 @@
 // Package rowlife defines when two versions belong to the same row, and what an undo does to a row. It reads nothing:
-// packages rowchange, rowtrace and rowhistory supply the evidence.
+// packages rowchange, rowtrace, rowpair and rowhistory supply the evidence.
 //
 // # Identity
 //
@@ -11,7 +11,7 @@
 //     Expected predicts.
 //
 // Decide links versions that no UPDATE connects. It does not know which transactions are selected. If it cannot tell,
-// the row is in conflict.
+// the row is in conflict. Only this package can make a Link.
 //
 // # Undo
 //
@@ -20,11 +20,14 @@
 // restored the value from before them. The selected writes that are then at the top can be reverted. Those below a write
 // of another transaction cannot, whether that came between the selected ones or after them.
 //
+// An update that changed no value does not show which columns it meant, so it counts as a write of all. So does a return.
+//
 // In these examples, X and Y are selected, and the row begins as (1, 'Ann', 100):
 //
 //	X: credit = 0, other: name = 'Anne'              credit returns to 100; the row has another writer, so this is a merge
 //	X: credit = 0, other: credit = 5, Y: credit = 1  credit returns to 5, and is stuck: X cannot be reverted
 //	X: credit = 0, other: credit = 5, undo of other  credit returns to 100, as if nothing had followed X
+//	X: credit = 0, other: credit = 0                 credit stays 0: it may have been meant for this row
 //	X: credit = 0, undo of X, other: DELETE          it is undone already
 //	X: credit = 0, other: DELETE, INSERT (1, 'Bob')  Ann is gone; Bob has a life of his own, and gets nothing
 //	X: DELETE, INSERT (1, 'Bob')                     two lives: Bob is deleted, and Ann is inserted

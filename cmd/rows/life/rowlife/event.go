@@ -7,6 +7,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file defines the events of which a life consists.
+
 // Kind says what happened to a row.
 type Kind string
 
@@ -25,6 +27,8 @@ type Event struct {
 	At       pg.LSN           // the start of the first commit record
 	Selected bool
 	Changed  []int // the columns
+	// Restates says that an update of another transaction changed no value, not even in a column that was added later.
+	Restates bool
 	// Doubtful says that the link is unknown: a deleted row may live on, and any other may be another row from here on.
 	Doubtful bool
 
@@ -43,6 +47,7 @@ func (e *Event) Absorb(next Event) bool {
 	e.XID = next.XID
 	e.New = next.New
 	e.After = next.After
+	e.Restates = e.Restates || next.Restates
 	for _, column := range next.Changed {
 		if !slices.Contains(e.Changed, column) {
 			e.Changed = append(e.Changed, column)
@@ -52,3 +57,12 @@ func (e *Event) Absorb(next Event) bool {
 }
 
 func (e *Event) namedBy(undo *undomark.Mark) bool { return slices.Contains(e.UndoneBy, undo) }
+
+// withdrawnIn reports whether a standing undo has taken back an update that changed no value. The row cannot show that,
+// so it is enough that the undo names the update, and either left nothing out or wrote the row.
+func (e *Event) withdrawnIn(life []Event) bool {
+	return slices.ContainsFunc(e.UndoneBy, func(undo *undomark.Mark) bool {
+		wroteRow := slices.ContainsFunc(life, func(other Event) bool { return other.Undo == undo })
+		return undo.Standing && (undo.Whole || wroteRow)
+	})
+}

@@ -8,6 +8,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file reduces a life to what an undo has yet to do to the row. It reads the stacks of stack.go, in which a write
+// stands unless an earlier undo has canceled it. A selected write is buried if another transaction's lies on top of it.
+
 // Column has the properties of a column that matter to Fold.
 type Column struct {
 	Key       bool // the row is found by it
@@ -27,6 +30,8 @@ const (
 	Gone               // the row has been deleted since
 	Rekeyed            // it has got another key
 	Unidentified       // it may exist, but nothing shows which row it is
+	Restated           // others have stored all its values again, and so may want them as they are
+	Claimed            // it was inserted, and another undo may rely on it as the return of a deleted row; Fold cannot see that
 )
 
 // Reversal is what remains to be undone in a row.
@@ -219,30 +224,34 @@ func (f *folding) stands(e *Event) bool {
 	if e.Kind != Update || len(e.Changed) > 0 || e.Doubtful {
 		return has(f.existence) || has(f.doubts) || slices.ContainsFunc(e.Changed, func(i int) bool { return has(f.columns[i]) })
 	}
-	return e.Undo == nil && !slices.ContainsFunc(e.UndoneBy, func(m *undomark.Mark) bool {
-		return m.Whole || slices.ContainsFunc(f.life, func(other Event) bool { return other.Undo == m })
-	})
+	return e.Undo == nil && !e.withdrawnIn(f.life)
 }
 
-// state judges a row that has a remaining change.
+// state judges a row that has a remaining change. If another transaction has deleted it, there are three cases:
+//
+//   - The selected transactions inserted it, and an undo names both. That had nothing to write, and it is Undone.
+//   - It is absent now, and Gone.
+//   - It has returned. If the selected transactions deleted it too, it is back as they found it. Otherwise the return has
+//     Restated what they wrote.
 func (f *folding) state(sameKey bool) State {
 	if len(f.doubts.standing()) > 0 {
 		return Unidentified
 	}
 	writes := f.existence.standing()
-	if f.Kind == Delete { // if it has returned and stayed, it is compared with the table
-		writes = writes[len(writes)-1:]
-	}
-	for _, w := range writes {
-		if w.Selected || w.Kind != Delete {
-			continue
-		}
-		// An undo of both the insertion and the deletion had nothing to write.
-		both := func(m *undomark.Mark) bool { return m.Standing && w.namedBy(m) }
-		if f.Kind == Insert && slices.ContainsFunc(f.life[0].UndoneBy, both) {
+	isOthersDeletion := func(w *write) bool { return !w.Selected && w.Kind == Delete }
+	if first := slices.IndexFunc(writes, isOthersDeletion); first >= 0 {
+		namesDeletion := func(m *undomark.Mark) bool { return m.Standing && writes[first].namedBy(m) }
+		switch {
+		case f.Kind == Insert && slices.ContainsFunc(f.life[0].UndoneBy, namesDeletion):
 			return Undone
+		case isOthersDeletion(writes[len(writes)-1]):
+			return Gone
+		case f.Kind != Delete:
+			return Restated
 		}
-		return Gone
+	}
+	if f.Kind == Insert && f.restated {
+		return Restated
 	}
 	for i, written := range f.Written {
 		// Once an undo has written the key, New need not be the key that sameKey refers to.

@@ -6,6 +6,12 @@ import (
 	"everpage/cmd/rows/life/undomark"
 )
 
+// This file turns a life into a ledger: a stack of writes for each element of the row. An element is a column, or the
+// row's existence. An undo pops nothing. It marks writes as canceled, so that they count again if it is undone itself:
+//
+//	X: credit = 0, U: undo of X             X is canceled, U is neutral, and no write stands
+//	X: credit = 0, U: undo of X, undo of U  U is canceled, so X stands again
+
 // write is what an event did to one element of a row.
 type write struct {
 	*Event
@@ -78,6 +84,7 @@ type ledger struct {
 	existence stack
 	doubts    stack // the events whose links are unknown
 	columns   []stack
+	restated  bool // an update that changed no value stands
 }
 
 func newLedger(life []Event, columns []Column) *ledger {
@@ -89,6 +96,9 @@ func newLedger(life []Event, columns []Column) *ledger {
 			l.addUndo(e, columns)
 		} else {
 			l.addWrite(e)
+		}
+		if e.Restates && e.Undo == nil && !e.withdrawnIn(life) {
+			l.addRestatement(e, columns)
 		}
 	}
 	return l
@@ -106,6 +116,21 @@ func (l *ledger) addWrite(e *Event) {
 	}
 }
 
+// addRestatement enters an update that changed no value. Its author wanted some column to have the value that it had
+// already, and nothing shows which, so it counts as a write on top of all standing ones. It cannot have meant a value that
+// was lost with its column.
+func (l *ledger) addRestatement(e *Event, columns []Column) {
+	l.restated = true
+	for i, s := range l.columns {
+		if len(s.standing()) > 0 && !columns[i].Dropped && !slices.Contains(e.Changed, i) {
+			l.columns[i] = append(s, &write{Event: e})
+		}
+	}
+}
+
+// addUndo enters an event of an earlier undo: first for the row's existence, then for its doubts, then for each column.
+// An undo that deleted the row, or that left nothing out, has also dealt with the selected writes to columns that it did
+// not change.
 func (l *ledger) addUndo(e *Event, columns []Column) {
 	always := func(*Event) bool { return true }
 	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken.

@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file has the index in which traces look up the copies and the returns of their rows. It is a list of tuple
+// positions, sorted by the hashes of their keys, and holds no values: the caller reads and compares what it finds.
+
 // arrival is a tuple that no update chain leads to.
 type arrival struct {
 	identity uint64

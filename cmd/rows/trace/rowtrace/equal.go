@@ -14,6 +14,11 @@ import (
 // A value whose type has changed must have kept its canonical form. Columns that were added after this version was
 // written say nothing about the row, and neither do those that the later one has lost.
 func (v version) equals(ctx context.Context, next version, from int) (bool, error) {
+	return v.equalsIn(ctx, next, from, v.ColumnCount())
+}
+
+// equalsIn compares the attributes with the indexes in [from, to), whenever they were added.
+func (v version) equalsIn(ctx context.Context, next version, from, to int) (bool, error) {
 	olds, err := v.stored(ctx)
 	if err != nil {
 		return false, err
@@ -22,7 +27,7 @@ func (v version) equals(ctx context.Context, next version, from int) (bool, erro
 	if err != nil {
 		return false, err
 	}
-	for i := from; i < min(v.ColumnCount(), len(olds)); i++ {
+	for i := from; i < min(to, len(olds)); i++ {
 		a := &v.definition.Attributes[i]
 		b := v.counterpart(a, next.epoch)
 		if b == nil {

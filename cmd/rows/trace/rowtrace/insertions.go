@@ -13,7 +13,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file finds the rows that were inserted in an epoch.
+// This file finds the rows that were inserted in an epoch, among which deleted rows may have returned. They are those with
+// which the epoch's file began, unless they are copies, and those that later commits added. Reading the latter is costly,
+// so it is skipped if the notes that the nodes take of each commit show no insertion into the file.
 
 // insertions is what the nodes' notes say about insertions between Tracer.From and Until.
 type insertions struct {

@@ -10,6 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file begins traces at the changes of the selected transactions. Package rowchange has read each life up to its last
+// selected change, as steps with printed values. The trace takes over those steps, and adds what followed.
+
 // Lives continues changes of the selected transactions in one partition tree up to Until. They must have been read with
 // rowchange.Filter.Lives. The events of each trace are the whole life from the first selected change on.
 func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace, error) {
@@ -48,10 +51,26 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 		if err := t.doubtAbsence(ctx, &traces[i]); err != nil {
 			return nil, err
 		}
+		if traces[i].isBack(&changes[i]) {
+			traces[i].Fate = RowBack
+		}
 	}
 	return traces, nil
 }
 
+// isBack judges the finished trace of a deletion. A return equals the version that was deleted, so that must
+// also be the version which the undo would restore, and no column may have been lost with it.
+func (r *Trace) isBack(c *rowchange.Change) bool {
+	if !r.KeepsKey(c.Table) || len(r.Events) == len(c.Steps) || r.Resumed || r.unproven {
+		return false
+	}
+	first := c.Steps[0].From
+	onlyDeleted := first.Table == c.Last.Table && first.TID == c.Last.TID && first.At == c.Last.At
+	lostColumn := slices.ContainsFunc(c.Table.Columns, func(column rowchange.Column) bool { return column.Dropped })
+	return onlyDeleted && !lostColumn
+}
+
+// findWiderUndos notes, once, which undos also name transactions that are not selected.
 func (t *Tracer) findWiderUndos() {
 	if t.wider != nil {
 		return

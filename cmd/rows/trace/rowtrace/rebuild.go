@@ -14,7 +14,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file takes rows from one epoch to the next.
+// This file takes rows from one epoch to the next. The commit between them has a rowlife.Passage, which says whether the
+// new file has copies of the old rows, as after CLUSTER, or none, as after TRUNCATE, or whether that is unknown. A trace
+// continues in the copy of its row. Without one it ends: as deleted, or as lost if the passage is doubtful.
 
 // ending returns the commit that ends the epoch. Files also move without one, with their database.
 func (e *epoch) ending() mvcc.Commit {
@@ -77,7 +79,8 @@ func (e *epoch) mayBeOutlived(ctx context.Context) (bool, error) {
 	return size > 0, err
 }
 
-// leave continues traces in their copies, or ends them.
+// leave continues traces in their copies, or ends them. A renumbering also concerns the rows that are deleted already,
+// because their keys now mean other rows.
 func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 	rebuild, err := e.examine(ctx)
 	if err != nil {
@@ -102,22 +105,19 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 			return err
 		}
 	}
-	fate := RowDeleted
-	if rebuild.Passage.Doubtful() {
-		fate = RowLost
-	}
 	for _, r := range present {
 		if r.At > e.Until {
 			continue
 		}
-		if err := r.end(ctx, commit, fate); err != nil {
+		if err := r.end(ctx, commit, rebuild.Passage); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// findCopies moves the traces that have a copy into the next epoch.
+// findCopies moves the traces that have a copy into the next epoch. It indexes the new file, takes for each trace a tuple
+// with its identity, preferably one that also has its xmin, and compares the two. A copy that differs counts as an update.
 func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 	next, key := e.next, e.identifying(e.next)
 	m, err := e.tracer.moment(ctx, next.After)
@@ -168,7 +168,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 				return err
 			}
 		}
-		if rowlife.Decide(passage, equal) != rowlife.Same {
+		if passage == rowlife.Removed || !rowlife.Decide(passage, equal).Continues() { // returns are searched for later
 			return nil
 		}
 		columns, err := r.move(ctx, r.last, found)

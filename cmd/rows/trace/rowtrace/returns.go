@@ -14,7 +14,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file continues the traces of deleted rows where they were inserted again.
+// This file continues the traces of deleted rows where they were inserted again. A row returns in one of two ways:
+//
+//   - An undo of its deletion restores it. That undo may also revert updates, so rowlife.Expected predicts the values.
+//   - Any transaction inserts its key with the values that it last had, as when a table is emptied and loaded again.
+//
+// The candidates of a row are the later insertions with its identity. They are tried in commit order.
 
 // search is that for the return of one row.
 type search struct {
@@ -64,8 +69,14 @@ func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
 	return slices.DeleteFunc(append(undos, r.undosOfDeletion()...), func(m *undomark.Mark) bool { return m.End < e.After || m.End > e.Until })
 }
 
-// acceptsEqual reports whether any inserted row with equal values is a deleted one. Without a key, it is a duplicate.
-func (r *Trace) acceptsEqual() bool { return r.AnyReturn && len(r.last.table.Key) > 0 }
+// acceptsEqual reports whether any inserted row with equal values is a deleted one. Without a key, it is a duplicate. The
+// lives of selected changes accept one too, unless an undo has ended them.
+func (r *Trace) acceptsEqual() bool {
+	if len(r.last.table.Key) == 0 {
+		return false
+	}
+	return r.AnyReturn || (r.last.tracer.Selected != nil && r.deletion().Undo == nil)
+}
 
 // findReturns moves the traces of the deleted rows that return in the epoch, and returns those.
 func (e *epoch) findReturns(ctx context.Context, absent []*Trace) (returned []*Trace, _ error) {
@@ -167,6 +178,7 @@ func (s *search) skipDifferent(contents map[arrival]uint64, compared []int) bool
 	return false
 }
 
+// startSearches reads the last version of each row, and predicts how each undo would restore it.
 func (e *epoch) startSearches(ctx context.Context, traces []*Trace) (searches []*search, _ error) {
 	var versions []*version
 	for _, r := range traces {
@@ -196,6 +208,7 @@ func (e *epoch) startSearches(ctx context.Context, traces []*Trace) (searches []
 	return searches, nil
 }
 
+// listCandidates lists the first tuple that an undo inserted with the expected identity, and any later one with the key.
 func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 	for _, undo := range slices.SortedFunc(maps.Keys(s.expected), func(a, b *undomark.Mark) int { return cmp.Compare(a.End, b.End) }) {
 		list := index.from(combine(s.expected[undo], key), uint64(undo.End))
@@ -219,46 +232,81 @@ func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 	slices.SortStableFunc(s.candidates, func(a, b arrival) int { return cmp.Compare(a.order, b.order) })
 }
 
-// try continues the trace in the version that was found, if that is its row. If an undo of the deletion inserted the
-// expected key with other values, it may have added differences back or reverted earlier transactions too. The trace then
-// continues in doubt.
+// try continues the trace in the version that was found, if that is its row. What selected transactions inserted has a
+// life of its own, which only the trace of a row that they deleted may join.
 func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) error {
-	if t := s.found.tracer; t.selects(commit.XID) && slices.Contains(t.Paired, t.tree) {
+	t := s.found.tracer
+	if t.selects(commit.XID) && (!s.AnyReturn || slices.Contains(t.Paired, t.tree)) {
 		return nil
 	}
+	if undo := t.Undos.Label(commit).Undo; s.expected[undo] != nil {
+		return s.acceptRestored(ctx, commit, undo, hashes)
+	}
+	return s.tryEqual(ctx, commit)
+}
+
+// acceptRestored takes the version that an undo of the deletion inserted. If that has other values than expected, the undo
+// may have added differences back or reverted earlier transactions too, and the trace continues in doubt.
+func (s *search) acceptRestored(ctx context.Context, commit mvcc.Commit, undo *undomark.Mark, hashes []uint64) error {
 	differing := func(other []uint64) []int {
 		return slices.DeleteFunc(s.last.common(s.found.epoch), func(i int) bool { return hashes[i] == other[i] })
 	}
 	deletion := s.deletion()
-	undo := s.found.tracer.Undos.Label(commit).Undo
-	event := rowlife.Event{Kind: rowlife.Insert}
-	if expected := s.expected[undo]; expected != nil {
-		equal := len(slices.DeleteFunc(differing(expected), s.last.generated)) == 0
-		event.Doubtful = rowlife.Decide(rowlife.Removed, equal) != rowlife.Returned
-		event.Changed = differing(deletion.Before)
-	} else {
-		columns, err := s.last.differences(ctx, s.found)
-		if err != nil || rowlife.Decide(rowlife.Removed, len(columns) == 0) != rowlife.Returned {
-			return err
-		}
-		proven, err := s.last.equals(ctx, s.found, 0)
-		if err != nil {
-			return err
-		}
-		// The undo itself compares the rows that the selected transactions deleted, as text.
-		event.Doubtful = !proven && !deletion.Selected && !s.found.tracer.TrustKeys
+	unexpected := slices.DeleteFunc(differing(s.expected[undo]), s.last.generated)
+	link := rowlife.Decide(rowlife.Removed, len(unexpected) == 0)
+	event := rowlife.Event{Kind: rowlife.Insert, Changed: differing(deletion.Before), Doubtful: !link.Continues()}
+	if err := s.resume(ctx, commit); err != nil {
+		return err
 	}
+	if undo != deletion.Undo {
+		return s.record(ctx, commit, event, version{}, s.found)
+	}
+	// The undo itself deleted the row, which is how it updates some.
+	event.Kind = rowlife.Update
+	s.Events = s.Events[:len(s.Events)-1]
+	return s.record(ctx, commit, event, s.last, s.found)
+}
+
+// tryEqual takes the version that was found if it equals the deleted one. There are three cases:
+//
+//   - A column that can be compared differs. It is another row.
+//   - All stored values are equal. It is the same row, also if its way led through a dump or another table.
+//   - They differ in a column that was added, dropped or given another type. The trace continues in doubt, unless the
+//     selected transactions deleted the row: the undo compares those itself, as text.
+func (s *search) tryEqual(ctx context.Context, commit mvcc.Commit) error {
+	columns, err := s.last.differences(ctx, s.found)
+	if err != nil {
+		return err
+	}
+	if !rowlife.Decide(rowlife.Removed, len(columns) == 0).Continues() {
+		return nil
+	}
+	proven, err := s.last.equals(ctx, s.found, 0)
+	if err != nil {
+		return err
+	}
+	s.unproven = s.unproven || !proven
+	equal := proven || s.found.tracer.TrustKeys
+	deletion := s.deletion()
+	if rowlife.Decide(s.departure, equal).Continues() {
+		deletion.Doubtful = false
+	}
+	event := rowlife.Event{Kind: rowlife.Insert, Doubtful: !equal && !deletion.Selected}
+	if err := s.resume(ctx, commit); err != nil {
+		return err
+	}
+	return s.record(ctx, commit, event, version{}, s.found)
+}
+
+// resume makes the version that was found the last of the trace.
+func (s *search) resume(ctx context.Context, commit mvcc.Commit) error {
+	t := s.found.tracer
 	if _, err := s.move(ctx, s.last, s.found); err != nil {
 		return err
 	}
 	if s.last.distinguishes(s.found.epoch) {
-		s.found.explain(undo)
+		s.found.explain(t.Undos.Label(commit).Undo)
 	}
-	s.Resumed = s.Resumed || s.found.tracer.selects(commit.XID)
-	if s.expected[undo] == nil || undo != deletion.Undo {
-		return s.record(ctx, commit, event, version{}, s.found)
-	}
-	event.Kind = rowlife.Update
-	s.Events = s.Events[:len(s.Events)-1]
-	return s.record(ctx, commit, event, s.last, s.found)
+	s.Resumed = s.Resumed || t.selects(commit.XID)
+	return nil
 }

@@ -387,7 +387,7 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 		if err != nil {
 			return err
 		}
-		if now.Infomask()&pageread.HeapUpdated == 0 && rowlife.Decide(rowlife.Removed, equal) == rowlife.Returned {
+		if now.Infomask()&pageread.HeapUpdated == 0 && rowlife.Decide(rowlife.Removed, equal).Continues() {
 			holders[i].life = 0
 			holders[i].deletedBy = 0
 		}

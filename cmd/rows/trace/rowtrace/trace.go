@@ -1,5 +1,3 @@
-// Package rowtrace follows the lives of rows forward in the history, by their stored values and without a clone. See
-// package rowlife, and docs/internals/undo-history.md.
 package rowtrace
 
 import (
@@ -18,6 +16,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file has the loop that takes traces through the epochs of a table, and what a trace records on its way.
+
 // Fate is what has become of a traced row.
 type Fate int
 
@@ -25,6 +25,7 @@ type Fate int
 const (
 	RowExists      Fate = iota
 	RowRekeyed          // it exists with another key or, if its table has none, with other values
+	RowBack             // the selected transactions only deleted it, and others inserted it again; it may have been updated since
 	RowDeleted          // also by TRUNCATE or DROP
 	RowLost             // it moved to another partition, or its table was rebuilt in a way that cannot be followed
 	RowRenumbered       // it was deleted, and a later rewrite has given the keys of its table another meaning
@@ -36,7 +37,7 @@ type Trace struct {
 	TID  heap.TID
 	Xmin pg.TransactionID
 	At   pg.LSN // the end of the commit that wrote the tuple, or a later LSN at which it is visible
-	// AnyReturn continues the trace wherever the row returns. Otherwise only an undo of its deletion does.
+	// AnyReturn continues the trace wherever the row returns. Without it, see acceptsEqual.
 	AnyReturn bool
 
 	Fate Fate
@@ -49,6 +50,9 @@ type Trace struct {
 	key   uint64  // the row's identity before its key first changed
 	last  version // the tuple at which t_ctid ended
 	first tupleAt // the version with which the row was first deleted
+
+	departure rowlife.Passage // by which the row last disappeared
+	unproven  bool            // it has returned with stored values that are not known to be equal
 }
 
 // tupleAt names a tuple in a table's timeline.
@@ -70,6 +74,8 @@ type Tracer struct {
 	Paired []pg.Oid
 	// DatabaseAt, unless nil, returns the database that stands for another at an LSN.
 	DatabaseAt func(pg.Oid, pg.LSN) pg.Oid
+
+	onUpdate func(commit mvcc.Commit, old, next version) error // unless nil, it sees each update of a traced row
 
 	since       *pg.LSN                 // pageread.Since for From; nil until it is needed
 	insertions  *insertions             // likewise
@@ -121,7 +127,8 @@ func (t *Tracer) Follow(ctx context.Context, table *rowchange.Table, traces []*T
 	return nil
 }
 
-// advance takes traces through the epoch, and into the next one.
+// advance takes traces through the epoch, and into the next one. A row may be deleted and return many times, so it
+// alternates between following the present rows and searching for the absent ones, until no more return.
 func (e *epoch) advance(ctx context.Context, traces []*Trace) error {
 	var present, absent []*Trace
 	for _, r := range traces {
@@ -182,12 +189,16 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 }
 
 // end records that a commit removed the last version.
-func (r *Trace) end(ctx context.Context, commit mvcc.Commit, fate Fate) error {
-	r.Fate = fate
+func (r *Trace) end(ctx context.Context, commit mvcc.Commit, departure rowlife.Passage) error {
+	r.departure = departure
+	r.Fate = RowDeleted
+	if departure.Doubtful() {
+		r.Fate = RowLost
+	}
 	r.At = commit.End
 	r.last.at = commit.Start
 	r.first = cmp.Or(r.first, r.position())
-	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, Doubtful: fate == RowLost}, r.last, version{})
+	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, Doubtful: departure.Doubtful()}, r.last, version{})
 }
 
 func (r *Trace) position() tupleAt {

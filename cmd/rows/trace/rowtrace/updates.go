@@ -16,7 +16,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file follows rows along t_ctid.
+// This file follows rows along t_ctid, by which an updated tuple points to its next version. Most rows were never written
+// again, which one read at the end of the epoch shows. The others are superseded, and their chains of versions are read
+// from the history of their blocks, one window of WAL at a time.
 
 const (
 	traceRows  = 512      // are followed at once
@@ -110,11 +112,7 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 		for updated(v) {
 			successor := versions[successorOf(v)]
 			old, next := e.version(v.Tuple, v.Died.Start), e.version(successor.Tuple, v.Died.End)
-			columns, err := t.move(ctx, old, next)
-			if err != nil {
-				return err
-			}
-			if err := t.record(ctx, v.Died, rowlife.Event{Kind: rowlife.Update, Changed: columns}, old, next); err != nil {
+			if err := t.update(ctx, v.Died, old, next); err != nil {
 				return err
 			}
 			v = successor
@@ -124,16 +122,37 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 		if v.Died.End == 0 {
 			continue
 		}
-		fate := RowDeleted
+		departure := rowlife.Removed
 		if pageread.MovedAway(v.Tuple.Tuple) {
-			fate = RowLost
+			departure = rowlife.Renumbered // it lives on in another partition, under any key
 			t.last.explain(e.tracer.Undos.Label(v.Died).Undo)
 		}
-		if err := t.end(ctx, v.Died, fate); err != nil {
+		if err := t.end(ctx, v.Died, departure); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// update advances a trace by one UPDATE.
+func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next version) error {
+	columns, err := r.move(ctx, old, next)
+	if err != nil {
+		return err
+	}
+	event := rowlife.Event{Kind: rowlife.Update, Changed: columns}
+	if len(columns) == 0 {
+		event.Restates, err = old.equalsIn(ctx, next, 0, len(old.definition.Attributes))
+		if err != nil {
+			return err
+		}
+	}
+	if observe := old.tracer.onUpdate; observe != nil {
+		if err := observe(commit, old, next); err != nil {
+			return err
+		}
+	}
+	return r.record(ctx, commit, event, old, next)
 }
 
 // readChains returns all versions that the traces have in a range. Each round reads the blocks that they have reached.
@@ -145,18 +164,8 @@ func (e *epoch) readChains(ctx context.Context, r mvcc.Range, traces []*Trace) (
 		missing[t.TID.Block] = true
 		heads[i] = pageread.TupleID{TID: t.TID, Xmin: t.Xmin}
 	}
-	var size atomic.Int64
-	filter := func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
-		const overhead = 256 // of a Version and its commit
-		tuples = slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool { return t.Infomask()&pageread.HeapUpdated == 0 && !starts.Has(t.TID) })
-		for _, t := range tuples {
-			if size.Add(int64(len(t.Tuple)+overhead)) > traceBytes && r.Until-r.After > minWindow {
-				return nil, errWindowFull
-			}
-		}
-		return tuples, nil
-	}
-	scan, err := e.versionScan(ctx, r, filter)
+	unrelated := func(t mvcc.Tuple) bool { return t.Infomask()&pageread.HeapUpdated == 0 && !starts.Has(t.TID) }
+	scan, err := e.versionScan(ctx, r, withinMemory(r, unrelated))
 	if err != nil {
 		return nil, err
 	}
@@ -186,6 +195,21 @@ func (e *epoch) readChains(ctx context.Context, r mvcc.Range, traces []*Trace) (
 		}
 	}
 	return versions, nil
+}
+
+// withinMemory returns a filter that skips some tuples, and fails with errWindowFull once the others exceed traceBytes.
+func withinMemory(window mvcc.Range, skip func(mvcc.Tuple) bool) mvcc.Filter {
+	const overhead = 256 // of a Version and its commit
+	var size atomic.Int64
+	return func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
+		tuples = slices.DeleteFunc(tuples, skip)
+		for _, t := range tuples {
+			if size.Add(int64(len(t.Tuple)+overhead)) > traceBytes && window.Until-window.After > minWindow {
+				return nil, errWindowFull
+			}
+		}
+		return tuples, nil
+	}
 }
 
 // updated reports whether a commit has replaced a version by another in the same file.

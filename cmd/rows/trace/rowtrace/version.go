@@ -11,6 +11,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file reads, hashes and compares the values of versions. A column is one of the traced table as the caller described
+// it, and keeps its index throughout. An attribute is one of the relation in an epoch, which later DDL may have changed.
+// epoch.attributes maps the former to the latter. Values are stored bytes, and nil is NULL.
+
 // version is a tuple, and an LSN at which it is visible or its external values exist.
 type version struct {
 	*epoch

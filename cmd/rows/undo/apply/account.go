@@ -112,17 +112,18 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 	var list strings.Builder
 	for _, state := range states {
 		written := s.mask(func(c column) bool { return element(state.Written, c.old) || element(state.Written, c.new) })
-		fmt.Fprintf(&list, "%d %d %d %s %t %t,", state.N, state.Xmin, state.Writer, written, state.Same, state.Deleted)
+		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.Same, state.Deleted, state.Restated)
 	}
 	// A row that has been deleted does not need its dropped columns.
 	unfilled := s.mask(func(c column) bool { return !c.filled })
 	update := fmt.Sprintf(`UPDATE %[1]s s SET untouched = coalesce(p.version, l.f[2]::xid), writer = coalesce(nullif(l.f[3]::xid, '0'), s.writer),
-    written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit), refusal = CASE WHEN NOT l.f[5]::boolean THEN %[2]s END,
+    written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit),
+    refusal = CASE WHEN NOT l.f[5]::boolean THEN %[2]s WHEN l.f[7]::boolean THEN %[7]s END,
     changed = CASE WHEN l.f[6]::boolean THEN s.changed & B'%[3]s' ELSE s.changed END
 FROM (SELECT string_to_array(string_to_table('%[4]s', ','), ' ')) l (f) LEFT JOIN %[5]s p ON p.n = l.f[1]::bigint AND p.rel IN (%[6]s)
 WHERE s.n = l.f[1]::bigint;
 DELETE FROM %[1]s WHERE action = 'u' AND refusal IS NOT NULL AND bit_count(changed) = 0 AND stuck IS NULL;
-`, s.staged, s.goneReason().sql(), unfilled, list.String(), s.planned, rewrittenTables)
+`, s.staged, s.goneReason().sql(), unfilled, list.String(), s.planned, rewrittenTables, restatedReason.sql())
 	return db.exec(sqlscript.UseFixedSettings + withoutNestedLoops(update) + sqlscript.UseDatabasePath + block(s.matchAgain()))
 }
 

@@ -36,7 +36,9 @@ func (p *Program) countConflicts(db database) (*report.Forecast, error) {
 		s := p.steps[slices.IndexFunc(p.steps, func(s *step) bool { return strconv.Itoa(s.id) == row[0] })]
 		u := report.Unreverted{Table: s.tableName(), Column: row[1], Rows: int64(integer([]byte(row[2])))}
 		c := s.columns(func(c column) bool { return c.name == u.Column })[0]
-		if !c.addBack && !slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) }) {
+		constrained := slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) })
+		counts := slices.Contains(s.Counting, element(s.Table.Columns, c.old).Name)
+		if counts && !c.addBack && !constrained {
 			u.AddBack = s.addBackName(c)
 		}
 		f.Unreverted = append(f.Unreverted, u)

@@ -10,8 +10,8 @@ import (
 
 // This file generates the statements that judge a matched row: it has returned, is merged, or is in conflict.
 
-// markReturned finds the deleted rows that the table has again, with the same values. In the table that lost it, an equal
-// row without a key is only a duplicate.
+// markReturned finds the deleted rows that the table has again, with the same values, or as a version that the
+// history has traced from such a return. In the table that lost it, an equal row without a key is only a duplicate.
 func (s *step) markReturned() (sql string) {
 	if !s.Has(plan.Insert) {
 		return ""
@@ -20,8 +20,9 @@ func (s *step) markReturned() (sql string) {
 	if s.key != nil {
 		known := s.columns(func(c column) bool { return (c.old >= 0 || c.touched) && !c.generated })
 		equal := each(known, func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
+		back := anyOf(allOf(equal...), s.untouched())
 		// coalesce keeps the planner from multiplying the selectivities down to one row.
-		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), "coalesce("+allOf(equal...)+", false)"))
+		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), "coalesce("+back+", false)"))
 	} else if s.succeeds() {
 		pairs = s.pairEqual(wanted, column.stable, field("s.old"))
 	} else if s.program.plan.Narrowed() && len(s.columns(s.referenced)) > 0 {

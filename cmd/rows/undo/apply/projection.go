@@ -12,6 +12,7 @@ import (
 	"everpage/cmd/rows/sqlscript"
 	"everpage/cmd/rows/trace/rowtrace"
 	"everpage/cmd/rows/undo/plan"
+	"everpage/wal/pg"
 )
 
 // This file turns the rows of a batch into the COPY text for the table staged (staging.go). It arranges their values by
@@ -114,6 +115,10 @@ func (p *projection) refusal() []byte {
 		return misfitReason("a later rewrite has changed the keys of the table").text()
 	case state == rowlife.Unidentified:
 		return unidentifiedReason.text()
+	case state == rowlife.Restated:
+		return restatedReason.text()
+	case state == rowlife.Claimed:
+		return claimedReason.text()
 	}
 	return p.goneReason().text()
 }
@@ -125,7 +130,7 @@ func (p *projection) appendLine(line []byte) []byte {
 	}
 	line = strconv.AppendInt(line, p.n, 10)
 	line = append(line, '\t', byte(p.row.Action), '\t', selected)
-	for _, n := range [...]int64{int64(p.row.Xmin), int64(p.row.Writer), p.row.ValidFrom, p.row.ValidUntil} {
+	for _, n := range [...]int64{int64(p.expectedXmin()), int64(p.row.Writer), p.row.ValidFrom, p.row.ValidUntil} {
 		line = strconv.AppendInt(append(line, '\t'), n, 10)
 	}
 	var place []byte // it tells equal rows without a key apart
@@ -184,4 +189,12 @@ func appendField(line, value []byte) []byte {
 		}
 		value = value[i+1:]
 	}
+}
+
+// expectedXmin returns the xmin of the row's version at the end of the history. A deleted row has none, unless it is back.
+func (p *projection) expectedXmin() pg.TransactionID {
+	if p.row.Action == plan.Insert && p.row.Fate != rowtrace.RowBack {
+		return 0
+	}
+	return p.row.Xmin
 }

@@ -35,6 +35,8 @@ const (
 )
 
 var (
+	restatedReason     = reason{codeUpdated, "a later transaction wrote the row again with the same values"}
+	claimedReason      = reason{codeUnidentified, "an undo of older transactions may have taken it for a row that they deleted; select those too"}
 	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
 	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
 )

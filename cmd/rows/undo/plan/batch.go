@@ -30,6 +30,11 @@ type Batch struct {
 	// Accounted is rowtrace.Tracer.Accounted after the last row.
 	Accounted bool
 
+	// Counting has the names of the columns that the history shows counting. It is read only if a merge would leave a number
+	// unreverted.
+	Counting []string
+	sample   updateSample
+
 	rescueXID  pg.TransactionID // before which rescue finds the table intact
 	formerName string           // at that time
 

@@ -49,7 +49,7 @@ type resolved struct {
 }
 
 // mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
-func (r *resolved) mayLiveOn() bool { return r.change.Link == rowlife.Unknown || r.trace.Resumed }
+func (r *resolved) mayLiveOn() bool { return r.change.Link.Unknown() || r.trace.Resumed }
 
 // resolve folds the lives of rows of one partition tree.
 func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]resolved, error) {

@@ -21,12 +21,13 @@ import (
 
 // Restoration is the part of a plan that concerns objects. See docs/internals/objects.md.
 type Restoration struct {
-	Now      objects.Snapshot               // the objects at Outline.Now; nil without DDL
-	Recovery *objectplan.Recovery           // nil if nothing was destroyed, and no access has to be checked
-	Tables   map[*rowchange.Table]*Observed // by Batch.Table
-	Traits   Traits
-	Large    LargeObjects
-	Diverged []report.LeftOut // the published tables that the undo cannot repair on subscribers
+	Now        objects.Snapshot               // the objects at Outline.Now; nil without DDL
+	Recovery   *objectplan.Recovery           // nil if nothing was destroyed, and no access has to be checked
+	Tables     map[*rowchange.Table]*Observed // by Batch.Table
+	Traits     Traits
+	Large      LargeObjects
+	Incomplete []report.LeftOut // the dropped columns without which an older undo has restored rows
+	Diverged   []report.LeftOut // the published tables that the undo cannot repair on subscribers
 
 	reverted []objects.Redefinition // with Options.RevertDefinitions
 }

@@ -20,6 +20,7 @@ type planner struct {
 	*Plan
 	pasts    *Pasts
 	history  *history
+	claims   claims
 	reloads  map[pg.Oid]*reload // by the OIDs of both tables; nil without Options.EmptyNewTables
 	referred map[pg.Oid]bool    // the OIDs in removed values, which may be those of large objects
 }
@@ -63,8 +64,17 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if p.history, err = newHistory(ctx, p); err != nil {
 		return err
 	}
+	if err := p.readOlderUndos(ctx); err != nil {
+		return err
+	}
 	changes, err := p.spool(ctx)
 	if err != nil {
+		return err
+	}
+	if err := p.refuseRewrittenClaims(); err != nil {
+		return err
+	}
+	if err := p.findCounting(ctx); err != nil {
 		return err
 	}
 	if err := p.completeObjects(ctx); err != nil {

@@ -79,12 +79,12 @@ func (p *Plan) droppedLargeObjects(ctx context.Context) (map[pg.Oid]mvcc.Range, 
 }
 
 // netChanges is rowchange.Source.NetChanges, with the rows of a dropped database.
-func (p *Plan) netChanges(ctx context.Context, f rowchange.Filter, fn func(rowchange.Change) error) (*rowchange.Report, error) {
-	d := p.Outline.Dropped
+func (o *Outline) netChanges(ctx context.Context, f rowchange.Filter, fn func(rowchange.Change) error) (*rowchange.Report, error) {
+	d := o.Dropped
 	if d == nil {
-		return p.Outline.Source.NetChanges(ctx, p.Outline.Set, f, fn)
+		return o.Source.NetChanges(ctx, o.Set, f, fn)
 	}
-	lost, err := p.Outline.Source.DroppedRows(ctx, d.Drop, d.OID, f, func(c rowchange.Change) error {
+	lost, err := o.Source.DroppedRows(ctx, d.Drop, d.OID, f, func(c rowchange.Change) error {
 		c.Table.DatabaseOID = d.Successor
 		c.Table.Top().DatabaseOID = d.Successor
 		return fn(c)
@@ -92,7 +92,7 @@ func (p *Plan) netChanges(ctx context.Context, f rowchange.Filter, fn func(rowch
 	if err != nil {
 		return nil, err
 	}
-	report, err := p.Outline.Source.NetChanges(ctx, d.Later, f, fn)
+	report, err := o.Source.NetChanges(ctx, d.Later, f, fn)
 	if err != nil {
 		return nil, err
 	}

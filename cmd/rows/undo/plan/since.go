@@ -19,12 +19,15 @@ import (
 
 // LaterState is what has become of a staged row after the plan was made.
 type LaterState struct {
-	N       int64
-	Same    bool // it still exists, with the same key
-	Deleted bool
-	Xmin    pg.TransactionID // of its latest version
-	Writer  pg.TransactionID // the last transaction that wrote it, or 0
-	Written []bool           // by column of batch.table: a transaction changed it
+	N        int64
+	Same     bool // it still exists, with the same key
+	Deleted  bool
+	Restated bool             // it is in conflict as for rowlife.Restated
+	Xmin     pg.TransactionID // of its latest version
+	Writer   pg.TransactionID // the last transaction that wrote it, or 0
+	Written  []bool           // by column of batch.table: a transaction changed it
+
+	action Action
 }
 
 // Since follows the staged rows with some ascending numbers from Outline.Now to a later position.
@@ -43,13 +46,13 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 				return nil, err
 			}
 		}
-		states[i] = LaterState{N: n, Written: make([]bool, len(b.Table.Columns))}
+		states[i] = LaterState{N: n, action: row.Action, Written: make([]bool, len(b.Table.Columns))}
 		if row.Action == Insert || row.State != rowlife.Pending {
 			continue
 		}
 		leaf := b.Leaves[row.Leaves[0]]
 		leaves[i] = leaf
-		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN}
+		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN, AnyReturn: true}
 		traces[i].TID, traces[i].Xmin = row.TID, row.Xmin
 		byLeaf[leaf] = append(byLeaf[leaf], traces[i])
 	}
@@ -67,14 +70,19 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 	return states, nil
 }
 
+// set takes a finished trace. As in rowlife.Fold, an update that changed no value has written all columns.
 func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table) {
 	s.Same = t.KeepsKey(leaf)
 	s.Deleted = t.Fate == rowtrace.RowDeleted
 	s.Xmin = t.Xmin
 	for _, e := range t.Events {
 		s.Writer = e.XID
-		for i := range s.Written {
-			s.Written[i] = s.Written[i] || slices.Contains(e.Changed, position(leaf, top, i))
+		if e.Kind == rowlife.Insert || (e.Restates && s.action == Delete) {
+			s.Restated = s.Same
+		}
+		for i, column := range top.Columns {
+			restated := e.Restates && !column.Dropped && !column.Added
+			s.Written[i] = s.Written[i] || restated || slices.Contains(e.Changed, position(leaf, top, i))
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/rowpair"
 	"everpage/cmd/rows/spoolfile"
 	"everpage/wal/pg"
 )
@@ -22,7 +23,7 @@ type spooler struct {
 	*planner
 	w       *bufio.Writer
 	size    int64
-	held    *heldFile
+	held    *rowpair.File
 	current *Batch
 	pending []rowchange.Change
 	bytes   int // of the values in pending
@@ -46,12 +47,15 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	}
 	if p.Options.EmptyNewTables {
 		p.reloads = findReloads(p.Outline.Objects)
-		if s.held, err = newHeldFile(); err != nil {
+		if s.held, err = rowpair.NewFile(); err != nil {
 			return nil, err
 		}
-		defer s.held.file.Close()
+		defer s.held.Close()
 	}
-	report, err := p.netChanges(ctx, s.filter, func(c rowchange.Change) error { return s.addOrHold(ctx, c) })
+	report, err := p.Outline.netChanges(ctx, s.filter, func(c rowchange.Change) error {
+		p.claims.confirm(&c)
+		return s.addOrHold(ctx, c)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -143,6 +147,7 @@ func (s *spooler) flush(ctx context.Context) error {
 	s.current.Accounted = s.history.tracer.Accounted()
 	for i := range rows {
 		r := &rows[i]
+		s.applyClaim(r)
 		if r.State != rowlife.Undone && r.State != rowlife.Void {
 			if err := s.write(r); err != nil {
 				return err
@@ -182,8 +187,9 @@ func (s *spooler) write(r *resolved) error {
 		}
 	}
 	b.Rows++
+	b.sample.add(r)
 	b.Actions[action]++
-	if action == Update && c.Link == rowlife.Returned {
+	if action == Update && c.Link.Returned() {
 		b.Returned.Add(b.Rows)
 	}
 	b.Coupled = b.Coupled || (action == Insert && r.mayLiveOn())

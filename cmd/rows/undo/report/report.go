@@ -69,7 +69,7 @@ type Unreverted struct {
 	Table   string `json:"table"`
 	Column  string `json:"column"`
 	Rows    int64  `json:"rows"`
-	AddBack string `json:"add_back,omitempty"` // its name for Options.AddBack, if it is a number
+	AddBack string `json:"add_back,omitempty"` // its name for Options.AddBack, if it counts
 }
 
 // Forecast counts the rows that Merge would merge, and those that would remain in conflict.

@@ -1,4 +1,4 @@
-package plan
+package rowpair
 
 import (
 	"bufio"
@@ -7,39 +7,44 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/spoolfile"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
-// This file keeps the rows of a reloaded table (see reload.go) until those of both the dropped table and its successor
-// have been read. Their values are in a temporary file, and can be read in any order.
+// This file holds changes until both sides of a comparison have been read. Their values are in a temporary file, and can be
+// read in any order.
 
-// heldFile is the temporary file that all heldRows share.
-type heldFile struct {
+// File is the temporary file that all Rows share.
+type File struct {
 	file *os.File
 	w    *bufio.Writer
 	size int64
 }
 
-func newHeldFile() (*heldFile, error) {
+// NewFile returns an empty file, which the caller closes.
+func NewFile() (*File, error) {
 	file, err := spoolfile.Create()
 	if err != nil {
 		return nil, err
 	}
-	return &heldFile{file: file, w: bufio.NewWriterSize(file, 1<<16)}, nil
+	return &File{file: file, w: bufio.NewWriterSize(file, 1<<16)}, nil
 }
 
-// heldRows keeps the changes of one partition tree. Those of a drop or a load differ only in their tuples, so they share a
-// template, and the rest of them is in a file.
-type heldRows struct {
-	oid   pg.Oid
-	table *rowchange.Table       // nil if there are no changes
-	last  *rowchange.Transaction // the newest one that made a change
+// Close removes the file.
+func (f *File) Close() error { return f.file.Close() }
 
-	file      *heldFile
+// Rows keeps the changes of one partition tree. Those of a drop or a load differ only in their tuples, so they share a
+// template, and the rest of them is in a file.
+type Rows struct {
+	Table *rowchange.Table       // nil if there are no changes
+	Last  *rowchange.Transaction // the newest one that made a change
+
+	file      *File
 	rows      []heldRow
 	templates map[heldOrigin]*rowchange.Change
 }
 
+// heldOrigin is what the changes with one template have in common.
 type heldOrigin struct {
 	table *rowchange.Table
 	kind  rowchange.Kind
@@ -50,6 +55,8 @@ type heldOrigin struct {
 type heldRow struct {
 	template   *rowchange.Change
 	start, end int64 // in the file; equal if the template is the change itself
+	tid        heap.TID
+	xmin       pg.TransactionID
 }
 
 // hasOneVersion reports whether a change only inserts or only deletes one tuple.
@@ -61,12 +68,13 @@ func hasOneVersion(c *rowchange.Change) bool {
 	return c.Kind == rowchange.Insert || (from.Table == c.Last.Table && from.TID == c.Last.TID && from.At == c.Last.At)
 }
 
-func (h *heldRows) add(file *heldFile, c rowchange.Change, by *rowchange.Transaction) error {
-	if h.table == nil {
-		*h = heldRows{oid: h.oid, table: c.Table.Top(), last: by, file: file, templates: map[heldOrigin]*rowchange.Change{}}
+// Add appends a change that a transaction made. It must have been read with rowchange.Filter.Lives.
+func (h *Rows) Add(file *File, c rowchange.Change, by *rowchange.Transaction) error {
+	if h.Table == nil {
+		*h = Rows{Table: c.Table.Top(), Last: by, file: file, templates: map[heldOrigin]*rowchange.Change{}}
 	}
-	if by.End > h.last.End {
-		h.last = by
+	if by.End > h.Last.End {
+		h.Last = by
 	}
 	if !hasOneVersion(&c) {
 		h.rows = append(h.rows, heldRow{template: &c})
@@ -76,18 +84,25 @@ func (h *heldRows) add(file *heldFile, c rowchange.Change, by *rowchange.Transac
 	if h.templates[origin] == nil {
 		h.templates[origin] = &c
 	}
-	fields := [][]byte{appendPlace(nil, c.Last.TID, c.Last.Xmin), c.Last.Tuple}
-	fields = append(append(fields, c.Old...), c.New...)
+	fields := [][]byte{c.Last.Tuple}
+	fields = append(fields, c.Old...)
+	fields = append(fields, c.New...)
 	n, err := file.w.Write(spoolfile.AppendRecord(file.w.AvailableBuffer(), fields))
-	h.rows = append(h.rows, heldRow{h.templates[origin], file.size, file.size + int64(n)})
+	h.rows = append(h.rows, heldRow{
+		template: h.templates[origin],
+		start:    file.size,
+		end:      file.size + int64(n),
+		tid:      c.Last.TID,
+		xmin:     c.Last.Xmin,
+	})
 	file.size += int64(n)
 	return err
 }
 
-func (h *heldRows) len() int { return len(h.rows) }
+func (h *Rows) len() int { return len(h.rows) }
 
-// get returns a change by its index. Of its tuples, only Steps and Last tell.
-func (h *heldRows) get(n int) (rowchange.Change, error) {
+// get returns a change by its index. Only Steps and Last locate its tuples.
+func (h *Rows) get(n int) (rowchange.Change, error) {
 	row := h.rows[n]
 	c := *row.template
 	if row.start == row.end {
@@ -104,14 +119,15 @@ func (h *heldRows) get(n int) (rowchange.Change, error) {
 	if err != nil {
 		return c, err
 	}
-	c.Last.TID, c.Last.Xmin = parsePlace(fields[0])
-	c.Last.Tuple = fields[1]
+	c.Last.TID = row.tid
+	c.Last.Xmin = row.xmin
+	c.Last.Tuple = fields[0]
 	step := c.Steps[0]
 	if c.Kind == rowchange.Insert {
-		step.New = fields[2:]
+		step.New = fields[1:]
 		step.To = c.Last
 	} else {
-		step.Old = fields[2:]
+		step.Old = fields[1:]
 		step.From = c.Last
 	}
 	return rowchange.Change{
@@ -119,7 +135,8 @@ func (h *heldRows) get(n int) (rowchange.Change, error) {
 	}, nil
 }
 
-func (h *heldRows) each(fn func(int, rowchange.Change) error) error {
+// Each passes on the changes with their indexes.
+func (h *Rows) Each(fn func(int, rowchange.Change) error) error {
 	for n := range h.rows {
 		c, err := h.get(n)
 		if err != nil {

@@ -1,17 +1,15 @@
-package plan
+package rowpair
 
 import (
 	"cmp"
-	"context"
 	"slices"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/read/tabledef"
-	"everpage/wal/pg"
 )
 
-// This file puts the rows of a dropped table and of its successor (see reload.go) into one order of columns, so that
-// they can be compared.
+// This file puts the rows of a dropped table and of its successor into one order of columns, so that they can be compared.
+// A lost table (id, name, phone) and a loaded one (name, id, fax) have the joint layout (name, id, fax, phone), in which
+// fax counts as added and phone as dropped. A leaf is a table or partition that stores rows.
 
 // jointLayout describes a dropped table and its successor as one table that was altered. Columns correspond by name. The
 // dropped table becomes a leaf of the successor, so that its rows are still traced from its own file.
@@ -81,6 +79,7 @@ func (l *jointLayout) sharedColumns(t *rowchange.Table, numbers []int16) (indexe
 	return indexes
 }
 
+// leaf describes a leaf of either table with the joint columns. It keeps its OID and its own numbers of the columns.
 func (l *jointLayout) leaf(original *rowchange.Table) *jointLeaf {
 	if known := l.leaves[original]; known != nil {
 		return known
@@ -143,29 +142,10 @@ func (l *jointLayout) convert(c rowchange.Change) rowchange.Change {
 	return c
 }
 
-// secondKeys returns the unique indexes of a lost table that are evidence of a row's identity besides its key. Numbers
-// are none, because two databases assign the same ones to different rows.
-func (p *Plan) secondKeys(ctx context.Context, lost *rowchange.Table, l *jointLayout) (keys [][]int, _ error) {
-	const pgIndex = 2610
-	var table pg.Oid
-	var columns []int16
-	var unique, partial bool
-	inKey := func(i int) bool { return slices.Contains(l.top.Key, i) }
-	isName := func(i int) bool {
-		return !slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, l.top.Columns[i].Type)
+// element returns list[i], or the zero value if there is none.
+func element[T any](list []T, i int) (value T) {
+	if i >= 0 && i < len(list) {
+		value = list[i]
 	}
-	start := p.Outline.Set.First().Start
-	catalogs := tabledef.Open(ctx, p.Outline.Catalogs(), start, p.Outline.databaseAt(lost.DatabaseOID, start))
-	catalogs.Each(ctx, pgIndex, tabledef.Fields{
-		"indrelid": tabledef.Int(&table), "indisunique": tabledef.Bool(&unique), "indkey": tabledef.Numbers(&columns),
-		"indpred": func(value []byte) { partial = value != nil },
-	}, func() {
-		if table != lost.OID || !unique || partial {
-			return
-		}
-		if key := l.sharedColumns(lost, columns); slices.ContainsFunc(key, isName) && !slices.ContainsFunc(key, inKey) {
-			keys = append(keys, key)
-		}
-	})
-	return keys, catalogs.Err
+	return value
 }

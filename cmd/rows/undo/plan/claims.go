@@ -1,0 +1,163 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/rowpair"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// X empties a table, Y loads some of its rows again, and the undo of X inserts only the others. That older undo (see
+// older.go) has a claim on the rows of Y: they are the original rows now, and the undo of Y must not delete them. This file
+// finds the claims, by looking up what X deleted among what Y inserted, and applies them to the plan's rows.
+
+// claim says that an older undo may have counted an inserted row as the return of a deleted one.
+type claim struct {
+	undo *olderUndo
+	// certain says that the rows are equal, and that the undo left nothing out. The row then stays. Otherwise it is a conflict.
+	certain bool
+	// confirmed says that no selected transaction has written the row after that undo.
+	confirmed bool
+}
+
+// claims are by the last version that the transactions wrote before the older undo.
+type claims map[versionID]claim
+
+type versionID struct {
+	table tableID
+	tid   heap.TID
+	xmin  pg.TransactionID
+}
+
+func lastVersion(c *rowchange.Change) versionID {
+	return versionID{idOf(c.Table), c.Last.TID, c.Last.Xmin}
+}
+
+// claimSearch finds the claims of one older undo.
+type claimSearch struct {
+	plan     *planner
+	undo     *olderUndo
+	file     *rowpair.File
+	inserted []*rowpair.Rows // by the selected transactions; one for each table
+
+	lostFrom tableID          // the table whose deleted rows are being looked up
+	indexes  []*rowpair.Index // of the rows that were inserted into it, or into a successor
+}
+
+func (p *planner) newClaimSearch(u *olderUndo) (*claimSearch, error) {
+	file, err := rowpair.NewFile()
+	return &claimSearch{plan: p, undo: u, file: file}, err
+}
+
+// addInserted takes the changes of the selected transactions. The rows of a selected undo are always returns, and to
+// remove them is why it was selected.
+func (s *claimSearch) addInserted(c rowchange.Change) error {
+	first, top := c.Steps[0], c.Table.Top()
+	if first.Kind != rowchange.Insert || c.New == nil || top.Materialized || s.plan.Outline.Undos.Of(first.XID) != nil {
+		return nil
+	}
+	if n := len(s.inserted); n == 0 || idOf(s.inserted[n-1].Table) != idOf(top) {
+		s.inserted = append(s.inserted, &rowpair.Rows{})
+	}
+	return s.inserted[len(s.inserted)-1].Add(s.file, c, s.undo.found.Of(c.XID))
+}
+
+// addLost then takes the changes that the older undo reverted.
+func (s *claimSearch) addLost(lost rowchange.Change) error {
+	if lost.Kind != rowchange.Delete {
+		return nil
+	}
+	if err := s.indexFor(lost.Table.Top()); err != nil {
+		return err
+	}
+	for _, index := range s.indexes {
+		err := index.Find(lost, func(inserted rowchange.Change, link rowlife.Link) { s.judge(&inserted, link, index.Keyed) })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// indexFor sets indexes for the deleted rows of a table.
+func (s *claimSearch) indexFor(table *rowchange.Table) error {
+	if s.lostFrom == idOf(table) {
+		return nil
+	}
+	s.lostFrom = idOf(table)
+	s.indexes = nil
+	for _, rows := range s.inserted {
+		namesake := rows.Table.DatabaseOID == table.DatabaseOID && rows.Table.String() == table.String()
+		if idOf(rows.Table) != idOf(table) && !namesake {
+			continue
+		}
+		index, err := rowpair.NewIndex(rows, table)
+		if err != nil {
+			return err
+		}
+		s.indexes = append(s.indexes, index)
+	}
+	return nil
+}
+
+// judge takes an inserted row that has the key of a deleted one. There is no claim in two cases:
+//
+//   - The table has no key, and is the one that lost the row. The older undo then inserted a duplicate, unless it named the
+//     insertion too.
+//   - The row has differed ever since it was inserted, and the older undo left rows out. This was one of its conflicts.
+func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed bool) {
+	if !keyed && idOf(inserted.Table.Top()) == s.lostFrom && !s.undo.Covers(inserted.XID) {
+		return
+	}
+	updated := s.undo.found.Of(inserted.XID).Start != inserted.Steps[0].At
+	if link.Breaks() && !link.Unknown() && !updated && !s.undo.Whole {
+		return
+	}
+	if id := lastVersion(inserted); !s.plan.claims[id].certain {
+		s.plan.claims[id] = claim{undo: s.undo, certain: link.Continues() && s.undo.Whole}
+	}
+}
+
+// confirm sees each net change of all selected transactions.
+func (all claims) confirm(c *rowchange.Change) {
+	if found, ok := all[lastVersion(c)]; ok && c.Kind != rowchange.Delete {
+		found.confirmed = true
+		all[lastVersion(c)] = found
+	}
+}
+
+// applyClaim keeps a claimed row from being deleted.
+func (s *spooler) applyClaim(r *resolved) {
+	c, claimed := s.claims[lastVersion(r.change)]
+	if !claimed || r.Kind != rowchange.Insert || (r.State != rowlife.Pending && r.State != rowlife.Restated) {
+		return
+	}
+	r.Writer = c.undo.XID
+	if !c.certain {
+		r.State = rowlife.Claimed
+		return
+	}
+	r.State = rowlife.Undone
+	s.note("some inserted rows stay in table %s: they equal deleted rows, which the undo in transaction %d counted as restored",
+		s.current.Table, c.undo.XID)
+}
+
+// refuseRewrittenClaims fails if selected transactions have written a claimed row after the older undo. Its net change is
+// then an insertion, or none at all, and does not tell how to restore the row as that undo left it.
+func (p *planner) refuseRewrittenClaims() error {
+	var undos []pg.TransactionID
+	for _, c := range p.claims {
+		if !c.confirmed {
+			undos = append(undos, c.undo.XID)
+		}
+	}
+	if len(undos) == 0 {
+		return nil
+	}
+	return fmt.Errorf("cannot undo %s together: the undo in transaction %d came between them, and may rely on rows that they inserted; "+
+		"undo the transactions after it first, and then the others", p.Subject(), slices.Max(undos))
+}

@@ -1,0 +1,208 @@
+package plan
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/undo/report"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// Two accidents may be undone in the order in which they happened: X, Y, the undo of X, and now that of Y. The undo of X is
+// then an older undo. It found the database as Y had left it, and may depend on Y in ways that no row's life shows:
+//
+//   - X deleted a row, and Y inserted an equal one. The older undo took that for the deleted row, and wrote nothing. If it
+//     were deleted now, the original would be lost. See claims.go.
+//   - X deleted or updated a row, and Y dropped a column. The older undo restored the row without that column. If the column
+//     returned now, it would lack the row's value.
+//
+// This file finds both, by reading the net changes of X again.
+
+// olderUndo is a standing undo that ran after selected transactions, and names others that precede some of those.
+type olderUndo struct {
+	*undomark.Mark
+	found   *rowchange.Set     // the selected transactions that committed before it
+	undid   []pg.TransactionID // the others
+	expired bool               // some of them are no longer in the history
+}
+
+// readOlderUndos sets planner.claims and Restoration.Incomplete.
+func (p *planner) readOlderUndos(ctx context.Context) error {
+	p.claims = claims{}
+	var columns []*objects.Object
+	together := p.Outline.XIDs() // the selection that restores those columns completely
+	for _, mark := range p.history.tracer.Undos.All {
+		u, err := p.asOlderUndo(ctx, mark)
+		if err != nil {
+			return err
+		}
+		if u == nil {
+			continue
+		}
+		missed, err := p.readOlderUndo(ctx, u)
+		if pageapi.CodeOf(err) == pageapi.OutOfWindow {
+			if p.Options.TrustKeys {
+				continue
+			}
+			return fmt.Errorf("cannot undo %s: transaction %d has since undone older transactions, which are no longer in the history; "+
+				"if those concerned other rows, add --trust-keys", p.Subject(), u.XID)
+		}
+		if err != nil {
+			return fmt.Errorf("could not read what transaction %d has undone: %w", u.XID, err)
+		}
+		if len(missed) > 0 {
+			columns = append(columns, missed...)
+			together = slices.Concat(together, u.Undoes, []pg.TransactionID{u.XID})
+		}
+	}
+	for _, column := range p.Outline.Objects.Destroyed {
+		if slices.Contains(columns, column) {
+			p.Restoration.Incomplete = append(p.Restoration.Incomplete, report.LeftOut{
+				Object: "some values of " + column.Label,
+				Reason: "an earlier undo restored rows while it was missing; to get all values back, select " + xidFlag(together),
+			})
+		}
+	}
+	return nil
+}
+
+func xidFlag(xids []pg.TransactionID) string {
+	var list []string
+	for _, xid := range slices.Compact(slices.Sorted(slices.Values(xids))) {
+		list = append(list, fmt.Sprint(xid))
+	}
+	return "--xid " + strings.Join(list, ",")
+}
+
+// asOlderUndo returns nil if a mark is not that of an older undo.
+func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderUndo, error) {
+	set := p.Outline.Set
+	others := slices.DeleteFunc(slices.Clone(mark.Undoes), set.Contains)
+	if !mark.Standing || len(others) == 0 {
+		return nil, nil
+	}
+	commits, err := p.Outline.Source.Pages.CommitsOf(ctx, pageapi.Position{Branch: p.Outline.Now.Branch, LSN: mark.End}, others)
+	if err != nil {
+		return nil, err
+	}
+	before := slices.DeleteFunc(slices.Clone(set.Transactions), func(t *rowchange.Transaction) bool { return t.End > mark.End })
+	u := &olderUndo{Mark: mark, found: &rowchange.Set{Branch: set.Branch, Transactions: before}}
+	for _, xid := range others {
+		commit, retained := commits[xid]
+		u.expired = u.expired || !retained
+		if commit.End < u.found.Last().End {
+			u.undid = append(u.undid, xid)
+		}
+	}
+	if len(u.undid) == 0 {
+		return nil, nil
+	}
+	return u, nil
+}
+
+// readOlderUndo adds the claims of an older undo, and returns the dropped columns whose values it could not restore.
+func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*objects.Object, _ error) {
+	absent, err := p.absentColumns(ctx, u)
+	if err != nil {
+		return nil, err
+	}
+	search, err := p.newClaimSearch(u)
+	if err != nil {
+		return nil, err
+	}
+	defer search.file.Close()
+	if err := p.eachChange(ctx, u.found, search.addInserted); err != nil {
+		return nil, err
+	}
+	if len(absent) == 0 && len(search.inserted) == 0 {
+		return nil, nil
+	}
+	if u.expired {
+		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the transactions are not retained")
+	}
+	undone, err := p.Outline.Source.Select(ctx, rowchange.Selection{Branch: p.Outline.Now.Branch, XIDs: u.undid})
+	if err != nil {
+		return nil, err
+	}
+	err = p.eachChange(ctx, undone, func(c rowchange.Change) error {
+		for _, column := range absent {
+			if c.Table.DatabaseOID == p.DatabaseOID && lostValue(&c, column) && !slices.Contains(missed, column) {
+				missed = append(missed, column)
+			}
+		}
+		return search.addLost(c)
+	})
+	return missed, err
+}
+
+// eachChange passes on the net changes of any transactions, with the rows of a database that they dropped.
+func (p *planner) eachChange(ctx context.Context, set *rowchange.Set, fn func(rowchange.Change) error) error {
+	o := p.Outline
+	if !slices.Equal(set.Transactions, o.Set.Transactions) {
+		other, err := NewOutline(ctx, o.Source, o.Now, set)
+		if err != nil {
+			return err
+		}
+		if other.Dropped != nil && other.refill == nil { // it was built again, without regard to any later rows
+			return nil
+		}
+		o = other.asRefill()
+	}
+	_, err := o.netChanges(ctx, rowchange.Filter{Lives: true, Undos: p.history.tracer.Undos, TrustKeys: p.Options.TrustKeys}, fn)
+	return err
+}
+
+// absentColumns returns the dropped columns that neither existed nor had a successor after an older undo, in the selected
+// tables that it may have dealt with.
+func (p *planner) absentColumns(ctx context.Context, u *olderUndo) (absent []*objects.Object, _ error) {
+	dropped := slices.DeleteFunc(slices.Clone(p.Outline.Objects.Destroyed), func(o *objects.Object) bool {
+		return o.Kind != "column" || (!p.selects(o.OID) && !p.Options.Related)
+	})
+	if len(dropped) == 0 {
+		return nil, nil
+	}
+	then, err := p.pasts.At(ctx, u.End, p.DatabaseOID)
+	if err != nil {
+		return nil, err
+	}
+	relations, err := p.RelationsAt(ctx, u.End)
+	if err != nil {
+		return nil, err
+	}
+	for _, column := range dropped {
+		table := relations[column.OID]
+		if table == nil {
+			continue
+		}
+		_, wroteTable := u.Inserted[table.File]
+		leftOut := !u.Whole && u.Inserted != nil && !wroteTable && table.Kind != 'p'
+		present := slices.ContainsFunc(then.Columns[formatOID(column.OID)], func(c FormerColumn) bool {
+			return c.Number == int(column.Column) || c.Name == column.Name
+		})
+		if !leftOut && !present {
+			absent = append(absent, column)
+		}
+	}
+	return absent, nil
+}
+
+// lostValue reports whether a change removed or replaced a value of a column.
+func lostValue(c *rowchange.Change, column *objects.Object) bool {
+	table := c.Table
+	if table.OID != column.OID {
+		table = table.Top()
+	}
+	i := slices.IndexFunc(table.Columns, func(own rowchange.Column) bool { return own.Number == int(column.Column) })
+	if c.Kind == rowchange.Insert || table.OID != column.OID || i < 0 || table.Columns[i].Generated || table.Columns[i].Added {
+		return false
+	}
+	i = position(c.Table, table, i)
+	return !rowout.Equal(element(c.Old, i), element(c.New, i))
+}
