@@ -1,4 +1,3 @@
-// Package sqlscript has what the commands share that write to a user's database, through a connection or a script.
 package sqlscript
 
 import (

@@ -56,7 +56,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	if len(result.Restored) == 0 && !refills {
 		return result, nil
 	}
-	setUp := setUpStatements + definitionFunction + createSuspended +
+	setUp := setUpStatements + definitionFunction +
 		"CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
 	before, after := s.agenda.split(phaseDefaults)
 	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + joinSteps(before)

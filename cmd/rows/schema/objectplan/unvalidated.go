@@ -1,37 +1,32 @@
 package objectplan
 
-import "everpage/cmd/rows/sqlscript"
+import (
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/notvalid"
+	"everpage/cmd/rows/sqlscript"
+)
 
-// A NOT VALID check constraint tolerates old rows, but rejects them when they are written again. So if a table has
-// kept such a constraint and gets a column, a partition or a child back, the constraint is dropped before the rows
-// are written, and added again afterwards.
+// This file finds the check constraints that stand in the way of a returning column, partition or inheritance child: those
+// of its table and that table's ancestors which were NOT VALID when the object was lost. Its rows may violate them. They
+// are suspended from the object's creation until it is filled and attached; see package notvalid.
 
-const createSuspended = "CREATE TEMPORARY TABLE everpage_suspended (statements text) ON COMMIT DROP;\n"
+// afterFilling has the statements that add the constraints again.
+const afterFilling sqlscript.Pending = "everpage.after_filling"
 
-// suspensionDetails continues detailsQuery, with the statements that suspend the constraints for a column or a table.
-// They leave alone one that has been validated since, or that a child also has of its own.
-const suspensionDetails = `
-	UNION ALL SELECT 'suspension', true, format($f$BEGIN
-		INSERT INTO pg_temp.everpage_suspended SELECT concat(%3$L, quote_nullable(obj_description(c.oid, 'pg_constraint')), (
-				SELECT string_agg(concat('; ALTER TABLE ', conrelid::regclass, ' VALIDATE CONSTRAINT ', quote_ident(conname)), '')
-				FROM pg_constraint WHERE oid = ANY (%5$L)))
-			FROM pg_constraint c WHERE oid = %4$L AND NOT convalidated
-				AND NOT EXISTS (SELECT FROM pg_constraint WHERE conname = c.conname AND coninhcount + conislocal::int > 1);
-		IF FOUND THEN
-			ALTER TABLE %1$s DROP CONSTRAINT %2$I;
-		END IF;
-	END$f$, conrelid::regclass, conname,
-			format('ALTER TABLE %1$s ADD CONSTRAINT %2$I %3$s; COMMENT ON CONSTRAINT %2$I ON %1$s IS ', conrelid::regclass, conname, pg_get_constraintdef(k.oid)),
-			k.oid, ARRAY(SELECT oid FROM pg_constraint WHERE conname = k.conname AND convalidated AND coninhcount > 0)), ''
-		FROM (WITH RECURSIVE up (id) AS (SELECT objid UNION SELECT inhparent FROM up JOIN pg_inherits ON inhrelid = id) TABLE up) up
-			JOIN pg_constraint k ON conrelid = id
-		WHERE classid = 'pg_class'::regclass AND contype = 'c' AND conislocal AND NOT convalidated`
+// suspension is a format, for SQL's function of that name, of the block that suspends one constraint.
+var suspension = "BEGIN\n" + notvalid.Suspend(notvalid.Check{Table: "%1$s", Name: "%2$I", OID: "%3$L", Validated: "%4$L"}, afterFilling) + "END"
+
+// suspensionDetails continues detailsQuery, with that block for each constraint of the object (classid, objid).
+var suspensionDetails = `
+	UNION ALL
+	SELECT 'suspension', true, format(` + session.Literal(suspension) + `, conrelid::regclass, conname, k.oid, validated), ''
+	FROM (
+	    WITH RECURSIVE ancestor (id) AS (SELECT objid UNION SELECT inhparent FROM ancestor JOIN pg_inherits ON inhrelid = id)
+	    TABLE ancestor) ancestor
+	JOIN pg_constraint k ON conrelid = id
+	CROSS JOIN LATERAL (
+	    SELECT ARRAY(SELECT oid FROM pg_constraint WHERE conname = k.conname AND convalidated AND coninhcount > 0)) copies (validated)
+	WHERE classid = 'pg_class'::regclass AND contype = 'c' AND conislocal AND NOT convalidated`
 
 // resumeSuspended adds the constraints again. Unlike a piece, it cannot be left out if it fails.
-var resumeSuspended = sqlscript.Do(`DECLARE
-    addition text;
-BEGIN
-    FOR addition IN TABLE pg_temp.everpage_suspended LOOP
-        CALL pg_temp.everpage_evaluate(addition);
-    END LOOP;
-END`) + ";\n"
+var resumeSuspended = sqlscript.Do("BEGIN\n"+afterFilling.Run()+"END") + ";\n"

@@ -6,16 +6,20 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/notvalid"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/cmd/rows/undo/plan"
 )
 
 // Some definitions tolerate the old rows, but not the writes that bring them back: constraints that are NOT VALID, and
-// the replica identity of a published table that has yet to be restored. This file gets past them.
+// the replica identity of a published table that has yet to be restored. This file decides which of them stand in the
+// way, and suspends those during the writes. Package notvalid explains the first kind.
 
-// resumeSetting has the statements that reinstate the suspended definitions.
-const resumeSetting = "everpage.resume"
+// afterWrites has the statements that reinstate the suspended definitions.
+const afterWrites sqlscript.Pending = "everpage.after_writes"
 
 // suspending wraps the writes.
 func (p *Program) suspending(writes string) string {
@@ -23,17 +27,7 @@ func (p *Program) suspending(writes string) string {
 	if suspend == "" {
 		return writes
 	}
-	return "SET LOCAL " + resumeSetting + " = '';\n" + suspend + sqlscript.UseDatabasePath + writes + sqlscript.UseFixedSettings +
-		"EXECUTE current_setting('" + resumeSetting + "');\n"
-}
-
-// suspend takes a query for pairs of statements. It runs the first of each, and keeps the second for later.
-func suspend(query string) string {
-	return sqlscript.UseFixedSettings + fmt.Sprintf(`FOR everpage_name IN SELECT a, set_config('%[1]s', concat(current_setting('%[1]s'), b, ';'), true)
-    FROM (%[2]s) x (a, b) LOOP
-    EXECUTE everpage_name;
-END LOOP;
-`, resumeSetting, query)
+	return suspend + sqlscript.UseDatabasePath + writes + sqlscript.UseFixedSettings + afterWrites.Run()
 }
 
 var constraintNames = nameCatalogOf(2606, "pg_constraint", "conname", "conrelid")
@@ -93,15 +87,15 @@ func (s *step) suspendChecks() (sql string) {
 		if s.addsKeys(k.child) {
 			violations = append(violations, "EXISTS "+s.after(k.child))
 		}
-		constraint := fmt.Sprintf("pg_catalog.pg_constraint WHERE conrelid = %s::regclass::oid AND conname = %s", session.Literal(s.now.name), session.Literal(k.notValid))
-		drop := suspend(`SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname),
-    format('ALTER TABLE %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %2$I ON %1$s IS %4$L', conrelid::regclass, conname,
-        pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint')) FROM ` + constraint)
+		oid := fmt.Sprintf("(SELECT oid FROM pg_catalog.pg_constraint WHERE conrelid = %s::regclass::oid AND conname = %s)",
+			session.Literal(s.now.name), session.Literal(k.notValid))
+		check := notvalid.Check{Table: s.now.name, Name: pgx.Identifier{k.notValid}.Sanitize(), OID: oid, Validated: "'{}'"}
+		drop := sqlscript.UseFixedSettings + notvalid.Suspend(check, afterWrites) + sqlscript.UseDatabaseOutput
 		sql += fmt.Sprintf(`IF %s THEN BEGIN
 %sEXCEPTION WHEN lock_not_available THEN
-    RAISE lock_not_available USING MESSAGE = SQLERRM, DETAIL = (SELECT pg_catalog.format('Object %%s is busy.', oid) FROM %s);
+    RAISE lock_not_available USING MESSAGE = SQLERRM, DETAIL = pg_catalog.format('Object %%s is busy.', %s);
 END; END IF;
-`, anyOf(violations...), drop+sqlscript.UseDatabaseOutput, constraint)
+`, anyOf(violations...), drop, oid)
 	}
 	return sql
 }
@@ -122,8 +116,15 @@ func (s *step) lendIdentity() string {
 	if !restored || (fills && reverts) {
 		return ""
 	}
-	return suspend(`SELECT format('ALTER TABLE %s REPLICA IDENTITY FULL', oid::regclass),
-    format('ALTER TABLE %s REPLICA IDENTITY %s', oid::regclass, CASE relreplident WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END) FROM pg_class
-    WHERE oid IN ` + treeOf(s.now.name) + ` AND relkind = 'r' AND relreplident IN ('d', 'i') AND pg_get_replica_identity_index(oid) IS NULL
-        AND EXISTS (TABLE pg_publication)`)
+	const reinstate = `(
+    SELECT format('ALTER TABLE %s REPLICA IDENTITY %s', everpage_name, CASE relreplident WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END)
+    FROM pg_class WHERE oid = everpage_name::regclass)`
+	return sqlscript.UseFixedSettings + `FOR everpage_name IN
+    SELECT oid::regclass FROM pg_class
+    WHERE oid IN ` + treeOf(s.now.name) + ` AND relkind = 'r'
+        AND relreplident IN ('d', 'i') AND pg_get_replica_identity_index(oid) IS NULL AND EXISTS (TABLE pg_publication)
+LOOP
+    ` + afterWrites.Add(reinstate) + `    EXECUTE format('ALTER TABLE %s REPLICA IDENTITY FULL', everpage_name);
+END LOOP;
+`
 }
