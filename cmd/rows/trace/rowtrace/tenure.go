@@ -102,7 +102,7 @@ func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) 
 		for n < len(rest) && rest[n].key == rest[n-1].key {
 			n++
 		}
-		if err := s.identify(ctx, rest[:n]); err != nil {
+		if _, err := s.identify(ctx, rest[:n]); err != nil {
 			return err
 		}
 		if err := report(ctx, rest[:n], fn); err != nil {
@@ -318,8 +318,8 @@ func (s *keySearch) keepContested() {
 	s.holders = slices.Concat(groups...)
 }
 
-// identify sets the lives of holders.
-func (s *keySearch) identify(ctx context.Context, holders []holder) error {
+// identify sets the lives of holders, and returns their traces.
+func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, error) {
 	traces := make([]Trace, len(holders))
 	byTable := map[*rowchange.Table][]*Trace{}
 	for i, h := range holders {
@@ -328,7 +328,7 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) error {
 	}
 	for table, list := range byTable {
 		if err := s.Follow(ctx, table, list); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	lives := map[tupleAt]int{} // of the current key, by a version that each reached
@@ -360,7 +360,7 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) error {
 			lives[r.position()] = life
 		}
 	}
-	return s.acceptEqual(ctx, holders, traces)
+	return traces, s.acceptEqual(ctx, holders, traces)
 }
 
 // acceptEqual recognizes the returns that no trace follows: into another partition, and with the values that the row had

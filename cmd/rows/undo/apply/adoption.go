@@ -9,13 +9,32 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/schema/objectplan"
+	"everpage/cmd/rows/trace/reference"
+	"everpage/cmd/rows/undo/plan"
 )
 
-// This file generates the statements that keep a row from passing to another parent.
+// This file generates the statements that keep a row from being adopted: from passing to another parent that has the same
+// key as its own. Suppose that Ann had key 1, and Bob has it now. There are four ways:
+//
+//   - Ann's order returns, and the history shows that she gave up the key (rejectStrangers; see package reference).
+//   - Ann's order returns, and she should too, but is in conflict or is not selected (rejectAdopted).
+//   - Ann gets the key back from Bob, whose newer orders stay (rejectAdopting).
+//   - A dropped foreign key returns, and ties Ann's remaining orders to Bob (withdrawForeignKeys).
+//
+// In the SQL, c is a child and p its parent, each with its key as k0, k1 and so on. n is the number of a staged row.
+
+// stageTenures returns the statements that give the destination the periods in which keys stood for one row each.
+func stageTenures(references []*plan.Reference) string {
+	var lists []*reference.Tenures
+	for _, r := range references {
+		lists = append(lists, r.Tenures)
+	}
+	return reference.Stage(lists)
+}
 
 // contestedKey is a referenced key of which some values have stood for more than one row.
 type contestedKey struct {
-	tenures    string // a subquery; see tenuresQuery
+	tenures    string // a subquery; see reference.Tenures.Query
 	parent     side
 	enforcedAt int64 // a position at which the foreign key existed, as Plan.offset returns it
 }
@@ -28,18 +47,14 @@ func (s *step) dated(rows string) string {
 // strangers is a FROM clause for those of some dated rows c whose keys meant other rows than they will after the undo. A
 // key will then be held by the planned row that gets it back, or else by its current holder.
 func (all steps) strangers(k *constraint, children string) string {
-	held := func(row, tenure string) string {
-		return allOf(k.compare(tenure, row, k.operators), fmt.Sprintf("%[1]s.after < %[2]s.valid_until AND %[2]s.valid_from <= %[1]s.until", tenure, row))
-	}
 	key := k.contested
-	meant := fmt.Sprintf("%s c JOIN %s meant ON %s", children, key.tenures, held("c", "meant"))
-	parent := all.affecting(key.parent)
-	if parent == nil || !parent.carries(key.parent) {
-		return meant + " WHERE meant.life <> 0"
+	var returning string
+	if parent := all.affecting(key.parent); parent != nil && parent.carries(key.parent) {
+		regainsKey := allOf("action <> 'k'", parent.repoints(key.parent))
+		returning = parent.dated(parent.plannedKeys(key.parent, parent.carried(), "after", regainsKey))
 	}
-	returning := parent.plannedKeys(key.parent, parent.carried(), "after", allOf("action <> 'k'", parent.repoints(key.parent)))
-	return fmt.Sprintf("%s\n    LEFT JOIN (%s p JOIN %s holder ON %s) ON %s WHERE meant.life <> coalesce(holder.life, 0)",
-		meant, parent.dated(returning), key.tenures, held("p", "holder"), k.compare("p", "c", k.operators))
+	sameKey := func(a, b string) string { return k.compare(a, b, k.operators) }
+	return reference.Strangers(key.tenures, children, returning, sameKey)
 }
 
 // carries reports whether the plan has the keys of a side after the undo.

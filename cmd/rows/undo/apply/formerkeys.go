@@ -68,7 +68,8 @@ func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *plan
 		return err
 	}
 	if r.Tenures != nil {
-		k.contested = &contestedKey{tenures: tenuresQuery(r.Tenures, len(equals), key), parent: k.parent, enforcedAt: p.plan.Offset(r.At)}
+		tenures := r.Tenures.Query(func(texts []string) []string { return comparands(texts, key) })
+		k.contested = &contestedKey{tenures: tenures, parent: k.parent, enforcedAt: p.plan.Offset(r.At)}
 	}
 	if p.restores(r) {
 		revived := *k

@@ -8,6 +8,7 @@ import (
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/read/tabledef"
 	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/trace/reference"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
@@ -20,13 +21,13 @@ import (
 // Reference is a foreign key at the time of a selected transaction. The destination may lack it.
 type Reference struct {
 	Name          string
-	Child, Parent *rowchange.Table // their Key is its columns
-	ParentColumns []FormerColumn   // by parent.Columns
-	Batch         *Batch           // of the child or its partition tree; may be nil
-	Dropped       string           // its label, if the transactions dropped it and not its table
-	NotValid      bool             // it was NOT VALID, so some children may never have had a parent
-	At            pg.LSN           // at which it existed
-	Tenures       *Tenures         // of the parent's key; nil if each value has always meant one row
+	Child, Parent *rowchange.Table   // their Key is its columns
+	ParentColumns []FormerColumn     // by parent.Columns
+	Batch         *Batch             // of the child or its partition tree; may be nil
+	Dropped       string             // its label, if the transactions dropped it and not its table
+	NotValid      bool               // it was NOT VALID, so some children may never have had a parent
+	At            pg.LSN             // at which it existed
+	Tenures       *reference.Tenures // of the parent's key; nil if each value has always meant one row
 }
 
 // ReadReferences returns the foreign keys that concern the plan, with the tenures of their keys up to a position.
