@@ -19,6 +19,7 @@ import (
 	"everpage/cmd/clone"
 	"everpage/cmd/everpage/internal/login"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/rescue"
 	"everpage/cmd/rows/schema/pgdump"
@@ -78,7 +79,8 @@ views and foreign keys that referred to the original.
 
 --append adds the rows to an existing table; use --as TABLE for the original one. Rows that the
 table still has are skipped. Its triggers and rules do not fire, but its constraints are checked. If
-a different row has the key of a rescued row, nothing is written unless you specify
+a different row has the key of a rescued row, or a rescued row lives on under another key or has
+missed a migration that converted the others, nothing is written unless you specify
 --skip-conflicts. A non-empty table without a unique key requires --allow-duplicates, and then
 receives all rescued rows, including those that it still has.
 
@@ -135,7 +137,7 @@ Rows that have no counterpart are reported.`,
 	f.BoolVar(&r.each.Append, "append", false, "with --into: add the missing rows to an existing table")
 	f.BoolVar(&r.each.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
 	f.BoolVar(&r.each.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, and add violated foreign keys as NOT VALID, instead of failing")
-	f.BoolVar(&r.each.TrustKeys, "trust-keys", false, "with --append, --column or --definition: where the history cannot tell, assume that no key was reused")
+	f.BoolVar(&r.each.TrustKeys, "trust-keys", false, "with --append, --column or --definition: where the history cannot tell, assume that no key was changed or reused")
 	f.StringVar(&r.settingsOf, "settings-of", "", settingsOfUsage)
 	r.on.flags(f)
 	return c
@@ -218,7 +220,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 			}
 		}
 		if r.definition || r.each.Append || len(r.columns) > 0 {
-			if err := batch.UseHistory(ctx, client, pos, from); err != nil {
+			if err := batch.UseHistory(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, pos, from); err != nil {
 				return err
 			}
 		}

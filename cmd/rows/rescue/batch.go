@@ -13,6 +13,8 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file runs a batch: it chooses the method, and encloses its work in the transaction. It also has the copier.
+
 // Batch is all that one transaction brings back from one database. Names are in UTF-8, and quoted as in SQL where needed.
 type Batch struct {
 	Tables []Request

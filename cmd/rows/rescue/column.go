@@ -1,8 +1,8 @@
 package rescue
 
 import (
-	"cmp"
 	"context"
+	_ "embed"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,7 +10,12 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/reference"
+	"everpage/cmd/rows/trace/rowtrace"
 )
+
+// This file has the course of --column. It stages the old keys and values, adds the columns to the target, has
+// fillcolumns.sql check and update the rows, and reports those that have no counterpart.
 
 // Unmatched counts rows that have no counterpart with the same key.
 type Unmatched struct {
@@ -25,8 +30,8 @@ type columnRestorer struct {
 	typed        []string // the columns, as the user named them
 	key, dropped []column
 	equals       []string // the operator that compares each column of the key
-	others       []column
-	unverified   bool // without the history, any row may have given up its key
+	others       []column // neither in the key nor dropped
+	unverified   bool     // without the history, any row may have given up its key
 }
 
 func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (err error) {
@@ -103,94 +108,156 @@ func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
 	return &result, nil
 }
 
-// stage copies the keys and the rescued values. A row that has given up its key also gets the texts of its other values,
-// followed by its xmin if that is only suspected, or by 'moved' if it may live on under another key.
+// evidenceColumns are staged for a row that may have given up its key. fillcolumns.sql explains them.
+var evidenceColumns = []column{
+	{name: "everpage_others", typ: "text[]"},
+	{name: "everpage_unidentified", typ: "boolean"},
+	{name: "everpage_xmin", typ: "xid"},
+}
+
+// stage copies the keys, the rescued values and the evidence.
 func (c *columnRestorer) stage(ctx context.Context) error {
-	key, err := firsts(session.Query(ctx, c.source.conn, "SELECT ARRAY["+sqlscript.Literals(rawNames(c.key))+"]"))
+	holders, later, err := c.findHolders(ctx, keyQuestion{table: c.table.oid, key: rawNames(c.key), keep: disturbed})
 	if err != nil {
 		return err
 	}
-	vacancies, err := c.findVacancies(ctx, c.table.oid, key[0], "true")
-	if err != nil {
-		return err
+	c.unverified = !later.complete && !c.TrustKeys
+	suspect := "NOT " + reference.Has(rowtrace.KeyKept, rowtrace.KeyRegained)
+	if len(c.others) == 0 { // any row with its key would look as if it had returned
+		suspect = "NOT " + reference.Has(rowtrace.KeyKept)
 	}
 	xmin := "NULL"
-	c.unverified = vacancies.files == nil && !c.TrustKeys
 	if c.unverified {
-		vacancies.condition, xmin = "true", "p.xmin::pg_catalog.text"
+		suspect = "true"
+		xmin = "p.xmin"
 	}
-	xmin = fmt.Sprintf("CASE WHEN %s THEN 'moved' ELSE %s END", cmp.Or(vacancies.unidentified, "false"), xmin)
-	copied := slices.Concat(c.key, c.dropped)
-	query := fmt.Sprintf("SELECT %s, CASE WHEN %s THEN ARRAY[%s]::pg_catalog.text[] END FROM %s p", strings.Join(names(copied), ", "),
-		cmp.Or(vacancies.condition, "false"), strings.Join(append(names(c.others), xmin), "::pg_catalog.text, "), rowsOf(c.table.quoted(), c.table.partitioned))
-	copied = append(copied, column{name: "everpage_vacated", typ: "text[]"})
-	if err := c.sink.exec(ctx, fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s,\n    everpage_conflict boolean\n) ON COMMIT DROP", staged, definitions(copied))); err != nil {
+	var others []string
+	for _, other := range c.others {
+		others = append(others, "p."+other.quoted()+"::pg_catalog.text")
+	}
+	query := fmt.Sprintf("SELECT %s, CASE WHEN %s THEN ARRAY[%s]::pg_catalog.text[] END, %s, %s FROM %s p %s",
+		fields("p", slices.Concat(c.key, c.dropped)), suspect, strings.Join(others, ", "), reference.Unidentified, xmin,
+		c.table.rows(), holders.Join())
+	copied := slices.Concat(c.key, c.dropped, evidenceColumns)
+	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s,\n    everpage_conflict boolean\n) ON COMMIT DROP", staged, definitions(copied))
+	if err := c.sink.exec(ctx, create); err != nil {
 		return err
 	}
 	c.result.Rows, err = c.copyQuery(ctx, staged, copied, query)
 	return err
 }
 
-func (c *columnRestorer) update(ctx context.Context) (err error) {
+func (c *columnRestorer) update(ctx context.Context) error {
 	if err := c.stage(ctx); err != nil {
 		return err
 	}
-	var add, set, same, key, dropped, keep []string
-	for _, d := range c.dropped {
-		add, set = append(add, "ADD COLUMN IF NOT EXISTS "+d.quoted()+" "+d.typ), append(set, d.quoted()+" = s."+d.quoted())
-		dropped, keep = append(dropped, d.name), append(keep, d.quoted()+" = t."+d.quoted())
-	}
-	for i, k := range c.key {
-		same, key = append(same, "t."+k.quoted()+" "+c.equals[i]+" s."+k.quoted()), append(key, k.name)
-	}
-	match, keyColumns := strings.Join(same, " AND "), strings.Join(names(c.key), ", ")
-	// The table is locked from here on.
-	err = c.sink.exec(ctx, fmt.Sprintf(lockTarget, c.target(), session.Literal(c.target()))+
-		sqlscript.UseDatabaseOutput+"ALTER TABLE "+c.target()+" "+strings.Join(add, ", ")+";\n"+sqlscript.UseFixedSettings+"SET CONSTRAINTS ALL IMMEDIATE")
-	if err != nil {
+	if err := c.sink.exec(ctx, c.addStatements()); err != nil {
 		return err
 	}
 	if err := c.sink.exec(ctx, checkColumns(c.target(), c.key, "it is a part of the key, so rescue into a new table and merge manually")); err != nil {
 		return err
 	}
-	unmatched := func(kind, from, other string) string {
-		return fmt.Sprintf(unmatchedQuery, kind, session.Literal("("+strings.Join(key, ", ")+")="), keyColumns, from, other, match)
-	}
-	err = c.onRows(ctx, func() error {
-		err := c.sink.exec(ctx, sqlscript.Do(fmt.Sprintf(updateColumns, sqlscript.Literals([]string{
-			c.target(),
-			fmt.Sprintf("SELECT ROW(%[1]s)::pg_catalog.text FROM %[2]s t WHERE EXISTS (SELECT FROM %[3]s s WHERE %[4]s) GROUP BY %[1]s HAVING pg_catalog.count(*) > 1 LIMIT 1",
-				keyColumns, c.target(), staged, match),
-			fmt.Sprintf("SELECT FROM %s t JOIN %s s ON %s GROUP BY t.tableoid, t.ctid HAVING pg_catalog.count(*) > 1 LIMIT 1", c.target(), staged, match),
-			sqlscript.UnderDatabaseSettings(fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match)) + useComparisonSettings,
-			match, strings.Join(keep, ", "),
-		}), sqlscript.Literals(dropped), sqlscript.Literals(rawNames(c.others)), c.SkipConflicts, c.unverified)))
-		if err != nil {
+	err := c.onRows(ctx, func() error {
+		if err := c.sink.exec(ctx, c.fillStatement()); err != nil {
 			return err
 		}
-		rows, err := c.sink.query(ctx, unmatched("added since", c.target()+" t", staged+" s")+"\nUNION ALL\n"+unmatched("deleted since", staged+" s", c.target()+" t"))
-		if err != nil || !c.sink.connected() {
-			return err
-		}
-		added, deleted := &Unmatched{Keys: []string{}}, &Unmatched{Keys: []string{}}
-		for _, r := range rows {
-			u := map[string]*Unmatched{"added since": added, "deleted since": deleted}[r[0]]
-			if u.Rows, err = strconv.ParseInt(r[1], 10, 64); err != nil {
-				return err
-			}
-			u.Keys = append(u.Keys, r[2])
-		}
-		if rows, err = c.sink.query(ctx, "SELECT pg_catalog.count(everpage_conflict) FROM "+staged); err != nil {
-			return err
-		}
-		c.result.Skipped, err = strconv.ParseInt(rows[0][0], 10, 64)
-		c.result.Rows, c.result.AddedSince, c.result.DeletedSince = c.result.Rows-deleted.Rows-c.result.Skipped, added, deleted
-		return err
+		return c.countRows(ctx)
 	})
 	if err != nil {
 		return err
 	}
 	return c.advanceSequences(ctx, "SELECT "+strings.Join(names(c.dropped), ", ")+" FROM "+staged)
+}
+
+// addStatements lock the target, and add the columns that have no successor.
+func (c *columnRestorer) addStatements() string {
+	var additions []string
+	for _, d := range c.dropped {
+		additions = append(additions, "ADD COLUMN IF NOT EXISTS "+d.quoted()+" "+d.typ)
+	}
+	sql := fmt.Sprintf(lockTarget, c.target(), session.Literal(c.target()))
+	sql += sqlscript.UseDatabaseOutput + "ALTER TABLE " + c.target() + " " + strings.Join(additions, ", ") + ";\n"
+	return sql + sqlscript.UseFixedSettings + "SET CONSTRAINTS ALL IMMEDIATE"
+}
+
+// sameKey tests whether row t of the target has the key of staged row s.
+func (c *columnRestorer) sameKey() string {
+	var tests []string
+	for i, k := range c.key {
+		tests = append(tests, "t."+k.quoted()+" "+c.equals[i]+" s."+k.quoted())
+	}
+	return strings.Join(tests, " AND ")
+}
+
+//go:embed fillcolumns.sql
+var fillColumns string
+
+// fillStatement returns fillColumns with its parameters.
+func (c *columnRestorer) fillStatement() string {
+	var restore, keep, keyNumbers []string
+	for _, d := range c.dropped {
+		restore = append(restore, d.quoted()+" = s."+d.quoted())
+		keep = append(keep, d.quoted()+" = t."+d.quoted())
+	}
+	for _, k := range c.key {
+		keyNumbers = append(keyNumbers, strconv.Itoa(k.number))
+	}
+	update := fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(restore, ", "), staged, c.sameKey())
+	taken := "have taken the keys of other rows"
+	if c.unverified {
+		taken = "were written since (" + trustAdvice + ")"
+	}
+	parameters := strings.NewReplacer(
+		"{target}", session.Literal(c.target()),
+		"{original}", session.Literal(c.table.oid),
+		"{key_names}", sqlscript.Literals(rawNames(c.key)),
+		"{key_numbers}", strings.Join(keyNumbers, ", "),
+		"{key_list}", session.Literal(fields("t", c.key)),
+		"{columns}", sqlscript.Literals(rawNames(c.dropped)),
+		"{others}", sqlscript.Literals(rawNames(c.others)),
+		"{same_key}", session.Literal(c.sameKey()),
+		"{keep}", session.Literal(strings.Join(keep, ", ")),
+		"{fill}", session.Literal(sqlscript.UnderDatabaseSettings(update)+useComparisonSettings),
+		"{skip_conflicts}", strconv.FormatBool(c.SkipConflicts),
+		"{taken}", session.Literal(taken),
+		"{firing}", firing,
+	)
+	return sqlscript.Do(parameters.Replace(fillColumns))
+}
+
+// countRows completes the result. A script prints the rows without a counterpart instead.
+func (c *columnRestorer) countRows(ctx context.Context) error {
+	const added, deleted = "added since", "deleted since"
+	prefix := session.Literal("(" + strings.Join(rawNames(c.key), ", ") + ")=")
+	unmatched := func(kind, from, other string) string {
+		return fmt.Sprintf(unmatchedQuery, kind, prefix, strings.Join(names(c.key), ", "), from, other, c.sameKey())
+	}
+	today, past := c.target()+" t", staged+" s"
+	rows, err := c.sink.query(ctx, unmatched(added, today, past)+"\nUNION ALL\n"+unmatched(deleted, past, today))
+	if err != nil || !c.sink.connected() {
+		return err
+	}
+	c.result.AddedSince = &Unmatched{}
+	c.result.DeletedSince = &Unmatched{}
+	for _, r := range rows {
+		u := c.result.AddedSince
+		if r[0] == deleted {
+			u = c.result.DeletedSince
+		}
+		if u.Rows, err = strconv.ParseInt(r[1], 10, 64); err != nil {
+			return err
+		}
+		u.Keys = append(u.Keys, r[2])
+	}
+	rows, err = c.sink.query(ctx, "SELECT pg_catalog.count(everpage_conflict) FROM "+staged)
+	if err != nil {
+		return err
+	}
+	if c.result.Skipped, err = strconv.ParseInt(rows[0][0], 10, 64); err != nil {
+		return err
+	}
+	c.result.Rows -= c.result.DeletedSince.Rows + c.result.Skipped
+	return nil
 }
 
 const (
@@ -202,15 +269,29 @@ CREATE TEMPORARY TABLE everpage_existing ON COMMIT DROP AS SELECT attname FROM p
 
 	// keyQuery returns the columns and operators of the primary key, or else of another key that identifies every row.
 	// It takes the names of the columns that the key must not have.
-	keyQuery = `WITH keys AS (SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns, indclass FROM pg_index
-			WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL)
-		SELECT attname, min('OPERATOR(' || oprnamespace::regnamespace || '.' || oprname || ')') FROM (SELECT * FROM keys WHERE NOT EXISTS (SELECT FROM pg_attribute
-				WHERE attrelid = $1::oid AND attnum = ANY (columns) AND (NOT ` + sqlscript.NotNull + ` OR attname = ANY (ARRAY[%s]::name[])))
-			ORDER BY indisprimary DESC, indexrelid LIMIT 1) chosen CROSS JOIN unnest(columns, indclass::oid[]) WITH ORDINALITY k (attnum, class, n)
-		JOIN pg_opclass c ON c.oid = class JOIN pg_amop ON (amopfamily, amoplefttype, amoprighttype, amopstrategy) = (opcfamily, opcintype, opcintype, 3)
-		JOIN pg_operator o ON o.oid = amopopr
-		JOIN pg_attribute USING (attnum) WHERE attrelid = $1::oid GROUP BY attname ORDER BY min(n)`
+	keyQuery = `
+	WITH keys AS (
+	    SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns, indclass
+	    FROM pg_index
+	    WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL),
+	chosen AS (
+	    SELECT * FROM keys
+	    WHERE NOT EXISTS (
+	        SELECT FROM pg_attribute
+	        WHERE attrelid = $1::oid AND attnum = ANY (columns)
+	          AND (NOT ` + sqlscript.NotNull + ` OR attname = ANY (ARRAY[%s]::name[])))
+	    ORDER BY indisprimary DESC, indexrelid LIMIT 1)
+	SELECT attname, min('OPERATOR(' || oprnamespace::regnamespace || '.' || oprname || ')')
+	FROM chosen
+	CROSS JOIN unnest(columns, indclass::oid[]) WITH ORDINALITY k (attnum, class, n)
+	JOIN pg_opclass c ON c.oid = class
+	JOIN pg_amop ON (amopfamily, amoplefttype, amoprighttype, amopstrategy) = (opcfamily, opcintype, opcintype, 3)
+	JOIN pg_operator o ON o.oid = amopopr
+	JOIN pg_attribute USING (attnum)
+	WHERE attrelid = $1::oid
+	GROUP BY attname ORDER BY min(n)`
 
+	// columnLacksQuery describes what belonged to column $2 of table $1 or depended on it, and is not restored.
 	columnLacksQuery = `SELECT CASE classid
 			WHEN 'pg_attrdef'::regclass THEN (SELECT pg_describe_object(classid, objid, 0) || ': ' || pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE oid = objid)
 			WHEN 'pg_constraint'::regclass THEN pg_describe_object(classid, objid, 0) || ': ' || pg_get_constraintdef(objid)
@@ -222,85 +303,7 @@ CREATE TEMPORARY TABLE everpage_existing ON COMMIT DROP AS SELECT attname FROM p
 			WHERE attrelid = $1::oid AND attnum = $2::int AND had
 		ORDER BY 1`
 
+	// unmatchedQuery returns the first ten keys that one table has and another lacks, each with the number of all.
 	unmatchedQuery = `(SELECT '%s' AS without_counterpart, pg_catalog.count(*) OVER () AS total, %s || ROW(%[3]s)::pg_catalog.text AS key
     FROM %[4]s WHERE NOT EXISTS (SELECT FROM %[5]s WHERE %[6]s) ORDER BY ROW(%[3]s) LIMIT 10)`
-
-	// updateColumns updates the rows while the table's triggers and rules are disabled, as appender.disabling does. It takes
-	// the table, queries for a key that several current or several rescued rows have, the UPDATE, its join condition, and
-	// the assignments that keep a row's values; then the columns, the other columns, SkipConflicts and unverified. A
-	// successor's value counts as unwritten if it is NULL, or the default with which the column was added. A row with a
-	// vacated key is the same row only if it has the staged xmin, or if it has not moved and has other columns, all equal.
-	updateColumns = `DECLARE
-    given text[] := ARRAY[%s];
-    columns name[] := ARRAY[%s];
-    others name[] := ARRAY[%s]::name[];
-    skip_conflicts boolean := %t;
-    taken text := CASE WHEN %t THEN 'were written since (` + trustAdvice + `)' ELSE 'have taken the keys of other rows' END;
-    conflicts bigint;
-    target regclass := given[1];
-    duplicate text;
-    ambiguous bigint;
-    o record;
-    enable text := '';
-BEGIN
-    IF EXISTS (SELECT FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_class c ON c.oid = inhrelid WHERE inhparent = target::oid AND NOT relispartition) THEN
-        RAISE 'other tables inherit from %% now, so no key identifies its rows: rescue into a new table and merge manually', target;
-    END IF;
-    EXECUTE given[2] INTO duplicate;
-    IF duplicate IS NOT NULL THEN
-        RAISE 'several rows of %% have the key %% now: rescue into a new table and merge manually', target, duplicate;
-    END IF;
-    EXECUTE given[3];
-    GET DIAGNOSTICS ambiguous = ROW_COUNT;
-    IF ambiguous > 0 THEN
-        RAISE 'several rescued rows match one row of %%: rescue into a new table and merge manually', target;
-    END IF;
-    FOR o IN SELECT attname, pg_catalog.format_type(t.atttypid, t.atttypmod) AS type, (t.atttypid, t.atttypmod) <> (s.atttypid, s.atttypmod) AS retyped,
-            CASE t.atttypid WHEN 'numeric'::regtype::oid THEN 'numeric' ELSE 'text COLLATE "C"' END AS compared,
-            ARRAY(SELECT (attmissingval::text::text[])[1] FROM pg_catalog.pg_attribute WHERE attname = t.attname AND atthasmissing
-                AND attrelid IN (SELECT target::oid UNION SELECT relid::oid FROM pg_catalog.pg_partition_tree(target))) AS initial
-        FROM pg_catalog.pg_attribute t JOIN pg_catalog.pg_attribute s USING (attname)
-        WHERE t.attrelid = target::oid AND s.attrelid = '` + staged + `'::regclass::oid AND attname = ANY (columns)
-            AND attname IN (TABLE pg_temp.everpage_existing)
-    LOOP
-        IF o.retyped THEN
-            EXECUTE pg_catalog.format('SELECT pg_catalog.count(*) FROM ` + staged + ` WHERE %%1$I::text::%%3$s <> %%1$I::text::%%2$s::%%3$s', o.attname, o.type, o.compared) INTO conflicts;
-            IF conflicts > 0 THEN
-                RAISE 'column %% is of type %% now, which does not hold %% of its values unchanged: rename that column first', o.attname, o.type, conflicts;
-            END IF;
-            EXECUTE pg_catalog.format('ALTER TABLE ` + staged + ` ALTER %%1$I TYPE %%2$s USING %%1$I::text::%%2$s', o.attname, o.type);
-        END IF;
-        EXECUTE pg_catalog.format('UPDATE ` + staged + ` s SET %%1$I = t.%%1$I, everpage_conflict = true FROM %%2$s t WHERE %%3$s AND t.%%1$I::text IS NOT NULL
-            AND t.%%1$I::text COLLATE "C" IS DISTINCT FROM s.%%1$I::text AND pg_catalog.concat(t.%%1$I) COLLATE "C" <> ALL ($1)', o.attname, target, given[5]) USING o.initial;
-        GET DIAGNOSTICS conflicts = ROW_COUNT;
-        IF conflicts > 0 AND NOT skip_conflicts THEN
-            RAISE '%% rows have another value in column %% now, so nothing was written: --skip-conflicts keeps those values and fills the other rows', conflicts, o.attname;
-        ELSIF conflicts > 0 THEN
-            RAISE WARNING '%% rows keep their current value in column %%', conflicts, o.attname;
-        END IF;
-    END LOOP;
-    EXECUTE pg_catalog.format('UPDATE ` + staged + ` s SET %%s, everpage_conflict = true FROM %%s t WHERE %%s AND s.everpage_vacated IS NOT NULL
-            AND (%%s OR s.everpage_vacated[pg_catalog.cardinality(s.everpage_vacated)] = ''moved'')
-            AND t.xmin::text IS DISTINCT FROM s.everpage_vacated[pg_catalog.cardinality(s.everpage_vacated)]',
-        given[6], target, given[5], (SELECT coalesce(pg_catalog.string_agg(pg_catalog.format(
-                't.%%I::text COLLATE "C" IS DISTINCT FROM s.everpage_vacated[%%s]::%%s::text', attname, n, pg_catalog.format_type(atttypid, atttypmod)), ' OR '), 'true')
-            FROM pg_catalog.unnest(others) WITH ORDINALITY u (attname, n) JOIN pg_catalog.pg_attribute USING (attname) WHERE attrelid = target::oid));
-    GET DIAGNOSTICS conflicts = ROW_COUNT;
-    IF conflicts > 0 AND NOT skip_conflicts THEN
-        RAISE '%% rows of %% %%, so nothing was written: --skip-conflicts leaves them alone and fills the other rows', conflicts, target, taken;
-    ELSIF conflicts > 0 THEN
-        RAISE WARNING '%% rows %%, and get no value', conflicts, taken;
-    END IF;
-    FOR o IN SELECT tgrelid::regclass AS relation, 'TRIGGER' AS kind, tgname AS name, tgenabled AS mode FROM pg_catalog.pg_trigger
-            WHERE (tgrelid = target::oid OR tgrelid IN (SELECT relid::oid FROM pg_catalog.pg_partition_tree(target))) AND tgtype::int & 16 <> 0 AND tgenabled IN ` + firing + `
-                AND NOT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE oid = tgconstraint AND contype <> 't') AND (NOT tgisinternal OR tgparentid <> '0')
-        UNION ALL SELECT ev_class::regclass, 'RULE', rulename, ev_enabled FROM pg_catalog.pg_rewrite WHERE ev_class = target::oid AND ev_type = '2' AND ev_enabled IN ` + firing + `
-    LOOP
-        EXECUTE pg_catalog.concat('ALTER TABLE ONLY ', o.relation, ' DISABLE ', o.kind, ' ', pg_catalog.quote_ident(o.name::text));
-        enable := pg_catalog.concat(enable, 'ALTER TABLE ONLY ', o.relation, ' ENABLE ', CASE o.mode WHEN 'A' THEN 'ALWAYS ' WHEN 'R' THEN 'REPLICA ' END,
-            o.kind, ' ', pg_catalog.quote_ident(o.name::text), ';');
-    END LOOP;
-    EXECUTE given[4];
-    EXECUTE enable;
-END`
 )

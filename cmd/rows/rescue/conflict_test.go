@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/deploy/test/recording"
 )
 
@@ -78,7 +79,7 @@ func TestConflicts(t *testing.T) {
 				b.Tables = append(b.Tables, Request{Table: c.name + "." + name, As: name, Append: c.column == "", SkipConflicts: c.skip, TrustKeys: c.name == "kept_trusted"})
 			}
 			today := connect(recording.Database)
-			if err := b.UseHistory(t.Context(), r.Pages, r.Start, today); err != nil {
+			if err := b.UseHistory(t.Context(), &rowchange.Source{Pages: r.Pages, Clone: r.Clone}, r.Start, today); err != nil {
 				t.Fatal(err)
 			}
 			if strings.HasPrefix(c.name, "kept") { // the later history cannot be read

@@ -11,6 +11,9 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file orders the tables of a batch so that parents are filled before their children. Tables whose foreign keys form
+// a cycle have no such order, and are filled together.
+
 // groupByForeignKeys puts tables that refer to each other into one group, after the groups that they refer to.
 func groupByForeignKeys(ctx context.Context, from *source, jobs []*job) (groups [][]*job, err error) {
 	var oids []string

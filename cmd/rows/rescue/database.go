@@ -11,6 +11,8 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file is the sink for --into: it runs each statement at once, and pipes rows from one server to the other.
+
 // SQLSTATEs that get advice.
 const (
 	featureNotSupported    = "0A000"

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/schema/pgdump"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
@@ -51,7 +52,7 @@ func prepareBatch(t *testing.T, r *recording.Recording, past, how string, tables
 		}
 		b.Tables = append(b.Tables, request)
 	}
-	succeed(t, b.UseHistory(ctx, r.Pages, r.Start, to))
+	succeed(t, b.UseHistory(ctx, &rowchange.Source{Pages: r.Pages, Clone: r.Clone}, r.Start, to))
 	return b, from, to
 }
 

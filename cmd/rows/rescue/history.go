@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -13,186 +14,191 @@ import (
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/schema/sequences"
+	"everpage/cmd/rows/trace/conversion"
+	"everpage/cmd/rows/trace/reference"
 	"everpage/cmd/rows/trace/rowtrace"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
-	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
-// history tells the states of sequences, and an updated row from another row that has taken its key.
+// This file asks the history what has happened to rows and columns since the recovery target. A rescue must also work
+// without that later history, as at a kept point. So its lack is no error here: each answer says how far it reaches.
+
+// history is the lineage of the source.
 type history struct {
-	pages     *pageapi.Client
+	*rowchange.Source
 	target    pageapi.Position
 	database  pg.Oid
 	sequences []sequences.State // as of the target
 }
 
 // UseHistory must precede a rescue that appends rows, or restores columns or definitions. from is the source's session.
-func (b *Batch) UseHistory(ctx context.Context, pages *pageapi.Client, target pageapi.Position, from *pgconn.PgConn) error {
-	rows, err := session.Query(ctx, from, "SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database()")
+func (b *Batch) UseHistory(ctx context.Context, lineage *rowchange.Source, target pageapi.Position, from *pgconn.PgConn) error {
+	rows, err := session.Query(ctx, from, databaseQuery)
 	if err != nil {
 		return err
 	}
-	b.history = history{pages: pages, target: target}
-	if _, err = fmt.Sscan(rows[0][0], &b.history.database); err == nil {
-		b.history.sequences, err = sequences.Read(ctx, pages, target.Branch, b.history.database, target.LSN)
+	b.history = history{Source: lineage, target: target}
+	if _, err := fmt.Sscan(rows[0][0], &b.history.database); err != nil {
+		return err
 	}
+	b.history.sequences, err = sequences.Read(ctx, lineage.Pages, target.Branch, b.history.database, target.LSN)
 	return err
 }
 
-// vacancies are the rows of the source that have given up their keys since the recovery target.
-type vacancies struct {
-	condition    string          // on the source's row p; empty if there are none
-	unidentified string          // likewise, for those of them that may live on under other keys
-	files        map[string]bool // the database's file numbers at the end of the history; nil if that is unreadable or stale
-
-	// written has the rows that have been written at all, each after a semicolon: the OID of its table, its TID, and its
-	// latest xmin, or 0 if it has given up its key.
-	written []byte
-}
+const databaseQuery = "SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database()"
 
 const trustAdvice = "the history cannot tell an updated row from one that has taken its key: if keys are never reused, specify --trust-keys"
 
-// findVacancies follows those rows p of a source's table that meet a condition. key is an array constant of column
-// names. A rescue must work without the later history, as at a kept point, so the lack of it is only noted.
-func (j *job) findVacancies(ctx context.Context, oid, key, where string) (vacancies, error) {
-	v, err := j.trace(ctx, oid, key, where)
-	if e, ok := errors.AsType[*pageapi.Error](err); ok && e.Code != pageapi.Unavailable && e.Code != pageapi.Exhausted && ctx.Err() == nil {
-		j.note("an updated row cannot be told from one that has taken its key, because the later history cannot be read: " + err.Error())
-		return vacancies{}, nil
-	}
-	return v, err
+// reach is the extent of the later history. It is zero if that cannot be read.
+type reach struct {
+	end      pageapi.Position
+	undos    *undomark.Marks
+	complete bool // it has all that the primary has committed
+	// files are the database's file numbers at the end. A table of the destination that has another one was created,
+	// truncated or rewritten where the history did not see it.
+	files map[string]bool
 }
 
-func (j *job) trace(ctx context.Context, oid, key, where string) (v vacancies, err error) {
+// consult calls read, which reads the later history. If the returned reach is zero, read has not found everything.
+func (j *job) consult(ctx context.Context, read func(reach) error) (reach, error) {
+	later, err := j.findEnd(ctx)
+	if err == nil {
+		err = read(later)
+	}
+	e, fromNode := errors.AsType[*pageapi.Error](err)
+	lasting := fromNode && e.Code != pageapi.Unavailable && e.Code != pageapi.Exhausted && ctx.Err() == nil
+	if lasting {
+		j.note("keys that were changed or reused since, and migrations, are not known, because the later history cannot be read: " + err.Error())
+		return reach{}, nil
+	}
+	return later, err
+}
+
+// findEnd waits briefly for the primary's latest commits.
+func (j *job) findEnd(ctx context.Context) (reach, error) {
 	h := j.history
-	end, err := h.pages.Resolve(ctx, pageapi.Target{Branch: h.target.Branch, CatchUp: 5 * time.Second})
+	end, err := h.Pages.Resolve(ctx, pageapi.Target{Branch: h.target.Branch, CatchUp: 5 * time.Second})
 	if err != nil {
-		return v, err
-	} else if end.Stale != "" {
-		j.note(fmt.Sprintf("a key that another row has taken after %s cannot be told from an update: %s", end.LSN, end.Stale))
-	}
-	now := pageapi.Position{Branch: h.target.Branch, LSN: max(end.LSN, h.target.LSN)}
-	names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(h.pages.Past(now.Branch)), now.LSN)
-	if err != nil {
-		return v, err
-	}
-	v.files = map[string]bool{}
-	if names.Databases()[h.database] != "" {
-		relations, err := names.Relations(ctx, h.database)
-		if err != nil {
-			return v, err
-		}
-		for _, r := range relations {
-			v.files[fmt.Sprint(r.File.Rel)] = true
-		}
-	}
-	marks, err := undomark.Read(ctx, h.pages, now, h.target.LSN)
-	if err != nil {
-		return v, err
-	}
-	tracer := &rowtrace.Tracer{Pages: h.pages, From: h.target.LSN, Until: now, Undos: marks, TrustKeys: j.TrustKeys}
-	leaves, err := j.source.leavesOf(ctx, h.database, oid, key)
-	if err != nil {
-		return v, err
-	}
-	for _, t := range leaves {
-		var vacated, unidentified []heap.TID
-		err := j.source.follow(ctx, tracer, t, where, func(start pageread.TupleID, r *rowtrace.Trace) {
-			xmin := r.Xmin
-			if !r.KeepsKey(t) {
-				xmin = 0
-				vacated = append(vacated, start.TID)
-			}
-			if r.Fate != rowtrace.RowExists && r.Fate != rowtrace.RowDeleted {
-				unidentified = append(unidentified, start.TID)
-			}
-			if xmin != start.Xmin {
-				v.written = fmt.Appendf(v.written, ";%d (%d,%d) %d", t.OID, start.TID.Block, start.TID.Item, xmin)
-			}
-		})
-		if err != nil {
-			return v, err
-		}
-		v.condition = orTuples(v.condition, t.OID, vacated)
-		v.unidentified = orTuples(v.unidentified, t.OID, unidentified)
+		return reach{}, err
 	}
 	if end.Stale != "" {
-		v.files = nil
+		j.note(fmt.Sprintf("a key that another row has taken after %s cannot be told from an update: %s", end.LSN, end.Stale))
 	}
-	return v, nil
+	later := reach{
+		end:      pageapi.Position{Branch: h.target.Branch, LSN: max(end.LSN, h.target.LSN)},
+		complete: end.Stale == "",
+		files:    map[string]bool{},
+	}
+	moment, err := pageread.Open(ctx, h.Pages, later.end.Branch, later.end.LSN)
+	if err != nil {
+		return reach{}, err
+	}
+	catalog, err := moment.Catalog(ctx, h.database)
+	if err != nil {
+		return reach{}, err
+	}
+	for _, r := range catalog.Relations {
+		later.files[fmt.Sprint(r.File.Rel)] = true
+	}
+	later.undos, err = undomark.Read(ctx, h.Pages, later.end, h.target.LSN)
+	return later, err
 }
 
-// orTuples extends a condition on row p, which may be empty, to some tuples of a table.
-func orTuples(condition string, table pg.Oid, tids []heap.TID) string {
-	if len(tids) == 0 {
-		return condition
+// readMappings tells what migrations have done to the columns of a table of the source.
+func (j *job) readMappings(ctx context.Context, oid string) (mappings []conversion.Mapping, _ reach, _ error) {
+	var table pg.Oid
+	if _, err := fmt.Sscan(oid, &table); err != nil {
+		return nil, reach{}, err
 	}
-	var list []byte
-	for _, tid := range tids {
-		list = fmt.Appendf(list, `,"(%d,%d)"`, tid.Block, tid.Item)
-	}
-	if condition != "" {
-		condition += " OR "
-	}
-	return condition + fmt.Sprintf("p.tableoid OPERATOR(pg_catalog.=) '%d' AND p.ctid OPERATOR(pg_catalog.=) ANY ('{%s}')", table, list[1:])
+	h := j.history
+	later, err := j.consult(ctx, func(later reach) (err error) {
+		reader := conversion.NewReader(conversion.History{Pages: h.Pages, Clone: h.Clone, From: h.target.LSN, Until: later.end, Undos: later.undos})
+		mappings, err = reader.Map(ctx, h.database, table)
+		return errors.Join(err, reader.Close())
+	})
+	return mappings, later, err
 }
 
-// leavesOf describes a table, or its partitions. key is an array constant of column names.
-func (s *source) leavesOf(ctx context.Context, database pg.Oid, oid, key string) (leaves []*rowchange.Table, _ error) {
-	columns, err := session.Query(ctx, s.conn, `SELECT c.oid || ' ' || attnum, nspname, relname, attname, attname = ANY ($2::name[])
-		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped
-		WHERE relkind = 'r' AND c.oid IN (SELECT $1::oid UNION SELECT relid FROM pg_partition_tree($1::oid)) ORDER BY c.oid, attnum`, oid, key)
+// keyQuestion asks whether rows of the source still hold their keys.
+type keyQuestion struct {
+	table string                     // its OID
+	key   []string                   // the names of the key's columns in the source
+	rows  string                     // a FROM clause for the rows p of interest; empty for all
+	keep  func(rowtrace.Holder) bool // chooses among the rows that were written since
+}
+
+// disturbed keeps the rows that have been without their keys at some time.
+func disturbed(h rowtrace.Holder) bool { return h.Outcome != rowtrace.KeyKept }
+
+// findHolders answers a question. It runs in a transaction of the source.
+func (j *job) findHolders(ctx context.Context, q keyQuestion) (*reference.Holders, reach, error) {
+	h := j.history
+	table, err := j.source.keyedTable(ctx, h.database, q)
+	if err != nil {
+		return nil, reach{}, err
+	}
+	// With stale statistics, the join of a table with its holders could take quadratic time.
+	if err := session.Exec(ctx, j.source.conn, "SET LOCAL enable_nestloop = off"); err != nil {
+		return nil, reach{}, err
+	}
+	var only map[pg.Oid]pageread.TIDSet
+	if q.rows != "" {
+		if only, err = j.source.locate(ctx, q.rows); err != nil {
+			return nil, reach{}, err
+		}
+	}
+	holders := &reference.Holders{}
+	later, err := j.consult(ctx, func(later reach) error {
+		tracer := &rowtrace.Tracer{Pages: h.Pages, From: h.target.LSN, Until: later.end, Undos: later.undos, TrustKeys: j.TrustKeys}
+		return tracer.Holders(ctx, table, only, func(found rowtrace.Holder) {
+			if q.keep(found) {
+				holders.Add(found)
+			}
+		})
+	})
+	return holders, later, err
+}
+
+// keyedTable describes the table of a question for the tracer.
+func (s *source) keyedTable(ctx context.Context, database pg.Oid, q keyQuestion) (*rowchange.Table, error) {
+	t, err := tableOf(ctx, s.conn, q.table)
 	if err != nil {
 		return nil, err
 	}
-	t := &rowchange.Table{}
-	for _, r := range columns {
-		var table pg.Oid
-		c := rowchange.Column{Name: r[3]}
-		if _, err := fmt.Sscan(r[0], &table, &c.Number); err != nil {
-			return nil, err
-		}
-		if table != t.OID {
-			t = &rowchange.Table{DatabaseOID: database, OID: table, Schema: r[1], Name: r[2]}
-			leaves = append(leaves, t)
-		}
-		if r[4] == "t" {
-			t.Key = append(t.Key, len(t.Columns))
-		}
-		t.Columns = append(t.Columns, c)
+	keyed := &rowchange.Table{DatabaseOID: database, Schema: t.schema, Name: t.name}
+	if _, err := fmt.Sscan(t.oid, &keyed.OID); err != nil {
+		return nil, err
 	}
-	return leaves, nil
+	for i, c := range t.columns {
+		keyed.Columns = append(keyed.Columns, rowchange.Column{Number: c.number, Name: c.name})
+		if slices.Contains(q.key, c.name) {
+			keyed.Key = append(keyed.Key, i)
+		}
+	}
+	return keyed, nil
 }
 
-// follow traces the rows p of a leaf that meet a condition.
-func (s *source) follow(ctx context.Context, tracer *rowtrace.Tracer, t *rowchange.Table, where string, fn func(pageread.TupleID, *rowtrace.Trace)) error {
+// locate returns the TIDs of the rows p of a FROM clause, by the table or partition that stores them.
+func (s *source) locate(ctx context.Context, from string) (map[pg.Oid]pageread.TIDSet, error) {
+	located := map[pg.Oid]pageread.TIDSet{}
 	err := s.reading(ctx, &table{userPath: true}, func() error {
-		return session.Exec(ctx, s.conn, fmt.Sprintf("CLOSE ALL; DECLARE tuples CURSOR FOR SELECT ctid, xmin FROM ONLY %s p WHERE %s", t.Quoted(), where))
-	})
-	if err != nil {
-		return err
-	}
-	for {
-		rows, err := session.Query(ctx, s.conn, "FETCH 65536 tuples")
-		if err != nil || len(rows) == 0 {
-			return err
-		}
-		starts, traces := make([]pageread.TupleID, len(rows)), make([]*rowtrace.Trace, len(rows))
-		for i, r := range rows {
-			start := &starts[i]
-			if _, err := fmt.Sscanf(r[0]+r[1], "(%d,%d)%d", &start.TID.Block, &start.TID.Item, &start.Xmin); err != nil {
+		rows := s.conn.ExecParams(ctx, "SELECT pg_catalog.concat(p.tableoid, p.ctid) FROM "+from, nil, nil, nil, nil)
+		defer rows.Close()
+		for rows.NextRow() {
+			var leaf pg.Oid
+			var tid heap.TID
+			if _, err := fmt.Sscanf(string(rows.Values()[0]), "%d(%d,%d)", &leaf, &tid.Block, &tid.Item); err != nil {
 				return err
 			}
-			traces[i] = &rowtrace.Trace{TID: start.TID, Xmin: start.Xmin, At: tracer.From}
+			if located[leaf] == nil {
+				located[leaf] = pageread.TIDSet{}
+			}
+			located[leaf].Add(tid)
 		}
-		if err := tracer.Follow(ctx, t, traces); err != nil {
-			return err
-		}
-		for i, trace := range traces {
-			fn(starts[i], trace)
-		}
-	}
+		_, err := rows.Close()
+		return err
+	})
+	return located, err
 }

@@ -1,7 +1,6 @@
 package rescue
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -11,9 +10,12 @@ import (
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/reference"
+	"everpage/cmd/rows/trace/rowtrace"
 )
 
-// This file keeps a restored foreign key from tying rows to parents that have only taken the keys of their own.
+// This file keeps a restored foreign key from tying rows to parents that have only taken the keys of their own. The
+// decision must work in a script, so the destination gets a description of each referenced row, and compares its own.
 
 const referencedRows = "pg_temp.everpage_referenced"
 
@@ -60,18 +62,9 @@ func (r *restorer) checkReferences(ctx context.Context) error {
 	return nil
 }
 
-// checkReference sends the destination a digest and the latest xmin of each referenced row. A row there is the same if it
-// is that latest version, or has the old values.
+// checkReference checks one foreign key. A row of the destination is the referenced one if it is the last version that the
+// history knows, or if it has the old values.
 func (r *restorer) checkReference(ctx context.Context, k restoredKey) error {
-	if err := session.Exec(ctx, r.source.conn, "BEGIN; SET LOCAL timezone = 'UTC'"); err != nil {
-		return err
-	}
-	j := &job{Request: Request{TrustKeys: r.TrustKeys}, source: r.source, sink: r.sink, history: r.history}
-	referenced := fmt.Sprintf("EXISTS (SELECT FROM %s s WHERE %s)", k.rows, k.refers)
-	v, err := j.findVacancies(ctx, k.parentOID, k.keyArray, referenced)
-	if err != nil {
-		return err
-	}
 	columns, err := columnsOf(ctx, r.source.conn, k.parentOID)
 	if err != nil {
 		return err
@@ -81,14 +74,43 @@ func (r *restorer) checkReference(ctx context.Context, k restoredKey) error {
 		return err
 	}
 	key := slices.DeleteFunc(slices.Clone(columns), func(c column) bool { return !slices.Contains(keyNames, c.name) })
+	if err := r.sendReferenced(ctx, k, key, columns); err != nil {
+		return err
+	}
+	count := func(digest string) string {
+		return session.Literal(fmt.Sprintf(countStrangers, k.parents, digestOf(key), digest, k.referenced()))
+	}
+	check := fmt.Sprintf(refuseStrangers, k.created, count(digestOf(columns)), count("''"), session.Literal(k.name), r.TrustKeys)
+	return r.sink.exec(ctx, sqlscript.UseDatabasePath+sqlscript.Do(check)+";\n"+sqlscript.UseFixedSettings+"DROP TABLE "+referencedRows)
+}
+
+// referenced tests whether row p of the parent has children.
+func (k restoredKey) referenced() string {
+	return fmt.Sprintf("EXISTS (SELECT FROM %s s WHERE %s)", k.rows, k.refers)
+}
+
+// sendReferenced fills referencedRows. Each row has a digest of the key; one of all values, or NULL if equal values prove
+// nothing; and the xmin of the last version, or 0 if the row has given up its key.
+func (r *restorer) sendReferenced(ctx context.Context, k restoredKey, key, columns []column) error {
+	if err := session.Exec(ctx, r.source.conn, "BEGIN; SET LOCAL timezone = 'UTC'"); err != nil {
+		return err
+	}
+	j := &job{Request: Request{TrustKeys: r.TrustKeys}, source: r.source, history: r.history}
+	holders, _, err := j.findHolders(ctx, keyQuestion{
+		table: k.parentOID,
+		key:   rawNames(key),
+		rows:  k.parents + " p WHERE " + k.referenced(),
+		keep:  func(rowtrace.Holder) bool { return true },
+	})
+	if err != nil {
+		return err
+	}
 	err = r.sink.exec(ctx, "CREATE TEMPORARY TABLE "+referencedRows+" (key text, digest text, latest xid) ON COMMIT DROP")
 	if err != nil {
 		return err
 	}
-	query := fmt.Sprintf(`SELECT %s, CASE WHEN NOT (%s) THEN %s END, coalesce(w[3]::pg_catalog.xid, p.xmin) FROM %s p
-LEFT JOIN (SELECT pg_catalog.string_to_array(pg_catalog.string_to_table('%s', ';'), ' ')) written (w)
-    ON w[1]::pg_catalog.oid OPERATOR(pg_catalog.=) p.tableoid AND w[2]::pg_catalog.tid OPERATOR(pg_catalog.=) p.ctid WHERE %s`,
-		digestOf(key), cmp.Or(v.unidentified, "false"), digestOf(columns), k.parents, v.written, referenced)
+	query := fmt.Sprintf("SELECT %s, CASE WHEN NOT %s THEN %s END, coalesce(holder.latest, p.xmin) FROM %s p %s WHERE %s",
+		digestOf(key), reference.Unidentified, digestOf(columns), k.parents, holders.Join(), k.referenced())
 	err = r.source.reading(ctx, &table{userPath: true}, func() error {
 		_, err := r.sink.copy(ctx, referencedRows, []string{"key", "digest", "latest"}, query)
 		return err
@@ -96,19 +118,12 @@ LEFT JOIN (SELECT pg_catalog.string_to_array(pg_catalog.string_to_table('%s', ';
 	if err != nil {
 		return err
 	}
-	if err := session.Exec(ctx, r.source.conn, "ROLLBACK"); err != nil {
-		return err
-	}
-	count := func(digest string) string {
-		return session.Literal(fmt.Sprintf(countStrangers, k.parents, digestOf(key), digest, referenced))
-	}
-	check := fmt.Sprintf(refuseStrangers, k.created, count(digestOf(columns)), count("''"), session.Literal(k.name), r.TrustKeys)
-	return r.sink.exec(ctx, sqlscript.UseDatabasePath+sqlscript.Do(check)+";\n"+sqlscript.UseFixedSettings+"DROP TABLE "+referencedRows)
+	return session.Exec(ctx, r.source.conn, "ROLLBACK")
 }
 
 // digestOf hashes the text of some columns of row p.
 func digestOf(columns []column) string {
-	text := "ROW(p." + strings.Join(names(columns), ", p.") + ")::pg_catalog.text"
+	text := "ROW(" + fields("p", columns) + ")::pg_catalog.text"
 	return "pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(pg_catalog.textsend(" + text + ")), 1, 15), 'base64')"
 }
 
@@ -117,6 +132,8 @@ const countStrangers = `SELECT pg_catalog.count(*), pg_catalog.count(*) FILTER (
 FROM %s p LEFT JOIN ` + referencedRows + ` r ON r.key = %s
 WHERE r.latest IS DISTINCT FROM p.xmin AND r.digest IS DISTINCT FROM %s AND %s`
 
+// refuseStrangers takes a test whether the foreign key was created; countStrangers with the digest of all values, and
+// without it for a parent that has lost a column; the parent's name; and TrustKeys.
 const refuseStrangers = `DECLARE
     doubtful bigint;
     replaced bigint;

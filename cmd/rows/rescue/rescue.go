@@ -1,8 +1,3 @@
-// Package rescue copies tables from a server of the past into a script or into another database. The result has exactly
-// the rows that pg_dump would write for those tables and their partitions, or the copy fails and changes nothing.
-//
-// A Batch is rescued by one of three methods: copier copies rows, restorer brings back tables and schemas with their
-// definitions, and columnRestorer brings back columns. Each writes to a sink, which is a database or a script.
 package rescue
 
 import (
@@ -17,6 +12,8 @@ import (
 	"everpage/cmd/rows/schema/sequences"
 	"everpage/cmd/rows/sqlscript"
 )
+
+// This file has what all methods share: the request and result for a table, and the job that copies its rows.
 
 // Request names the table and says how its rows are written. Names are in UTF-8.
 type Request struct {

@@ -14,6 +14,8 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file is the sink for --file: it writes the statements and rows as a script for psql.
+
 // Script writes a psql script that rescues the batch, with COPY or with an INSERT for each row. The script is one
 // transaction, and stops at its first error.
 func (b *Batch) Script(ctx context.Context, from *pgconn.PgConn, w io.Writer, inserts bool) (*Result, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -12,6 +13,8 @@ import (
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/sqlscript"
 )
+
+// This file finds tables in the source, describes them, and makes sure that the history has all their rows.
 
 // source is a superuser's session on the server of the past. It starts with the database's own search path.
 type source struct{ conn *pgconn.PgConn }
@@ -86,6 +89,7 @@ type table struct {
 
 type column struct {
 	name, typ string
+	number    int  // its attnum
 	builtin   bool // every database has its type
 	generated bool
 }
@@ -100,8 +104,20 @@ func rowsOf(name string, partitioned bool) string {
 
 func (t *table) quoted() string { return pgx.Identifier{t.schema, t.name}.Sanitize() }
 
+func (t *table) rows() string { return rowsOf(t.quoted(), t.partitioned) }
+
 func (t *table) query(columns []column) string {
-	return fmt.Sprintf("SELECT %s FROM %s", strings.Join(names(columns), ", "), rowsOf(t.quoted(), t.partitioned))
+	return fmt.Sprintf("SELECT %s FROM %s", strings.Join(names(columns), ", "), t.rows())
+}
+
+// column returns the one with a name.
+func (t *table) column(name string) (column, bool) {
+	for _, c := range t.columns {
+		if c.name == name {
+			return c, true
+		}
+	}
+	return column{}, false
 }
 
 // describe looks a table up, and checks that its rows can be recovered.
@@ -186,14 +202,26 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 	return &table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t", rowSecurity: r[4] == "t", userPath: r[6] == "t"}, nil
 }
 
+const columnsQuery = `
+	SELECT attname, format_type(atttypid, atttypmod), typnamespace = 'pg_catalog'::regnamespace, attgenerated <> '', attnum
+	FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+	WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped
+	ORDER BY attnum`
+
+// columnsOf describes those of a relation, on the source or the destination.
 func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, error) {
-	rows, err := session.Query(ctx, conn, `SELECT attname, format_type(atttypid, atttypmod), typnamespace = 'pg_catalog'::regnamespace, attgenerated <> ''
-		FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum`, oid)
+	rows, err := session.Query(ctx, conn, columnsQuery, oid)
+	if err != nil {
+		return nil, err
+	}
 	columns := make([]column, len(rows))
 	for i, r := range rows {
 		columns[i] = column{name: r[0], typ: r[1], builtin: r[2] == "t", generated: r[3] == "t"}
+		if columns[i].number, err = strconv.Atoi(r[4]); err != nil {
+			return nil, err
+		}
 	}
-	return columns, err
+	return columns, nil
 }
 
 // checkRecoverable fails if reading t has touched a table whose rows the history does not have.

@@ -10,6 +10,8 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file turns lists of columns into pieces of SQL.
+
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
 
 // names returns the quoted names of columns.
@@ -19,6 +21,11 @@ func names(columns []column) []string {
 		list[i] = c.quoted()
 	}
 	return list
+}
+
+// fields lists some columns of a row, such as p."a", p."b".
+func fields(row string, columns []column) string {
+	return row + "." + strings.Join(names(columns), ", "+row+".")
 }
 
 // rawNames returns the unquoted names of columns.

@@ -1,0 +1,186 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/trace/reference"
+	"everpage/cmd/rows/trace/rowtrace"
+)
+
+// This file finds the parents that appended rows must not refer to. A suspect is a referenced row of the source that may
+// have been without its key at some time. It is in conflict if the destination's row with that key is another one:
+//
+//   - The history shows that the suspect got another key.
+//   - Their values differ, unless the history shows that the suspect returned and was updated afterwards.
+//   - The suspect refers to a row in conflict. After TRUNCATE ... RESTART IDENTITY, Bob's order (1, customer 1) looks
+//     exactly like Ann's, and must not get her items.
+//
+// Each foreign key has a temporary table of suspects, in which everpage_conflict marks those in conflict.
+
+// ancestry is the search through the target's parents and their ancestors.
+type ancestry struct {
+	*appender
+	tables  []string // of suspects
+	updates []string // each passes conflicts from one of those tables to another
+	advice  string   // if a conflict is due to the lack of history
+}
+
+func (a *ancestry) has(k foreignKey) bool { return slices.Contains(a.tables, k.suspects) }
+
+// propagate runs the updates until none finds a new conflict. Foreign keys may form cycles.
+func (a *ancestry) propagate(ctx context.Context) error {
+	for found := true; found; {
+		found = false
+		for _, update := range a.updates {
+			rows, err := a.count(ctx, update)
+			if err != nil {
+				return err
+			}
+			found = found || rows > 0
+		}
+	}
+	return nil
+}
+
+// add stages the suspects of a foreign key, and those of their ancestors. It does nothing if the source lacks the parent
+// or its key.
+func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error {
+	if a.has(k) {
+		return nil
+	}
+	parent, err := a.pairParent(ctx, k)
+	if err != nil || parent == nil {
+		return err
+	}
+	key := parent.oldNames(rawNames(k.key))
+	if len(key) < len(k.key) {
+		return nil
+	}
+	_, columns := parent.common()
+	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s)", k.suspects, definitions(slices.Concat(columns, verdictColumns)))
+	if err := session.Exec(ctx, a.conn, create); err != nil {
+		return err
+	}
+	a.tables = append(a.tables, k.suspects)
+
+	referenced := fmt.Sprintf("%s p WHERE (%s) IN (SELECT %s FROM %s s)", parent.pastRows(), fields("p", k.key), fields("s", k.columns), child.pastRows())
+	if err := a.findSuspects(ctx, k, parent, keyQuestion{table: parent.past.oid, key: key, rows: referenced, keep: disturbed}); err != nil {
+		return err
+	}
+	undecided, err := a.exists(ctx, k.suspects+" WHERE NOT everpage_conflict")
+	if err != nil || !undecided {
+		return err
+	}
+	upward, err := a.foreignKeys(ctx, k.parent.oid, columns)
+	if err != nil {
+		return err
+	}
+	for _, next := range upward {
+		if err := a.add(ctx, next, parent); err != nil {
+			return fmt.Errorf("table %s: %w", next.parent.quoted(), err)
+		}
+		if a.has(next) {
+			a.updates = append(a.updates, "UPDATE "+k.suspects+" s SET everpage_conflict = true WHERE NOT everpage_conflict AND "+next.inConflict())
+		}
+	}
+	return nil
+}
+
+// formerParentQuery finds the logged table that has OID $1, or else name $2.
+const formerParentQuery = `
+	SELECT oid FROM pg_class
+	WHERE oid IN ($1::oid, to_regclass($2)) AND relkind IN ('r', 'p') AND relpersistence = 'p'
+	ORDER BY oid <> $1::oid`
+
+// pairParent finds a parent in the source: the table from which the batch fills it, or itself, or else the one that had its
+// name. It returns nil if there is none.
+func (a *ancestry) pairParent(ctx context.Context, k foreignKey) (*pairing, error) {
+	if k.job != nil {
+		return a.pair(ctx, k.job.table, k.parent)
+	}
+	oid := "0"
+	if a.origin.sameCluster {
+		oid = k.parent.oid
+	}
+	found, err := firsts(session.Query(ctx, a.source.conn, formerParentQuery, oid, k.parent.quoted()))
+	if err != nil || len(found) == 0 {
+		return nil, err
+	}
+	return a.pair(ctx, &table{oid: found[0]}, k.parent)
+}
+
+// findSuspects fills the table of a foreign key. q asks about the referenced rows. All of those are suspects, unless the
+// history describes the destination's parent or the user trusts its keys.
+func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairing, q keyQuestion) error {
+	_, columns := parent.common()
+	differing, err := a.stageSuspects(ctx, k, columns, "false, false FROM "+q.rows)
+	if err != nil {
+		return err
+	}
+	isCopy := parent.kinship == unrelated && parent.past.quoted() != k.parent.quoted()
+	if isCopy || parent.past.isView() {
+		return nil
+	}
+	holders, later, err := a.findHolders(ctx, q)
+	if err != nil {
+		return err
+	}
+	// A clone keeps the files that the primary has replaced since.
+	knownFile := later.files[k.parent.file] || (k.job == nil && parent.past.file == k.parent.file)
+	described := later.complete && knownFile && parent.kinship != unrelated
+	if !described && !a.TrustKeys {
+		if differing > 0 {
+			a.advice = " (" + trustAdvice + ")"
+		}
+		return nil
+	}
+	if differing > 0 {
+		a.note("referenced rows of " + k.parent.quoted() + " that differ count as updated, unless the history shows that other rows took their keys")
+	}
+	displaced := reference.Has(rowtrace.KeyChanged)
+	if k.job != nil { // the batch may add such a row again
+		displaced = "false"
+	}
+	_, err = a.stageSuspects(ctx, k, columns, fmt.Sprintf("%s, %s FROM %s p %s WHERE NOT %s",
+		displaced, reference.Has(rowtrace.KeyRegained), parent.pastRows(), holders.Join(), reference.Has(rowtrace.KeyKept)))
+	return err
+}
+
+// verdictColumns follow the parent's own in a table of suspects.
+var verdictColumns = []column{{name: "everpage_conflict", typ: "boolean"}, {name: "everpage_returned", typ: "boolean"}}
+
+// stageSuspects replaces the suspects with rows p of the source, and marks and counts those that differ in the destination.
+// selection is the end of their query: the values of verdictColumns, and the FROM clause.
+func (a *ancestry) stageSuspects(ctx context.Context, k foreignKey, columns []column, selection string) (int64, error) {
+	if err := session.Exec(ctx, a.conn, "TRUNCATE "+k.suspects); err != nil {
+		return 0, err
+	}
+	key, values := fields("p", k.key), fields("p", columns)
+	err := a.onRows(ctx, func() error {
+		return a.source.reading(ctx, &table{userPath: true}, func() error {
+			_, err := a.sink.copy(ctx, k.suspects, names(slices.Concat(columns, verdictColumns)), "SELECT "+values+", "+selection)
+			return err
+		})
+	})
+	if err != nil {
+		return 0, err
+	}
+	// lacks tests that no row of the parent agrees with suspect p in some expressions.
+	lacks := func(expressions string) string {
+		return fmt.Sprintf("NOT EXISTS (SELECT FROM (SELECT %[1]s FROM %s p) t WHERE ROW(t.*) = ROW(%[1]s))", expressions, k.parent.rows())
+	}
+	if !a.follows(k.job) { // a missing parent may still come; if not, the foreign key fails
+		if _, err := a.count(ctx, "DELETE FROM "+k.suspects+" p WHERE "+lacks(key)); err != nil {
+			return 0, err
+		}
+	}
+	differs := lacks(key + ", ROW(" + values + ")::pg_catalog.text")
+	differing, err := a.count(ctx, "UPDATE "+k.suspects+" p SET everpage_conflict = true WHERE NOT everpage_returned AND "+differs)
+	if err != nil {
+		return 0, err
+	}
+	return differing, session.Exec(ctx, a.conn, "ANALYZE "+k.suspects+" (everpage_conflict)")
+}

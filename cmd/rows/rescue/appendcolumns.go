@@ -1,0 +1,232 @@
+package rescue
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/conversion"
+)
+
+// This file fits appended rows to the columns that their target has today. Package conversion has the rules, and checks
+// them against the witnesses: the rows that lived through each migration.
+
+// transfer is a column of the target, with the expression by which the source fills it.
+type transfer struct {
+	column
+	value string
+}
+
+// misfit describes the staged rows that missed a migration which cannot be repeated for them.
+type misfit struct{ condition, reason string }
+
+// layout is the way of the source's rows into the target's columns.
+type layout struct {
+	columns []column   // the target's definitions of the source's columns, in the source's order
+	added   []transfer // the newer columns for which the history tells what the existing rows got
+	misfits []misfit
+	// unseenRewrite says that the table has new files, and that the history does not tell how it got them.
+	unseenRewrite bool
+}
+
+// planColumns sets the layout. It fails if a rescued column has no place in the target.
+func (a *appender) planColumns(ctx context.Context) error {
+	if a.kinship != unrelated {
+		if err := a.applyMigrations(ctx); err != nil {
+			return err
+		}
+	}
+	for _, old := range a.table.columns {
+		today, ok := a.today.column(a.renamed[old.name])
+		if !ok {
+			return fmt.Errorf("table %s has no column %s: rescue into a new table instead", a.target(), old.quoted())
+		}
+		if today.generated && !old.generated {
+			return fmt.Errorf("column %s of %s is generated now, which would replace its rescued values: rescue into a new table instead", today.quoted(), a.target())
+		}
+		if today.name != old.name {
+			a.note(fmt.Sprintf("column %s has been renamed to %s", old.quoted(), today.quoted()))
+		}
+		a.columns = append(a.columns, today)
+	}
+	filled := columnsIn(a.transfers())
+	defaulted := slices.DeleteFunc(slices.Clone(a.today.columns), func(c column) bool { return slices.Contains(filled, c) })
+	if len(defaulted) > 0 {
+		a.note("columns that the original did not have get their defaults: " + strings.Join(names(defaulted), ", "))
+	}
+	if len(a.added) > 0 {
+		a.note("columns that were added since get the values that the existing rows got: " + strings.Join(names(columnsIn(a.added)), ", "))
+	}
+	return nil
+}
+
+// applyMigrations adds to the layout what the history knows. The destination may be a clone that has not had all of the
+// history's migrations. They do not apply to columns that it lacks, nor to old values while it has files that a
+// migration has replaced.
+func (a *appender) applyMigrations(ctx context.Context) error {
+	mappings, later, err := a.readMappings(ctx, a.basis)
+	if err != nil {
+		return err
+	}
+	seen := later.files[a.today.file]
+	unchanged := a.today.file == a.past.file
+	a.unseenRewrite = a.kinship == original && !seen && !unchanged
+	for _, m := range mappings {
+		if a.kinship == successor && seen && m.Old != "" { // only the history knows of renames in two tables
+			a.renamed[m.Old] = m.Today
+		}
+	}
+	for _, m := range mappings {
+		if m.Old == "" {
+			a.applyAddition(m)
+			continue
+		}
+		today, ok := a.today.column(a.renamed[m.Old])
+		if !ok || (unchanged && !seen) {
+			continue
+		}
+		for _, doubt := range m.Doubts {
+			condition := "true"
+			if doubt.SparesNull {
+				condition = today.quoted() + " IS DISTINCT FROM NULL"
+			}
+			a.misfits = append(a.misfits, misfit{condition, doubt.Reason})
+		}
+	}
+	return nil
+}
+
+func (a *appender) applyAddition(m conversion.Mapping) {
+	today, ok := a.today.column(m.Today)
+	if !ok || a.oldNames([]string{m.Today}) != nil {
+		return
+	}
+	for _, doubt := range m.Doubts {
+		a.misfits = append(a.misfits, misfit{"true", doubt.Reason})
+	}
+	if !m.Initial.Known {
+		return
+	}
+	value := "NULL"
+	if m.Initial.Value != nil {
+		value = session.Literal(string(m.Initial.Value))
+	}
+	a.added = append(a.added, transfer{today, value})
+}
+
+// transfers returns the source's columns, and then the added ones.
+func (a *appender) transfers() (list []transfer) {
+	for i, old := range a.table.columns {
+		list = append(list, transfer{a.columns[i], old.quoted()})
+	}
+	return append(list, a.added...)
+}
+
+// written returns the transfers to the columns that the target does not generate itself.
+func (a *appender) written() []transfer {
+	return slices.DeleteFunc(a.transfers(), func(t transfer) bool { return t.generated })
+}
+
+func columnsIn(transfers []transfer) (list []column) {
+	for _, t := range transfers {
+		list = append(list, t.column)
+	}
+	return list
+}
+
+// retyped returns the indexes of the source's columns that have another type in the target.
+func (a *appender) retyped() (list []int) {
+	for i, old := range a.table.columns {
+		if old.typ != a.columns[i].typ {
+			list = append(list, i)
+		}
+	}
+	return list
+}
+
+// copyInto copies all rows into a table of the destination, and returns their number.
+func (a *appender) copyInto(ctx context.Context, table string, transfers []transfer) (int64, error) {
+	var values []string
+	for _, t := range transfers {
+		values = append(values, t.value)
+	}
+	return a.copyQuery(ctx, table, columnsIn(transfers), "SELECT "+strings.Join(values, ", ")+" FROM "+a.table.rows())
+}
+
+// stage copies all rows into a temporary table with the target's column names and types, and returns their number.
+func (a *appender) stage(ctx context.Context) (int64, error) {
+	transfers := a.transfers()
+	for _, i := range a.retyped() {
+		transfers[i].typ = "text"
+	}
+	if a.kinship != unrelated {
+		transfers = append(transfers, placeInSource...)
+	}
+	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s) ON COMMIT DROP", staged, definitions(columnsIn(transfers)))
+	if err := session.Exec(ctx, a.conn, create); err != nil {
+		return 0, err
+	}
+	total, err := a.copyInto(ctx, staged, transfers)
+	if err != nil {
+		return 0, err
+	}
+	for _, i := range a.retyped() {
+		if err := a.cast(ctx, a.table.columns[i], a.columns[i]); err != nil {
+			return 0, err
+		}
+	}
+	return total, session.Exec(ctx, a.conn, "ANALYZE "+staged)
+}
+
+// cast changes a staged column from text to the target's type. It fails if that would round or otherwise change a value.
+func (a *appender) cast(ctx context.Context, old, today column) error {
+	const function = "pg_temp.everpage_cast"
+	if err := session.Exec(ctx, a.conn, sqlscript.Converter(function, old.typ, today.typ)); err != nil {
+		return err
+	}
+	name := today.quoted()
+	text := name
+	if old.builtin { // print it again, under this session's time zone
+		text = fmt.Sprintf("CASE WHEN %s IS NOT NULL THEN pg_catalog.concat(%[1]s::%s) END", name, old.typ)
+	}
+	problem := fmt.Sprintf("column %s was of type %s and is of type %s now, which does not hold its values unchanged: rescue into a new table instead", name, old.typ, today.typ)
+	unfit, err := a.exists(ctx, fmt.Sprintf("%s WHERE %s IS NOT NULL AND %s(%s) IS NULL", staged, name, function, text))
+	if err != nil {
+		return fmt.Errorf("%s: %w", problem, err)
+	}
+	if unfit {
+		return errors.New(problem)
+	}
+	_, err = a.count(ctx, fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s(%s)::%[3]s", staged, name, today.typ, function, text))
+	return err
+}
+
+// removeMisfits deletes the staged rows that cannot be converted. They are conflicts.
+func (a *appender) removeMisfits(ctx context.Context) error {
+	for _, m := range a.misfits {
+		rows, err := a.count(ctx, "DELETE FROM "+staged+" WHERE "+m.condition)
+		if err != nil {
+			return err
+		}
+		if err := a.conflict(rows, "cannot be converted for "+a.target()+": "+m.reason); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkUnseenRewrite follows the INSERT. If the history does not show a change of type, the target's rows are the only
+// witnesses. There must be one, and none may differ from its rescued row, because an update looks like a conversion.
+func (a *appender) checkUnseenRewrite() error {
+	retyped := a.retyped()
+	witnessed := a.result.Present > 0 && a.result.Skipped == 0
+	if !a.unseenRewrite || len(retyped) == 0 || witnessed || a.result.Rows == 0 {
+		return nil
+	}
+	return fmt.Errorf("the rescued rows cannot be converted for %s: column %s has another type now, and neither the history nor the remaining rows "+
+		"show that its values stayed the same: rescue into a new table and merge manually", a.target(), a.columns[retyped[0]].quoted())
+}

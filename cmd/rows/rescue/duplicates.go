@@ -1,0 +1,163 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/reference"
+	"everpage/cmd/rows/trace/rowtrace"
+)
+
+// This file keeps --append from adding a row that its target still has. The row may be there in four ways:
+//
+//   - It is present: unchanged in all rescued columns. Comparing the values finds it.
+//   - It was updated, and has its key. A unique index rejects the old version, so every row must be in one.
+//   - It is a survivor: it has another key, as after a move to another partition. Only the history finds it.
+//   - It is in an inheritance child, which no index of the target covers.
+//
+// With AllowDuplicates, the rows that no index rejects are added, unless they are present.
+
+const duplicatesAdvice = "rescue into a new table and merge manually, or accept that with --allow-duplicates"
+
+// keysQuery describes the unique indexes of table $1 that use only some columns, whose names it takes. For each, it
+// returns the condition under which the index identifies a row: 'true' if it always does, and 'false' if it is partial.
+const keysQuery = `
+	SELECT CASE
+	    WHEN indpred IS NOT NULL THEN 'false'
+	    WHEN to_jsonb(i) ->> 'indnullsnotdistinct' = 'true' THEN 'true'
+	    ELSE (
+	        SELECT coalesce(string_agg('(' || pg_get_indexdef(indexrelid, k, false) || ') IS NOT NULL', ' AND '), 'true')
+	        FROM generate_series(1, indnkeyatts) k
+	        WHERE NOT EXISTS (
+	            SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = indkey[k - 1] AND ` + sqlscript.NotNull + `))
+	    END
+	FROM pg_index i
+	WHERE indrelid = $1::oid AND indisunique AND indisvalid
+	  AND NOT EXISTS (SELECT FROM pg_attribute WHERE ` + inIndexKey + ` AND attname <> ALL (ARRAY[%s]::name[]))`
+
+// uniqueColumnsQuery lists the columns on which the unique indexes of table $1 depend.
+const uniqueColumnsQuery = `SELECT attname FROM pg_index JOIN pg_attribute ON ` + inIndexKey + ` WHERE indrelid = $1::oid AND indisunique`
+
+// inIndexKey tests whether a row of pg_attribute is a key column of a row of pg_index, or occurs in its expressions.
+const inIndexKey = `attrelid = indrelid AND attnum > 0 AND (
+	attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1])
+	OR (indexprs IS NOT NULL AND attnum IN (
+	    SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid)))`
+
+// digest identifies a row by its text: some types have no equality, and others call different values equal.
+func (a *appender) digest() string {
+	stored := slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return c.generated })
+	row := "ROW(" + strings.Join(names(stored), ", ") + ")::pg_catalog.text"
+	return "pg_catalog.sha256(pg_catalog.convert_to(" + row + ", pg_catalog.getdatabaseencoding()))"
+}
+
+// deletePresent deletes the staged rows that the target has, each as often as the target has it. It takes the target's
+// rows and the digest.
+const deletePresent = `
+	WITH rescued (id, digest) AS (SELECT ctid, %[2]s FROM ` + staged + `),
+	     numbered AS (SELECT *, pg_catalog.row_number() OVER (PARTITION BY digest) AS nth FROM rescued),
+	     existing (digest, copies) AS (SELECT %[2]s, pg_catalog.count(*) FROM %[1]s GROUP BY 1)
+	DELETE FROM ` + staged + `
+	WHERE ctid IN (SELECT id FROM numbered JOIN existing USING (digest) WHERE nth <= copies)`
+
+// removePresent deletes the staged rows that are present. It fails if no index would recognize one of the others.
+func (a *appender) removePresent(ctx context.Context) (err error) {
+	a.result.Present, err = a.count(ctx, fmt.Sprintf(deletePresent, a.today.rows(), a.digest()))
+	if err != nil || a.AllowDuplicates {
+		return err
+	}
+	unidentified, err := a.exists(ctx, staged+" WHERE NOT (("+strings.Join(a.keys, ") OR (")+"))")
+	if unidentified {
+		return fmt.Errorf("the unique indexes of %s are partial, or the rescued rows have NULL in them, so rows that were updated since would be duplicated: %s", a.target(), duplicatesAdvice)
+	}
+	return err
+}
+
+// placeInSource are the staged columns by which the history names a row.
+var placeInSource = []transfer{
+	{column{name: "everpage_leaf", typ: "oid"}, "tableoid"},
+	{column{name: "everpage_tid", typ: "tid"}, "ctid"},
+}
+
+// guardsSurvivors reports whether the target may have survivors, and must not get them twice.
+func (a *appender) guardsSurvivors() bool { return a.kinship != unrelated && !a.AllowDuplicates }
+
+// isPartition reports whether the target is one. Its survivors may then be in its siblings.
+func (a *appender) isPartition() bool { return a.today.root != a.today.oid }
+
+// removeSurvivors deletes the staged rows that are survivors, which are conflicts. It follows removePresent. If the
+// target has nothing but present rows, none of them is a survivor, and the history is not needed.
+func (a *appender) removeSurvivors(ctx context.Context) error {
+	if !a.guardsSurvivors() || a.result.Present == a.total {
+		return nil
+	}
+	hasOthers, err := a.exists(ctx, fmt.Sprintf("%s OFFSET %d", a.today.rows(), a.result.Present))
+	if err != nil {
+		return err
+	}
+	if !hasOthers && !a.isPartition() {
+		return nil
+	}
+	survivors, err := a.findSurvivors(ctx)
+	if err != nil {
+		return err
+	}
+	rows, err := a.count(ctx, fmt.Sprintf("DELETE FROM %s WHERE (everpage_leaf, everpage_tid) IN (SELECT leaf, tid FROM %s)", staged, survivors.FromItem()))
+	if err != nil {
+		return err
+	}
+	return a.conflict(rows, "may live on in "+a.target()+" under other keys, or in other partitions")
+}
+
+// findSurvivors lists the rows that got another key: the one that the source had, or one that the target has.
+//
+// Without the later history, only the keys can decide. That needs TrustKeys in a partitioned table, where each key must
+// include the partition's columns, and so changes with a date or a status.
+func (a *appender) findSurvivors(ctx context.Context) (*reference.Holders, error) {
+	key, err := firsts(session.Query(ctx, a.source.conn, fmt.Sprintf(keyQuery, ""), a.table.oid))
+	if err != nil {
+		return nil, err
+	}
+	unique, err := firsts(session.Query(ctx, a.conn, uniqueColumnsQuery, a.today.oid))
+	if err != nil {
+		return nil, err
+	}
+	isUnique := func(i int) bool { return slices.Contains(unique, a.columns[i].name) }
+	survives := func(h rowtrace.Holder) bool {
+		return h.Outcome == rowtrace.KeyChanged || slices.ContainsFunc(h.Changed, isUnique)
+	}
+	survivors, later, err := a.findHolders(ctx, keyQuestion{table: a.table.oid, key: key, keep: survives})
+	if err != nil {
+		return nil, err
+	}
+	if !later.complete && !a.TrustKeys && (a.today.partitioned || a.isPartition()) {
+		return nil, fmt.Errorf("the history cannot tell a deleted row of %s from one that has moved to another partition, which would be duplicated: "+
+			"if keys never change, specify --trust-keys", a.target())
+	}
+	return survivors, nil
+}
+
+// checkChildren fails if the staged rows may live on in tables that inherit from the target.
+func (a *appender) checkChildren(ctx context.Context) error {
+	if a.AllowDuplicates {
+		return nil
+	}
+	for _, child := range a.today.children {
+		suspects := "ONLY " + child
+		if slices.Contains(a.table.children, child) { // it had rows of its own already
+			suspects += fmt.Sprintf(" WHERE %[1]s IN (SELECT %[1]s FROM %s)", a.digest(), staged)
+		}
+		found, err := a.exists(ctx, suspects)
+		if err != nil {
+			return err
+		}
+		if found {
+			return fmt.Errorf("table %s inherits from %s and may hold some of the rescued rows, which would be duplicated: %s", child, a.target(), duplicatesAdvice)
+		}
+	}
+	return nil
+}

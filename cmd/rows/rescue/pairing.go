@@ -1,0 +1,173 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/trace/conversion"
+)
+
+// This file relates a table of the destination to one of the source, for --append. It reads only the two servers'
+// catalogs, so renamed tables and columns are recognized without the later history.
+
+// kinship is what a table of the destination is to one of the source.
+type kinship int
+
+const (
+	unrelated kinship = iota // another table, or one of another cluster; only the names of the columns connect the two
+	original                 // the table itself or a member of its partition tree, also in a clone or branch
+	successor                // it has the table's name in the same database, and the table is gone
+)
+
+// storedTable is a table of either server, with its place there.
+type storedTable struct {
+	table
+	root string // the OID at the top of its partition tree, or its own
+	file string // a file number that changes when it is truncated, rewritten or created again
+}
+
+// isView reports whether t stands for a view of the source, which has no place.
+func (t *storedTable) isView() bool { return t.root == "" }
+
+const storedTableQuery = `
+	SELECT nspname, relname, relkind = 'p', coalesce(pg_partition_root(c.oid)::oid, c.oid),
+	       greatest(relfilenode, (SELECT min(pg_relation_filenode(relid)) FROM pg_partition_tree(c.oid)))
+	FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+	WHERE c.oid = $1::oid AND relkind IN ('r', 'p')`
+
+// tableOf returns the ordinary or partitioned table that has an OID, or nil.
+func tableOf(ctx context.Context, conn *pgconn.PgConn, oid string) (*storedTable, error) {
+	rows, err := session.Query(ctx, conn, storedTableQuery, oid)
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	r := rows[0]
+	t := &storedTable{table: table{oid: oid, schema: r[0], name: r[1], partitioned: r[2] == "t"}, root: r[3], file: r[4]}
+	t.columns, err = columnsOf(ctx, conn, oid)
+	return t, err
+}
+
+// origin tells whether the OIDs of the destination mean the same as those of the source.
+type origin struct{ sameCluster, sameDatabase bool }
+
+// findOrigin compares the system identifiers, or the databases' OIDs if the role may not read its server's.
+func (a *appender) findOrigin(ctx context.Context) (origin, error) {
+	const systemQuery = "SELECT system_identifier FROM pg_control_system()"
+	rows, err := session.Query(ctx, a.conn, "SELECT has_function_privilege('pg_control_system()', 'EXECUTE'), ("+databaseQuery+")")
+	if err != nil {
+		return origin{}, err
+	}
+	sameOID := rows[0][1] == fmt.Sprint(a.history.database)
+	if rows[0][0] != "t" {
+		return origin{sameCluster: sameOID, sameDatabase: sameOID}, nil
+	}
+	past, err := firsts(session.Query(ctx, a.source.conn, systemQuery))
+	if err != nil {
+		return origin{}, err
+	}
+	today, err := firsts(session.Query(ctx, a.conn, systemQuery))
+	if err != nil {
+		return origin{}, err
+	}
+	sameCluster := slices.Equal(past, today)
+	return origin{sameCluster: sameCluster, sameDatabase: sameCluster && sameOID}, nil
+}
+
+// pairing is a table of the source with one of the destination.
+type pairing struct {
+	past, today *storedTable
+	kinship     kinship
+	// basis is the OID of the source's table whose migrations apply. Between two members of a partition tree it is their
+	// root: they number their columns differently, but always have the root's names.
+	basis   string
+	renamed map[string]string // today's name for each old one that has a counterpart
+}
+
+// pair relates a table or view of the source to a table of the destination.
+func (a *appender) pair(ctx context.Context, source *table, today *storedTable) (*pairing, error) {
+	past, err := tableOf(ctx, a.source.conn, source.oid)
+	if err != nil {
+		return nil, err
+	}
+	p := &pairing{past: past, today: today, basis: source.oid}
+	switch {
+	case past == nil: // a view
+		p.past = &storedTable{table: *source}
+	case !a.origin.sameCluster:
+	case past.oid == today.oid:
+		p.kinship = original
+	case past.root == today.root:
+		p.kinship = original
+		p.basis = past.root
+	case a.origin.sameDatabase && past.quoted() == today.quoted():
+		remaining, err := tableOf(ctx, a.conn, past.oid)
+		if err != nil {
+			return nil, err
+		}
+		if remaining == nil {
+			p.kinship = successor
+		}
+	}
+	old, current := p.past.columns, today.columns
+	if p.kinship == original && past.oid != today.oid {
+		if old, err = columnsOf(ctx, a.source.conn, p.basis); err != nil {
+			return nil, err
+		}
+		if current, err = columnsOf(ctx, a.conn, p.basis); err != nil {
+			return nil, err
+		}
+	}
+	p.renamed = map[string]string{}
+	for i, match := range conversion.Match(numbered(old), numbered(current), p.kinship == original) {
+		if match >= 0 {
+			p.renamed[old[match].name] = current[i].name
+		}
+	}
+	return p, nil
+}
+
+func numbered(columns []column) (list []conversion.Column) {
+	for _, c := range columns {
+		list = append(list, conversion.Column{Number: c.number, Names: []string{c.name}})
+	}
+	return list
+}
+
+// common returns the columns that both tables have, as the source and as the destination defines them.
+func (p *pairing) common() (old, today []column) {
+	for _, c := range p.past.columns {
+		if counterpart, ok := p.today.column(p.renamed[c.name]); ok {
+			old = append(old, c)
+			today = append(today, counterpart)
+		}
+	}
+	return old, today
+}
+
+// pastRows is a subquery for the rows of the source, with today's names for the common columns.
+func (p *pairing) pastRows() string {
+	var list []string
+	if !p.past.isView() {
+		list = append(list, "tableoid", "ctid")
+	}
+	old, today := p.common()
+	for i := range old {
+		list = append(list, old[i].quoted()+" AS "+today[i].quoted())
+	}
+	return fmt.Sprintf("(SELECT %s FROM %s)", strings.Join(list, ", "), p.past.rows())
+}
+
+// oldNames translates the names of today's columns. It leaves out those that the source lacks.
+func (p *pairing) oldNames(today []string) (old []string) {
+	for _, c := range p.past.columns {
+		if slices.Contains(today, p.renamed[c.name]) {
+			old = append(old, c.name)
+		}
+	}
+	return old
+}
