@@ -22,7 +22,7 @@ type Column struct {
 // State is what has become of the selected changes of a row.
 type State byte
 
-// The values of State. Those from Gone on are conflicts.
+// The values of State. Those from Gone on are conflicts, except as Reversal.GoneAlready says.
 const (
 	Pending      State = iota
 	Undone             // by an undo that still stands
@@ -49,6 +49,9 @@ type Reversal struct {
 	// The values in Old were those of the row at positions from From through Until.
 	From, Until pg.LSN
 }
+
+// GoneAlready reports whether the undo would delete a row that another transaction has deleted. It needs no undo.
+func (r *Reversal) GoneAlready() bool { return r.Kind == Insert && r.State == Gone }
 
 // Fold returns what an undo of the selected events does to a row. The life begins with a selected event. sameKey says
 // that the row's latest version has the key that it had at the last selected event.

@@ -110,7 +110,11 @@ func (s *step) writtenSince(db database) (numbers []int64, _ error) {
 // restage enters the later states of rows as if the plan had known them, and matches the step again.
 func (s *step) restage(db database, states []plan.LaterState) error {
 	var list strings.Builder
+	var gone sqlscript.Ranges
 	for _, state := range states {
+		if state.GoneAlready {
+			gone.Add(state.N)
+		}
 		written := s.mask(func(c column) bool { return element(state.Written, c.old) || element(state.Written, c.new) })
 		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.Same, state.Deleted, state.Restated)
 	}
@@ -124,6 +128,7 @@ FROM (SELECT string_to_array(string_to_table('%[4]s', ','), ' ')) l (f) LEFT JOI
 WHERE s.n = l.f[1]::bigint;
 DELETE FROM %[1]s WHERE action = 'u' AND refusal IS NOT NULL AND bit_count(changed) = 0 AND stuck IS NULL;
 `, s.staged, s.goneReason().sql(), unfilled, list.String(), s.planned, rewrittenTables, restatedReason.sql())
+	update += "DELETE FROM " + s.staged + " WHERE " + gone.Has("n") + ";\n"
 	return db.exec(sqlscript.UseFixedSettings + withoutNestedLoops(update) + sqlscript.UseDatabasePath + block(s.matchAgain()))
 }
 

@@ -24,7 +24,7 @@ type Batch struct {
 	// Coupled says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any
 	// inserted one. Undoing only some of those could lose or duplicate rows.
 	Coupled bool
-	// Vanished counts the rows that the transactions inserted and deleted, and that others wrote in between; also
+	// Vanished counts the rows that the transactions inserted, that others wrote or deleted, and that are gone; also
 	// those that are rowlife.Reversal.Overwritten.
 	Vanished int64
 	// Accounted is rowtrace.Tracer.Accounted after the last row.

@@ -45,6 +45,7 @@ type Plan struct {
 	// What the report says.
 	Wrote         []rowout.Total // by the transactions, whatever is selected
 	AlreadyUndone int64          // rows
+	GoneAlready   int64          // inserted rows that others have deleted
 	LeftOut       []report.LeftOut
 	Notes         []string
 	Unreadable    []rowout.Unreadable // tables that the transactions may have changed too

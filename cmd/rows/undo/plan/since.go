@@ -19,13 +19,14 @@ import (
 
 // LaterState is what has become of a staged row after the plan was made.
 type LaterState struct {
-	N        int64
-	Same     bool // it still exists, with the same key
-	Deleted  bool
-	Restated bool             // it is in conflict as for rowlife.Restated
-	Xmin     pg.TransactionID // of its latest version
-	Writer   pg.TransactionID // the last transaction that wrote it, or 0
-	Written  []bool           // by column of batch.table: a transaction changed it
+	N           int64
+	Same        bool // it still exists, with the same key
+	Deleted     bool
+	GoneAlready bool             // as in rowlife.Reversal
+	Restated    bool             // it is in conflict as for rowlife.Restated
+	Xmin        pg.TransactionID // of its latest version
+	Writer      pg.TransactionID // the last transaction that wrote it, or 0
+	Written     []bool           // by column of batch.table: a transaction changed it
 
 	action Action
 }
@@ -74,6 +75,7 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table) {
 	s.Same = t.KeepsKey(leaf)
 	s.Deleted = t.Fate == rowtrace.RowDeleted
+	s.GoneAlready = s.Deleted && s.action == Delete && !rowlife.Doubtful(t.Events, len(leaf.Columns))
 	s.Xmin = t.Xmin
 	for _, e := range t.Events {
 		s.Writer = e.XID

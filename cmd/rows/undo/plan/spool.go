@@ -148,7 +148,7 @@ func (s *spooler) flush(ctx context.Context) error {
 	for i := range rows {
 		r := &rows[i]
 		s.applyClaim(r)
-		if r.State != rowlife.Undone && r.State != rowlife.Void {
+		if r.State != rowlife.Undone && r.State != rowlife.Void && !r.GoneAlready() {
 			if err := s.write(r); err != nil {
 				return err
 			}
@@ -156,6 +156,9 @@ func (s *spooler) flush(ctx context.Context) error {
 		}
 		if r.State == rowlife.Undone && s.SelectsTable(r.change.Table) {
 			s.AlreadyUndone++
+		}
+		if r.GoneAlready() && s.SelectsTable(r.change.Table) {
+			s.GoneAlready++
 		}
 		if r.Overwritten || (r.From != 0 && r.Writer != 0) {
 			s.current.Vanished++
