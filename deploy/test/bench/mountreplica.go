@@ -121,7 +121,7 @@ func (r *mountRun) compareReplicas(ctx context.Context, small, stock *pgtest.Ser
 	if err != nil {
 		return err
 	}
-	r.report.add("lag of a small replica at p99: "+r.size, "≤ 1 s", steady.keptUp(), 0,
+	r.report.add("lag of a small replica at p99: "+r.size, "≤ 1 s at "+steadyRate+" tps", steady.keptUp() && steady.reached(), 0,
 		fmt.Sprintf("`--disk %s` with `max_wal_size = %s`, over %.0f s after a warm-up of a tenth of that. The time from the primary's flush until it "+
 			"learns of the replay, sampled every %s. The shop, the settings and the store are those of the previous section", smallDisk, smallMaxWAL, duration.Seconds(), lagEvery),
 		of("small replica", "ms", steady.small.p99()), of("stock standby", "ms", steady.stock.p99()),
@@ -145,8 +145,13 @@ func (r *mountRun) varyLoad(ctx context.Context, steady followedLoad) error {
 	if !steady.keptUp() {
 		rates = []string{"400", "300", "200"}
 	}
+	load := steady
 	for _, rate := range rates {
-		load, err := r.followLoad(ctx, r.mount.duration, rate)
+		if load.keptUp() && !load.reached() { // the primary is the limit
+			break
+		}
+		var err error
+		load, err = r.followLoad(ctx, r.mount.duration, rate)
 		if err != nil {
 			return err
 		}
@@ -163,13 +168,20 @@ func (r *mountRun) varyLoad(ctx context.Context, steady followedLoad) error {
 
 // followedLoad is a load with its rates per second, and how the replicas have followed it.
 type followedLoad struct {
-	transactions, pages float64
-	small, stock        lags
+	offered, transactions, pages float64
+	small, stock                 lags
 }
 
 func (l followedLoad) keptUp() bool { return l.small.p99() <= 1000 }
 
+// reached reports whether the primary ran about as many transactions as it was offered.
+func (l followedLoad) reached() bool { return l.transactions >= 0.95*l.offered }
+
 func (r *mountRun) followLoad(ctx context.Context, d time.Duration, rate string) (load followedLoad, err error) {
+	load.offered, err = strconv.ParseFloat(rate, 64)
+	if err != nil {
+		return load, err
+	}
 	before, err := r.primary.Value(ctx, "postgres", "select wal_fpi from pg_stat_wal")
 	if err != nil {
 		return load, err
@@ -201,7 +213,9 @@ func (r *mountRun) checkReplica(ctx context.Context, replica *pgtest.Server) err
 	if err != nil {
 		return err
 	}
-	if err := replica.WaitReplayed(ctx, at); err != nil {
+	// A replica that is behind at its limit delays logins.
+	replayed := fmt.Sprintf("select exists (select from pg_stat_replication where application_name = 'small' and replay_lsn >= '%s')", at)
+	if err := r.primary.WaitTrue(ctx, replayed); err != nil {
 		return err
 	}
 	_, err = secondsToAnswer(ctx, time.Now(), replica, r.shopLoad.scanQuery(), want)
