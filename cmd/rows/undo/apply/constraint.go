@@ -48,48 +48,44 @@ func (s *step) rejectMisfits() (sql string) {
 // resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
 // conflict, so it repeats until none is left.
 func (all steps) resolve(cutShort string) string {
-	var sql strings.Builder
-	for _, s := range all {
-		if s.role != roleTarget {
-			continue
-		}
-		reject := func(why reason, query string) { sql.WriteString(s.reject(why, query)) }
-		for _, k := range s.now.constraints {
-			if !k.foreign {
-				if s.addsKeys(k.child) {
-					reject(reason{codeDuplicate, "another row is in the way in index " + k.name}, fmt.Sprintf("SELECT a.n, t.writer FROM %s a JOIN %s t ON %s",
-						s.after(k.child), all.unplanned(k.child), k.compare("t", "a", k.operators)))
-				}
-				continue
-			}
-			if s.addsKeys(k.child) && !k.tolerant {
-				reject(reason{codeMissingParent, "the row that it refers to by foreign key " + k.name + " does not exist"},
-					selectUnblamed+all.orphans(s, k))
-			}
-			if s.removesKeys(k.parent) {
-				reject(reason{codeReferenced, "a row refers to it by foreign key " + k.name}, fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s WHERE %s",
-					s.before(k.parent), all.unplanned(k.child), k.compare("b", "c", k.operators),
-					notExists(s.after(k.parent)+" p", k.compare("p", "b", k.parentEquals))))
-			}
-		}
-	}
 	adopted := all.join(roleParent, all.rejectStrangers)
 	for _, l := range all.links() {
 		adopted += l.rejectAdopted()
 	}
 	// The inner loop finds all orphans first, so that they are not reported as having another parent.
-	round := cutShort + countRound + all.join(roleTarget, all.rejectAdopting) + evaluating(sql.String())
+	round := cutShort + countRound + all.join(roleTarget, all.rejectAdopting) + evaluating(all.join(roleTarget, all.rejectViolations))
 	search := searchLabel + untilStable(untilStable(round)+withoutNestedLoops(adopted))
 	return evaluating(all.join(roleTarget, (*step).rejectMisfits)) + "everpage_count := 0;\n" + search
 }
 
+// rejectViolations is one round of resolve for the unique indexes, exclusion constraints and foreign keys of a step.
+func (all steps) rejectViolations(s *step) (sql string) {
+	for _, k := range s.now.constraints {
+		if !k.foreign && s.addsKeys(k.child) {
+			why := reason{codeDuplicate, "another row is in the way in index " + k.name}
+			sql += s.colliding(k, s.reject(why, "SELECT a.n, t.writer FROM "+k.collisions(s.after(k.child), all.unplanned(k.child))))
+		}
+		if k.foreign && !k.tolerant && s.addsKeys(k.child) {
+			why := reason{codeMissingParent, "the row that it refers to by foreign key " + k.name + " does not exist"}
+			sql += s.joining(k.parent.current(), s.reject(why, selectUnblamed+all.orphans(s, k)))
+		}
+		if k.foreign && s.removesKeys(k.parent) {
+			why := reason{codeReferenced, "a row refers to it by foreign key " + k.name}
+			vacated := unmatched(s.before(k.parent), s.after(k.parent), k.compare("p", "c", k.parentEquals))
+			query := fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s", vacated, all.unplanned(k.child), k.compare("b", "c", k.operators))
+			sql += s.joining(k.child.current(), s.reject(why, query))
+		}
+	}
+	return sql
+}
+
 // orphans is a FROM clause for the planned rows c that would lack their parents.
 func (all steps) orphans(s *step, k *constraint) string {
-	orphan := []string{k.refers(), notExists(all.unplanned(k.parent)+" p", k.compare("p", "c", k.operators))}
+	children, match := s.after(k.child), k.compare("p", "c", k.operators)
 	if parent := all.affecting(k.parent); parent != nil {
-		orphan = append(orphan, notExists(parent.after(k.parent)+" p", k.compare("p", "c", k.operators)))
+		children = unmatched(children, parent.after(k.parent), match)
 	}
-	return s.after(k.child) + " c WHERE " + allOf(orphan...)
+	return children + " c WHERE " + allOf(k.refers(), notExists(all.unplanned(k.parent)+" p", match))
 }
 
 // countRound ends an attempt whose search does not settle. Other sessions may keep taking the keys of planned rows.
@@ -98,26 +94,50 @@ IF everpage_count > 20 AND NOT ` + writersExcluded + ` THEN RAISE lock_not_avail
 `
 
 // verify checks the constraints that a replica session skips.
-func (s *step) verify() string {
-	var sql strings.Builder
+func (s *step) verify() (sql string) {
 	for _, k := range s.now.constraints {
-		violated := func(query string) {
-			fmt.Fprintf(&sql, "IF %s THEN\n    %s\nEND IF;\n", findsRows(query), raise("the undo would violate constraint "+k.name,
-				"If another session was changing the table, try again. Otherwise leave the rows out with --table and --where."))
+		violated := func(query string) string {
+			return failIf(findsRows(query), "the undo would violate constraint "+k.name,
+				"If another session was changing the table, try again. Otherwise leave the rows out with --table and --where.")
 		}
-		written := fmt.Sprintf("%s w JOIN %s c ON c.rel = w.rel AND c.tid = w.tid", s.written, k.child.current())
 		if k.deferrable && s.addsKeys(k.child) { // the table is locked
-			violated(fmt.Sprintf("SELECT FROM %s JOIN %s t ON %s AND NOT (t.rel = c.rel AND t.tid = c.tid)",
-				written, k.child.current(), k.compare("t", "c", k.operators)))
+			sql += s.withWrittenKeys(k.child, func(keys string) string {
+				return s.colliding(k, violated("SELECT FROM "+k.collisions(keys, k.child.current())+" WHERE "+otherRow))
+			})
 		}
 		if k.foreign && !k.tolerant && s.addsKeys(k.child) {
-			violated(fmt.Sprintf("SELECT FROM (SELECT DISTINCT %s FROM %s WHERE %s) c WHERE %s", k.child.keyNames("c"), written, k.refers(),
-				notExists(k.parent.current()+" p", k.compare("p", "c", k.operators)+" FOR KEY SHARE")))
+			sql += s.withWrittenKeys(k.child, func(keys string) string {
+				return s.joining(k.parent.current(), violated(k.withoutParent(keys)))
+			})
 		}
 		if k.foreign && s.removesKeys(k.parent) { // the parents' locks keep new children out
-			violated(fmt.Sprintf("SELECT FROM %s b JOIN %s c ON %s WHERE %s", s.before(k.parent), k.child.current(),
-				k.compare("b", "c", k.operators), notExists(k.parent.current()+" p", k.compare("p", "b", k.parentEquals))))
+			parentGone := notExists(k.parent.current()+" p", k.compare("p", "b", k.parentEquals)+" OFFSET 0")
+			referenced := fmt.Sprintf("SELECT * FROM %s b WHERE EXISTS (SELECT FROM %s c WHERE %s) OFFSET 0",
+				s.before(k.parent), k.child.current(), k.compare("b", "c", k.operators))
+			sql += s.joining(k.child.current(), violated(fmt.Sprintf("SELECT FROM (%s) b WHERE %s", referenced, parentGone)))
 		}
 	}
-	return sql.String()
+	return sql
+}
+
+// otherRow tests whether a collision is not that of a row with itself.
+const otherRow = "NOT (t.rel = a.rel AND t.tid = a.tid)"
+
+// withWrittenKeys gives statements the keys that the written rows have in the table. Those are fetched by their TIDs. In a
+// partitioned table each TID would be tried in every partition, so many rows are joined in a statement of their own.
+func (s *step) withWrittenKeys(d side, statements func(keys string) string) string {
+	const same = "c.rel = w.rel AND c.tid = w.tid"
+	if !s.now.partitioned() || s.Rows < fewRows {
+		return statements(fmt.Sprintf("(SELECT c.* FROM %s w, LATERAL (SELECT * FROM %s c WHERE %s OFFSET 0) c OFFSET 0)", s.written, d.current(), same))
+	}
+	const keys = "pg_temp.everpage_written_keys"
+	collect := fmt.Sprintf("CREATE TEMPORARY TABLE %s AS SELECT c.* FROM %s w JOIN %s c ON %s;\n", keys, s.written, d.current(), same)
+	return s.joining(d.current(), collect) + "ANALYZE " + keys + ";\n" + statements(keys) + "DROP TABLE " + keys + ";\n"
+}
+
+// withoutParent is a query with a row for each of some keys that has no parent. It locks the parents of the others.
+func (k *constraint) withoutParent(keys string) string {
+	return fmt.Sprintf(`WITH everpage_keys AS (SELECT pg_catalog.row_number() OVER () AS n, * FROM (SELECT DISTINCT %s FROM %s c WHERE %s) c)
+    SELECT n FROM everpage_keys EXCEPT SELECT n FROM (SELECT c.n FROM everpage_keys c JOIN %s p ON %s FOR KEY SHARE OF p) locked`,
+		k.child.keyNames("c"), keys, k.refers(), k.parent.current(), k.compare("p", "c", k.operators))
 }

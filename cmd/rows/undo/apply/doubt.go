@@ -71,12 +71,12 @@ func (p *Program) refuseReturned() string {
 		columns := s.columns(column.stable)
 		same := textArray(each(columns, printed)) + "::pg_catalog.text = " + textArray(each(columns, field("s.old"))) + "::pg_catalog.text"
 		if s.key != nil {
-			same = allOf(s.sameKey(field("s.old")), "coalesce("+same+", false)")
+			same = allOf(s.sameKey(field("s.old")), opaque(same))
 		}
 		inserts := "EXISTS (SELECT FROM " + s.planned + " WHERE action = 'i')"
 		pending = append(pending, inserts)
-		returned = append(returned, fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s s JOIN %s t ON %s WHERE s.action = 'i' AND s.selected)",
-			newer, s.staged, s.now.from, same))
+		returned = append(returned, fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s s LEFT JOIN %s t ON %s WHERE s.action = 'i' AND s.selected AND %s)",
+			newer, s.staged, s.now.from, same, opaque("t.ctid IS NOT NULL")))
 		if s.key == nil && !p.plan.Options.TrustKeys {
 			keyless += failIf(fmt.Sprintf("%s AND (EXISTS (SELECT FROM %s t WHERE %s) OR %s)", inserts, s.now.from, newer, hidesNewer(side{root: s.now.oid})),
 				"table "+s.now.name+" has no key and was written after the history's end, so the undo may have run already",
@@ -92,19 +92,19 @@ func (p *Program) refuseReturned() string {
 func (p *Program) newerParents() string {
 	tests := []string{fmt.Sprint(p.steps.countOrphans(), " > ", p.knownOrphans)}
 	add := func(k *constraint, children string, parent side) {
-		tests = append(tests, hidesNewer(parent), fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s c JOIN %s p ON %s)",
-			p.atNow.precedes("p.writer"), children, parent.current(), k.compare("p", "c", k.operators)))
+		tests = append(tests, hidesNewer(parent), fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s c LEFT JOIN %s p ON %s WHERE %s)",
+			p.atNow.precedes("p.writer"), children, parent.current(), k.compare("p", "c", k.operators), opaque("p.tid IS NOT NULL")))
 	}
 	for _, s := range p.steps {
 		for _, k := range s.foreignKeys {
 			if s.role != roleTarget || k.referenced().root == "" || !s.addsKeys(k.child) {
 				continue
 			}
-			keys := fmt.Sprintf("SELECT DISTINCT %s FROM %s c", k.child.keyNames("c"), s.repointed(k.child))
+			children := s.repointed(k.child)
 			if parent := p.steps.affecting(k.parent); parent != nil { // match compares the planned ones
-				keys += " WHERE " + notExists(parent.repointed(k.parent)+" p", k.compare("p", "c", k.operators))
+				children = unmatched(children, parent.repointed(k.parent), k.compare("p", "c", k.operators))
 			}
-			add(k, "("+keys+")", k.referenced())
+			add(k, fmt.Sprintf("(SELECT DISTINCT %s FROM %s c)", k.child.keyNames("c"), children), k.referenced())
 		}
 	}
 	for _, label := range slices.Sorted(maps.Keys(p.revived)) {

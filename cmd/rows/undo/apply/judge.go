@@ -21,7 +21,6 @@ func (s *step) markReturned() (sql string) {
 		known := s.columns(func(c column) bool { return (c.old >= 0 || c.touched) && !c.generated })
 		equal := each(known, func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
 		back := anyOf(allOf(equal...), s.untouched())
-		// coalesce keeps the planner from multiplying the selectivities down to one row.
 		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), "coalesce("+back+", false)"))
 	} else if s.succeeds() {
 		pairs = s.pairEqual(wanted, column.stable, field("s.old"))
@@ -31,6 +30,7 @@ func (s *step) markReturned() (sql string) {
 	if pairs != "" {
 		sql = fmt.Sprintf("UPDATE %s SET action = 'k' WHERE n IN (SELECT s.n FROM %s WHERE %s);\n", s.planned, pairs,
 			notExists(s.planned+" p", "p.action <> 'i' AND p.rel = t.tableoid AND p.tid = t.ctid"))
+		sql = s.matching(sql)
 	}
 	return sql + "DELETE FROM " + s.planned + " WHERE action = 'i' AND NOT selected;\n"
 }

@@ -91,7 +91,7 @@ func (s *step) plannedKeys(d side, columns func(column) bool, prefix, condition 
 	list := each(s.columns(columns), func(c column) string { return c.typed(field(prefix)(c)) + " AS " + c.quoted() })
 	return fmt.Sprintf(`(SELECT %[1]s AS n, %[2]s AS rel, %[3]s AS tid, %[4]s
         FROM (SELECT %[5]s FROM %[6]s WHERE %[7]s) x WHERE %[8]s)`, rowNumber, rowTable, rowTID, d.keyList(),
-		commas(append(list, "n AS "+rowNumber, "rel AS "+rowTable, "tid AS "+rowTID)...), s.planned, condition, allOf(d.bound, d.predicate))
+		commas(append(list, "n AS "+rowNumber, "rel AS "+rowTable, "tid AS "+rowTID)...), s.planned, condition, opaque(allOf(d.bound, d.predicate)))
 }
 
 // compare tests whether the keys of two subqueries match.
@@ -109,9 +109,9 @@ func (k *constraint) compare(left, right string, operators []string) string {
 // refers tests whether child row c has to have a parent.
 func (k *constraint) refers() string {
 	if k.nullsCompare {
-		return "pg_catalog.num_nonnulls(" + k.child.keyNames("c") + ") > 0"
+		return opaque("pg_catalog.num_nonnulls(" + k.child.keyNames("c") + ") > 0")
 	}
-	return "pg_catalog.num_nulls(" + k.child.keyNames("c") + ") = 0"
+	return opaque("pg_catalog.num_nulls(" + k.child.keyNames("c") + ") = 0")
 }
 
 // affecting returns the step that changes the keys of a side, or nil.

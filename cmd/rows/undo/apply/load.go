@@ -46,7 +46,7 @@ func (p *Program) load(to sink, begin string) error {
 	sql := begin + ";\n" +
 		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text[], xid xid, unreverted text[]) ON COMMIT DROP;\n" +
 		"CREATE TEMPORARY TABLE " + filesTable + " (rel oid, filenode oid, newer boolean) ON COMMIT DROP;\n" +
-		"CREATE INDEX ON " + conflictsTable + " (step);\n" +
+		"CREATE INDEX ON " + conflictsTable + " (step, n);\n" +
 		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP;\n" + createPrinters() +
 		"CREATE TEMPORARY TABLE " + parentsTable + ` (key text COLLATE "C") ON COMMIT DROP`
 	if err := to.exec(sql); err != nil {

@@ -58,10 +58,12 @@ func (all steps) lockParents() (lock, check string) {
 			key := fmt.Sprintf(`ROW(%s, %s)::pg_catalog.text COLLATE "C"`, session.Literal(fmt.Sprint(parent.from, parent.columns)), parent.keyNames("p"))
 			// EXCEPT takes linear time, whatever the estimates are.
 			missed := fmt.Sprintf("SELECT %s FROM %s EXCEPT TABLE %s", key, rows, parentsTable)
-			needed := "IF NOT " + all.lockedExclusively(parent.root) + " THEN\n"
-			lock += fmt.Sprintf("%sINSERT INTO %s SELECT %s FROM %s %s OF p SKIP LOCKED;\nEND IF;\n", needed, parentsTable, key, rows, mode)
-			check += fmt.Sprintf("%sFOR everpage_name IN %s LOOP\n%sRAISE lock_not_available;\nEND LOOP;\nEND IF;\n", needed, missed,
-				failIfBusy("SELECT p.rel, p.tid FROM "+rows+" WHERE "+key+" = everpage_name", mode))
+			ifNeeded := func(statements string) string {
+				return "IF NOT " + all.lockedExclusively(parent.root) + " THEN\n" + s.joining(parent.current(), statements) + "END IF;\n"
+			}
+			lock += ifNeeded(fmt.Sprintf("INSERT INTO %s SELECT %s FROM %s %s OF p SKIP LOCKED;\n", parentsTable, key, rows, mode))
+			check += ifNeeded(fmt.Sprintf("FOR everpage_name IN %s LOOP\n%sRAISE lock_not_available;\nEND LOOP;\n", missed,
+				failIfBusy("SELECT p.rel, p.tid FROM "+rows+" WHERE "+key+" = everpage_name", mode)))
 		}
 	}
 	return lock, check

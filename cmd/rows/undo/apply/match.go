@@ -27,10 +27,12 @@ func (s *step) sameKey(value func(column) string) string {
 func (s *step) pairEqual(condition string, compared func(column) bool, value func(column) string) string {
 	columns := s.columns(compared)
 	staged, current := textArray(each(columns, value))+"::pg_catalog.text", textArray(each(columns, printed))+"::pg_catalog.text"
-	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY writer <> '0', place, n) AS nth FROM %[3]s s WHERE %[6]s) s
-    JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s 
-            ORDER BY t.ctid NOT IN (SELECT DISTINCT place FROM %[3]s s WHERE %[6]s), NOT %[5]s, t.ctid, t.tableoid) AS nth
-        FROM %[4]s t WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE %[6]s)) m USING (whole, nth)
+	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY writer <> '0', place, n) AS nth
+        FROM %[3]s s WHERE %[6]s) s
+    JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole,
+            pg_catalog.row_number() OVER (PARTITION BY %[2]s ORDER BY known.place IS NULL, NOT %[5]s, t.ctid, t.tableoid) AS nth
+        FROM %[4]s t LEFT JOIN (SELECT DISTINCT place FROM %[3]s s WHERE %[6]s) known ON known.place = t.ctid
+        WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE %[6]s)) m USING (whole, nth)
     JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, s.untouched(), condition)
 }
 
@@ -106,7 +108,8 @@ func (s *step) match() string {
 	add(s.now.pack("revert", func(c column) bool { return c.touched }, func(c column) string { condition, _ := reversal(c); return condition }))
 	add(s.now.pack("after", s.carried(), func(c column) string { _, after := reversal(c); return after }))
 	add(s.now.pack("before", s.referenced, printed))
-	sql := s.lockRows(fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s", s.planned, strings.Join(list, ",\n    "), s.matches()))
+	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s", s.planned, strings.Join(list, ",\n    "), s.matches())
+	sql := s.matching(s.lockRows(create))
 	sql += fmt.Sprintf("UPDATE %s SET unseen = false WHERE unseen AND %s IS NOT TRUE AND rel NOT IN (%s AND newer);\n",
 		s.planned, s.program.atNow.precedes("version"), rewrittenTables)
 
@@ -116,5 +119,5 @@ func (s *step) match() string {
 			commas(append(names, "n, action, selected, stuck, same, untouched, writer")...),
 			commas(append(values, "n, action, selected, stuck, true, writer = '0', nullif(writer, '0')")...), s.staged)
 	}
-	return sql + "ANALYZE " + s.planned + " (n, action, selected, rel, tid);\n"
+	return sql + s.index(s.planned, "n", "tid") + "ANALYZE " + s.planned + " (n, action, selected, rel, tid);\n"
 }

@@ -89,7 +89,7 @@ func (p *Program) setUp() (unlocked, locked string) {
 		if p.where != "" && s.Selected > 0 {
 			sql += s.filter(p.where)
 		}
-		return sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
+		return s.index(s.staged, "n") + sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
 	})
 	if p.plan.Options.Related {
 		rows += p.steps.selectRelated()

@@ -56,7 +56,8 @@ func (s *step) keepUntouched() (before, after string) {
 	versions := fmt.Sprintf("pg_temp.everpage_versions_%d", s.id)
 	before = fmt.Sprintf("LOCK TABLE %[1]s;\nCREATE TEMPORARY TABLE %[2]s ON COMMIT DROP AS SELECT %[3]s, xmin AS everpage_xmin FROM %[1]s;\nANALYZE %[2]s;\n",
 		s.found.from, versions, commas(each(s.columns(s.key.child.covers), column.quoted)...))
-	return before, fmt.Sprintf(`UPDATE %[1]s s SET untouched = t.xmin FROM %[2]s t WHERE s.action <> 'i' AND s.refusal IS NULL AND %[3]s
+	after = fmt.Sprintf(`UPDATE %[1]s s SET untouched = t.xmin FROM %[2]s t WHERE s.action <> 'i' AND s.refusal IS NULL AND %[3]s
     AND t.xmin <> s.untouched AND EXISTS (SELECT FROM %[4]s t WHERE %[3]s AND t.everpage_xmin = s.untouched);
 `, s.staged, s.now.from, s.sameKey(field("s.new")), versions)
+	return before, withoutNestedLoops(after)
 }

@@ -37,7 +37,8 @@ func (s *step) filter(condition string) string {
 			session.Literal("EXPLAIN "+matching(s.stagedAs(probe, ""))), s.staged, undecided, c.index)
 	}
 	return sql + "EXECUTE " + session.Literal(fmt.Sprintf(`WITH matching AS MATERIALIZED (%s)
-UPDATE %s s SET selected = false WHERE NOT EXISTS (SELECT FROM matching WHERE n = s.n) AND refusal::pg_catalog.text IS DISTINCT FROM %s::pg_catalog.text`,
+UPDATE %s s SET selected = false WHERE n IN (SELECT n FROM %[2]s EXCEPT TABLE matching)
+    AND refusal::pg_catalog.text IS DISTINCT FROM %[3]s::pg_catalog.text`,
 		matching(s.stagedAs(oldVersion, "")+" UNION ALL "+s.stagedAs(newVersion, "")), s.staged, undecided)) + ";\n" + s.selectReplacements()
 }
 

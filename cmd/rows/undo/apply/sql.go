@@ -37,15 +37,6 @@ func textArray(items []string) string {
 	return "(ARRAY[" + commas(items...) + `]::pg_catalog.text[] COLLATE pg_catalog."C")`
 }
 
-// withoutNestedLoops is for statements that join only temporary tables. Those have no indexes, so a low row estimate
-// would take quadratic time.
-func withoutNestedLoops(statements string) string {
-	if statements == "" {
-		return ""
-	}
-	return "SET LOCAL enable_nestloop = off;\n" + statements + "SET LOCAL enable_nestloop = on;\n"
-}
-
 func failIf(condition, message, hint string) string {
 	return "IF " + condition + " THEN\n    " + raise(message, hint) + "\nEND IF;\n"
 }
@@ -60,12 +51,6 @@ func untilStable(statements string) string {
 
 func notExists(from, condition string) string {
 	return "NOT EXISTS (SELECT FROM " + from + " WHERE " + condition + ")"
-}
-
-// findsRows is EXISTS for a join that usually finds nothing. For EXISTS the planner counts on an early match, and may
-// choose a nested loop that takes quadratic time without one.
-func findsRows(query string) string {
-	return "(SELECT pg_catalog.count(*) > 0 FROM (" + query + ") q)"
 }
 
 func formatOID(oid pg.Oid) string { return strconv.FormatUint(uint64(oid), 10) }

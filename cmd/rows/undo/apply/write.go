@@ -93,11 +93,12 @@ func (s *step) verifyValues() string {
 	if s.Has(plan.Insert) {
 		expected = fmt.Sprintf("CASE action WHEN 'i' THEN %s ELSE %s END", digest(s.columns(column.inserted), field("after")), expected)
 	}
-	written := s.written + " w"
+	written, index := s.written+" w", ""
 	if len(s.now.triggers) > 0 { // an AFTER trigger may have replaced the row that RETURNING showed
 		written += " JOIN " + s.now.from + " t ON t.tableoid = w.rel AND t.ctid = w.tid"
+		index = s.index(s.written, "tid")
 	}
-	return fmt.Sprintf(`ANALYZE %s (rel, tid);
+	return index + fmt.Sprintf(`ANALYZE %s (rel, tid);
 IF EXISTS (SELECT pg_catalog.count(*), pg_catalog.sum(w.digest) FROM %s
     EXCEPT SELECT pg_catalog.count(*), pg_catalog.sum(%s) FROM %s WHERE action NOT IN ('d', 'k')) THEN %s END IF;
 `, s.written, written, expected, s.planned, s.raiseInexact())
@@ -127,8 +128,8 @@ func (s *step) markReplaced() (sql string) {
 	}
 	for _, k := range s.now.constraints {
 		if s.maySwap(k) && !k.deferrable {
-			sql += fmt.Sprintf(mark, fmt.Sprintf("n IN (SELECT a.n FROM %s a JOIN %s t ON %s AND NOT (t.rel = a.rel AND t.tid = a.tid))",
-				s.after(k.child), k.child.current(), k.compare("t", "a", k.operators)))
+			taken := fmt.Sprintf("n IN (SELECT a.n FROM %s WHERE %s)", k.collisions(s.after(k.child), k.child.current()), otherRow)
+			sql += s.colliding(k, fmt.Sprintf(mark, taken))
 		}
 	}
 	return sql
