@@ -309,7 +309,7 @@ func (r *rowsRun) undo(ctx context.Context, count int) error {
 	}
 	what, undo := fmt.Sprintf("undo of %d rows", count), of("undo", "s", seconds)
 	if count < r.shopAccident {
-		r.report.add(what, "", true, seconds/accident.Median, "", undo, accident)
+		r.report.add(what, "≤ 4×", seconds <= 4*accident.Median, seconds/accident.Median, "", undo, accident)
 		return nil
 	}
 	r.report.add(what, "≤ 3×", seconds <= 3*accident.Median, seconds/accident.Median, "one run of `undo --apply` for an UPDATE of one column in rows "+
