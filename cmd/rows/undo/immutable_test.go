@@ -56,15 +56,16 @@ func (c contents) add(path string, v reflect.Value) {
 }
 
 // The program of this scene has notes of its own, restores a table and a type, takes a batch of migration records out,
-// and reads the references again because a parent is replaced after the plan.
+// reads past catalogs, and reads the references again because a parent is replaced after the plan.
 func TestProgramsLeavePlanAsItWas_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, threeRows+children+`;
-		create table log as select 1 n;
+		create type mood as enum ('sad'); create type pair as (a int, b int);
+		create table log as select 'sad'::mood, (1, 2)::pair;
 		create table dropped as select 1 n;
 		create table price (id int primary key, v numeric); insert into price values (1, 1.5);
 		create table alembic_version (version_num text primary key); insert into alembic_version values ('a')`)}
 	accident := s.Commit("delete from c; delete from log; delete from alembic_version; drop table dropped; alter table price alter v type int")
-	s.Commit("insert into alembic_version values ('b')")
+	s.Commit("insert into alembic_version values ('b'); alter type mood rename value 'sad' to 'blue'")
 	p := s.plan(undoOptions{SkipConflicts: true}, accident)
 	p.Outline.Set.Contains(accident.XID) // the set builds its index on first use
 	before := contentsOf(p.Plan)
@@ -85,8 +86,8 @@ func TestProgramsLeavePlanAsItWas_Slow(t *testing.T) {
 
 	s.Commit("delete from t where id = 1; insert into t values (1, 99)")
 	s.must(s.apply(p, s.connect("")))
-	got := s.Primary.MustSQL(t, recording.Database, sortedRows("c, price, dropped, alembic_version"))[0][0]
-	if want := "(2,2,1,1.5,1,b) (3,3,1,1.5,1,b)"; got != want {
+	got := s.Primary.MustSQL(t, recording.Database, sortedRows("c, price, dropped, alembic_version, (select mood from log) l"))[0][0]
+	if want := "(2,2,1,1.5,1,b,blue) (3,3,1,1.5,1,b,blue)"; got != want {
 		t.Errorf("got the rows %s, want %s", got, want)
 	}
 	for line := range contentsOf(p.Plan) {

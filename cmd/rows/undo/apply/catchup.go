@@ -16,6 +16,7 @@ import (
 // standbyWait is how long a commit may take to arrive through a standby before the history counts as stale.
 const standbyWait = 5 * time.Second
 
+// notReceived is the note about a history that has turned out to be stale.
 func (p *Program) notReceived() string {
 	return fmt.Sprintf("this server's commits did not reach the history in time, so it may lack those after LSN %s", p.plan.Outline.Now.LSN)
 }
@@ -31,7 +32,7 @@ func (p *Program) catchUp(db database) (now pageapi.Position, complete bool, _ e
 	}
 	began := time.Now()
 	for {
-		var followed bool
+		var followed bool // the probe has arrived, so the history follows this server
 		var seen *snapshot
 		err := db.whileLocked(began.Add(p.options.Wait+standbyWait), func(ctx context.Context) (err error) {
 			if followed, err = p.probe.Await(ctx, p.plan.Outline.Source.Pages, p.plan.Outline.Now.Branch, 0); err != nil {
@@ -55,7 +56,7 @@ func (p *Program) catchUp(db database) (now pageapi.Position, complete bool, _ e
 		switch waited := time.Since(began); {
 		case followed && !lacking:
 			return now, true, nil
-		case !p.probe.Streamed && waited > min(p.options.Wait, standbyWait):
+		case !p.probe.Streamed && waited > min(p.options.Wait, standbyWait): // no node streams from the server itself
 			return now, false, nil
 		case waited > p.options.Wait:
 			return now, false, fmt.Errorf("released the locks, because the history did not catch up with the server within %s; try again, or raise --timeout", p.options.Wait)

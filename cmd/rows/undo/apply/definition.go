@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
@@ -20,47 +19,84 @@ import (
 // the program can verify under its locks that their results have not changed.
 
 // describe reads the definition of a batch's table or of its successor. Its oid is empty if there is neither.
-func describe(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (_ *table, err error) {
+func describe(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (*table, error) {
+	db := database{ctx, conn}
 	t := &table{expired: map[pg.Oid]bool{}}
-	read := func(sql string, add func(row []string)) {
-		var rows [][]string
-		t.queries = append(t.queries, sql)
-		if err == nil {
-			rows, err = session.Query(ctx, conn, sql)
-		}
-		for _, row := range rows {
-			add(row)
-		}
+	lookUp := fmt.Sprintf(tableQuery, b.Table.OID, session.Literal(b.Table.Schema), session.Literal(b.Table.Name))
+	if err := t.read(db, lookUp, t.setName); err != nil {
+		return nil, err
 	}
-	read(fmt.Sprintf(tableQuery, b.Table.OID, session.Literal(b.Table.Schema), session.Literal(b.Table.Name)), func(r []string) {
-		t.oid, t.name, t.schema, t.relation, t.from, t.partition = r[0], r[1], r[2], r[3], r[4], r[5] == "t"
-	})
 	if t.oid == "" {
-		return t, err
+		return t, nil
 	}
-	about := strings.NewReplacer("$1", "'"+t.oid+"'::oid").Replace
-	read(about(columnsQuery), t.addColumn)
-	read(about(partsQuery), t.addPart)
-	read(about(indexesQuery), t.addIndexKey)
-	read(about(foreignKeysQuery), t.addForeignKey)
-	read(about(checksQuery), t.addCheck)
-	read(about(triggersQuery), func(r []string) { t.triggers = append(t.triggers, r[0]) })
+	for _, q := range []struct {
+		sql string
+		add func(catalogRow)
+	}{
+		{columnsQuery, t.addColumn},
+		{partsQuery, t.addPart},
+		{indexesQuery, t.addIndexKey},
+		{foreignKeysQuery, t.addForeignKey},
+		{checksQuery, t.addCheck},
+		{triggersQuery, func(r catalogRow) { t.triggers = append(t.triggers, r["description"]) }},
+	} {
+		if err := t.read(db, t.withOID(q.sql), q.add); err != nil {
+			return nil, err
+		}
+	}
 	t.assignSlots()
-	if t.partitioned() {
-		var leaves []string
-		for _, oid := range slices.Sorted(maps.Keys(b.Leaves)) {
-			leaves = append(leaves, fmt.Sprintf("('%d'::oid, %s)", oid, session.Literal(b.Leaves[oid].Quoted())))
-		}
-		read(fmt.Sprintf(leavesQuery, t.oid, commas(leaves...)), func(r []string) {
-			t.expired[pg.Oid(integer([]byte(r[0])))] = r[1] != "t" && t.oid == formatOID(b.Table.OID)
-		})
-		if len(t.expired) > 0 {
-			read(about(routingQuery), t.addCheck)
-		}
+	if !t.partitioned() {
+		return t, nil
 	}
-	return t, err
+	return t, t.readExpired(db, b)
 }
 
+// readExpired finds the partitions of a batch that the table no longer has. Such a partition has expired, unless it or
+// the whole table has a successor. The bounds may differ in either case, so they become one more check.
+func (t *table) readExpired(db database, b *plan.Batch) error {
+	var leaves []string
+	for _, oid := range slices.Sorted(maps.Keys(b.Leaves)) {
+		leaves = append(leaves, fmt.Sprintf("('%d'::oid, %s)", oid, session.Literal(b.Leaves[oid].Quoted())))
+	}
+	sameTable := t.oid == formatOID(b.Table.OID)
+	err := t.read(db, fmt.Sprintf(leavesQuery, t.oid, commas(leaves...)), func(r catalogRow) {
+		t.expired[pg.Oid(r.number("id"))] = sameTable && !r.is("succeeded")
+	})
+	if err != nil || len(t.expired) == 0 {
+		return err
+	}
+	return t.read(db, t.withOID(routingQuery), t.addCheck)
+}
+
+func (t *table) withOID(query string) string {
+	return strings.ReplaceAll(query, "$1", "'"+t.oid+"'::oid")
+}
+
+// read runs a query of catalogqueries.go, and keeps it.
+func (t *table) read(db database, query string, add func(catalogRow)) error {
+	t.queries = append(t.queries, query)
+	result := db.conn.ExecParams(db.ctx, query, nil, nil, nil, nil).Read()
+	if result.Err != nil {
+		return result.Err
+	}
+	for _, values := range result.Rows {
+		row := catalogRow{}
+		for i, field := range result.FieldDescriptions {
+			row[field.Name] = string(values[i])
+		}
+		add(row)
+	}
+	return nil
+}
+
+// catalogRow has the texts of a row by the names of its columns. NULL is empty.
+type catalogRow map[string]string
+
+func (r catalogRow) is(name string) bool { return r[name] == "t" }
+
+func (r catalogRow) number(name string) int { return int(integer([]byte(r[name]))) }
+
+// numbers parses the numbers of columns, which are separated by spaces.
 func numbers(text string) (list []int) {
 	for field := range strings.FieldsSeq(text) {
 		n, _ := strconv.Atoi(field) // the server printed an int2
@@ -69,146 +105,87 @@ func numbers(text string) (list []int) {
 	return list
 }
 
-func (t *table) addColumn(r []string) {
-	if r[12] != "" {
-		t.virtual = append(t.virtual, fmt.Sprintf("(%s)::%s%s AS %s", r[12], r[2], r[4], pgx.Identifier{r[1]}.Sanitize()))
+// setName takes the row of tableQuery.
+func (t *table) setName(r catalogRow) {
+	t.oid = r["oid"]
+	t.name = r["name"]
+	t.schema = r["nspname"]
+	t.relation = r["relname"]
+	t.from = r["from_item"]
+	t.partition = r.is("relispartition")
+}
+
+// addColumn adds a row of columnsQuery.
+func (t *table) addColumn(r catalogRow) {
+	c := column{
+		number:    r.number("attnum"),
+		name:      r["attname"],
+		typ:       r["type"],
+		base:      r["base"],
+		collate:   r["collate_clause"],
+		generated: r.is("generated"),
+		always:    r.is("always"),
+		typeOID:   r["atttypid"],
+		userType:  pg.Oid(r.number("atttypid")) >= pg.FirstNormalOid,
+		notNull:   r.is("attnotnull"),
+		defaulted: r.is("defaulted"),
+	}
+	if expression := r["virtual_expression"]; expression != "" {
+		t.virtual = append(t.virtual, fmt.Sprintf("(%s)::%s%s AS %s", expression, c.typ, c.collate, c.quoted()))
 		return
 	}
-	var missing []byte
-	if r[10] == "t" {
-		missing = append([]byte{}, r[11]...)
+	if r.is("has_missing") {
+		c.missing = []byte(r["missing"])
 	}
-	t.columns = append(t.columns, column{
-		number: numbers(r[0])[0], name: r[1], typ: r[2], base: r[3], collate: r[4], generated: r[5] == "t", always: r[6] == "t",
-		typeOID: r[7], userType: integer([]byte(r[7])) >= uint64(pg.FirstNormalOid),
-		notNull: r[8] == "t", defaulted: r[9] == "t", missing: missing,
-	})
+	t.columns = append(t.columns, c)
 }
 
 // addCheck adds a row of checksQuery or routingQuery.
-func (t *table) addCheck(r []string) {
-	violating := side{root: t.oid, keys: []string{"true"}, predicate: r[1], columns: numbers(r[2])}
-	t.checks = append(t.checks, &constraint{name: r[0], child: violating, notValid: element(r, 3)})
+func (t *table) addCheck(r catalogRow) {
+	violating := side{root: t.oid, keys: []string{"true"}, predicate: r["violation"], columns: numbers(r["numbers"])}
+	t.checks = append(t.checks, &constraint{name: r["message"], child: violating, notValid: r["not_valid"]})
 }
 
-// addIndexKey adds a row of indexesQuery.
-func (t *table) addIndexKey(r []string) {
-	if r[0] == "1" {
+// addIndexKey adds a row of indexesQuery. The first key column begins a constraint.
+func (t *table) addIndexKey(r catalogRow) {
+	if r.number("k") == 1 {
 		t.constraints = append(t.constraints, &constraint{
-			name: r[1], nullsCompare: r[2] == "t", deferrable: r[3] == "t", identifies: true, sortable: true,
-			child: side{root: t.oid, from: r[4], bound: r[5], predicate: r[6], columns: numbers(r[7])},
+			name:         r["name"],
+			nullsCompare: r.is("nulls_compare"),
+			deferrable:   r.is("is_deferrable"),
+			identifies:   true,
+			sortable:     true,
+			child:        side{root: t.oid, from: r["from_item"], bound: r["bound"], predicate: r["predicate"], columns: numbers(r["numbers"])},
 		})
 	}
-	c := t.constraints[len(t.constraints)-1]
-	c.child.keys, c.operators, c.collations = append(c.child.keys, r[8]), append(c.operators, r[9]), append(c.collations, r[10])
-	c.identifies, c.sortable = c.identifies && r[11] == "t", c.sortable && r[12] == "t"
-	c.parent = c.child
+	k := t.constraints[len(t.constraints)-1]
+	k.child.keys = append(k.child.keys, r["key"])
+	k.parent = k.child
+	k.operators = append(k.operators, r["operator"])
+	k.collations = append(k.collations, r["collate_clause"])
+	k.identifies = k.identifies && r.is("identifies")
+	k.sortable = k.sortable && r.is("sortable")
 }
 
-// addForeignKey adds a row of foreignKeysQuery.
-func (t *table) addForeignKey(r []string) {
-	if r[0] == "1" {
+// addForeignKey adds a row of foreignKeysQuery. The first column begins a constraint.
+func (t *table) addForeignKey(r catalogRow) {
+	if r.number("k") == 1 {
 		t.constraints = append(t.constraints, &constraint{
-			name: r[1], foreign: true, nullsCompare: r[2] == "t", temporal: r[3] == "t", notValid: r[17],
-			child: side{root: r[4], from: r[5], bound: r[6], foreign: true}, parent: side{root: r[9], from: r[10], bound: r[11], foreign: true},
+			name:         r["name"],
+			foreign:      true,
+			nullsCompare: r.is("nulls_compare"),
+			temporal:     r.is("temporal"),
+			notValid:     r["not_valid"],
+			child:        side{root: r["child_root"], from: r["child_from_item"], bound: r["child_bound"], foreign: true},
+			parent:       side{root: r["parent_root"], from: r["parent_from_item"], bound: r["parent_bound"], foreign: true},
 		})
 	}
-	c := t.constraints[len(t.constraints)-1]
-	c.child.keys, c.child.columns = append(c.child.keys, r[7]), append(c.child.columns, numbers(r[8])...)
-	c.parent.keys, c.parent.columns = append(c.parent.keys, r[12]), append(c.parent.columns, numbers(r[13])...)
-	c.operators, c.parentEquals, c.collations = append(c.operators, r[14]), append(c.parentEquals, r[15]), append(c.collations, r[16])
+	k := t.constraints[len(t.constraints)-1]
+	k.child.keys = append(k.child.keys, r["child_key"])
+	k.child.columns = append(k.child.columns, r.number("child_number"))
+	k.parent.keys = append(k.parent.keys, r["parent_key"])
+	k.parent.columns = append(k.parent.columns, r.number("parent_number"))
+	k.operators = append(k.operators, r["operator"])
+	k.parentEquals = append(k.parentEquals, r["parent_equals"])
+	k.collations = append(k.collations, r["collate_clause"])
 }
-
-// Fragments of the catalog queries.
-
-func fromItem(oid string) string {
-	return "(SELECT CASE x.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || x.oid::regclass::text FROM pg_class x WHERE x.oid = " + oid + ")"
-}
-
-func rootOf(oid string) string { return "coalesce(pg_partition_root(" + oid + ")::oid, " + oid + ")" }
-
-func collateClause(oid string) string {
-	return "(SELECT format(' COLLATE %s.%I', collnamespace::regnamespace, collname) FROM pg_collation x WHERE x.oid = " + oid + ")"
-}
-
-func operatorName(oid string) string {
-	return "(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator x WHERE x.oid = " + oid + ")"
-}
-
-// partitionBound names the parent of a hash partition, because a restored table has another OID in each run.
-func partitionBound(oid string) string {
-	return `(SELECT replace(pg_get_partition_constraintdef(inhrelid), format('hash_partition(%L', inhparent),
-		format('hash_partition(%L::regclass', inhparent::regclass)) FROM pg_inherits WHERE inhseqno = 1 AND inhrelid = ` + oid + ")"
-}
-
-// foreignKeySide selects what a side needs to know about one column of a table.
-func foreignKeySide(oid, attribute string) string {
-	return fmt.Sprintf(`%[2]s, %[3]s, %[1]s, quote_ident(%[4]s.attname),
-		(SELECT attnum FROM pg_attribute WHERE attrelid = %[2]s AND attname = %[4]s.attname)`, partitionBound(oid), rootOf(oid), fromItem(oid), attribute)
-}
-
-// family is the OIDs of table $1 and its partitions.
-const family = "(SELECT $1 UNION SELECT relid::oid FROM pg_partition_tree($1))"
-
-var (
-	// tableQuery finds a table by its OID, or else by its name.
-	tableQuery = `SELECT c.oid, c.oid::regclass, nspname, relname, ` + fromItem("c.oid") + `, relispartition
-		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-		WHERE (c.oid = '%[1]d'::oid OR relname = %[3]s) AND (c.oid = '%[1]d'::oid OR nspname = %[2]s) AND relkind IN ('r', 'p')
-		ORDER BY c.oid <> '%[1]d'::oid LIMIT 1`
-
-	// leavesQuery lists the given partitions that the table no longer has, and whether each has a successor.
-	leavesQuery = `SELECT id, coalesce(pg_partition_root(to_regclass(name)) = '%[1]s'::oid, false) FROM (VALUES %[2]s) l (id, name)
-		WHERE pg_partition_root(id) IS DISTINCT FROM '%[1]s'::oid::regclass`
-
-	checksQuery = `SELECT 'it violates check constraint ' || quote_ident(conname), 'NOT (' || pg_get_expr(conbin, conrelid) || ')', array_to_string(conkey, ' '),
-			(SELECT conname FROM pg_class WHERE oid = conrelid AND NOT convalidated AND coninhcount = 0 AND NOT relhassubclass)
-		FROM pg_constraint c WHERE conrelid = $1 AND contype = 'c' AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false' ORDER BY conname`
-
-	routingQuery = `SELECT 'no partition accepts it', '(' || coalesce(string_agg(coalesce(` + partitionBound("relid") + `, 'true'), ' OR ' ORDER BY relid), 'false') || ') IS FALSE', ''
-		FROM pg_partition_tree($1) WHERE isleaf`
-
-	columnsQuery = `SELECT attnum, attname, format_type(atttypid, atttypmod),
-			(WITH RECURSIVE t(id, depth) AS (SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM t JOIN pg_type ON oid = id AND typtype = 'd')
-				SELECT format_type(id, -1) FROM t ORDER BY depth DESC LIMIT 1),
-			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a', atttypid,
-			attnotnull, atthasdef OR attidentity <> '' OR typdefault IS NOT NULL, missing IS NOT NULL, missing,
-			(SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE attgenerated = 'v' AND (adrelid, adnum) = (attrelid, attnum))
-		FROM pg_attribute JOIN pg_type y ON y.oid = atttypid LEFT JOIN (SELECT attname, min(array_to_string(attmissingval, '')) AS missing
-			FROM pg_attribute WHERE attrelid = ANY (ARRAY` + family + `) AND atthasmissing GROUP BY 1) m USING (attname)
-		WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped ORDER BY attnum`
-
-	// indexesQuery has a row for each key column of the unique and exclusion indexes, the primary key first.
-	indexesQuery = `SELECT k, quote_ident(c.relname), to_jsonb(i) ->> 'indnullsnotdistinct' = 'true', NOT indimmediate,
-			` + fromItem("indrelid") + `, ` + partitionBound("indrelid") + `, pg_get_expr(indpred, indrelid),
-			(SELECT string_agg(r.attnum::text, ' ' ORDER BY r.attnum) FROM pg_attribute u JOIN pg_attribute r ON r.attrelid = $1 AND r.attname = u.attname
-				WHERE u.attrelid = indrelid AND (u.attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) OR (indexprs IS NOT NULL OR indpred IS NOT NULL)
-					AND u.attnum IN (SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid))),
-			pg_get_indexdef(indexrelid, k, false),
-			` + operatorName(`coalesce(e.conexclop[k], (SELECT amopopr FROM pg_opclass o JOIN pg_amop ON amopfamily = opcfamily
-				WHERE o.oid = indclass[k - 1] AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3))`) + `,
-			` + collateClause("indcollation[k - 1]") + `,
-			indrelid = $1 AND NOT indisexclusion AND indpred IS NULL AND a.attnotnull AND a.attcollation = indcollation[k - 1]
-				AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = $1 AND contype = 'n' AND conkey[1] = a.attnum AND NOT convalidated),
-			NOT indisexclusion AND (SELECT opcdefault FROM pg_opclass WHERE oid = indclass[k - 1])
-		FROM pg_index i JOIN pg_class c ON c.oid = indexrelid CROSS JOIN generate_series(1, indnkeyatts) k
-			LEFT JOIN pg_constraint e ON e.conindid = indexrelid AND e.conexclop IS NOT NULL
-			LEFT JOIN pg_attribute a ON a.attrelid = indrelid AND a.attnum = indkey[k - 1]
-		WHERE indrelid IN ` + family + ` AND (indisunique OR indisexclusion) AND indisvalid
-			AND NOT EXISTS (SELECT FROM pg_inherits JOIN pg_index p ON p.indexrelid = inhparent AND p.indisvalid WHERE inhrelid = i.indexrelid)
-		ORDER BY NOT indisprimary, indexrelid, k`
-
-	// foreignKeysQuery has a row for each column of the foreign keys from and to the table.
-	foreignKeysQuery = `SELECT k, format('%I of table %s', conname, conrelid::regclass), confmatchtype = 'f', to_jsonb(c) ->> 'conperiod' = 'true',
-			` + foreignKeySide("conrelid", "f") + `, ` + foreignKeySide("confrelid", "p") + `,
-			` + operatorName("conpfeqop[k]") + `, ` + operatorName("conppeqop[k]") + `, ` + collateClause("p.attcollation") + `,
-			CASE WHEN NOT convalidated THEN conname END
-		FROM pg_constraint c CROSS JOIN generate_subscripts(conkey, 1) k
-			JOIN pg_attribute f ON f.attrelid = conrelid AND f.attnum = conkey[k] JOIN pg_attribute p ON p.attrelid = confrelid AND p.attnum = confkey[k]
-		WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN ` + family + ` OR confrelid IN ` + family + `)
-			AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
-		ORDER BY c.oid, k`
-
-	triggersQuery = `SELECT 'trigger ' || quote_ident(tgname) FROM pg_trigger WHERE tgrelid IN ` + family + ` AND tgenabled IN ('A', 'R')
-		UNION SELECT 'rule ' || quote_ident(rulename) FROM pg_rewrite WHERE ev_class = $1 AND ev_enabled IN ('A', 'R') ORDER BY 1`
-)

@@ -15,8 +15,12 @@ import (
 // indirect reports whether the server's commits can reach the history only through a standby or an archive.
 func (p *Program) indirect() bool { return p.probe.Slotless && !p.options.Forked }
 
-// confirmServer asks the cluster's history, unless the server itself has shown that it has the transactions. It sets
-// Stale if the history does not receive the server's commits, which a followed standby may be unaware of.
+// confirmServer fails unless the destination is known to have the transactions. The server may have shown that itself:
+// by its WAL or its timelines, or, if the history is stale, by a page that equals the history's.
+//
+//   - If it has not, the probe must arrive in the history.
+//   - If it has, nothing more is needed. But if its commits pass through a standby or an archive, a probe that does not
+//     arrive soon shows that the history is stale.
 func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error {
 	if p.idle() {
 		return nil
@@ -33,7 +37,8 @@ func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error 
 	}
 	if shown && (p.stale != "" || !p.indirect()) {
 		return nil
-	} else if shown {
+	}
+	if shown {
 		wait = min(wait, standbyWait)
 	}
 	received, err := p.probe.Await(ctx, p.plan.Outline.Source.Pages, p.plan.Outline.Now.Branch, wait)

@@ -22,6 +22,15 @@
 //     dropped one. To fill a column is to give it the values of the dropped one.
 //   - A child refers to a parent by a foreign key. Each is a side of that constraint.
 //
+// # The temporary tables
+//
+// Staged and planned rows have an action: 'i' to insert, 'u' to update, or 'd' to delete the row. A planned one may also
+// have 'r', to replace it by deleting and inserting it, or 'k', to keep a deleted row that is back already.
+//
+// The texts of the table's column 3 are old3 and new3 in a staged row. A planned row has before3 and after3, around the
+// undo, and revert3 says whether that column is written. rel and tid locate the table's row. writer is another
+// transaction that wrote it. A row that is not selected is never written, and is there only as a parent of others.
+//
 // # The program
 //
 //  1. Check the server, turn triggers off, and stage the rows (load.go).

@@ -10,17 +10,20 @@ import (
 // This file stages the deleted large objects that the plan has saved, and keeps those that a row which is written
 // refers to. They are created with the other objects, after the rows.
 
+// stageLargeObjects copies them into a temporary table, in pieces.
 func (p *Program) stageLargeObjects(to sink) error {
 	l := &p.plan.Restoration.Large
 	if l.Statements == nil {
 		return nil
-	} else if err := to.exec(l.Statements.Create); err != nil {
+	}
+	if err := to.exec(l.Statements.Create); err != nil {
 		return err
 	}
 	return to.copy(l.Statements.Copy, l.Data())
 }
 
-// narrowLargeObjects returns the statement that discards the staged objects that no planned row refers to.
+// narrowLargeObjects discards the staged objects that no planned row refers to. From all their OIDs, it subtracts the
+// values and array elements of each column that may hold OIDs.
 func (p *Program) narrowLargeObjects() string {
 	l := &p.plan.Restoration.Large
 	if l.Statements == nil {
@@ -37,7 +40,7 @@ func (p *Program) narrowLargeObjects() string {
 	return withoutNestedLoops(fmt.Sprintf("DELETE FROM %[1]s WHERE loid::pg_catalog.text IN (SELECT loid::pg_catalog.text FROM %[1]s%s);\n", l.Statements.Table, referred))
 }
 
-// reportLargeObjects follows narrowLargeObjects.
+// reportLargeObjects follows narrowLargeObjects, and counts the objects by their first pieces.
 func (p *Program) reportLargeObjects(db database, r *report.Report) error {
 	l := &p.plan.Restoration.Large
 	if l.Statements == nil {

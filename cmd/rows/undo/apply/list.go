@@ -37,19 +37,20 @@ func (p *Program) listRows(db database, r *report.Report) (err error) {
 	return nil
 }
 
-// list appends a step's merged rows, or those in conflict, until the list has p.Limit entries.
-func (p *Program) list(db database, decoder *rowout.Decoder, l *report.List, s *step, merged bool) (err error) {
+// The columns of the query in list. The values that identify the row follow.
+const (
+	listedMessage = iota
+	listedXID
+	listedCode
+	listedOmitted
+	listedKey
+)
+
+// list appends a step's merged rows, or those in conflict, until the list has Options.Limit entries.
+func (p *Program) list(db database, decoder *rowout.Decoder, l *report.List, s *step, merged bool) error {
 	columns, values := s.identity()
-	rows := fmt.Sprintf("FROM %s WHERE step = %d AND merged = %t", conflictsTable, s.id, merged)
-	if p.options.Examples == 0 {
-		rows = "SELECT *, 0 AS first, 0 AS omitted " + rows
-	} else {
-		rows = fmt.Sprintf(`SELECT *, CASE nth WHEN %[1]d THEN size - nth ELSE 0 END AS omitted FROM (
-    SELECT *, pg_catalog.row_number() OVER (w ORDER BY n) AS nth, pg_catalog.count(*) OVER w AS size, pg_catalog.min(n) OVER w AS first
-    %[2]s WINDOW w AS (PARTITION BY %[3]s COLLATE "C")) x WHERE nth <= %[1]d`, p.options.Examples, rows, reasonMessageColumn)
-	}
-	sql := fmt.Sprintf("SELECT %s FROM (%s) c JOIN %s s USING (n) ORDER BY first, n",
-		commas(append([]string{reasonMessageColumn, "coalesce(c.xid, '0')", reasonCodeColumn, "omitted"}, values...)...), rows, s.staged)
+	fields := append([]string{reasonMessageColumn, "coalesce(c.xid, '0')", reasonCodeColumn, "omitted"}, values...)
+	sql := fmt.Sprintf("SELECT %s FROM (%s) c JOIN %s s USING (n) ORDER BY first, n", commas(fields...), p.examples(s, merged), s.staged)
 	if p.options.Limit >= 0 {
 		sql += fmt.Sprintf(" LIMIT %d", p.options.Limit-l.Len())
 	}
@@ -59,10 +60,33 @@ func (p *Program) list(db database, decoder *rowout.Decoder, l *report.List, s *
 	})
 }
 
-func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, columns []column, rows [][][]byte) (err error) {
-	names := append(each(columns, func(c column) string { return c.name }), s.tableName())
-	for i := range names {
-		if names[i], err = decoder.Text(p.encoding, names[i]); err != nil {
+// examples is a query for the entries of conflictsTable to list. With Options.Examples, those are the first few of each
+// reason. The column first then keeps them together, and the last one counts the rest in omitted.
+func (p *Program) examples(s *step, merged bool) string {
+	entries := fmt.Sprintf("%s WHERE step = %d AND merged = %t", conflictsTable, s.id, merged)
+	if p.options.Examples == 0 {
+		return "SELECT *, 0 AS first, 0 AS omitted FROM " + entries
+	}
+	return fmt.Sprintf(`SELECT *, CASE nth WHEN %[1]d THEN size - nth ELSE 0 END AS omitted
+FROM (
+    SELECT *,
+        pg_catalog.row_number() OVER (same_reason ORDER BY n) AS nth,
+        pg_catalog.count(*) OVER same_reason AS size,
+        pg_catalog.min(n) OVER same_reason AS first
+    FROM %[2]s
+    WINDOW same_reason AS (PARTITION BY %[3]s COLLATE "C")) x
+WHERE nth <= %[1]d`, p.options.Examples, entries, reasonMessageColumn)
+}
+
+// addToList converts rows of the query in list to UTF-8, and appends them. columns are those that identify a row.
+func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, columns []column, rows [][][]byte) error {
+	table, err := decoder.Text(p.encoding, s.tableName())
+	if err != nil {
+		return err
+	}
+	names := make([]string, len(columns))
+	for i, c := range columns {
+		if names[i], err = decoder.Text(p.encoding, c.name); err != nil {
 			return err
 		}
 	}
@@ -72,10 +96,14 @@ func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, co
 			return err
 		}
 		c := report.Conflict{
-			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[4:]},
-			Reason: string(v[0]), Code: string(v[2]), XID: pg.TransactionID(integer(v[1])), Omitted: int64(integer(v[3])),
+			Table:   table,
+			Key:     rowout.Object{Names: names, Values: v[listedKey:]},
+			Reason:  string(v[listedMessage]),
+			Code:    string(v[listedCode]),
+			XID:     pg.TransactionID(integer(v[listedXID])),
+			Omitted: int64(integer(v[listedOmitted])),
 		}
-		if p.plan.Outline.Set.Contains(c.XID) {
+		if p.plan.Outline.Set.Contains(c.XID) { // only other transactions are blamed
 			c.XID = 0
 		}
 		if err := l.Add(c); err != nil {
@@ -88,7 +116,10 @@ func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, co
 // identity returns the columns by which a report names a row, and their values in staged row s.
 func (s *step) identity() ([]column, []string) {
 	columns := s.columns(func(c column) bool {
-		return s.key == nil && c.stable() || s.key != nil && s.key.child.covers(c)
+		if s.key == nil {
+			return c.stable()
+		}
+		return s.key.child.covers(c)
 	})
 	return columns, each(columns, func(c column) string {
 		return fmt.Sprintf("CASE s.action WHEN 'i' THEN s.old%[1]s ELSE s.new%[1]s END", c.slot)

@@ -13,7 +13,8 @@ import (
 	"everpage/pageapi/pgcatalog"
 )
 
-// This file decides which tables and rows an attempt locks.
+// This file decides which tables an attempt locks, and takes all those locks at its start. Where it can, the undo lets
+// other sessions go on writing a table, and locks only rows (lockrows.go).
 
 // lockLevel is a mode of LOCK TABLE. Each excludes all that the lower ones do. locktables.sql has the same numbers.
 type lockLevel int
@@ -39,8 +40,9 @@ type tableLocks []tableLock
 //go:embed locktables.sql
 var lockTablesSQL string
 
-// harmlessWait is a lock_timeout that ends before any session checks for a deadlock. A session does that once, when it
-// has waited for deadlock_timeout.
+// harmlessWait is a lock_timeout, in milliseconds, that ends before any session checks for a deadlock. A session does
+// that once, when it has waited for deadlock_timeout t. The result is t / 4, or less if a session that is waiting
+// already reaches t / 2 sooner.
 const harmlessWait = `(SELECT greatest(1, 1000 * extract(epoch FROM least(t / 4, (SELECT min(waitstart) + t / 2 - clock_timestamp() FROM pg_locks
     WHERE waitstart > clock_timestamp() - t * 2))))::int::text FROM CAST(current_setting('deadlock_timeout') AS interval) t)`
 
@@ -61,7 +63,8 @@ func (locks tableLocks) acquire() string {
 		commas(names...), commas(recursing...), commas(levels...), body))
 }
 
-// tableLocks returns the locks of the whole program.
+// tableLocks returns the locks of the whole program: for its DDL, for the tables that it reads or writes, for the
+// parents whose rows it locks, and for the children that it searches.
 func (p *Program) tableLocks() tableLocks {
 	locks := slices.Concat(p.objectLocks(), p.refreshLocks)
 	for _, s := range p.steps {
@@ -92,7 +95,9 @@ func (s *step) excludesWriters() bool {
 	return s.key == nil || s.markReplaced() != "" || slices.ContainsFunc(s.now.constraints, deferred)
 }
 
-// heldLocksQuery omits the relations that the transaction has created, whose OIDs follow that of its first table.
+// heldLocksQuery lists the user's relations on which this session holds up others, each with its report.Blocking. A
+// partition counts as its table. It omits the relations that the transaction has created, whose OIDs follow that of its
+// first temporary table.
 const heldLocksQuery = `SELECT nspname, relname, CASE WHEN bool_or(mode = 'AccessExclusiveLock') THEN 'reads'
 		WHEN bool_or(mode !~ '^Row') THEN 'writes' ELSE 'rows' END
 	FROM pg_locks JOIN pg_class c ON c.oid = coalesce(pg_partition_root(relation)::oid, relation) JOIN pg_namespace n ON n.oid = relnamespace
@@ -101,7 +106,7 @@ const heldLocksQuery = `SELECT nspname, relname, CASE WHEN bool_or(mode = 'Acces
 		AND relation::bigint - '` + conflictsTable + `'::regclass::bigint NOT BETWEEN 0 AND 1 << 24
 	GROUP BY 1, 2 ORDER BY 1, 2`
 
-// heldLocks needs the fixed settings.
+// heldLocks returns the locks for the report. It needs the fixed settings.
 func (d database) heldLocks() ([]report.Lock, error) {
 	rows, err := session.Query(d.ctx, d.conn, heldLocksQuery)
 	locks := []report.Lock{}

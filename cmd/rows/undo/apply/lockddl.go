@@ -39,6 +39,8 @@ var ddlLocks = []struct {
 
 var routinePattern = ddlPattern(`CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE) `)
 
+// ddlPattern matches the beginning of a statement. {name} stands for an identifier, and {table} captures a qualified
+// name with its ONLY.
 func ddlPattern(text string) *regexp.Regexp {
 	const name = `(?:\w+|(?:"[^"]*")+)`
 	return regexp.MustCompile(`(?s)^\s*` + strings.NewReplacer("{name}", name, "{table}", `((?:ONLY )?`+name+`\.`+name+`)`).Replace(text))

@@ -11,17 +11,18 @@ import (
 type role int
 
 const (
-	roleNone   role = iota
-	roleParent      // its rows are not written, but tell whether a key still stands for the same row
-	roleTarget
+	roleNone   role = iota // it is left out
+	roleParent             // its rows are not written, but tell whether a key still stands for the same row
+	roleTarget             // its selected rows are written
 )
 
 // link is a foreign key between the tables of two steps.
 type link struct {
 	*constraint
-	from, to *step
+	from, to *step // the child and the parent
 }
 
+// links returns the foreign keys of which both tables have steps.
 func (all steps) links() (links []link) {
 	for _, s := range all {
 		for _, k := range s.foreignKeys {
@@ -36,27 +37,33 @@ func (all steps) links() (links []link) {
 	return links
 }
 
-// assignRoles extends the selected tables along foreign keys.
+// assignRoles extends the selected tables, which are targets already, along foreign keys.
+//
+//   - With related, their descendants become targets. So do all ancestors whose lost rows any of these may need.
+//   - Without it, those ancestors become parents.
 func (all steps) assignRoles(related bool) {
 	links := all.links()
-	spread := func(r role, reached func(link) (*step, bool)) {
-		for again := true; again; {
-			again = false
-			for _, l := range links {
-				if s, ok := reached(l); ok && s.role == roleNone {
-					s.role, again = r, true
-				}
+	down := func(l link) (*step, bool) { return l.from, l.to.role != roleNone }
+	up := func(l link) (*step, bool) { return l.to, l.from.role != roleNone && l.restoresParents() }
+	if related {
+		spread(links, roleTarget, down)
+		spread(links, roleTarget, up)
+	} else {
+		spread(links, roleParent, up)
+	}
+}
+
+// spread gives a role to the steps that have none and that follow reaches, until it reaches no more.
+func spread(links []link, r role, follow func(link) (next *step, reached bool)) {
+	for again := true; again; {
+		again = false
+		for _, l := range links {
+			if s, reached := follow(l); reached && s.role == roleNone {
+				s.role = r
+				again = true
 			}
 		}
 	}
-	ancestors := roleParent
-	if related {
-		ancestors = roleTarget
-		spread(roleTarget, func(l link) (*step, bool) { return l.from, l.to.role != roleNone })
-	}
-	spread(ancestors, func(l link) (*step, bool) {
-		return l.to, l.from.role != roleNone && l.restoresParents()
-	})
 }
 
 // restoresParents reports whether the undo returns references together with rows that they referred to.

@@ -21,7 +21,8 @@ func (p *Program) snapshotAt(ctx context.Context, lsn pg.LSN) (*snapshot, error)
 	return (*snapshot)(s), err
 }
 
-// readSnapshots reads those that the steps need.
+// readSnapshots sets atNow. It sets atStart if referenced keys may pass from one row to another, because newerChildren
+// then needs it.
 func (p *Program) readSnapshots(ctx context.Context) (err error) {
 	if p.atNow, err = p.snapshotAt(ctx, p.plan.Outline.Now.LSN); err != nil {
 		return err
@@ -46,14 +47,19 @@ func (p *Program) members() string {
 	return "(SELECT pg_catalog.unnest('{" + commas(xids...) + "}'::pg_catalog.xid[]))"
 }
 
-// precedes tests whether an xmin is that of another transaction, which committed after the snapshot.
+// precedes tests whether an xmin is that of another transaction, which committed after the snapshot. Otherwise the
+// result is false or NULL.
+//
+// The xmin is widened to the first 64-bit ID from Base on. That of a frozen row may then lie in the future, for which
+// pg_xact_status would fail. An ID whose status is no longer kept counts as committed.
 func (s *snapshot) precedes(xmin string) string {
 	full := fmt.Sprintf("(((%s::pg_catalog.text::bigint - %d) & %d) + %[2]d)", xmin, s.Base, int64(math.MaxUint32))
 	return fmt.Sprintf(`(CASE WHEN %s < (SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint) AND NOT %s
     THEN coalesce(pg_catalog.pg_xact_status(%[1]s::pg_catalog.text::pg_catalog.xid8) = 'committed', true) END)`, full, s.Seen.Has(full))
 }
 
-// lacksCommitBefore tests whether a transaction with an ID below a bound has committed after the snapshot.
+// lacksCommitBefore tests whether a transaction with an ID below a bound has committed after the snapshot. It asks for
+// the status of each ID in the gaps [a, b) between the ranges that the snapshot has seen.
 func (s *snapshot) lacksCommitBefore(bound string) string {
 	var gaps string
 	from := s.Base

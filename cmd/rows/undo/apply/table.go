@@ -13,7 +13,7 @@ import (
 
 // table is the current definition of a table or partition tree. Its texts are SQL, except where noted.
 type table struct {
-	oid         string
+	oid         string // empty if the destination has no such table
 	name        string
 	schema      string // not quoted
 	relation    string // not quoted
@@ -24,8 +24,8 @@ type table struct {
 	checks      []*constraint   // their child is the rows that violate them
 	virtual     []string        // select list items for its virtual generated columns
 	expired     map[pg.Oid]bool // partitions of the batch that it no longer has
-	partition   bool
-	queries     []string // that returned this definition
+	partition   bool            // it is a partition itself
+	queries     []string        // that returned this definition
 }
 
 // partitioned tables are the only ones that are read without ONLY.
@@ -36,23 +36,24 @@ func (t *table) filter(keep func(column) bool) []column {
 	return slices.DeleteFunc(slices.Clone(t.columns), func(c column) bool { return !keep(c) })
 }
 
+// column is a stored column of a table. Its texts are SQL, except where noted.
 type column struct {
 	binding
 	index     int    // in its table's columns
 	slot      string // the suffix of its fields in the temporary tables
 	number    int
 	name      string // not quoted
-	typ       string
+	typ       string // with its modifiers
 	base      string // its type without domains and modifiers, which accepts NULL and has the operators
-	collate   string
+	collate   string // a COLLATE clause, or ""
 	generated bool
 	always    bool // GENERATED ALWAYS AS IDENTITY
 	notNull   bool
-	defaulted bool
+	defaulted bool   // it has a default: its own, its domain's, or as an identity column
 	missing   []byte // the value that existing rows got when it was added; nil for NULL
 	typeOID   string
-	userType  bool // its type is not built in
-	parts     []part
+	userType  bool   // its type is not built in
+	parts     []part // the types in it whose texts depend on the catalogs; see types.go
 }
 
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
@@ -60,7 +61,12 @@ func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
 // typed converts a text expression to the column's type.
 func (c column) typed(text string) string { return "(" + text + ")::" + c.base + c.collate }
 
-// constraint compares the keys of two sets of rows. For an index both sides are the same.
+// constraint compares the keys of two sets of rows, its sides. There are four kinds:
+//
+//   - A foreign key: each key of the child must be among those of the parent.
+//   - A former foreign key is one from the history, which PostgreSQL does not enforce; see formerkeys.go.
+//   - A unique or exclusion index: both sides are the same, and no two rows may match.
+//   - A check has only a child, whose predicate selects the rows that violate it.
 type constraint struct {
 	name          string
 	foreign       bool
@@ -84,13 +90,14 @@ type constraint struct {
 
 // side is the rows that one end of a constraint applies to.
 type side struct {
-	root      string // OID of the table or the root of its partition tree
-	from      string
-	foreign   bool   // the constraint is a foreign key
-	bound     string // the partition constraint, if it is a partition
-	predicate string
+	root      string   // OID of the table or the root of its partition tree
+	from      string   // the FROM item of the table or partition that has the constraint
+	foreign   bool     // the constraint is a foreign key
+	bound     string   // the partition constraint, if it is a partition
+	predicate string   // of a partial index or a check; otherwise empty
 	keys      []string // expressions
 	columns   []int    // numbers, in root, of the columns in keys and predicate
 }
 
+// covers reports whether the side's keys or predicate read a column.
 func (d side) covers(c column) bool { return slices.Contains(d.columns, c.number) }

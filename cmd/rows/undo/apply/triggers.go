@@ -45,7 +45,8 @@ func treeOf(from string) string {
 	return strings.ReplaceAll(family, "$1", "to_regclass("+name+")::oid")
 }
 
-// firedBy is a query for the triggers and rules of a table. events is an expression for their bits.
+// firedBy is a query for the enabled triggers and rules of a table that some events fire. events is an expression that
+// combines onInsert, onDelete and onUpdate.
 func firedBy(from, events string) string {
 	return fmt.Sprintf(`SELECT pg_describe_object(tableoid, oid, 0) FROM pg_trigger
     WHERE tgrelid IN %[1]s AND tgenabled = 'O' AND NOT tgisinternal AND tgtype & %[2]s <> 0
@@ -54,13 +55,14 @@ func firedBy(from, events string) string {
 		treeOf(from), events, onUpdate, onInsert, onDelete)
 }
 
-// cascadesFrom is a query for the foreign keys that pass changes of a table on.
+// cascadesFrom is a query for the foreign keys that pass changes of a table on, by CASCADE, SET NULL or SET DEFAULT.
 func cascadesFrom(from string) string {
 	return "SELECT pg_describe_object(tableoid, oid, 0) FROM pg_constraint WHERE confrelid IN " + treeOf(from) + " AND concat(confdeltype, confupdtype) ~ '[cnd]'"
 }
 
-// refuseRowTriggers follows markReplaced. No remaining row refers to a key that the plans remove for good, so a foreign
-// key can only cascade if keys change hands.
+// refuseRowTriggers fails if triggers are on, and the planned writes would fire a trigger or rule, or cascade. It
+// follows markReplaced. No remaining row refers to a key that the plans remove for good, so a foreign key can only
+// cascade if keys change hands or a row is replaced.
 func (all steps) refuseRowTriggers() string {
 	var queries []string
 	for _, s := range all {

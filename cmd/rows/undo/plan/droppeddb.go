@@ -35,7 +35,7 @@ func (o *Outline) Rebuilds() bool {
 	return o.Dropped != nil && (o.Dropped.Successor == 0 || o.Dropped.Rebuilt)
 }
 
-// findDroppedDatabase sets o.dropped.
+// findDroppedDatabase sets Outline.Dropped if the transactions dropped a database.
 func (o *Outline) findDroppedDatabase(ctx context.Context) error {
 	d := &DroppedDatabase{}
 	for _, lost := range o.Objects.Destroyed {
@@ -61,7 +61,8 @@ func (o *Outline) findDroppedDatabase(ctx context.Context) error {
 	return nil
 }
 
-// findDrop sets Drop. DROP DATABASE marks the database as invalid and removes its files before it commits.
+// findDrop sets Drop to the transaction after which the database is gone. DROP DATABASE marks the database as invalid
+// and removes its files before it commits, so Drop.Start is moved back to the last position at which it was intact.
 func (o *Outline) findDrop(ctx context.Context) error {
 	d := o.Dropped
 	for _, t := range o.Objects.DDL {
@@ -82,6 +83,7 @@ func (o *Outline) findDrop(ctx context.Context) error {
 	return errors.New("the beginning of its drop is not in the retained history")
 }
 
+// beingDropped reports whether pg_database lists the database at a position, but as invalid or without its files.
 func (o *Outline) beingDropped(ctx context.Context, at pg.LSN) (damaged bool, _ error) {
 	const pgDatabase, invalidLimit = 1262, 1<<32 - 2
 	names, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), at)
@@ -109,7 +111,8 @@ func (o *Outline) namesakeAt(ctx context.Context, at pg.LSN) (pg.Oid, error) {
 	return 0, err
 }
 
-// findSuccessor sets Successor and rebuilt. A mark alone proves nothing; its transaction must have named the successor.
+// findSuccessor sets Successor and Rebuilt. The mark of an undo alone proves nothing: the name must have been free
+// before its transaction, and taken after it.
 func (o *Outline) findSuccessor(ctx context.Context) (err error) {
 	d := o.Dropped
 	if d.Successor, err = o.namesakeAt(ctx, o.Now.LSN); err != nil {
@@ -138,7 +141,8 @@ func (o *Outline) findSuccessor(ctx context.Context) (err error) {
 	return nil
 }
 
-// findLater sets Later. The remaining transactions may have changed only shared objects.
+// findLater sets Later to the selected transactions that wrote in the successor. The others may have changed only
+// shared objects, such as by CREATE DATABASE, and must not have committed during the drop.
 func (o *Outline) findLater(ctx context.Context) error {
 	d := o.Dropped
 	written := map[pg.LSN]pg.Oid{d.Drop.End: 0}

@@ -42,59 +42,76 @@ func MayHoldOIDs(c *rowchange.Column) bool {
 	return typ == "oid" || typ == "oid[]" || strings.Contains(typ, ".")
 }
 
+// refer records the candidates in a removed value: an OID, or an array such as {7,NULL} or [0:1]={7,8}.
 func (p *planner) refer(value []byte) {
 	for field := range strings.SplitSeq(string(value), ",") {
-		if oid, err := strconv.ParseUint(strings.Trim(field[strings.IndexByte(field, '=')+1:], "{}"), 10, 32); err == nil {
+		withoutBounds := field[strings.IndexByte(field, '=')+1:]
+		oid, err := strconv.ParseUint(strings.Trim(withoutBounds, "{}"), 10, 32)
+		switch {
+		case err == nil:
 			p.referred[pg.Oid(oid)] = true
-		} else if !strings.Contains(field, "NULL") {
-			return
+		case !strings.Contains(field, "NULL"):
+			return // the value is of another type
 		}
 	}
 }
 
-// readLargeObjects copies those that no longer exist into a temporary file, from as few clones as possible.
+// readLargeObjects copies the deleted objects among the candidates into a temporary file.
 func (p *planner) readLargeObjects(ctx context.Context) error {
-	const maxClones = 32
 	l := &p.Restoration.Large
 	if len(p.referred) == 0 || p.DatabaseOID == 0 {
 		return nil
 	}
 	var oid pg.Oid
-	s := tabledef.Open(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, p.DatabaseOID)
-	s.Each(ctx, pgLargeobjectMetadata, tabledef.Fields{"oid": tabledef.Int(&oid)}, func() {
+	existing := tabledef.Open(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, p.DatabaseOID)
+	existing.Each(ctx, pgLargeobjectMetadata, tabledef.Fields{"oid": tabledef.Int(&oid)}, func() {
 		l.handled = l.handled || p.referred[oid]
 		delete(p.referred, oid)
 	})
-	if s.Err != nil || len(p.referred) == 0 {
-		return s.Err
+	if existing.Err != nil || len(p.referred) == 0 {
+		return existing.Err
 	}
 	intact, err := p.findDeleted(ctx)
 	if err != nil || len(intact) == 0 {
 		return err
 	}
+	l.handled = true
+	if l.file, err = spoolfile.Create(); err != nil {
+		return err
+	}
+	clones, lost := chooseClones(intact)
+	l.Lost = lost
+	for at, oids := range clones {
+		err := p.onCloneAt(ctx, at, func(conn *pgconn.PgConn, _ *pgconn.Config, _ pg.Major) (err error) {
+			l.Statements, err = largeobject.Dump(ctx, conn, l.file, oids)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// chooseClones returns as few positions as possible, each with the objects to copy there. It takes the objects in the order
+// of their deletion. One that the latest clone does not have yet gets a new clone, just before its own deletion.
+func chooseClones(intact map[pg.Oid]mvcc.Range) (clones map[pg.LSN][]string, lost []report.LeftOut) {
+	const maxClones = 32
+	const tooMany = "it would take too many clones, so undo fewer transactions at a time"
+	byDeletion := func(a, b pg.Oid) int { return cmp.Compare(intact[a].Until, intact[b].Until) }
+	clones = map[pg.LSN][]string{}
 	var at pg.LSN
-	clones := map[pg.LSN][]string{}
-	for _, oid := range slices.SortedFunc(maps.Keys(intact), func(a, b pg.Oid) int { return cmp.Compare(intact[a].Until, intact[b].Until) }) {
-		if intact[oid].After > at && len(clones) == maxClones {
-			l.Lost = append(l.Lost, report.LeftOut{Object: "large object " + formatOID(oid), Reason: "it would take too many clones, so undo fewer transactions at a time"})
-			continue
-		} else if intact[oid].After > at {
+	for _, oid := range slices.SortedFunc(maps.Keys(intact), byDeletion) {
+		if intact[oid].After > at {
+			if len(clones) == maxClones {
+				lost = append(lost, report.LeftOut{Object: "large object " + formatOID(oid), Reason: tooMany})
+				continue
+			}
 			at = intact[oid].Until
 		}
 		clones[at] = append(clones[at], formatOID(oid))
 	}
-	l.handled = true
-	l.file, err = spoolfile.Create()
-	for at, oids := range clones {
-		if err != nil {
-			break
-		}
-		err = p.onCloneAt(ctx, at, func(conn *pgconn.PgConn, _ *pgconn.Config, _ pg.Major) (err error) {
-			l.Statements, err = largeobject.Dump(ctx, conn, l.file, oids)
-			return err
-		})
-	}
-	return err
+	return clones, lost
 }
 
 // findDeleted returns the positions at which the referred objects were intact.

@@ -23,7 +23,7 @@ type NameCatalog struct {
 	Parent   string // the column within whose value names are unique; "oid" if there is none
 }
 
-// FormerName is a row of a nameCatalog.
+// FormerName is a row of a NameCatalog.
 type FormerName struct{ OID, Parent, Name string }
 
 // FormerColumn is a row of pg_attribute.
@@ -77,9 +77,16 @@ func (c *Pasts) At(ctx context.Context, lsn pg.LSN, database pg.Oid) (*Past, err
 	}
 	const pgAttribute = 1249
 	err = p.scan(pgAttribute, []string{"attrelid", "attnum", "atttypid", "atttypmod", "attisdropped", "attname"}, func(v [][]byte) error {
-		if number := int(int16(binary.LittleEndian.Uint16(v[1]))); number > 0 && v[4][0] == 0 {
-			relation := oidText(v[0])
-			p.Columns[relation] = append(p.Columns[relation], FormerColumn{number, oidText(v[2]), int32(binary.LittleEndian.Uint32(v[3])), nameText(v[5])})
+		relation := oidText(v[0])
+		column := FormerColumn{
+			Number:   int(int16(binary.LittleEndian.Uint16(v[1]))),
+			Type:     oidText(v[2]),
+			Modifier: int32(binary.LittleEndian.Uint32(v[3])),
+			Name:     nameText(v[5]),
+		}
+		dropped := v[4][0] != 0
+		if column.Number > 0 && !dropped {
+			p.Columns[relation] = append(p.Columns[relation], column)
 		}
 		return nil
 	})
@@ -93,6 +100,7 @@ func (c *Pasts) At(ctx context.Context, lsn pg.LSN, database pg.Oid) (*Past, err
 	return p, nil
 }
 
+// NamesIn returns all rows of a catalog.
 func (p *Past) NamesIn(c NameCatalog) ([]FormerName, error) {
 	if p.names[c] != nil {
 		return p.names[c], nil

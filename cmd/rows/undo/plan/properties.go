@@ -22,7 +22,7 @@ var propertiesQuery string
 type PropertyKind string
 
 const (
-	PropertyCreation  PropertyKind = "creation"
+	PropertyCreation  PropertyKind = "creation"  // CREATE DATABASE, with the encoding and locale
 	PropertyAttribute PropertyKind = "attribute" // a successor keeps its own
 	PropertyGrant     PropertyKind = "grant"
 	PropertySetting   PropertyKind = "setting"
@@ -32,17 +32,21 @@ const (
 
 // Property is something that the shared catalogs say about a database. See properties.sql.
 type Property struct {
-	kind                       PropertyKind
-	Label, head, tail, Present string
-	setting                    sqlscript.PendingSetting
+	kind       PropertyKind
+	Label      string // for the report
+	head, tail string // its statement, before and after the name of the database
+	Present    string // a condition under which the session's database has it
+	setting    sqlscript.PendingSetting
 }
 
+// Statement returns the SQL that gives the property to a database.
 func (p Property) Statement(database string) string {
 	return p.head + " " + pgx.Identifier{database}.Sanitize() + " " + p.tail
 }
 
 type Properties []Property
 
+// Of returns the properties of some kinds.
 func (all Properties) Of(kinds ...PropertyKind) Properties {
 	return slices.DeleteFunc(slices.Clone(all), func(p Property) bool { return !slices.Contains(kinds, p.kind) })
 }
@@ -54,6 +58,7 @@ func (all Properties) Statements(database string) (sql string) {
 	return sql
 }
 
+// Settings returns the defaults that the database gave its sessions.
 func (all Properties) Settings() (list []sqlscript.PendingSetting) {
 	for _, p := range all.Of(PropertySetting) {
 		list = append(list, p.setting)

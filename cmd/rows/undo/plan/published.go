@@ -54,7 +54,9 @@ func (p *planner) findDiverged(ctx context.Context) error {
 	return nil
 }
 
-// onlyDropped returns the files of the dropped, published tables that the transactions neither wrote nor truncated.
+// onlyDropped returns the files of the dropped, published tables that the transactions neither wrote nor truncated. It
+// begins with all of them, and removes those that got another file, between the transactions or within one, and then
+// those whose files were written. If the writes of any transaction are not known, it returns none.
 func (p *planner) onlyDropped(ctx context.Context) (map[pg.Oid]pg.RelFileLocator, error) {
 	relations, err := p.RelationsAt(ctx, p.Outline.Set.First().Start)
 	if err != nil {

@@ -24,6 +24,7 @@ func nameOf(r *pgcatalog.Relation) string {
 	return pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}.String()
 }
 
+// SelectsTable reports whether Options.Tables includes a table or partition, or is empty.
 func (p *Plan) SelectsTable(t *rowchange.Table) bool {
 	return p.selected == nil || p.selected[idOf(t)] != ""
 }
@@ -37,62 +38,97 @@ func (p *Plan) selects(oid pg.Oid) bool {
 	return p.selected == nil || p.selected[tableID{p.DatabaseOID, oid}] != ""
 }
 
-// lookUpTables selects the tables that had the given names before or after the transactions, or else have them now.
+// lookUpTables sets Plan.selected.
 func (p *planner) lookUpTables(ctx context.Context) error {
 	if len(p.Options.Tables) == 0 {
 		return nil
 	}
 	p.selected = map[tableID]string{}
-	moments := []pg.LSN{p.Outline.Set.First().Start, p.Outline.Set.Last().End, p.Outline.Now.LSN}
-	catalogs := make([]*pgcatalog.Names, len(moments))
+	before := &namesAtPosition{lsn: p.Outline.Set.First().Start}
+	after := &namesAtPosition{lsn: p.Outline.Set.Last().End}
+	now := &namesAtPosition{lsn: p.Outline.Now.LSN}
 	for _, name := range p.Options.Tables {
-		var missing error
-		found := false
-		for i := 0; i < 2 || (i == 2 && !found); i++ {
-			spelled, err := p.Outline.Source.Spell(ctx, name, pageapi.Position{Branch: p.Outline.Now.Branch, LSN: moments[i]})
-			if err == nil && catalogs[i] == nil {
-				catalogs[i], err = p.namesAt(ctx, moments[i])
-			}
-			if err != nil {
-				return err
-			}
-			named, err := catalogs[i].Lookup(ctx, spelled)
-			if errors.Is(err, pgcatalog.ErrNoRelation) {
-				missing = err
-				continue
-			} else if err != nil {
-				return err
-			}
-			if err := p.useDatabase(named.File.DB, catalogs[i].Databases()[named.File.DB]); err != nil {
-				return err
-			}
-			if named.Schema == "pg_catalog" {
-				return pageapi.Errorf(pageapi.Invalid, "%s is a system catalog, whose rows are not compared", name)
-			}
-			found, p.selected[tableID{p.DatabaseOID, named.Oid}] = true, name.String()
-		}
-		if !found {
-			return missing
+		if err := p.lookUpTable(ctx, name, before, after, now); err != nil {
+			return err
 		}
 	}
-	for _, lsn := range moments[:2] {
-		relations, err := p.RelationsAt(ctx, lsn)
+	if err := p.selectDescendants(ctx, before.lsn); err != nil {
+		return err
+	}
+	return p.selectDescendants(ctx, after.lsn)
+}
+
+type namesAtPosition struct {
+	lsn   pg.LSN
+	names *pgcatalog.Names // nil until they are needed
+}
+
+// lookUpTable selects the tables that had a name before or after the transactions. These are two if a table was dropped
+// and created again. If there is none, it selects the one that has the name now.
+func (p *planner) lookUpTable(ctx context.Context, name pgcatalog.RelName, before, after, now *namesAtPosition) error {
+	found := false
+	for _, at := range []*namesAtPosition{before, after} {
+		err := p.selectNamed(ctx, name, at)
+		if errors.Is(err, pgcatalog.ErrNoRelation) {
+			continue
+		}
 		if err != nil {
 			return err
 		}
-		var under func(pg.Oid) bool
-		under = func(oid pg.Oid) bool {
-			r := relations[oid]
-			return r != nil && (p.selects(oid) || under(r.Parent) || slices.ContainsFunc(r.Inherits, under))
+		found = true
+	}
+	if found {
+		return nil
+	}
+	return p.selectNamed(ctx, name, now)
+}
+
+// selectNamed selects the relation that has a name at one position.
+func (p *planner) selectNamed(ctx context.Context, name pgcatalog.RelName, at *namesAtPosition) error {
+	spelled, err := p.Outline.Source.Spell(ctx, name, pageapi.Position{Branch: p.Outline.Now.Branch, LSN: at.lsn})
+	if err != nil {
+		return err
+	}
+	if at.names == nil {
+		if at.names, err = p.namesAt(ctx, at.lsn); err != nil {
+			return err
 		}
-		for oid, r := range relations {
-			if !under(oid) {
-				continue
-			} else if !slices.Contains([]byte("rpmf"), r.Kind) {
-				return pageapi.Errorf(pageapi.Invalid, "%s is not a table or materialized view; for a view, name one of its tables", nameOf(r))
-			}
-			p.selected[tableID{p.DatabaseOID, oid}] = nameOf(r)
+	}
+	named, err := at.names.Lookup(ctx, spelled)
+	if err != nil {
+		return err
+	}
+	if err := p.useDatabase(named.File.DB, at.names.Databases()[named.File.DB]); err != nil {
+		return err
+	}
+	if named.Schema == "pg_catalog" {
+		return pageapi.Errorf(pageapi.Invalid, "%s is a system catalog, whose rows are not compared", name)
+	}
+	p.selected[tableID{p.DatabaseOID, named.Oid}] = name.String()
+	return nil
+}
+
+// selectDescendants adds the partitions and inheritance children that the selected tables had at a position. It refuses
+// a selected relation that has no rows of its own.
+func (p *planner) selectDescendants(ctx context.Context, lsn pg.LSN) error {
+	const kindsWithRows = "rpmf" // pg_class.relkind: table, partitioned table, materialized view, foreign table
+	relations, err := p.RelationsAt(ctx, lsn)
+	if err != nil {
+		return err
+	}
+	var included func(pg.Oid) bool
+	included = func(oid pg.Oid) bool {
+		r := relations[oid]
+		return r != nil && (p.selects(oid) || included(r.Parent) || slices.ContainsFunc(r.Inherits, included))
+	}
+	for oid, r := range relations {
+		if !included(oid) {
+			continue
 		}
+		if !slices.Contains([]byte(kindsWithRows), r.Kind) {
+			return pageapi.Errorf(pageapi.Invalid, "%s is not a table or materialized view; for a view, name one of its tables", nameOf(r))
+		}
+		p.selected[tableID{p.DatabaseOID, oid}] = nameOf(r)
 	}
 	return nil
 }

@@ -11,14 +11,16 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file detects the rows that were written after a position.
+// This file tells from the xmin of a row whether another transaction wrote it after a position. IDs are not in the order
+// of commits, so that takes the set of transactions which had ended there, as pg_xact had it.
 
-// Snapshot has the 64-bit IDs of the selected transactions, and of those from base on that had ended at a position.
+// Snapshot has the 64-bit IDs of the transactions that do not count as newer than a position.
 type Snapshot struct {
-	Base int64
-	Seen sqlscript.Ranges
+	Base int64            // the oldest ID whose status was kept; all before it had ended
+	Seen sqlscript.Ranges // from Base on: those that had ended, and the selected ones
 }
 
+// SnapshotAt reads the snapshot of a position.
 func (p *Plan) SnapshotAt(ctx context.Context, lsn pg.LSN) (*Snapshot, error) {
 	m, err := pageread.Open(ctx, p.Outline.Source.Pages, p.Outline.Now.Branch, lsn)
 	if err != nil {

@@ -66,22 +66,36 @@ func Qualify(ctx context.Context, source *rowchange.Source, set *rowchange.Set, 
 	if len(tables) == 0 {
 		return nil
 	}
+	tables = slices.Clone(tables)
 	db, _ := databaseOf(ctx, source, set.Branch, set.First())
 	last, _ := databaseOf(ctx, source, set.Branch, set.Last())
-	tables = slices.Clone(tables)
+	if db != last {
+		return tables
+	}
 	for _, at := range []pg.LSN{set.First().Start, set.Last().End} {
 		names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(source.Pages.Past(set.Branch)), at)
-		if err != nil || db != last {
+		if err != nil {
 			break
 		}
 		for i, name := range tables {
-			if found, err := names.Lookup(ctx, name); name.Database == "" && (err != nil || found.File.DB != db) {
-				name.Database = names.Databases()[db]
-				if _, err := names.Lookup(ctx, name); err == nil {
-					tables[i] = name
-				}
-			}
+			tables[i] = qualifyName(ctx, names, db, name)
 		}
 	}
 	return tables
+}
+
+// qualifyName adds a database to a name if that is necessary and enough to find a table in it.
+func qualifyName(ctx context.Context, names *pgcatalog.Names, db pg.Oid, name pgcatalog.RelName) pgcatalog.RelName {
+	if name.Database != "" {
+		return name
+	}
+	if found, err := names.Lookup(ctx, name); err == nil && found.File.DB == db {
+		return name
+	}
+	qualified := name
+	qualified.Database = names.Databases()[db]
+	if _, err := names.Lookup(ctx, qualified); err != nil {
+		return name
+	}
+	return qualified
 }

@@ -37,6 +37,17 @@ type List struct {
 	parents map[pg.TransactionID]pg.TransactionID
 }
 
+// The fields of a row in the file.
+const (
+	tableField = iota
+	reasonField
+	codeField
+	xidField
+	omittedField
+	keyField // from here on, the name and the value of each column
+)
+
+// Add appends a row.
 func (l *List) Add(c Conflict) (err error) {
 	if l.file == nil {
 		if l.file, err = spoolfile.Create(); err != nil {
@@ -47,7 +58,13 @@ func (l *List) Add(c Conflict) (err error) {
 	if c.XID != 0 && len(l.xids) < maxSearches && !slices.Contains(l.xids, c.XID) {
 		l.xids = append(l.xids, c.XID)
 	}
-	fields := [][]byte{[]byte(c.Table), []byte(c.Reason), strconv.AppendUint(nil, uint64(c.XID), 10), []byte(c.Code), strconv.AppendInt(nil, c.Omitted, 10)}
+	fields := [][]byte{
+		tableField:   []byte(c.Table),
+		reasonField:  []byte(c.Reason),
+		codeField:    []byte(c.Code),
+		xidField:     strconv.AppendUint(nil, uint64(c.XID), 10),
+		omittedField: strconv.AppendInt(nil, c.Omitted, 10),
+	}
 	for i, name := range c.Key.Names {
 		fields = append(fields, []byte(name), c.Key.Values[i])
 	}
@@ -56,7 +73,7 @@ func (l *List) Add(c Conflict) (err error) {
 	return err
 }
 
-// Flush must precede each.
+// Flush must follow the last Add.
 func (l *List) Flush() error {
 	if l.file == nil {
 		return nil
@@ -64,6 +81,7 @@ func (l *List) Flush() error {
 	return l.w.Flush()
 }
 
+// each passes on the rows in their order, with the transactions that NameTransactions has found.
 func (l *List) each(fn func(Conflict) error) error {
 	in := bufio.NewReaderSize(io.NewSectionReader(l.file, 0, math.MaxInt64), 1<<16)
 	for range l.length {
@@ -71,10 +89,16 @@ func (l *List) each(fn func(Conflict) error) error {
 		if err != nil {
 			return err
 		}
-		c := Conflict{Table: string(fields[0]), Reason: string(fields[1]), XID: pg.TransactionID(integer(fields[2])), Code: string(fields[3])}
-		c.Omitted = int64(integer(fields[4]))
-		for pair := range slices.Chunk(fields[5:], 2) {
-			c.Key.Names, c.Key.Values = append(c.Key.Names, string(pair[0])), append(c.Key.Values, pair[1])
+		c := Conflict{
+			Table:   string(fields[tableField]),
+			Reason:  string(fields[reasonField]),
+			Code:    string(fields[codeField]),
+			XID:     pg.TransactionID(integer(fields[xidField])),
+			Omitted: int64(integer(fields[omittedField])),
+		}
+		for pair := range slices.Chunk(fields[keyField:], 2) {
+			c.Key.Names = append(c.Key.Names, string(pair[0]))
+			c.Key.Values = append(c.Key.Values, pair[1])
 		}
 		if xid, ok := l.parents[c.XID]; ok {
 			c.XID = xid
