@@ -46,7 +46,7 @@ func TestRewrittenKeys_Slow(t *testing.T) {
 		"permuted":  permuted(permute, "(1,20) (2,10)"),
 		"grown":     permuted(permute+"insert into t values (4, 40)", "(1,20) (2,10) (4,40)"),
 		"shrunk":    permuted("delete from t where id = 1"+permute, "(1,20)"),
-		"reordered": {setup: threeRows, accident: deletion, later: "update t set v = 0 where id = 1" + rewrite, want: "(1,0) (2,20) (3,)"},
+		"reordered": {setup: threeRows, accident: deletion, later: "update t set v = v where id = 1" + rewrite, want: "(1,10) (2,20) (3,)"},
 	}
 	const empty = "; delete from c; delete from t"
 	for name, sql := range map[string]string{

@@ -58,6 +58,7 @@ const (
 type migration struct {
 	setup, first, second string // by default, t has a key and three rows
 	want                 string // as summarize prints it
+	noted                bool   // the evidence is weak
 }
 
 // summarize lists the columns that need more than a cast: renames, initial values, and the verb of each doubt.
@@ -108,15 +109,16 @@ var withClones = map[string]migration{
 	"nulls_set":  {first: "alter table t alter v type bigint using coalesce(v, 0)", want: "converted v"},
 	"only_nulls": {first: "delete from t where id < 3", second: "alter table t alter v type text", want: "rewrote v, not NULL"},
 	"key":        {first: "alter table t alter id type int using 4 - id", want: "converted id"},
+	"zeros":      {first: "update t set v = 0", second: "alter table t alter v type int using v * 100", noted: true},
 	"detour":     {first: "alter table t alter v type numeric(5, 1)", second: "alter table t alter v type text", want: "converted v"},
-	"rounded":    {setup: "create table t as select 1 id, 2.4 v", first: "alter table t alter v type int"},
+	"rounded":    {setup: "create table t as select 1 id, 2.4 v union values (2, 3)", first: "alter table t alter v type int"},
 	"cleaned":    {setup: "create table t as select unnest('{1,x}'::text[]) v", first: "alter table t alter v type int using nullif(v, 'x')::int"},
 	"one_of_many": {
 		setup: empty + "; insert into t select g, g from generate_series(1, 5000) g",
 		first: "alter table t alter v type bigint using nullif(v, 4321)", want: "converted v",
 	},
 	"new_enum": {
-		setup: "create type e as enum ('10', '20'); create table t as select '10'::e v",
+		setup: "create type e as enum ('10', '20'); create table t as select unnest('{10,20}'::e[]) v",
 		first: "create type f as enum ('20', '10'); alter table t alter v type f using v::text::f; drop type e",
 	},
 	"keyless":       {setup: keyless, first: "alter table t alter v type bigint, alter id type text"},
@@ -139,7 +141,7 @@ var withClones = map[string]migration{
 		second: "alter table t alter w set default 8", want: "w=7",
 	},
 	"relabeled":   {first: "create type e as enum ('a'); alter table t add w e default 'a'", second: "alter type e rename value 'a' to 'b'", want: "w=b"},
-	"added_wider": {first: "alter table t add w int default 7", second: "alter table t alter w type numeric(3, 1)", want: "w=7.0"},
+	"added_wider": {first: "alter table t add w int default 7", second: "alter table t alter w type numeric(3, 1)", want: "w=7.0", noted: true},
 	"added_using": {first: "alter table t add w int default 7", second: "alter table t alter w type int using w * 2", want: "converted w"},
 
 	"added_again":  {first: "alter table t drop v, add v bigint default 0"},
@@ -169,6 +171,9 @@ func TestMigrations_Slow(t *testing.T) {
 		defer reader.Close()
 		for name, m := range migrations {
 			mappings, err := reader.Map(t.Context(), oids[recording.Database], oids[name])
+			if noted := strings.Contains(fmt.Sprint(reader.Notes), `"`+name+`"`); noted != m.noted {
+				t.Errorf("%s: got the notes %q", name, reader.Notes)
+			}
 			if got := summarize(mappings); err != nil || got != m.want {
 				t.Errorf("%s: got %q and %v, want %q", name, got, err, m.want)
 			}

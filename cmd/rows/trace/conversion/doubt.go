@@ -29,6 +29,9 @@ const (
 	backfilled  = "transaction %d added column %s, and the other rows did not get its default"
 )
 
+const weakEvidence = "transaction %d rewrote column %s of table %s while all rows had one value in it; " +
+	"the old values are only cast, so check whether that migration converted them in another way"
+
 // Doubts checks the values of a column of the original table. today is the number of the column that continues it, or 0 if
 // the caller restores the column as it was when it was dropped.
 func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
@@ -66,6 +69,7 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 //   - If the transaction wrote no rows, PostgreSQL kept the stored values, as for a longer varchar. There is no doubt.
 //   - Otherwise one witness that does not agree with the cast refutes it.
 //   - A rewrite may have had a USING clause. With needsWitness, a value that is not NULL must show that it did no harm.
+//   - If all witnesses have one value, the user is told: a column of zeros agrees with any change of unit.
 func (t *Table) checkRetypes(ctx context.Context, life []column, final column, needsWitness bool) (doubts []Doubt, _ error) {
 	r := t.reader
 	for i, after := range life[1:] {
@@ -84,12 +88,16 @@ func (t *Table) checkRetypes(ctx context.Context, life []column, final column, n
 		if err != nil {
 			return nil, err
 		}
-		if found.refuted {
+		switch {
+		case found.refuted:
 			doubts = append(doubts, newDoubt(m.commit, final, converted))
-		} else if needsWitness && m.mayRewrite() && !found.valueAgrees {
+		case !needsWitness || !m.mayRewrite():
+		case !found.valueAgrees:
 			doubt := newDoubt(m.commit, final, unwitnessed)
 			doubt.SparesNull = found.nullAgrees
 			doubts = append(doubts, doubt)
+		case found.uniform:
+			r.Notes = append(r.Notes, fmt.Sprintf(weakEvidence, m.commit.XID, quote(final.Name), quote(final.table.Schema, final.table.Name)))
 		}
 	}
 	return doubts, nil

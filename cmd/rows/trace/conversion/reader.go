@@ -34,6 +34,8 @@ type History struct {
 
 // Reader checks conversions. It is for one goroutine. The caller closes it.
 type Reader struct {
+	Notes []string // for the user, about checks that passed on weak evidence
+
 	history   History
 	notes     *pageapi.Notable // nil before readNotes
 	snapshots map[position]*snapshot

@@ -35,6 +35,7 @@ type finding struct {
 	refuted     bool // a witness has another value than expected
 	valueAgrees bool // one has the expected value, which is not NULL
 	nullAgrees  bool // one has NULL as expected
+	uniform     bool // all expected values other than NULL are the same
 }
 
 // findingQuery returns a finding. Its arguments are the cast of an expected value, the cast of an actual one, and a query
@@ -60,7 +61,8 @@ const findingQuery = `
 	    FROM counts
 	    GROUP BY identity
 	)
-	SELECT bool_or(refutes), bool_or(value_agrees), bool_or(null_agrees) FROM groups`
+	SELECT bool_or(refutes), bool_or(value_agrees), bool_or(null_agrees), (SELECT min(value) = max(value) FROM pg_temp.expected)
+	FROM groups`
 
 // examine answers a question.
 func (r *Reader) examine(ctx context.Context, q question) (finding, error) {
@@ -171,5 +173,5 @@ func (q question) compare(ctx context.Context, conn *pgconn.PgConn, actualRows s
 	if err != nil {
 		return finding{}, err
 	}
-	return finding{refuted: rows[0][0] == "t", valueAgrees: rows[0][1] == "t", nullAgrees: rows[0][2] == "t"}, nil
+	return finding{refuted: rows[0][0] == "t", valueAgrees: rows[0][1] == "t", nullAgrees: rows[0][2] == "t", uniform: rows[0][3] == "t"}, nil
 }

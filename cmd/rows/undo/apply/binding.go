@@ -3,7 +3,8 @@ package apply
 import (
 	"slices"
 
-	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/trace/conversion"
+	"everpage/cmd/rows/undo/plan"
 )
 
 // This file decides which column of a batch belongs to each column of the destination's table. They may differ, because
@@ -18,37 +19,27 @@ type binding struct {
 	retyped   bool // its type is not the one that printed the values, whatever its name
 	converted bool // its staged values may not fit, and are NULL then
 	addBack   bool // Options.AddBack names it
+
+	added plan.AddedColumn // zero unless the history has seen it being added
 }
 
 func (b binding) known() bool { return b.old >= 0 || b.new >= 0 }
 
-// bind finds each column in the batch by its number. Failing that, it succeeds the vanished column of its name.
+// bind sets the binding of each column. There are four cases:
+//
+//   - The column is newer than the old rows. It has new values only if the transactions added it.
+//   - It continues a column that the transactions kept, and has both values from that.
+//   - It succeeds a dropped generated column, and is generated too. PostgreSQL computes it.
+//   - It succeeds any other column that the transactions dropped, and is filled with the lost values.
 func (s *step) bind() {
 	former := s.Table.Columns
-	numbered := map[int]bool{}
+	var today []conversion.Column
 	for _, c := range s.now.columns {
-		numbered[c.number] = !s.succeeds()
+		today = append(today, conversion.Column{Number: c.number, Names: []string{c.name}})
 	}
-	vanished := func(name string, added bool) int {
-		for _, spelling := range []func(rowchange.Column) string{
-			func(f rowchange.Column) string { return f.Name }, func(f rowchange.Column) string { return f.OldName },
-		} {
-			if i := slices.IndexFunc(former, func(f rowchange.Column) bool { return !numbered[f.Number] && f.Added == added && spelling(f) == name }); i >= 0 {
-				return i
-			}
-		}
-		return -1
-	}
-	for i := range s.now.columns {
+	for i, origin := range s.Origins(today, !s.succeeds()) {
 		c := &s.now.columns[i]
-		c.new = slices.IndexFunc(former, func(f rowchange.Column) bool { return numbered[f.Number] && f.Number == c.number })
-		if c.old = c.new; c.new < 0 {
-			c.old, c.new = vanished(c.name, false), vanished(c.name, true)
-		} else if former[c.new].Added {
-			if c.old = vanished(former[c.new].Name, false); c.old < 0 {
-				c.old = vanished(c.name, false)
-			}
-		}
+		c.old, c.new = origin.Existing, origin.Added
 		switch {
 		case c.old < 0:
 		case !former[c.old].Dropped:
@@ -61,6 +52,12 @@ func (s *step) bind() {
 		}
 		if f := element(former, c.new); c.missing == nil && f.Added && f.Type == c.typ { // a rewrite clears attmissingval
 			c.missing = f.Missing
+		}
+		if s.now.oid == formatOID(s.Conversion.Today) {
+			c.added = s.Conversion.Added[c.number]
+		}
+		if c.added.Initial.Known {
+			c.missing = c.added.Initial.Value
 		}
 		c.touched = element(s.Updated, c.old) || element(s.Updated, c.new)
 	}

@@ -6,40 +6,108 @@ import (
 	"strings"
 
 	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/conversion"
+	"everpage/cmd/rows/undo/plan"
 )
 
-// This file converts the staged texts of columns that have another type now. A value that the new type cannot hold is a
-// misfit, and its row is in conflict.
+// This file brings old values to today's types. A value is a misfit, and its row is in conflict, in two cases:
+//
+//   - The plan has a doubt: a migration did more to the other rows than a cast, or may have. See package conversion.
+//   - Today's type cannot hold the value unchanged. The destination finds that out when it casts the staged texts.
 
-// convert gives the staged values the types of their columns, and refuses the rows whose old values do not fit.
-func (s *step) convert() (sql string) {
-	var set, misfits, equal, nulled []string
-	for _, c := range s.columns(s.sent) {
-		before, after := element(s.Table.Columns, c.old), element(s.Table.Columns, c.new)
-		for _, v := range []struct{ prefix, typ string }{{"old", cmp.Or(before.OldType, before.Type)}, {"new", after.Type}} {
-			if v.typ == "" || (v.typ == c.typ && !c.retyped) {
-				continue
-			}
-			function, value := fmt.Sprintf("pg_temp.everpage_%s_%d", v.prefix, c.number), field(v.prefix)(c)
-			sql += sqlscript.Converter(function, v.typ, c.typ)
-			if c.qualified() || strings.HasPrefix(v.typ, "reg") {
-				sql += "ALTER FUNCTION " + function + sqlscript.FixedClauses("search_path") + ";\n"
-			}
-			unfit := fmt.Sprintf("CASE WHEN %s IS NOT NULL AND %s(%[1]s) IS NULL THEN", value, function)
-			s.now.columns[c.index].converted, nulled = true, append(nulled, fmt.Sprintf("%s %d END", unfit, c.index))
-			set = append(set, fmt.Sprintf("%s = %s(%[1]s)", value, function))
-			if v.prefix == "old" {
-				misfits = append(misfits, fmt.Sprintf("%s %s END", unfit,
-					misfitReason(fmt.Sprintf("column %s is of type %s now", c.quoted(), c.typ)).sql()))
-				equal = append(equal, fmt.Sprintf("UPDATE %s SET changed = pg_catalog.set_bit(changed, %d, 0) WHERE action = 'u' AND old%s = new%[3]s;\n", s.staged, c.index, c.slot))
-			}
+// doubt returns the refusal of the current row if it depends on a value that is older than a doubtful migration, or nil.
+// A row depends on the values that it gets back. Without a key, it also depends on those by which it is found.
+func (p *projection) doubt() []byte {
+	if p.role != roleTarget || p.Conversion.Doubts == nil {
+		return nil
+	}
+	for i := range p.now.columns {
+		c := &p.now.columns[i]
+		source := p.source(c)
+		var found *conversion.Doubt
+		if p.marks[i]&plan.MarkDiffers != 0 {
+			found = p.missed(p.Conversion.Doubts[source], p.row.ValidFrom, p.olds[i])
+		}
+		if found == nil && p.row.Action == plan.Insert {
+			found = p.missed(c.added.Doubts, p.row.ValidUntil, p.olds[i])
+		}
+		if found == nil && p.row.Action != plan.Insert && p.key == nil {
+			found = p.missed(p.Conversion.Doubts[c.new], p.row.ValidUntil, p.news[i])
+		}
+		if found != nil {
+			return misfitReason(found.Reason).text()
 		}
 	}
-	if sql == "" {
-		return ""
-	} else if s.program.plan.Options.Where != "" { // for filter
-		sql, set = sql+"ALTER TABLE "+s.staged+" ADD misfits int[];\n", append(set, "misfits = ARRAY["+commas(nulled...)+"]")
+	return nil
+}
+
+// missed returns the first doubt that concerns a value of a position, as plan.Plan.Offset counts them, or nil.
+func (s *step) missed(doubts []conversion.Doubt, position int64, value []byte) *conversion.Doubt {
+	for i, d := range doubts {
+		if position < s.program.plan.Offset(d.Commit.End) && (value != nil || !d.SparesNull) {
+			return &doubts[i]
+		}
 	}
-	return sql + fmt.Sprintf("UPDATE %[1]s SET %[2]s, refusal = coalesce(%[3]s);\n%[4]sDELETE FROM %[1]s WHERE action = 'u' AND pg_catalog.bit_count(changed) = 0 AND stuck IS NULL;\n",
-		s.staged, commas(set...), commas(append([]string{"refusal"}, misfits...)...), strings.Join(equal, ""))
+	return nil
+}
+
+// casts collects the parts of the statements that convert the staged rows of a table.
+type casts struct {
+	functions   string   // the statements that create the casting functions
+	assignments []string // that replace each value with its cast, which is NULL for a misfit
+	refusals    []string // expressions for the refusal of a row whose old value is a misfit, or else NULL
+	misfits     []string // expressions for the index of a column whose old or new value is a misfit, or else NULL
+	unchanged   string   // the statements that forget a change if both values have the same cast
+}
+
+// convert gives the staged values the types of their columns, and refuses the rows whose old values do not fit. With
+// --where, it lists the misfits of each row for step.filter: a condition that reads one cannot be decided.
+func (s *step) convert() string {
+	var all casts
+	for _, c := range s.columns(s.sent) {
+		before, after := element(s.Table.Columns, c.old), element(s.Table.Columns, c.new)
+		known := len(all.misfits)
+		all.add(s, c, "old", cmp.Or(before.OldType, before.Type))
+		all.add(s, c, "new", after.Type)
+		for _, d := range s.Conversion.Doubts[c.old] {
+			all.misfits = append(all.misfits, fmt.Sprintf("CASE WHEN valid_from < %d THEN %d END", s.program.plan.Offset(d.Commit.End), c.index))
+		}
+		s.now.columns[c.index].converted = len(all.misfits) > known
+	}
+	sql := all.functions
+	if s.program.plan.Options.Where != "" && len(all.misfits) > 0 {
+		sql += "ALTER TABLE " + s.staged + " ADD misfits int[];\n"
+		all.assignments = append(all.assignments, "misfits = ARRAY["+commas(all.misfits...)+"]")
+	}
+	if len(all.assignments) == 0 {
+		return ""
+	}
+	refusals := append([]string{"refusal"}, all.refusals...)
+	sql += fmt.Sprintf("UPDATE %s SET %s,\n    refusal = coalesce(%s);\n", s.staged, commas(all.assignments...), commas(refusals...))
+	sql += all.unchanged
+	return sql + "DELETE FROM " + s.staged + " WHERE action = 'u' AND pg_catalog.bit_count(changed) = 0 AND stuck IS NULL;\n"
+}
+
+// add casts the old or the new value of a column, if the batch has it in another type.
+func (all *casts) add(s *step, c column, version, from string) {
+	if from == "" || (from == c.typ && !c.retyped) {
+		return
+	}
+	function := fmt.Sprintf("pg_temp.everpage_%s_%d", version, c.number)
+	all.functions += sqlscript.Converter(function, from, c.typ)
+	if c.qualified() || strings.HasPrefix(from, "reg") {
+		all.functions += "ALTER FUNCTION " + function + sqlscript.FixedClauses("search_path") + ";\n"
+	}
+	value := field(version)(c)
+	ifMisfit := func(result string) string {
+		return fmt.Sprintf("CASE WHEN %[1]s IS NOT NULL AND %[2]s(%[1]s) IS NULL THEN %[3]s END", value, function, result)
+	}
+	all.assignments = append(all.assignments, fmt.Sprintf("%[1]s = %[2]s(%[1]s)", value, function))
+	all.misfits = append(all.misfits, ifMisfit(fmt.Sprint(c.index)))
+	if version == "old" {
+		why := misfitReason(fmt.Sprintf("column %s is of type %s now", c.quoted(), c.typ))
+		all.refusals = append(all.refusals, ifMisfit(why.sql()))
+		all.unchanged += fmt.Sprintf("UPDATE %s SET changed = pg_catalog.set_bit(changed, %d, 0) WHERE action = 'u' AND old%s = new%[3]s;\n",
+			s.staged, c.index, c.slot)
+	}
 }

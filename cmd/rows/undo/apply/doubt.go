@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/undo/plan"
 	"everpage/cmd/rows/undo/undoguard"
 )
@@ -35,16 +36,32 @@ func (p *Program) refuseDoubts() string {
 		undoguard.ExtendHistory+" If keys are never reused, add --trust-keys instead.")
 }
 
-// refuseRetypedKey fails if rows are to return to a table whose keys a rewrite may have reassigned since the plan was
-// made. ALTER TYPE writes the catalog rows of both a column and its indexes. It needs the fixed settings.
-func (s *step) refuseRetypedKey() string {
-	if s.key == nil || s.succeeds() || !s.Has(plan.Insert) || s.program.plan.Options.TrustKeys {
+// rewrittenQuery tests whether a table or partition has another file than at the history's end, and a newer catalog row for
+// some columns. Its arguments are the files of that time, the columns that do not count, and a test of a.xmin.
+const rewrittenQuery = `EXISTS (
+    SELECT FROM (VALUES %s) known (rel, filenode)
+    JOIN pg_class c ON c.oid = rel AND c.relfilenode <> filenode
+    JOIN pg_attribute a ON attrelid = rel AND attnum > 0 AND NOT attisdropped
+    WHERE attname <> ALL (ARRAY[%s]::name[]) AND %s)`
+
+// refuseRewritten fails if a migration after the history's end may have converted values or reassigned keys. The plan
+// has checked only the earlier ones. It needs the fixed settings.
+func (s *step) refuseRewritten() string {
+	var files []string
+	for _, oid := range slices.Sorted(maps.Keys(s.Conversion.Filenodes)) {
+		files = append(files, fmt.Sprintf("('%d'::oid, '%d'::oid)", oid, s.Conversion.Filenodes[oid]))
+	}
+	if files == nil {
 		return ""
 	}
-	retyped := fmt.Sprintf("EXISTS (SELECT FROM pg_index i JOIN pg_attribute a ON attrelid = indrelid AND a.xmin = i.xmin WHERE indrelid = '%s' AND attnum IN (%s) AND %s)",
-		s.now.oid, commas(each(s.columns(s.key.child.covers), func(c column) string { return fmt.Sprint(c.number) })...), s.program.atNow.precedes("a.xmin"))
-	return failIf(retyped, "the key of table "+s.now.name+" has been altered since the end of the history that the undo has read",
-		undoguard.ExtendHistory+" If the rows have kept their keys, add --trust-keys instead.")
+	exempt := s.columns(func(c column) bool {
+		trusted := s.program.plan.Options.TrustKeys && s.key != nil && s.key.child.covers(c)
+		return trusted || c.generated || (!c.touched && !s.Has(plan.Insert))
+	})
+	names := each(exempt, func(c column) string { return session.Literal(c.name) })
+	return failIf(fmt.Sprintf(rewrittenQuery, commas(files...), commas(names...), s.program.atNow.precedes("a.xmin")),
+		"table "+s.now.name+" has been altered and rewritten since the end of the history that the undo has read",
+		undoguard.ExtendHistory+" If only its key was altered, and the rows have kept their keys, add --trust-keys instead.")
 }
 
 // refuseWrittenCounters fails for a write of a counter's row, which cannot be told from an earlier run of the program.

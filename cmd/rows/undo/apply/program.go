@@ -96,7 +96,7 @@ func (p *Program) setUp() (unlocked, locked string) {
 	}
 	lockParents, _ := p.steps.lockParents()
 	match := p.steps.join(roleParent, (*step).match) + lockParents
-	checks := p.tableChecks + p.steps.join(roleTarget, (*step).refuseRetypedKey)
+	checks := p.tableChecks + p.steps.join(roleTarget, (*step).refuseRewritten)
 	if p.before == "" {
 		return rows + sqlscript.UseFixedSettings, checks + p.steps.cacheIndexes() + match
 	}

@@ -62,10 +62,7 @@ func (p *projection) project() (needed bool) {
 	needed = action == plan.Insert || (action == plan.Delete && p.role == roleTarget)
 	for i := range p.now.columns {
 		c := &p.now.columns[i]
-		source := c.old
-		if element(marks, c.new)&plan.MarkDiffers != 0 { // a successor has lost a value of its own
-			source = c.new
-		}
+		source := p.source(c)
 		before, after, mark := p.row.Old(source), p.row.New(c.new), element(marks, source)
 		switch {
 		case action == plan.Insert:
@@ -99,6 +96,14 @@ func (p *projection) project() (needed bool) {
 	return needed
 }
 
+// source returns the batch's column from which one of today's gets its old value in the current row, or -1.
+func (p *projection) source(c *column) int {
+	if element(p.row.Marks, c.new)&plan.MarkDiffers != 0 { // a successor has lost a value of its own
+		return c.new
+	}
+	return c.old
+}
+
 // refusal returns why the row is in conflict whatever the table holds, or nil.
 func (p *projection) refusal() []byte {
 	for _, oid := range p.row.Leaves {
@@ -110,7 +115,7 @@ func (p *projection) refusal() []byte {
 	case p.row.Fate == rowtrace.RowNotRestored && !p.Accounted:
 		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
 	case state == rowlife.Pending:
-		return nil
+		return p.doubt()
 	case p.row.Fate == rowtrace.RowRenumbered:
 		return misfitReason("a later rewrite has changed the keys of the table").text()
 	case state == rowlife.Unidentified:

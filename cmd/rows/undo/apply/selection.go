@@ -14,7 +14,7 @@ import (
 // before any row is matched.
 
 // undecided is the refusal, as an expression, of a row for which the condition cannot be evaluated.
-var undecided = misfitReason("--where reads a value that the current type cannot hold").sql()
+var undecided = misfitReason("--where reads a value that cannot be converted to the current type").sql()
 
 // filter deselects the rows for which a condition held neither before nor after the transactions. A row is a conflict
 // if the condition reads a column whose value did not fit.

@@ -66,7 +66,9 @@ func (p *Program) newStep(id int, b *plan.Batch, found, now *table) *step {
 }
 
 // inserted reports whether a returning row gets a staged value in the column, and not its default.
-func (c column) inserted() bool { return (c.old >= 0 || c.touched || c.missing != nil) && !c.generated }
+func (c column) inserted() bool {
+	return (c.old >= 0 || c.touched || c.missing != nil || c.added.Initial.Known) && !c.generated
+}
 
 // stable reports whether the batch has a column's values both before and after the transactions.
 func (c column) stable() bool { return c.old >= 0 && !c.filled && !c.generated }

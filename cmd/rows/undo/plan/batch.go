@@ -35,6 +35,8 @@ type Batch struct {
 	Counting []string
 	sample   updateSample
 
+	Conversion Conversion
+
 	rescueXID  pg.TransactionID // before which rescue finds the table intact
 	formerName string           // at that time
 

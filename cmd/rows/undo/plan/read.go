@@ -87,6 +87,9 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err := p.findUnreadable(ctx); err != nil {
 		return err
 	}
+	if err := p.checkConversions(ctx); err != nil {
+		return err
+	}
 	former, err := p.RelationsAt(ctx, p.Outline.Set.First().Start)
 	if err != nil {
 		return err

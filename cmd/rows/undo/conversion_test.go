@@ -1,0 +1,71 @@
+package undo_test
+
+import (
+	"testing"
+
+	"everpage/deploy/test/recording"
+	"everpage/pageapi/pgcatalog"
+)
+
+// Package conversion tests which migrations cause doubt. These tests cover which rows of an undo it concerns.
+
+const (
+	deleteFirst = "delete from t where id = 1;"
+	toCents     = "alter table t alter v type bigint using v * 100;"
+	doubted     = misfit + "transaction"
+)
+
+func TestConvertingMigrations_Slow(t *testing.T) {
+	const legacy = "alter table t add w text not null default 'legacy'; alter table t alter w set default 'trial';"
+	undoScenarios(t, map[string]scenario{
+		"deleted": {setup: threeRows, accident: deleteFirst, later: toCents, want: "(2,2000) (3,)", conflicts: []string{"t id=1" + doubted}},
+		"reverted": { // the migration leaves the accident's 0 as it is
+			setup: threeRows, accident: "update t set v = 0 where id = 1", later: toCents,
+			want: "(1,0) (2,2000) (3,)", conflicts: []string{"t id=1" + doubted},
+		},
+		"other_column": {
+			setup: threeRows + "alter table t add w int", accident: "update t set w = 1 where id = 3", later: toCents, want: "(1,1000,) (2,2000,) (3,,)",
+		},
+		"in_between": {
+			setup: threeRows, accident: deleteFirst, between: toCents, second: "delete from t",
+			want: "(2,2000) (3,)", conflicts: []string{"t id=1" + doubted},
+		},
+		"by_the_accident": {setup: threeRows, accident: deleteFirst, second: toCents, want: "(1,10) (2,20) (3,)"},
+		"partitions":      {setup: partitioned, accident: "drop table t1", later: "alter table t add w int; update t set w = v", want: "(2,20,20)", conflicts: []string{"t id=1" + doubted}},
+		"wider_tree":      {setup: partitioned, accident: deleteFirst, later: "alter table t alter v type bigint", want: "(1,10) (2,20)"},
+		"keyless": { // the good row now reads like the inserted one
+			setup: "create table t as select 1::numeric v", accident: "insert into t values (100)", later: toCents,
+			want: "(100) (10000)", conflicts: []string{"t v=100" + doubted},
+		},
+		"unwitnessed": {
+			setup: threeRows + "insert into t values (4)", accident: "delete from t where id < 4", later: toCents,
+			want: "(3,) (4,)", conflicts: []string{"t id=1" + doubted, "t id=2" + doubted},
+		},
+		"legacy":       {setup: threeRows, accident: deleteFirst, between: legacy, later: "cluster t using t_pkey", from: "t where id = 1", want: "(1,10,legacy)"},
+		"own_legacy":   {setup: threeRows, accident: deleteFirst + legacy + "cluster t using t_pkey", from: "t where id = 1", want: "(1,10,legacy)"},
+		"late_default": {setup: threeRows, accident: deleteFirst, later: "alter table t add w int; alter table t alter w set default 7", want: "(1,10,) (2,20,) (3,,)"},
+		"volatile":     {setup: threeRows, accident: deleteFirst, later: "alter table t add w serial", want: "(1,10,3) (2,20,1) (3,,2)"},
+		"backfilled": {
+			setup: threeRows, accident: deleteFirst, between: "alter table t add w int; update t set w = id", second: "delete from t",
+			want: "(2,20,2) (3,,3)", conflicts: []string{"t id=1" + doubted},
+		},
+	})
+}
+
+func TestConversionAfterThePlan_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, threeRows)}
+	accident := s.Commit(deleteFirst)
+	early := s.plan(undoOptions{}, accident)
+	migration := s.Commit("alter table t alter v type int using v * 100")
+	s.wantError(s.apply(early, s.connect("")), "has been altered")
+
+	// A condition in today's unit cannot tell whether it means the row.
+	report, text := applyUndo(t, s.Recording, undoOptions{Tables: []pgcatalog.RelName{{Relation: "t"}}, Where: "v = 1000"}, accident.XID)
+	if report.ConflictCount != 1 {
+		t.Error(text)
+	}
+
+	applyUndo(t, s.Recording, undoOptions{}, migration.XID)
+	applyUndo(t, s.Recording, undoOptions{}, accident.XID)
+	s.wantRows("t", "(1,10) (2,20) (3,)")
+}

@@ -1,0 +1,141 @@
+package plan
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/trace/conversion"
+	"everpage/wal/pg"
+)
+
+// This file asks package conversion how the rows of each batch fit the definition that their table has at Outline.Now.
+// That may read all rows which lived through a migration, so it asks only about the columns that the undo depends on.
+
+// Conversion is what the history tells about the DDL that the rows of a batch have missed.
+type Conversion struct {
+	Doubts map[int][]conversion.Doubt // about the old values, by column of Batch.Table
+
+	Today     pg.Oid              // the table or its successor; 0 if no DDL has touched its columns
+	Added     map[int]AddedColumn // by attnum in that table; set if rows return
+	Filenodes map[pg.Oid]pg.Oid   // of the table and its partitions, by their OIDs
+}
+
+// AddedColumn is what a returning row gets in a column that is newer than the row.
+type AddedColumn struct {
+	Initial conversion.Initial
+	Doubts  []conversion.Doubt
+}
+
+// Origin tells where one of today's columns comes from. Both members are indexes of Batch.Table.Columns, or -1. A column
+// has both if the transactions dropped a column, and added another of its name.
+type Origin struct {
+	Existing int // a column that the transactions found
+	Added    int // a column that they added
+}
+
+// Origins applies conversion.Match to the columns of the batch's table as it is today, or to those of its successor.
+func (b *Batch) Origins(today []conversion.Column, sameTable bool) []Origin {
+	today = slices.Clone(today)
+	existing := make([]conversion.Column, len(b.Table.Columns)) // the zero column matches nothing
+	added := make([]conversion.Column, len(b.Table.Columns))
+	for i, c := range b.Table.Columns {
+		column := conversion.Column{Number: c.Number, Names: []string{c.Name, c.OldName}}
+		if !c.Added {
+			existing[i] = column
+			continue
+		}
+		added[i] = column
+		for j := range today {
+			if sameTable && today[j].Number == c.Number { // it stays a successor even if it has been renamed since
+				today[j].Names = append([]string{c.Name}, today[j].Names...)
+			}
+		}
+	}
+	fromExisting := conversion.Match(existing, today, sameTable)
+	fromAdded := conversion.Match(added, today, sameTable)
+	origins := make([]Origin, len(today))
+	for i := range origins {
+		origins[i] = Origin{fromExisting[i], fromAdded[i]}
+	}
+	return origins
+}
+
+// checkConversions sets Batch.Conversion for the tables that the undo may write.
+func (p *planner) checkConversions(ctx context.Context) (err error) {
+	o := p.Outline
+	reader := conversion.NewReader(conversion.History{
+		Pages: o.Source.Pages, Clone: o.Source.Clone, From: o.Set.First().Start, Until: o.Now,
+		Selected: o.Set.Contains, Undos: o.Undos.Without(o.Set.Contains), DatabaseAt: o.databaseAt,
+	})
+	defer func() { err = errors.Join(err, reader.Close()) }()
+	now, err := o.CatalogOf(ctx, p.DatabaseOID, o.Now.LSN)
+	if err != nil {
+		return err
+	}
+	for _, b := range p.Batches {
+		if b.Selected == 0 && !p.Options.Related {
+			continue
+		}
+		if err := p.checkConversion(ctx, reader, b); err != nil {
+			return fmt.Errorf("could not check the migrations of table %s: %w", rowout.Escape(b.Table.String()), err)
+		}
+		b.Conversion.Filenodes = map[pg.Oid]pg.Oid{}
+		for oid, r := range now.Relations {
+			if now.Root(r).Oid == cmp.Or(b.Conversion.Today, b.Table.OID) {
+				b.Conversion.Filenodes[oid] = r.File.Rel
+			}
+		}
+	}
+	for _, note := range reader.Notes {
+		p.note("%s", note)
+	}
+	return nil
+}
+
+func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader, b *Batch) error {
+	table, err := reader.Open(ctx, conversion.TableID{Database: b.Table.DatabaseOID, OID: b.Table.OID, Schema: b.Table.Schema, Name: b.Table.Name})
+	if err != nil || table == nil {
+		return err
+	}
+	b.Conversion = Conversion{Doubts: map[int][]conversion.Doubt{}, Today: table.TodayOID(), Added: map[int]AddedColumn{}}
+	today := table.Today()
+	origins := b.Origins(today, !table.Succeeded())
+	for i, c := range b.Table.Columns {
+		j := slices.IndexFunc(origins, func(o Origin) bool { return o.Existing == i || o.Added == i })
+		obsolete := j < 0 && !c.Dropped && !table.Succeeded() // another transaction dropped it, so it is not restored
+		if obsolete || !p.dependsOn(b, i) {
+			continue
+		}
+		if b.Conversion.Doubts[i], err = table.Doubts(ctx, c.Number, element(today, j).Number); err != nil {
+			return err
+		}
+	}
+	for j, c := range today {
+		// A column counts as existing also if another transaction added it between the selected ones. Only a successor is
+		// sure to need no initial value.
+		i := origins[j].Existing
+		succeeds := i >= 0 && (table.Succeeded() || b.Table.Columns[i].Number != c.Number)
+		if succeeds || !b.Has(Insert) {
+			continue
+		}
+		initial, doubts, err := table.Initial(ctx, c.Number)
+		if err != nil {
+			return err
+		}
+		b.Conversion.Added[c.Number] = AddedColumn{initial, doubts}
+	}
+	return nil
+}
+
+// dependsOn reports whether the undo writes the values of a column, or finds or selects rows by them. With
+// Options.TrustKeys, the user vouches for the key.
+func (p *planner) dependsOn(b *Batch, column int) bool {
+	if p.Options.TrustKeys && slices.Contains(b.Table.Key, column) {
+		return false
+	}
+	return b.Has(Insert) || b.Updated[column] || len(b.Table.Key) == 0 || p.Options.Where != ""
+}
