@@ -10,6 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file finds a transaction by its ID: its commit record, its subtransactions and its first write. The ID may be that
+// of a subtransaction, which has no commit record of its own.
+
 // Find returns the newest committed transaction of a lineage that has an xid, or a subtransaction with it. Branch 0 is
 // main, or else the only other lineage that has the transaction.
 func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) (*Transaction, error) {

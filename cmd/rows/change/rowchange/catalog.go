@@ -15,6 +15,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file pairs the relations of a database at two moments by their OIDs, and selects those that the user's names stand
+// for. It also tells which rows of a system catalog differ between the moments.
+
 // OIDs that are the same in all supported major versions.
 const (
 	pgShdepend            pg.Oid = 1214

@@ -10,6 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file finds the last version that one transaction gave each row that it updated. All chains advance one step at a
+// time, so that their pages are read in batches.
+
 // cachedPages bounds a cache of pages.
 const cachedPages = 2048
 

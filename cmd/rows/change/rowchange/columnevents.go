@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file tells which columns were added, dropped, renamed or retyped between two positions. A dropped column keeps its
+// row in pg_attribute, with the type 0.
+
 // ColumnEventKind says what happened to a column.
 type ColumnEventKind string
 

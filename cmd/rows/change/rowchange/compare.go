@@ -17,6 +17,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file drives the comparison of two moments. It finds the candidates, which are the blocks that may have changed,
+// and goes through the databases and their trees. rows.go compares the rows of each tree. A table whose rows are not in
+// the history is reported, and never taken for unchanged.
+
 // Changes calls fn for each row that a transaction changed, one table or partition tree after another. fn may keep the
 // values.
 func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(Change) error) (*Report, error) {
@@ -66,7 +70,7 @@ type comparison struct {
 	candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
 	transaction   *Transaction                           // of that commit, if it is known
 	clones        *clones
-	commitCache   *pageread.CommitCache // shared by its tallies
+	commitCache   *pageread.CommitCache // shared by its scopes
 	output
 
 	wrote      bool // tuples differ, even if no row does

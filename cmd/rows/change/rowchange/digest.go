@@ -8,6 +8,8 @@ import (
 	"everpage/wal/heap"
 )
 
+// This file hashes stored tuples, so that a ledger can recognize an unchanged row without keeping or printing it.
+
 // digest is a hash of a tuple's stored values. Tuples whose digests differ only in pointers may have the same values.
 type digest struct {
 	values   uint64 // of a value in the TOAST table, only its size

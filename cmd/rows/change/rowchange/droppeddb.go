@@ -10,6 +10,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file lists the rows that went with a dropped database.
+
 // DroppedRows is Changes for a DROP DATABASE: each row of the database is a deletion. The database must be intact at
 // drop.Start, which therefore lies before the commit record.
 func (s *Source) DroppedRows(ctx context.Context, drop *Transaction, db pg.Oid, f Filter, fn func(Change) error) (_ *Report, err error) {

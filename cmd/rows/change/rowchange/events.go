@@ -12,6 +12,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file finds the changes between two moments that are not those of rows: tables that were created, dropped, altered,
+// truncated or rewritten, and any other DDL. The history has no statements, so all of that is read from the catalogs.
+
 // tableEvents compares the definitions of the selected tables.
 func (c *comparison) tableEvents(ctx context.Context, d *database) (events []Event, err error) {
 	columnsChanged, err := c.changedRows(ctx, d.pair(pgAttribute))

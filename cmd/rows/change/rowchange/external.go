@@ -13,6 +13,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file recognizes tables whose rows are not all in their own files. TimescaleDB moves the rows of a compressed chunk
+// into another table, so reading the chunk alone would silently miss them.
+
 // CheckExternalRows returns the tables that were dropped or truncated between two LSNs, wholly or in part, and whose rows
 // an extension stored outside them. It needs no clone.
 func (s *Source) CheckExternalRows(ctx context.Context, branch uint32, from, to pg.LSN, db pg.Oid) ([]Unreadable, error) {

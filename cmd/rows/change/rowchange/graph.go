@@ -20,6 +20,16 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file collects the versions of the rows that a set changed in one tree, in these steps:
+//
+//  1. readSelected reads the versions that members wrote or removed.
+//  2. readBetween adds those that other transactions wrote between two members' changes of a row.
+//  3. linkUpdates connects versions along their chains, and netlinks.go across rewrites and moves.
+//  4. netrows.go turns each list of versions into one Change.
+//
+// If members X and Y update a row, and another transaction does so between them, the list is: the original, X's version,
+// the other's, and Y's.
+
 // versionGraph has the versions of the rows that a set changed in one partition tree. Each row is a linked list. The
 // tuples themselves are in a temporary file.
 type versionGraph struct {
@@ -34,6 +44,7 @@ type versionGraph struct {
 	size    int64 // of spool
 }
 
+// commitRef is a commit that versions refer to. A graph has one for each, so they are compared as pointers.
 type commitRef struct {
 	mvcc.Commit
 	label    undomark.Label
@@ -53,6 +64,7 @@ type heapFile struct {
 	blocks             map[pg.BlockNumber]*heapBlock
 }
 
+// heapBlock has the versions that were found in one block, sorted by item and xmin.
 type heapBlock struct {
 	file     *heapFile
 	number   pg.BlockNumber
@@ -210,7 +222,8 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 
 // read replaces the versions of some blocks. If ranges is nil, it reads the blocks completely. Otherwise it keeps what
 // members changed, and does not look up the transactions of irrelevant tuples.
-func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockNumber, ranges map[pg.BlockNumber][]mvcc.Range, irrelevant func(*mvcc.Version) bool) error {
+func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockNumber,
+	ranges map[pg.BlockNumber][]mvcc.Range, irrelevant func(*mvcc.Version) bool) error {
 	extent, reported := f.Extent(), 0
 	for _, number := range blocks {
 		f.blocks[number] = &heapBlock{file: f, number: number, complete: ranges == nil}
@@ -236,7 +249,7 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 			if v.died == nil && t.Seen == extent.Until {
 				v.died, v.ctid = f.ended, t.TID
 			}
-			wanted := v.born.isSelected() || v.died.isSelected() || v.losesColumn() || b.complete && v.born != nil
+			wanted := v.born.isSelected() || v.died.isSelected() || v.losesColumn() || (b.complete && v.born != nil)
 			if !wanted || t.Seen < t.Born.End { // a speculative insertion may vanish before its transaction commits
 				continue
 			}
@@ -252,7 +265,9 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 			slices.SortFunc(b.versions, compareVersions)
 		}
 		g.advance(done-reported, 0)
-		if reported, g.size = done, g.size+int64(len(data)); len(data) > 0 && f.table.Last().Ended.End == 0 {
+		reported = done
+		g.size += int64(len(data))
+		if len(data) > 0 && f.table.Last().Ended.End == 0 {
 			g.clones.Launch(ctx, g.values.After.LSN)
 		}
 		if _, err := g.spool.Write(data); err != nil {

@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file finds the positions from which deleted large objects can be recovered. A large object is a row of
+// pg_largeobject_metadata and its pages in pg_largeobject, so the versions of those rows tell when it was written.
+
 // DeletedLargeObjects finds the wanted large objects that any transaction deleted from the start of a set until an LSN,
 // at which none of them may exist. It returns for each the positions, including both ends, at which it had its last
 // state that members did not write.
@@ -65,11 +68,14 @@ func (s *Source) scanCatalog(ctx context.Context, span Span, db, catalog pg.Oid,
 		return err
 	}
 	size, err := t.Before.Past.Blocks(ctx, pg.RelFork{RelFileLocator: d.pair(catalog).old.File}, t.Before.LSN)
-	if t.Since = t.Before.LSN; size > 0 {
-		t.Since, err = pageread.Since(ctx, s.Pages, t.Before, t.After.At)
-	}
 	if err != nil {
 		return err
+	}
+	t.Since = t.Before.LSN
+	if size > 0 { // otherwise no transaction has written the catalog before the span
+		if t.Since, err = pageread.Since(ctx, s.Pages, t.Before, t.After.At); err != nil {
+			return err
+		}
 	}
 	return t.catalogVersions(ctx, d.pair(catalog), fn)
 }

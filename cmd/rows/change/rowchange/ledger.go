@@ -8,6 +8,10 @@ import (
 	"everpage/wal/heap"
 )
 
+// This file turns the tuples that one transaction wrote and removed into net counts of inserted, updated and deleted
+// rows. It keeps only their digests. A row that was updated twice counts once, and one that was written with the same
+// values not at all.
+
 // interim is a version that one transaction both wrote and replaced or deleted.
 type interim struct {
 	next              pageread.TupleID

@@ -15,6 +15,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file pairs gone and fresh tuples that no chain connects, as after a rewrite, by the text of their keys. It is a
+// merge join of two external sorts.
+
 // matchMemory is the size of the rows that a matcher holds in memory.
 const matchMemory = 32 << 20
 

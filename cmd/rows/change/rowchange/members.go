@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file builds a Set from transaction IDs, and finds what reading its rows needs of each member: where it began to
+// write, and the IDs of its subtransactions, which appear in tuple headers.
+
 func newTransaction(branch uint32, c pageapi.Commit) *Transaction {
 	return &Transaction{XID: c.XID, Branch: branch, Start: c.Start, End: c.End, Time: c.Time}
 }

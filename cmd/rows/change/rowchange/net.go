@@ -17,6 +17,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file drives NetChanges. Comparing the moments before and after a set would mix in the work of other transactions,
+// so it finds the tables that members may have written, and has graph.go follow the rows of each. It also reports the DDL
+// of members, and the tables that cannot be read.
+
 // NetChanges calls fn once for each row that a set of transactions changed, one table or partition tree after another.
 // fn may keep the values. The caller keeps garbage collection away from the transactions.
 func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Change) error) (_ *Report, err error) {
@@ -56,7 +60,7 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 		return nil, err
 	}
 	for _, db := range slices.Sorted(maps.Keys(databases)) {
-		if t := databases[db]; len(t.named) > 0 || len(f.Tables) == 0 && (written[db] || written[0]) {
+		if t := databases[db]; len(t.named) > 0 || (len(f.Tables) == 0 && (written[db] || written[0])) {
 			if err := n.database(ctx, t); err != nil {
 				return nil, err
 			}
@@ -182,7 +186,8 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 		_, refused := errors.AsType[*pgconn.PgError](err)
 		_, ambiguous := errors.AsType[inexact](err)
 		for _, list := range trees[root] {
-			if r := list.Last().Relation; (refused || ambiguous || isDamage(err)) && ctx.Err() == nil && n.clones.Err == nil {
+			r := list.Last().Relation
+			if (refused || ambiguous || isDamage(err)) && ctx.Err() == nil && n.clones.Err == nil {
 				n.unreadable(t.ends, r, err.Error())
 			} else if err != nil {
 				return fmt.Errorf("could not read table %s: %w", nameOf(r), err)
@@ -212,18 +217,20 @@ func (n *netting) mayAffect(t *scope, table pg.Oid) bool {
 func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Definitions) error {
 	for _, d := range list {
 		reason, written := pageread.WhyUnreadable(d.Relation), t.covers(d)
-		if reason == "" || d.Kind == 'f' && !t.covers(d) {
+		if reason == "" || (d.Kind == 'f' && !t.covers(d)) {
 			continue
 		}
 		for _, w := range windows(n.set.Transactions) {
 			if r := (mvcc.Range{After: max(w.After, d.After), Until: min(w.Until, d.Until)}); !written && d.Persistence != 'u' && r.After < r.Until {
 				blocks, err := t.Blocks(ctx, d.File, w.since, r)
-				if written = len(blocks) > 0; err != nil {
+				if err != nil {
 					return err
 				}
+				written = len(blocks) > 0
 			}
 		}
-		if u := t.ends.unreadable(d.Relation, reason); written {
+		u := t.ends.unreadable(d.Relation, reason)
+		if written {
 			n.report.Unreadable = appendNew(n.report.Unreadable, u)
 		} else {
 			n.unknown = appendNew(n.unknown, u)
@@ -237,7 +244,7 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 	members := map[*Transaction]bool{}
 	for _, p := range t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == 'r' }) {
 		r := p.new
-		if r.Oid == pgStatistic || r.Oid == pgStatisticExtData || p.sameFile() && len(n.writersOf(r.File.DB, r.File.Rel)) == 0 {
+		if r.Oid == pgStatistic || r.Oid == pgStatisticExtData || (p.sameFile() && len(n.writersOf(r.File.DB, r.File.Rel)) == 0) {
 			continue
 		}
 		err := t.catalogVersions(ctx, p, func(v *mvcc.Version) {
@@ -265,8 +272,11 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 		}
 		if len(n.Tables) > 0 {
 			report.Events = slices.DeleteFunc(report.Events, func(e Event) bool { return !selected[e.OID] || e.Database != t.ends.name() })
-		} else if n.inspected = append(n.inspected, member); len(report.Events) > 0 {
-			n.report.Unreadable = appendNew(n.report.Unreadable, report.Unreadable...)
+		} else {
+			n.inspected = append(n.inspected, member)
+			if len(report.Events) > 0 {
+				n.report.Unreadable = appendNew(n.report.Unreadable, report.Unreadable...)
+			}
 		}
 		n.report.Events = append(n.report.Events, report.Events...)
 	}

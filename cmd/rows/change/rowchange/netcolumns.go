@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file gives all changes of a table one list of columns, although DDL between the members may have added and dropped
+// some. Where a Change could not express what happened to a value, the table is refused as inexact.
+
 // netTable describes a table for all the changes of a set, although its columns may differ between them.
 type netTable struct {
 	timeline.Definitions

@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file turns the linked versions of a row (graph.go) into a Change with its steps. Versions are printed in batches,
+// so each is queued with a function that takes its text. Those functions run in order, and build up a netRow.
+
 // print queues a version. then receives its values at an LSN, in the order of its Table.Columns.
 func (g *versionGraph) print(ctx context.Context, v *rowVersion, at pg.LSN, then func([][]byte) error) error {
 	t, d := v.block.file.table, v.block.file.At(at)

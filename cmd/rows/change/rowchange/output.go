@@ -5,6 +5,8 @@ import (
 	"strings"
 )
 
+// This file decides which changes the caller gets, and counts them for the report.
+
 // output passes changes and progress to the caller, and collects the report.
 type output struct {
 	Filter

@@ -18,6 +18,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file uses the clones at the two moments of a comparison. Each describes a table by its own catalogs, and prints
+// the tuples that it sees. The two lists of columns are merged into one Table.
+
 // printer has the clones describe the tables of one database and print their tuples.
 type printer struct {
 	clones   *clones

@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file tells Select whether a transaction that rewrote a table also changed its rows. The copies that the rewrite
+// made look like insertions, and must not count.
+
 // afterRewrites adds the commit that began a definition by a rewrite, if it went on to write rows of the wanted kinds.
 // A new file has only copies until the table's row in pg_class names it.
 func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, d *timeline.Definition) error {

@@ -1,9 +1,3 @@
-// Package rowchange finds the rows that a transaction changed, or that differ between two positions of a lineage.
-//
-// It needs no WAL. Tuple headers in the stored pages tell which tuples stopped or began to be visible, and two private
-// clones, one at each position, print them. See docs/internals/row-changes.md.
-//
-// Branch numbers in this package and those beside it are lineages.
 package rowchange
 
 import (
@@ -20,6 +14,8 @@ import (
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
+
+// This file defines what callers pass in and get back.
 
 // Source is the history that changes are read from.
 type Source struct {

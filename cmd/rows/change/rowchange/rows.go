@@ -18,6 +18,14 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file compares the rows of one tree at two moments. Gone and fresh tuples are paired in three rounds:
+//
+//  1. along their chains, if a single commit lies between the moments;
+//  2. by key within each leaf;
+//  3. by key across the leaves, for rows that moved to another partition.
+//
+// A pair is an update. The gone tuples that remain are deletions, and the fresh ones insertions.
+
 // batchRows are printed by one query.
 const batchRows = 4096
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/tabledef"
@@ -17,6 +16,10 @@ import (
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
+
+// This file finds the transactions of a span by what they did to a named table. DDL shows in the table's timeline. Writes
+// of rows show in the nodes' notes, or else in the tuples, on which a clone also tests the user's condition. Without a
+// table, destructive.go does the search.
 
 var writeKinds = map[string]pageapi.WriteKinds{"insert": pageapi.Inserts, "update": pageapi.Updates, "delete": pageapi.Deletes, "truncate": 0, "drop": 0}
 
@@ -189,7 +192,7 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 
 // wantsEvent tests what ended the i-th definition. One commit may both truncate a table and drop a column.
 func (s Selection) wantsEvent(list timeline.Definitions, i int) bool {
-	return s.wants(string(endingEvent(list, i))) || s.wants("drop") && i+1 < len(list) && list[i].LosesColumn(list[i+1])
+	return s.wants(string(endingEvent(list, i))) || (s.wants("drop") && i+1 < len(list) && list[i].LosesColumn(list[i+1]))
 }
 
 // endingEvent says what ended the i-th definition: Dropped for the table or a column, Truncated, or Altered. It is empty for
@@ -237,7 +240,7 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 			}
 			// A rewrite inserts into the next file, and pg_repack writes that before the table has it.
 			return values.coversAround(list, mvcc.Commit(c.Commit)) &&
-				(list.At(c.Start).File == f.File || list.At(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts)
+				(list.At(c.Start).File == f.File || (list.At(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts))
 		})
 		if wrote && r.Matching == "" {
 			r.add(mvcc.Commit(c.Commit))
@@ -292,82 +295,10 @@ func (r *selector) scan(ctx context.Context, values *valueReader, list timeline.
 	err := values.Versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), visit)
 	// The transactions that created and removed the file may have written rows too, as a migration does.
 	for _, c := range []mvcc.Commit{list[0].Began, list.Last().Ended} {
-		if at := min(c.End, extent.Until); err == nil && w.After < c.End && c.End <= w.Until && r.found[c.End] == nil {
+		at := min(c.End, extent.Until)
+		if err == nil && w.After < c.End && c.End <= w.Until && r.found[c.End] == nil {
 			err = values.VersionsOf(ctx, file, w.since, mvcc.Range{After: c.Start, Until: c.End}, mvcc.Range{After: at, Until: at}, visit)
 		}
 	}
 	return errors.Join(err, failure)
-}
-
-// objectCatalogs have a row for each object, which begins with its OID. pg_class must come first.
-var objectCatalogs = strings.Fields(`pg_class pg_type pg_constraint pg_trigger pg_rewrite pg_namespace pg_proc pg_extension
-	pg_policy pg_collation pg_conversion pg_cast pg_operator pg_opclass pg_opfamily pg_language pg_statistic_ext pg_publication
-	pg_event_trigger pg_foreign_server pg_foreign_data_wrapper pg_user_mapping pg_ts_config pg_ts_dict`)
-
-// containerOffsets tell where the rows of those catalogs have the OID of the object's schema or relation.
-var containerOffsets = map[string]int{"pg_class": 68, "pg_type": 68, "pg_constraint": 68, "pg_trigger": 4, "pg_rewrite": 68,
-	"pg_proc": 68, "pg_policy": 68, "pg_statistic_ext": 4}
-
-// destructive adds the transactions that truncated any table of a database, or destroyed any of its objects.
-func (r *selector) destructive(ctx context.Context, t *scope) error {
-	if err := t.readSchema(ctx); err != nil {
-		return err
-	}
-	for _, oid := range t.schema.OIDs() {
-		if len(t.schema.Commits(oid)) == 0 {
-			continue
-		}
-		list, err := t.schema.Table(ctx, oid)
-		if err != nil {
-			return err
-		}
-		for i, d := range list {
-			if r.wantsEvent(list, i) {
-				r.add(d.Ended)
-			}
-		}
-	}
-	if !r.wants("drop") {
-		return nil
-	}
-	type object struct {
-		mvcc.Commit
-		oid pg.Oid
-	}
-	temporary := map[object]bool{} // the dropped temporary relations, and their schemas
-	for i, name := range objectCatalogs {
-		balance, offset := map[object]int{}, containerOffsets[name]
-		// ALTER COLUMN TYPE creates indexes, constraints and statistics objects again under their names.
-		rebuilt, names := name == "pg_constraint" || name == "pg_statistic_ext", map[object]string{}
-		catalog := t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Name == name })[0]
-		err := t.catalogVersions(ctx, catalog, func(v *mvcc.Version) {
-			oid, name := pageread.OidAt(v.Tuple.Tuple, 0), pageread.SecondName(v.Tuple.Tuple)
-			container := object{v.Died, pageread.OidAt(v.Tuple.Tuple, offset)}
-			class := pageread.ClassRow(v.Tuple.Tuple, t.After.Major) // meaningful only for pg_class
-			if data := pageread.DataOf(v.Tuple.Tuple); rebuilt || i == 0 && (class.Kind == 'i' || class.Kind == 'I') {
-				names[object{v.Born, oid}], names[object{v.Died, oid}] = string(data[4:72]), string(data[4:72]) // with the container
-			} else if catalog.latest().Name == "pg_trigger" && strings.Contains(string(data[12:72]), "_ConstraintTrigger_") {
-				return // its constraint counts
-			}
-			if i == 0 && class.Persistence == 't' {
-				temporary[object{v.Died, oid}], temporary[container] = true, true
-			} else if !temporary[container] && !strings.HasPrefix(name, "pg_toast") && !strings.Contains(name, "_ccold") { // rewrites and REINDEX replace those
-				balance[object{v.Died, oid}]--
-			}
-			balance[object{v.Born, oid}]++
-		})
-		if err != nil {
-			return err
-		}
-		byName := map[string]int{}
-		for o, name := range names {
-			byName[o.End.String()+name] += balance[o]
-		}
-		for o, n := range balance {
-			if n < 0 && (names[o] == "" || byName[o.End.String()+names[o]] < 0) {
-				r.add(o.Commit)
-			}
-		}
-	}
-	return nil
 }

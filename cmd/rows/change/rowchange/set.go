@@ -9,6 +9,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file defines how a caller names transactions, and the set that Select returns.
+
 // Selection names committed transactions, either by XIDs or by what they did in a span.
 type Selection struct {
 	// XIDs may include subtransactions. If there are any, Branch is as in Find, and the other fields must be zero.

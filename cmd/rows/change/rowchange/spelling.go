@@ -16,6 +16,8 @@ import (
 	"everpage/pageapi/pgcatalog"
 )
 
+// This file converts a table's name to the encoding of its database. Catalog pages have names as bytes of that encoding.
+
 // Spell returns a table name that the user typed in UTF-8 as the catalogs have it at a position.
 func (s *Source) Spell(ctx context.Context, name pgcatalog.RelName, at pageapi.Position) (pgcatalog.RelName, error) {
 	m, err := s.moment(ctx, at.Branch, at.LSN)

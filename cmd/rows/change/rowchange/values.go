@@ -18,6 +18,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file prints the versions that the transactions of a span wrote. A clone for each commit would be too slow, so the
+// stored values are sent to as few clones as possible: any will do that has their types in the right form.
+
 // valueReader has clones interpret tuples of any time in a window, in batches.
 type valueReader struct {
 	*scope

@@ -14,6 +14,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file chooses the positions at which pages are read for the versions of a set. A busy page may have thousands of
+// versions in the span, but a tuple stays on it until it is pruned, so a few readings find all that the members wrote.
+
 // window is a part of the history around some commits.
 type window struct {
 	mvcc.Range        // from the start of the first commit record to the end of the last

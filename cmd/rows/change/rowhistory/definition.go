@@ -14,6 +14,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file reads from the catalogs what a search for one key needs at one position: the columns, the partitions with
+// their files, and the B-tree indexes that can be searched.
+
 // OIDs of system catalogs, access methods, types and collations.
 const (
 	pgType, pgAttribute, pgClass, pgInherits, pgOpclass pg.Oid = 1247, 1249, 1259, 2611, 2616

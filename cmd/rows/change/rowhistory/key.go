@@ -19,6 +19,9 @@ import (
 	"everpage/pageapi/mvcc"
 )
 
+// This file compares stored values with the key that the user typed, both to descend an index and to pick tuples from a
+// heap page.
+
 // key is the key of a Request under the column types of one period.
 type key []keyColumn
 

@@ -9,6 +9,8 @@ import (
 	"everpage/pageapi/pgcatalog"
 )
 
+// This file warns where the key may have passed to another row. Package rowlife decides that.
+
 // noteLink says so if a version is not known to belong to the row that had the key before it.
 func (r *reader) noteLink(ctx context.Context, v *Version, before, after state) error {
 	link, err := r.link(ctx, mvcc.Commit(v.Commit), before, after)

@@ -17,6 +17,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file prints a History for a terminal, or as JSON or CSV.
+
 // terminalLimit is how many versions a terminal shows by default.
 const terminalLimit = 20
 

@@ -10,6 +10,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file divides the requested span by the table's timeline. A table and all its partitions count as one definition.
+
 // period is a span, both ends included, in which the table has one definition.
 type period struct {
 	*definition

@@ -1,13 +1,3 @@
-// Package rowhistory lists the committed versions of one row.
-//
-// It needs no WAL. Whatever pruning removed from a page was there just before the record that removed it, so the stored
-// page versions hold every tuple that a table ever had. The work has four steps:
-//
-//  1. The span is divided into periods in which the table's columns, partitions and files do not change (period.go).
-//  2. In each period, the history of an index tells which heap pages had the key, and when. Without a usable
-//     index, all pages are searched. The tuples are collected from the versions of those pages (search.go).
-//  3. The transactions in their headers tell from which commit to which each tuple was visible (mvcc.Span).
-//  4. A private clone prints the tuples (stored.Printer), and timeline.go turns them into versions.
 package rowhistory
 
 import (
@@ -31,6 +21,8 @@ import (
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
+
+// This file defines the request and its answer, finds the table and its key, and runs the steps in order.
 
 // ErrKey says that the key of a Request cannot identify a row of the table.
 var ErrKey = errors.New("invalid key")
@@ -138,7 +130,7 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 			return nil, err
 		}
 	}
-	if r.history.Versions, err = r.timeline(ctx, periods); err != nil {
+	if r.history.Versions, err = r.versions(ctx, periods); err != nil {
 		return nil, err
 	}
 	return &r.history, nil

@@ -11,6 +11,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file collects the tuples that had the key in one period, from all versions of the pages that may have held them.
+
 // tuple is a committed version of the row. Born and Died are zero outside its period.
 type tuple struct {
 	*mvcc.Version

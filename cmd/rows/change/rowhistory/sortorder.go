@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file decides whether an index on text can be searched. The clone compares the values, and would miss entries if
+// this machine's collations differ from those under which the index was written.
+
 // lowestIndexFile returns the lowest relfilenode among the indexes that a search may use.
 func (p *period) lowestIndexFile() pg.Oid {
 	lowest := pg.Oid(math.MaxUint32)

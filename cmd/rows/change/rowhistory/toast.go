@@ -7,6 +7,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file reads the values of the row's versions, including those in the TOAST table.
+
 // toastReader reads the rows of one period in the order of their commits.
 type toastReader struct {
 	*reader

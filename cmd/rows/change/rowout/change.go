@@ -6,6 +6,8 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 )
 
+// This file adapts the results of package rowchange to a Writer.
+
 // WriteChange is Write for a change that package rowchange found.
 func (w *Writer) WriteChange(c rowchange.Change) error {
 	t, ok := w.described[c.Table]

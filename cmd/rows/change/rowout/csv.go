@@ -10,6 +10,8 @@ import (
 	"strings"
 )
 
+// This file prints rows as CSV that COPY can read.
+
 // CSVWriter writes CSV as COPY does: NULL is an empty field, and the empty string is "". encoding/csv cannot tell
 // the two apart.
 type CSVWriter struct {

@@ -10,6 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
+// This file converts names and values from a database's encoding to UTF-8, which all formats print.
+
 // Decoder converts text from a database's encoding to UTF-8. PostgreSQL does the conversion, once for each distinct
 // character, on a server that is only started when one is needed. A byte without an equivalent is written as \xNN.
 type Decoder struct {

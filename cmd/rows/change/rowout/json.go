@@ -7,6 +7,8 @@ import (
 	"fmt"
 )
 
+// This file prints rows as one JSON object. It is written piece by piece, because the rows need not fit into memory.
+
 // Object is a row in JSON: an object from column name to text or null, in column order. Its text is UTF-8.
 type Object struct {
 	Names  []string

@@ -1,5 +1,3 @@
-// Package rowout prints changed rows: totals and the first rows for a terminal, or all rows as JSON or CSV. Rows are
-// streamed, so memory does not grow with their number. JSON and CSV that an error cut short do not parse.
 package rowout
 
 import (
@@ -12,6 +10,8 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 )
+
+// This file defines the rows and the summary, and the Writer that passes them to a format.
 
 // Format is the value of --output.
 type Format string

@@ -8,6 +8,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file describes the part of the history that an answer covers.
+
 // Span is the part of a lineage that a command searched: the commits that end after From, and at or before To.
 // A time is zero if the history has no commit that tells it.
 type Span struct {

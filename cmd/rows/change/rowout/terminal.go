@@ -12,6 +12,8 @@ import (
 	"unicode/utf8"
 )
 
+// This file prints totals and the first rows for a person. Values are the users' data, so they are escaped and shortened.
+
 // Escape makes text safe to print on one line of a terminal: control characters, invisible formatting characters and
 // invalid bytes are written as in Go or C.
 func Escape(text string) string {

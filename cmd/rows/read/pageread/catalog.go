@@ -8,6 +8,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file lists the relations of a database at one moment, and tells of which the history has the rows.
+
 // HeapMethod is the OID of the access method heap.
 const HeapMethod pg.Oid = 2
 

@@ -10,6 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file narrows a search for inserted rows. Each version of a page is listed with the kind of WAL record that made
+// it, so a page that only saw updates and deletions can be skipped.
+
 // InsertedInto returns those of some heap blocks that may have got new rows in a range, as opposed to new versions of rows.
 // It reads no page.
 func (l Lineage) InsertedInto(ctx context.Context, file pg.RelFileLocator, blocks []pg.BlockNumber, r mvcc.Range) ([]pg.BlockNumber, error) {

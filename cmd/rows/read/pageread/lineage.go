@@ -11,6 +11,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file answers the questions that package mvcc asks about transactions: which had committed at an LSN, and where the
+// commit record of each lies. The nodes keep an index of those records.
+
 // Lineage adapts the page API to package mvcc: it is a History and a Transactions.
 type Lineage struct {
 	*pageapi.Past

@@ -1,5 +1,3 @@
-// Package pageread reads the tuples and catalogs of a lineage from its pages, without a server, and searches its history
-// for positions. It connects packages mvcc and pgcatalog to the page API.
 package pageread
 
 import (
@@ -15,6 +13,8 @@ import (
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
+
+// This file opens one position of the history, and reads its pages and the status of its transactions.
 
 // Moment reads one position of a lineage without a server. It is for one goroutine.
 type Moment struct {

@@ -9,6 +9,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file reads single tuples by their TIDs, whether or not they are visible. A search uses that to find when a tuple
+// was written.
+
 // TupleProbe tells whether tuples had been written by an LSN. It caches one page.
 type TupleProbe struct {
 	Pages mvcc.Pages

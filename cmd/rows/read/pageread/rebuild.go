@@ -16,6 +16,13 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file tells whether a row is still the same after its table got a new file. No pointer leads from the old tuple to
+// the new one, so rows are paired by key. That is right after CLUSTER, and wrong after TRUNCATE with a load or after
+// ALTER id TYPE int USING id + 1. The verdict is a rowlife.Passage.
+//
+// A copy is a tuple with which PostgreSQL filled the new file. It looks like an inserted one, but was there already when
+// pg_class first named the file.
+
 // Rebuild is the evidence of how rows passed from one file of a table to the next. The zero value is a truncation.
 type Rebuild struct {
 	Passage  rowlife.Passage // of the table as a whole

@@ -10,6 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file finds positions by probing the history, above all the one from which a transaction may have written. Only the
+// blocks that changed after that have to be read for its rows.
+
 // FirstWrite returns an LSN, at most at, up to which a transaction wrote nothing, or 0 if it began before the retained
 // history. The same holds for all transactions with later xids.
 func FirstWrite(ctx context.Context, pages *pageapi.Client, branch uint32, xid pg.TransactionID, at pg.LSN) (pg.LSN, error) {

@@ -14,6 +14,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file scans the tuples of a table's file at one moment, and compares those of two moments. It also decodes what a
+// tuple's header says about the next version of its row.
+
 // TIDSet is a set of TIDs. It takes a bitmap for each block.
 type TIDSet map[pg.BlockNumber]*[mvcc.MaxItems/64 + 1]uint64
 

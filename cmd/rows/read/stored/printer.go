@@ -1,4 +1,3 @@
-// Package stored reads column values as heap tuples store them, and has a private clone interpret them.
 package stored
 
 import (
@@ -19,6 +18,8 @@ import (
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
+
+// This file prints, compares and tests values that a clone does not have in any table.
 
 // Printer has a private clone interpret stored values.
 //

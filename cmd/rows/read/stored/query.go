@@ -12,6 +12,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file has a clone print tuples by their TIDs. The caller has found them visible by their headers, so a tuple that
+// the clone does not return is an error.
+
 // Query prints tuples that are visible in a clone.
 type Query struct {
 	Conn    *pgconn.PgConn

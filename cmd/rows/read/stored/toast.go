@@ -10,6 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file reads a long value from a TOAST table. The tuple has only the value's ID, under which the TOAST index lists
+// its chunks.
+
 // Toast is the files of a TOAST table and of its valid index.
 type Toast struct{ Heap, Index pg.RelFileLocator }
 

@@ -8,6 +8,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file keeps catalog pages between readings. A bisection reads the same catalogs at dozens of LSNs, and most pages
+// are the same at all of them.
+
 // Cached returns a source that keeps up to limit pages of catalogs, for a caller that reads the same ones repeatedly or
 // at many LSNs. It is not safe for concurrent use.
 func Cached(src pgcatalog.Source, limit int) pgcatalog.Source {

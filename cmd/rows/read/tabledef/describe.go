@@ -8,6 +8,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file completes a table's layout with its declarations, its TOAST table and its key. Among the unique indexes that
+// could be the key, the primary key goes first, then the replica identity, then the narrowest, then the lowest OID.
+
 // Table is what describes the rows of a table, apart from its own row of pg_class.
 type Table struct {
 	Layout

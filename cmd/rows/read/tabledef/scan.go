@@ -1,4 +1,3 @@
-// Package tabledef reads the definitions of tables from the system catalogs, without a server.
 package tabledef
 
 import (
@@ -9,6 +8,8 @@ import (
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
+
+// This file reads any system catalog row by row. Columns are found by name, so that one caller serves all major versions.
 
 // Scanner decodes the rows of system catalogs into variables. After its first error, its methods do nothing.
 type Scanner struct {

@@ -8,6 +8,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file tells whether a clone of another time prints a stored value correctly. An enum is stored as an OID and a
+// composite value as its fields, so the text of the same bytes changes when a label is renamed or an attribute is
+// dropped.
+
 // Shape is what ALTER TYPE can change about the text of stored values: the labels of the enums and the attributes of the
 // composite types that a type consists of. It has one entry for each type and each label, in sorted order.
 type Shape []string

@@ -10,6 +10,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file reads how tuples are stored from pg_attribute, and the indexes on them from pg_index.
+
 const pgAttribute, pgDatabase, pgIndex pg.Oid = 1249, 1262, 2610
 
 // Attribute is a row of pg_attribute.

@@ -12,6 +12,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file orders the tuples that had the key by their commits, and makes a Version of what each transaction left.
+
 // step has the tuples that one commit made visible and invisible.
 type step struct {
 	commit     mvcc.Commit
@@ -28,8 +30,8 @@ func (s state) version(kind Kind, commit mvcc.Commit, note string) Version {
 	return Version{Kind: kind, Commit: pageapi.Commit(commit), Columns: s.period.columnNames(), Values: s.tuple.text, Note: note}
 }
 
-// timeline turns the tuples of all periods into versions.
-func (r *reader) timeline(ctx context.Context, periods []*period) ([]Version, error) {
+// versions turns the tuples of all periods into versions.
+func (r *reader) versions(ctx context.Context, periods []*period) ([]Version, error) {
 	var versions []Version
 	var now state
 	for _, p := range periods {
