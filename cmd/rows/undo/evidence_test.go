@@ -93,6 +93,21 @@ func TestOlderAccidentUndoneFirst_Slow(t *testing.T) {
 	})
 }
 
+func TestOlderUndoBetweenAccidents_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, threeRows)}
+	older := s.Commit("delete from t where id = 1; insert into t values (4, 4)")
+	load := s.Commit("insert into t values (1, 10); delete from t where id = 4")
+	applyUndo(t, s.Recording, undoOptions{}, older.XID)
+	deletion := s.Commit("delete from t where id = 1")
+	_, text := tryUndo(t, s.Recording, undoOptions{}, load.XID, deletion.XID)
+	s.wantText(text, "undo the transactions after it first")
+	applyUndo(t, s.Recording, undoOptions{}, deletion.XID)
+	_, text = applyUndo(t, s.Recording, undoOptions{}, load.XID)
+	s.wantText(text, "counted as restored", "run that undo again")
+	applyUndo(t, s.Recording, undoOptions{}, older.XID)
+	s.wantRows("t", "(1,10) (2,20) (3,)")
+}
+
 func TestColumnMissedByOlderUndo_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, threeRows)}
 	deletion, drop := s.Commit("delete from t where id = 1"), s.Commit("alter table t drop v")

@@ -27,7 +27,7 @@ func applyUndo(t *testing.T, r *recording.Recording, o undoOptions, xids ...pg.T
 	return report, text
 }
 
-// tryUndo is applyUndo, but returns nil and the message if Prepare fails.
+// tryUndo is applyUndo, but returns nil and the message if Read or Prepare fails.
 func tryUndo(t *testing.T, r *recording.Recording, o undoOptions, xids ...pg.TransactionID) (*report.Report, string) {
 	t.Helper()
 	check := func(err error) {
@@ -44,7 +44,9 @@ func tryUndo(t *testing.T, r *recording.Recording, o undoOptions, xids ...pg.Tra
 	check(err)
 	o.Wait, o.Limit = time.Minute, -1
 	plan, err := readPlan(ctx, outline, o)
-	check(err)
+	if err != nil {
+		return nil, err.Error()
+	}
 	defer plan.Close()
 	conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))
 	check(err)

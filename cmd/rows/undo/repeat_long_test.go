@@ -111,7 +111,13 @@ func (h *repetition) write() {
 // undo returns the number of conflicts.
 func (h *repetition) undo(o undoOptions, xids []pg.TransactionID) int64 {
 	before := h.rows()
-	report, _ := applyUndo(h.T, h.server, o, xids...)
+	report, text := tryUndo(h.T, h.server, o, xids...)
+	if report == nil && strings.Contains(text, "came between them") { // this refusal counts as a conflict
+		return 1
+	}
+	if report == nil {
+		h.Fatal(text)
+	}
 	h.script = append(h.script, fmt.Sprintf("%d: undo %v, merge %t, where %q => %d conflicts, %s",
 		report.UndoXID, xids, o.Merge, o.Where, report.ConflictCount, h.rows()))
 	if report.UndoXID != 0 {

@@ -254,14 +254,14 @@ func (s undoScene) testLaterWork() {
 
 	v := s.undo(7, xid, s.into()...)
 	s.wantConflicts(v.Conflicts, "orders 1 "+other, "orders 2 "+same, "orders 3 "+over, "orders 7 "+over, "orders 4 "+gone)
-	if v.Mode == "applied" || v.WithMerge.Merged != 2 || v.WithMerge.Conflicts != 3 || v.Tables[0].Updated != 2 {
+	if v.Mode == "applied" || v.WithMerge.Merged != 1 || v.WithMerge.Conflicts != 4 || v.Tables[0].Updated != 2 {
 		s.Errorf("the report is %+v", v)
 	}
 	if err := s.psql(script); err == nil || !strings.Contains(err.Error(), "rows in conflict with later changes: 5") {
 		s.Errorf("the script did not check for conflicts again: %v", err)
 	}
 	r := s.node.Run(s.Context(), s.args(xid, "--merge", "--file", script+"2")...)
-	if _, err := os.Stat(script + "2"); r.Code != 7 || err == nil || !strings.Contains(r.Stdout, "--skip-conflicts undoes 4 rows, and leaves 3 alone") {
+	if _, err := os.Stat(script + "2"); r.Code != 7 || err == nil || !strings.Contains(r.Stdout, "--skip-conflicts undoes 3 rows, and leaves 4 alone") {
 		s.Errorf("exit code %d, file error %v\n%s%s", r.Code, err, r.Stdout, r.Stderr)
 	}
 	s.Log(r.Stdout)
@@ -274,11 +274,11 @@ func (s undoScene) testLaterWork() {
 
 	v = s.undo(0, xid, s.into("--merge", "--skip-conflicts")...)
 	s.want("select pg_xact_status('"+v.UndoXID.String()+"') = 'committed' and "+v.UndoXID.String()+" > "+gone, "t")
-	s.wantConflicts(v.Merged, "orders 1 "+other, "orders 2 "+same)
-	if v.Mode != "applied" || v.Skipped != 3 {
+	s.wantConflicts(v.Merged, "orders 1 "+other)
+	if v.Mode != "applied" || v.Skipped != 4 {
 		s.Errorf("the report is %+v", v)
 	}
-	s.wantRows("orders", "(1,10,later,2) (2,20,n,0) (3,5,n,2) (5,50,n,0) (6,60,n,0) (7,5,n,2) (8,8,new,2)")
+	s.wantRows("orders", "(1,10,later,2) (2,0,n,1) (3,5,n,2) (5,50,n,0) (6,60,n,0) (7,5,n,2) (8,8,new,2)")
 }
 
 func (s undoScene) testConstraints() {

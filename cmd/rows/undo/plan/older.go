@@ -8,6 +8,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/life/rowlife"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/undo/report"
@@ -205,4 +206,18 @@ func lostValue(c *rowchange.Change, column *objects.Object) bool {
 	}
 	i = position(c.Table, table, i)
 	return !rowout.Equal(element(c.Old, i), element(c.New, i))
+}
+
+// noteRevived warns if a row returns as an older accident wrote it, because it was absent when that was undone.
+func (s *spooler) noteRevived(r *resolved) {
+	if r.Kind != rowchange.Delete || r.State != rowlife.Pending || len(r.change.Steps) == 0 {
+		return
+	}
+	author := r.change.Steps[0].From.Xmin
+	for _, mark := range s.history.tracer.Undos.All {
+		if mark.Standing && mark.End > r.From && mark.Covers(author) && !s.Outline.Set.Contains(author) {
+			s.note("rows return to table %s that the undo in transaction %d would have reverted if they had existed; run that undo again",
+				s.current.Table, mark.XID)
+		}
+	}
 }

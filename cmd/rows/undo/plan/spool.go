@@ -191,6 +191,7 @@ func (s *spooler) write(r *resolved) error {
 	}
 	b.Rows++
 	b.sample.add(r)
+	s.noteRevived(r)
 	b.Actions[action]++
 	if action == Update && c.Link.Returned() {
 		b.Returned.Add(b.Rows)
