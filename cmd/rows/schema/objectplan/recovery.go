@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/inventory"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/sqlscript"
@@ -35,6 +36,7 @@ type Recovery struct {
 	Publications map[pg.Oid][]string // those that published each destroyed table, if the server could have subscribers
 
 	*graph
+	inventory  inventory.Inventory
 	guarded    []guarded
 	reversions []reversion
 }
@@ -56,7 +58,7 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, lo
 	if err != nil {
 		return nil, err
 	}
-	r := &Recovery{Loss: loss, graph: newGraph(d)}
+	r := &Recovery{Loss: loss, graph: newGraph(d), inventory: inventory.Of(loss.Destroyed, loss.Then, loss.Now)}
 	if err := r.noteInvalidIndexes(ctx, destroyed); err != nil {
 		return nil, err
 	}

@@ -103,6 +103,7 @@ END`
 // OnlyReversions returns a copy without the destroyed objects and the revoked privileges.
 func (r *Recovery) OnlyReversions() *Recovery {
 	reduced := *r
+	reduced.inventory = nil
 	reduced.graph = newGraph(r.definitions)
 	for _, v := range r.reversions {
 		reduced.add(v.piece)

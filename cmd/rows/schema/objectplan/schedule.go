@@ -52,15 +52,20 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	for _, p := range r.pieces {
 		s.take(p)
 	}
+	lacking, err := r.inventory.Lacking(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	checkInventory := s.expected(lacking).Check("SELECT object FROM " + Failures)
 	describeAccess, checkAccess, refills := r.guardAccess(written)
-	if len(result.Restored) == 0 && !refills {
+	if len(result.Restored) == 0 && !refills && checkInventory == "" {
 		return result, nil
 	}
 	setUp := setUpStatements + definitionFunction +
 		"CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
 	before, after := s.agenda.split(phaseDefaults)
 	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + joinSteps(before)
-	result.After = joinSteps(after) + joinSteps(s.undefined) + checkAccess
+	result.After = joinSteps(after) + joinSteps(s.undefined) + checkInventory + checkAccess
 	return result, nil
 }
 

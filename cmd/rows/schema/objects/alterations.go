@@ -5,13 +5,15 @@ import (
 	"strings"
 )
 
+// This file puts a Difference into words.
+
 // alterations says what changed in each altered object.
 func (c *comparison) alterations() (list []string) {
 	for _, o := range c.Altered {
 		if o.Internal {
 			continue
 		}
-		if old := c.original[o.ID]; old != nil {
+		if old := c.Former[o.ID]; old != nil {
 			list = append(list, "alter "+o.Label+" ("+strings.Join(differences(old, o), ", ")+")")
 		} else {
 			list = append(list, "alter "+o.Label+" (created again)")

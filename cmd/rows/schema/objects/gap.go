@@ -9,6 +9,8 @@ import (
 	"everpage/pageapi/pgcatalog"
 )
 
+// This file finds gaps: losses that come with a destroyed object, and that restoring it does not repair.
+
 // Gap is something that is lost with an object, and does not return with it.
 type Gap struct {
 	Label, Reason string

@@ -1,5 +1,3 @@
-// Package objects finds the database objects that transactions destroyed, created and altered. It reads the system
-// catalogs without a server. See docs/internals/objects.md.
 package objects
 
 import (
@@ -21,6 +19,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file compares snapshots, and adds up the changes of all runs.
+
 // Difference is the net effect of some transactions on the objects of a database, and on the shared ones.
 type Difference struct {
 	Database    string
@@ -32,6 +32,8 @@ type Difference struct {
 	Revoked   []*Object // they remain, and lost their Grants
 	Created   []*Object
 	Altered   []*Object // including indexes, constraints and the like that were created again under their names
+
+	Former Snapshot // the first versions of the Altered objects, unless they were created again
 
 	Redefined    []Redefinition
 	inSuccessors []Redefinition // see Revertible
@@ -79,8 +81,9 @@ func newComparison(source *rowchange.Source, branch uint32) *comparison {
 	const cachedPages = 4096
 	c := &comparison{
 		src:       tabledef.Cached(datadir.CatalogSource(source.Pages.Past(branch)), cachedPages),
-		destroyed: Snapshot{}, revoked: Snapshot{}, created: Snapshot{}, altered: Snapshot{}, original: Snapshot{}, interfered: Snapshot{},
+		destroyed: Snapshot{}, revoked: Snapshot{}, created: Snapshot{}, altered: Snapshot{}, interfered: Snapshot{},
 	}
+	c.Former = Snapshot{}
 	c.Opened = map[pg.Oid]bool{}
 	return c
 }
@@ -140,7 +143,6 @@ type comparison struct {
 	local  bool               // an object of DatabaseOID has changed, and not only a shared one
 
 	destroyed, revoked, created, altered Snapshot
-	original                             Snapshot // the first versions of the altered objects
 
 	previous   Snapshot // after the last run
 	interfered Snapshot // what other transactions changed between the runs
@@ -280,7 +282,7 @@ func (c *comparison) record(id ID, before, after *Object) {
 			return (g.Grantee == 0 || g.Grantee != after.Owner) && !slices.Contains(before.Grants, g)
 		}) {
 			c.altered[id] = after
-			c.original[id] = cmp.Or(c.original[id], new(*before))
+			c.Former[id] = cmp.Or(c.Former[id], new(*before))
 		}
 		if after.Class == policies && c.altered[id] != nil {
 			return // its roles were replaced, not merely removed

@@ -2,6 +2,9 @@ package objects
 
 import "everpage/wal/pg"
 
+// This file lists the further catalogs that count towards the digest of an object, so that a changed comment, for
+// example, makes it an altered one.
+
 // property is a system catalog whose rows are no objects, but belong to the definition of one.
 type property struct {
 	catalog pg.Oid

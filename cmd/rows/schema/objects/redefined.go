@@ -5,6 +5,8 @@ import (
 	"slices"
 )
 
+// This file finds the objects whose behavior was replaced, in place or by a successor.
+
 // Redefinition is a function, view, policy, default or trigger whose definition was replaced, or a table whose row
 // security was. The two versions have different IDs if the object was dropped and created again.
 type Redefinition struct {
@@ -61,7 +63,7 @@ func (c *comparison) findRedefinitions() {
 		list = append(list, r)
 	}
 	for id, o := range c.altered {
-		add(c.original[id], o)
+		add(c.Former[id], o)
 	}
 	successors := map[[2]string]*Object{}
 	for _, o := range c.created {
@@ -69,7 +71,7 @@ func (c *comparison) findRedefinitions() {
 	}
 	for id, o := range c.destroyed {
 		if o.Kind != "table" {
-			add(cmp.Or(c.original[id], o), successors[[2]string{o.Label, o.arguments}])
+			add(cmp.Or(c.Former[id], o), successors[[2]string{o.Label, o.arguments}])
 		}
 	}
 	slices.SortFunc(list, func(a, b Redefinition) int { return cmp.Compare(a.Old.OID, b.Old.OID) })

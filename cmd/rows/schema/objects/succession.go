@@ -9,6 +9,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file compares a dropped database with the one that was created under its name.
+
 // Succession is a dropped database and the one that has its name.
 type Succession struct {
 	Name           string

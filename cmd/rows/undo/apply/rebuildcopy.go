@@ -8,6 +8,7 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/schema/inventory"
 	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/sqlscript"
@@ -58,7 +59,20 @@ func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ er
 		}
 		return dumper.CopyDatabase(ctx, db.conn, old.Encoding)
 	})
-	return oid, err
+	if err != nil {
+		return "", err
+	}
+	return oid, b.checkCopy(ctx, to)
+}
+
+// checkCopy fails if the copy lacks something that the history lists. The copy still has its interim name.
+func (b *Rebuild) checkCopy(ctx context.Context, config *pgconn.Config) error {
+	db, err := connectForMaintenance(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer db.conn.Close(ctx)
+	return db.exec("SET jit = off;\n" + b.plan.Inventory.Check(inventory.NoFailures))
 }
 
 // copiedTables lists those of which pg_dump writes all rows.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"everpage/cmd/rows/schema/inventory"
+	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/undo/report"
 	"everpage/cmd/rows/undo/undoguard"
 )
@@ -17,7 +19,8 @@ type Rebuild struct {
 	Options    Options
 	Guard      *undoguard.Guard // recognizes the servers on which the database was dropped
 	Properties Properties
-	Unlogged   []report.LeftOut // the relations whose contents are lost
+	Inventory  inventory.Inventory // what the copy must have
+	Unlogged   []report.LeftOut    // the relations whose contents are lost
 }
 
 // ReadRebuild completes an outline that Rebuilds.
@@ -34,6 +37,11 @@ func ReadRebuild(ctx context.Context, outline *Outline, options Options) (_ *Reb
 	if r.Unlogged, err = outline.unloggedRelations(ctx); err != nil {
 		return nil, err
 	}
+	then, err := objects.Read(ctx, outline.Catalogs(), outline.Dropped.Drop.Start, outline.Dropped.OID)
+	if err != nil {
+		return nil, err
+	}
+	r.Inventory = inventory.OfDatabase(then)
 	if r.Guard, err = outline.newGuard(ctx); err != nil {
 		return nil, err
 	}

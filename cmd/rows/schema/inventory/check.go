@@ -1,0 +1,71 @@
+package inventory
+
+import (
+	"context"
+	_ "embed"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file looks for the items of an inventory in a destination. Its SQL needs the search path pg_catalog.
+
+//go:embed missing.sql
+var missingSQL string
+
+// missing returns the query of missing.sql. There must be an item.
+func (items Inventory) missing() string {
+	var rows []string
+	for _, item := range items {
+		texts := []string{item.Label, item.wholeLabel, item.kind, item.schema, item.whole, item.name}
+		rows = append(rows, fmt.Sprintf("(%s, %t)", sqlscript.Literals(texts), item.notNull))
+	}
+	return strings.Replace(missingSQL, "{items}", strings.Join(rows, ",\n        "), 1)
+}
+
+// Lacking returns the items that a destination does not have before the undo. One that it has keeps its definition.
+func (items Inventory) Lacking(ctx context.Context, conn *pgconn.PgConn) (Inventory, error) {
+	if len(items) == 0 {
+		return nil, nil
+	}
+	rows, err := session.Query(ctx, conn, "SELECT label FROM ("+items.missing()+") m WHERE absent")
+	if err != nil {
+		return nil, err
+	}
+	absent := map[string]bool{}
+	for _, row := range rows {
+		absent[row[0]] = true
+	}
+	return slices.DeleteFunc(slices.Clone(items), func(item Item) bool { return !absent[item.Label] }), nil
+}
+
+// NoFailures is the argument of Check for a restoration in which no statement may fail.
+const NoFailures = "SELECT '' WHERE false"
+
+// Check returns a statement that fails if an item is missing, or "" if there is none to check. failures is a query for
+// the labels of the objects whose statements failed, which the undo reports itself.
+func (items Inventory) Check(failures string) string {
+	if len(items) == 0 {
+		return ""
+	}
+	return sqlscript.Do(fmt.Sprintf(check, failures, items.missing())) + ";\n"
+}
+
+// check excuses an absent item if it or its whole has failed. Any failure excuses an incomplete item, because the
+// statements that complete one have labels of their own.
+const check = `DECLARE
+    failed text[] := ARRAY(%s);
+    lacking text[] := ARRAY(SELECT lack FROM (%s) m
+        WHERE CASE WHEN absent THEN NOT ARRAY[label, whole_label] && failed ELSE failed = '{}' END ORDER BY lack COLLATE "C");
+BEGIN
+    IF lacking <> '{}' THEN
+        RAISE 'the restored definitions lack %% of the objects that the history lists: %%',
+            cardinality(lacking), array_to_string(lacking[:20], ', ')
+            USING HINT = 'Check that pg_dump of a clone from before the accident writes them. "everpage rescue" copies the rows alone.';
+    END IF;
+END`
