@@ -8,7 +8,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/incident/episode"
-	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/undo/plan"
 	"everpage/pageapi/pgcatalog"
 )
@@ -29,7 +29,7 @@ func parentOf(n *pgcatalog.Named) string {
 func familyOf(name string) string { return serialNumber.ReplaceAllString(name, "*") }
 
 func isMigrationTable(family string) bool {
-	return objects.IsMigrationTable(strings.Trim(family[strings.LastIndex(family, ".")+1:], `"`))
+	return migration.IsTable(strings.Trim(family[strings.LastIndex(family, ".")+1:], `"`))
 }
 
 // remember keeps what the shape needs to know of a relation.

@@ -13,6 +13,9 @@ func (p *Program) objectLocks() (locks tableLocks) {
 	for _, sql := range p.schedule.Statements {
 		locks = append(locks, locksOfDDL(sql)...)
 	}
+	for _, rename := range p.plan.Restoration.Migrations.Renames {
+		locks = append(locks, tableLock{rename.Relation(), accessExclusive})
+	}
 	for _, t := range p.retyped {
 		locks = append(locks, tableLock{t.table, accessExclusive})
 	}

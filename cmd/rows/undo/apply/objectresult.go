@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/undo/report"
@@ -45,6 +46,7 @@ func (p *Program) reportObjects(r *report.Report) {
 			delete(kept, d.New.Label)
 		}
 	}
+	p.reportMigrations(r, kept)
 	r.InNewTables = p.removableRows()
 	for _, label := range p.schedule.Seeded {
 		kept["any initial rows of "+label] = "even if they had been deleted, unless their whole table is restored with the extension"
@@ -68,7 +70,7 @@ func (p *Program) reportObjects(r *report.Report) {
 // has been dropped since.
 func (p *Program) removableRows() (rows int64) {
 	for table, t := range p.plan.Restoration.Tables {
-		if t.Kept == 0 || t.Records != objects.NoRecords || table.Materialized {
+		if t.Kept == 0 || t.Records != migration.NoRecords || table.Materialized {
 			continue
 		}
 		if p.plan.Restoration.Now[objects.ID{Class: objects.Relations, OID: table.OID}] == nil {

@@ -74,7 +74,14 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 	if err := p.digestTables(db); err != nil {
 		return nil, err
 	}
+	views, err := p.findReadingViews(db)
+	if err != nil {
+		return nil, err
+	}
 	if err := db.exec("ROLLBACK"); err != nil {
+		return nil, err
+	}
+	if err := p.noteStaleViews(ctx, views); err != nil {
 		return nil, err
 	}
 	for _, s := range p.steps {

@@ -77,7 +77,7 @@ func (p *Program) note(format string, args ...any) {
 }
 
 // idle reports whether there is nothing to run.
-func (p *Program) idle() bool { return len(p.steps) == 0 && p.before+p.after == "" }
+func (p *Program) idle() bool { return len(p.steps) == 0 && p.before+p.after+p.revertRenames() == "" }
 
 // setUp restores the objects that the rows need, converts and selects the staged rows, and locks and matches them. It
 // returns the statements that precede the attempts, and those that begin one. No lock keeps a staged text from changing
@@ -130,7 +130,8 @@ func (p *Program) write() string {
 			whole = append(whole, notExists(s.staged, "NOT selected"))
 		}
 	}
-	return sql + sequences.Advance(tables, p.plan.Sequences) + ";\n" + sqlscript.UseFixedSettings + dropFunctions + p.mark(allOf(whole...))
+	return sql + sequences.Advance(tables, p.plan.Sequences) + ";\n" + sqlscript.UseFixedSettings +
+		p.revertRenames() + dropFunctions + p.mark(allOf(whole...))
 }
 
 // dropFunctions drops the temporary functions. The end of the session would do so in another transaction with DDL.

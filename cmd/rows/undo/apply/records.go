@@ -2,18 +2,20 @@ package apply
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
 )
 
 // This file decides whether deleted migration records return. These are the rows in which a tool such as Flyway or
-// Rails lists the migrations that it has run.
+// Rails lists the migrations that it has run. It also carries out and reports the plan's decision about rollbacks.
 
 // keepRefilledRecords takes the deleted records out of the program where a migration tool has replaced them.
 func (p *Program) keepRefilledRecords(ctx context.Context, conn *pgconn.PgConn) error {
@@ -37,14 +39,14 @@ func (p *Program) keepRefilledRecords(ctx context.Context, conn *pgconn.PgConn) 
 // lists all migrations has room for both, unless it was created again.
 func (p *Program) hasRefilledRecords(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (bool, error) {
 	kind := p.plan.Restoration.Tables[b.Table].Records
-	if kind == objects.NoRecords {
+	if kind == migration.NoRecords {
 		return false, nil
 	}
 	now, err := describe(ctx, conn, b)
 	if err != nil {
 		return false, err
 	}
-	if now.oid == "" || (kind == objects.RecordsHistory && now.oid == formatOID(b.Table.OID)) {
+	if now.oid == "" || (kind == migration.RecordsHistory && now.oid == formatOID(b.Table.OID)) {
 		return false, nil
 	}
 	rows, err := session.Query(ctx, conn, "SELECT FROM "+now.from+" LIMIT 1")
@@ -54,5 +56,47 @@ func (p *Program) hasRefilledRecords(ctx context.Context, conn *pgconn.PgConn, b
 // keepsRecords reports whether the undo leaves changes to the migration records of a table as they are.
 func (p *Program) keepsRecords(table *rowchange.Table) bool {
 	t := p.plan.Restoration.Tables[table]
-	return t.Records != objects.NoRecords && (t.Kept > 0 || slices.Contains(p.refilledRecords, table))
+	return t.Records != migration.NoRecords && (t.Kept > 0 || slices.Contains(p.refilledRecords, table))
+}
+
+// revertRenames returns the last DDL of the program. All statements before it use the present names.
+func (p *Program) revertRenames() string {
+	renames := p.plan.Restoration.Migrations.Renames
+	if len(renames) == 0 {
+		return ""
+	}
+	return p.refuseObjectTriggers() + renames.SQL()
+}
+
+// reportMigrations takes the labels of the objects that the undo keeps, and removes those that get their names back.
+func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
+	decision := p.plan.Restoration.Migrations
+	for _, rename := range p.plan.Restoration.Revertible {
+		r.Redefined = append(r.Redefined, rename.Label())
+	}
+	for _, rename := range decision.Renames {
+		r.Restored = append(r.Restored, rename.Label())
+		former := p.plan.Outline.Objects.Former[rename.Object.ID]
+		if former != nil && former.Name == rename.To && former.SameApartFromName(rename.Object) {
+			delete(kept, rename.Object.Label)
+		}
+	}
+	var withheld, mismatched []string
+	for _, xid := range decision.Withheld {
+		withheld = append(withheld, fmt.Sprint("transaction ", xid))
+	}
+	if len(withheld) > 0 {
+		r.Notes = append(r.Notes, "some migration records stay deleted, because the undo keeps the DDL of their rollback: "+
+			report.Abridge(withheld)+"; run those migrations again")
+	}
+	for _, o := range decision.Mismatched {
+		retyped := slices.ContainsFunc(p.retyped, func(t restoredType) bool { return t.ID == o.ID })
+		if label := p.plan.Restoration.Now[o.ID].Label; !retyped && !slices.Contains(mismatched, label) {
+			mismatched = append(mismatched, label)
+		}
+	}
+	if len(mismatched) > 0 {
+		r.Notes = append(r.Notes, "the migration records that return do not match the schema while these stay as the rollback left them: "+
+			report.Abridge(mismatched))
+	}
 }

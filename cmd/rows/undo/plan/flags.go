@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -31,7 +32,7 @@ func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
 // fillsNewTables reports whether the transactions inserted rows into a table that they created, and that still exists.
 func (o *Outline) fillsNewTables(ctx context.Context) (filled bool, _ error) {
 	tables := slices.DeleteFunc(slices.Clone(o.Objects.Created), func(t *objects.Object) bool {
-		return t.Kind != "table" || t.Internal || objects.IsMigrationTable(t.Name)
+		return t.Kind != "table" || t.Internal || migration.IsTable(t.Name)
 	})
 	if len(tables) == 0 {
 		return false, nil

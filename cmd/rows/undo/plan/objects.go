@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/schema/pgdump"
@@ -29,6 +30,9 @@ type Restoration struct {
 	Incomplete []report.LeftOut // the dropped columns without which an older undo has restored rows
 	Diverged   []report.LeftOut // the published tables that the undo cannot repair on subscribers
 
+	Migrations migration.Decision // about those that the transactions rolled back
+	Revertible migration.Renames  // what Options.RevertDefinitions would add to that
+
 	reverted []objects.Redefinition // with Options.RevertDefinitions
 }
 
@@ -46,6 +50,9 @@ func (p *planner) readObjects(ctx context.Context) error {
 		if o.Now, err = objects.Read(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, d.DatabaseOID); err != nil {
 			return err
 		}
+	}
+	if err := p.decideMigrations(ctx); err != nil {
+		return err
 	}
 	if p.Options.RevertDefinitions {
 		o.reverted = d.Revertible(p.Options.EmptyNewTables)

@@ -5,6 +5,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objects"
 )
 
@@ -15,7 +16,7 @@ import (
 // Observed is what the changes of a table or partition tree tell about objects.
 type Observed struct {
 	created   bool
-	Records   objects.RecordKind
+	Records   migration.RecordKind
 	Kept      int64
 	Retypings map[string]*Retyping // by the name of the column
 }
@@ -32,7 +33,7 @@ func (p *planner) keeps(c *rowchange.Change) bool {
 		t.Records = p.recordsIn(top)
 	}
 	loaded := t.created && c.Kind == rowchange.Insert && !p.Options.EmptyNewTables
-	if loaded || (t.Records != objects.NoRecords && c.Kind != rowchange.Delete && !c.Unwritten) {
+	if loaded || (t.Records != migration.NoRecords && p.keepsRecord(c)) {
 		t.Kept++
 		return true
 	}

@@ -58,7 +58,10 @@ type Plan struct {
 
 // Empty reports whether nothing that is selected remains to be undone.
 func (p *Plan) Empty() bool {
-	return p.Restoration.Recovery == nil && !slices.ContainsFunc(p.Batches, func(b *Batch) bool { return b.Selected > 0 })
+	if p.Restoration.Recovery != nil || len(p.Restoration.Migrations.Renames) > 0 {
+		return false
+	}
+	return !slices.ContainsFunc(p.Batches, func(b *Batch) bool { return b.Selected > 0 })
 }
 
 // Close removes the temporary files.

@@ -7,6 +7,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowpair"
+	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/wal/pg"
 )
@@ -95,7 +96,7 @@ func (s *spooler) pair(r *reload) (*rowpair.Pairing, error) {
 	if err != nil || p == nil {
 		return nil, err
 	}
-	if s.recordsIn(r.loaded.Table) == objects.NoRecords {
+	if s.recordsIn(r.loaded.Table) == migration.NoRecords {
 		return p, nil
 	}
 	// A migration tool has written its own records, unless they are an older copy.

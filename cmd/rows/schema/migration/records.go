@@ -1,11 +1,15 @@
-package objects
+package migration
 
 import (
 	"slices"
 	"strings"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/wal/pg"
 )
+
+// This file recognizes the tables of migration tools.
 
 // RecordKind says how a table records the migrations that have run.
 type RecordKind int
@@ -41,10 +45,32 @@ var recordTables = map[RecordKind][]string{
 
 // RecordsIn recognizes the table of a migration tool.
 func RecordsIn(t *rowchange.Table) RecordKind {
-	name, columns := strings.ToLower(t.Name), []string{}
+	var columns []string
 	for _, c := range t.Columns {
 		columns = append(columns, strings.ToLower(c.Name))
 	}
+	return kindOf(strings.ToLower(t.Name), columns)
+}
+
+// historyTables returns the tables of a snapshot that are of the kind RecordsHistory.
+func historyTables(s objects.Snapshot) (tables []pg.Oid) {
+	columns := map[*objects.Object][]string{}
+	for _, o := range s {
+		if o.Kind == "column" {
+			table := s[o.Whole]
+			columns[table] = append(columns[table], strings.ToLower(o.Name))
+		}
+	}
+	for table, names := range columns {
+		if table.Kind == "table" && kindOf(strings.ToLower(table.Name), names) == RecordsHistory {
+			tables = append(tables, table.OID)
+		}
+	}
+	return tables
+}
+
+// kindOf takes the names of a table and of its columns, in lower case.
+func kindOf(name string, columns []string) RecordKind {
 	slices.Sort(columns)
 	for _, kind := range []RecordKind{RecordsState, RecordsHistory} { // both have schema_migrations
 		if known := recordTables[kind]; slices.Contains(known, name) || slices.Contains(known, name+" "+strings.Join(columns, " ")) {
@@ -54,8 +80,8 @@ func RecordsIn(t *rowchange.Table) RecordKind {
 	return NoRecords
 }
 
-// IsMigrationTable reports whether a migration tool uses an unqualified name.
-func IsMigrationTable(name string) bool {
+// IsTable reports whether a migration tool uses an unqualified name.
+func IsTable(name string) bool {
 	return slices.ContainsFunc(slices.Concat(recordTables[RecordsHistory], recordTables[RecordsState]), func(known string) bool {
 		return strings.EqualFold(strings.Fields(known)[0], name)
 	})

@@ -1,0 +1,132 @@
+package migration
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"everpage/cmd/rows/schema/objects"
+	"everpage/wal/pg"
+)
+
+// This file decides the outcomes of rollbacks. It goes from the newest to the oldest, as if it undid them one by one,
+// because several may have renamed the same object.
+
+// Situation is what the outcomes depend on, besides the rollbacks.
+type Situation struct {
+	Net    *objects.Difference // of all selected transactions
+	Now    objects.Snapshot
+	Revert bool // the undo reverts replaced definitions, and renames
+	Named  bool // the user has named the table of the records, so all of them return
+}
+
+// Decision is what an undo does about rollbacks.
+type Decision struct {
+	Withheld   []pg.TransactionID // those whose records stay deleted
+	Mismatched []*objects.Object  // those that stay as a rollback left them, although its records return
+	Renames    Renames
+}
+
+// decider has the state of Decide. Its maps have only the names that differ from today's.
+type decider struct {
+	Situation
+	past  map[objects.ID]string // the names just after the current rollback
+	names map[objects.ID]string // the names after the renames that are reverted so far
+}
+
+// effects sorts what a rollback did by what an undo can do about it.
+type effects struct {
+	undone   bool              // the undo takes back some of it in any case
+	lasting  []*objects.Object // created or altered, and the undo keeps that
+	renamed  []*objects.Object
+	oldNames map[objects.ID]string // of renamed
+}
+
+// Decide takes the result of FindRollbacks.
+func Decide(rollbacks []Rollback, s Situation) (decision Decision) {
+	d := &decider{Situation: s, past: map[objects.ID]string{}, names: map[objects.ID]string{}}
+	for _, r := range slices.Backward(rollbacks) {
+		e := d.effectsOf(r.ddl)
+		maps.Copy(d.past, e.oldNames)
+		if !d.Revert || !d.canRevert(e) {
+			e.lasting = append(e.lasting, e.renamed...)
+			e.oldNames = nil
+		}
+		if len(e.lasting) > 0 && r.onlyDDL && !e.undone && !d.Named {
+			decision.Withheld = append(decision.Withheld, r.XID)
+			continue
+		}
+		decision.Mismatched = append(decision.Mismatched, e.lasting...)
+		maps.Copy(d.names, e.oldNames)
+	}
+	slices.Reverse(decision.Withheld)
+	for id, name := range d.names {
+		if o := d.Now[id]; o.Name != name {
+			decision.Renames = append(decision.Renames, Rename{Object: o, Whole: d.Now[o.Whole], To: name})
+		}
+	}
+	slices.SortFunc(decision.Renames, func(a, b Rename) int { return cmp.Compare(a.Label(), b.Label()) })
+	return decision
+}
+
+// effectsOf ignores what no longer stands, as when the tool has run the migration again.
+func (d *decider) effectsOf(ddl *objects.Difference) effects {
+	e := effects{undone: ddl.Restores(), oldNames: map[objects.ID]string{}}
+	redefined := map[objects.ID]bool{}
+	for _, r := range ddl.Redefined {
+		redefined[r.New.ID] = true
+		if d.Revert {
+			e.undone = true
+		} else if r.StandsIn(d.Now) {
+			e.lasting = append(e.lasting, r.New)
+		}
+	}
+	created := objects.Labels(ddl.Created)
+	for _, o := range ddl.Created {
+		if d.Now[o.ID] != nil && !redefined[o.ID] && slices.Contains(created, o.Label) {
+			e.lasting = append(e.lasting, o)
+		}
+	}
+	for _, o := range ddl.Altered {
+		old, now := ddl.Former[o.ID], d.Now[o.ID]
+		if o.Internal || o.Inherited { // it follows another object
+			continue
+		}
+		if now == nil { // if a later selected transaction dropped it, it returns as it was at first
+			e.undone = true
+			continue
+		}
+		if old != nil && old.Name != o.Name && cmp.Or(d.past[o.ID], now.Name) == o.Name {
+			e.renamed = append(e.renamed, o)
+			e.oldNames[o.ID] = old.Name
+		}
+		changed := old == nil || (!old.SameApartFromName(o) && !old.SameApartFromName(now))
+		if changed && !redefined[o.ID] {
+			e.lasting = append(e.lasting, o)
+		}
+	}
+	return e
+}
+
+// canRevert reports whether all renames of a rollback can be reverted. Each object must still have its new name, and its
+// old one must be free. Neither may be that of a destroyed object, which would return under it or take this object for
+// its successor.
+func (d *decider) canRevert(e effects) bool {
+	for _, renamed := range e.renamed {
+		o, to := d.Now[renamed.ID], e.oldNames[renamed.ID]
+		if renameForms[o.Kind] == "" || cmp.Or(d.names[o.ID], o.Name) != renamed.Name {
+			return false
+		}
+		for _, other := range d.Now {
+			if other != o && o.SharesNamespace(other) && cmp.Or(e.oldNames[other.ID], d.names[other.ID], other.Name) == to {
+				return false
+			}
+		}
+		for _, lost := range d.Net.Destroyed {
+			if o.SharesNamespace(lost) && (lost.Name == to || lost.Name == o.Name) {
+				return false
+			}
+		}
+	}
+	return true
+}
