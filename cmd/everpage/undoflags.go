@@ -44,7 +44,7 @@ func (u *undoFlags) define(c *cobra.Command) {
 	_ = f.SetAnnotation("skip-transactions", values.CommandLineOnly, []string{"true"}) // the flag exists
 	f.BoolVar(&u.running.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others, even of the same transactions")
 	f.BoolVar(&u.planning.TrustKeys, "trust-keys", false, "where the history cannot tell, assume that no key was reused or renumbered, and that the undo has not run")
-	f.BoolVar(&u.planning.RevertDefinitions, "revert-definitions", false, "also revert replaced functions, views, policies, row security, defaults and triggers")
+	f.BoolVar(&u.planning.RevertDefinitions, "revert-definitions", false, "also revert replaced functions, views, policies, row security, defaults and triggers, and the renames of rolled-back migrations")
 	f.BoolVar(&u.planning.EmptyNewTables, "empty-new-tables", false, "also delete the rows that the transactions inserted into tables that they created")
 	f.StringVar(&u.running.SettingsOf, "settings-of", "", settingsOfUsage)
 	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
