@@ -142,7 +142,7 @@ func TestUndo_Slow(t *testing.T) {
 	cases := map[string]func(undoScene){
 		"exact": undoScene.testExact, "later": undoScene.testLaterWork, "constraints": undoScene.testConstraints, "several": undoScene.testSeveral,
 		"refusals": undoScene.testRefusals, "concurrent": undoScene.testConcurrent, "latin1": undoScene.testEncoding,
-		"types": undoScene.testTypes, "unlogged": undoScene.testUnlogged, "between": undoScene.testWorkInBetween,
+		"types": undoScene.testTypes, "unlogged": undoScene.testUnlogged, "between": undoScene.testWorkInBetween, "offers": undoScene.testOffers,
 	}
 	for _, major := range []pg.Major{pgtest.DefaultMajor, pg.MajorFirst, pg.MajorLast} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {

@@ -33,14 +33,16 @@ func TestUndoAndRescueUnderTheSettingsOfARole_Slow(t *testing.T) {
 	// The zone of the application's role counts when the role is named.
 	s.onServer("alter role app in database {db} set timezone = 'Asia/Tokyo'")
 	xid := s.commit("delete from visits")
-	s.refused(xid, "--settings-of")
+	if got := s.followOffers(1, xid); got != "--settings-of app; --settings-of postgres" {
+		t.Errorf("the refusal offers %s", got)
+	}
 	rescue := append([]string{"rescue", "zoned.public.visits", "--xid", xid, "--before", "--as", "visits", "--append", "--into", s.primary.URI(s.database)}, s.common...)
 	refused(t, s.node, 1, []string{"--settings-of"}, rescue...)
 	s.node.Must(t, append(rescue, "--settings-of", "app")...)
 	s.want(day, "2025-03-02")
 
 	xid = s.onServer("drop database {db} (force)")
-	refused(t, s.node, 1, []string{"--settings-of"}, s.args(xid, intoServer...)...)
+	refused(t, s.node, 1, []string{"--settings-of app"}, s.args(xid, intoServer...)...)
 	s.undo(0, xid, append(intoServer, "--settings-of", "app")...)
 	s.want(day, "2025-03-02")
 
