@@ -116,6 +116,9 @@ func (j *job) readMappings(ctx context.Context, oid string) (mappings []conversi
 	later, err := j.consult(ctx, func(later reach) (err error) {
 		reader := conversion.NewReader(conversion.History{Pages: h.Pages, Clone: h.Clone, From: h.target.LSN, Until: later.end, Undos: later.undos})
 		mappings, err = reader.Map(ctx, h.database, table)
+		for _, note := range reader.Notes {
+			j.note(note)
+		}
 		return errors.Join(err, reader.Close())
 	})
 	return mappings, later, err

@@ -16,6 +16,9 @@ import (
 	"everpage/wal/heap"
 )
 
+// This file spares a clone from reading pages that the caller has just read: the tuples wait in a temporary file, and are
+// sent to it as values.
+
 // Spool keeps tuples that are visible in a private clone, so that the clone can print them without reading their pages.
 // It is a cache: once it is full or its temporary file has failed, it drops further tuples.
 type Spool struct {
