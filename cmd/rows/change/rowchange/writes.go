@@ -78,7 +78,8 @@ func (g *versionGraph) emitWrites(ctx context.Context, list []transition) error 
 	for i, r := range requests {
 		err := g.print(ctx, r.version, r.at, func(values [][]byte) error {
 			*r.values = values
-			if v := r.version; i == len(requests)-1 {
+			if i == len(requests)-1 {
+				v := r.version
 				id := RowID{Table: v.table().OID, TID: v.tid(), Xmin: v.xmin, XID: writes[len(writes)-1].XID}
 				g.written(WrittenRow{ID: id, Table: v.table(), Writes: writes})
 			}
