@@ -21,6 +21,8 @@ import (
 type history struct {
 	plan   *planner
 	tracer *rowtrace.Tracer
+	// lives returns a trace for each change. It is tracer.Lives, and the only way in which resolve reads pages.
+	lives func(context.Context, []rowchange.Change) ([]rowtrace.Trace, error)
 
 	// Of the partition tree whose rows are being resolved.
 	table   *rowchange.Table
@@ -33,6 +35,7 @@ func newHistory(ctx context.Context, p *planner) (*history, error) {
 	undos := p.Outline.Undos.Without(p.Outline.Set.Contains) // a selected undo is reverted like any other transaction, and cancels nothing
 	h.tracer = p.newTracer(p.Outline.Set.First().End, p.Outline.Now, undos)
 	h.tracer.Selected = p.Outline.Set
+	h.lives = h.tracer.Lives
 	for _, m := range undos.All {
 		if slices.ContainsFunc(m.Undoes, p.Outline.Set.Contains) {
 			p.Priors = append(p.Priors, m)
@@ -68,7 +71,7 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 		}
 		return rows, nil
 	}
-	traces, err := h.tracer.Lives(ctx, changes)
+	traces, err := h.lives(ctx, changes)
 	if err != nil {
 		return nil, fmt.Errorf("could not read the later changes of table %s: %w", rowout.Escape(h.table.String()), err)
 	}

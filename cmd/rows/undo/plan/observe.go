@@ -23,32 +23,49 @@ type Observed struct {
 
 // keeps sees every change, and reports whether it stays.
 func (p *planner) keeps(c *rowchange.Change) bool {
-	top := c.Table.Top()
-	t := p.Restoration.Tables[top]
-	if t == nil {
-		t = &Observed{Retypings: map[string]*Retyping{}, created: slices.ContainsFunc(p.Outline.Objects.Created, func(created *objects.Object) bool {
-			return created.ID == objects.ID{Class: objects.Relations, OID: top.OID}
-		})}
-		p.Restoration.Tables[top] = t
-		t.Records = p.recordsIn(top)
-	}
+	t := p.observed(c.Table.Top())
 	loaded := t.created && c.Kind == rowchange.Insert && !p.Options.EmptyNewTables
-	if loaded || (t.Records != migration.NoRecords && p.keepsRecord(c)) {
+	newRecord := t.Records != migration.NoRecords && p.keepsRecord(c)
+	if loaded || newRecord {
 		t.Kept++
 		return true
 	}
 	if c.Kind != rowchange.Insert && (p.Options.Related || p.SelectsTable(c.Table)) {
-		for i := range c.Table.Columns {
-			column, old := &c.Table.Columns[i], c.Old[i]
-			if old != nil && column.OldType != "" && !rowout.Equal(old, element(c.New, i)) {
-				t.sample(top, column, old)
-			}
-			for n := 0; n < len(c.Steps) && MayHoldOIDs(column); n++ {
-				if old := element(c.Steps[n].Old, i); c.Steps[n].Selected && !rowout.Equal(old, element(c.New, i)) {
-					p.refer(old)
-				}
+		p.observeOldValues(t, c)
+	}
+	return false
+}
+
+// observed returns the entry of Restoration.Tables for a table, and makes it if there is none.
+func (p *planner) observed(top *rowchange.Table) *Observed {
+	if t := p.Restoration.Tables[top]; t != nil {
+		return t
+	}
+	id := objects.ID{Class: objects.Relations, OID: top.OID}
+	t := &Observed{
+		created:   slices.ContainsFunc(p.Outline.Objects.Created, func(o *objects.Object) bool { return o.ID == id }),
+		Records:   p.recordsIn(top),
+		Retypings: map[string]*Retyping{},
+	}
+	p.Restoration.Tables[top] = t
+	return t
+}
+
+// observeOldValues looks at the values that a change has removed, and that the undo may bring back.
+func (p *planner) observeOldValues(t *Observed, c *rowchange.Change) {
+	for i := range c.Table.Columns {
+		column := &c.Table.Columns[i]
+		removed := func(old []byte) bool { return old != nil && !rowout.Equal(old, element(c.New, i)) }
+		if column.OldType != "" && removed(c.Old[i]) {
+			t.sample(c.Table.Top(), column, c.Old[i])
+		}
+		if !MayHoldOIDs(column) {
+			continue
+		}
+		for _, step := range c.Steps { // a merge may restore the value from before any of them
+			if old := element(step.Old, i); step.Selected && removed(old) {
+				p.refer(old)
 			}
 		}
 	}
-	return false
 }

@@ -25,14 +25,15 @@ type spooler struct {
 	size    int64
 	held    *rowpair.File
 	current *Batch
-	pending []rowchange.Change
-	bytes   int // of the values in pending
-	fields  [][]byte
+	pending []rowchange.Change // the portion that flush plans next
+	bytes   int                // of the values in pending
+	fields  [][]byte           // of the row that is being written; see row.go
 }
 
 // spool reads the changes to all tables. Those that are not selected are counted, and may be parents of those that are.
 func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
-	if p.file, err = spoolfile.Create(); err != nil {
+	s, err := p.newSpooler()
+	if err != nil {
 		return nil, err
 	}
 	if len(p.Outline.Set.Transactions) > 1 {
@@ -40,7 +41,6 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 			return nil, err
 		}
 	}
-	s := &spooler{planner: p, w: bufio.NewWriterSize(p.file, 1<<16), fields: make([][]byte, valuesField)}
 	s.filter = rowchange.Filter{
 		Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.history.tracer.Undos, TrustKeys: p.Options.TrustKeys, Progress: p.Options.Progress,
 		Succeeded: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
@@ -62,10 +62,25 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	if err := s.addReloads(ctx); err != nil {
 		return nil, err
 	}
-	if err := s.flush(ctx); err != nil {
+	return report, s.finish(ctx)
+}
+
+// newSpooler creates the plan's file.
+func (p *planner) newSpooler() (*spooler, error) {
+	file, err := spoolfile.Create()
+	if err != nil {
 		return nil, err
 	}
-	return report, s.w.Flush()
+	p.file = file
+	return &spooler{planner: p, w: bufio.NewWriterSize(file, 1<<16), fields: make([][]byte, valuesField)}, nil
+}
+
+// finish follows the last change.
+func (s *spooler) finish(ctx context.Context) error {
+	if err := s.flush(ctx); err != nil {
+		return err
+	}
+	return s.w.Flush()
 }
 
 // mayHaveSuccessor reports whether a column may have the name of a dropped one now. In doubt it does: that only stages rows
@@ -79,8 +94,9 @@ func (p *planner) mayHaveSuccessor(ctx context.Context, t *rowchange.Table, drop
 	return columns == nil || slices.ContainsFunc(columns, func(c FormerColumn) bool { return c.Name == dropped.Name || c.Name == dropped.OldName })
 }
 
+// add takes the next net change.
 func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
-	const maxRows, maxBytes = 4096, 16 << 20
+	const maxRows, maxBytes = 4096, 16 << 20 // of a portion
 	top := c.Table.Top()
 	if s.masksWriter(&c) {
 		s.Masked[top.OID] = true
@@ -88,23 +104,16 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	if !s.filter.Differs(&c) {
 		return nil
 	}
-	next := s.current == nil || idOf(s.current.Table) != idOf(top)
-	if next || len(s.pending) == maxRows || s.bytes > maxBytes {
+	nextTable := s.current == nil || idOf(s.current.Table) != idOf(top)
+	if nextTable || len(s.pending) == maxRows || s.bytes > maxBytes {
 		if err := s.flush(ctx); err != nil {
 			return err
 		}
 	}
-	if next {
-		if s.selected == nil {
-			if err := s.useDatabase(top.DatabaseOID, top.Database); err != nil {
-				return err
-			}
+	if nextTable {
+		if err := s.beginBatch(top, c.XID); err != nil {
+			return err
 		}
-		s.current = &Batch{
-			file: s.file, Table: top, rescueXID: c.XID, formerName: top.String(), start: s.size, Updated: make([]bool, len(top.Columns)),
-			Leaves: map[pg.Oid]*rowchange.Table{}, alone: map[pg.Oid]*rowchange.Table{}, Actions: map[Action]int64{},
-		}
-		s.Batches, s.Wrote = append(s.Batches, s.current), append(s.Wrote, rowout.Total{Database: top.Database, Table: top.String()})
 	}
 	total := &s.Wrote[len(s.Wrote)-1]
 	switch c.Kind {
@@ -115,18 +124,47 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	case rowchange.Delete:
 		total.Deleted++
 	}
-	if s.keeps(&c) {
-		return nil
+	if !s.keeps(&c) {
+		s.pending = append(s.pending, c)
+		s.bytes += memoryOf(&c)
 	}
-	s.pending = append(s.pending, c)
+	return nil
+}
+
+// beginBatch takes a table and the transaction of its first change.
+func (s *spooler) beginBatch(top *rowchange.Table, xid pg.TransactionID) error {
+	if !s.Narrowed() { // or else the named tables have decided
+		if err := s.useDatabase(top.DatabaseOID, top.Database); err != nil {
+			return err
+		}
+	}
+	s.current = &Batch{
+		Table:      top,
+		Leaves:     map[pg.Oid]*rowchange.Table{},
+		Actions:    map[Action]int64{},
+		Updated:    make([]bool, len(top.Columns)),
+		alone:      map[pg.Oid]*rowchange.Table{},
+		rescueXID:  xid,
+		formerName: top.String(),
+		file:       s.file,
+		start:      s.size,
+	}
+	s.Batches = append(s.Batches, s.current)
+	s.Wrote = append(s.Wrote, rowout.Total{Database: top.Database, Table: top.String()})
+	return nil
+}
+
+// memoryOf estimates the bytes that the values of a change take.
+func memoryOf(c *rowchange.Change) (bytes int) {
+	const sliceHeader = 24
 	for _, step := range c.Steps {
 		for _, values := range [...][][]byte{step.Old, step.New} {
 			for _, v := range values {
-				s.bytes += len(v) + 24
+				bytes += len(v) + sliceHeader
 			}
 		}
 	}
-	return nil
+	return bytes
 }
 
 // masksWriter reports whether a selected transaction wrote a row that another had written since the first of them.
@@ -136,6 +174,8 @@ func (s *spooler) masksWriter(c *rowchange.Change) bool {
 	})
 }
 
+// flush plans the pending changes. A row is only counted if it needs no undo: it has been undone, its changes cancel
+// each other, or it was inserted and is gone. All others are written to the file, including those that are in conflict.
 func (s *spooler) flush(ctx context.Context) error {
 	if len(s.pending) == 0 {
 		return nil
@@ -215,7 +255,12 @@ func (s *spooler) write(r *resolved) error {
 	return err
 }
 
-// setValues fills marksField and the fields after it, and reports whether there is anything to undo.
+// setValues fills marksField and the fields after it, and reports whether there is anything to undo. Every column gets
+// its new value. It gets an old one, and MarkDiffers, if it existed and the undo restores it:
+//
+//   - for Insert, every column;
+//   - for Update, those that changed or were dropped;
+//   - for Delete, none.
 func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
 	b, leaf := s.current, r.change.Table
 	fields, marks := s.fields[:valuesField], s.fields[marksField][:0]
