@@ -21,6 +21,10 @@ func (p *Program) readingDeadline() time.Time {
 }
 
 // account follows match. It reports whether the plans now reflect all that was written since Outline.Now.
+//
+//   - If the history does not receive the destination's commits, they cannot.
+//   - If no row or parent has been written, and another undo would have shown as conflicts, they do already.
+//   - Otherwise it waits for the history, fails if that has another undo, and matches the written rows again.
 func (p *Program) account(db database) (bool, error) {
 	if p.stale != "" || p.options.Forked {
 		return false, nil
@@ -107,7 +111,9 @@ func (s *step) writtenSince(db database) (numbers []int64, _ error) {
 	return numbers, err
 }
 
-// restage enters the later states of rows as if the plan had known them, and matches the step again.
+// restage enters the later states of rows as if the plan had known them, and matches the step again. The states travel
+// as one text, and f has the fields of each: N, Xmin, Writer, Written, Same, Deleted and Restated. In a table that the
+// program has rewritten, the row's present xmin stands for the history's.
 func (s *step) restage(db database, states []plan.LaterState) error {
 	var list strings.Builder
 	var gone sqlscript.Ranges

@@ -2,48 +2,11 @@ package apply
 
 import (
 	"fmt"
-	"slices"
-	"strings"
-
-	"everpage/cmd/rows/undo/plan"
 )
 
 // Constraints are checked twice. Before anything is written, the tables as the plans would leave them are searched for
 // violations, which become conflicts. Afterwards the real rows are checked, under the locks that PostgreSQL's own checks
 // take, so that neither concurrent sessions nor the defaults of new columns can leave a violation behind.
-
-// rejectMisfits checks the constraints that do not depend on the table's other rows. They may be newer than the old rows.
-func (s *step) rejectMisfits() (sql string) {
-	var nulls []string
-	for _, c := range s.columns(func(c column) bool { return c.notNull && !c.generated && (c.touched || s.Has(plan.Insert)) }) {
-		nulls = append(nulls, fmt.Sprintf("WHEN after%s IS NULL AND (action = 'u' OR action = 'i' AND %t) THEN %s",
-			c.slot, c.inserted() || !c.defaulted, misfitReason("column "+c.quoted()+" is NOT NULL now").sql()))
-	}
-	if len(nulls) > 0 {
-		sql = fmt.Sprintf("WITH removed AS (DELETE FROM %s WHERE %s IS NOT NULL RETURNING n, %[2]s AS reason)\nINSERT INTO %s SELECT %d, n, false, reason FROM removed;\n",
-			s.planned, "CASE "+strings.Join(nulls, " ")+" END", conflictsTable, s.id)
-	}
-	for _, k := range s.now.checks { // PostgreSQL checks those whose values are not planned
-		planned := s.columns(func(c column) bool { return k.child.covers(c) && !c.generated && (c.inserted() || !s.Has(plan.Insert)) })
-		if s.addsKeys(k.child) && !k.tolerant && len(planned) == len(k.child.columns) {
-			sql += s.reject(misfitReason(k.name), selectUnblamed+s.after(k.child)+" c")
-		}
-	}
-	for _, k := range s.now.constraints {
-		coexisted := k == s.key && len(s.Table.Key) > 0 && len(s.program.plan.Outline.Set.Transactions) == 1 && !s.program.plan.RanDDL
-		defaulted := slices.ContainsFunc(s.columns(k.child.covers), func(c column) bool { return c.old < 0 && c.missing == nil })
-		if k.sortable && s.addsKeys(k.child) && !coexisted && !defaulted {
-			var keys []string
-			for i, collation := range k.collations {
-				keys = append(keys, fmt.Sprintf("k%d%s", i, collation))
-			}
-			sql += s.reject(reason{codeDuplicate, "another row of the undo has the same key in index " + k.name}, fmt.Sprintf(
-				"%s(SELECT n, pg_catalog.count(*) OVER (PARTITION BY %s) AS claims FROM %s a WHERE %t OR pg_catalog.num_nulls(%s) = 0) c WHERE claims > 1",
-				selectUnblamed, commas(keys...), s.after(k.child), k.nullsCompare, k.child.keyNames("a")))
-		}
-	}
-	return sql
-}
 
 // resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
 // conflict, so it repeats until none is left.

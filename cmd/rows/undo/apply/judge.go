@@ -2,13 +2,12 @@ package apply
 
 import (
 	"fmt"
-	"slices"
 
-	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/undo/plan"
 )
 
-// This file generates the statements that judge a matched row: it has returned, is merged, or is in conflict.
+// This file decides which planned rows are written. findConflicts first judges each row by itself: it may be missing,
+// back already, or written by others (merge.go). It then checks the remaining rows together (constraint.go).
 
 // markReturned finds the deleted rows that the table has again, with the same values, or as a version that the
 // history has traced from such a return. In the table that lost it, an equal row without a key is only a duplicate.
@@ -35,46 +34,8 @@ func (s *step) markReturned() (sql string) {
 	return sql + "DELETE FROM " + s.planned + " WHERE action = 'i' AND NOT selected;\n"
 }
 
-// rejectUpdated makes conflicts of the rows that other transactions wrote, unless they can be merged. A dropped column
-// is filled whatever was written to the others.
-func (s *step) rejectUpdated(merge bool) string {
-	reverted := s.columns(column.reverted)
-	filled, updated := s.columns(func(c column) bool { return c.reverted() && c.filled }), s.columns(func(c column) bool { return c.touched && !c.filled })
-	revertsAny := func(columns []column) string { return anyOf(each(columns, field("revert"))...) }
-	overwritten := func(c column) string {
-		if !c.reverted() {
-			return ""
-		}
-		return allOf(changed(c), "NOT revert"+c.slot)
-	}
-	intact := allOf("same", "stuck IS NULL", "NOT "+anyOf(each(reverted, overwritten)...),
-		anyOf("untouched", "action = 'u' AND NOT "+anyOf(each(updated, changed)...)))
-	names := textArray(each(s.columns(func(c column) bool { return !c.generated }), func(c column) string {
-		return fmt.Sprintf("CASE WHEN %s THEN %s END", anyOf(overwritten(c), marked("stuck", c)), session.Literal(c.name))
-	}))
-	merged := "false"
-	if merge {
-		// Deleting a row would lose what a later update put into a column that was added since.
-		added := slices.ContainsFunc(s.now.columns, func(c column) bool { return c.new < 0 && !c.generated && !c.restored })
-		merged = fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END", !added, revertsAny(reverted))
-	}
-	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
-		"'a later transaction updated the row')"
-	sql := fmt.Sprintf(`WITH later AS (
-    INSERT INTO %[1]s SELECT %[2]d, n, %[3]s, %[8]s, writer, unreverted
-    FROM (SELECT *, pg_catalog.array_remove(%[4]s, NULL) AS unreverted FROM %[6]s s WHERE action <> 'k' AND NOT %[5]s) s RETURNING n, merged)
-DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged AND NOT (action = 'u' AND %[7]s);
-IF FOUND THEN ANALYZE %[6]s (n, action, rel, tid); END IF;
-`, conflictsTable, s.id, merged, names, intact, s.planned, revertsAny(filled), codeUpdated.with(message))
-	if len(filled) > 0 && len(updated) > 0 {
-		keep := each(updated, func(c column) string { return fmt.Sprintf("revert%s = false, after%[1]s = %s", c.slot, printed(c)) })
-		sql += fmt.Sprintf("UPDATE %s p SET %s FROM %s t WHERE t.tableoid = p.rel AND t.ctid = p.tid\n    AND p.n IN (SELECT c.n FROM %s c WHERE c.step = %d AND NOT c.merged);\n",
-			s.planned, commas(keep...), s.now.from, conflictsTable, s.id)
-	}
-	return sql + fmt.Sprintf("DELETE FROM %s WHERE action = 'u' AND NOT %s;\n", s.planned, revertsAny(reverted))
-}
-
-// rejectCoupled makes conflicts of all inserts and deletes of a coupled batch, unless the plan has all of them.
+// rejectCoupled makes conflicts of all inserts and deletes of a coupled batch, unless the plan has all of them. In such
+// a batch any deleted row may live on as any inserted one, so undoing only some could lose or duplicate rows.
 func (s *step) rejectCoupled() string {
 	if !s.Coupled || s.Actions[plan.Delete]+s.Vanished == 0 {
 		return ""
@@ -96,7 +57,8 @@ func (s *step) rejectReplacements() string {
 		fmt.Sprintf("%s%s c WHERE action = 'd' AND (%s) IN (%s)", selectUnblamed, s.staged, key("new"), vacant))
 }
 
-// findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict.
+// findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict. If several checks have
+// listed a row, a conflict replaces a merge, and only one conflict stays.
 func (p *Program) findConflicts(merge bool) string {
 	judge := p.steps.join(roleParent, func(s *step) string { return s.judge(merge) })
 	return stageTenures(p.references) + judge + p.steps.resolve(p.cutShort()) + fmt.Sprintf(`ANALYZE %[1]s;
@@ -125,4 +87,5 @@ SELECT pg_catalog.count(*) > 0 OR everpage_again INTO everpage_again FROM remove
 `, query, s.planned, conflictsTable, s.id, why.sql())
 }
 
+// selectUnblamed begins a query for reject that blames no transaction for the rows c.
 const selectUnblamed = "SELECT c.n, NULL::pg_catalog.xid FROM "

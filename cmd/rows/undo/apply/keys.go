@@ -28,10 +28,12 @@ func (s *step) updates(d side) bool {
 	return mayMove || slices.ContainsFunc(s.now.columns, func(c column) bool { return c.touched && d.covers(c) })
 }
 
+// addsKeys reports whether the step may give a side keys that it does not have.
 func (s *step) addsKeys(d side) bool {
 	return d.root == s.now.oid && (s.Has(plan.Insert) || s.replaces(d) || s.updates(d))
 }
 
+// removesKeys reports whether the step may take keys from a side.
 func (s *step) removesKeys(d side) bool {
 	return d.root == s.now.oid && (s.Has(plan.Delete) || s.replaces(d) || s.updates(d))
 }
@@ -64,6 +66,7 @@ func (d side) keyList() string {
 	return commas(list...)
 }
 
+// keyNames lists the keys of a subquery, such as "c.k0, c.k1".
 func (d side) keyNames(alias string) string {
 	list := make([]string, len(d.keys))
 	for i := range d.keys {
@@ -79,19 +82,24 @@ func (d side) current() string {
 
 // after is a subquery for the keys that the planned rows will have.
 func (s *step) after(d side) string {
-	return s.plannedKeys(d, s.carried(), "after", "action NOT IN ('d', 'k')")
+	return s.plannedKeys(d, s.carried(), "after", writesVersion)
 }
 
 // before is a subquery for the keys that the planned rows have.
 func (s *step) before(d side) string {
-	return s.plannedKeys(d, s.referenced, "before", "action NOT IN ('i', 'k')")
+	return s.plannedKeys(d, s.referenced, "before", removesVersion)
 }
 
+// plannedKeys is a subquery for the keys of the planned rows that meet a condition. prefix is "before" or "after".
+//
+// The keys, the predicate and the bound of a side are expressions on the table's columns. The inner query therefore gives
+// the texts the names and types of those columns.
 func (s *step) plannedKeys(d side, columns func(column) bool, prefix, condition string) string {
 	list := each(s.columns(columns), func(c column) string { return c.typed(field(prefix)(c)) + " AS " + c.quoted() })
-	return fmt.Sprintf(`(SELECT %[1]s AS n, %[2]s AS rel, %[3]s AS tid, %[4]s
-        FROM (SELECT %[5]s FROM %[6]s WHERE %[7]s) x WHERE %[8]s)`, rowNumber, rowTable, rowTID, d.keyList(),
-		commas(append(list, "n AS "+rowNumber, "rel AS "+rowTable, "tid AS "+rowTID)...), s.planned, condition, opaque(allOf(d.bound, d.predicate)))
+	list = append(list, "n AS "+rowNumber, "rel AS "+rowTable, "tid AS "+rowTID)
+	rows := fmt.Sprintf("SELECT %s FROM %s WHERE %s", commas(list...), s.planned, condition)
+	keys := commas(rowNumber+" AS n", rowTable+" AS rel", rowTID+" AS tid", d.keyList())
+	return fmt.Sprintf("(SELECT %s\n        FROM (%s) x WHERE %s)", keys, rows, opaque(allOf(d.bound, d.predicate)))
 }
 
 // compare tests whether the keys of two subqueries match.
@@ -106,7 +114,7 @@ func (k *constraint) compare(left, right string, operators []string) string {
 	return allOf(list...)
 }
 
-// refers tests whether child row c has to have a parent.
+// refers tests whether child row c has to have a parent: under MATCH FULL if any key is set, and otherwise if all are.
 func (k *constraint) refers() string {
 	if k.nullsCompare {
 		return opaque("pg_catalog.num_nonnulls(" + k.child.keyNames("c") + ") > 0")
@@ -133,15 +141,15 @@ func (all steps) unplanned(d side) string {
 
 // version is the state of a staged row s before or after the transactions.
 type version struct {
-	exists string
-	value  func(column) string
+	exists string              // tests whether the row has this version
+	value  func(column) string // the expression for a column's text
 }
 
 var (
-	oldVersion = version{"action <> 'd'", func(c column) string {
+	oldVersion = version{hasOldVersion, func(c column) string {
 		return fmt.Sprintf("CASE WHEN %s THEN s.old%[2]s ELSE s.new%[2]s END", changed(c), c.slot)
 	}}
-	newVersion = version{"action <> 'i'", field("s.new")}
+	newVersion = version{hasNewVersion, field("s.new")}
 )
 
 // stagedAs is a query for a version of the staged rows s that meet a condition, with the table's column names.
@@ -163,7 +171,7 @@ func (s *step) lostKey(d side) string {
 // repoints tests whether a row of the plan gets its old key back.
 func (s *step) repoints(d side) string {
 	reverts := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), field("revert"))
-	return anyOf(append(reverts, "action IN ('i', 'k')", s.Returned.Has("n"))...)
+	return anyOf(append(reverts, returnsWhole, s.Returned.Has("n"))...)
 }
 
 // repointed is a subquery for the keys of those rows.

@@ -10,7 +10,8 @@ import (
 // This file begins the program's transaction, and copies the plan's rows into temporary tables. No table of the user is
 // locked yet.
 
-// Temporary tables that all steps share.
+// conflictsTable and the following temporary tables are shared by all steps. It has the rows that are merged or in
+// conflict, by step and number. For filesTable see rewrite.go, and for namesTable typenames.go.
 const (
 	conflictsTable = "pg_temp.everpage_conflicts"
 	filesTable     = "pg_temp.everpage_files"

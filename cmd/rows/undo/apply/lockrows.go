@@ -22,7 +22,11 @@ func (all steps) lockedExclusively(oid string) string {
 // manyRows is the number of rows from which locking them is not tried again: one of them is likely to be busy each time.
 const manyRows = 10_000
 
-// lockRows runs a statement that creates the step's plan from the rows t, and locks those.
+// lockRows runs a statement that creates the step's plan from the rows t, and locks those. There are three cases:
+//
+//   - No existing row is written, or the whole table is locked. No row needs a lock.
+//   - The rows are few. Busy ones are skipped and then named in the error, so that backOff can wait for one of them.
+//   - The rows are many. The first busy one ends the attempt, and the next attempt locks the table.
 func (s *step) lockRows(create string) string {
 	if s.role != roleTarget || s.excludesWriters() || (!s.Has(plan.Update) && !s.Has(plan.Delete)) {
 		return create + ";\n"
@@ -40,8 +44,10 @@ func (s *step) lockRows(create string) string {
 	return fmt.Sprintf("IF %s THEN\n%s;\nELSE\n%sEND IF;\n", steps{s}.lockedExclusively(s.now.oid), create, locking)
 }
 
-// lockParents returns statements that lock the rows to which planned rows will refer, as far as those are free, and
-// statements that end the attempt if one that is still needed was busy, or has appeared since.
+// lockParents keeps the rows to which planned rows will refer from being deleted, as the check of a foreign key would.
+//
+// lock precedes the search for conflicts. It locks the parents that are free, and records them in parentsTable. check
+// follows that search, when fewer parents may be needed. It ends the attempt if one was busy, or has appeared since.
 func (all steps) lockParents() (lock, check string) {
 	for _, s := range all {
 		for _, k := range s.foreignKeys {
@@ -49,22 +55,34 @@ func (all steps) lockParents() (lock, check string) {
 			if s.role != roleTarget || parent.root == "" || !s.addsKeys(k.child) {
 				continue
 			}
-			mode := "FOR KEY SHARE"
-			if k.former {
-				mode = "FOR SHARE" // its key may no longer have a unique index
-			}
-			rows := fmt.Sprintf("(SELECT DISTINCT %s FROM %s c) c JOIN %s p ON %s", k.child.keyNames("c"),
-				s.plannedKeys(k.child, s.carried(), "after", "action <> 'd' AND selected"), parent.current(), k.compare("p", "c", k.operators))
-			key := fmt.Sprintf(`ROW(%s, %s)::pg_catalog.text COLLATE "C"`, session.Literal(fmt.Sprint(parent.from, parent.columns)), parent.keyNames("p"))
-			// EXCEPT takes linear time, whatever the estimates are.
-			missed := fmt.Sprintf("SELECT %s FROM %s EXCEPT TABLE %s", key, rows, parentsTable)
-			ifNeeded := func(statements string) string {
+			unlessExclusive := func(statements string) string {
 				return "IF NOT " + all.lockedExclusively(parent.root) + " THEN\n" + s.joining(parent.current(), statements) + "END IF;\n"
 			}
-			lock += ifNeeded(fmt.Sprintf("INSERT INTO %s SELECT %s FROM %s %s OF p SKIP LOCKED;\n", parentsTable, key, rows, mode))
-			check += ifNeeded(fmt.Sprintf("FOR everpage_name IN %s LOOP\n%sRAISE lock_not_available;\nEND LOOP;\n", missed,
-				failIfBusy("SELECT p.rel, p.tid FROM "+rows+" WHERE "+key+" = everpage_name", mode)))
+			lockOne, checkOne := s.lockParentsBy(k)
+			lock += unlessExclusive(lockOne)
+			check += unlessExclusive(checkOne)
 		}
 	}
+	return lock, check
+}
+
+// lockParentsBy is lockParents for one foreign key.
+func (s *step) lockParentsBy(k *constraint) (lock, check string) {
+	mode := "FOR KEY SHARE"
+	if k.former {
+		mode = "FOR SHARE" // its key may no longer have a unique index
+	}
+	parent := k.referenced()
+	children := s.plannedKeys(k.child, s.carried(), "after", remains+" AND selected")
+	needed := fmt.Sprintf("(SELECT DISTINCT %s FROM %s c) c JOIN %s p ON %s",
+		k.child.keyNames("c"), children, parent.current(), k.compare("p", "c", k.operators))
+	// All foreign keys share parentsTable, so an entry names the table and the columns as well as the values.
+	entry := fmt.Sprintf(`ROW(%s, %s)::pg_catalog.text COLLATE "C"`, session.Literal(fmt.Sprint(parent.from, parent.columns)), parent.keyNames("p"))
+	lock = fmt.Sprintf("INSERT INTO %s SELECT %s FROM %s %s OF p SKIP LOCKED;\n", parentsTable, entry, needed, mode)
+
+	// EXCEPT takes linear time, whatever the estimates are.
+	missed := fmt.Sprintf("SELECT %s FROM %s EXCEPT TABLE %s", entry, needed, parentsTable)
+	nameRow := failIfBusy("SELECT p.rel, p.tid FROM "+needed+" WHERE "+entry+" = everpage_name", mode)
+	check = fmt.Sprintf("FOR everpage_name IN %s LOOP\n%sRAISE lock_not_available;\nEND LOOP;\n", missed, nameRow)
 	return lock, check
 }

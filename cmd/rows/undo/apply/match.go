@@ -22,8 +22,9 @@ func (s *step) sameKey(value func(column) string) string {
 	return allOf(equal...)
 }
 
-// pairEqual is a FROM clause that pairs the staged rows s that meet a condition with equal rows t, one for one. It begins
-// with the untouched ones.
+// pairEqual is a FROM clause that pairs the staged rows s that meet a condition with equal rows t, one for one. Both
+// sides number the rows that have the same text (whole), and the nth of one is paired with the nth of the other. The
+// rows that no other transaction wrote come first on both sides, so that they find each other.
 func (s *step) pairEqual(condition string, compared func(column) bool, value func(column) string) string {
 	columns := s.columns(compared)
 	staged, current := textArray(each(columns, value))+"::pg_catalog.text", textArray(each(columns, printed))+"::pg_catalog.text"
@@ -69,47 +70,34 @@ func lost(c column) string {
 }
 
 // reversal returns a test for whether a column of row t is reverted, and its text after the undo.
+//
+//   - A column gets its old value if no other transaction wrote it, and it still has the new one.
+//   - Nobody can have written a column that the program itself restores.
+//   - A counter that others wrote gets the difference added, unless a value is NULL or not finite.
 func reversal(c column) (condition, after string) {
 	if !c.touched {
 		return "false", printed(c)
 	}
-	if condition = lost(c); !c.restored {
+	condition = lost(c)
+	if !c.restored {
 		condition = allOf(condition, "NOT "+marked("written", c), unchanged(c))
 	}
 	after = fmt.Sprintf("CASE WHEN %s THEN s.old%s", condition, c.slot)
 	if c.addBack {
 		sum := fmt.Sprintf("(t.%s::numeric + s.old%s::numeric - s.new%[2]s::numeric)", c.quoted(), c.slot)
-		possible := allOf(changed(c), "pg_catalog.scale"+sum+" IS NOT NULL") // it is finite
-		condition, after = anyOf(condition, possible), fmt.Sprintf("%s WHEN %s THEN pg_catalog.concat(%s::%s)", after, possible, sum, c.typ)
+		possible := allOf(changed(c), "pg_catalog.scale"+sum+" IS NOT NULL")
+		condition = anyOf(condition, possible)
+		after += fmt.Sprintf(" WHEN %s THEN pg_catalog.concat(%s::%s)", possible, sum, c.typ)
 	}
 	return condition, after + " ELSE " + printed(c) + " END"
 }
 
-// match locks the rows and fills the plan. A row is unseen if it has a version that the history has not shown.
+// match creates the table of planned rows. It finds and locks the rows to update or delete, and adds those to insert.
 func (s *step) match() string {
-	same := "true" // only a row that is to be deleted is compared as a whole
-	if s.Has(plan.Delete) {
-		same = anyOf("s.action <> 'd'", allOf(each(s.columns(func(c column) bool { return c.new >= 0 && !c.generated }), unchanged)...))
-	}
-	pending := "s.changed"
-	for _, c := range s.columns(func(c column) bool { return c.filled }) {
-		pending = fmt.Sprintf("pg_catalog.set_bit(%s, %d, %s::int)::pg_catalog.varbit", pending, c.index, lost(c))
-	}
-	list := []string{
-		"s.n, s.action, s.selected, s.stuck, t.tableoid AS rel, t.ctid AS tid, t.xmin AS version", pending + " AS changed", same + " AS same",
-		"s.writer = '0' AND " + s.untouched() + " AS untouched", "(" + s.untouched() + ") IS NOT TRUE AS unseen",
-		"CASE WHEN s.writer <> '0' THEN s.writer WHEN NOT " + s.untouched() + " THEN t.xmin END AS writer",
-	}
-	add := func(names, values []string) {
-		for i, name := range names {
-			list = append(list, values[i]+" AS "+name)
-		}
-	}
-	add(s.now.pack("revert", func(c column) bool { return c.touched }, func(c column) string { condition, _ := reversal(c); return condition }))
-	add(s.now.pack("after", s.carried(), func(c column) string { _, after := reversal(c); return after }))
-	add(s.now.pack("before", s.referenced, printed))
-	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s", s.planned, strings.Join(list, ",\n    "), s.matches())
+	list := strings.Join(append(s.evidence(), s.plannedValues()...), ",\n    ")
+	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s", s.planned, list, s.matches())
 	sql := s.matching(s.lockRows(create))
+	// The history has seen an unexpected version that is older than the plan, unless a rewrite hides its age.
 	sql += fmt.Sprintf("UPDATE %s SET unseen = false WHERE unseen AND %s IS NOT TRUE AND rel NOT IN (%s AND newer);\n",
 		s.planned, s.program.atNow.precedes("version"), rewrittenTables)
 
@@ -120,4 +108,50 @@ func (s *step) match() string {
 			commas(append(values, "n, action, selected, stuck, true, writer = '0', nullif(writer, '0')")...), s.staged)
 	}
 	return sql + s.index(s.planned, "n", "tid") + "ANALYZE " + s.planned + " (n, action, selected, rel, tid);\n"
+}
+
+// evidence selects the columns by which a pair of s and t is judged:
+//
+//   - changed has a bit for each column that has yet to get its old value back.
+//   - same is false for a row to delete that no longer has all its new values.
+//   - untouched says that no other transaction has written the row; otherwise writer names one.
+//   - unseen says that the row has a version that the history has not shown.
+func (s *step) evidence() []string {
+	pending := "s.changed"
+	for _, c := range s.columns(func(c column) bool { return c.filled }) {
+		pending = fmt.Sprintf("pg_catalog.set_bit(%s, %d, %s::int)::pg_catalog.varbit", pending, c.index, lost(c))
+	}
+	same := "true"
+	if s.Has(plan.Delete) {
+		compared := s.columns(func(c column) bool { return c.new >= 0 && !c.generated })
+		same = anyOf("s.action <> 'd'", allOf(each(compared, unchanged)...))
+	}
+	return []string{
+		"s.n, s.action, s.selected, s.stuck, t.tableoid AS rel, t.ctid AS tid, t.xmin AS version",
+		pending + " AS changed",
+		same + " AS same",
+		"s.writer = '0' AND " + s.untouched() + " AS untouched",
+		"(" + s.untouched() + ") IS NOT TRUE AS unseen",
+		"CASE WHEN s.writer <> '0' THEN s.writer WHEN NOT " + s.untouched() + " THEN t.xmin END AS writer",
+	}
+}
+
+// plannedValues selects the fields revert, after and before, each for the columns that need it.
+func (s *step) plannedValues() (list []string) {
+	add := func(prefix string, wanted func(column) bool, value func(column) string) {
+		names, values := s.now.pack(prefix, wanted, value)
+		for i, name := range names {
+			list = append(list, values[i]+" AS "+name)
+		}
+	}
+	add("revert", func(c column) bool { return c.touched }, func(c column) string {
+		condition, _ := reversal(c)
+		return condition
+	})
+	add("after", s.carried(), func(c column) string {
+		_, after := reversal(c)
+		return after
+	})
+	add("before", s.referenced, printed)
+	return list
 }

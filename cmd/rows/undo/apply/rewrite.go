@@ -8,10 +8,12 @@ import (
 	"everpage/cmd/rows/undo/plan"
 )
 
-// Restoring a column may rewrite its table. This file keeps what the xmins of its rows told before that.
+// The program tells by the xmin of a row whether another transaction has written it. Restoring a column may rewrite its
+// table, which gives all rows the program's own xmin. This file saves what the xmins told before that: for each table,
+// whether any row was newer than the plan, and for each staged row, whether it was untouched.
 
-// saveFiles returns statements that fill filesTable for the tables that get columns back. Adding a column may rewrite a
-// table, which replaces every xmin.
+// saveFiles locks the tables that get columns back, and enters each table or partition into filesTable: its file, by
+// which a rewrite shows, and whether it has rows that are newer than the plan.
 func (p *Program) saveFiles() string {
 	var oids []string
 	for _, o := range p.plan.Outline.Objects.Destroyed {
@@ -43,8 +45,10 @@ func hidesNewer(d side) string {
 	return fmt.Sprintf("EXISTS (%s AND newer AND '%s'::pg_catalog.oid IN (rel, pg_catalog.pg_partition_root(rel)::pg_catalog.oid))", rewrittenTables, d.root)
 }
 
-// keepUntouched returns statements to run before and after the table gets its dropped columns back. Adding a column of a
-// constrained domain rewrites the table, which replaces the xmin by which an untouched row is recognized.
+// keepUntouched returns statements to run before and after the table gets its dropped columns back. The first copy the
+// key and xmin of each row. The second give a staged row the new xmin if it was untouched by the old one.
+//
+// Only a generated column or one of a constrained domain causes a rewrite. The rows need a key that the table has before.
 func (s *step) keepUntouched() (before, after string) {
 	added := func(c column) bool {
 		return !slices.ContainsFunc(s.found.columns, func(f column) bool { return f.name == c.name && f.typ == c.typ })

@@ -16,30 +16,48 @@ import (
 // undecided is the refusal, as an expression, of a row for which the condition cannot be evaluated.
 var undecided = misfitReason("--where reads a value that cannot be converted to the current type").sql()
 
-// filter deselects the rows for which a condition held neither before nor after the transactions. A row is a conflict
-// if the condition reads a column whose value did not fit.
+// decided tests whether a staged row does not have that refusal.
+var decided = "refusal::pg_catalog.text IS DISTINCT FROM " + undecided + "::pg_catalog.text"
+
+// filter deselects the rows for which a condition held neither before nor after the transactions. The condition is the
+// user's SQL, and runs through EXECUTE so that it sees no variables.
 func (s *step) filter(condition string) string {
-	list := slices.Concat(each(s.columns(column.known), column.quoted), s.now.virtual, []string{rowNumber})
-	matching := func(rows string) string {
-		return fmt.Sprintf("SELECT %s AS n FROM (SELECT %s FROM (%s) x) %s WHERE (%s\n)",
-			rowNumber, commas(list...), rows, pgx.Identifier{s.now.relation}.Sanitize(), condition)
-	}
 	var sql string
 	for _, c := range s.columns(func(c column) bool { return c.converted }) {
-		// The planner folds the constant only if the condition reads it, also through a whole row or a virtual column.
-		probe := version{value: func(other column) string {
-			if other.index == c.index {
-				return "(1 / 0)::pg_catalog.text"
-			}
-			return newVersion.value(other)
-		}}
-		sql += fmt.Sprintf("BEGIN\n    EXECUTE %s;\nEXCEPTION WHEN division_by_zero THEN\n    UPDATE %s SET refusal = %s WHERE selected AND %d = ANY (misfits);\nEND;\n",
-			session.Literal("EXPLAIN "+matching(s.stagedAs(probe, ""))), s.staged, undecided, c.index)
+		sql += s.markUndecided(condition, c)
 	}
-	return sql + "EXECUTE " + session.Literal(fmt.Sprintf(`WITH matching AS MATERIALIZED (%s)
-UPDATE %s s SET selected = false WHERE n IN (SELECT n FROM %[2]s EXCEPT TABLE matching)
-    AND refusal::pg_catalog.text IS DISTINCT FROM %[3]s::pg_catalog.text`,
-		matching(s.stagedAs(oldVersion, "")+" UNION ALL "+s.stagedAs(newVersion, "")), s.staged, undecided)) + ";\n" + s.selectReplacements()
+	bothVersions := s.stagedAs(oldVersion, "") + " UNION ALL " + s.stagedAs(newVersion, "")
+	deselect := fmt.Sprintf(`WITH matching AS MATERIALIZED (%s)
+UPDATE %s s SET selected = false
+WHERE n IN (SELECT n FROM %[2]s EXCEPT TABLE matching) AND %[3]s`, s.meeting(condition, bothVersions), s.staged, decided)
+	return sql + "EXECUTE " + session.Literal(deselect) + ";\n" + s.selectReplacements()
+}
+
+// meeting is a query for the numbers of those rows of stagedAs that meet the user's condition. That may use the table's
+// name and its virtual columns, and may end with a comment.
+func (s *step) meeting(condition, rows string) string {
+	list := slices.Concat(each(s.columns(column.known), column.quoted), s.now.virtual, []string{rowNumber})
+	return fmt.Sprintf("SELECT %s AS n FROM (SELECT %s FROM (%s) x) %s WHERE (%s\n)",
+		rowNumber, commas(list...), rows, pgx.Identifier{s.now.relation}.Sanitize(), condition)
+}
+
+// markUndecided makes conflicts of the rows whose value in a column did not fit its new type, if the condition reads it.
+//
+// To find out whether it does, the column is replaced by 1 / 0. PostgreSQL's planner folds that constant, and fails, only
+// if the condition reads it, also through a whole row or a virtual column.
+func (s *step) markUndecided(condition string, c column) string {
+	probe := version{value: func(other column) string {
+		if other.index == c.index {
+			return "(1 / 0)::pg_catalog.text"
+		}
+		return newVersion.value(other)
+	}}
+	return fmt.Sprintf(`BEGIN
+    EXECUTE %s;
+EXCEPTION WHEN division_by_zero THEN
+    UPDATE %s SET refusal = %s WHERE selected AND %d = ANY (misfits);
+END;
+`, session.Literal("EXPLAIN "+s.meeting(condition, s.stagedAs(probe, ""))), s.staged, undecided, c.index)
 }
 
 // selectReplacements selects a deleted row together with the row that took its key. Neither can be undone alone.
@@ -54,21 +72,36 @@ func (s *step) selectReplacements() string {
 `, s.staged, key)
 }
 
-// selectRelated selects the rows that depend on the selected ones, and then the parents that all of them need.
+// selectRelated follows foreign keys among the staged rows, in each direction until it finds no more:
+//
+//   - Down: the children of selected rows, before or after the transactions.
+//   - Then up: the parents that must get their keys back for selected rows to refer to them again. The other children of
+//     those parents stay unselected.
 func (all steps) selectRelated() string {
-	selected := "selected AND refusal::pg_catalog.text IS DISTINCT FROM " + undecided + "::pg_catalog.text"
+	const unselected = "NOT selected"
+	selected := "selected AND " + decided
 	var down, up string
 	for _, l := range all.links() {
-		add := func(s *step, alias, parents, children string) string {
-			return fmt.Sprintf("UPDATE %s SET selected = true WHERE n IN (SELECT %s.n FROM %s p JOIN %s c ON %s);\n"+
-				"IF FOUND THEN everpage_again := true; %[6]sANALYZE %[1]s (selected); END IF;\n",
-				s.staged, alias, parents, children, l.compare("p", "c", l.operators), s.selectReplacements())
+		pairs := func(v version, parents, children string) string {
+			return fmt.Sprintf("%s p JOIN %s c ON %s",
+				l.to.stagedKeys(l.parent, v, parents), l.from.stagedKeys(l.child, v, children), l.compare("p", "c", l.operators))
 		}
-		for _, v := range []version{oldVersion, newVersion} {
-			down += add(l.from, "c", l.to.stagedKeys(l.parent, v, selected), l.from.stagedKeys(l.child, v, "NOT selected"))
-		}
-		up += add(l.to, "p", l.to.stagedKeys(l.parent, oldVersion, allOf("NOT selected", l.to.lostKey(l.parent))),
-			l.from.stagedKeys(l.child, oldVersion, allOf(selected, l.from.lostKey(l.child))))
+		down += l.from.selectMore("SELECT c.n FROM " + pairs(oldVersion, selected, unselected))
+		down += l.from.selectMore("SELECT c.n FROM " + pairs(newVersion, selected, unselected))
+
+		lostParents := allOf(unselected, l.to.lostKey(l.parent))
+		returningChildren := allOf(selected, l.from.lostKey(l.child))
+		up += l.to.selectMore("SELECT p.n FROM " + pairs(oldVersion, lostParents, returningChildren))
 	}
 	return withoutNestedLoops(untilStable(down) + untilStable(up))
+}
+
+// selectMore selects the staged rows whose numbers a query returns. If there are any, untilStable goes on.
+func (s *step) selectMore(query string) string {
+	return fmt.Sprintf(`UPDATE %[1]s SET selected = true WHERE n IN (%[2]s);
+IF FOUND THEN
+    everpage_again := true;
+    %[3]sANALYZE %[1]s (selected);
+END IF;
+`, s.staged, query, s.selectReplacements())
 }

@@ -21,8 +21,10 @@ func raise(message, hint string) string { return sqlscript.Raise(message, hint) 
 
 func commas(items ...string) string { return strings.Join(items, ", ") }
 
+// allOf joins conditions with AND. It ignores empty ones.
 func allOf(conditions ...string) string { return joinConditions(conditions, " AND ", "true") }
 
+// anyOf joins conditions with OR. It ignores empty ones.
 func anyOf(conditions ...string) string { return joinConditions(conditions, " OR ", "false") }
 
 func joinConditions(conditions []string, operator, empty string) string {
@@ -33,6 +35,7 @@ func joinConditions(conditions []string, operator, empty string) string {
 	return "(" + strings.Join(conditions, operator) + ")"
 }
 
+// textArray is an array of texts that are compared byte by byte.
 func textArray(items []string) string {
 	return "(ARRAY[" + commas(items...) + `]::pg_catalog.text[] COLLATE pg_catalog."C")`
 }

@@ -55,6 +55,13 @@ func (t *table) pack(prefix string, wanted func(column) bool, value func(column)
 	return names, values
 }
 
+// stagingColumns defines the table staged. Besides those that the package comment describes, its columns are:
+//
+//   - untouched: the xmin of the row's last version that the history has shown;
+//   - valid_from, valid_until: the positions between which its old values were in use;
+//   - place: its TID in the history, if the table has no key;
+//   - refusal: the reason why it is in conflict whatever the table holds, or NULL;
+//   - changed, written, stuck: a bit for each column, as in plan.Row.Marks. The last two are NULL if no bit is set.
 func (s *step) stagingColumns() string {
 	list := []string{
 		`n bigint, action "char", selected boolean, untouched xid, writer xid, valid_from bigint, valid_until bigint`,

@@ -9,7 +9,8 @@ import (
 	"everpage/cmd/rows/undo/plan"
 )
 
-// This file generates the statements that carry out the plans.
+// This file writes the rows that are still planned after the search for conflicts. Each statement records the place and
+// a digest of what the table has stored, and verifyValues compares that with the planned values.
 
 // writeRows writes the planned rows, and verifies their values and the constraints.
 func (all steps) writeRows() string {
@@ -26,50 +27,77 @@ func (s *step) rewrittenColumns() []column {
 	return slices.DeleteFunc(s.columns(s.carried()), func(c column) bool { return c.generated })
 }
 
-// write carries the plan out, under any settings.
+// write carries the plan out, under any settings. It deletes first and inserts last, so that unique keys are free when
+// they are needed. A replaced row takes part in both.
 func (s *step) write() string {
-	const planned = "t.tableoid" + equalsOperator + "p.rel AND t.ctid" + equalsOperator + "p.tid"
-	action := func(list string) string { return "p.action" + equalsOperator + "ANY ('{" + list + "}')" }
-	// Even without rows, a statement fires triggers and needs a replica identity.
-	ifAny := func(list, statements string) string {
-		return fmt.Sprintf("IF EXISTS (SELECT FROM %s p WHERE %s) THEN\n%sEND IF;\n", s.planned, action(list), statements)
-	}
-	value := func(c column) string { return c.typedAnywhere(field("p.after")(c)) }
-	record := func(statement string, columns []column) string {
-		return fmt.Sprintf("WITH w AS (%s\n    RETURNING t.tableoid, t.ctid, %s)\nINSERT INTO %s SELECT * FROM w;\n",
-			statement, digest(columns, printedAnywhere), s.written)
-	}
-	insert := func(kind string, columns []column) string {
-		names := ""
-		if len(columns) > 0 {
-			names = "(" + commas(each(columns, column.quoted)...) + ") "
-		}
-		return ifAny(kind, record(fmt.Sprintf("INSERT INTO %s AS t %sOVERRIDING SYSTEM VALUE SELECT %s FROM %s p WHERE %s",
-			s.now.name, names, commas(each(columns, value)...), s.planned, action(kind)), columns))
-	}
-
 	replaces := s.markReplaced() != ""
 	sql := "CREATE TEMPORARY TABLE " + s.written + " (rel pg_catalog.oid, tid pg_catalog.tid, digest bigint) ON COMMIT DROP;\n"
 	if s.Has(plan.Delete) || replaces {
-		sql += ifAny("d,r", s.now.byTID(fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE %[3]s AND %[4]s;
-GET DIAGNOSTICS everpage_count = ROW_COUNT;
-IF everpage_count OPERATOR(pg_catalog.<>) (SELECT pg_catalog.count(*) FROM %[2]s p WHERE %[3]s) THEN %[5]s END IF;
-`, s.now.from, s.planned, action("d,r"), planned, s.raiseInexact())))
+		sql += s.deleteRows()
 	}
-	set := each(s.columns(func(c column) bool { return c.reverted() && !c.always }), func(c column) string {
-		return fmt.Sprintf("%s = CASE WHEN p.revert%s THEN %s ELSE t.%[1]s END", c.quoted(), c.slot, value(c))
-	})
-	if len(set) > 0 {
-		update := fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE %s AND %s", s.now.from, commas(set...), s.planned, action("u"), planned)
-		sql += ifAny("u", s.allowExtension(s.now.byTID(record(update, s.rewrittenColumns()))))
-	}
+	sql += s.updateRows()
 	if replaces {
-		sql += insert("r", s.rewrittenColumns())
+		sql += s.insertRows(toReplace, s.rewrittenColumns())
 	}
 	if s.Has(plan.Insert) {
-		sql += insert("i", s.columns(column.inserted))
+		sql += s.insertRows(toInsert, s.columns(column.inserted))
 	}
 	return sql
+}
+
+// Tests of a planned row p that hold under any search path.
+const (
+	toDeleteOrReplace = "p.action" + equalsOperator + "ANY ('{d,r}')"
+	toUpdate          = "p.action" + equalsOperator + "ANY ('{u}')"
+	toReplace         = "p.action" + equalsOperator + "ANY ('{r}')"
+	toInsert          = "p.action" + equalsOperator + "ANY ('{i}')"
+	atPlannedPlace    = "t.tableoid" + equalsOperator + "p.rel AND t.ctid" + equalsOperator + "p.tid"
+)
+
+func (s *step) deleteRows() string {
+	statements := fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE %[3]s AND %[4]s;
+GET DIAGNOSTICS everpage_count = ROW_COUNT;
+IF everpage_count OPERATOR(pg_catalog.<>) (SELECT pg_catalog.count(*) FROM %[2]s p WHERE %[3]s) THEN %[5]s END IF;
+`, s.now.from, s.planned, toDeleteOrReplace, atPlannedPlace, s.raiseInexact())
+	return s.ifAny(toDeleteOrReplace, s.now.byTID(statements))
+}
+
+func (s *step) updateRows() string {
+	set := each(s.columns(func(c column) bool { return c.reverted() && !c.always }), func(c column) string {
+		return fmt.Sprintf("%s = CASE WHEN p.revert%s THEN %s ELSE t.%[1]s END", c.quoted(), c.slot, valueAfter(c))
+	})
+	if len(set) == 0 {
+		return ""
+	}
+	update := fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE %s AND %s", s.now.from, commas(set...), s.planned, toUpdate, atPlannedPlace)
+	recorded := s.recording(update, s.rewrittenColumns())
+	return s.ifAny(toUpdate, s.allowExtension(s.now.byTID(recorded)))
+}
+
+// insertRows inserts some columns of the planned rows that meet a condition. The other columns get their defaults.
+func (s *step) insertRows(condition string, columns []column) string {
+	names := ""
+	if len(columns) > 0 {
+		names = "(" + commas(each(columns, column.quoted)...) + ") "
+	}
+	insert := fmt.Sprintf("INSERT INTO %s AS t %sOVERRIDING SYSTEM VALUE SELECT %s FROM %s p WHERE %s",
+		s.now.name, names, commas(each(columns, valueAfter)...), s.planned, condition)
+	return s.ifAny(condition, s.recording(insert, columns))
+}
+
+// valueAfter is the value that planned row p gives a column.
+func valueAfter(c column) string { return c.typedAnywhere(field("p.after")(c)) }
+
+// ifAny skips statements unless a planned row meets a condition. Even without rows, a statement fires triggers and needs
+// a replica identity.
+func (s *step) ifAny(condition, statements string) string {
+	return fmt.Sprintf("IF EXISTS (SELECT FROM %s p WHERE %s) THEN\n%sEND IF;\n", s.planned, condition, statements)
+}
+
+// recording enters the rows t that a statement writes into the table written, with a digest of some columns.
+func (s *step) recording(statement string, columns []column) string {
+	return fmt.Sprintf("WITH w AS (%s\n    RETURNING t.tableoid, t.ctid, %s)\nINSERT INTO %s SELECT * FROM w;\n",
+		statement, digest(columns, printedAnywhere), s.written)
 }
 
 // allowExtension lets an update of many locked rows wait for the sessions that extend the table's files. Unless it fires
@@ -143,7 +171,8 @@ func (s *step) restoredValues() string {
 	return fmt.Sprintf("SELECT %s FROM %s WHERE action <> 'd'", commas(list...), s.planned)
 }
 
-// unpublished encloses the statements that write a step's rows.
+// unpublished encloses the statements that write a step's rows. Subscribers have kept the rows of a dropped table, so
+// those are not published again.
 func (p *Program) unpublished(s *step, write string) string {
 	names := p.plan.Publications(s.Batch)
 	if names == nil {

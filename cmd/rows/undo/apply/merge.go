@@ -1,0 +1,85 @@
+package apply
+
+import (
+	"fmt"
+	"slices"
+
+	"everpage/cmd/internal/session"
+)
+
+// This file judges the planned rows that other transactions wrote too. Each gets an entry in conflictsTable, as merged
+// or as a conflict, with the names of the columns that are not reverted. It goes by what match.go has found:
+//
+//   - A column is overwritten if the transactions changed it and another wrote it afterwards.
+//   - It is stuck if another wrote it between two of them, so that only the later change can be reverted.
+//
+// A dropped column is filled whatever was written to the others, even in a row that is in conflict.
+
+// rejectUpdated makes conflicts of the rows that other transactions wrote, unless they can be merged. It also removes the
+// updates that have nothing left to revert.
+func (s *step) rejectUpdated(merge bool) string {
+	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
+		"'a later transaction updated the row')"
+	filled := s.columns(func(c column) bool { return c.reverted() && c.filled })
+	updated := s.columns(func(c column) bool { return c.touched && !c.filled })
+	merged := "false"
+	if merge {
+		merged = s.mergeable()
+	}
+	written := fmt.Sprintf("SELECT *, %s AS unreverted FROM %s s WHERE action <> 'k' AND NOT %s", s.unrevertedNames(), s.planned, s.intact(updated))
+	list := fmt.Sprintf("INSERT INTO %s SELECT %d, n, %s, %s, writer, unreverted\n    FROM (%s) s",
+		conflictsTable, s.id, merged, codeUpdated.with(message), written)
+	sql := fmt.Sprintf(`WITH later AS (%[1]s RETURNING n, merged)
+DELETE FROM %[2]s p USING later WHERE p.n = later.n AND NOT merged AND NOT (action = 'u' AND %[3]s);
+IF FOUND THEN ANALYZE %[2]s (n, action, rel, tid); END IF;
+`, list, s.planned, revertsAny(filled))
+	if len(filled) > 0 && len(updated) > 0 {
+		sql += s.onlyFill(updated)
+	}
+	return sql + fmt.Sprintf("DELETE FROM %s WHERE action = 'u' AND NOT %s;\n", s.planned, revertsAny(s.columns(column.reverted)))
+}
+
+// intact tests whether a planned row needs no merge: all its changes can be reverted, and either nobody else wrote it, or
+// it is only filled. updated are the changed columns that are not filled.
+func (s *step) intact(updated []column) string {
+	noneOverwritten := "NOT " + anyOf(each(s.columns(column.reverted), overwritten)...)
+	onlyFilled := "action = 'u' AND NOT " + anyOf(each(updated, changed)...)
+	return allOf("same", "stuck IS NULL", noneOverwritten, anyOf("untouched", onlyFilled))
+}
+
+// mergeable tests whether a row that is not intact can be merged:
+//
+//   - A returning row always can.
+//   - A row to delete can if the others left no value in it. That is unknown if the table has a newer column.
+//   - An update can if it reverts at least one column.
+func (s *step) mergeable() string {
+	added := slices.ContainsFunc(s.now.columns, func(c column) bool { return c.new < 0 && !c.generated && !c.restored })
+	return fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END",
+		!added, revertsAny(s.columns(column.reverted)))
+}
+
+// unrevertedNames is an array of the names of a planned row's columns that are overwritten or stuck.
+func (s *step) unrevertedNames() string {
+	names := each(s.columns(func(c column) bool { return !c.generated }), func(c column) string {
+		return fmt.Sprintf("CASE WHEN %s THEN %s END", anyOf(overwritten(c), marked("stuck", c)), session.Literal(c.name))
+	})
+	return "pg_catalog.array_remove(" + textArray(names) + ", NULL)"
+}
+
+// onlyFill makes the rows in conflict that are still planned keep the present values of some columns.
+func (s *step) onlyFill(kept []column) string {
+	set := each(kept, func(c column) string { return fmt.Sprintf("revert%s = false, after%[1]s = %s", c.slot, printed(c)) })
+	return fmt.Sprintf(`UPDATE %s p SET %s FROM %s t WHERE t.tableoid = p.rel AND t.ctid = p.tid
+    AND p.n IN (SELECT c.n FROM %s c WHERE c.step = %d AND NOT c.merged);
+`, s.planned, commas(set...), s.now.from, conflictsTable, s.id)
+}
+
+// overwritten tests a column of planned row s. It is empty for a column that no row reverts.
+func overwritten(c column) string {
+	if !c.reverted() {
+		return ""
+	}
+	return allOf(changed(c), "NOT revert"+c.slot)
+}
+
+func revertsAny(columns []column) string { return anyOf(each(columns, field("revert"))...) }

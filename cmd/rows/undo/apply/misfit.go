@@ -1,0 +1,76 @@
+package apply
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/rows/undo/plan"
+)
+
+// This file checks the planned rows against the constraints that do not depend on the table's other rows. The old rows
+// met those of their time, but a constraint may be newer, and the rows may be from different times. Rejecting one row
+// cannot make another fail these checks, so they run once, before the search in constraint.go.
+
+// rejectMisfits makes conflicts of the rows that violate such a constraint.
+func (s *step) rejectMisfits() string {
+	sql := s.rejectNulls()
+	for _, k := range s.now.checks {
+		sql += s.rejectByCheck(k)
+	}
+	for _, k := range s.now.constraints {
+		sql += s.rejectRivals(k)
+	}
+	return sql
+}
+
+// rejectNulls checks NOT NULL. A returning row that has no value for a new column passes if that has a default.
+func (s *step) rejectNulls() string {
+	var cases []string
+	for _, c := range s.columns(func(c column) bool { return c.notNull && !c.generated && (c.touched || s.Has(plan.Insert)) }) {
+		checked := "action IN ('u', 'i')"
+		if !c.inserted() && c.defaulted {
+			checked = "action = 'u'"
+		}
+		why := misfitReason("column " + c.quoted() + " is NOT NULL now")
+		cases = append(cases, fmt.Sprintf("WHEN after%s IS NULL AND %s THEN %s", c.slot, checked, why.sql()))
+	}
+	if len(cases) == 0 {
+		return ""
+	}
+	firstReason := "CASE " + strings.Join(cases, " ") + " END"
+	return fmt.Sprintf(`WITH removed AS (DELETE FROM %[1]s WHERE %[2]s IS NOT NULL RETURNING n, %[2]s AS reason)
+INSERT INTO %[3]s (step, n, merged, reason) SELECT %[4]d, n, false, reason FROM removed;
+`, s.planned, firstReason, conflictsTable, s.id)
+}
+
+// rejectByCheck evaluates a check constraint. One that reads a generated value or a default is left to PostgreSQL, and
+// fails the whole undo.
+func (s *step) rejectByCheck(k *constraint) string {
+	known := s.columns(func(c column) bool { return k.child.covers(c) && !c.generated && (c.inserted() || !s.Has(plan.Insert)) })
+	if !s.addsKeys(k.child) || k.tolerant || len(known) != len(k.child.columns) {
+		return ""
+	}
+	return s.reject(misfitReason(k.name), selectUnblamed+s.after(k.child)+" c")
+}
+
+// rejectRivals makes conflicts of all planned rows that would have the same key in a unique index. That cannot happen
+// to rows that were in that index together, and cannot be foreseen if the key includes a default.
+func (s *step) rejectRivals(k *constraint) string {
+	p := s.program.plan
+	coexisted := k == s.key && len(s.Table.Key) > 0 && len(p.Outline.Set.Transactions) == 1 && !p.RanDDL
+	defaulted := slices.ContainsFunc(s.columns(k.child.covers), func(c column) bool { return c.old < 0 && c.missing == nil })
+	if !k.sortable || !s.addsKeys(k.child) || coexisted || defaulted {
+		return ""
+	}
+	var keys []string
+	for i, collation := range k.collations {
+		keys = append(keys, fmt.Sprintf("k%d%s", i, collation))
+	}
+	claims := fmt.Sprintf("SELECT n, pg_catalog.count(*) OVER (PARTITION BY %s) AS claims FROM %s a", commas(keys...), s.after(k.child))
+	if !k.nullsCompare {
+		claims += " WHERE pg_catalog.num_nulls(" + k.child.keyNames("a") + ") = 0"
+	}
+	why := reason{codeDuplicate, "another row of the undo has the same key in index " + k.name}
+	return s.reject(why, selectUnblamed+"("+claims+") c WHERE claims > 1")
+}
