@@ -130,7 +130,7 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 	}
 	// A clone keeps the files that the primary has replaced since.
 	knownFile := later.files[k.parent.file] || (k.job == nil && parent.past.file == k.parent.file)
-	described := later.complete && knownFile && parent.kinship != unrelated
+	described := later.complete && knownFile && parent.kinship.traced()
 	if !described && !a.TrustKeys {
 		if differing > 0 {
 			a.advice = " (" + trustAdvice + ")"

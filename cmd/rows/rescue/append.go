@@ -158,6 +158,9 @@ func (a *appender) describe(ctx context.Context) error {
 	if err := a.planColumns(ctx); err != nil {
 		return err
 	}
+	if err := a.checkLabels(ctx); err != nil {
+		return err
+	}
 	a.keys, err = firsts(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, sqlscript.Literals(rawNames(a.columns))), today.oid))
 	if err != nil {
 		return err

@@ -35,7 +35,8 @@ type layout struct {
 
 // planColumns sets the layout. It fails if a rescued column has no place in the target.
 func (a *appender) planColumns(ctx context.Context) error {
-	if a.kinship != unrelated {
+	a.unseenRewrite = a.kinship == namesake
+	if a.kinship.traced() {
 		if err := a.applyMigrations(ctx); err != nil {
 			return err
 		}
@@ -74,7 +75,7 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 	}
 	seen := later.files[a.today.file]
 	unchanged := a.today.file == a.past.file
-	a.unseenRewrite = a.kinship == original && !seen && !unchanged
+	a.unseenRewrite = !seen && !unchanged
 	for _, m := range mappings {
 		if a.kinship == successor && seen && m.Old != "" { // only the history knows of renames in two tables
 			a.renamed[m.Old] = m.Today
@@ -163,7 +164,7 @@ func (a *appender) stage(ctx context.Context) (int64, error) {
 	for _, i := range a.retyped() {
 		transfers[i].typ = "text"
 	}
-	if a.kinship != unrelated {
+	if a.kinship.traced() {
 		transfers = append(transfers, placeInSource...)
 	}
 	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s) ON COMMIT DROP", staged, definitions(columnsIn(transfers)))

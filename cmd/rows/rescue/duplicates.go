@@ -84,7 +84,7 @@ var placeInSource = []transfer{
 }
 
 // guardsSurvivors reports whether the target may have survivors, and must not get them twice.
-func (a *appender) guardsSurvivors() bool { return a.kinship != unrelated && !a.AllowDuplicates }
+func (a *appender) guardsSurvivors() bool { return a.kinship.traced() && !a.AllowDuplicates }
 
 // isPartition reports whether the target is one. Its survivors may then be in its siblings.
 func (a *appender) isPartition() bool { return a.today.root != a.today.oid }

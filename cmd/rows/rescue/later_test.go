@@ -18,6 +18,7 @@ func TestLaterChanges_Slow(t *testing.T) {
 			create table a1 partition of a for values in (1); create table a2 partition of a default;` + rows
 		family = `create table p (id int primary key, name text) partition by list (id); create table p1 partition of p default;
 			insert into p values (1, 'Ann');` + plain + "alter table a add foreign key (x) references p"
+		labeled = "create type e as enum ('pro'); create table a (v e[]); insert into a values ('{pro}')"
 
 		loss   = "delete from a where id = 3;"
 		move   = "update a set x = 2 where id = 1;"
@@ -57,6 +58,10 @@ func TestLaterChanges_Slow(t *testing.T) {
 		{"unwitnessed", plain, "delete from a;" + cents, "append", "a", "", "cannot be converted"},
 		{"kept_widened", plain, loss + "alter table a alter y type bigint", "append", "a", intact, ""},
 		{"kept_converted", plain, loss + cents, "skip", "a", "", "cannot be converted"},
+		{"converted_copy", plain, loss + `create table b as select id, x, y * 100::bigint as y from a; alter table b add primary key (id);
+			alter table a rename to old; alter table b rename to a`, "skip", "a", "", "cannot be converted"},
+		{"label_reused", labeled, "delete from a; alter type e rename value 'pro' to 'legacy'; alter type e add value 'pro'", "append", "a", "", "'pro' of type"},
+		{"label_added", labeled, "delete from a; alter type e add value 'free'", "append", "a", "({pro})", ""},
 		{"added", plain, loss + "alter table a add z int default 5; alter table a alter z set default 6", "append", "a", "(1,1,10,5) (2,1,20,5) (3,1,30,5)", ""},
 		{"added_rewritten", plain, loss + "alter table a add z int default 5; alter table a alter z set default 6; cluster a using a_pkey", "append", "a",
 			"(1,1,10,5) (2,1,20,5) (3,1,30,5)", ""},
@@ -97,5 +102,14 @@ func TestLaterChanges_Slow(t *testing.T) {
 				t.Errorf("got %s, want %s", got, c.want)
 			}
 		})
+	}
+}
+
+// The rows that were written since are identified in several batches.
+func TestSurvivorsAmongManyRows_Slow(t *testing.T) {
+	r := recording.New(t, "create table a (id int primary key); insert into a select generate_series(1, 70000)", "create database past template postgres")
+	r.Commit("update a set id = -id where id in (1, 70000); delete from a where id > 0")
+	if err := rescueFrom(t, r, "past", "append", "a"); !strings.HasPrefix(fmt.Sprint(err), "2 rescued rows may live on") {
+		t.Errorf("the error is %v", err)
 	}
 }

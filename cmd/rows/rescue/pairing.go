@@ -22,7 +22,11 @@ const (
 	unrelated kinship = iota // another table, or one of another cluster; only the names of the columns connect the two
 	original                 // the table itself or a member of its partition tree, also in a clone or branch
 	successor                // it has the table's name in the same database, and the table is gone
+	namesake                 // likewise, but the table lives on under another name
 )
+
+// traced reports whether the history follows the rows and columns of the one table into the other.
+func (k kinship) traced() bool { return k == original || k == successor }
 
 // storedTable is a table of either server, with its place there.
 type storedTable struct {
@@ -109,6 +113,7 @@ func (a *appender) pair(ctx context.Context, source *table, today *storedTable) 
 		if err != nil {
 			return nil, err
 		}
+		p.kinship = namesake
 		if remaining == nil {
 			p.kinship = successor
 		}
