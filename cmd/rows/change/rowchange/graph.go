@@ -380,7 +380,10 @@ func (g *versionGraph) linkUpdates(context.Context) error {
 			}
 			if !next.transient() {
 				v.linkTo(next, rowlife.Chained())
-			} else if v.ctid, v.updater = next.ctid, next.updater; next.ctid == next.tid() {
+				break
+			}
+			v.ctid, v.updater = next.ctid, next.updater
+			if next.ctid == next.tid() {
 				v.ctid = v.tid()
 			}
 		}

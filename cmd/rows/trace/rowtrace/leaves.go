@@ -13,6 +13,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file lists where the rows of a referenced table are stored during a search for the holders of its keys (see
+// tenure.go). For a partitioned table that changes over time: attaching or detaching a partition adds or removes keys
+// without writing a row.
+
 // leaf is a table or partition that stores rows of the referenced table, with the columns of that table.
 type leaf struct {
 	*rowchange.Table

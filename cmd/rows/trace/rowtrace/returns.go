@@ -286,6 +286,7 @@ func (s *search) tryEqual(ctx context.Context, commit mvcc.Commit) error {
 		return err
 	}
 	s.unproven = s.unproven || !proven
+	s.restated = !s.AnyReturn
 	equal := proven || s.found.tracer.TrustKeys
 	deletion := s.deletion()
 	if rowlife.Decide(s.departure, equal).Continues() {

@@ -53,6 +53,7 @@ type Trace struct {
 
 	departure rowlife.Passage // by which the row last disappeared
 	unproven  bool            // it has returned with stored values that are not known to be equal
+	restated  bool            // others have deleted a selected version and inserted it again, and the row still exists
 }
 
 // tupleAt names a tuple in a table's timeline.
@@ -191,6 +192,7 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 // end records that a commit removed the last version.
 func (r *Trace) end(ctx context.Context, commit mvcc.Commit, departure rowlife.Passage) error {
 	r.departure = departure
+	r.restated = false
 	r.Fate = RowDeleted
 	if departure.Doubtful() {
 		r.Fate = RowLost

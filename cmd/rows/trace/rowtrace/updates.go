@@ -140,6 +140,9 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 	if err != nil {
 		return err
 	}
+	if r.restated && old.tracer.selects(commit.XID) { // that begins another life, and this one is in conflict already
+		return nil
+	}
 	event := rowlife.Event{Kind: rowlife.Update, Changed: columns}
 	if len(columns) == 0 {
 		event.Restates, err = old.equalsIn(ctx, next, 0, len(old.definition.Attributes))

@@ -6,7 +6,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
-	"everpage/cmd/rows/life/rowpair"
+	"everpage/cmd/rows/trace/rowpair"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )

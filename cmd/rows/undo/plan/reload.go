@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/life/rowpair"
 	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objects"
+	"everpage/cmd/rows/trace/rowpair"
 	"everpage/wal/pg"
 )
 

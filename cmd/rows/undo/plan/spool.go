@@ -9,8 +9,8 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/life/rowlife"
-	"everpage/cmd/rows/life/rowpair"
 	"everpage/cmd/rows/spoolfile"
+	"everpage/cmd/rows/trace/rowpair"
 	"everpage/wal/pg"
 )
 

@@ -1,0 +1,104 @@
+package rowtrace
+
+import (
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/pageread"
+)
+
+// This file decides which holders of a key are versions of one row. A holder is a version that had the key. Each is traced
+// to the end of the history, and gets the number of its life: 0 if its row holds the key there. Two holders get the same
+// number if their traces meet, at the version that was first deleted or at the last one.
+
+// identify sets the lives of holders, and returns their traces.
+func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, error) {
+	traces := make([]Trace, len(holders))
+	byTable := map[*rowchange.Table][]*Trace{}
+	for i, h := range holders {
+		traces[i] = Trace{TID: h.TID, Xmin: h.Xmin, At: h.until, AnyReturn: true}
+		byTable[h.epoch.table] = append(byTable[h.epoch.table], &traces[i])
+	}
+	for table, list := range byTable {
+		if err := s.Follow(ctx, table, list); err != nil {
+			return nil, err
+		}
+	}
+	lives := map[tupleAt]int{} // of the current key, by a version that each reached
+	for i := range holders {
+		h, r := &holders[i], &traces[i]
+		if i > 0 && h.key != holders[i-1].key {
+			clear(lives)
+		}
+		// The earliest trace of a row knows best which values an undo would return it with.
+		life, known := lives[r.first]
+		certain := !rowlife.Doubtful(r.Events, len(h.epoch.table.Columns))
+		if !known && certain {
+			life, known = lives[r.position()]
+		}
+		if keeps := r.KeepsKey(h.epoch.table) && !s.left[h.epoch.table]; keeps || !known {
+			life = 0
+			if !keeps {
+				life = len(lives) + 1
+			}
+		}
+		h.life = life
+		if r.Fate == RowDeleted {
+			h.deletedBy = r.deletion().XID
+		}
+		if r.first.epoch != nil {
+			lives[r.first] = life
+		}
+		if certain {
+			lives[r.position()] = life
+		}
+	}
+	return traces, s.acceptEqual(ctx, holders, traces)
+}
+
+// acceptEqual recognizes the returns that no trace follows: into another partition, and with the values that the row had
+// when it was referred to. The row that holds the key must never have been updated, or an undo might change it again.
+func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []Trace) error {
+	var open []int
+	var versions []*version
+	for i := range holders {
+		h := &holders[i]
+		now, held := s.current[h.key]
+		deleted := traces[i].Fate == RowDeleted || s.left[h.epoch.table]
+		if h.life == 0 || !held || !deleted || (now.epoch.previous != nil && now.epoch.previous.rebuild.Passage != rowlife.Removed) {
+			continue
+		}
+		open = append(open, i)
+		versions = append(versions, h.version(), &version{epoch: now.epoch, TID: now.TID, at: now.epoch.Until})
+	}
+	if err := load(ctx, versions); err != nil {
+		return err
+	}
+	for n, i := range open {
+		old, now := versions[2*n], versions[2*n+1]
+		equal, err := hasValuesOf(ctx, *now, *old, traces[i].last)
+		if err != nil {
+			return err
+		}
+		if now.Infomask()&pageread.HeapUpdated == 0 && rowlife.Decide(rowlife.Removed, equal).Continues() {
+			holders[i].life = 0
+			holders[i].deletedBy = 0
+		}
+	}
+	return nil
+}
+
+// hasValuesOf compares a version with an old one of a row, and in newer columns with the last one, if that was read.
+func hasValuesOf(ctx context.Context, v, old, last version) (bool, error) {
+	columns, err := old.differences(ctx, v)
+	if err != nil || len(columns) > 0 || slices.ContainsFunc(old.table.Key, func(i int) bool { return !old.comparable(v.epoch, i) }) {
+		return false, err
+	}
+	equal, err := old.equals(ctx, v, 0)
+	if err != nil || !equal || last.Tuple == nil {
+		return equal, err
+	}
+	return last.equals(ctx, v, old.ColumnCount())
+}

@@ -1,0 +1,183 @@
+package rowtrace
+
+import (
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/read/pageread"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// This file collects the holders of a referenced key: the versions that have had each of its values. The search runs from
+// Tracer.From through KeySearch.Last, and the current holder is the one at Tracer.Until. A leaf is a table or partition
+// that stores rows of the referenced table.
+//
+// A key can pass to another row only in a block that changed, so the other blocks are not read. PostgreSQL sets
+// HEAP_KEYS_UPDATED in a tuple that is deleted or whose key is updated, which marks the versions that gave up their keys.
+
+// readTimelines leaves out the leaves in which nothing has happened.
+func (s *keySearch) readTimelines(ctx context.Context) error {
+	s.doubtful = map[*rowchange.Table]bool{}
+	s.left = map[*rowchange.Table]bool{}
+	s.timelines = make([]epochs, len(s.leaves))
+	var first *epoch
+	for i, leaf := range s.leaves {
+		epochs, err := s.timeline(ctx, leaf.Table, leaf.exists)
+		if err != nil {
+			return err
+		}
+		s.left[leaf.Table] = leaf.left
+		for _, e := range epochs {
+			if err := e.listChanged(ctx); err != nil {
+				return err
+			}
+			if e.lasts() && len(e.changed) == 0 && !leaf.joined && !leaf.left {
+				continue
+			}
+			if err := e.describe(ctx); err != nil {
+				return err
+			}
+			if first == nil {
+				first = e
+				s.bitwise = slices.Clone(leaf.Key)
+			}
+			s.bitwise = slices.DeleteFunc(s.bitwise, func(i int) bool { return !first.comparable(e, i) || !e.attributes[i].Bitwise() })
+			s.timelines[i] = append(s.timelines[i], e)
+			if e.Until == s.Until.LSN {
+				continue
+			}
+			rebuild, err := e.examine(ctx)
+			if err != nil {
+				return err
+			}
+			s.doubtful[leaf.Table] = s.doubtful[leaf.Table] || rebuild.Passage.Doubtful()
+		}
+	}
+	return nil
+}
+
+// lasts reports whether the epoch is the whole timeline.
+func (e *epoch) lasts() bool { return e.After <= e.tracer.From && e.Until == e.tracer.Until.LSN }
+
+// readCurrent finds the rows at Until that may have taken their keys since From.
+func (s *keySearch) readCurrent(ctx context.Context) error {
+	for i, leaf := range s.leaves {
+		e := s.timelines[i].at(s.Until.LSN)
+		if e == nil || leaf.left {
+			continue
+		}
+		if err := s.scan(ctx, e, e.Until, leaf.joined, func(h holder) { s.current[h.key] = h.tupleAt }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readHolders adds those of an epoch.
+func (s *keySearch) readHolders(ctx context.Context, e *epoch) error {
+	window := mvcc.Range{After: e.span().After, Until: min(e.Until, s.Last)}
+	if window.After > window.Until {
+		return nil
+	}
+	add := func(h holder) { s.holders = append(s.holders, h) }
+	if err := s.scan(ctx, e, window.Until, s.left[e.table], add); err != nil || window.After == window.Until {
+		return err
+	}
+	if window.After == s.From {
+		if err := s.scan(ctx, e, s.From, s.left[e.table], add); err != nil {
+			return err
+		}
+	}
+	// A transaction may update a row several times, and give up its key with a version that only it has seen.
+	released := map[uint64][]mvcc.Commit{}
+	err := s.scanVersions(ctx, e, window, true, func(v *mvcc.Version, h holder) {
+		if v.Born == v.Died {
+			released[h.key] = append(released[h.key], v.Died)
+		} else {
+			add(h)
+		}
+	})
+	if err != nil || len(released) == 0 {
+		return err
+	}
+	return s.scanVersions(ctx, e, window, false, func(v *mvcc.Version, h holder) {
+		if v.Born != v.Died && slices.Contains(released[h.key], v.Died) {
+			add(h)
+		}
+	})
+}
+
+// scanVersions passes on the wanted versions that were removed in a range, with or without HEAP_KEYS_UPDATED.
+func (s *keySearch) scanVersions(ctx context.Context, e *epoch, r mvcc.Range, keysUpdated bool, fn func(*mvcc.Version, holder)) error {
+	scan, err := e.versionScan(ctx, r, func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
+		return slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool {
+			return (keysUpdated && t.Infomask2()&heap.KeysUpdated == 0) || !s.wants(ctx, e.version(t, 0))
+		}), nil
+	})
+	if err != nil {
+		return err
+	}
+	return scan(e.changed, func(v *mvcc.Version) error {
+		if v.Died.End == 0 {
+			return nil
+		}
+		h, err := s.holderOf(ctx, e.version(v.Tuple, v.Died.Start))
+		fn(v, h)
+		return err
+	})
+}
+
+// scan passes on the wanted rows at an LSN. It skips the blocks that never change, unless whole is set.
+func (s *keySearch) scan(ctx context.Context, e *epoch, at pg.LSN, whole bool, fn func(holder)) error {
+	m, err := s.moment(ctx, at)
+	if err != nil {
+		return err
+	}
+	size, err := m.Past.Blocks(ctx, pg.RelFork{RelFileLocator: e.relation.File}, at)
+	if err != nil {
+		return err
+	}
+	truncated := pageread.BlockRange(e.size, size) // by VACUUM
+	blocks := slices.Concat(pageread.Below(e.changed, min(size, e.size)), truncated)
+	if whole || !e.lasts() {
+		blocks = pageread.BlockRange(0, size)
+	}
+	return m.EachTuple(ctx, e.relation.File, blocks, func(tid heap.TID, t heap.Tuple) error {
+		v := version{e, t, tid, at}
+		if visible, err := m.Visible(ctx, t); err != nil || !visible || !s.wants(ctx, v) {
+			return err
+		}
+		h, err := s.holderOf(ctx, v)
+		fn(h)
+		return err
+	})
+}
+
+func (s *keySearch) holderOf(ctx context.Context, v version) (holder, error) {
+	key, err := v.identity(ctx, s.bitwise)
+	return holder{key: key, until: v.at, tupleAt: tupleAt{v.epoch, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}}}, err
+}
+
+// wants reports whether a row's key has no NULL, and no unwanted value among those that need no server to print.
+func (s *keySearch) wants(ctx context.Context, v version) bool {
+	values, err := v.values(ctx)
+	if err != nil { // it is reported if the tuple has committed
+		return true
+	}
+	for _, i := range v.table.Key {
+		a := v.attributes[i]
+		if values[i] == nil {
+			return false
+		}
+		if s.Wanted == nil || !a.Bitwise() || !a.Printable() || a.External(values[i]) {
+			continue
+		}
+		if content, err := a.Content(values[i], nil); err == nil && !s.Wanted(a.Canonical(content)) {
+			return false
+		}
+	}
+	return true
+}
