@@ -36,7 +36,7 @@ func stageTenures(references []*plan.Reference) string {
 type contestedKey struct {
 	tenures    string // a subquery; see reference.Tenures.Query
 	parent     side
-	enforcedAt int64 // a position at which the foreign key existed, as Plan.offset returns it
+	enforcedAt int64 // a position at which the foreign key existed, as Plan.Offset returns it
 }
 
 // dated adds to a subquery for planned rows the positions at which their old values were in use.

@@ -18,7 +18,7 @@ type binding struct {
 	restored  bool // the program adds it
 	retyped   bool // its type is not the one that printed the values, whatever its name
 	converted bool // its staged values may not fit, and are NULL then
-	addBack   bool // Options.AddBack names it
+	addBack   bool // plan.Options.AddBack names it
 
 	added plan.AddedColumn // zero unless the history has seen it being added
 }

@@ -16,8 +16,10 @@ import (
 // This file says in the report which objects the undo restores, which it leaves out, and which work of the transactions
 // it keeps.
 
+// reportObjects adds what is known about objects before the program runs.
 func (p *Program) reportObjects(r *report.Report) {
-	r.Restored, r.LeftOut = append(r.Restored, p.schedule.Restored...), append(r.LeftOut, p.irrecoverable()...)
+	r.Restored = append(r.Restored, p.schedule.Restored...)
+	r.LeftOut = append(r.LeftOut, p.irrecoverable()...)
 	for _, object := range p.schedule.Unselected {
 		r.LeftOut = append(r.LeftOut, report.LeftOut{Object: object, Reason: report.NotSelected})
 	}
@@ -27,7 +29,8 @@ func (p *Program) reportObjects(r *report.Report) {
 		r.Restored = append(r.Restored, fmt.Sprintf("type %s of %s", t.Column.OldType, p.plan.Restoration.Now[t.ID].Label))
 		altered = slices.DeleteFunc(altered, func(a *objects.Object) bool { return a.ID == t.ID })
 	}
-	kept := map[string]string{}
+
+	kept := map[string]string{} // a remark, by the label of what stays
 	for _, a := range altered {
 		if !a.Internal {
 			kept[a.Label] = "altered"
@@ -39,6 +42,8 @@ func (p *Program) reportObjects(r *report.Report) {
 	for _, label := range p.schedule.Successors {
 		kept[label] = "created again"
 	}
+	// A replaced definition is offered if it could be reverted. If it is reverted, its object no longer counts as altered,
+	// unless more may have changed: its name, its owner, or anything else of a table.
 	for _, d := range p.plan.Outline.Objects.Revertible(p.plan.Options.EmptyNewTables) {
 		if !p.plan.Options.RevertDefinitions && d.Obstacle == "" && d.StandsIn(p.plan.Restoration.Now) {
 			r.Redefined = append(r.Redefined, d.Label())
@@ -81,7 +86,8 @@ func (p *Program) removableRows() (rows int64) {
 	return rows
 }
 
-// reportFailures follows the last statement of the program.
+// reportFailures follows the last statement of the program. It moves the objects whose statements failed from Restored
+// to LeftOut.
 func (p *Program) reportFailures(db database, r *report.Report) error {
 	if p.schedule.Before == "" {
 		return nil

@@ -31,7 +31,7 @@ func (p *Program) newReport() *report.Report {
 	return r
 }
 
-// reportPlans follows findConflicts.
+// reportPlans follows findConflicts. It adds the conflicts, the merged rows and the rows to write.
 func (p *Program) reportPlans(db database, r *report.Report) error {
 	counts, err := p.countConflicts(db)
 	if err != nil {
@@ -58,7 +58,8 @@ func (p *Program) reportPlans(db database, r *report.Report) error {
 	return p.reportLargeObjects(db, r)
 }
 
-// reportWrites follows the last statement of the program.
+// reportWrites follows the last statement of the program. It adds the objects that failed, the sequences that were
+// advanced, and the locks.
 func (p *Program) reportWrites(db database, r *report.Report) error {
 	if err := p.reportFailures(db, r); err != nil {
 		return err
@@ -79,23 +80,42 @@ func (d database) addTotal(r *report.Report, s *step) error {
 		return nil
 	}
 	counts, err := d.count(s.planned, "action = 'i'", "action = 'u'", "action = 'd'", "action = 'k' AND selected")
+	if err != nil {
+		return err
+	}
+	total := rowout.Total{Database: r.Database, Table: s.tableName(), Inserted: counts[0], Updated: counts[1], Deleted: counts[2]}
+	if total.Inserted+total.Updated+total.Deleted > 0 {
+		r.Tables = append(r.Tables, total)
+	}
 	r.AlreadyUndone += counts[3]
-	if slices.Max(counts[:3]) > 0 {
-		r.Tables = append(r.Tables, rowout.Total{Database: r.Database, Table: s.tableName(), Inserted: counts[0], Updated: counts[1], Deleted: counts[2]})
-	}
-	if err == nil && s.program.plan.Narrowed() {
-		if counts, err = d.count(s.staged, "NOT selected"); counts[0] > 0 {
-			r.LeftOut = append(r.LeftOut, s.LeftOut(counts[0]))
+	if s.program.plan.Narrowed() {
+		unselected, err := d.count(s.staged, "NOT selected")
+		if err != nil {
+			return err
+		}
+		if unselected[0] > 0 {
+			r.LeftOut = append(r.LeftOut, s.LeftOut(unselected[0]))
 		}
 	}
-	if err == nil && r.ConflictCount > 0 {
-		counts, err = d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), codeMisfit.listed(), "NOT merged")
-		if reload := s.program.plan.PairedReload(s.Table.OID); reload != nil && counts[1] > 0 {
-			r.Unproven += reload.Unproven
-		}
-		if counts[0] > 0 {
-			r.Rescue = append(r.Rescue, s.RescueCommand())
-		}
+	return d.addRemedies(r, s)
+}
+
+// addRemedies records what may help with a step's conflicts: trusting the keys of a reloaded table, or rescuing the rows
+// that no longer fit.
+func (d database) addRemedies(r *report.Report, s *step) error {
+	if r.ConflictCount == 0 {
+		return nil
 	}
-	return err
+	counts, err := d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), codeMisfit.listed(), "NOT merged")
+	if err != nil {
+		return err
+	}
+	misfits, conflicts := counts[0], counts[1]
+	if reload := s.program.plan.PairedReload(s.Table.OID); reload != nil && conflicts > 0 {
+		r.Unproven += reload.Unproven
+	}
+	if misfits > 0 {
+		r.Rescue = append(r.Rescue, s.RescueCommand())
+	}
+	return nil
 }

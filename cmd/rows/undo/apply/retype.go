@@ -23,57 +23,96 @@ type restoredType struct {
 	table string // its name at the destination, as SQL
 }
 
-// restoreTypes returns the statements that revert the lossy changes of type in tables whose rows no other transaction
-// has written. They convert through text, so that a row that read the same after the change does so again.
-func (p *Program) restoreTypes(ctx context.Context, conn *pgconn.PgConn) (sql string, err error) {
+// restoreTypes returns the statements that revert the lossy changes of type, and sets p.retyped. That affects all rows,
+// so the whole table must be selected, and no other transaction may have written any of them.
+func (p *Program) restoreTypes(ctx context.Context, conn *pgconn.PgConn) (sql string, _ error) {
 	for _, b := range p.batches {
-		retypings := p.plan.Restoration.Tables[b.Table].Retypings
-		if len(retypings) == 0 || p.plan.Options.Where != "" || !p.plan.SelectsTable(b.Table) {
-			continue
-		}
-		now, err := describe(ctx, conn, b)
+		statements, err := p.restoreTypesOf(database{ctx, conn}, b)
 		if err != nil {
 			return "", err
 		}
-		var clauses []string
-		unwritten := notExists(now.name, "xmin NOT IN "+p.members())
-		for _, name := range slices.Sorted(maps.Keys(retypings)) {
-			t := retypings[name]
-			c := element(now.filter(func(c column) bool { return c.number == int(t.ID.Column) }), 0)
-			altered := slices.ContainsFunc(p.plan.Outline.Objects.Altered, func(a *objects.Object) bool { return a.ID == t.ID })
-			if p.plan.Restoration.Now[t.ID] == nil || c.typ != t.Column.Type || c.generated || !altered {
-				continue
-			}
-			results, err := conn.Exec(ctx, sqlscript.Converter("pg_temp.everpage_fit", t.Column.OldType, c.typ)+sqlscript.UseDatabasePath+fmt.Sprintf(
-				"SELECT attcollation <> '0' AND typcollation <> '0' FROM pg_type y, pg_attribute WHERE y.oid = pg_catalog.to_regtype(%s)::oid AND (attrelid, attnum, attinhcount) = ('%d', %d, 0) "+
-					"AND %s AND EXISTS (SELECT FROM pg_catalog.unnest(ARRAY[%s]) v WHERE pg_temp.everpage_fit(v) IS NULL)",
-				session.Literal(t.Column.OldType), b.Table.OID, c.number, unwritten, commas(t.Values...))).ReadAll()
-			if err != nil {
-				return "", err
-			}
-			if err := session.Exec(ctx, conn, sqlscript.UseFixedSettings); err != nil {
-				return "", err
-			}
-			for _, row := range results[len(results)-1].Rows {
-				if string(row[0]) != "t" {
-					c.collate = ""
-				}
-				p.retyped = append(p.retyped, restoredType{t, now.name})
-				clauses = append(clauses, fmt.Sprintf("ALTER %[1]s TYPE %[2]s%[3]s USING (CASE pg_catalog.num_nulls(%[1]s) WHEN 0 THEN %[4]s(%[1]s) END)::%[2]s",
-					c.quoted(), t.Column.OldType, c.collate, printFunction))
-			}
-		}
-		if len(clauses) > 0 {
-			sql += fmt.Sprintf("%[2]sBEGIN\n    ALTER TABLE %[1]s %[3]s;\nEXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN\n"+
-				"    RAISE 'could not restore the column types of %%: %%', %[4]s, SQLERRM USING HINT = %[5]s;\nEND;\n",
-				now.name, stillHolds(unwritten, "table or a row"), commas(clauses...), session.Literal(now.name),
-				session.Literal("This recovers the table as it was: "+b.RescueCommand()))
-		}
+		sql += statements
 	}
 	if sql == "" {
 		return "", nil
 	}
 	return createPrinters() + evaluating(sql) + sqlscript.UseFixedSettings, nil
+}
+
+// restoreTypesOf is restoreTypes for one table.
+func (p *Program) restoreTypesOf(db database, b *plan.Batch) (string, error) {
+	retypings := p.plan.Restoration.Tables[b.Table].Retypings
+	if len(retypings) == 0 || p.plan.Options.Where != "" || !p.plan.SelectsTable(b.Table) {
+		return "", nil
+	}
+	now, err := describe(db.ctx, db.conn, b)
+	if err != nil {
+		return "", err
+	}
+	var clauses []string
+	unwritten := notExists(now.name, "xmin NOT IN "+p.members())
+	for _, name := range slices.Sorted(maps.Keys(retypings)) {
+		t := retypings[name]
+		c := element(now.filter(func(c column) bool { return c.number == int(t.ID.Column) }), 0)
+		altered := slices.ContainsFunc(p.plan.Outline.Objects.Altered, func(a *objects.Object) bool { return a.ID == t.ID })
+		stands := p.plan.Restoration.Now[t.ID] != nil && c.typ == t.Column.Type
+		if !altered || !stands || c.generated {
+			continue
+		}
+		clause, err := restoringClause(db, t, c, unwritten)
+		if err != nil {
+			return "", err
+		}
+		if clause != "" {
+			p.retyped = append(p.retyped, restoredType{t, now.name})
+			clauses = append(clauses, clause)
+		}
+	}
+	if len(clauses) == 0 {
+		return "", nil
+	}
+	hint := "This recovers the table as it was: " + b.RescueCommand()
+	return stillHolds(unwritten, "table or a row") + fmt.Sprintf(`BEGIN
+    ALTER TABLE %s %s;
+EXCEPTION
+    WHEN lock_not_available THEN RAISE;
+    WHEN OTHERS THEN RAISE 'could not restore the column types of %%: %%', %s, SQLERRM USING HINT = %s;
+END;
+`, now.name, commas(clauses...), session.Literal(now.name), session.Literal(hint)), nil
+}
+
+// restoringClause returns the clause of ALTER TABLE that gives a column its old type. It converts through text, so that a
+// row that read the same after the change does so again.
+//
+// The result is empty unless the old type exists, the column is not inherited, the condition unwritten holds, and one of
+// the sampled values does not fit the present type.
+func restoringClause(db database, t *plan.Retyping, c column, unwritten string) (string, error) {
+	query := fmt.Sprintf(`SELECT attcollation <> '0' AND typcollation <> '0' AS keeps_collation
+FROM pg_type y, pg_attribute
+WHERE y.oid = pg_catalog.to_regtype(%s)::oid
+    AND (attrelid, attnum, attinhcount) = ('%d', %d, 0)
+    AND %s
+    AND EXISTS (SELECT FROM pg_catalog.unnest(ARRAY[%s]) v WHERE pg_temp.everpage_fit(v) IS NULL)`,
+		session.Literal(t.Column.OldType), t.ID.OID, c.number, unwritten, commas(t.Values...))
+	if err := db.exec(sqlscript.Converter("pg_temp.everpage_fit", t.Column.OldType, c.typ) + sqlscript.UseDatabasePath); err != nil {
+		return "", err
+	}
+	rows, err := session.Query(db.ctx, db.conn, query)
+	if err != nil {
+		return "", err
+	}
+	if err := db.exec(sqlscript.UseFixedSettings); err != nil {
+		return "", err
+	}
+	if len(rows) == 0 {
+		return "", nil
+	}
+	typ := t.Column.OldType
+	if rows[0][0] == "t" {
+		typ += c.collate
+	}
+	text := fmt.Sprintf("CASE pg_catalog.num_nulls(%[1]s) WHEN 0 THEN %[2]s(%[1]s) END", c.quoted(), printFunction)
+	return fmt.Sprintf("ALTER %s TYPE %s USING (%s)::%s", c.quoted(), typ, text, t.Column.OldType), nil
 }
 
 // adoptRewrite marks the columns whose types are restored, and returns the statement after which the rewritten rows

@@ -43,7 +43,7 @@ func (s *step) findTolerant(ctx context.Context) error {
 		if combines && s.updates(k.child) {
 			continue
 		}
-		if k.foreign { // rejectDisplaced finds the rows whose parents have gone since
+		if k.foreign { // rejectStrangers finds the rows whose parents have gone since
 			k.tolerant = slices.ContainsFunc(s.program.references, func(r *plan.Reference) bool { return r.Batch == s.Batch && r.NotValid && r.Name == k.notValid })
 			continue
 		}

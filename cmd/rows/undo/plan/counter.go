@@ -26,15 +26,16 @@ type Counter struct {
 	Index int    // in its Columns
 }
 
+// Errorf returns the error for a counter that cannot be used.
 func (c *Counter) Errorf(format string, args ...any) error {
 	return pageapi.Errorf(pageapi.Invalid, "cannot use --add-back %s: %s", rowout.Escape(c.text), fmt.Sprintf(format, args...))
 }
 
-// parseCounters also refuses if the history cannot tell what has been added back already.
+// parseCounters sets Plan.Counters. It refuses if the history cannot tell what has been added back already.
 func (h *history) parseCounters(ctx context.Context) error {
 	p := h.plan
 	for _, text := range p.Options.AddBack {
-		name, err := pgcatalog.ParseRelName(text)
+		name, err := pgcatalog.ParseRelName(text) // also up to three parts, each one level higher
 		c := &Counter{text: text, schema: name.Database, table: name.Schema, column: name.Relation}
 		h.plan.Counters = append(h.plan.Counters, c)
 		if err != nil || c.table == "" {
@@ -51,7 +52,8 @@ func (h *history) parseCounters(ctx context.Context) error {
 	return err
 }
 
-// findCounters looks up the counters in the current table.
+// findCounters looks up the counters in the current table. The user's names are in UTF-8, so those of the table are
+// converted, which may take a clone.
 func (h *history) findCounters(ctx context.Context) (err error) {
 	h.addBack = nil
 	if len(h.plan.Counters) == 0 {
@@ -73,7 +75,9 @@ func (h *history) findCounters(ctx context.Context) (err error) {
 			if c.OID != 0 {
 				err = c.Errorf("several tables have this name; add the schema")
 			}
-			c.OID, c.Index, h.addBack = h.table.OID, i, append(h.addBack, column.Name)
+			c.OID = h.table.OID
+			c.Index = i
+			h.addBack = append(h.addBack, column.Name)
 		}
 	}
 	return errors.Join(err, decoder.Close())

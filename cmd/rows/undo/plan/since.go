@@ -26,7 +26,7 @@ type LaterState struct {
 	Restated    bool             // it is in conflict as for rowlife.Restated
 	Xmin        pg.TransactionID // of its latest version
 	Writer      pg.TransactionID // the last transaction that wrote it, or 0
-	Written     []bool           // by column of batch.table: a transaction changed it
+	Written     []bool           // by column of Batch.Table: a transaction changed it
 
 	action Action
 }
