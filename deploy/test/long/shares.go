@@ -159,6 +159,11 @@ var shares = []share{
 		tests:    []string{"TestUndoSchemaOfAThousandTables"},
 	},
 	{
+		name: "conversions", suite: "rows", minutes: 1, covers: rowCode,
+		packages: []string{"cmd/rows/trace/conversion"},
+		tests:    []string{"TestConversionsOnEachMajor/$major"},
+	},
+	{
 		name: "undo-repeats", suite: "rows", minutes: 2, covers: rowCode,
 		packages: []string{"cmd/rows/undo"},
 		tests:    []string{"TestUndosOfRandomUndos"},

@@ -3,6 +3,7 @@ package pageread
 import (
 	"bytes"
 	"context"
+	"regexp"
 	"slices"
 
 	"everpage/cmd/rows/read/tabledef"
@@ -47,14 +48,12 @@ func ColumnWrites(ctx context.Context, pages *pageapi.Client, branch uint32, com
 		return nil, err
 	}
 	writes := map[ColumnID]ColumnWrite{}
-	for tid, row := range rows {
-		id := ColumnID{pg.Oid(row.integer("attrelid")), row.integer("attnum")}
+	retyped := retypedColumns(rows)
+	for _, row := range rows {
+		id := row.id()
 		w, ok := writes[id]
 		if !ok {
-			w.Missing = map[pg.Oid][]byte{}
-		}
-		if row.removed && HasSuccessor(tid, row.Tuple.Tuple) && row.retypedTo(rows[row.Ctid()]) {
-			w.Retyped = true
+			w = ColumnWrite{Retyped: retyped[id], Missing: map[pg.Oid][]byte{}}
 		}
 		if row.created && row.integer("atthasmissing") != 0 {
 			if w.Missing[pg.Oid(row.integer("atttypid"))], err = row.missing(); err != nil {
@@ -92,20 +91,57 @@ func (r *commitReader) attributeRows(ctx context.Context, db pg.Oid) (map[heap.T
 	return rows, err
 }
 
+func (a *attributeRow) id() ColumnID {
+	return ColumnID{pg.Oid(a.integer("attrelid")), a.integer("attnum")}
+}
+
 func (a *attributeRow) integer(name string) int { return int(tabledef.Integer(a.fields[name])) }
 
-// retypedTo reports whether ALTER COLUMN TYPE may have written the next version. That command sets the fields which
-// depend on the type, and no others. With the same type, it writes an equal version.
-func (a *attributeRow) retypedTo(next *attributeRow) bool {
-	if next == nil {
-		return true
+// The fields of pg_attribute that ALTER COLUMN TYPE sets, and those that only other commands do.
+var (
+	typeFields  = []string{"atttypid", "atttypmod", "attcollation", "attndims", "attstorage", "attcompression"}
+	otherFields = []string{
+		"attname", "attnotnull", "atthasdef", "atthasmissing", "attidentity", "attgenerated", "attislocal", "attinhcount", "attstattarget", "attacl",
 	}
-	for _, name := range []string{"atttypid", "atttypmod", "attcollation", "attndims", "attstorage", "attcompression"} {
-		if !bytes.Equal(a.fields[name], next.fields[name]) {
-			return true
+)
+
+// attver is an entry that newer releases keep in attoptions. Each ALTER COLUMN TYPE gives a new one to its column and to
+// all that follow it.
+var attver = regexp.MustCompile(`pg_attver=\d+`)
+
+// retypedColumns finds the columns for which ALTER COLUMN TYPE may have run. With the same type, that command need not
+// change any field. So each update of a row counts, unless one of these explains it:
+//
+//   - it changed a field that belongs to another command;
+//   - it only passed on the new attver of a preceding column.
+func retypedColumns(rows map[heap.TID]*attributeRow) map[ColumnID]bool {
+	type command struct {
+		table  pg.Oid
+		attver string
+	}
+	retyped := map[ColumnID]bool{}
+	stamped := map[command][]int{} // the numbers of the columns that got each new attver
+	for tid, row := range rows {
+		next := rows[row.Ctid()]
+		if !row.removed || !HasSuccessor(tid, row.Tuple.Tuple) || next == nil {
+			continue
+		}
+		id := row.id()
+		differs := func(name string) bool { return !bytes.Equal(row.fields[name], next.fields[name]) }
+		stamp := attver.Find(next.fields["attoptions"])
+		restamped := stamp != nil && !bytes.Equal(stamp, attver.Find(row.fields["attoptions"]))
+		if restamped {
+			c := command{id.Table, string(stamp)}
+			stamped[c] = append(stamped[c], id.Number)
+		}
+		if slices.ContainsFunc(typeFields, differs) || (!restamped && !slices.ContainsFunc(otherFields, differs)) {
+			retyped[id] = true
 		}
 	}
-	return bytes.Equal(DataOf(a.Tuple.Tuple), DataOf(next.Tuple.Tuple))
+	for c, numbers := range stamped {
+		retyped[ColumnID{c.table, slices.Min(numbers)}] = true
+	}
+	return retyped
 }
 
 // missing returns the content of the one element of attmissingval.

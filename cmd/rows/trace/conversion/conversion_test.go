@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/trace/conversion"
+	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -93,6 +94,8 @@ var withoutClones = map[string]migration{
 	"longer":      {setup: "create table t (id int, v varchar(2))" + rows, first: "alter table t alter v type text"},
 	"vacant":      {setup: empty, first: "alter table t alter v type bigint", want: "rewrote v"},
 	"vacant_same": {setup: empty, first: "alter table t alter v type int using v * 2", want: "rewrote v"},
+	"vacant_key":  {setup: empty, first: "alter table t alter id type bigint", want: "rewrote id"},
+	"vacant_both": {setup: empty, first: "alter table t alter v type int using 0, alter id type bigint", want: "rewrote id, rewrote v"},
 	"vacant_kept": {setup: empty + "; alter table t add w int default 1", first: "alter table t alter v set not null" + rewrite},
 	"truncated":   {setup: "create table t (id int, v varchar(2))" + rows, first: "truncate t; alter table t alter v type text"},
 	"replayed":    {first: "drop table t; create table t (id int, v smallint)", second: "alter table t alter v type int"},
@@ -151,7 +154,9 @@ var withClones = map[string]migration{
 	"table_cents":  {first: "create table n as select id, v * 100 v, v w from t", second: swap, want: "replaced v, added w"},
 }
 
-func TestMigrations_Slow(t *testing.T) {
+func TestMigrations_Slow(t *testing.T) { checkMigrations(t, pgtest.DefaultMajor) }
+
+func checkMigrations(t *testing.T, major int) {
 	phase := func(sql func(migration) string) (all string) {
 		for _, group := range []map[string]migration{withoutClones, withClones} {
 			for name, m := range group {
@@ -160,7 +165,7 @@ func TestMigrations_Slow(t *testing.T) {
 		}
 		return all
 	}
-	r := recording.New(t, "select")
+	r := recording.NewOf(t, major, "")
 	from := r.Commit(phase(func(m migration) string { return cmp.Or(m.setup, empty+rows) })).Position
 	oids := readOIDs(t, r)
 	r.Commit(phase(func(m migration) string { return m.first }))

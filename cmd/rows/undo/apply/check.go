@@ -41,7 +41,7 @@ func (s *step) check() error {
 		s.program.note("%s of table %s is enabled ALWAYS or REPLICA, and fires for the undo", trigger, s.now.name)
 	}
 	if added := s.columns(func(c column) bool { return c.old < 0 && !c.generated }); len(added) > 0 && s.Has(plan.Insert) {
-		s.program.note("rows that return to table %s get the defaults of the columns that were added since: %s", s.now.name, commas(each(added, column.quoted)...))
+		s.program.note("rows that return to table %s get what the existing rows got, or else the default, in the columns that were added since: %s", s.now.name, commas(each(added, column.quoted)...))
 	}
 	return s.checkColumns()
 }

@@ -61,7 +61,7 @@ func (s *step) refuseRewritten() string {
 	names := each(exempt, func(c column) string { return session.Literal(c.name) })
 	return failIf(fmt.Sprintf(rewrittenQuery, commas(files...), commas(names...), s.program.atNow.precedes("a.xmin")),
 		"table "+s.now.name+" has been altered and rewritten since the end of the history that the undo has read",
-		undoguard.ExtendHistory+" If only its key was altered, and the rows have kept their keys, add --trust-keys instead.")
+		undoguard.ExtendHistory)
 }
 
 // refuseWrittenCounters fails for a write of a counter's row, which cannot be told from an earlier run of the program.
