@@ -263,7 +263,9 @@ func (r *netRow) passed(t transition, values [][]byte) {
 			event.Changed = append(event.Changed, i)
 		}
 	}
-	if t.end == t.new.block.file.began && len(event.Changed) == 0 {
+	file := t.new.block.file
+	onlyCopied := t.end == file.began && !file.arrival.Updated.Has(t.new.tid())
+	if onlyCopied && len(event.Changed) == 0 {
 		return
 	}
 	event.Restates = len(event.Changed) == 0

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"hash/maphash"
 	"slices"
 
 	"everpage/cmd/rows/life/rowlife"
@@ -27,6 +28,7 @@ import (
 type Rebuild struct {
 	Passage  rowlife.Passage // of the table as a whole
 	Inserted TIDSet          // the tuples of the new file that are known not to be copies
+	Updated  TIDSet          // the copies that the transaction may also have updated, other than to fill columns that it added
 }
 
 // To returns the passage to a tuple of the new file, from the tuple with its key in the old one.
@@ -57,7 +59,7 @@ func (c FileChange) Examine(ctx context.Context, pages *pageapi.Client) (r *Rebu
 	case !Rewritten(c.Old, c.New):
 		r = &Rebuild{Passage: rowlife.Removed}
 	default:
-		e := &examination{FileChange: c, insertedKeys: map[uint64]bool{}}
+		e := &examination{FileChange: c, insertedKeys: map[uint64]bool{}, updatedKeys: map[uint64]bool{}, contents: map[uint64]bool{}}
 		if e.commitReader, err = openCommit(ctx, pages, c.Branch, c.Commit, c.Old.File.DB); err != nil {
 			return nil, err
 		}
@@ -83,6 +85,9 @@ type examination struct {
 	deleted      bool            // it deleted rows
 	hiddenInsert bool            // it inserted rows into an intermediate file
 	insertedKeys map[uint64]bool // of the other rows that it inserted
+	hiddenUpdate bool            // it updated rows in an intermediate file
+	updatedKeys  map[uint64]bool // of the other rows of Rebuild.Updated
+	contents     map[uint64]bool // see noteUpdate
 	// keyBalance adds a hash of the key and the new TID for each old version of an update, and subtracts the same for
 	// each new version. It is 0 if no key changed.
 	keyBalance uint64
@@ -124,8 +129,7 @@ func (e *examination) run(ctx context.Context) (*Rebuild, error) {
 	case e.unlogged, e.hiddenInsert && e.deleted:
 		return opaque, nil
 	}
-	inserted, err := e.findInserted(ctx)
-	return &Rebuild{Passage: rowlife.Copied, Inserted: inserted}, err
+	return e.findWritten(ctx)
 }
 
 // readLayouts reports whether there is a key whose columns exist both before and after the commit.
@@ -191,6 +195,7 @@ func (e *examination) note(t writtenTuple, layout *tabledef.Layout) error {
 	}
 	if layout == nil {
 		e.hiddenInsert = e.hiddenInsert || inserted
+		e.hiddenUpdate = e.hiddenUpdate || (updated && !e.addsColumns())
 		if updated && t.Infomask2()&heap.KeysUpdated != 0 {
 			e.keyBalance++
 		}
@@ -205,24 +210,53 @@ func (e *examination) note(t writtenTuple, layout *tabledef.Layout) error {
 		e.insertedKeys[key] = true
 	} else if t.created {
 		e.keyBalance -= at(t.TID)
+		e.noteUpdate(t, key, at(t.TID))
 	}
 	if updated {
 		e.keyBalance += at(t.Ctid())
+		e.noteUpdate(t, key, at(t.Ctid()))
 	}
 	return nil
 }
 
-func (e *examination) findInserted(ctx context.Context) (TIDSet, error) {
-	if len(e.insertedKeys) == 0 {
-		return nil, nil
-	}
-	inserted := TIDSet{}
-	return inserted, e.after.EachVisible(ctx, e.New.File, func(tid heap.TID, t heap.Tuple) error {
-		key, err := e.newLayout.KeyHash(t, e.Key)
-		if e.insertedKeys[key] {
-			inserted.Add(tid)
+func (e *examination) addsColumns() bool {
+	return len(e.newLayout.Attributes) > len(e.oldLayout.Attributes)
+}
+
+var contentSeed = maphash.MakeSeed()
+
+// noteUpdate takes the old and the new version of an update, in any order. update is a hash that both have. If the
+// transaction added columns, the update may have filled those, so it counts only if both versions have the same data.
+func (e *examination) noteUpdate(t writtenTuple, key, update uint64) {
+	if e.addsColumns() {
+		content := tabledef.Combine(update, maphash.Bytes(contentSeed, DataOf(t.Tuple.Tuple)))
+		if !e.contents[content] {
+			e.contents[content] = true
+			return
 		}
-		return err
+	}
+	e.updatedKeys[key] = true
+}
+
+// findWritten returns the evidence for a table whose rows were copied.
+func (e *examination) findWritten(ctx context.Context) (*Rebuild, error) {
+	r := &Rebuild{Passage: rowlife.Copied}
+	if len(e.insertedKeys)+len(e.updatedKeys) == 0 && !e.hiddenUpdate {
+		return r, nil
+	}
+	r.Inserted = TIDSet{}
+	r.Updated = TIDSet{}
+	return r, e.after.EachVisible(ctx, e.New.File, func(tid heap.TID, t heap.Tuple) error {
+		key, err := e.newLayout.KeyHash(t, e.Key)
+		switch {
+		case err != nil:
+			return err
+		case e.insertedKeys[key]:
+			r.Inserted.Add(tid)
+		case e.updatedKeys[key], e.hiddenUpdate:
+			r.Updated.Add(tid)
+		}
+		return nil
 	})
 }
 

@@ -117,7 +117,8 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 }
 
 // findCopies moves the traces that have a copy into the next epoch. It indexes the new file, takes for each trace a tuple
-// with its identity, preferably one that also has its xmin, and compares the two. A copy that differs counts as an update.
+// with its identity, preferably one that also has its xmin, and compares the two. A copy that differs counts as an update,
+// and so does one that the same transaction updated.
 func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 	next, key := e.next, e.identifying(e.next)
 	m, err := e.tracer.moment(ctx, next.After)
@@ -172,10 +173,14 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 			return nil
 		}
 		columns, err := r.move(ctx, r.last, found)
-		if err != nil || len(columns)+len(written) == 0 {
+		if err != nil {
 			return err
 		}
-		return r.record(ctx, e.ending(), rowlife.Event{Kind: rowlife.Update, Changed: columns}, r.last, found)
+		unchanged := len(columns)+len(written) == 0
+		if unchanged && !e.rebuild.Updated.Has(found.TID) {
+			return nil
+		}
+		return r.record(ctx, e.ending(), rowlife.Event{Kind: rowlife.Update, Changed: columns, Restates: unchanged}, r.last, found)
 	})
 }
 
