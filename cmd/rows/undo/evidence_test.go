@@ -46,6 +46,20 @@ func TestUpdateWithoutChange_Slow(t *testing.T) {
 	s.wantRows("late", "(1,10) (2,0) (3,) (4,4)")
 }
 
+func TestUpdateWithoutChangeInRebuild_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"after the accident": `
+			X update t set a = 0
+			- update t set a = 0 where id = 1; alter table t add c int; cluster t using t_pkey
+			- undo X merge skip => 1 (1,0,0,) (2,50,0,)`,
+		"within the accident": `
+			X update t set a = 0
+			- cluster t using t_pkey; update t set a = 0 where id = 1
+			Y update t set b = 1
+			- undo XY merge => 0 (1,0,0) (2,50,0)`,
+	})
+}
+
 // The parents are loaded into a new table, and one of them is in use again.
 func TestEqualParentsOfSuccessor_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, threeRows+children)}
@@ -85,6 +99,11 @@ func TestOlderAccidentUndoneFirst_Slow(t *testing.T) {
 			Y insert into t table k
 			- undo X => 0 (1,50,0) (2,50,0)
 			- undo Y => 0 (1,50,0) (2,50,0)`,
+		"changes that cancel each other": `
+			X insert into t values (3, 3, 3), (4, 4, 4); update t set id = 5 where id = 1
+			Y delete from t where id = 3; update t set id = 1 where id = 5
+			- undo XY => 0 (1,50,0) (2,50,0)
+			- undo Y skip => 2 (1,50,0) (2,50,0)`,
 		"in part": `
 			X delete from t
 			Y insert into t values (1, 50, 0), (2, 7, 7)

@@ -32,6 +32,7 @@ const (
 	Unidentified       // it may exist, but nothing shows which row it is
 	Restated           // others have stored all its values again, and so may want them as they are
 	Claimed            // it was inserted, and another undo may rely on it as the return of a deleted row; Fold cannot see that
+	Overlapped         // another undo named its changes with earlier ones, which they may have canceled; nor can Fold see that
 )
 
 // Reversal is what remains to be undone in a row.

@@ -124,6 +124,8 @@ func (p *projection) refusal() []byte {
 		return restatedReason.text()
 	case state == rowlife.Claimed:
 		return claimedReason.text()
+	case state == rowlife.Overlapped:
+		return overlappedReason.text()
 	}
 	return p.goneReason().text()
 }

@@ -23,8 +23,9 @@ import (
 //     were deleted now, the original would be lost. See claims.go.
 //   - X deleted or updated a row, and Y dropped a column. The older undo restored the row without that column. If the column
 //     returned now, it would lack the row's value.
+//   - Y reversed a change of X, and the older undo named both. See overlap.go.
 //
-// This file finds both, by reading the net changes of X again.
+// This file finds these, by reading the net changes of X again.
 
 // olderUndo is a standing undo that ran after selected transactions, and names others that precede some of those.
 type olderUndo struct {
@@ -34,9 +35,10 @@ type olderUndo struct {
 	expired bool               // some of them are no longer in the history
 }
 
-// readOlderUndos sets planner.claims and Restoration.Incomplete.
+// readOlderUndos sets planner.claims, planner.overlaps and Restoration.Incomplete.
 func (p *planner) readOlderUndos(ctx context.Context) error {
 	p.claims = claims{}
+	p.overlaps = overlaps{}
 	var columns []*objects.Object
 	together := p.Outline.XIDs() // the selection that restores those columns completely
 	for _, mark := range p.history.tracer.Undos.All {
@@ -122,7 +124,8 @@ func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*ob
 	if err := p.eachChange(ctx, u.found, search.addInserted); err != nil {
 		return nil, err
 	}
-	if len(absent) == 0 && len(search.inserted) == 0 {
+	overlapping := slices.ContainsFunc(u.Undoes, p.Outline.Set.Contains)
+	if len(absent) == 0 && len(search.inserted) == 0 && !overlapping {
 		return nil, nil
 	}
 	if u.expired {
@@ -137,6 +140,9 @@ func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*ob
 			if c.Table.DatabaseOID == p.DatabaseOID && lostValue(&c, column) && !slices.Contains(missed, column) {
 				missed = append(missed, column)
 			}
+		}
+		if overlapping && c.New != nil {
+			p.overlaps[overlapOf(u.Mark, c.Table, c.New)] = true
 		}
 		return search.addLost(c)
 	})

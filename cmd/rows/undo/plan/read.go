@@ -21,6 +21,7 @@ type planner struct {
 	pasts    *Pasts
 	history  *history
 	claims   claims
+	overlaps overlaps
 	reloads  map[pg.Oid]*reload // by the OIDs of both tables; nil without Options.EmptyNewTables
 	referred map[pg.Oid]bool    // the OIDs in removed values, which may be those of large objects
 }

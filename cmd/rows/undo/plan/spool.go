@@ -188,6 +188,7 @@ func (s *spooler) flush(ctx context.Context) error {
 	for i := range rows {
 		r := &rows[i]
 		s.applyClaim(r)
+		s.applyOverlaps(r)
 		if r.State != rowlife.Undone && r.State != rowlife.Void && !r.GoneAlready() {
 			if err := s.write(r); err != nil {
 				return err
