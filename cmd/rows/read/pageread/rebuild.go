@@ -29,6 +29,7 @@ type Rebuild struct {
 	Passage  rowlife.Passage // of the table as a whole
 	Inserted TIDSet          // the tuples of the new file that are known not to be copies
 	Updated  TIDSet          // the copies that the transaction may also have updated, other than to fill columns that it added
+	Reloaded bool            // the table was dropped and created again, so its rows were written anew even if they are equal
 }
 
 // To returns the passage to a tuple of the new file, from the tuple with its key in the old one.
@@ -54,6 +55,9 @@ func (c FileChange) Examine(ctx context.Context, pages *pageapi.Client) (r *Rebu
 	switch {
 	case c.Old.Oid != c.New.Oid:
 		r = &Rebuild{Passage: rowlife.Opaque}
+		if r.Reloaded, err = c.reloads(ctx, pages); err != nil {
+			return nil, err
+		}
 	case c.Old.File.Rel == c.New.File.Rel: // ALTER DATABASE SET TABLESPACE
 		r = &Rebuild{Passage: rowlife.Copied}
 	case !Rewritten(c.Old, c.New):
@@ -71,6 +75,26 @@ func (c FileChange) Examine(ctx context.Context, pages *pageapi.Client) (r *Rebu
 		r.Passage = rowlife.Copied
 	}
 	return r, nil
+}
+
+// reloads reports whether the commit created the successor only after it had dropped the table, as a dump does. For a copy
+// both must exist at once, so one of them has had another name.
+func (c FileChange) reloads(ctx context.Context, pages *pageapi.Client) (bool, error) {
+	if c.TrustKeys || c.Commit.XID == 0 || c.Old.File.DB != c.New.File.DB {
+		return false, nil
+	}
+	r, err := openCommit(ctx, pages, c.Branch, c.Commit, c.Old.File.DB)
+	if err != nil || r.catalog.Relations[c.New.Oid] != nil {
+		return false, err
+	}
+	renamed := false
+	err = r.eachWritten(ctx, r.catalog.Relations[pgClass].File, r.first, func(t writtenTuple) error {
+		if oid := OidAt(t.Tuple.Tuple, 0); oid == c.Old.Oid || oid == c.New.Oid {
+			renamed = renamed || SecondName(t.Tuple.Tuple) != c.New.Name
+		}
+		return nil
+	})
+	return !renamed, err
 }
 
 // examination collects what a transaction did to a table that it rewrote. If it did so more than once, the layouts of

@@ -177,7 +177,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 			return err
 		}
 		unchanged := len(columns)+len(written) == 0
-		if unchanged && !e.rebuild.Updated.Has(found.TID) {
+		if unchanged && !e.rebuild.Reloaded && !e.rebuild.Updated.Has(found.TID) {
 			return nil
 		}
 		return r.record(ctx, e.ending(), rowlife.Event{Kind: rowlife.Update, Changed: columns, Restates: unchanged}, r.last, found)

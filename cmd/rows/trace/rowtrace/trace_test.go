@@ -73,6 +73,7 @@ func TestTraceThroughRebuilds_Slow(t *testing.T) {
 		{later: "alter table @ alter id type bigint; insert into @ values (3); update @ set n = 1", want: [4]int{0, 1, 0, 1}},
 		{later: "delete from @ where id = 2; update @ set n = 1; alter table @ alter id type bigint", want: [4]int{0, 1, 0, 1}},
 		{later: "create table @x as select * from @ order by id" + swap},
+		{later: "drop table @; create table @ as select -1 id, 40 n, (table big) body", want: once},
 		{later: "create table @x as table @ | drop table @ | alter table @x rename to @"},
 		{"alter table @ drop n, drop body | alter table @ alter id type int using id - 3", rowtrace.RowLost, once},
 		{"alter table @ alter id type int using 1 - id", rowtrace.RowLost, once},
