@@ -1,16 +1,8 @@
-// Package undomodel is an oracle for undo and rescue. It generates histories in which all transactions write the same
-// few rows, and judges each recovery by a model that knows which row is which.
-//
-// The model does not predict a recovery, since a conflict is always a safe answer. It lists the states that each row may
-// have afterwards, and searches for a way to explain the real tables by those. A value that has passed to another row, a
-// child under another parent, and a lost later write have no explanation. Where nothing stands in an undo's way, the
-// model also knows the one right result, and counts a conflict as needless.
 package undomodel
 
-import (
-	"math/rand/v2"
-	"slices"
-)
+// This file defines histories: what the generator makes, and what the model and the servers run.
+
+import "slices"
 
 // Table is one of the two tables of a history.
 type Table int
@@ -24,26 +16,41 @@ const (
 
 func (t Table) String() string { return [...]string{"parent", "child"}[t] }
 
-// Row is a key and two further values.
+// Row is a key and two further values. Their columns begin with the names id, a and b.
 type Row [3]int
 
 const (
-	keyColumn    = 0
-	parentColumn = 1 // of a child
+	keyColumn      = 0
+	parentColumn   = 1 // of a child
+	migratedColumn = 2 // the one that migrations convert or drop
 
 	keys   = 4 // 1 to 4
 	values = 3 // 0 to 2
+	null   = -1
 )
 
-// Setup creates the tables of a history.
-const Setup = `create table parent (id int primary key, a int, b int);
-create table child (id int primary key, a int references parent on update cascade on delete cascade, b int);
-`
+// Tables is the contents of both tables, in the order of their keys.
+type Tables [tableCount][]Row
+
+// Equal reports whether both have the same rows.
+func (t Tables) Equal(other Tables) bool { return slices.EqualFunc(t[:], other[:], slices.Equal) }
+
+// repeatsKey reports whether two rows of a table have one key, as PartitionedByValue allows.
+func (t Tables) repeatsKey() bool {
+	for _, rows := range t {
+		for i := 1; i < len(rows); i++ {
+			if rows[i][keyColumn] == rows[i-1][keyColumn] {
+				return true
+			}
+		}
+	}
+	return false
+}
 
 // Kind is a kind of statement.
 type Kind int
 
-// The kinds. Those from Cluster on give the table a new file with the same rows.
+// The kinds. Those from Cluster on give a table another file or definition.
 const (
 	Insert Kind = iota
 	Update
@@ -51,137 +58,43 @@ const (
 	Truncate
 	DropChild
 	Cluster
-	Rewrite
-	Renumber // reverses the keys, after deleting the rows that refer to them
+	Rewrite    // changes the type of b, and keeps its values
+	Renumber   // reverses the keys, after deleting the rows that refer to them
+	Convert    // changes the type of b, and each of its values
+	AddColumn  // with one default for the existing rows, and then another one
+	SwapNames  // of a and b
+	DropColumn // b
+	Recreate   // drops both tables and creates them again, as a dump does before it loads them
 )
 
-// Statement is one write. One that would violate a constraint does nothing, so every part of a history is a history.
+// Statement is one write. One that PostgreSQL would reject does nothing, so every part of a history is a history.
 type Statement struct {
 	Kind          Kind
 	Table         Table
 	Row           Row // to insert; for Update and Delete only the key counts, and 0 selects all rows
-	Column, Value int // to update
+	Column, Value int // to update; for Rewrite and Convert, Value chooses the type
 }
 
 // Recovery is a run of everpage undo or everpage rescue.
 type Recovery struct {
-	Selected             []int // indexes of earlier steps
-	Merge, SkipConflicts bool
-	Rescue               bool // the only selected step drops the children, and rescue brings them back
+	Selected                               []int // indexes of earlier steps
+	Merge, SkipConflicts, SkipTransactions bool
+	EmptyNewTables                         bool
+	// Rescue copies rows from before the only selected step. It appends them to the tables in Append. Without any, that
+	// step has dropped the children, which return with their definition.
+	Rescue bool
+	Append []Table
 }
+
+// stopsAtConflict reports whether one conflict keeps the command from writing anything.
+func (r Recovery) stopsAtConflict() bool { return !r.SkipConflicts && !r.SkipTransactions }
 
 // Step is a transaction, or else a recovery.
 type Step struct {
 	Statements []Statement
 	Recovery   *Recovery
+	Layouts    [tableCount]Layout // only in the first step
 }
 
 // History is a list of steps. The first loads the tables.
 type History []Step
-
-// Generate returns up to n histories that have their recoveries in common, so that one command can serve all of them.
-// It returns only one if a conflict would stop that command.
-func Generate(random *rand.Rand, n int) []History {
-	g := generator{random}
-	if random.IntN(8) == 0 {
-		return []History{g.rescue()}
-	}
-	skipConflicts := random.IntN(4) > 0
-	if !skipConflicts {
-		n = 1
-	}
-	outline := g.outline(skipConflicts)
-	var histories []History
-	for range n {
-		h := slices.Clone(outline)
-		h[0].Statements = slices.Concat(g.load(Parent), g.load(Child))
-		for i := 1; i < len(h); i++ {
-			if h[i].Recovery == nil {
-				h[i].Statements = g.transaction()
-			}
-		}
-		histories = append(histories, h)
-	}
-	return histories
-}
-
-type generator struct{ *rand.Rand }
-
-// outline returns a history with one or two undos, and without statements.
-func (g generator) outline(skipConflicts bool) History {
-	h := History{{}}
-	var transactions []int
-	for range 1 + g.IntN(2) {
-		for range 1 + g.IntN(4) {
-			transactions = append(transactions, len(h))
-			h = append(h, Step{})
-		}
-		r := &Recovery{Merge: g.IntN(3) > 0, SkipConflicts: skipConflicts}
-		for len(r.Selected) == 0 {
-			r.Selected = slices.DeleteFunc(slices.Clone(transactions), func(int) bool { return g.IntN(2) == 0 })
-		}
-		h = append(h, Step{Recovery: r})
-	}
-	return h
-}
-
-func (g generator) rescue() History {
-	return History{
-		{Statements: slices.Concat(g.load(Parent), g.load(Child))},
-		{Statements: []Statement{{Kind: DropChild, Table: Child}}},
-		{Statements: g.transaction()},
-		{Statements: slices.Concat(g.transaction(), g.load(Parent))},
-		{Recovery: &Recovery{Selected: []int{1}, Rescue: true}},
-	}
-}
-
-func (g generator) transaction() (statements []Statement) {
-	for range 1 + g.IntN(2) {
-		statements = append(statements, g.action()...)
-	}
-	return statements
-}
-
-func (g generator) action() []Statement {
-	table := []Table{Parent, Parent, Child}[g.IntN(3)]
-	key := 1 + g.IntN(keys)
-	column := 1 + g.IntN(2)
-	update := Statement{Kind: Update, Table: table, Column: column, Value: g.value(table, column)}
-	updateOne := update
-	updateOne.Row = Row{key}
-	deleteOne := Statement{Kind: Delete, Table: table, Row: Row{key}}
-	empty := Statement{Kind: []Kind{Delete, Truncate}[g.IntN(2)], Table: table}
-	actions := [][]Statement{
-		{update}, {update}, {updateOne}, {updateOne},
-		{{Kind: Update, Table: table, Row: Row{key}, Column: keyColumn, Value: 1 + g.IntN(keys)}},
-		{g.insert(table, key)},
-		{deleteOne},
-		{deleteOne, g.insert(table, key)},
-		{empty},
-		g.load(table),
-		append([]Statement{empty}, g.load(table)...),
-		{{Kind: Cluster + Kind(g.IntN(3)), Table: table}},
-	}
-	return actions[g.IntN(len(actions))]
-}
-
-// load inserts most keys.
-func (g generator) load(table Table) (statements []Statement) {
-	for key := 1; key <= keys; key++ {
-		if g.IntN(5) > 0 {
-			statements = append(statements, g.insert(table, key))
-		}
-	}
-	return statements
-}
-
-func (g generator) insert(table Table, key int) Statement {
-	return Statement{Kind: Insert, Table: table, Row: Row{key, g.value(table, 1), g.value(table, 2)}}
-}
-
-func (g generator) value(table Table, column int) int {
-	if table == Child && column == parentColumn {
-		return 1 + g.IntN(keys)
-	}
-	return g.IntN(values)
-}

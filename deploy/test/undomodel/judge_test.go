@@ -15,25 +15,28 @@ func updateParents(column, value int) Statement {
 	return Statement{Kind: Update, Column: column, Value: value}
 }
 
-func undo(selected ...int) Step {
+func undoOf(selected ...int) Step {
 	return Step{Recovery: &Recovery{Selected: selected, Merge: true, SkipConflicts: true}}
 }
 
-// example is a history that ends with its only recovery, a wrong outcome, and a right one.
+// example is a history that ends with a recovery, a wrong outcome of that, and a right one.
 type example struct {
 	history      History
+	earlier      Outcome // of the recovery before, if there is one
 	wrong, right Tables
 }
 
-// releasedFaults are examples whose wrong outcomes release 0.4 gives.
-var releasedFaults = map[string]example{
+// releasedFaults are examples whose wrong outcomes a release gives.
+var releasedFaults = map[string]map[string]example{"0.4": faultsOf04, "0.5": faultsOf05}
+
+var faultsOf04 = map[string]example{
 	"a reload between two accidents": {
 		history: History{
 			commit(insert(Parent, Row{1, 2, 0})),
 			commit(updateParents(1, 0)),
 			commit(Statement{Kind: Truncate}, insert(Parent, Row{1, 0, 1})),
 			commit(updateParents(2, 2)),
-			undo(1, 3),
+			undoOf(1, 3),
 		},
 		wrong: Tables{{{1, 2, 1}}},
 		right: Tables{{{1, 0, 1}}},
@@ -53,27 +56,98 @@ var releasedFaults = map[string]example{
 			commit(insert(Parent, Row{1, 1, 0}), insert(Parent, Row{4, 2, 0})),
 			commit(updateParents(1, 0)),
 			commit(Statement{Kind: Renumber}),
-			undo(1),
+			undoOf(1),
 		},
 		wrong: Tables{{{1, 1, 0}, {4, 2, 0}}},
 		right: Tables{{{1, 2, 0}, {4, 1, 0}}},
 	},
 }
 
+var faultsOf05 = map[string]example{
+	"a stranger with the same number": {
+		history: History{
+			{Statements: []Statement{insert(Parent, Row{2, 0, 1})}, Layouts: [tableCount]Layout{Numbered}},
+			commit(Statement{Kind: Recreate}, insert(Parent, Row{2, 1, 1})),
+			commit(updateParents(2, 0)),
+			{Recovery: &Recovery{Selected: []int{1}, Merge: true, EmptyNewTables: true}},
+		},
+		wrong: Tables{{{2, 0, 0}}},
+		right: Tables{{{2, 1, 0}}},
+	},
+	"a row that an undo counted as returned": {
+		history: History{
+			commit(insert(Parent, Row{1, 0, 0}), insert(Parent, Row{2, 0, 0})),
+			commit(Statement{Kind: Truncate}),
+			commit(insert(Parent, Row{1, 0, 0})),
+			undoOf(1),
+			undoOf(2),
+		},
+		earlier: Outcome{Tables: Tables{{{1, 0, 0}, {2, 0, 0}}}},
+		wrong:   Tables{{{2, 0, 0}}},
+		right:   Tables{{{1, 0, 0}, {2, 0, 0}}},
+	},
+	"a row that returned before its column": {
+		history: History{
+			commit(insert(Parent, Row{1, 0, 2})),
+			commit(Statement{Kind: Delete}),
+			commit(Statement{Kind: DropColumn}),
+			undoOf(1),
+			undoOf(2),
+		},
+		earlier: Outcome{Tables: Tables{{{1, 0, null}}}, Dropped: [tableCount]bool{true}},
+		wrong:   Tables{{{1, 0, null}}},
+		right:   Tables{{{1, 0, 2}}},
+	},
+	"a row that missed a conversion": {
+		history: History{
+			commit(insert(Parent, Row{1, 2, 1}), insert(Parent, Row{2, 2, 2})),
+			commit(Statement{Kind: Delete, Row: Row{2}}),
+			commit(Statement{Kind: Convert, Value: 1}),
+			undoOf(1),
+		},
+		wrong: Tables{{{1, 2, 2}, {2, 2, 2}}},
+		right: Tables{{{1, 2, 2}, {2, 2, 0}}},
+	},
+	"an update that changed nothing": {
+		history: History{commit(insert(Parent, Row{1, 0, 0})), commit(updateParents(1, 1)), commit(updateParents(1, 1)), undoOf(1)},
+		wrong:   Tables{{{1, 0, 0}}},
+		right:   Tables{{{1, 1, 0}}},
+	},
+	"an appended row that had only moved": {
+		history: History{
+			{Statements: []Statement{insert(Parent, Row{1, 0, 0}), insert(Child, Row{1, 1, 0})}, Layouts: [tableCount]Layout{Child: PartitionedByKey}},
+			commit(Statement{Kind: Update, Table: Child, Row: Row{1}, Column: keyColumn, Value: 3}),
+			{Recovery: &Recovery{Selected: []int{1}, Rescue: true, Append: []Table{Child}}},
+		},
+		wrong: Tables{{{1, 0, 0}}, {{1, 1, 0}, {3, 1, 0}}},
+		right: Tables{{{1, 0, 0}}, {{3, 1, 0}}},
+	},
+}
+
 var otherExamples = map[string]example{
+	"half of a transaction": {
+		history: History{
+			commit(insert(Parent, Row{1, 0, 0})),
+			commit(updateParents(1, 1), insert(Parent, Row{2, 0, 0})),
+			commit(Statement{Kind: Update, Row: Row{1}, Column: 1, Value: 2}),
+			{Recovery: &Recovery{Selected: []int{1}, SkipTransactions: true}},
+		},
+		wrong: Tables{{{1, 2, 0}}},
+		right: Tables{{{1, 2, 0}, {2, 0, 0}}},
+	},
 	"a later write that changed back": {
 		history: History{
 			commit(insert(Parent, Row{1, 2, 2})),
 			commit(updateParents(1, 0), updateParents(2, 0)),
 			commit(updateParents(1, 1)),
 			commit(updateParents(1, 0)),
-			undo(1),
+			undoOf(1),
 		},
 		wrong: Tables{{{1, 2, 2}}},
 		right: Tables{{{1, 0, 2}}},
 	},
 	"an inserted row that was updated": {
-		history: History{commit(), commit(insert(Parent, Row{1, 0, 0})), commit(updateParents(1, 1)), undo(1)},
+		history: History{commit(), commit(insert(Parent, Row{1, 0, 0})), commit(updateParents(1, 1)), undoOf(1)},
 		right:   Tables{{{1, 1, 0}}},
 	},
 	"a parent that returned with equal values": {
@@ -81,28 +155,42 @@ var otherExamples = map[string]example{
 			commit(insert(Parent, Row{1, 0, 0}), insert(Child, Row{1, 1, 0})),
 			commit(Statement{Kind: Delete}),
 			commit(insert(Parent, Row{1, 0, 0})),
-			undo(1),
+			undoOf(1),
 		},
 		right: Tables{{{1, 0, 0}}, {{1, 1, 0}}},
 	},
 	"a part without a conflict": {
-		history: History{commit(insert(Parent, Row{1, 0, 0}), insert(Parent, Row{2, 0, 0})), commit(Statement{Kind: Delete}), undo(1)},
+		history: History{commit(insert(Parent, Row{1, 0, 0}), insert(Parent, Row{2, 0, 0})), commit(Statement{Kind: Delete}), undoOf(1)},
 		wrong:   Tables{{{1, 0, 0}}},
 		right:   Tables{{{1, 0, 0}, {2, 0, 0}}},
 	},
 }
 
+// judge returns the verdict on tables whose report admits either nothing, or conflicts in all rows.
 func (e example) judge(tables Tables, conflict bool) Verdict {
 	var m Model
+	m.Create(e.history[0].Layouts)
 	last := len(e.history) - 1
 	for i, step := range e.history[:last] {
-		m.Commit(i, step.Statements)
+		if step.Recovery == nil {
+			m.Commit(i, step.Statements)
+		} else if v := m.Judge(*step.Recovery, e.earlier); v.Fault != "" {
+			return v
+		}
 	}
-	return m.Judge(*e.history[last].Recovery, Outcome{Tables: tables, Conflict: conflict})
+	r := *e.history[last].Recovery
+	var report Report
+	if conflict {
+		report.Rows = [tableCount][]int{{anyKey}, {anyKey}}
+	}
+	if conflict && r.SkipTransactions {
+		report.Transactions = r.Selected
+	}
+	return m.Judge(r, Outcome{Tables: tables, Conflict: conflict, Report: &report})
 }
 
 func TestExamples(t *testing.T) {
-	for _, examples := range []map[string]example{releasedFaults, otherExamples} {
+	for _, examples := range []map[string]example{faultsOf04, faultsOf05, otherExamples} {
 		for name, e := range examples {
 			if v := e.judge(e.wrong, false); v.Fault == "" {
 				t.Errorf("%s: %v passes", name, e.wrong)
@@ -118,15 +206,16 @@ func TestExamples(t *testing.T) {
 func TestSafeOutcomesPass(t *testing.T) {
 	random := randtest.New(t)
 	for range 3000 {
-		h := Generate(random, 1)[0]
+		h := GenerateBatch(random, oneOf(random, Themes...), oneOf(random, Stop, SkipConflicts), 1)[0]
 		var m Model
+		m.Create(h[0].Layouts)
 		for i, step := range h {
 			if step.Recovery == nil {
 				m.Commit(i, step.Statements)
 				continue
 			}
 			outcome := Outcome{Tables: m.Tables(), Conflict: true}
-			if want, ok := m.unobstructed(step.Recovery.Selected); ok {
+			if want, ok := m.unobstructed(*step.Recovery); ok {
 				outcome = Outcome{Tables: want}
 			}
 			if v := m.Judge(*step.Recovery, outcome); v.Fault != "" {

@@ -2,6 +2,9 @@
 
 package undomodel
 
+// This file runs batches of histories on a real primary. A batch has a database, in which each history has its own schema.
+// The cost of an undo grows with the commits that change the catalogs, so the histories share transactions where they can.
+
 import (
 	"encoding/json"
 	"fmt"
@@ -10,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/deploy/postgres"
 	"everpage/deploy/test/nodetest"
@@ -23,6 +28,7 @@ type server struct {
 	node      *nodetest.Node
 	flags     []string // of both commands
 	databases int
+	commands  int
 }
 
 // newServer follows a new primary with the given binary, or else with one of this source tree.
@@ -42,7 +48,10 @@ func newServer(t *testing.T, major int, binary string) *server {
 		binary, err = nodetest.Build(t.Context(), dir)
 		must(err)
 	}
-	settings := map[string]string{"autovacuum": "off", "max_locks_per_transaction": "256"}
+	// Many short calls between small processes take less CPU time this way.
+	t.Setenv("GOMAXPROCS", "1")
+	t.Setenv("GOGC", "400")
+	settings := map[string]string{"autovacuum": "off", "jit": "off", "max_locks_per_transaction": "256"}
 	s := &server{t: t, primary: pgtest.New(t, pgtest.Config{Major: major, Release: release, Settings: settings})}
 	s.node = nodetest.New(t, nodetest.Config{Binary: binary, Data: filepath.Join(t.TempDir(), "node")})
 	s.node.Must(t, "attach", s.primary.URI("postgres"), "--wait", "--quiet")
@@ -53,173 +62,169 @@ func newServer(t *testing.T, major int, binary string) *server {
 	return s
 }
 
-// result is the run of one history.
-type result struct {
+// trial is the run of one history.
+type trial struct {
 	Model
-	schema  string
-	script  strings.Builder
-	last    Verdict
-	refusal string // the error of a recovery that failed for another reason than a conflict
-
-	conflict, unobstructed, plain bool // of the first recovery
+	history  History
+	schema   string
+	xids     map[int]string // by step
+	script   strings.Builder
+	last     Verdict
+	tally    tally
+	finished bool
+	refusals []string // the messages of commands that failed without a list of conflicts
 }
 
-func (r *result) ended() bool { return r.last.Fault != "" || r.last.Ambiguous }
-
-// run runs histories that share their recoveries. Each has a schema, and each step is one transaction for all of them.
-// If a recovery fails as a whole, the histories are run again in halves, so that the failure counts only for its cause.
-func (s *server) run(histories []History) []*result {
-	if len(histories) == 0 {
-		return nil
-	}
-	if results, ok := s.runTogether(histories); ok {
-		return results
-	}
-	half := len(histories) / 2
-	return slices.Concat(s.run(histories[:half]), s.run(histories[half:]))
-}
-
-func (s *server) runTogether(histories []History) (results []*result, ok bool) {
-	stops := func(step Step) bool { return step.Recovery != nil && !step.Recovery.SkipConflicts }
-	if len(histories) > 1 && slices.ContainsFunc(histories[0], stops) {
-		return nil, false
-	}
-	s.databases++
-	b := &batch{server: s, database: fmt.Sprint("db", s.databases), xids: map[int]string{}}
-	s.primary.MustSQL(s.t, "postgres", "create database "+b.database)
-	defer s.primary.MustSQL(s.t, "postgres", "drop database "+b.database+" with (force)")
-	for i := range histories {
-		r := &result{schema: fmt.Sprint("h", i)}
-		b.results = append(b.results, r)
-		b.sql(fmt.Sprintf("create schema %s; set search_path = %[1]s; %s", r.schema, Setup))
-	}
-	for i, step := range histories[0] {
-		if step.Recovery == nil {
-			b.commit(i, histories)
-		} else if !b.recover(*step.Recovery) {
-			return nil, false
-		}
-	}
-	return b.results, true
-}
+func (t *trial) ended() bool { return t.finished || t.last.Fault != "" || t.last.Ambiguous }
 
 // batch is the database of some histories.
 type batch struct {
 	*server
 	database string
-	results  []*result
-	xids     map[int]string // by step
+	size     int // the number of its histories
+	conn     *pgconn.PgConn
 }
 
-func (b *batch) sql(statements ...string) [][]string {
-	b.t.Helper()
-	return b.primary.MustSQL(b.t, b.database, statements...)
+// run runs histories that have a common outline.
+func (s *server) run(histories []History) (trials []*trial) {
+	for _, h := range histories {
+		trials = append(trials, &trial{history: h})
+	}
+	s.runFromStart(trials)
+	return trials
 }
 
-func (b *batch) commit(step int, histories []History) {
-	statements := []string{"begin", "select txid_current()"}
-	for i, r := range b.results {
-		if r.ended() {
+// runFromStart resets some trials, and runs them to their end in a new database.
+func (s *server) runFromStart(trials []*trial) {
+	if len(trials) == 0 {
+		return
+	}
+	s.databases++
+	b := &batch{server: s, size: len(trials), database: fmt.Sprint("db", s.databases)}
+	s.primary.MustSQL(s.t, "postgres", "create database "+b.database)
+	defer s.primary.MustSQL(s.t, "postgres", "drop database "+b.database+" with (force)")
+	conn, err := pgconn.Connect(s.t.Context(), s.primary.URI(b.database))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer conn.Close(s.t.Context())
+	b.conn = conn
+
+	b.create(trials)
+	outline := trials[0].history
+	for i, step := range outline {
+		running := slices.DeleteFunc(slices.Clone(trials), (*trial).ended)
+		separates := func(s Step) bool {
+			return s.Recovery != nil && s.Recovery.needsOwnTransactions() && slices.Contains(s.Recovery.Selected, i)
+		}
+		switch {
+		case step.Recovery != nil:
+			b.checkModels(running)
+			b.recover(*step.Recovery, running)
+		case slices.ContainsFunc(outline, separates):
+			for _, t := range running {
+				b.commit(i, t)
+			}
+		case len(running) > 0:
+			b.commit(i, running...)
+		}
+	}
+	for _, t := range trials {
+		t.finished = true
+	}
+}
+
+func (b *batch) create(trials []*trial) {
+	for i, t := range trials {
+		*t = trial{history: t.history, schema: fmt.Sprint("h", i), xids: map[int]string{}}
+		create := t.Create(t.history[0].Layouts)
+		fmt.Fprintln(&t.script, create)
+		b.sql(t, "create schema "+t.schema+"; "+create)
+	}
+}
+
+// commit runs a step of some histories as one transaction.
+func (b *batch) commit(step int, trials ...*trial) {
+	xid := b.sql(trials[0], "begin; select txid_current()").Rows[0][0]
+	for _, t := range trials {
+		sql := t.Commit(step, t.history[step].Statements)
+		fmt.Fprintf(&t.script, "/* %d */ begin; %scommit;\n", step, sql)
+		t.xids[step] = string(xid)
+		b.sql(t, sql)
+	}
+	b.sql(trials[0], "commit")
+}
+
+// sql runs statements in a history's schema, and returns the result of the last.
+func (b *batch) sql(t *trial, statements string) *pgconn.Result {
+	// PostgreSQL's message about a foreign key has no schema, so the key's name must tell the history.
+	statements = strings.ReplaceAll(statements, "references", `constraint "`+t.schema+`.child_fkey" references`)
+	results, err := b.conn.Exec(b.t.Context(), "set search_path = "+t.schema+"; "+statements).ReadAll()
+	if err != nil {
+		b.t.Fatalf("%s: %v, after:\n%s", statements, err, &t.script)
+	}
+	return results[len(results)-1]
+}
+
+// checkModels has PostgreSQL confirm what the models have made of the statements.
+func (b *batch) checkModels(trials []*trial) {
+	for _, t := range trials {
+		var o Outcome
+		fault := b.observe(t, &o)
+		if fault != "" || !o.Tables.Equal(t.Tables()) {
+			b.t.Fatalf("the model has %v, but PostgreSQL %v %s, after:\n%s", t.Tables(), o.Tables, fault, &t.script)
+		}
+	}
+}
+
+// observe reads a history's tables into an outcome. It returns a fault if a column outside of Row has a wrong value.
+func (b *batch) observe(t *trial, o *Outcome) (fault string) {
+	for table := range tableCount {
+		d := t.definitions[table]
+		has := func(column string) bool {
+			query := fmt.Sprintf("select attnum from pg_attribute where attrelid = to_regclass('%s') and attname = '%s'", table, column)
+			return len(b.sql(t, query).Rows) > 0
+		}
+		if t.childDropped && !has("id") {
 			continue
 		}
-		if sql := r.Commit(step, histories[i][step].Statements); sql != "" {
-			statements = append(statements, "set search_path = "+r.schema+"; "+sql)
-			fmt.Fprintf(&r.script, "/* %d */ begin; %scommit;\n", step, sql)
+		o.Dropped[table] = d.dropped && !has("b")
+		for _, found := range b.sql(t, fmt.Sprintf("select jsonb_strip_nulls(to_jsonb(t)) from %s t order by id", table)).Rows {
+			row, ok := d.parse(found[0])
+			if !ok {
+				fault = fmt.Sprintf("%s has the row %s", table, found[0])
+			}
+			o.Tables[table] = append(o.Tables[table], row)
 		}
 	}
-	b.xids[step] = b.sql(append(statements, "commit")...)[0][0]
+	return fault
 }
 
-// tables returns the rows of each schema.
-func (b *batch) tables() map[string]Tables {
-	var queries []string
-	for _, table := range b.sql("select schemaname, tablename from pg_tables where tablename in ('parent', 'child')") {
-		queries = append(queries, fmt.Sprintf("select '%s', '%s', concat_ws(' ', id, a, b) from %[1]s.%[2]s order by id", table[0], table[1]))
+// parse reads a row from JSON, and reports whether all its further columns are right.
+func (d definition) parse(text []byte) (_ Row, ok bool) {
+	columns := struct {
+		ID, A, B, Added int
+		Number          string
+	}{A: null, B: null}
+	if err := json.Unmarshal(text, &columns); err != nil {
+		return Row{}, false
 	}
-	all := map[string]Tables{}
-	for _, found := range b.sql(queries...) {
-		var r Row
-		if _, err := fmt.Sscan(found[2], &r[0], &r[1], &r[2]); err != nil {
-			b.t.Fatalf("the row %q: %v", found, err)
-		}
-		table := map[string]Table{"parent": Parent, "child": Child}[found[1]]
-		tables := all[found[0]]
-		tables[table] = append(tables[table], r)
-		all[found[0]] = tables
+	row := Row{columns.ID, columns.A, columns.B}
+	if d.swapped {
+		row = Row{columns.ID, columns.B, columns.A}
 	}
-	return all
+	wrongNumber := d.layout == Numbered && columns.Number != fmt.Sprint("N", columns.ID)
+	wrongAdded := d.added && columns.Added != addedValue
+	return row, !wrongNumber && !wrongAdded
 }
 
-// recover runs and judges a recovery. It returns false if that failed as a whole for several histories.
-func (b *batch) recover(recovery Recovery) bool {
-	before := b.tables()
-	conflicts, refusal := b.command(recovery)
-	if refusal != "" && len(b.results) > 1 {
-		return false
-	}
-	after := b.tables()
-	for _, r := range b.results {
-		if r.ended() {
-			continue
-		}
-		if !before[r.schema].Equal(r.Tables()) {
-			b.t.Fatalf("the model has %v, but PostgreSQL %v, after:\n%s", r.Tables(), before[r.schema], &r.script)
-		}
-		fmt.Fprintf(&r.script, "-- recover %+v: %v\n", recovery, after[r.schema])
-		first := !r.recovered
-		outcome := Outcome{Tables: after[r.schema], Conflict: refusal != "" || conflicts[r.schema]}
-		r.last = r.Judge(recovery, outcome)
-		r.refusal += refusal
-		if first {
-			r.conflict = outcome.Conflict
-			r.unobstructed = r.last.Unobstructed
-			r.plain = r.Plain()
-		}
-	}
-	return true
-}
-
-// command returns the schemas with conflicts, or the message of another failure.
-func (b *batch) command(recovery Recovery) (conflicts map[string]bool, refusal string) {
-	const exitConflict = 7
-	var xids []string
-	for _, step := range recovery.Selected {
-		xids = append(xids, b.xids[step])
-	}
-	args := []string{"undo", "--apply", "-o", "json", fmt.Sprint("--merge=", recovery.Merge), fmt.Sprint("--skip-conflicts=", recovery.SkipConflicts)}
-	if recovery.Rescue {
-		args = []string{"rescue", "--table", b.database + ".h0.child", "--definition", "--before"}
-	}
-	args = append(args, "--xid", strings.Join(xids, ","), "--into", b.primary.URI(b.database))
-	r := b.node.Run(b.t.Context(), append(args, b.flags...)...)
-	switch {
-	case r.Code == 2 || r.Code < 0: // a usage error or a crash
-		b.t.Fatalf("%q: %s", args, r.Stderr)
-	case r.Code != 0 && (r.Code != exitConflict || recovery.Rescue):
-		return nil, fmt.Sprintf("exit code %d: %s", r.Code, r.Stderr)
-	case recovery.Rescue:
-		return nil, ""
-	}
-	var report struct{ Conflicts []struct{ Table string } }
-	if err := json.Unmarshal([]byte(r.Stdout), &report); err != nil {
-		b.t.Fatalf("%v: %s%s", err, r.Stdout, r.Stderr)
-	}
-	conflicts = map[string]bool{}
-	for _, c := range report.Conflicts {
-		schema, _, _ := strings.Cut(c.Table, ".")
-		conflicts[schema] = true
-	}
-	return conflicts, ""
-}
-
-// shrink returns a short script with a history's fault.
-func (s *server) shrink(h History) string {
+// shrink returns the run of a short history with a fault.
+func (s *server) shrink(h History) *trial {
 	h = Shrink(h, func(candidates []History) (failed []bool) {
-		for _, r := range s.run(candidates) {
-			failed = append(failed, r.last.Fault != "")
+		for _, t := range s.run(candidates) {
+			failed = append(failed, t.last.Fault != "")
 		}
 		return failed
 	})
-	r := s.run([]History{h})[0]
-	return r.script.String() + "-- " + r.last.Fault
+	return s.run([]History{h})[0]
 }

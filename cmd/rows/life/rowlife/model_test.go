@@ -15,7 +15,7 @@ type result struct {
 }
 
 func run(h undomodel.History) (r result) {
-	var model undomodel.Model
+	model := undomodel.Model{RowByRow: true}
 	var db database
 	for i, step := range h {
 		if step.Recovery == nil {
@@ -25,8 +25,9 @@ func run(h undomodel.History) (r result) {
 		}
 		outcome := db.undo(i, *step.Recovery)
 		r.script += fmt.Sprintf("-- %+v\n", *step.Recovery)
+		plain := model.Plain()
 		verdict := model.Judge(*step.Recovery, outcome)
-		if verdict.Unobstructed && model.Plain() {
+		if verdict.Unobstructed && plain {
 			r.unobstructed = true
 			r.conflict = outcome.Conflict
 		}
@@ -44,12 +45,8 @@ func TestFoldOfRandomHistories(t *testing.T) { checkHistories(t, 5000) }
 func checkHistories(t *testing.T, total int) {
 	random := randtest.New(t)
 	unobstructed := 0
-	for n := 0; n < total; {
+	for n := range total {
 		h := undomodel.Generate(random, 1)[0]
-		if h[len(h)-1].Recovery.Rescue {
-			continue
-		}
-		n++
 		r := run(h)
 		if r.fault != "" {
 			r = run(undomodel.Shrink(h, func(candidates []undomodel.History) (failed []bool) {

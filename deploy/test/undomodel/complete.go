@@ -1,0 +1,128 @@
+package undomodel
+
+// This file checks an explanation of an undo by the rule "complete". A selected write is due if no other transaction's
+// write covers it, and buried if one does. A due write must be undone, and a buried one reported.
+
+import "slices"
+
+func (l *life) due(selected selection, element int) []write {
+	return top(l.writes[element], func(w write) bool { return selected.has(w.step) })
+}
+
+// without returns the state of a life without its due writes.
+func (l *life) without(selected selection) state {
+	s := l.now
+	for element := range s {
+		if due := l.due(selected, element); len(due) > 0 {
+			s[element] = due[0].before
+		}
+	}
+	return s
+}
+
+// omission returns a life that is neither undone nor reported in an explanation, or nil.
+func (u *undo) omission(after []state) *life {
+	for i, l := range u.lives {
+		if !u.report.names(l) && !u.isUndone(after, i) {
+			return l
+		}
+	}
+	return nil
+}
+
+// isUndone reports whether nothing is left to undo in a life. There are four cases:
+//
+//   - The selected transactions inserted it. Nothing is left once it is gone, whoever deleted it.
+//   - It should have returned, or gone, and has not. That is right only if an equal row was written in place of a deleted one.
+//   - Another transaction deleted it. The selected updates are lost with it, which must be reported.
+//   - It exists. Each column must be undone, unless the report admits a partial merge.
+func (u *undo) isUndone(after []state, identity int) bool {
+	l, s := u.lives[identity], after[identity]
+	switch {
+	case !s.exists() && u.inserted(l):
+		return true
+	case !slices.Contains(u.undoneValues(l, existence), s[existence]):
+		return u.hasCounterpart(after, identity)
+	case !s.exists():
+		return !slices.ContainsFunc(l.writes[:existence], u.changes) || u.reinserted(l)
+	case u.report.Unreverted[l.table]:
+		return true
+	}
+	for column := range existence {
+		matches := func(value int) bool {
+			equalParent := l.table == Child && column == parentColumn && u.lives[value].hasHad(after[s[column]])
+			return value == s[column] || equalParent
+		}
+		buried := l.writes[column][:len(l.writes[column])-len(l.revertible(u.selected, column))]
+		if !slices.ContainsFunc(u.undoneValues(l, column), matches) || u.changes(buried) {
+			return false
+		}
+	}
+	return true
+}
+
+// inserted reports whether a life began in a transaction that this undo or an earlier one selected.
+func (u *undo) inserted(l *life) bool {
+	writes := l.writes[existence]
+	return len(writes) == 0 || u.selected.has(writes[0].step) || writes[0].perhapsUndone
+}
+
+// reinserted reports whether a selected transaction brought a life back.
+func (u *undo) reinserted(l *life) bool {
+	return slices.ContainsFunc(l.writes[existence], func(w write) bool { return w.after == 1 && u.selected.has(w.step) })
+}
+
+// undoneValues returns the values that an element may have once its due writes are undone.
+func (u *undo) undoneValues(l *life, element int) []int {
+	values := []int{l.without(u.selected)[element]}
+	revertible := l.revertible(u.selected, element)
+	for _, w := range revertible[:len(revertible)-len(l.due(u.selected, element))] {
+		values = append(values, w.before)
+	}
+	return values
+}
+
+// changes reports whether the selected updates among some writes have a net effect, of which no earlier undo has told.
+// They have none in a column that was dropped afterwards.
+func (u *undo) changes(writes []write) bool {
+	difference := 0
+	told := false
+	for _, w := range writes {
+		switch {
+		case w.after == null:
+			difference = 0
+		case u.selected.has(w.step) && !w.migration:
+			told = told || slices.Contains(u.attempted, w.step)
+			difference += w.after - w.before
+		}
+	}
+	return difference != 0 && !told
+}
+
+// hasCounterpart reports whether a missing life has been written again as another one, or whether a life that stays
+// replaces a missing one. Equal rows are two lives if their parents differ, or if a selected update or a migration lies
+// between them. Even so, there is no need to exchange one for the other.
+func (u *undo) hasCounterpart(after []state, identity int) bool {
+	var undone []state
+	for _, l := range u.lives {
+		undone = append(undone, l.without(u.selected))
+	}
+	replaces := func(newer, older int) bool {
+		if u.lives[newer].table != u.lives[older].table || after[older].exists() || !undone[older].exists() {
+			return false
+		}
+		lost := u.row(undone, older)
+		equalAfter := func(step int) bool {
+			states := u.before[step+1]
+			return newer < len(states) && states[newer].exists() && u.row(states, newer) == lost
+		}
+		writtenEqual := u.lives[newer].stored[0] == lost || slices.ContainsFunc(u.selected, equalAfter)
+		return (newer > older && writtenEqual) || (after[newer].exists() && u.row(after, newer) == lost)
+	}
+	for other := range u.lives {
+		if replaces(other, identity) || replaces(identity, other) {
+			return true
+		}
+	}
+	return false
+}
