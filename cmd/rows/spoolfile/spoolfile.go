@@ -1,4 +1,12 @@
-// Package spoolfile keeps rows in temporary files.
+// Package spoolfile keeps rows in temporary files, so that commands can process more rows than fit into memory.
+//
+// A file is a sequence of records, and a record is a list of fields, each a byte string or nil for NULL. A record
+// begins with the length of its remainder, in 8 little-endian bytes. Each field is its length as a signed varint, which
+// is -1 for NULL, followed by its bytes. The fields "ab", NULL and "" are thus:
+//
+//	05 00 00 00 00 00 00 00  04 61 62  01  00
+//
+// Only the process that wrote a file reads it, so the format has no version and no checksum.
 package spoolfile
 
 import (
@@ -21,7 +29,8 @@ func Create() (*os.File, error) {
 	return f, nil
 }
 
-// AppendRecord appends the record's length, and the length and bytes of each field. NULL has length -1.
+// AppendRecord appends the encoding of a record to out. Different lists of fields have different encodings, so callers
+// also hash it.
 func AppendRecord(out []byte, fields [][]byte) []byte {
 	start := len(out)
 	out = binary.LittleEndian.AppendUint64(out, 0)
@@ -36,7 +45,8 @@ func AppendRecord(out []byte, fields [][]byte) []byte {
 	return out
 }
 
-// ReadRecord appends the fields of the next record.
+// ReadRecord appends the fields of the next record to fields. Their bytes are newly allocated, so the caller may keep
+// them. At the end of the file, the error wraps io.EOF.
 func ReadRecord(in io.Reader, fields [][]byte) ([][]byte, error) {
 	data := make([]byte, 8)
 	_, err := io.ReadFull(in, data)

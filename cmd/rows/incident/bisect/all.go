@@ -10,26 +10,30 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file has the search for every change of an answer. It reads the WAL once and tracks the relation files that each
+// open transaction writes, so that it can skip the commits that cannot affect the query.
+
 // Look is what a query said as of an LSN, and what that depends on.
 type Look struct {
 	Answer string
-	On     map[pg.RelFileLocator]bool // the tables that it read, and the catalogs that say how
+	On     map[pg.RelFileLocator]bool // the files of the relations that it read, and those of the catalogs
 }
 
 // Log is the history that All reads from one end to the other.
 type Log struct {
 	// Look runs the query as of an LSN.
 	Look func(ctx context.Context, at pg.LSN) (*Look, error)
-	// Next is the next record. It fails with an error that wal.IsEnd knows where there is none.
+	// Next returns the next WAL record. After the last one, it returns an error for which wal.IsEnd is true.
 	Next func() (*wal.Record, error)
-	// Began is the first transaction that began in this history: what older ones had done before is not known.
+	// Began is the next transaction ID at the start of the log. Older transactions may have written anything before
+	// that, so the query runs after each of their commits.
 	Began pg.TransactionID
-	// Step is told of each commit that is looked at.
+	// Step, if it is not nil, is called for each commit at which the query runs.
 	Step func(at pg.LSN)
 }
 
-// All finds every commit at which the answer changed, from an LSN on up to the end of the log. Only commits of transactions that changed something that the query
-// depends on are looked at. fn gets each one as soon as it is found.
+// All calls fn, in order, for every commit from an LSN to the end of the log at which the answer changed. Each run of
+// the query also renews the set of files that it depends on, since DDL can change those.
 func All(ctx context.Context, l Log, from pg.LSN, fn func(Answer) error) error {
 	last, err := l.Look(ctx, from)
 	if err != nil {
@@ -53,6 +57,8 @@ func All(ctx context.Context, l Log, from pg.LSN, fn func(Answer) error) error {
 			continue
 		}
 		changed := open.end(end.XID, subxacts)
+		// Skip aborts, and commits whose writes are all known and irrelevant. IDs wrap around, hence the signed
+		// difference.
 		if !end.Commit || !changed.any(last.On) && int32(end.XID-l.Began) >= 0 {
 			continue
 		}
@@ -73,12 +79,13 @@ func All(ctx context.Context, l Log, from pg.LSN, fn func(Answer) error) error {
 	}
 }
 
-// files are those of relations.
+// files is a set of relation files.
 type files map[pg.RelFileLocator]bool
 
-// everything stands for a record that nobody can read.
+// everything stands for the files of a record that could not be decoded, which may have changed any relation.
 var everything = pg.RelFileLocator{Rel: math.MaxUint32}
 
+// any reports whether the two sets may have a file in common.
 func (f files) any(of map[pg.RelFileLocator]bool) bool {
 	for file := range f {
 		if of[file] || file == everything {
@@ -88,9 +95,10 @@ func (f files) any(of map[pg.RelFileLocator]bool) bool {
 	return false
 }
 
-// changes are the files whose rows the transactions have changed that are still open.
+// changes has the files in which each open transaction or subtransaction has changed rows.
 type changes map[pg.TransactionID]files
 
+// note adds the files of a record that may change rows to those of its transaction.
 func (c changes) note(rec *wal.Record) {
 	if rec.XID == 0 || rec.Undecoded == nil && !redo.ChangesRows(rec) {
 		return
@@ -106,7 +114,7 @@ func (c changes) note(rec *wal.Record) {
 	}
 }
 
-// end forgets a transaction, and tells what it changed.
+// end forgets a transaction and its subtransactions, and returns the files that they changed.
 func (c changes) end(xid pg.TransactionID, subxacts []pg.TransactionID) files {
 	all := files{}
 	for _, x := range append(subxacts, xid) {

@@ -1,4 +1,3 @@
-// Package bisect finds a commit at which the answer of a query changed.
 package bisect
 
 import (
@@ -8,10 +7,12 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file has the binary search. It reaches the database only through the functions of a History.
+
 // Commit is a transaction that committed.
 type Commit struct {
 	XID  pg.TransactionID
-	End  pg.LSN // from here on it is seen
+	End  pg.LSN // the end of its commit record, from which its changes are visible
 	Time pg.Timestamp
 }
 
@@ -25,21 +26,20 @@ type Answer struct {
 type History struct {
 	// Ask runs the query as of an LSN.
 	Ask func(ctx context.Context, at pg.LSN) (string, error)
-	// Around are the last commit that ends at or before an LSN, and the first one after it; nil where there is none.
+	// Around returns the last commit that ends at or before an LSN, and the first one after it. Either may be nil.
 	Around func(ctx context.Context, at pg.LSN) (before, after *Commit, err error)
-	// Step is told of each answer.
+	// Step, if it is not nil, reports progress: the LSN of a question, and the bytes of WAL that remain to be searched.
 	Step func(at pg.LSN, left pg.LSN)
 }
 
-// Same says that the query has the same answer at both ends. It may have changed, and changed back, in between.
+// Same is the error for a query that has the same answer at both ends. It may have changed and changed back in between.
 type Same struct{ Answer string }
 
 func (e *Same) Error() string {
 	return "the result is the same at both ends; if it changed and changed back, specify a target in between"
 }
 
-// Find halves the history between two LSNs until one commit is left at which the answer changed. There may be others. The number of questions grows with the logarithm of
-// the commits in between.
+// Find halves the WAL between two LSNs until one commit is left at which the answer changed. There may be others.
 func Find(ctx context.Context, h History, from, to pg.LSN) (*Answer, error) {
 	before, err := h.Ask(ctx, from)
 	if err != nil {
@@ -52,7 +52,7 @@ func Find(ctx context.Context, h History, from, to pg.LSN) (*Answer, error) {
 	if before == after {
 		return nil, &Same{before}
 	}
-	// The answer at from is before; that at to is another one.
+	// Invariant: the answer at from is before, the answer at to is after, and they differ.
 	for {
 		middle, err := between(ctx, h, from, to)
 		if err != nil {
@@ -84,7 +84,8 @@ func Find(ctx context.Context, h History, from, to pg.LSN) (*Answer, error) {
 	return &Answer{*last, before, after}, nil
 }
 
-// between finds a commit that splits those after from and before the last one at or before to; nil if there is none.
+// between returns a commit near the middle of (from, to], or nil if that range has fewer than two. It never returns the
+// last commit of the range, whose answer is known to be the one at to.
 func between(ctx context.Context, h History, from, to pg.LSN) (*Commit, error) {
 	last, _, err := h.Around(ctx, to)
 	if err != nil || last == nil || last.End <= from {

@@ -13,6 +13,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file runs the user's query as of an LSN. Query.Ask serves Find. Query.Look serves All, which also needs the
+// files that the answer depends on. Answers are compared as text, so the order of their rows matters.
+
 // Query is a user's query, which runs on temporary clones.
 type Query struct {
 	SQL, Database string
@@ -72,7 +75,7 @@ func (q *Query) Ask(ctx context.Context, at pg.LSN) (answer string, err error) {
 		answer = session.Display(ctx, conn, answer)
 		return err
 	})
-	if missing, ok := notThere(err); ok { // the database
+	if missing, ok := notThere(err); ok { // the database does not exist at this LSN
 		return missing, nil
 	}
 	return answer, err
@@ -115,12 +118,13 @@ func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, e
 		return "", err
 	}
 	rows := conn.ExecParams(ctx, query, nil, nil, nil, nil).Read()
-	if missing, ok := notThere(rows.Err); ok { // which depends on the catalogs only
+	if missing, ok := notThere(rows.Err); ok { // this answer depends only on the catalogs, so no locks are needed
 		return missing, session.Exec(ctx, conn, "ROLLBACK; BEGIN; SET LOCAL search_path = pg_catalog")
 	}
 	if rows.Err != nil {
 		return "", rows.Err
 	}
+	// The queries that follow are ours, and must not resolve to the user's objects.
 	if err := session.Exec(ctx, conn, "SET LOCAL search_path = pg_catalog"); err != nil {
 		return "", err
 	}
@@ -143,6 +147,8 @@ func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, e
 
 // readFiles lists the files of the tables that the transaction has locked, and those of the catalogs, because a view or
 // a column may be redefined. Statistics and the like do not affect an answer.
+//
+// Its columns are the tablespace, the database and the file number, as WAL records name a file.
 const readFiles = `SELECT CASE WHEN reltablespace = 0 THEN dattablespace ELSE reltablespace END, CASE WHEN relisshared THEN 0 ELSE d.oid END, pg_relation_filenode(c.oid)
 	FROM pg_class c, pg_database d
 	WHERE datname = current_database() AND pg_relation_filenode(c.oid) IS NOT NULL AND (c.oid IN (SELECT relation FROM pg_locks WHERE pid = pg_backend_pid())

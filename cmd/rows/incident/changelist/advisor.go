@@ -20,6 +20,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file defines incidents and chooses the command for each, both for episodes (incidents.go) and for transactions
+// that the user has selected (Advisor.OfSet). It also derives from the marks whether transactions have been undone
+// already.
+
 // State tells whether transactions remain to be undone.
 type State string
 
@@ -34,10 +38,12 @@ const (
 // Status is what the marks of undos tell about transactions.
 type Status struct {
 	State    State              `json:"state,omitempty"`
-	UndoneBy []pg.TransactionID `json:"undone_by,omitempty"`
-	Undoes   []pg.TransactionID `json:"undoes,omitempty"`
+	UndoneBy []pg.TransactionID `json:"undone_by,omitempty"` // the undos that reverted them
+	Undoes   []pg.TransactionID `json:"undoes,omitempty"`    // what they reverted, if they are undos
 }
 
+// statusOf returns the status of transactions as a group. It is Undone if each was undone in full, Open if none was
+// undone at all, and otherwise PartlyUndone.
 func statusOf(marks *undomark.Marks, members ...*rowchange.Transaction) Status {
 	s := Status{State: Undone}
 	for _, t := range members {
@@ -87,9 +93,10 @@ type Incident struct {
 	notes   []string
 	members []*rowchange.Transaction // in commit order
 	episode *episode.Episode         // nil for the user's own selection, and for a run that is not suggested
-	objects *objects.Difference
+	objects *objects.Difference      // what the members did to definitions; nil without an outline
 }
 
+// addNotes adds remarks for the user, both to the list for a terminal and to the sentences of i.Note.
 func (i *Incident) addNotes(notes ...string) {
 	for _, note := range notes {
 		if i.notes = append(i.notes, note); i.Note != "" {
@@ -118,7 +125,8 @@ func (a *Advisor) OfSet(ctx context.Context, s Selection, set *rowchange.Set) *I
 	return i
 }
 
-// Suggest returns the commands that follow the rows of a report, if there is anything to undo, and adds notes.
+// Suggest returns the commands to print below a report of the incident's rows, if there is anything to undo, and adds
+// notes to the report. filtered says that the report shows only some of the tables, whereas an undo reverts all.
 func (i *Incident) Suggest(report *rowchange.Report, filtered bool) []string {
 	if i.Command == "" {
 		return nil
@@ -153,6 +161,10 @@ func (i *Incident) XIDs() (xids []pg.TransactionID) {
 
 // advise derives an incident's command from the outline of its undo. An undo that cannot be outlined would fail, so the
 // error becomes the incident's note.
+//
+// Undos and undone transactions get no command. If the outline has an obstacle that --skip-conflicts gets past, the
+// command has that flag. With any other obstacle, it creates a clone of the database from before the first member
+// instead.
 func (a *Advisor) advise(ctx context.Context, i *Incident) {
 	flags, obstacle, err := a.outline(ctx, i)
 	if err != nil {
@@ -187,11 +199,11 @@ func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *
 	i.Rebuilds = outline.Rebuilds()
 	switch e := i.episode; {
 	case e == nil:
-	case e.Load:
+	case e.Load: // a loaded dump
 		if flags, err = outline.Flags(ctx); err != nil {
 			return nil, nil, err
 		}
-	case e.Doubtful() && len(i.objects.Redefined) > 0:
+	case e.Doubtful() && len(i.objects.Redefined) > 0: // replaced definitions may be its only harm
 		flags = []string{revertDefinitions}
 	}
 	obstacle, err := outline.Obstacle(ctx)

@@ -1,6 +1,3 @@
-// Package changelist lists transactions with what they did: the ones that stand out, or those that changed a table.
-// It reads the nodes' notes and the system catalogs, and needs no clone. It also presents episodes as incidents, and
-// suggests the commands that revert them; see docs/internals/incidents.md.
 package changelist
 
 import (
@@ -18,6 +15,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file defines the List, which is also the command's JSON output, the two ways to make one (Notable and OfTable),
+// and how it is shortened (Limit).
+
 // MinRows is the smallest number of rows for which nodes take a note of a transaction without DDL.
 const MinRows = episode.MassRows
 
@@ -27,7 +27,7 @@ type List struct {
 	Transactions []Transaction       `json:"transactions"`      // in commit order
 	Omitted      int                 `json:"omitted,omitempty"` // by Limit
 	Gaps         []Gap               `json:"gaps,omitempty"`
-	Notes        []string            `json:"notes"`
+	Notes        []string            `json:"notes"` // remarks for the user, not the nodes' notes
 	Unreadable   []rowout.Unreadable `json:"unreadable"`
 
 	// Advisor.Annotate sets these.
@@ -36,18 +36,18 @@ type List struct {
 	Next      []string    `json:"next"`      // the commands for that one
 	Routine   []string    `json:"routine"`   // phrases for the work that recurs
 
-	ofTable bool
+	ofTable bool          // OfTable made the list
 	noted   []Transaction // all that have notes, whatever their sizes
 	known   time.Duration // the length of the history that shows what is routine
-	fitted  bool          // to one screen
+	fitted  bool          // FitScreen was called, so long lines are clipped
 }
 
 // Transaction is a committed transaction.
 type Transaction struct {
 	XID     pg.TransactionID `json:"xid"`
 	Time    time.Time        `json:"time"`
-	Commit  pg.LSN           `json:"commit_lsn"`
-	Before  pg.LSN           `json:"before_lsn"`
+	Commit  pg.LSN           `json:"commit_lsn"` // the end of its commit record
+	Before  pg.LSN           `json:"before_lsn"` // the start of that record
 	Events  []Event          `json:"events"`
 	Tables  []rowout.Total   `json:"tables"`
 	Partial bool             `json:"partial,omitempty"` // it may have done more
@@ -57,10 +57,10 @@ type Transaction struct {
 	Status
 
 	first       pg.LSN                      // of its first write, if that is known
-	marked      bool                        // as an undo
-	relations   map[string]*pgcatalog.Named // by their full names
+	marked      bool                        // it has the mark of an undo
+	relations   map[string]*pgcatalog.Named // those of Events and Tables, by their full names
 	catalogHarm episode.Verb                // see harmOf
-	damage      error                       // of a catalog that it needs
+	damage      error                       // set if a corrupt catalog kept it from being described in full
 }
 
 // Event is a change that is not one of rows.
@@ -109,6 +109,8 @@ func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows i
 		if t.damage != nil {
 			l.Unreadable = append(l.Unreadable, rowout.Unreadable{Table: "pg_catalog", Reason: fmt.Sprintf("transaction %d: %v", t.XID, t.damage)})
 		}
+		// Nodes also note transactions that turn out to be of no interest, such as those with many TOAST tuples but few
+		// rows.
 		if inserted, modified := t.rows(); t.Partial || t.marked || len(t.Events) > 0 || inserted+modified >= minRows {
 			l.Transactions = append(l.Transactions, t)
 		}
@@ -120,8 +122,9 @@ func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows i
 	return l, nil
 }
 
-// OfTable lists the transactions that changed a table.
+// OfTable makes a list from the history of one table, which includes its small transactions.
 func OfTable(span rowout.Span, h *rowchange.TableHistory, decoder *rowout.Decoder) (_ *List, err error) {
+	// decode converts a name from its database's encoding, and keeps the first failure in err.
 	decode := func(encoding, name string) string {
 		if err == nil {
 			name, err = decoder.Text(encoding, name)
@@ -201,6 +204,7 @@ func (l *List) Limit(n int) {
 	if len(l.Transactions) <= n {
 		return
 	}
+	// Each ranking has indexes into l.Transactions, the most important first.
 	var suggested, losses, largest, latest, routine []int
 	modified := make([]int64, len(l.Transactions))
 	for i, t := range slices.Backward(l.Transactions) {

@@ -16,21 +16,31 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file encodes a set of transactions, its members, as a code that fits on a command line even if there are
+// thousands. codeOf makes a code, and Code.XIDs expands it. Both read every commit from the first member to the last.
+// Later releases must read the codes of this one, so the classes and their order must not change.
+
 // Code names a set of transactions in a few characters, as the value of --episode. It depends only on the commits from the
 // first member to the last, and not on what is routine, so it keeps its meaning in later histories and releases.
 //
 // The commits of that span are sorted by class, which is their files and kinds of write, and then by LSN. Members are then
 // mostly adjacent, and the code has the lengths of the alternating runs of other commits and of members.
+//
+// For example, a job's deletes (D) alternate with the application's inserts (i) as D i i D i D. If the span sorts as i
+// i i D D D, the runs are 3 and 3, and there would still be two for a job of any length.
 type Code struct {
-	from, to pg.LSN
-	runs     []uint64
-	checksum uint32 // of the members' IDs
+	from, to pg.LSN   // the start of the first member's commit record, and the end of the last one's
+	runs     []uint64 // other commits, members, other commits, and so on; the first may be 0
+	checksum uint32   // of the members' IDs
 }
 
 const codeVersion = 1
 
+// codeEncoding omits i, l, o and u, as Crockford's base 32 does.
 var codeEncoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
+// String encodes, in base 32: the version, the members' checksum, varints for the span's start, its length and the
+// runs, and 16 bits of a CRC of all that.
 func (c Code) String() string {
 	b := binary.BigEndian.AppendUint32([]byte{codeVersion}, c.checksum)
 	for _, n := range append([]uint64{uint64(c.from), uint64(c.to - c.from)}, c.runs...) {
@@ -39,7 +49,7 @@ func (c Code) String() string {
 	return codeEncoding.EncodeToString(binary.BigEndian.AppendUint16(b, uint16(crc32.ChecksumIEEE(b))))
 }
 
-// ParseCode detects mistyped and truncated codes.
+// ParseCode is the inverse of Code.String. It detects mistyped and truncated codes.
 func ParseCode(text string) (Code, error) {
 	const header, trailer = 5, 2
 	invalid := errors.New(`it is not the complete code that "everpage changes" printed`)
@@ -61,6 +71,7 @@ func ParseCode(text string) (Code, error) {
 		return Code{}, invalid
 	}
 	c := Code{from: pg.LSN(numbers[0]), to: pg.LSN(numbers[0] + numbers[1]), runs: numbers[2:], checksum: binary.BigEndian.Uint32(b[1:])}
+	// Encoding the result again checks both the version and the CRC.
 	if c.to <= c.from || c.String() != text {
 		return Code{}, invalid
 	}
@@ -72,13 +83,14 @@ func (c Code) End() pg.LSN { return c.to }
 
 // class is the commits of a span that wrote alike.
 type class struct {
-	key   string
+	key   string // a byte for DDL, large or small, followed by the result of appendFiles
 	count uint64
-	ranks []uint64 // of the members among them
+	ranks []uint64 // the positions of the members within the class; only codeOf sets them
 	next  uint64   // the position of its next commit in the sorted span
 }
 
-// sortClasses puts the classes that occur once first, since those of an application repeat, and sets their positions.
+// sortClasses orders the classes, and sets the position at which each begins. DDL comes first, then large and then
+// small transactions. Within each group, the classes that occur once come first, since those of an application repeat.
 func sortClasses(classes map[string]*class) []*class {
 	list := slices.SortedFunc(maps.Values(classes), func(a, b *class) int {
 		return cmp.Or(cmp.Compare(a.key[0], b.key[0]), cmp.Compare(min(a.count, 2), min(b.count, 2)), cmp.Compare(a.key, b.key))
@@ -91,6 +103,7 @@ func sortClasses(classes map[string]*class) []*class {
 	return list
 }
 
+// appendFiles appends a key that is equal for commits with the same kinds of write to the same files.
 func appendFiles(b []byte, files []pageapi.FileWrites) []byte {
 	for _, f := range slices.Backward(files) {
 		b = append(b, byte(f.Kinds))
@@ -149,7 +162,7 @@ func codeOf(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (cod
 	if pageapi.CodeOf(err) == pageapi.Invalid {
 		return code, false, nil
 	}
-	var covered uint64
+	var covered uint64 // the sum of the runs so far
 	for _, c := range sortClasses(classes) {
 		for _, rank := range c.ranks {
 			position := c.next + rank
@@ -164,6 +177,9 @@ func codeOf(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (cod
 }
 
 // XIDs returns the members in commit order. It fails unless they are the ones that were encoded.
+//
+// The first pass counts the classes, which tells where each begins in the sorted span. The second gives each commit its
+// position there. It is a member if that falls into a run with an odd index.
 func (c Code) XIDs(ctx context.Context, pages *pageapi.Client, branch uint32) (xids []pg.TransactionID, _ error) {
 	classes := map[string]*class{}
 	if err := c.classify(ctx, pages, branch, classes, func(_ pageapi.Commit, of *class) { of.count++ }); err != nil {

@@ -18,6 +18,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file supplies package episode with the history from which it learns what is routine. It reads backward from the
+// list's span in periods of a day. A period has the shapes of the transactions with notes, and the rates of the others:
+// how many commits wrote each file in each interval of time. Nodes know only files, so the catalogs must name them.
+
 // These bound the cost of learning the routine.
 const (
 	day         = 24 * time.Hour
@@ -29,16 +33,16 @@ const (
 // history is an episode.History that reads a lineage.
 type history struct {
 	*Advisor
-	list  *List // of the searched span; it receives remarks
-	notes []Transaction
-	marks *undomark.Marks
+	list  *List           // of the searched span; it receives remarks
+	notes []Transaction   // the transactions of that span that have notes
+	marks *undomark.Marks // the marks of the undos from the start of earliest on
 
-	periods  int
-	earliest rowout.Span // the last one that was read
-	earlyDDL int
+	periods  int         // the number of calls of Previous
+	earliest rowout.Span // the oldest span whose notes have been read
+	earlyDDL int         // the number of notes with DDL before the searched span
 
 	catalogs *catalogs                            // the last ones that were opened
-	lookups  int                                  // of catalogs, in this period
+	lookups  int                                  // how often catalogs were opened in this period
 	files    map[pg.RelFileLocator]episode.Effect // without a verb; empty for catalogs and TOAST
 	tables   map[string]string                    // a table of each family
 }
@@ -62,12 +66,17 @@ func (h *history) Previous(ctx context.Context) (*episode.Period, error) {
 	return p, err
 }
 
+// isUnreadable reports whether an error means that history has expired, is damaged, or cannot be served by an older
+// node.
 func isUnreadable(err error) bool {
 	code := pageapi.CodeOf(err)
 	return code == pageapi.OutOfWindow || code == pageapi.Corrupt || code == pageapi.Invalid
 }
 
 // latestPeriod extends a short span to a day, so that all periods have the same resolution.
+//
+// If there is nothing to add, or it is unreadable, the period is the span alone. If even the span's rates are corrupt,
+// the search goes on with its notes, and the list says so.
 func (h *history) latestPeriod(ctx context.Context) (*episode.Period, error) {
 	span := h.list.Span
 	h.earliest = span
@@ -128,8 +137,10 @@ func (h *history) notesBefore(ctx context.Context, since time.Time) (*episode.Pe
 	return p, nil
 }
 
+// verbs maps an episode.Verb to the nodes' kind of write.
 var verbs = [...]pageapi.WriteKinds{episode.Insert: pageapi.Inserts, episode.Update: pageapi.Updates, episode.Delete: pageapi.Deletes}
 
+// addRates sets the rates, their width and the undone jobs of a period, from the commits in (from, to].
 func (h *history) addRates(ctx context.Context, p *episode.Period, from, to pg.LSN) error {
 	rates, err := h.Source.Pages.WriteRates(ctx, pageapi.Position{Branch: h.list.Branch, LSN: to}, from, episode.Intervals)
 	if err != nil {
@@ -139,6 +150,8 @@ func (h *history) addRates(ctx context.Context, p *episode.Period, from, to pg.L
 		const format = "runs of small transactions before %s may be missing: an older release ingested or serves that history"
 		h.list.Notes = append(h.list.Notes, fmt.Sprintf(format, rates.Gaps[n-1].At))
 	}
+	// Name the files in the order of their last writes, the latest first, so that neighbors can share the opened
+	// catalogs.
 	lastWrite := func(s pageapi.WriteSeries) pg.LSN { return s.Buckets[len(s.Buckets)-1].End }
 	slices.SortStableFunc(rates.Series, func(a, b pageapi.WriteSeries) int { return cmp.Compare(lastWrite(b), lastWrite(a)) })
 	if p.Undone, err = h.undoneJobs(ctx, from, to); err != nil {
@@ -165,6 +178,9 @@ func (h *history) addRates(ctx context.Context, p *episode.Period, from, to pg.L
 }
 
 // undoneJobs returns the extents of the jobs whose undos commit in (from, to].
+//
+// An undo counts if it is still in effect and reverted at least minJob transactions. Rates do not identify
+// transactions, so without these extents an undone job would be a precedent that makes its repetition look routine.
 func (h *history) undoneJobs(ctx context.Context, from, to pg.LSN) (jobs []episode.Bucket, _ error) {
 	const minJob = 30
 	for _, m := range h.marks.All {
@@ -182,6 +198,9 @@ func (h *history) undoneJobs(ctx context.Context, from, to pg.LSN) (jobs []episo
 }
 
 // effectOn names a file that was written at an LSN. Most files are in the catalogs that were opened last.
+//
+// For any other file it opens the catalogs at that LSN, if mayOpen allows. The result has no verb, and is empty for a
+// catalog, a TOAST table, or a file that was not found.
 func (h *history) effectOn(ctx context.Context, file pg.RelFileLocator, at pg.LSN, mayOpen bool) (e episode.Effect, err error) {
 	if known, ok := h.files[file]; ok || file.Rel < pg.FirstNormalOid {
 		return known, nil
@@ -218,6 +237,7 @@ var errEnough = errors.New("enough commits")
 
 // Commits implements episode.History.
 func (h *history) Commits(ctx context.Context, after, until pg.LSN, fn func(episode.Transaction) bool) error {
+	// Commits with the same writes share one list of effects.
 	shapes := map[string][]episode.Effect{}
 	var key []byte
 	_, err := h.Source.Pages.Writes(ctx, pageapi.Position{Branch: h.list.Branch, LSN: until}, after, func(c pageapi.CommitWrites) (err error) {
@@ -244,6 +264,7 @@ func (h *history) Commits(ctx context.Context, after, until pg.LSN, fn func(epis
 	return err
 }
 
+// effectsOf returns an effect for each table and kind of write of a commit.
 func (h *history) effectsOf(ctx context.Context, c pageapi.CommitWrites) (effects []episode.Effect, _ error) {
 	for _, f := range c.Files {
 		e, err := h.effectOn(ctx, f.File, c.End, !c.DDL)

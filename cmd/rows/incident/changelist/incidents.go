@@ -17,16 +17,21 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file turns the episodes of a list into incidents with commands.
+// This file runs the search of package episode for a list, and turns the episodes into incidents with summaries,
+// commands and caveats. "everpage changes" calls Advisor.Annotate. The node's alert on unusual transactions needs only
+// Advisor.MarkRoutine.
 
 // findings is the episodes of a list's span.
 type findings struct {
 	*history
 	*episode.Result
-	described map[pg.LSN]*Transaction
+	described map[pg.LSN]*Transaction // the transactions whose rows are counted, by the ends of their commit records
 }
 
-// search labels the undos and the routine of a list.
+// search finds the episodes in a list's span, and sets Status and Routine of the list's transactions.
+//
+// For the list of one table, it also reads the notes of the whole span, and keeps only the episodes that have a member
+// in the list. The list's transactions without notes go to the search as evidence of their own.
 func (a *Advisor) search(ctx context.Context, l *List) (*findings, error) {
 	marks, err := undomark.Read(ctx, a.Source.Pages, a.Now, l.From)
 	if err != nil {
@@ -113,6 +118,7 @@ func (a *Advisor) Annotate(ctx context.Context, l *List, all bool) error {
 	return ctx.Err()
 }
 
+// kindOf returns the value of Incident.Kind for an episode.
 func kindOf(e *episode.Episode) string {
 	switch {
 	case e.Worst == episode.Truncate:
@@ -127,6 +133,8 @@ func kindOf(e *episode.Episode) string {
 	return "change"
 }
 
+// incident makes the incident of an episode. Its summary adds up the events and rows of the described members. The rows
+// of the other members were never counted, so it gives the number of their writes by activity.
 func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Incident, err error) {
 	i := &Incident{Kind: kindOf(e), Time: e.First, Database: e.Database, Count: e.Count, episode: e}
 	sum := &Transaction{}
@@ -151,6 +159,8 @@ func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Inciden
 	if i.Selection, err = SelectionOf(ctx, f.Source.Pages, &rowchange.Set{Branch: f.list.Branch, Transactions: i.members}); err != nil {
 		return nil, err
 	}
+	// If the run's activity accounts for all members, the JSON gives its span and table beside the code, in place of
+	// the IDs.
 	if i.Kind == "run" && i.Selection.Episode != "" && e.Counts[e.Run.Activity] >= e.Count { // for programs that know no codes
 		code := i.Selection.Episode
 		i.Selection = f.spanOf(episode.Run{Activity: e.Run.Activity, Bucket: e.Bucket})
@@ -216,6 +226,7 @@ func (f *findings) spanOf(r episode.Run) Selection {
 // caveats describes how the members of an episode may differ from an accident.
 func (f *findings) caveats(e *episode.Episode) (notes []string) {
 	switch {
+	// e.Normal estimates how many members are routine transactions.
 	case e.Normal >= 0.5 && e.Run != nil:
 		notes = append(notes, fmt.Sprintf("this also selects about %.0f routine transactions that look alike; --touching with --matching can exclude them", e.Normal))
 	case e.Normal >= 0.05, e.Estimated:
@@ -231,6 +242,7 @@ func (f *findings) caveats(e *episode.Episode) (notes []string) {
 		}
 		notes = append(notes, "this leaves out transactions that may belong to it: "+strings.Join(abridge(names), ", "))
 	}
+	// A job may still be running if it has been silent for at most three of its average gaps.
 	pause := max(5*time.Second, 3*e.Last.Sub(e.First)/time.Duration(e.Count))
 	switch {
 	case e.Cut:
@@ -276,13 +288,14 @@ func (f *findings) addOtherRuns(l *List) {
 	slices.SortStableFunc(l.Runs, func(a, b *Incident) int { return a.Time.Compare(b.Time) })
 }
 
-// routine describes the routine transactions of a list by their main effects, and counts the steady small ones.
+// routine returns the phrases of List.Routine. It counts the routine transactions by their first effects, and names the
+// tables that have steady small writes.
 func (f *findings) routine(l *List) []string {
 	counts := map[episode.Activity]int64{}
 	for i := range l.Transactions {
 		if t := &l.Transactions[i]; t.Routine {
 			a := t.shape().Effects[0].Activity
-			a.Verb = min(a.Verb, episode.Create)
+			a.Verb = min(a.Verb, episode.Create) // all DDL on a family shares one phrase
 			counts[a]++
 		}
 	}
@@ -299,6 +312,7 @@ func (f *findings) routine(l *List) []string {
 	return phrases
 }
 
+// member returns the transaction as an element of a rowchange.Set.
 func (t *Transaction) member(branch uint32) *rowchange.Transaction {
 	return &rowchange.Transaction{XID: t.XID, Branch: branch, Start: t.Before, End: t.Commit, Time: pg.TimestampOf(t.Time)}
 }

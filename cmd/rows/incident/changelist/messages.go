@@ -10,6 +10,10 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file presents the messages that a transaction wrote with pg_logical_emit_message, which "everpage changes" shows
+// with the rows of selected transactions. Nodes keep a limited number of messages, and only the beginning of a long
+// one.
+
 // Message is a transactional logical message.
 type Message struct {
 	Prefix    string `json:"prefix"`
@@ -25,7 +29,8 @@ func Messages(ctx context.Context, c *pageapi.Client, commit pageapi.Position) (
 	list = []Message{}
 	for _, s := range stored {
 		m := Message{Prefix: pg.Text(s.Prefix), Content: string(s.Content), Truncated: s.Truncated}
-		for cut := 1; s.Truncated && cut < utf8.UTFMax && !utf8.ValidString(m.Content); cut++ { // a split character
+		// Truncation may have split a character. Remove its remains, so that text is not mistaken for binary data.
+		for cut := 1; s.Truncated && cut < utf8.UTFMax && !utf8.ValidString(m.Content); cut++ {
 			m.Content = m.Content[:len(m.Content)-1]
 		}
 		line := "message " + m.Prefix + ": " + pg.Text(m.Content)
@@ -33,8 +38,8 @@ func Messages(ctx context.Context, c *pageapi.Client, commit pageapi.Position) (
 			m.Content = fmt.Sprintf(`\x%x`, s.Content)
 		}
 		switch list = append(list, m); {
-		case m.Prefix == pageapi.UndoPrefix: // shown as a label
-		case m == Message{Truncated: true}:
+		case m.Prefix == pageapi.UndoPrefix: // the mark of an undo, which Status.Labels describes
+		case m == Message{Truncated: true}: // the node's placeholder for the messages that it omitted
 			known = false
 		case m.Truncated:
 			lines = append(lines, line+" (truncated)")

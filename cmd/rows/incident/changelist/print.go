@@ -16,6 +16,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file puts transactions into words, for the terminal's table (screen.go) and the summaries of incidents, and
+// writes a list as CSV.
+
 // linesShown is the number of events and tables that a terminal shows of one transaction.
 const linesShown = 6
 
@@ -27,7 +30,11 @@ func FullName(database, table string) string {
 	return strings.TrimSuffix(pgcatalog.RelName{Relation: database}.String()+"."+table, ".")
 }
 
-// phrases describes what a transaction did. Objects, if they are known, replace the events of definitions.
+// phrases describes what a transaction did, with a phrase for each event and table, such as "shop.public.orders: 8000
+// deleted".
+//
+// t.Objects, if it is set, describes the DDL more precisely, and replaces all events but truncations and rewrites. Its
+// phrases from the first "create" on go last, so that abridging the result keeps the losses.
 func (t *Transaction) phrases() []string {
 	created := slices.IndexFunc(t.Objects, func(phrase string) bool { return strings.HasPrefix(phrase, "create ") })
 	if created < 0 {
@@ -56,6 +63,7 @@ func (t *Transaction) phrases() []string {
 	return append(phrases, t.Objects[created:]...)
 }
 
+// lines returns the lines of a transaction in the terminal's table: its abridged phrases, and its labels.
 func (t *Transaction) lines() []string {
 	lines := abridge(t.phrases())
 	if database := t.database(); len(t.Objects) > 0 && database != "" {
@@ -81,6 +89,7 @@ func withDatabase(phrase, database string) string {
 	return phrase + " in " + database
 }
 
+// abridge returns at most linesShown lines, of which the last counts the omitted ones. It may overwrite its argument.
 func abridge(lines []string) []string {
 	if len(lines) > linesShown {
 		return append(lines[:linesShown-1], fmt.Sprintf("and %d more", len(lines)-linesShown+1))
@@ -90,7 +99,7 @@ func abridge(lines []string) []string {
 
 func toSecond(t time.Time) string { return values.Time(pg.TimestampOf(t.Truncate(time.Second))) }
 
-// remarks names the unreadable tables, and has the notes.
+// remarks returns a line for each unreadable table and each of l.Notes, escaped for a terminal.
 func (l *List) remarks() (lines []string) {
 	for _, u := range l.Unreadable {
 		lines = append(lines, rowout.Escape("unreadable: "+FullName(u.Database, u.Table)+": "+u.Reason))
@@ -109,11 +118,15 @@ func (l *List) PrintRemarks(w io.Writer) {
 }
 
 // WriteCSV writes a line for each event and each table of a transaction.
+//
+// A transaction with neither gets one line. protectFormulas and warnings concern values that a spreadsheet would run as
+// formulas; see rowout.NewCSV.
 func (l *List) WriteCSV(w io.Writer, protectFormulas bool, warnings io.Writer) error {
 	out := bufio.NewWriter(w)
 	csv := rowout.NewCSV(out, protectFormulas, warnings)
 	err := csv.Strings("time", "xid", "commit_lsn", "before_lsn", "partial", "kind", "database", "table", "inserted", "updated", "deleted")
 	for _, t := range l.Transactions {
+		// write takes the columns from "kind" on. Empty and missing ones are NULL.
 		write := func(fields ...string) {
 			line := make([][]byte, 11)
 			head := []string{t.Time.Format(time.RFC3339Nano), fmt.Sprint(t.XID), t.Commit.String(), t.Before.String(), fmt.Sprint(t.Partial)}

@@ -21,13 +21,18 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file resolves notes into transactions with names and events; describeAll is its entry point. The WAL has no
+// statements, so DDL is inferred by comparing the catalogs at the start and at the end of the commit record. For
+// example, a relation that only the former have was dropped, and a table whose file differs was truncated or rewritten.
+
 // Each note with DDL costs some round trips, so consecutive runs of notes are resolved side by side.
 const (
 	workers   = 8
 	ddlPerRun = 64
 )
 
-// describeAll returns a transaction for each note.
+// describeAll returns a transaction for each note, in the same order. A corrupt catalog makes only the transactions
+// that need it partial. Any other error fails the call.
 func describeAll(ctx context.Context, c *pageapi.Client, branch uint32, notes *pageapi.Notable, progress func(done, total int)) ([]Transaction, error) {
 	out := make([]Transaction, len(notes.Transactions))
 	group, ctx := errgroup.WithContext(ctx)
@@ -75,7 +80,7 @@ func recoverTo(err *error) {
 // resolver turns notes into names and events. It takes the notes in commit order.
 type resolver struct {
 	source pgcatalog.Source
-	gaps   []pageapi.LSNRange
+	gaps   []pageapi.LSNRange // where notes may be missing
 	// current is valid until the next note with DDL, since permanent relations change in no other transaction.
 	current *catalogs
 }
@@ -84,10 +89,11 @@ type resolver struct {
 type catalogs struct {
 	*pgcatalog.Names
 	at    pg.LSN
-	files map[pg.RelFileLocator]*pgcatalog.Named
+	files map[pg.RelFileLocator]*pgcatalog.Named // nil for a file that no relation has
 }
 
-// at returns catalogs that are right at an LSN.
+// at returns catalogs that are right at an LSN. It reuses the current ones unless a gap, which may hide DDL, lies
+// between.
 func (r *resolver) at(ctx context.Context, lsn pg.LSN) (*catalogs, error) {
 	if c := r.current; c != nil && !slices.ContainsFunc(r.gaps, func(g pageapi.LSNRange) bool { return g.After < lsn && g.At > c.at }) {
 		return c, nil
@@ -104,6 +110,9 @@ func (r *resolver) cached() pgcatalog.Source { return tabledef.Cached(r.source, 
 
 // after returns the catalogs after a transaction with DDL. If that changed only ordinary relations, most of what is known
 // of the catalogs before it stays right.
+//
+// The catalogs are opened anew if the note does not tell which relations changed, or if the transaction may have
+// redefined a catalog or changed a database or a schema.
 func (r *resolver) after(ctx context.Context, before *catalogs, note *pageapi.NotableTransaction) (*catalogs, error) {
 	r.current = nil
 	if note.Partial || len(note.Relations) == 0 || note.Relations[0] < pg.FirstNormalOid {
@@ -184,6 +193,8 @@ func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransactio
 		return t, err
 	}
 
+	// Sort the written files into catalogs, which are evidence of DDL, and tables, whose rows are counted. A file that
+	// the transaction dropped has a name only in the catalogs before it.
 	var written []catalogWrite
 	for _, f := range note.Files {
 		named, err := after.byFile(ctx, f.File)
@@ -295,6 +306,9 @@ func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.Notab
 	return nil
 }
 
+// eventOf infers what happened to a relation from its rows of pg_class before and after a transaction. One may be nil.
+// A new file means TRUNCATE only for an ordinary table that stayed in its tablespace and was not rebuilt under a
+// transient relation.
 func eventOf(note *pageapi.NotableTransaction, old, now *pgcatalog.Named) rowchange.EventKind {
 	switch {
 	case old == nil:
@@ -324,7 +338,9 @@ var (
 	}
 )
 
-// addCatalogEvents reports the DDL that is not about relations.
+// addCatalogEvents reports the DDL that is not about relations, and sets t.catalogHarm. Apart from created and dropped
+// databases, such an event names only the catalog. It must follow addRelationEvents: if that found no event for the
+// note's relations, they are taken to be temporary.
 func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *pageapi.NotableTransaction, written []catalogWrite) error {
 	onlyTemporary := len(note.Relations) > 0 && len(t.Events) == 0
 	if !onlyTemporary {
@@ -348,6 +364,7 @@ func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *p
 	return nil
 }
 
+// addDatabaseEvents reports the databases that exist on only one side of the commit.
 func (r *resolver) addDatabaseEvents(ctx context.Context, t *Transaction) error {
 	old, err := pgcatalog.DatabaseNames(ctx, r.source, t.Before)
 	if err != nil {

@@ -11,12 +11,13 @@ import (
 	"everpage/cmd/rows/change/rowout"
 )
 
-// This file lays out a list for a terminal.
+// This file lays out a list for a terminal. "everpage changes" calls FitScreen before Print unless the user gives
+// --limit.
 
 const (
 	screenLines    = 20
 	screenColumns  = 120
-	incidentsShown = 3
+	incidentsShown = 3 // the likeliest accident, and two less likely ones
 )
 
 // FitScreen omits routine, and as many other transactions as it takes for Print to fill at most one screen. It can be called
@@ -38,6 +39,8 @@ func (l *List) Print(w io.Writer, title string) error {
 	return err
 }
 
+// layout returns all lines of the output: the title, the table of transactions, a line each for the routine and for the
+// runs that belong to no episode, the less likely incidents, the remarks, and the conclusion.
 func (l *List) layout(title string) []string {
 	lines := []string{l.clip(fmt.Sprintf("%s %s: %d", rowout.Escape(title), l.Span, len(l.Transactions)+l.Omitted))}
 	lines = append(lines, l.table()...)
@@ -67,6 +70,7 @@ func (l *List) layout(title string) []string {
 	return slices.Concat(lines, []string{""}, l.conclusion())
 }
 
+// table returns a header and the lines of each transaction, of which only the first has its time and ID.
 func (l *List) table() (lines []string) {
 	timeWidth, xidWidth := 0, len("XID")
 	for _, t := range l.Transactions {

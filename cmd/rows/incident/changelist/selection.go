@@ -11,19 +11,25 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file writes a choice of transactions as the flags of a suggested command. It has three forms: a code (code.go),
+// a list of transaction IDs, or a span of LSNs with filters.
+
 // Selection is the flags by which undo and changes select transactions. Episode takes precedence over the others.
 type Selection struct {
 	Episode  string             `json:"episode,omitempty"` // a Code
 	XIDs     []pg.TransactionID `json:"xids,omitempty"`
 	From     pg.LSN             `json:"from_lsn,omitempty"`
 	To       pg.LSN             `json:"to_lsn,omitempty"`
-	Touching []string           `json:"touching,omitempty"`
-	Kinds    []string           `json:"kinds,omitempty"`
-	Matching string             `json:"matching,omitempty"`
+	Touching []string           `json:"touching,omitempty"` // tables that the transactions wrote
+	Kinds    []string           `json:"kinds,omitempty"`    // insert, update or delete
+	Matching string             `json:"matching,omitempty"` // an SQL condition on the written rows
 	Database string             `json:"database,omitempty"` // of the tables
 }
 
 // SelectionOf returns a short selection of exactly the transactions of a set.
+//
+// It always has their IDs. For more than a few it also has a code, unless an older release ingested a member and so did
+// not record what a code needs.
 func SelectionOf(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (s Selection, _ error) {
 	const maxListed = 4
 	for _, t := range set.Transactions {

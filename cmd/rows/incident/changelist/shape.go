@@ -13,7 +13,10 @@ import (
 	"everpage/pageapi/pgcatalog"
 )
 
-// This file translates described transactions into the shapes that package episode compares.
+// This file translates described transactions into the shapes that package episode compares. A shape is a list of
+// effects, each a verb on an object. Objects whose writes are precedents for each other share a family: the partitions
+// of a table do, and so do names that differ only in a date or a long number. The verbs of DDL are ordered by their
+// harm.
 
 // serialNumber matches the dates and counters in the names of partitions and staging tables.
 var serialNumber = regexp.MustCompile(`\d{3,}([_-]?[mdw]?\d+)*`)
@@ -26,8 +29,10 @@ func parentOf(n *pgcatalog.Named) string {
 	return n.String()
 }
 
+// familyOf returns the family of a full name. For example, import_2024_05 becomes import_*.
 func familyOf(name string) string { return serialNumber.ReplaceAllString(name, "*") }
 
+// isMigrationTable reports whether a family is the table in which a migration tool records what it has applied.
 func isMigrationTable(family string) bool {
 	return migration.IsTable(strings.Trim(family[strings.LastIndex(family, ".")+1:], `"`))
 }
@@ -59,6 +64,7 @@ func (s Status) standing() episode.Standing {
 	return episode.InEffect
 }
 
+// shape returns the transaction with an effect for each event, followed by one for each table and kind of write.
 func (t *Transaction) shape() *episode.Transaction {
 	s := &episode.Transaction{XID: t.XID, Standing: t.standing(), First: cmp.Or(t.first, t.Before), Start: t.Before, End: t.Commit, Time: t.Time}
 	// The other changes of the catalogs go without saying beside a dropped relation.
@@ -106,7 +112,7 @@ func verbOf(e Event, implied episode.Verb) episode.Verb {
 		return episode.Alter
 	case kind == rowchange.Dropped && strings.HasSuffix(e.Object, "index"):
 		return episode.DropMinor
-	case kind == rowchange.Dropped && e.Object != "" && !strings.HasSuffix(e.Object, "table"):
+	case kind == rowchange.Dropped && e.Object != "" && !strings.HasSuffix(e.Object, "table"): // such as a view
 		return episode.Redefine
 	case kind == rowchange.Dropped, has(rowchange.ColumnDropped):
 		return episode.Drop
@@ -120,6 +126,9 @@ func verbOf(e Event, implied episode.Verb) episode.Verb {
 
 // harmOf tells from the writes to the catalogs whether a transaction may have dropped or replaced a definition. Only an
 // outline, which is far more expensive, can confirm that.
+//
+// It returns Alter for no harm, DropMinor for a dropped constraint, and otherwise Redefine. hasRelations says whether
+// the transaction's note lists any relations.
 func harmOf(written []catalogWrite, hasRelations bool) episode.Verb {
 	harm := episode.Alter
 	for _, w := range written {

@@ -7,13 +7,16 @@ import (
 	"slices"
 )
 
+// This file turns the steps that group.go has chosen into an Episode, and weighs it. The weight expresses every kind of
+// loss as a number of rows, so that a dropped table can be ranked against a mass update.
+
 // Episode is transactions that depart from routine together, and may be an accident.
 type Episode struct {
 	Bucket
 	Database string
 	Members  []*Transaction     // in commit order
-	Counts   map[Activity]int64 // of the members' effects
-	Worst    Verb               // of what it did to objects that existed
+	Counts   map[Activity]int64 // how many effects of the members have each activity
+	Worst    Verb               // the most harmful thing that it did to an object that it had not created
 	Weight   float64            // of what it destroyed, in rows
 	Modified int64              // rows that it updated or deleted, at least
 	Load     bool               // it created and filled tables, as a dump does
@@ -33,14 +36,16 @@ type Episode struct {
 
 // What losses weigh, in rows.
 const (
-	minorWeight      = 1
-	loadWeight       = 50
-	definitionWeight = 100
-	tableWeight      = 1000 // at least
-	databaseWeight   = 1e12
+	minorWeight      = 1    // a dropped index or constraint
+	loadWeight       = 50   // a loaded dump
+	definitionWeight = 100  // a replaced definition, or a changed column type
+	tableWeight      = 1000 // the minimum for a truncation, or a dropped table or column
+	databaseWeight   = 1e12 // a dropped database, which outranks everything else
 )
 
-// compareEpisodes orders by the magnitude of the loss, and then puts later episodes first.
+// compareEpisodes puts episodes that are in effect before undone ones, then orders them by the power of ten of their
+// weights, descending, and then puts later ones first. The factor 1.0001 keeps rounding from demoting an exact power of
+// ten.
 func compareEpisodes(a, b *Episode) int {
 	magnitude := func(e *Episode) float64 { return math.Floor(math.Log10(e.Weight * 1.0001)) }
 	return cmp.Or(cmp.Compare(a.Members[0].Standing, b.Members[0].Standing), cmp.Compare(magnitude(b), magnitude(a)), cmp.Compare(b.End, a.End))
@@ -65,6 +70,7 @@ func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 	s := scale{finder: f, Episode: e, dropped: map[string]bool{}, filled: map[string]int64{}}
 	for i, d := range steps {
 		s.stepwise = s.stepwise || !d.has(func(v Verb) bool { return v != Insert })
+		// A pause is expected within a job. Between other steps, it suggests that they may be unrelated.
 		if i > 0 && !(d.job && steps[i-1].job) && d.began.Sub(steps[i-1].Time) > shortPause {
 			e.Loose = true
 		}
@@ -83,6 +89,7 @@ func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 			e.Run = &d.run.Run
 		}
 	}
+	// A few modified rows count as a loss only in the table that the user named.
 	if e.Modified >= MassRows || (c.known && s.inDamaged) {
 		e.Weight += s.rows
 	}
@@ -100,7 +107,7 @@ func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 type scale struct {
 	*finder
 	*Episode
-	dropped   map[string]bool
+	dropped   map[string]bool  // the objects that the episode has dropped or truncated
 	filled    map[string]int64 // the rows inserted into each object that the episode has created
 	rows      float64          // the weight of the modified rows
 	inDamaged bool             // it modified the table that the user named
@@ -108,6 +115,8 @@ type scale struct {
 	migration bool             // a migration tool recorded it
 }
 
+// weigh adds an effect to the episode. Nothing is lost in an object that the episode itself created, so for such an
+// object it only tracks the inserted rows, which isLoad needs.
 func (s *scale) weigh(e Effect) {
 	if _, own := s.filled[e.Object]; own {
 		switch e.Verb {
@@ -143,6 +152,7 @@ func (s *scale) weigh(e Effect) {
 	}
 }
 
+// weighRows adds an update or a delete. newEpisode decides whether the sum counts toward the weight.
 func (s *scale) weighRows(e Effect) {
 	s.Modified += e.Rows
 	s.inDamaged = s.inDamaged || s.damaged[e.Family]
@@ -153,8 +163,12 @@ func (s *scale) weighRows(e Effect) {
 	}
 }
 
-// isLoad is false for a few tables that were created with their rows, which are copies or reports,
-// and for the tables that a migration fills.
+// isLoad reports whether the episode looks like the load of a dump. It must have put at least MassRows rows into tables
+// that it created, and must not be a recorded migration. Then there are two cases:
+//
+//   - It replaced something: it dropped a database, or filled a table of a name that it had dropped.
+//   - In a known database, and without losing a table or a column's values, it filled more than three tables, or at
+//     least two if a step did nothing but insert. A few tables that were created with their rows are copies or reports.
 func (s *scale) isLoad() bool {
 	var tables, rows int64
 	replaces := s.Worst == DropDatabase
@@ -168,7 +182,11 @@ func (s *scale) isLoad() bool {
 	return rows >= MassRows && !s.migration && (replaces || (s.Known && (tables > 3 || (tables > 1 && s.stepwise)) && s.Worst < Retype))
 }
 
-// noteHiddenBatches reports where routine has the activity of a job's large transactions during the job.
+// noteHiddenBatches completes e.LeftOut with the activities of which the episode may lack some batches. It examines
+// those that occur at least three times among the members. A batch may be missing in two cases:
+//
+//   - A counted transaction with the activity committed during the episode, but was judged routine.
+//   - The members with the activity are as many as the counted ones, yet small transactions have it at about that time.
 func (f *finder) noteHiddenBatches(e *Episode) {
 	for _, a := range slices.SortedFunc(maps.Keys(e.Counts), compareActivities) {
 		if a.Verb.isDDL() || e.Counts[a] < 3 {

@@ -5,7 +5,9 @@ import (
 	"time"
 )
 
-// This file joins departures into chains, and cuts episodes from those.
+// This file turns departures into episodes, for Search.Find. finder.chains joins departures that are close in time,
+// chain.roles tells which steps of a chain did harm, and finder.cut chooses those and the steps that complete them.
+// finder.episodes drives all three.
 
 // The longest time between two steps of an accident. Where routine is unknown, good work departs from it too, so only the
 // pace of a program joins transactions.
@@ -17,9 +19,9 @@ const (
 // chain is departures that are close together in one database.
 type chain struct {
 	steps   []departure
-	known   bool              // the database's routine is
-	jobs    map[Activity]bool // of the steps that are parts of jobs
-	created map[string]bool
+	known   bool              // the database was known when the chain began
+	jobs    map[Activity]bool // the activities of the steps that are parts of jobs
+	created map[string]bool   // the objects that the steps created
 }
 
 // resumes reports whether a departure continues a chain's job, or fills the tables that the chain has created.
@@ -38,6 +40,8 @@ func (c *chain) adjoins(d departure) bool {
 	return c.pause(d) <= shortPause && d.job == c.steps[0].job
 }
 
+// pause returns the time from the chain's last commit to the beginning of d. If the clock went back, it returns by how
+// much.
 func (c *chain) pause(d departure) time.Duration {
 	last := c.steps[len(c.steps)-1].Time
 	return max(d.began.Sub(last), last.Sub(d.Time))
@@ -56,6 +60,9 @@ func (c *chain) add(d departure) {
 }
 
 // chains joins the departures. An undo and the drop of a database end all chains of their database.
+//
+// A chain stays open for maxJobPause after its last step, so a database can have several. A departure joins the first
+// one that it adjoins or resumes. Undone transactions never share a chain with those in effect, and undos are in none.
 func (f *finder) chains() (all []*chain) {
 	slices.SortFunc(f.departed, func(a, b departure) int { return compareCommits(a.Transaction, b.Transaction) })
 	open := map[string][]*chain{}
@@ -92,7 +99,10 @@ const (
 	harmful
 )
 
-// roles classifies the steps. In an unknown database, the chain may have created and filled the real tables.
+// roles returns the role of each step, which is the worst one among its effects.
+//
+// Two rules differ in an unknown database. The chain may have created and filled the real tables, so only DDL on its
+// own objects is scratch. And an update or a delete is harmful only if it is a mass change, or part of a job or a run.
 func (c *chain) roles() []role {
 	roles := make([]role, len(c.steps))
 	fresh := map[string]bool{} // false: it was there before the chain
@@ -138,6 +148,7 @@ func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 			last = i
 		}
 	}
+	// replaced has the objects and databases that the included steps have destroyed or created so far.
 	replaced := map[string]bool{}
 	isReplaced := func(e Effect) bool { return replaced[e.Object] || replaced[e.Database] }
 	loading := slices.ContainsFunc(c.steps[first:], func(d departure) bool { return d.rows()-modified(d.Transaction) >= MassRows })
@@ -149,12 +160,12 @@ func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 			include = d.job && d.run != nil // the first round of a loop
 		case roles[i] == wanted:
 			include = true
-		case d.run != nil:
+		case d.run != nil: // a member of a run
 			lastRound := i == last+1 && c.steps[last].job
 			include = i < last || lastRound || (replaces && f.levels[d.run.Activity] == 0)
 		case c.known:
 			include = i < last || replaces || d.has(Verb.isDDL)
-		case replaces && roles[i] == additive:
+		case replaces && roles[i] == additive: // in an unknown database
 			include = loading || slices.ContainsFunc(d.Effects, func(e Effect) bool { return e.Verb == Create && isReplaced(e) })
 		}
 		if !include {
@@ -170,7 +181,13 @@ func (f *finder) cut(c *chain, roles []role, wanted role) (steps []departure) {
 	return steps
 }
 
-// episodes returns the possible accidents among the departures, in order.
+// episodes returns the possible accidents among the departures, the likeliest first. If wanted is not nil, it must
+// accept a member of each. A chain normally yields the episode of its harmful steps, with these exceptions:
+//
+//   - In a known database, the whole chain is the episode if it loaded a dump and did no certain harm otherwise. It is
+//     also the episode, with little weight, if it only inserted many rows into existing tables.
+//   - In an unknown database, the scratch steps form a second episode, with the least weight, because the objects that
+//     the chain created may be the real ones.
 func (f *finder) episodes(wanted func(*Transaction) bool) (found []*Episode) {
 	for _, c := range f.chains() {
 		roles := c.roles()

@@ -1,9 +1,3 @@
-// Package episode separates accidents from ordinary work. It sees only the shapes of transactions: their tables, their
-// kinds of write and their rough sizes. See docs/internals/incidents.md.
-//
-// Each activity of each size is a series in time. What is steady in a series is routine, and so is a burst that recurs
-// (routine.go). The transactions of the other bursts depart from routine (search.go, small.go). Departures that are close
-// together in one database form an episode (group.go), and episodes rank by what they destroyed (episode.go).
 package episode
 
 import (
@@ -14,6 +8,9 @@ import (
 
 	"everpage/wal/pg"
 )
+
+// This file defines the input of a search: transactions reduced to their shapes, counts of transactions over time, and
+// the History through which the caller supplies both.
 
 // MassRows is the number of rows from which nodes count a transaction's rows, and from which a change is a mass change.
 const MassRows = 100
@@ -38,6 +35,7 @@ const (
 
 func (v Verb) isDDL() bool { return v >= Create }
 
+// harms reports whether the verb may destroy data or a definition.
 func (v Verb) harms() bool { return v != Insert && v != Create && v != Alter }
 
 // Activity is one kind of write to a family of objects, such as the partitions of a table.
@@ -52,7 +50,7 @@ func compareActivities(a, b Activity) int {
 	return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(a.Family, b.Family), cmp.Compare(a.Verb, b.Verb))
 }
 
-// Effect is a part of a transaction's shape.
+// Effect is what a transaction did to one object. A transaction's effects are its shape.
 type Effect struct {
 	Activity
 	Object string // the member of the family; for an unnamed object, its catalog
@@ -64,9 +62,9 @@ type Standing uint8
 
 // The values of Standing. Only transactions in effect are evidence of routine.
 const (
-	InEffect Standing = iota
-	Undone
-	Undo
+	InEffect Standing = iota // no undo has reverted all of it
+	Undone                   // an undo has reverted it
+	Undo                     // it is itself an undo
 )
 
 // Transaction is a commit with its shape.
@@ -81,6 +79,7 @@ type Transaction struct {
 
 func compareCommits(a, b *Transaction) int { return cmp.Compare(a.End, b.End) }
 
+// database returns the first database that an effect names, or "" if there is none.
 func (t *Transaction) database() (name string) {
 	for _, e := range t.Effects {
 		name = cmp.Or(name, e.Database)
@@ -92,6 +91,7 @@ func (t *Transaction) has(test func(Verb) bool) bool {
 	return slices.ContainsFunc(t.Effects, func(e Effect) bool { return test(e.Verb) })
 }
 
+// rows returns the number of rows that the transaction inserted, updated or deleted.
 func (t *Transaction) rows() (n int64) {
 	for _, e := range t.Effects {
 		if !e.Verb.isDDL() {
@@ -103,13 +103,14 @@ func (t *Transaction) rows() (n int64) {
 
 func (t *Transaction) bucket() Bucket { return Bucket{1, t.Start, t.End, t.Time, t.Time} }
 
-// Bucket counts successive transactions.
+// Bucket summarizes some transactions by their number and their extent in the WAL and in time.
 type Bucket struct {
 	Count       int64
 	Start, End  pg.LSN    // the start of the first commit record, and the end of the last
 	First, Last time.Time // the times of these two
 }
 
+// add extends b by the transactions of o, which must not be empty.
 func (b *Bucket) add(o Bucket) {
 	if b.Count == 0 || o.Start < b.Start {
 		b.Start, b.First = o.Start, o.First
@@ -127,6 +128,7 @@ func (b Bucket) Distance(o Bucket) time.Duration {
 
 func (b Bucket) duration() time.Duration { return b.Last.Sub(b.First) }
 
+// includes reports whether t committed within the bucket's extent, whether or not the bucket counts it.
 func (b Bucket) includes(t *Transaction) bool { return b.Start < t.End && t.End <= b.End }
 
 // Period is what nodes have recorded of a part of the history.
@@ -138,7 +140,7 @@ type Period struct {
 	Undone []Bucket              // the extents of the jobs that its undos reverted
 }
 
-// History is the past of one lineage.
+// History is the past of one lineage, that is, of one unforked line of WAL.
 type History interface {
 	// Previous returns the period before those that it has returned, or nil. The first one includes the searched span.
 	Previous(ctx context.Context) (*Period, error)

@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// This file builds the norm from the periods that a search has read, and answers the search's two questions about it:
+// whether a counted transaction departs from routine (burstOf), and which runs of small transactions do
+// (smallDepartures). Both build a series and apply the rules of routine.go to it.
+
 // Intervals is the number of buckets into which a History should divide a day.
 const Intervals = 256
 
@@ -15,14 +19,14 @@ type norm struct {
 	grid
 	since time.Time // bursts that end earlier are not judged
 
-	small   map[Activity]series
-	levels  map[Activity]float64         // of small
+	small   map[Activity]series          // the small transactions
+	levels  map[Activity]float64         // the level of each series in small, or 0 if it is not steady
 	traffic map[string]series            // the small writes of each database
 	load    map[string]map[int64]float64 // of each database; see grid.bursts
-	undone  []Bucket
+	undone  []Bucket                     // the extents of the jobs that undos have reverted
 
-	counted map[Activity][]sized
-	judged  map[sizeClass]series // a cache of departures
+	counted map[Activity][]sized // the counted transactions that are in effect
+	judged  map[sizeClass]series // the cached results of departuresLike
 }
 
 // sized is a transaction with the size of one of its effects.
@@ -45,10 +49,11 @@ func (e Effect) size() int64 {
 	return e.Rows
 }
 
-// isSmall reports whether a transaction has a note only for the tuples of its TOAST tables, or the like.
+// isSmall reports whether a transaction has no DDL and fewer than MassRows rows. It may still have a note, because
+// nodes also count the tuples of TOAST tables.
 func isSmall(t *Transaction) bool { return !t.has(Verb.isDDL) && t.rows() < MassRows }
 
-// newNorm takes periods, newest first.
+// newNorm merges periods, which are ordered newest first, onto one grid that is at least as coarse as each of them.
 func newNorm(s *Search, periods []*Period) *norm {
 	n := &norm{
 		grid:  grid{from: periods[len(periods)-1].From, to: s.Span.Last},
@@ -121,6 +126,9 @@ func (n *norm) steady() (list []Activity) {
 
 // measureLoad finds the intervals in which most of a database's three busiest insertions were above their levels. More
 // users cause more of every activity, which is no departure.
+//
+// Those insertions are the database's gauges. An interval's load is the highest ratio of count to level that two gauges
+// reach. For example, ratios of 1, 3 and 40 give a load of 3.
 func (n *norm) measureLoad() {
 	type cell struct {
 		database string
@@ -168,6 +176,10 @@ func (n *norm) knows(database string, at time.Time) bool {
 
 // burstOf returns the departing burst that a counted transaction belongs to. ok is false if the transaction is routine.
 // Minor effects, such as the entry in a job's log, do not decide.
+//
+// The transaction departs if any other effect does. The caller recognizes a job by the burst's count, so the result is
+// the burst with the most transactions. It is empty if only DDL departs. Undos and undone transactions are never
+// routine.
 func (n *norm) burstOf(t *Transaction) (largest Bucket, ok bool) {
 	if t.Standing != InEffect {
 		return t.bucket(), true
@@ -194,9 +206,12 @@ func (n *norm) burstOf(t *Transaction) (largest Bucket, ok bool) {
 	return largest, ok
 }
 
-// departuresLike judges the series of the effects that are not much smaller than one.
+// departuresLike returns the departing bursts among the counted transactions that have e's activity and at least about
+// a quarter of its size. Regular deletes of 200 rows are thus no precedent for one of 50,000.
+//
+// A history shorter than shortHistory proves nothing to be routine, so there the whole series departs if no part does.
 func (n *norm) departuresLike(e Effect) series {
-	rounded := math.Exp2(math.Floor(2*math.Log2(float64(max(e.size(), 1)))) / 2) // so that there are few classes
+	rounded := math.Exp2(math.Floor(2*math.Log2(float64(max(e.size(), 1)))) / 2) // down to a power of sqrt(2), so that there are few classes
 	class := sizeClass{e.Activity, int64(rounded / similarity)}
 	if found, ok := n.judged[class]; ok {
 		return found
@@ -216,7 +231,11 @@ func (n *norm) departuresLike(e Effect) series {
 	return n.judged[class]
 }
 
-// smallDepartures judges the small transactions of an activity.
+// smallDepartures returns the runs of an activity. A burst is no run if it serves a queue, or if it lasts for steadyFor
+// and does not shrink its table.
+//
+// Deletes that shrink a table throughout a very short history would pass for its level. They are returned as one run,
+// and the level is reset.
 func (n *norm) smallDepartures(a Activity) series {
 	s := n.small[a]
 	bursts := n.bursts(s, n.levels[a], n.load[a.Database])
@@ -237,6 +256,7 @@ func (n *norm) servesQueue(a Activity, b Bucket) bool {
 	if a.Verb == Insert || len(inserts) == 0 {
 		return false
 	}
+	// Deletes keep pace with the inserts of the same time, within a factor of 1.5.
 	if inserted := inserts.near(b, 0).Count; a.Verb == Delete && 3*inserted > 2*b.Count && 2*inserted < 3*b.Count {
 		return true
 	}

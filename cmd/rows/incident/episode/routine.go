@@ -7,7 +7,12 @@ import (
 	"time"
 )
 
-// This file decides which parts of one series are routine.
+// This file decides which parts of one series are routine. norm.go takes each series through three steps:
+//
+//  1. grid.level finds its steady rate, if it has one.
+//  2. grid.bursts finds the intervals that exceed that rate.
+//  3. grid.departures keeps the bursts that lack precedents. A precedent is another burst of the series, earlier or
+//     later, that is not much smaller and was not undone.
 
 const (
 	day = 24 * time.Hour
@@ -55,6 +60,7 @@ type grid struct {
 
 func (g grid) length() time.Duration { return max(g.to.Sub(g.from), g.width) }
 
+// interval returns the number of the interval in which a bucket begins.
 func (g grid) interval(b Bucket) int64 { return int64(b.First.Sub(g.from) / g.width) }
 
 // series merges the buckets that begin in the same interval.
@@ -71,6 +77,9 @@ func (g grid) series(buckets []Bucket) (s series) {
 }
 
 // fills reports whether work has gone on since the history began. In a short history, only that tells routine from a job.
+//
+// all sums the work, and occasions is the number of its parts. The work must extend over half of the history, and must
+// have begun soon after the history did, as measured by the history's length and by the work's own pace.
 func (g grid) fills(all Bucket, occasions int) bool {
 	if occasions < 5 || all.duration() < max(g.length()/2, shortPause) {
 		return false
@@ -84,6 +93,11 @@ func (g grid) fills(all Bucket, occasions int) bool {
 
 // level returns the transactions in an interval of a series' busy hours, or 0 if the series is not steady. A suspect
 // series is not its own norm merely because it takes up most of a short history.
+//
+// A series is steady if it is active, counting short pauses, for the busy time: four hours for each day of history, but
+// at least four hours, and at most half of the history. The level is then the highest count that remains after the
+// busiest intervals, worth that time, are set aside. A shorter accident therefore cannot set the level. A sparse series
+// has too few intervals for that, and its level is the share of its active intervals that have a commit.
 func (g grid) level(s series, suspect bool) float64 {
 	var active time.Duration
 	counts := make([]int64, len(s))
@@ -111,12 +125,17 @@ func (g grid) level(s series, suspect bool) float64 {
 // burst is successive intervals above a series' level.
 type burst struct {
 	Bucket
-	excess   float64 // transactions
-	undone   bool
-	distinct bool // chance does not explain it
+	excess   float64 // the number of transactions beyond those expected
+	undone   bool    // it overlaps a job that was undone, so it is no precedent
+	distinct bool    // chance does not explain it
 }
 
-// bursts divides what exceeds a level. load has the intervals in which all traffic was higher, with the factor.
+// bursts returns the bursts of a series. load maps the number of an interval to the factor by which all traffic of the
+// database was higher then, which raises the expected count alike.
+//
+// An interval is part of a burst if it exceeds 1.5 times the expected count by three standard deviations of a Poisson
+// process. The burst is distinct if one of its intervals exceeds twice that threshold. At a level of 100, these limits
+// are 181 and 362. At a level of 0, any commit is a distinct burst.
 func (g grid) bursts(s series, level float64, load map[int64]float64) (found []burst) {
 	for _, b := range s {
 		expected := level * max(1, load[g.interval(b)])
@@ -189,8 +208,15 @@ func precedentsNeeded(verb Verb, large bool) int {
 	return 2
 }
 
-// recurs reports whether a burst is routine, given all bursts of its series. It is if those that are not much smaller ran by
-// its schedule, or often enough at any times. A nightly job is no precedent for the afternoon.
+// recurs reports whether a burst is routine, given all bursts of its series. There are three ways to be routine:
+//
+//   - The burst and its precedents extend over recurringFor, and the needed number of them are well apart from it. Two
+//     suffice if they and the burst are equally spaced.
+//   - They extend over less, but have gone on since the history began.
+//   - It ran at the same time on other days.
+//
+// A nightly job is no precedent for the afternoon. So bursts with a daily schedule count only for the last case, unless
+// three similar bursts lie within a day of this one.
 func (g grid) recurs(b burst, all []burst, needed int) bool {
 	var alike series
 	recent := 0
@@ -233,7 +259,8 @@ func (g grid) departures(all []burst, since time.Time, precedents int) (found se
 	return found
 }
 
-// missingFrom reports whether a transaction took the turn of a series that runs by a timer.
+// missingFrom reports whether a transaction took the turn of a series that runs by a timer. That is so if the two
+// buckets before it are single commits at least a minute apart, and it follows after the same time, within 2 percent.
 func (s series) missingFrom(t *Transaction) bool {
 	next, _ := slices.BinarySearchFunc(s, t, func(b Bucket, t *Transaction) int { return cmp.Compare(b.Start, t.Start) })
 	if next < 2 || s[next-1].Count+s[next-2].Count > 2 {

@@ -10,13 +10,17 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file is the entry point of the package. Search.Find reads as much history as it needs, finds the departures in
+// the span, and drives the stages that turn them into episodes.
+
 // Search asks what departs from routine in a span.
 type Search struct {
 	History History
 	Span    Bucket // the commits that end in (Start, End], from First to Last
 
-	// OfTable has the transactions without notes, counted, of a table in which the user has seen damage. There, any
-	// departure is a possible accident, however few its rows.
+	// OfTable is set if the user has named a table in which they saw damage. It has that table's transactions without
+	// notes, whose rows the caller has counted. In this table, any departure is a possible accident, however few its
+	// rows.
 	OfTable []*Transaction
 	// Wanted, unless it is nil, keeps only the episodes that have such a member.
 	Wanted func(*Transaction) bool
@@ -49,27 +53,29 @@ const maxEpisodes = 16
 type finder struct {
 	*Search
 	*norm
-	notes   map[pg.LSN]*Transaction // of the span, other than small ones
-	routine map[pg.LSN]bool
-	damaged map[string]bool // the families of OfTable
+	notes   map[pg.LSN]*Transaction // the transactions that judgeCounted has seen, by the ends of their commit records
+	routine map[pg.LSN]bool         // those of them that are routine
+	damaged map[string]bool         // the families of OfTable
 
-	departed []departure
-	runs     []Run
+	departed []departure // the others, and after addSmall the members of runs
+	runs     []Run       // the unusual runs that reach into the span, the largest first
 }
 
 // departure is a transaction that is not routine.
 type departure struct {
 	*Transaction
-	began time.Time // no earlier than its first write
+	began time.Time // its commit time, unless findBeginnings has found an earlier time
 	job   bool      // it is one of many alike
 	cut   bool      // its job began before the span
-	run   *runPart  // if it is small
+	run   *runPart  // the run in which it was found; nil if it departs by itself
 }
 
 // minJob is the number of transactions from which a burst is a job.
 const minJob = 10
 
-// learn reads the span, the day before it, and the rest of the history, each only if something remains unexplained.
+// learn reads the history backward, and judges the span against it. Older history is costly, and serves to explain
+// departures as routine. So learn stops after the first or the second period if nothing remains unexplained. Otherwise
+// it reads all periods, and judges once more.
 func (s *Search) learn(ctx context.Context) (*finder, error) {
 	var periods []*Period
 	for {
@@ -90,7 +96,8 @@ func (s *Search) learn(ctx context.Context) (*finder, error) {
 	}
 }
 
-// Find runs the search.
+// Find runs the search. It forms episodes twice: first from the counted transactions alone, which tells where to look
+// for small ones, and then from both.
 func (s *Search) Find(ctx context.Context) (*Result, error) {
 	f, err := s.learn(ctx)
 	if err != nil {
@@ -142,6 +149,8 @@ func (s *Search) judge(periods []*Period) *finder {
 	return f
 }
 
+// judgeCounted records a transaction as routine or as a departure. In a known database, half as many transactions
+// suffice to make its burst a job.
 func (f *finder) judgeCounted(t *Transaction) {
 	f.notes[t.End] = t
 	b, departs := f.burstOf(t)
@@ -153,6 +162,7 @@ func (f *finder) judgeCounted(t *Transaction) {
 	f.departed = append(f.departed, departure{Transaction: t, began: t.Time, job: job, cut: job && b.Start < f.Span.Start})
 }
 
+// unexplained reports whether the span has a departure or a run that is worth reading more history for.
 func (f *finder) unexplained() bool {
 	return slices.ContainsFunc(f.departed, func(d departure) bool { return d.Standing == InEffect }) ||
 		slices.ContainsFunc(f.runs, func(r Run) bool { return r.Count >= minListedRun || f.damaged[r.Family] })
@@ -178,7 +188,9 @@ func (f *finder) findBeginnings(ctx context.Context) error {
 	return nil
 }
 
-// reportOtherRuns lists the runs that no episode has, and tells each episode of those close to it.
+// reportOtherRuns handles the runs that no episode covers. An episode covers a run if they overlap in time, and it has
+// at least half of the run's excess. Any other run is listed in the result if it is large enough. In a known database,
+// it also goes into LeftOut of the episodes near it.
 func (f *finder) reportOtherRuns(result *Result) {
 	for _, r := range f.runs {
 		if slices.ContainsFunc(result.Episodes, func(e *Episode) bool { return e.Distance(r.Bucket) == 0 && 2*e.Counts[r.Activity] >= f.excess(r) }) {

@@ -7,9 +7,21 @@ import (
 	"time"
 )
 
-// This file separates the transactions of a run from routine ones that have the same activity.
+// This file separates the transactions of a run from routine ones that have the same activity, as when a script deletes
+// orders while customers cancel some too. finder.addSmall calls it with a runPart, which has all commits with that
+// activity in a window around the run. There are two kinds of evidence: a job's commits are denser in time than routine
+// ones, and they may have another shape, which here means the families and verbs of all their effects.
 
-// separate returns the commits of a run: those in its dense segments, without the shapes that are as frequent outside.
+// separate returns the commits that belong to a run, and may overwrite p.commits. There are four cases:
+//
+//   - The run was read only because it may be part of the job p.loop. See alternating.
+//   - The activity does not occur otherwise, or is on a migration tool's table. All commits in or next to the run
+//     belong.
+//   - The run is too short for statistics. Its commits belong unless the activity is steady.
+//   - Otherwise the commits in dense segments belong, without the shapes that are about as frequent outside them.
+//
+// Routine commits of the job's own shape cannot be removed. p.normal receives their estimated share of the result, and
+// p.edges whether they make its ends uncertain.
 func (f *finder) separate(p *runPart) []*Transaction {
 	rate := f.usualRate(p.Run)
 	if p.loop != nil {
@@ -29,18 +41,21 @@ func (f *finder) separate(p *runPart) []*Transaction {
 	}
 	all := countShapes(p.commits)
 	within := countShapes(dense)
+	// ratio converts a count outside the segments into the count that is to be expected inside them.
 	ratio := inside.Seconds() / max(p.window.duration()-inside, f.width).Seconds()
 	usual := map[string]bool{}
-	var outside, inseparable float64
+	var outside, inseparable float64 // the commits outside the segments, and those of them with a member's shape
 	for shape, n := range all {
 		others := n - within[shape]
 		outside += others
+		// A usual shape repeats outside, is at most about three times as frequent inside, and is a minority there.
 		usual[shape] = others >= 3 && within[shape] <= 3*others*ratio+3 && 2*within[shape] < float64(len(dense))
 		if !usual[shape] && within[shape] > 0 {
 			inseparable += others
 		}
 	}
 	members := slices.DeleteFunc(dense, func(t *Transaction) bool { return usual[shapeOf(t)] })
+	// Estimate the routine members from the surrounding commits if there are enough, and otherwise from the usual rate.
 	normal := rate * inside.Seconds()
 	if outside >= minJob {
 		normal = inseparable * ratio
@@ -50,8 +65,12 @@ func (f *finder) separate(p *runPart) []*Transaction {
 	return members
 }
 
-// alternating returns the commits during a job, if they are far more than the usual rate, that around the job and a
-// rush explain. Those of a table in which the job has no large transactions must also keep step with it.
+// alternating returns the commits during the job p.loop if they seem to be part of it, and otherwise nil. rate is the
+// activity's usual number of commits per second, and rush is the number that raised traffic explains.
+//
+// The small ones must be ten times as many as expected from that rate or from the rate around the job, plus three times
+// the rush. If the job has no counted transactions with the activity, they must also keep step with it: they must
+// number half of its deletes, and extend over half of its time.
 func (p *runPart) alternating(rate, rush float64) []*Transaction {
 	job := p.loop
 	var during []*Transaction
@@ -126,6 +145,7 @@ func countShapes(list []*Transaction) map[string]float64 {
 func denseSegments(list []*Transaction, rate float64) [][]*Transaction {
 	const significant = 12 // the logarithm of a likelihood ratio
 	var best segment
+	// The job's rate is unknown, so try 3, 9, 27, ... times the usual one, up to 10,000 commits per second.
 	for factor := 3.0; factor*rate < 10_000 || factor == 3; factor *= 3 {
 		if s := likeliestSegment(list, rate, factor); s.score > best.score {
 			best = s
@@ -149,12 +169,16 @@ func denseSegments(list []*Transaction, rate float64) [][]*Transaction {
 	return slices.Concat(before, [][]*Transaction{list[best.from:best.to]}, after)
 }
 
+// segment is list[from:to] of a list of commits, with the score that likeliestSegment gives it.
 type segment struct {
 	from, to int
 	score    float64
 }
 
-// likeliestSegment finds where a rate was most likely raised by a factor (Kadane's algorithm).
+// likeliestSegment finds where a rate was most likely raised by a factor. The gaps of a Poisson process are
+// exponentially distributed, so the log-likelihood ratio of a gap under the two rates is log(factor) -
+// (factor-1)*rate*gap. Short gaps score above zero, and long ones below. Kadane's algorithm finds the successive gaps
+// with the highest sum.
 func likeliestSegment(list []*Transaction, rate, factor float64) (best segment) {
 	var current segment
 	gain := math.Log(factor)

@@ -10,12 +10,20 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file finds the small transactions of episodes. The norm has only their rates, so it reads single commits.
+// This file finds the small transactions of episodes, such as those of a script that deletes one row at a time. The
+// norm has only their rates, so single commits must be read. finder.addSmall does that in three steps:
+//
+//  1. partsToRead chooses the runs that are worth reading. A core is what stands out by itself: a suspect run, or an
+//     episode of counted transactions. Other runs are read only if they may belong to a core.
+//  2. read fetches the commits in and around those runs.
+//  3. separate (separate.go) removes the routine ones, and the rest become departures.
+//
+// A loop is a job that writes several tables in turn, such as one that deletes an order's items and then the order.
 
 const (
-	minListedRun = 30              // transactions
-	readMargin   = 2 * time.Minute // around a run
-	maxSuspects  = 32              // runs
+	minListedRun = 30              // the number of transactions from which a run is notable by itself
+	readMargin   = 2 * time.Minute // the least distance up to which the intervals around a run are read too
+	maxSuspects  = 32              // the most runs that become cores
 )
 
 // runPart is a run whose commits are read.
@@ -42,6 +50,7 @@ func (f *finder) isSuspect(r Run) bool {
 	case r.Verb == Delete:
 		return true
 	}
+	// Count the families, including r's, that had a run of updates of at least half its size at the same time.
 	updated := 0
 	for _, o := range f.runs {
 		if o.Database == r.Database && o.Verb == Update && o.Distance(r.Bucket) == 0 && 2*o.Count >= r.Count {
@@ -54,6 +63,7 @@ func (f *finder) isSuspect(r Run) bool {
 	return updated == 1 && f.hasEnded(r) && r.First.Sub(f.traffic[r.Database][0].First) > shortPause
 }
 
+// hasEnded reports whether the database's traffic went on after a run for longer than ten of the run's average gaps.
 func (f *finder) hasEnded(r Run) bool {
 	return f.traffic[r.Database].total().Last.Sub(r.Last) > max(shortPause, 10*r.duration()/time.Duration(r.Count))
 }
@@ -62,8 +72,8 @@ func (f *finder) hasEnded(r Run) bool {
 type core struct {
 	Bucket
 	database string
-	deletes  int64              // transactions
-	counts   map[Activity]int64 // of its large transactions
+	deletes  int64              // the most transactions that deleted from one family
+	counts   map[Activity]int64 // Episode.Counts; nil if the core is a run
 }
 
 // accompanies reports whether a run may be another part of the same accident. In an unknown database every shape is
@@ -72,6 +82,7 @@ func (f *finder) accompanies(r Run, c core) bool {
 	if r.Database != c.database || r.Distance(c.Bucket) > longPause {
 		return false
 	}
+	// Amid steady traffic, the ends of a run are known only to within an interval.
 	margin := longPause
 	if f.levels[r.Activity] > 0 {
 		margin += f.width
@@ -161,6 +172,7 @@ func (f *finder) addSmall(ctx context.Context, episodes []*Episode) error {
 	if err := f.read(ctx, parts); err != nil {
 		return err
 	}
+	// index finds a commit in f.departed, since one transaction can be in the runs of several activities.
 	index := map[pg.LSN]int{}
 	for i, d := range f.departed {
 		index[d.End] = i
@@ -244,6 +256,9 @@ func (f *finder) mayBelong(t *Transaction, a Activity) bool {
 
 // addSmallLoads completes a loaded dump with its small tables, which the application may write routinely. A dump fills each
 // table that it has created in one transaction that writes nothing else, before it adds the keys.
+//
+// So for each table that the members created and left empty, it looks for such a transaction during the episode. A
+// single one becomes a member. Among several, the dump's cannot be identified, and the activity goes into LeftOut.
 func (f *finder) addSmallLoads(ctx context.Context, e *Episode) error {
 	if !e.Load {
 		return nil
