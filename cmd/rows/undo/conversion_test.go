@@ -3,8 +3,11 @@ package undo_test
 import (
 	"testing"
 
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/undo/plan"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
 )
 
 // Package conversion tests which migrations cause doubt. These tests cover which rows of an undo it concerns.
@@ -68,4 +71,17 @@ func TestConversionAfterThePlan_Slow(t *testing.T) {
 	applyUndo(t, s.Recording, undoOptions{}, migration.XID)
 	applyUndo(t, s.Recording, undoOptions{}, accident.XID)
 	s.wantRows("t", "(1,10) (2,20) (3,)")
+}
+
+func TestExchangedNamesInReloadedTable_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, threeRows)}
+	load := s.Commit("drop table t;" + threeRows)
+	renames := s.Commit("alter table t rename v to w; alter table t rename id to v; alter table t rename w to id")
+	source := &rowchange.Source{Pages: s.Pages, Clone: s.Clone}
+	set, err := source.Select(t.Context(), rowchange.Selection{XIDs: []pg.TransactionID{load.XID, renames.XID}})
+	s.must(err)
+	outline, err := plan.NewOutline(t.Context(), source, renames.Position, set)
+	s.must(err)
+	_, err = plan.Read(t.Context(), outline, plan.Options{EmptyNewTables: true})
+	s.wantError(err, "has passed to another column")
 }

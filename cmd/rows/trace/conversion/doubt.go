@@ -27,6 +27,7 @@ const (
 	unwitnessed = "transaction %d rewrote column %s, and no row shows how it converted the values"
 	replaced    = "transaction %d replaced column %s, and the other rows got different values"
 	backfilled  = "transaction %d added column %s, and the other rows did not get its default"
+	reassigned  = "transaction %d altered the new table, in which the name %s has passed to another column"
 )
 
 const weakEvidence = "transaction %d rewrote column %s of table %s while all rows had one value in it; " +
@@ -69,7 +70,8 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 //   - If the transaction wrote no rows, PostgreSQL kept the stored values, as for a longer varchar. There is no doubt.
 //   - Otherwise one witness that does not agree with the cast refutes it.
 //   - A rewrite may have had a USING clause. With needsWitness, a value that is not NULL must show that it did no harm.
-//   - If all witnesses have one value, the user is told: a column of zeros agrees with any change of unit.
+//   - If all witnesses have one value, the user is told: a column of zeros agrees with any change of unit. They
+//     show nothing if the transaction also updated rows, because it may have stored that value itself.
 func (t *Table) checkRetypes(ctx context.Context, life []column, final column, needsWitness bool) (doubts []Doubt, _ error) {
 	r := t.reader
 	for i, after := range life[1:] {
@@ -96,6 +98,8 @@ func (t *Table) checkRetypes(ctx context.Context, life []column, final column, n
 			doubt := newDoubt(m.commit, final, unwitnessed)
 			doubt.SparesNull = found.nullAgrees
 			doubts = append(doubts, doubt)
+		case found.uniform && r.mayUpdate(m):
+			doubts = append(doubts, newDoubt(m.commit, final, unwitnessed))
 		case found.uniform:
 			r.Notes = append(r.Notes, fmt.Sprintf(weakEvidence, m.commit.XID, quote(final.Name), quote(final.table.Schema, final.table.Name)))
 		}
@@ -119,4 +123,29 @@ func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final 
 		return nil, err
 	}
 	return []Doubt{newDoubt(m.commit, final, replaced)}, nil
+}
+
+// NameDoubt returns nil unless names cannot tell which column of a successor table is which. That is so if the successor
+// once had all names of the original, and one of those has since passed from a column that still exists to another.
+func (t *Table) NameDoubt() *Doubt {
+	if t.today == nil || !t.Succeeded() {
+		return nil
+	}
+	old, final := last(t.original).columns(), last(t.today)
+	today := final.columns()
+	now := Match(today, old, false)
+	for _, p := range slices.Backward(t.today) {
+		columns := p.columns()
+		then := Match(columns, old, false)
+		if p.After < last(t.original).Until || slices.Contains(then, -1) {
+			continue
+		}
+		for i, c := range old {
+			holder := columns[then[i]].Number
+			if now[i] >= 0 && today[now[i]].Number != holder && final.table.Has(holder) {
+				return &Doubt{Commit: p.Ended, Reason: fmt.Sprintf(reassigned, p.Ended.XID, quote(c.Names[0]))}
+			}
+		}
+	}
+	return nil
 }

@@ -27,6 +27,7 @@ func (r *Reader) Map(ctx context.Context, database, table pg.Oid) ([]Mapping, er
 	old := t.original[0].columns()
 	today := t.Today()
 	matches := Match(old, today, !t.Succeeded())
+	nameDoubt := t.NameDoubt()
 	var mappings []Mapping
 	for i, c := range today {
 		m := Mapping{Today: c.Names[0]}
@@ -38,6 +39,9 @@ func (r *Reader) Map(ctx context.Context, database, table pg.Oid) ([]Mapping, er
 		}
 		if err != nil {
 			return nil, err
+		}
+		if nameDoubt != nil {
+			m.Doubts = append(m.Doubts, *nameDoubt)
 		}
 		mappings = append(mappings, m)
 	}

@@ -93,20 +93,27 @@ func (m *migration) mayRewrite() bool {
 
 // mayWrite reports whether the transaction may have given rows new versions, by a rewrite or by statements of its own.
 func (r *Reader) mayWrite(m *migration) bool {
+	return m.mayRewrite() || r.mayHave(m, func(f pageapi.FileCount) bool { return f.Inserted+f.Updated > 0 })
+}
+
+// mayUpdate reports whether the transaction may have run an UPDATE on the table.
+func (r *Reader) mayUpdate(m *migration) bool {
+	return r.mayHave(m, func(f pageapi.FileCount) bool { return f.Updated > 0 })
+}
+
+// mayHave tests the nodes' note of what the transaction wrote to the table's files. It holds if there is no complete note.
+func (r *Reader) mayHave(m *migration, test func(pageapi.FileCount) bool) bool {
 	i := slices.IndexFunc(r.notes.Transactions, func(n pageapi.NotableTransaction) bool { return n.End == m.commit.End })
-	if i < 0 || r.notes.Transactions[i].Partial || m.mayRewrite() {
+	if i < 0 || r.notes.Transactions[i].Partial {
 		return true
 	}
-	written := map[pg.RelFileLocator]bool{}
-	for _, f := range r.notes.Transactions[i].Files {
-		written[f.File] = f.Inserted+f.Updated > 0
-	}
-	for _, leaf := range m.after.leaves {
-		if written[leaf.File] {
-			return true
+	files := map[pg.RelFileLocator]bool{}
+	for _, s := range []*state{m.before, m.after} {
+		for _, leaf := range s.leaves {
+			files[leaf.File] = true
 		}
 	}
-	return false
+	return slices.ContainsFunc(r.notes.Transactions[i].Files, func(f pageapi.FileCount) bool { return files[f.File] && test(f) })
 }
 
 // missing returns the content that ADD COLUMN recorded for the existing rows, or nil. Only leaves have that record, and

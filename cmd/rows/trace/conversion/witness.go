@@ -35,7 +35,7 @@ type finding struct {
 	refuted     bool // a witness has another value than expected
 	valueAgrees bool // one has the expected value, which is not NULL
 	nullAgrees  bool // one has NULL as expected
-	uniform     bool // all expected values other than NULL are the same
+	uniform     bool // all that agree have the same value, apart from NULL
 }
 
 // findingQuery returns a finding. Its arguments are the cast of an expected value, the cast of an actual one, and a query
@@ -50,7 +50,8 @@ const findingQuery = `
 	    UNION ALL
 	    SELECT false, identity, value IS NULL, %s FROM (%s) actual
 	), counts AS (
-	    SELECT identity, is_null, count(*) FILTER (WHERE expected) AS expected, count(*) FILTER (WHERE NOT expected) AS actual
+	    SELECT identity, is_null, value,
+	           count(*) FILTER (WHERE expected) AS expected, count(*) FILTER (WHERE NOT expected) AS actual
 	    FROM sides
 	    WHERE is_null OR value IS NOT NULL OR NOT expected
 	    GROUP BY identity, is_null, value
@@ -61,7 +62,8 @@ const findingQuery = `
 	    FROM counts
 	    GROUP BY identity
 	)
-	SELECT bool_or(refutes), bool_or(value_agrees), bool_or(null_agrees), (SELECT min(value) = max(value) FROM pg_temp.expected)
+	SELECT bool_or(refutes), bool_or(value_agrees), bool_or(null_agrees),
+	       (SELECT min(value) = max(value) FROM counts WHERE expected > 0 AND actual > 0)
 	FROM groups`
 
 // examine answers a question.

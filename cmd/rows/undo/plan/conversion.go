@@ -80,6 +80,9 @@ func (p *planner) checkConversions(ctx context.Context) (err error) {
 		if b.Selected == 0 && !p.Options.Related {
 			continue
 		}
+		if err := p.checkNames(ctx, reader, b); err != nil {
+			return err
+		}
 		if err := p.checkConversion(ctx, reader, b); err != nil {
 			return fmt.Errorf("could not check the migrations of table %s: %w", rowout.Escape(b.Table.String()), err)
 		}
@@ -96,6 +99,19 @@ func (p *planner) checkConversions(ctx context.Context) (err error) {
 	return nil
 }
 
+// checkNames refuses to fill a successor whose columns have exchanged their names.
+func (p *planner) checkNames(ctx context.Context, reader *conversion.Reader, b *Batch) error {
+	lost, err := reader.Open(ctx, conversion.TableID{Database: b.Table.DatabaseOID, OID: p.FormerOID(b), Schema: b.Table.Schema, Name: b.Table.Name})
+	if err != nil || lost == nil {
+		return err
+	}
+	if doubt := lost.NameDoubt(); doubt != nil {
+		return p.Refuse(b, "table %s was dropped, and %s", b.Table, doubt.Reason)
+	}
+	return nil
+}
+
+// checkConversion finds the doubts about the old values of one batch, and the initial values of its newer columns.
 func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader, b *Batch) error {
 	table, err := reader.Open(ctx, conversion.TableID{Database: b.Table.DatabaseOID, OID: b.Table.OID, Schema: b.Table.Schema, Name: b.Table.Name})
 	if err != nil || table == nil {

@@ -88,9 +88,6 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err := p.findUnreadable(ctx); err != nil {
 		return err
 	}
-	if err := p.checkConversions(ctx); err != nil {
-		return err
-	}
 	former, err := p.RelationsAt(ctx, p.Outline.Set.First().Start)
 	if err != nil {
 		return err
@@ -99,6 +96,9 @@ func (p *planner) read(ctx context.Context) (err error) {
 		if r := former[p.FormerOID(b)]; r != nil {
 			b.rescueXID, b.formerName = p.Outline.Set.First().XID, nameOf(r)
 		}
+	}
+	if err := p.checkConversions(ctx); err != nil {
+		return err
 	}
 	if p.References, err = p.ReadReferences(ctx, p.pasts, p.Outline.Now, p.Outline.Undos); err != nil {
 		return err
