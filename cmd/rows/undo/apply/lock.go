@@ -111,7 +111,7 @@ func (d database) heldLocks() ([]report.Lock, error) {
 	rows, err := session.Query(d.ctx, d.conn, heldLocksQuery)
 	locks := []report.Lock{}
 	for _, row := range rows {
-		locks = append(locks, report.Lock{pgcatalog.RelName{Schema: row[0], Relation: row[1]}.String(), report.Blocking(row[2])})
+		locks = append(locks, report.Lock{Table: pgcatalog.RelName{Schema: row[0], Relation: row[1]}.String(), Blocks: report.Blocking(row[2])})
 	}
 	return locks, err
 }

@@ -30,7 +30,8 @@ type Offer struct {
 
 // Advice is the result of a search.
 type Advice struct {
-	// Offers begins with those that resolve all conflicts, and ends with those that split transactions.
+	// Offers begins with those that resolve all conflicts, and goes on to those that split transactions. See also
+	// provenFirst.
 	Offers []Offer
 	// Failures has a sentence for each error that kept a proposal from being offered.
 	Failures []string
@@ -99,7 +100,22 @@ func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 	for _, p := range remaining {
 		s.skipConflicts(ctx, p)
 	}
+	s.Offers = provenFirst(s.Offers)
 	return s.Advice, ctx.Err()
+}
+
+// provenFirst moves the offers that add --trust-keys to the end. They succeed even where the keys belong to other rows, and
+// a user in a hurry runs the first command.
+func provenFirst(offers []Offer) []Offer {
+	var proven, trusting []Offer
+	for _, offer := range offers {
+		if slices.Contains(offer.Flags, "--trust-keys") {
+			trusting = append(trusting, offer)
+		} else {
+			proven = append(proven, offer)
+		}
+	}
+	return append(proven, trusting...)
 }
 
 // ForSettings finds the offers for a request that has failed because it names no role.
