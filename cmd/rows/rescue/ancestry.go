@@ -19,15 +19,18 @@ import (
 //     exactly like Ann's, and must not get her items.
 //
 // Each foreign key has a temporary table of suspects, in which everpage_conflict marks those in conflict.
+//
+// In the SQL, p is a row of a parent and s a row of its child.
 
 // ancestry is the search through the target's parents and their ancestors.
 type ancestry struct {
 	*appender
-	tables  []string // of suspects
+	tables  []string // the temporary tables of suspects that have been created
 	updates []string // each passes conflicts from one of those tables to another
-	advice  string   // if a conflict is due to the lack of history
+	advice  string   // added to the message if a conflict is due to the lack of history
 }
 
+// has reports whether the suspects of a foreign key have been staged.
 func (a *ancestry) has(k foreignKey) bool { return slices.Contains(a.tables, k.suspects) }
 
 // propagate runs the updates until none finds a new conflict. Foreign keys may form cycles.
@@ -47,6 +50,9 @@ func (a *ancestry) propagate(ctx context.Context) error {
 
 // add stages the suspects of a foreign key, and those of their ancestors. It does nothing if the source lacks the parent
 // or its key.
+//
+// child is the table that has the foreign key; only the parents that its old rows refer to are of interest. The search
+// continues with the parent's own foreign keys only if some suspect is not in conflict yet.
 func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error {
 	if a.has(k) {
 		return nil
@@ -112,8 +118,13 @@ func (a *ancestry) pairParent(ctx context.Context, k foreignKey) (*pairing, erro
 	return a.pair(ctx, &table{oid: found[0]}, k.parent)
 }
 
-// findSuspects fills the table of a foreign key. q asks about the referenced rows. All of those are suspects, unless the
-// history describes the destination's parent or the user trusts its keys.
+// findSuspects fills a foreign key's table of suspects. q asks about the referenced rows. At first all of those are
+// staged, so that any difference in their values is a conflict. There are then three cases:
+//
+//   - The destination's parent is a copy under another name, or is filled from a view. All remain suspects.
+//   - The history does not describe the destination's parent, because it is incomplete or the table is not the one that
+//     it knows. All remain suspects, unless the user trusts the keys.
+//   - Otherwise the suspects are staged again, without the rows that have kept their keys. Those may have been updated.
 func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairing, q keyQuestion) error {
 	_, columns := parent.common()
 	differing, err := a.stageSuspects(ctx, k, columns, "false, false FROM "+q.rows)
@@ -149,7 +160,8 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 	return err
 }
 
-// verdictColumns follow the parent's own in a table of suspects.
+// verdictColumns follow the parent's own columns in a table of suspects. everpage_returned says that the history shows
+// the row returning to its key, so that different values are only a later update.
 var verdictColumns = []column{{name: "everpage_conflict", typ: "boolean"}, {name: "everpage_returned", typ: "boolean"}}
 
 // stageSuspects replaces the suspects with rows p of the source, and marks and counts those that differ in the destination.

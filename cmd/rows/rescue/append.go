@@ -28,7 +28,7 @@ type appender struct {
 	origin     origin
 	keys       []string // for each unique index of the target, the condition under which it identifies a row
 	mayCompare bool     // the role may read the target and create temporary tables
-	muted      []string // see formerPublications
+	muted      []string // the publications whose subscribers have the rows already
 
 	total int64 // the number of rows that were staged
 }
@@ -36,8 +36,12 @@ type appender struct {
 // staged holds the source's rows while they are compared with the target's.
 const staged = "pg_temp.everpage_rows"
 
-// run appends the rows. If they need no conversion, it skips the staging in two cases: when the role cannot stage them and
-// a key protects the target, and when there is nothing to compare them with.
+// run appends the rows. The usual course is to stage them, to remove the present ones and the conflicts, and to insert
+// the rest. Rows that need no conversion are copied straight into the target in two cases:
+//
+//   - The role cannot stage them, but a unique index covers every row, and so will reject any that the target has.
+//   - There is nothing to compare them with: no row of the target, no parent to check, and no inheritance child or
+//     sibling partition in which they could live on.
 func (a *appender) run(ctx context.Context) error {
 	if err := a.describe(ctx); err != nil {
 		return err
@@ -169,14 +173,15 @@ func (a *appender) describe(ctx context.Context) error {
 	return err
 }
 
+// targetQuery finds the table $1.$2. Its last column is appender.mayCompare.
 const targetQuery = `
 	SELECT c.oid, relkind, relrowsecurity,
 	       has_any_column_privilege(c.oid, 'SELECT') AND has_database_privilege(current_database(), 'TEMPORARY')
 	FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 	WHERE nspname::text = $1 AND relname::text = $2`
 
-// lockForAppend takes a table's OID and its rows. The advisory lock makes a second rescue into the same table wait, and then
-// see the rows of the first.
+// lockForAppend takes a table's OID and its FROM item. The advisory lock makes a second rescue into the same table wait,
+// and then see the rows of the first.
 const lockForAppend = `
 	SELECT pg_advisory_xact_lock(hashtext('everpage rescue'), %s::oid::int);
 	LOCK TABLE %s IN ROW EXCLUSIVE MODE;
@@ -212,6 +217,7 @@ func (a *appender) lockTarget(ctx context.Context) (*storedTable, error) {
 	return today, nil
 }
 
+// exists reports whether "SELECT FROM <from>" finds a row in the destination.
 func (a *appender) exists(ctx context.Context, from string) (bool, error) {
 	rows, err := a.count(ctx, "SELECT FROM "+from+" LIMIT 1")
 	return rows > 0, err
@@ -263,7 +269,8 @@ func (a *appender) explain(err error, target string) error {
 	return err
 }
 
-// finish follows the INSERT from a temporary table, and drops that.
+// finish runs after the INSERT from a temporary table. It checks that no row was lost unnoticed, advances the target's
+// sequences, and drops the temporary table.
 func (a *appender) finish(ctx context.Context, table string) error {
 	missing := a.total - a.result.Present
 	a.result.Skipped = missing - a.result.Rows

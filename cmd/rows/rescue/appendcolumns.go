@@ -14,6 +14,9 @@ import (
 
 // This file fits appended rows to the columns that their target has today. Package conversion has the rules, and checks
 // them against the witnesses: the rows that lived through each migration.
+//
+// The history follows the rescued table into the target only if their kinship is traced: the target is that table, or its
+// successor, which took its name after it was dropped. Otherwise columns correspond by name.
 
 // transfer is a column of the target, with the expression by which the source fills it.
 type transfer struct {
@@ -21,10 +24,11 @@ type transfer struct {
 	value string
 }
 
-// misfit describes the staged rows that missed a migration which cannot be repeated for them.
+// misfit describes the staged rows that missed a migration which cannot be repeated for them. condition selects them in
+// SQL, and reason is for the user.
 type misfit struct{ condition, reason string }
 
-// layout is the way of the source's rows into the target's columns.
+// layout says which column of the target receives which value.
 type layout struct {
 	columns []column   // the target's definitions of the source's columns, in the source's order
 	added   []transfer // the newer columns for which the history tells what the existing rows got
@@ -73,8 +77,8 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	seen := later.files[a.today.file]
-	unchanged := a.today.file == a.past.file
+	seen := later.files[a.today.file]        // the target has the file that it has at the end of the history
+	unchanged := a.today.file == a.past.file // it still has the source's file
 	a.unseenRewrite = !seen && !unchanged
 	for _, m := range mappings {
 		if a.kinship == successor && seen && m.Old != "" { // only the history knows of renames in two tables
@@ -101,6 +105,9 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 	return nil
 }
 
+// applyAddition handles a column that was added since, unless the target lacks it or fills it from a rescued column. The
+// rows get the value that the existing rows got, or the default if that is not known. Any doubt makes all of them
+// misfits.
 func (a *appender) applyAddition(m conversion.Mapping) {
 	today, ok := a.today.column(m.Today)
 	if !ok || a.oldNames([]string{m.Today}) != nil {
@@ -159,6 +166,9 @@ func (a *appender) copyInto(ctx context.Context, table string, transfers []trans
 }
 
 // stage copies all rows into a temporary table with the target's column names and types, and returns their number.
+//
+// A column whose type has changed arrives as text, and is cast afterwards. If the kinship is traced, each row also
+// carries its table and TID in the source, by which the history names it.
 func (a *appender) stage(ctx context.Context) (int64, error) {
 	transfers := a.transfers()
 	for _, i := range a.retyped() {

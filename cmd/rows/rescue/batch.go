@@ -61,6 +61,8 @@ func (b *Batch) method(to sink) (method, error) {
 	return &copier{Batch: b, sink: to}, nil
 }
 
+// run rescues the batch from the source's session conn. Both sides use encoding as their client encoding. Nothing is sent
+// to the sink until the method has examined the source.
 func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, to sink) (_ *Result, err error) {
 	from := &source{conn}
 	defer func() { err = sqlscript.DisplayError(ctx, conn, err) }()
@@ -96,7 +98,7 @@ type copier struct {
 	*Batch
 	sink   sink
 	jobs   []*job
-	groups [][]*job // see groupByForeignKeys
+	groups [][]*job // parents before children; the tables of one group refer to each other
 }
 
 func (c *copier) prepare(ctx context.Context, from *source, _ string) (err error) {
@@ -119,6 +121,8 @@ func (c *copier) prepare(ctx context.Context, from *source, _ string) (err error
 	return err
 }
 
+// loadGroup copies the tables of a group. If there are several and all are appended to, their foreign keys allow no
+// order, and one statement fills them all.
 func (c *copier) loadGroup(ctx context.Context, group []*job) error {
 	creates := slices.ContainsFunc(group, func(j *job) bool { return !j.Append })
 	if to, connected := c.sink.(*database); connected && len(group) > 1 && !creates {

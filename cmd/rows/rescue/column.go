@@ -16,6 +16,10 @@ import (
 
 // This file has the course of --column. It stages the old keys and values, adds the columns to the target, has
 // fillcolumns.sql check and update the rows, and reports those that have no counterpart.
+//
+// A value must not go to a row that has only taken the key of its own. So an old row that may have given up its key is a
+// suspect, and is staged with evidence by which the destination can recognize it. In the SQL, p is a row of the source, s
+// a staged row, and t a row of the target.
 
 // Unmatched counts rows that have no counterpart with the same key.
 type Unmatched struct {
@@ -28,12 +32,13 @@ type Unmatched struct {
 type columnRestorer struct {
 	*job
 	typed        []string // the columns, as the user named them
-	key, dropped []column
+	key, dropped []column // those that match old and new rows, and those to restore
 	equals       []string // the operator that compares each column of the key
 	others       []column // neither in the key nor dropped
 	unverified   bool     // without the history, any row may have given up its key
 }
 
+// prepare divides the columns of the source's table into the dropped ones, a key, and the others.
 func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (err error) {
 	c.source = from
 	if c.table, err = from.describe(ctx, c.Table); err != nil {
@@ -72,7 +77,8 @@ func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (e
 	return nil
 }
 
-// addColumn looks up a column, whose name is quoted as in SQL where needed.
+// addColumn adds a column to c.dropped, with its collation as a part of its type. Its name is quoted as in SQL where
+// needed.
 func (c *columnRestorer) addColumn(ctx context.Context, typed string) error {
 	t := c.table
 	name, err := session.Encode(ctx, c.source.conn, typed)
@@ -108,7 +114,11 @@ func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
 	return &result, nil
 }
 
-// evidenceColumns are staged for a row that may have given up its key. fillcolumns.sql explains them.
+// evidenceColumns tell whether the target's row with the key of a suspect is the same row:
+//
+//   - everpage_others has the suspect's other values. If all are equal, it is. This is NULL for a row that is no suspect.
+//   - everpage_xmin is set if the history is incomplete. A row that still has this xmin has not been written since.
+//   - everpage_unidentified says that the suspect may live on under another key. Neither of the above counts then.
 var evidenceColumns = []column{
 	{name: "everpage_others", typ: "text[]"},
 	{name: "everpage_unidentified", typ: "boolean"},
@@ -192,7 +202,8 @@ func (c *columnRestorer) sameKey() string {
 //go:embed fillcolumns.sql
 var fillColumns string
 
-// fillStatement returns fillColumns with its parameters.
+// fillStatement returns the block that checks and updates the rows. It sets everpage_conflict in each staged row whose
+// counterpart may be another row, or has a newer value in a successor column. fillcolumns.sql describes the parameters.
 func (c *columnRestorer) fillStatement() string {
 	var restore, keep, keyNumbers []string
 	for _, d := range c.dropped {
@@ -269,6 +280,8 @@ CREATE TEMPORARY TABLE everpage_existing ON COMMIT DROP AS SELECT attname FROM p
 
 	// keyQuery returns the columns and operators of the primary key, or else of another key that identifies every row.
 	// It takes the names of the columns that the key must not have.
+	//
+	// The table is $1. Each operator is the equality of the index's operator class, which is B-tree strategy 3.
 	keyQuery = `
 	WITH keys AS (
 	    SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns, indclass
@@ -304,6 +317,9 @@ CREATE TEMPORARY TABLE everpage_existing ON COMMIT DROP AS SELECT attname FROM p
 		ORDER BY 1`
 
 	// unmatchedQuery returns the first ten keys that one table has and another lacks, each with the number of all.
+	//
+	// It takes a label, the prefix of a printed key, the key's columns, the two tables, and the condition that joins
+	// them.
 	unmatchedQuery = `(SELECT '%s' AS without_counterpart, pg_catalog.count(*) OVER () AS total, %s || ROW(%[3]s)::pg_catalog.text AS key
     FROM %[4]s WHERE NOT EXISTS (SELECT FROM %[5]s WHERE %[6]s) ORDER BY ROW(%[3]s) LIMIT 10)`
 )

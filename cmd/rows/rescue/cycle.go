@@ -15,6 +15,9 @@ import (
 // a cycle have no such order, and are filled together.
 
 // groupByForeignKeys puts tables that refer to each other into one group, after the groups that they refer to.
+//
+// One table needs another if foreign keys within the batch lead to it, in any number of steps. If teams and users refer
+// to each other, and posts refers to users, the groups are [teams users] and [posts].
 func groupByForeignKeys(ctx context.Context, from *source, jobs []*job) (groups [][]*job, err error) {
 	var oids []string
 	for _, j := range jobs {
@@ -59,7 +62,8 @@ func groupByForeignKeys(ctx context.Context, from *source, jobs []*job) (groups 
 func (d *database) appendTogether(ctx context.Context, group []*job) error {
 	var appenders []*appender
 	for i, j := range group {
-		// Within the group, no job follows another.
+		// A job assumes that those before it in j.batch have inserted their rows. That is not so within the group, so
+		// each job gets a copy of the batch in which it is the group's first.
 		j.batch = slices.Clone(j.batch)
 		first := slices.Index(j.batch, group[0])
 		j.batch[first], j.batch[first+i] = j, group[0]
@@ -74,6 +78,7 @@ func (d *database) appendTogether(ctx context.Context, group []*job) error {
 				group[0].target(), j.target())
 		}
 	}
+	// Nest the calls, so that the triggers and rules of all tables are disabled during the one statement.
 	insert := func() error { return insertTogether(ctx, appenders) }
 	for _, a := range appenders {
 		inner := insert
@@ -82,6 +87,9 @@ func (d *database) appendTogether(ctx context.Context, group []*job) error {
 	return appenders[0].muting(ctx, insert)
 }
 
+// insertTogether inserts the waiting rows of all tables in one statement, which returns a count for each:
+//
+//	WITH i0 AS (INSERT ... RETURNING 1), i1 AS (...) SELECT (SELECT count(*) FROM i0), (SELECT count(*) FROM i1)
 func insertTogether(ctx context.Context, appenders []*appender) error {
 	var inserts, counts, targets []string
 	for i, a := range appenders {

@@ -61,6 +61,8 @@ func (d *database) fill(ctx context.Context, j *job) (err error) {
 	return err
 }
 
+// copy pipes COPY TO on the source into COPY FROM on the destination. A failure of either side also ends the other, so it
+// returns the error of the side that failed first.
 func (d *database) copy(ctx context.Context, table string, columns []string, query string) (int64, error) {
 	r, w := io.Pipe()
 	var sent pgconn.CommandTag

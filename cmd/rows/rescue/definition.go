@@ -26,7 +26,8 @@ type restorer struct {
 	result  Result
 }
 
-// member is a table that went with the dropped ones, or is one of them.
+// member is a table that the rescue creates: one that was named, or that DROP ... CASCADE of the named tables and schemas
+// removes, such as a partition.
 type member struct {
 	*table
 	parent   *member // if it is a partition of another member
@@ -126,6 +127,8 @@ func (r *restorer) findMembers(ctx context.Context) error {
 	return nil
 }
 
+// describeTables reads the columns to copy for each member. A derived member gets a check, because its parent or type may
+// have been altered in the destination. Unlogged tables fail the rescue, unless the user accepts them empty.
 func (r *restorer) describeTables(ctx context.Context) (err error) {
 	var unlogged []string
 	for _, m := range r.members {
@@ -149,6 +152,8 @@ func (r *restorer) describeTables(ctx context.Context) (err error) {
 	return nil
 }
 
+// load has the destination decide which objects it lacks, creates the tables, fills them, and adds their keys, triggers
+// and other parts. It then checks the result, and asks the destination what became of each object.
 func (r *restorer) load(ctx context.Context) (*Result, error) {
 	if err := r.sink.exec(ctx, r.plan.Decide); err != nil {
 		return nil, err
@@ -211,7 +216,8 @@ func (r *restorer) run(ctx context.Context, steps []objectplan.Step) error {
 	return nil
 }
 
-// fill copies the rows of a table, which has no triggers or rules yet.
+// fill copies the rows of a table, which has no triggers or rules yet. Below a hash-partitioned member, they are written
+// through the topmost such member, so that the destination chooses their partitions again.
 func (r *restorer) fill(ctx context.Context, m *member) error {
 	into := m
 	for p := m.parent; p != nil; p = p.parent {
@@ -220,6 +226,7 @@ func (r *restorer) fill(ctx context.Context, m *member) error {
 		}
 	}
 	j := &job{Request: Request{As: m.name, SkipConflicts: r.SkipConflicts}, source: r.source, table: m.table, sink: r.sink}
+	// If the query cannot be planned under pg_catalog alone, the table's functions need the database's search path.
 	m.userPath = session.Exec(ctx, r.source.conn, "EXPLAIN "+m.query(m.columns)) != nil
 	err := j.load(ctx, func() error { return j.copyUnpublished(ctx, into.quoted()) })
 	r.result.add(j.report())

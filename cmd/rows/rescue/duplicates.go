@@ -19,12 +19,16 @@ import (
 //   - It is a survivor: it has another key, as after a move to another partition. Only the history finds it.
 //   - It is in an inheritance child, which no index of the target covers.
 //
-// With AllowDuplicates, the rows that no index rejects are added, unless they are present.
+// With AllowDuplicates, the rows that no index rejects are added. Present rows are still left out, unless the target has
+// no unique index on the rescued columns at all.
 
 const duplicatesAdvice = "rescue into a new table and merge manually, or accept that with --allow-duplicates"
 
 // keysQuery describes the unique indexes of table $1 that use only some columns, whose names it takes. For each, it
 // returns the condition under which the index identifies a row: 'true' if it always does, and 'false' if it is partial.
+//
+// Otherwise the condition says that the nullable parts of the key are not NULL, because NULLs never collide.
+// indnullsnotdistinct is read through to_jsonb, since PostgreSQL 14 lacks that column.
 const keysQuery = `
 	SELECT CASE
 	    WHEN indpred IS NOT NULL THEN 'false'
@@ -48,7 +52,8 @@ const inIndexKey = `attrelid = indrelid AND attnum > 0 AND (
 	OR (indexprs IS NOT NULL AND attnum IN (
 	    SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid)))`
 
-// digest identifies a row by its text: some types have no equality, and others call different values equal.
+// digest returns an SQL expression that hashes the text of a row's rescued columns, other than generated ones. Rows are
+// compared as text because some types have no equality, and others call different values equal.
 func (a *appender) digest() string {
 	stored := slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return c.generated })
 	row := "ROW(" + strings.Join(names(stored), ", ") + ")::pg_catalog.text"
@@ -141,7 +146,8 @@ func (a *appender) findSurvivors(ctx context.Context) (*reference.Holders, error
 	return survivors, nil
 }
 
-// checkChildren fails if the staged rows may live on in tables that inherit from the target.
+// checkChildren fails if the staged rows may live on in tables that inherit from the target. Any row of a new child may
+// have been moved there. In a child that the source has too, only a row that equals a staged one counts.
 func (a *appender) checkChildren(ctx context.Context) error {
 	if a.AllowDuplicates {
 		return nil

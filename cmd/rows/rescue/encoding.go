@@ -9,6 +9,9 @@ import (
 	"everpage/cmd/internal/session"
 )
 
+// This file deals with character encodings. Rows and names pass through this process as bytes, so the source and the
+// destination must use the same client encoding.
+
 // transferEncoding chooses the client encoding of both sessions of a copy between databases.
 func transferEncoding(from, to *pgconn.PgConn) string {
 	source, target := from.ParameterStatus("server_encoding"), to.ParameterStatus("server_encoding")

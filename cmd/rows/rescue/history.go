@@ -25,10 +25,10 @@ import (
 // This file asks the history what has happened to rows and columns since the recovery target. A rescue must also work
 // without that later history, as at a kept point. So its lack is no error here: each answer says how far it reaches.
 
-// history is the lineage of the source.
+// history gives access to the stored pages and commits of the lineage from which the source was cloned.
 type history struct {
 	*rowchange.Source
-	target    pageapi.Position
+	target    pageapi.Position // the recovery target
 	database  pg.Oid
 	sequences []sequences.State // as of the target
 }
@@ -54,14 +54,16 @@ const trustAdvice = "the history cannot tell an updated row from one that has ta
 // reach is the extent of the later history. It is zero if that cannot be read.
 type reach struct {
 	end      pageapi.Position
-	undos    *undomark.Marks
-	complete bool // it has all that the primary has committed
+	undos    *undomark.Marks // the undos that committed between the recovery target and end
+	complete bool            // it has all that the primary has committed
 	// files are the database's file numbers at the end. A table of the destination that has another one was created,
 	// truncated or rewritten where the history did not see it.
 	files map[string]bool
 }
 
-// consult calls read, which reads the later history. If the returned reach is zero, read has not found everything.
+// consult finds the end of the later history, and calls read to read it. A node's error that a retry would meet again,
+// such as expired history, becomes a note. The returned reach is then zero, and what read has found is incomplete. Other
+// errors fail the rescue.
 func (j *job) consult(ctx context.Context, read func(reach) error) (reach, error) {
 	later, err := j.findEnd(ctx)
 	if err == nil {
@@ -76,7 +78,7 @@ func (j *job) consult(ctx context.Context, read func(reach) error) (reach, error
 	return later, err
 }
 
-// findEnd waits briefly for the primary's latest commits.
+// findEnd returns the reach of the history, after waiting briefly for the primary's latest commits.
 func (j *job) findEnd(ctx context.Context) (reach, error) {
 	h := j.history
 	end, err := h.Pages.Resolve(ctx, pageapi.Target{Branch: h.target.Branch, CatchUp: 5 * time.Second})
@@ -135,7 +137,8 @@ type keyQuestion struct {
 // disturbed keeps the rows that have been without their keys at some time.
 func disturbed(h rowtrace.Holder) bool { return h.Outcome != rowtrace.KeyKept }
 
-// findHolders answers a question. It runs in a transaction of the source.
+// findHolders returns the rows that q.keep chooses, each with what has become of its key. The caller joins that list to
+// the table by TID; a row that is not listed counts as having kept its key. It runs in a transaction of the source.
 func (j *job) findHolders(ctx context.Context, q keyQuestion) (*reference.Holders, reach, error) {
 	h := j.history
 	table, err := j.source.keyedTable(ctx, h.database, q)

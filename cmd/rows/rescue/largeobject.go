@@ -11,7 +11,11 @@ import (
 	"everpage/cmd/rows/schema/largeobject"
 )
 
-// oidColumnsQuery lists the columns of type oid, also through domains (such as lo) and arrays, and whether each is an array.
+// This file copies the large objects of rescued rows. PostgreSQL does not record which rows refer to a large object, so
+// any value of type oid counts as a reference if the source has a large object with that OID.
+
+// oidColumnsQuery lists the columns of table $1 that have the type oid, also through domains (such as lo) and arrays.
+// Each row has the quoted name, whether the column is an array, and the plain name.
 const oidColumnsQuery = `WITH RECURSIVE t(attname, typ, is_array) AS (
 		SELECT attname, atttypid, false FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped
 		UNION SELECT attname, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, is_array OR typtype <> 'd'
@@ -21,7 +25,8 @@ const oidColumnsQuery = `WITH RECURSIVE t(attname, typ, is_array) AS (
 // referenced is a table on the source with the values of the oid columns.
 const referenced = "pg_temp.everpage_referenced"
 
-// copyLargeObjects brings along the large objects that the table's rows refer to.
+// copyLargeObjects collects the values of the rescued oid columns, sends their large objects to a temporary table of the
+// destination, and creates those that it lacks. One that exists with other contents is a conflict.
 func (j *job) copyLargeObjects(ctx context.Context) error {
 	columns, err := session.Query(ctx, j.source.conn, oidColumnsQuery, j.table.oid)
 	columns = slices.DeleteFunc(columns, func(found []string) bool {

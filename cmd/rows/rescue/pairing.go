@@ -35,9 +35,12 @@ type storedTable struct {
 	file string // a file number that changes when it is truncated, rewritten or created again
 }
 
-// isView reports whether t stands for a view of the source, which has no place.
+// isView reports whether t stands for a view or another relation of the source that is no table. Its root and file are
+// empty.
 func (t *storedTable) isView() bool { return t.root == "" }
 
+// storedTableQuery returns the schema and name of table $1, whether it is partitioned, its root and its file. A
+// partitioned table has no file, so the lowest file number among its partitions stands for it.
 const storedTableQuery = `
 	SELECT nspname, relname, relkind = 'p', coalesce(pg_partition_root(c.oid)::oid, c.oid),
 	       greatest(relfilenode, (SELECT min(pg_relation_filenode(relid)) FROM pg_partition_tree(c.oid)))
@@ -92,7 +95,9 @@ type pairing struct {
 	renamed map[string]string // today's name for each old one that has a counterpart
 }
 
-// pair relates a table or view of the source to a table of the destination.
+// pair relates a table or view of the source to a table of the destination. It first decides their kinship, and then
+// matches their columns. In the original table, a column is found by its number, which a rename keeps, and by name only
+// if it was dropped and added again. In any other table, it is found by name.
 func (a *appender) pair(ctx context.Context, source *table, today *storedTable) (*pairing, error) {
 	past, err := tableOf(ctx, a.source.conn, source.oid)
 	if err != nil {

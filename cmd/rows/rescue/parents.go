@@ -13,16 +13,20 @@ import (
 // This file keeps --append from giving a row to a parent that has only taken the key of its own. It finds the foreign keys
 // to check, and removes the staged rows whose parents are in conflict. ancestry.go decides which parents those are.
 
-// foreignKey is one of the destination. Its child is the target, or the parent of another one.
+// foreignKey is a foreign key of the destination. Its child is the target, or an ancestor of the target by other foreign
+// keys.
 type foreignKey struct {
 	parent       *storedTable
 	columns, key []column // of the child and of the parent; they have only names
-	suspects     string   // the name for a temporary table; see ancestry
+	suspects     string   // the temporary table of old parent rows that may have lost their keys
 	job          *job     // that fills the parent in this batch, or nil
 }
 
 // outgoingKeysQuery has a row for each column of each foreign key of table $1 that uses only some columns, whose names it
 // takes. It leaves out the copies that a foreign key has for the partitions of its parent.
+//
+// A row has the constraint's OID, the parent's OID, the names of the two columns, and whether this role can read all rows
+// of the parent.
 const outgoingKeysQuery = `
 	SELECT k.oid, confrelid, child.attname, parent.attname,
 	       has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid)
@@ -36,7 +40,7 @@ const outgoingKeysQuery = `
 	  AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = k.conparentid AND conrelid = k.conrelid)
 	ORDER BY k.oid`
 
-// foreignKeys returns those on some columns of a table whose values may mean other rows than in the source.
+// foreignKeys returns the foreign keys of a destination's table that use only the given columns, and that need a check.
 func (a *appender) foreignKeys(ctx context.Context, oid string, columns []column) (list []foreignKey, _ error) {
 	rows, err := session.Query(ctx, a.conn, fmt.Sprintf(outgoingKeysQuery, sqlscript.Literals(rawNames(columns))), oid)
 	if err != nil {
@@ -91,7 +95,7 @@ func (j *job) follows(other *job) bool {
 	return other != nil && slices.Index(j.batch, other) < slices.Index(j.batch, j)
 }
 
-// inConflict tests whether row s refers to a row in conflict.
+// inConflict returns an SQL condition: the child's row s refers to a suspect p that is in conflict.
 func (k foreignKey) inConflict() string {
 	return fmt.Sprintf("(%s) IN (SELECT %s FROM %s p WHERE everpage_conflict)", fields("s", k.columns), fields("p", k.key), k.suspects)
 }
@@ -106,6 +110,8 @@ const deleteDependents = `
 	DELETE FROM ` + staged + ` WHERE ctid IN (TABLE dependent)`
 
 // removeDependents deletes the staged rows whose parent is in conflict. They are conflicts too.
+//
+// If the target refers to itself, the staged rows that refer to a deleted one are deleted with it.
 func (a *appender) removeDependents(ctx context.Context, keys []foreignKey) error {
 	search := &ancestry{appender: a}
 	selfReference := "false"

@@ -16,10 +16,17 @@ import (
 
 // This file keeps a restored foreign key from tying rows to parents that have only taken the keys of their own. The
 // decision must work in a script, so the destination gets a description of each referenced row, and compares its own.
+//
+// For example, orders is dropped, customer 1 is deleted, and a new customer gets that ID. The restored foreign key would
+// be valid, and the new customer would have the old orders. Such a parent is a stranger. In the SQL, p is a row of the
+// parent, s a row of the child, and r the description of an old parent.
 
+// referencedRows is the destination's table of those descriptions; see sendReferenced.
 const referencedRows = "pg_temp.everpage_referenced"
 
-// foreignKeysQuery describes the foreign keys $1 of the source that lead to none of the tables $2.
+// foreignKeysQuery describes the foreign keys $1 of the source that connect logged tables and lead to none of the tables
+// $2. A row has the constraint's OID; the parent's OID, its name and whether it is partitioned; the last two for the
+// child; and restoredKey's keyArray and refers.
 const foreignKeysQuery = `SELECT k.oid, confrelid, confrelid::regclass, p.relkind = 'p', conrelid::regclass, c.relkind = 'p', x.*
 FROM pg_constraint k JOIN pg_class p ON p.oid = confrelid JOIN pg_class c ON c.oid = conrelid, LATERAL (
     SELECT array_agg(a.attname),
@@ -30,7 +37,7 @@ WHERE k.oid = ANY ($1::oid[]) AND confrelid <> ALL ($2::oid[]) AND p.relpersiste
 
 // restoredKey is a row of foreignKeysQuery.
 type restoredKey struct {
-	created          string
+	created          string // an SQL condition: the destination has created this foreign key
 	label            string
 	parentOID, name  string // of the parent
 	parents, rows    string // FROM items for the two tables
@@ -127,7 +134,8 @@ func digestOf(columns []column) string {
 	return "pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(pg_catalog.textsend(" + text + ")), 1, 15), 'base64')"
 }
 
-// countStrangers counts the referenced rows that are not known to be the same, and those that are known not to be.
+// countStrangers counts the referenced rows that are not known to be the same, and among them those that are known not to
+// be. It takes the parent, the digests of p's key and of its values, and the test whether p has children.
 const countStrangers = `SELECT pg_catalog.count(*), pg_catalog.count(*) FILTER (WHERE r.latest = '0')
 FROM %s p LEFT JOIN ` + referencedRows + ` r ON r.key = %s
 WHERE r.latest IS DISTINCT FROM p.xmin AND r.digest IS DISTINCT FROM %s AND %s`

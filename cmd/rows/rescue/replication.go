@@ -9,7 +9,11 @@ import (
 	"everpage/cmd/rows/schema/replication"
 )
 
-// copyUnpublished copies the rows into a table that this transaction has created.
+// This file keeps rescued rows from the subscribers of logical replication that must not get them. DDL is not replicated,
+// so a subscriber still has the rows of a dropped table, and lacks a new table. While such rows are written, the
+// publications are muted: they publish nothing of this transaction.
+
+// copyUnpublished copies the rows into a table that this transaction has created, with all its publications muted.
 func (j *job) copyUnpublished(ctx context.Context, into string) (err error) {
 	if err := j.sink.exec(ctx, replication.Mute(into, nil)); err != nil {
 		return err
@@ -22,6 +26,13 @@ func (j *job) copyUnpublished(ctx context.Context, into string) (err error) {
 
 // formerPublications returns the publications whose subscribers have the rows already: the target has succeeded a
 // dropped table that they published.
+//
+// The source lists each publication with the leaves that it published, which are the table or its partitions. If the
+// destination has that publication, it tells by their OIDs which leaves have been dropped:
+//
+//   - None: the rows are published as usual.
+//   - All: the publication is muted.
+//   - Some: neither would be right for all rows, so the rescue fails.
 func (a *appender) formerPublications(ctx context.Context) ([]string, error) {
 	if a.As != a.table.name {
 		return nil, nil

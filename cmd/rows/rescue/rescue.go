@@ -130,7 +130,8 @@ func (j *job) load(ctx context.Context, copyRows func() error) error {
 	})
 }
 
-// advanceSequences advances the target's sequences past the given rows, which are as in sequences.Table.
+// advanceSequences advances the target's sequences past the rescued values. rows is a query for those, or empty for all
+// rows of the target.
 func (j *job) advanceSequences(ctx context.Context, rows string) error {
 	return j.result.advanceSequences(ctx, j.sink, j.history.sequences, sequences.Table{Name: j.target(), Rows: rows})
 }
@@ -167,6 +168,7 @@ func (j *job) copyRows(ctx context.Context, into string, columns []column) (int6
 	return j.copyQuery(ctx, into, columns, j.table.query(columns))
 }
 
+// copyQuery copies the result of a query on the source into some columns of a table, and returns the number of rows.
 func (j *job) copyQuery(ctx context.Context, into string, columns []column, query string) (rows int64, err error) {
 	err = under(ctx, j.sink, useCopySettings, func() error {
 		return j.source.reading(ctx, j.table, func() (err error) {
@@ -226,6 +228,7 @@ func (j *job) chooseName(ctx context.Context) (err error) {
 	return err
 }
 
+// target returns the qualified and quoted name of the table that the job writes.
 func (j *job) target() string { return pgx.Identifier{j.table.schema, j.As}.Sanitize() }
 
 func (j *job) note(text string) {

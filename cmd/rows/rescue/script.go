@@ -38,8 +38,8 @@ func (b *Batch) Script(ctx context.Context, from *pgconn.PgConn, w io.Writer, in
 type script struct {
 	from    *pgconn.PgConn
 	w       *bufio.Writer
-	inserts bool
-	begun   bool
+	inserts bool // rows are written as INSERT statements, and not as COPY data
+	begun   bool // a statement has been written
 
 	overriding string // the clause of INSERT for tables that may have identity columns
 }
@@ -59,6 +59,7 @@ func (s *script) query(ctx context.Context, sql string) ([][]string, error) {
 	return nil, s.exec(ctx, sql)
 }
 
+// fill always creates the table, because an append has to look at the destination.
 func (s *script) fill(ctx context.Context, j *job) error { return j.create(ctx) }
 
 func (s *script) copy(ctx context.Context, table string, columns []string, query string) (int64, error) {
@@ -71,6 +72,7 @@ func (s *script) copy(ctx context.Context, table string, columns []string, query
 	return tag.RowsAffected(), errors.Join(err, end)
 }
 
+// insert writes an INSERT for each row that a query returns on the source.
 func (s *script) insert(ctx context.Context, into, query string) (int64, error) {
 	rows := s.from.ExecParams(ctx, query, nil, nil, nil, nil)
 	for rows.NextRow() {

@@ -6,6 +6,10 @@ import (
 	"everpage/cmd/rows/sqlscript"
 )
 
+// This file switches the settings of the destination's transaction. That normally runs under fixed settings, with which
+// values convert to and from text exactly. Statements on a user's table may call the user's functions, and so need the
+// database's own search path and time zone. Package sqlscript defines both sets.
+
 var (
 	// useComparisonSettings is for statements that read rows and compare their texts. The time zone is the database's,
 	// which the checks of its domains may need.

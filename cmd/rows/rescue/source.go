@@ -74,7 +74,7 @@ func findDatabase(ctx context.Context, config *pgconn.Config, what string, absen
 	return "", fmt.Errorf("several databases have a %s (%s): specify one with --database", what, strings.Join(found, ", "))
 }
 
-// table is a table, view or materialized view of the source.
+// table is a table, view or materialized view. It is one of the source, unless a storedTable embeds it.
 type table struct {
 	oid, schema, name string
 	partitioned       bool
@@ -186,6 +186,7 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 	if err := session.Exec(ctx, s.conn, "SET search_path = pg_catalog"); err != nil {
 		return nil, err
 	}
+	// $1 is the OID that the search path found. If it is empty, all schemas are searched for the name $2.
 	rows, err := session.Query(ctx, s.conn, `SELECT c.oid, nspname, relname, relkind = 'p', relrowsecurity, c.oid::regclass, relkind = 'v'
 		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 		WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't'
@@ -208,7 +209,7 @@ const columnsQuery = `
 	WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped
 	ORDER BY attnum`
 
-// columnsOf describes those of a relation, on the source or the destination.
+// columnsOf describes the columns of a relation, on the source or the destination.
 func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, error) {
 	rows, err := session.Query(ctx, conn, columnsQuery, oid)
 	if err != nil {
@@ -237,6 +238,7 @@ func (s *source) checkRecoverable(ctx context.Context, t *table) error {
 }
 
 const (
+	// lacksQuery describes the parts of table $1 that a copy of its rows does not have.
 	lacksQuery = `SELECT 'constraint ' || conname || ': ' || pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = $1::oid
 		UNION ALL SELECT 'index: ' || pg_get_indexdef(indexrelid) FROM pg_index
 			WHERE indrelid = $1::oid AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = indexrelid AND contype <> 'f')
@@ -248,15 +250,18 @@ const (
 		UNION ALL SELECT format('row security policy %I', polname) FROM pg_policy WHERE polrelid = $1::oid
 		UNION ALL SELECT 'trigger: ' || pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = $1::oid AND NOT tgisinternal ORDER BY 1`
 
+	// usedByQuery describes the views and the other tables' foreign keys that refer to table $1.
 	usedByQuery = `SELECT format('constraint %I of %s: %s', conname, conrelid::regclass, pg_get_constraintdef(oid))
 			FROM pg_constraint WHERE confrelid = $1::oid AND conrelid <> confrelid
 		UNION SELECT 'view ' || ev_class::regclass FROM pg_depend JOIN pg_rewrite r ON r.oid = objid
 			WHERE classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass AND refobjid = $1::oid AND ev_class <> refobjid AND rulename = '_RETURN'
 		ORDER BY 1`
 
+	// readersQuery lists the roles that were granted SELECT on all of table $1.
 	readersQuery = `SELECT DISTINCT ` + sqlscript.GranteeName + ` FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
 		WHERE oid = $1::oid AND privilege_type = 'SELECT' ORDER BY 1`
 
+	// childrenQuery lists the tables that inherit from table $1 at any depth, other than partitions.
 	childrenQuery = `WITH RECURSIVE family(oid) AS (SELECT $1::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = family.oid)
 		SELECT oid::regclass::text FROM family JOIN pg_class USING (oid) WHERE oid <> $1::oid AND NOT relispartition ORDER BY 1`
 )

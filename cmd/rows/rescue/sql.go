@@ -56,6 +56,9 @@ func withColumns(table string, columns []string) string {
 // checkColumns returns a statement that fails unless a table of the destination has the given columns of the source, and
 // generates those that were generated. Another type could round a value or shift it in time without an error, so only
 // other integer types and longer strings are accepted.
+//
+// In the SQL, was and today are the names of a column's two types. The atttypmod of varchar(n) is n + 4, and is negative
+// if there is no limit.
 func checkColumns(table string, columns []column, advice string) string {
 	var was, types, generated []string
 	for _, c := range columns {

@@ -41,7 +41,8 @@ func (a *appender) disabling(ctx context.Context, query string, fn func() error)
 	return session.Exec(ctx, a.conn, strings.Join(enable, ";"))
 }
 
-// firing lists the modes of the triggers and rules that fire in this session.
+// firing is an SQL list of the modes in which triggers and rules fire in this session: A (always), and either R (replica)
+// or O (origin, the default).
 const firing = `('A', CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R' ELSE 'O' END::"char")`
 
 // triggersQuery lists the INSERT triggers of table $1 and its partitions, except those that implement constraints. Each

@@ -1,6 +1,7 @@
 package sqlscript
 
-// ArrayText returns the input text of a text[] with at least one element.
+// ArrayText returns the input text of a text[], such as {"a",NULL,"b\"c"}. A nil value is NULL. There must be at least
+// one value, because the opening brace replaces the comma before the first.
 func ArrayText(values [][]byte) (text []byte) {
 	for _, value := range values {
 		if value == nil {

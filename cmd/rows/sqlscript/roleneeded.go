@@ -11,6 +11,9 @@ import (
 )
 
 // This file turns a failure of CheckWritten or CheckDatabase into a question: which role is the application's?
+//
+// Roles may have different settings, as after ALTER ROLE app SET timezone. Such a setting is in doubt until the user
+// names the role whose settings apply.
 
 // doubtState is the SQLSTATE of those failures.
 const doubtState = "EP001"
@@ -30,8 +33,10 @@ FROM pg_roles
 WHERE rolname = ANY (current_setting('` + doubtPrefix + `roles')::name[])
 ORDER BY rolsuper, rolname`
 
-// AskForRole returns a RoleNeeded if that describes the failure of a transaction, and otherwise the failure itself. begin
-// is the statements with which the transaction began. It may roll the transaction back.
+// AskForRole returns a RoleNeeded if that describes the failure of a transaction, and otherwise the failure itself.
+//
+// begin is the statements with which the transaction began. They recorded the roles that differ, but a failed transaction
+// cannot be queried. So AskForRole rolls it back, and runs them again in a transaction of its own.
 func AskForRole(ctx context.Context, conn *pgconn.PgConn, begin string, failure error) error {
 	cause, ok := errors.AsType[*pgconn.PgError](failure)
 	if !ok || cause.Code != doubtState {

@@ -37,7 +37,8 @@ var (
 	checkSettings string
 )
 
-// doubtPrefix begins the parameters that describe a doubt about a format, one about the search path, and the roles that differ.
+// doubtPrefix begins the names of the custom parameters in which Begin records a doubt about a format, one about the
+// search path, and the roles that differ.
 const doubtPrefix = "everpage.doubt_"
 
 var (
@@ -50,12 +51,14 @@ var (
 	CheckDatabase = check("true")
 )
 
+// check returns the block of checksettings.sql for the relations that meet the SQL condition scope.
 func check(scope string) string {
 	values := strings.NewReplacer("@doubt", session.Literal(doubtPrefix), "@scope", scope, "@state", session.Literal(doubtState))
 	return Do(values.Replace(strings.TrimSpace(checkSettings))) + ";\n"
 }
 
-// save records the settings and the doubts about them. It leaves the search path at pg_catalog.
+// save returns the block of savesettings.sql, which records the settings and the doubts about them in custom parameters.
+// It leaves the search path at pg_catalog. The role's name is written in hex, which is valid in every client encoding.
 func (s Settings) save() string {
 	var pending string
 	for _, p := range s.Pending {

@@ -60,14 +60,18 @@ func setLocal(settings map[string]string) string {
 	return strings.Join(statements, " ") + "\n"
 }
 
+// perform returns a statement that evaluates expressions and discards the result, in both SQL and PL/pgSQL.
 func perform(expressions string) string {
 	return "DO $set$ BEGIN PERFORM " + expressions + "; END $set$;\n"
 }
 
+// savedPrefix begins the names of the custom parameters in which Begin saves the database's settings, such as
+// everpage.database_timezone.
 const savedPrefix = "everpage.database_"
 
 func saved(name string) string { return "pg_catalog.current_setting('" + savedPrefix + name + "')" }
 
+// adopt returns a statement that gives some settings their saved values, within the transaction.
 func adopt(names []string) string {
 	return perform(fmt.Sprintf("pg_catalog.set_config(s, pg_catalog.current_setting(pg_catalog.concat('%s', s)), true) "+
 		"FROM pg_catalog.unnest('{%s}'::pg_catalog.text[]) s", savedPrefix, strings.Join(names, ",")))

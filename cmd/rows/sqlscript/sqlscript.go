@@ -10,6 +10,8 @@ import (
 	"everpage/cmd/internal/session"
 )
 
+// This file begins the destination's transaction, quotes PL/pgSQL blocks, and presents the errors of a server.
+
 // Do makes a DO statement.
 func Do(body string) string { return "DO " + DollarQuoted(body) }
 
@@ -29,6 +31,9 @@ func DollarQuoted(body string) string {
 
 // Begin starts the destination's transaction, with settings that read the source's values back exactly. The role stays the one
 // that the user's connection has.
+//
+// With row_security off, a policy causes an error instead of hiding rows. Timeouts are lifted, but a wait for a lock is
+// limited to 10 s unless the session has its own limit. transaction_timeout exists only from PostgreSQL 17 on.
 func Begin(encoding string, database Settings) string {
 	settings := map[string]string{"client_encoding": encoding, "row_security": "off", "statement_timeout": "0", "idle_in_transaction_session_timeout": "0"}
 	sql := "BEGIN ISOLATION LEVEL READ COMMITTED;\n" + setLocal(settings) + database.save() + UseFixedSettings

@@ -39,7 +39,8 @@ const (
 	minShare = 0.75
 )
 
-// Shown reports whether the updates of some rows show a column counting.
+// Shown reports whether the updates of some rows show a column counting. They do if the selected updates or the others
+// repeat a difference, or if the column is a version number. A column that follows a sequence never counts.
 func Shown(updates []Update) bool {
 	var selected, others []Update
 	for _, u := range updates {

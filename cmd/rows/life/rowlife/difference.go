@@ -11,10 +11,11 @@ import (
 // difference is an exact sum of differences between decimal numbers.
 type difference struct {
 	sum     big.Rat
-	scale   int
+	scale   int  // the most digits after the point in any value so far
 	unknown bool // a value was NULL, or not a finite number
 }
 
+// parse reads a decimal number, and raises d.scale to its scale. Anything else makes the sum unknown.
 func (d *difference) parse(text []byte) *big.Rat {
 	const maxLength = 1 << 18 // of a numeric
 	if len(text) < maxLength && len(bytes.Trim(text, "-.0123456789")) == 0 {
@@ -28,12 +29,13 @@ func (d *difference) parse(text []byte) *big.Rat {
 	return new(big.Rat)
 }
 
+// add adds what one write took away.
 func (d *difference) add(before, after []byte) {
 	d.sum.Add(&d.sum, d.parse(before))
 	d.sum.Sub(&d.sum, d.parse(after))
 }
 
-// addTo reports whether it could add the sum to a value.
+// addTo adds the sum to a value in place. It returns false and leaves the value alone if either is unknown.
 func (d *difference) addTo(value *[]byte) bool {
 	n := d.parse(*value)
 	if d.unknown {

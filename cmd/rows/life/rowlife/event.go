@@ -7,7 +7,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file defines the events of which a life consists.
+// This file defines the events of which a life consists. An undo leaves a mark in the WAL that names the transactions
+// which it reverts. An event's Label has its own mark if it is an undo (Undo), and the later marks that name it
+// (UndoneBy). An undo is standing unless it has itself been undone as a whole.
 
 // Kind says what happened to a row.
 type Kind string
@@ -25,8 +27,8 @@ type Event struct {
 	Kind     Kind
 	XID      pg.TransactionID // of the last transaction
 	At       pg.LSN           // the start of the first commit record
-	Selected bool
-	Changed  []int // the columns
+	Selected bool             // its transactions are to be undone
+	Changed  []int            // the indexes of the columns whose values it changed
 	// Restates says that an update of another transaction changed no value, not even in a column that was added later.
 	Restates bool
 	// Doubtful says that the link is unknown: a deleted row may live on, and any other may be another row from here on.

@@ -43,6 +43,12 @@ func Chained() Link { return Link{same} }
 func Untraced() Link { return Link{unknown} }
 
 // Decide links two versions that have the same key. equal says whether all their values are equal.
+//
+//	passage      equal     different
+//	Removed      returned  another
+//	Copied       same      same
+//	Opaque       same      unknown
+//	Renumbered   unknown   unknown
 func Decide(p Passage, equal bool) Link {
 	switch {
 	case p == Copied, p == Opaque && equal:

@@ -2,6 +2,14 @@
 //
 // Any role can emit such a message, so a mark is only a claim. It is good for a label; package undo compares it with the
 // rows that its transaction wrote. See docs/internals/undo-history.md.
+//
+// An undo can be undone too. Here the mark of 740 is no longer Standing, so 731 does not count as undone:
+//
+//	731  DELETE FROM orders
+//	740  undo of 731, with the message "whole 731"
+//	745  undo of 740, with the message "whole 740"
+//
+// The nodes store these messages with their notes on notable transactions, so finding them reads no WAL.
 package undomark
 
 import (
@@ -47,7 +55,7 @@ type Mark struct {
 	Whole      bool               // none of their changes remained, and no part of this undo has been undone
 	Standing   bool               // it has not been undone as a whole
 
-	Inserted map[pg.RelFileLocator]int64 // counts of tuples; nil if they are not known
+	Inserted map[pg.RelFileLocator]int64 // the number of tuples that it inserted into each file; nil if that is not known
 }
 
 // Covers reports whether the mark names a top-level transaction.
@@ -56,7 +64,8 @@ func (m *Mark) Covers(xid pg.TransactionID) bool {
 	return ok
 }
 
-// parse ignores further words, which later releases may add.
+// parse reads the content that Emit wrote, and reports whether it is well formed. It ignores further words, which later
+// releases may add.
 func (m *Mark) parse(content string) bool {
 	words := strings.Fields(content)
 	if len(words) < 2 || words[0] != "whole" && words[0] != "part" {
@@ -106,6 +115,7 @@ func From(notable *pageapi.Notable) *Marks {
 			}
 		}
 	}
+	// Whether an undo stands depends on the later ones, so those are judged first.
 	for _, m := range slices.Backward(marks.All) {
 		by, whole := marks.UndoneBy(m.XID, m.End)
 		m.Standing, m.Whole = !whole, m.Whole && len(by) == 0
@@ -140,7 +150,7 @@ func (l Label) Equal(other Label) bool {
 	return l.Undo == other.Undo && slices.Equal(l.UndoneBy, other.UndoneBy)
 }
 
-// Label returns that of a commit. s may be nil.
+// Label relates a commit to the marks. s may be nil.
 func (s *Marks) Label(commit mvcc.Commit) (l Label) {
 	if s == nil {
 		return l
