@@ -18,7 +18,9 @@ import (
 //go:embed missing.sql
 var missingSQL string
 
-// missing returns the query of missing.sql. There must be an item.
+// missing returns a query for the items that are absent or incomplete. An incomplete item is a column without its NOT
+// NULL, or an invalid index. The columns are label, whole_label, absent, and lack, which is a phrase for the error. The
+// inventory must not be empty.
 func (items Inventory) missing() string {
 	var rows []string
 	for _, item := range items {
@@ -56,8 +58,9 @@ func (items Inventory) Check(failures string) string {
 	return sqlscript.Do(fmt.Sprintf(check, failures, items.missing())) + ";\n"
 }
 
-// check excuses an absent item if it or its whole has failed. Any failure excuses an incomplete item, because the
-// statements that complete one have labels of their own.
+// check takes the query for the failures and that of missing. It excuses an absent item if it or its whole, such as its
+// table, has failed. Any failure excuses an incomplete item, because the statements that complete one have labels of
+// their own.
 const check = `DECLARE
     failed text[] := ARRAY(%s);
     lacking text[] := ARRAY(SELECT lack FROM (%s) m

@@ -8,7 +8,8 @@ import (
 	"everpage/cmd/rows/schema/objects"
 )
 
-// This file lists the items of an inventory. check.go looks for them.
+// This file lists the items of an inventory, and check.go looks for them. The whole of an item is the relation or domain
+// that it is a part of.
 
 // Inventory lists what a destination must have. Its texts are in the database's encoding.
 type Inventory []Item
@@ -16,9 +17,9 @@ type Inventory []Item
 // Item is a table, or a part of a relation or of a domain.
 type Item struct {
 	Label      string // as in the undo's report
-	wholeLabel string
+	wholeLabel string // empty unless the whole was lost too
 
-	kind          string // as in missing.sql
+	kind          string // table, column, index, constraint, domain constraint, trigger or policy
 	schema, whole string // the present names; a table is its own whole
 	name          string
 	notNull       bool
@@ -29,8 +30,8 @@ func OfDatabase(then objects.Snapshot) Inventory {
 	return Of(slices.Collect(maps.Values(then)), then, nil)
 }
 
-// Of lists the items among lost objects. They return under the names that they had then, to tables and schemas that
-// may have other names now.
+// Of lists the items among lost objects. then has the objects before the loss, and now those of today. An item returns
+// under its old name, but its table or schema may have been renamed since.
 func Of(lost []*objects.Object, then, now objects.Snapshot) (items Inventory) {
 	renamedSchemas := map[string]string{}
 	for id, o := range then {

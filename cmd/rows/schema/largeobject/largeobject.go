@@ -21,6 +21,8 @@ const largeObjectChunk = "262144"
 // chunksQuery reads the referenced large objects. The last chunk of each is short, or empty, so equal chunks mean equal
 // sizes. The first chunk has the object's owner and grants, as pairs of a privilege and a role, which is empty for PUBLIC.
 // They are data, not statements: code of the source's users may have run in the source's session.
+//
+// An object's size comes from its last row in pg_largeobject, whose pages hold a quarter of a block each.
 const chunksQuery = `SELECT m.oid, start, lo_get(m.oid, start, ` + largeObjectChunk + `), CASE start WHEN 0 THEN
 		ARRAY(SELECT ARRAY[privilege_type, coalesce(rolname::text, '')] FROM aclexplode(lomacl) LEFT JOIN pg_roles r ON r.oid = grantee WHERE grantee <> lomowner
 			UNION ALL SELECT ARRAY['OWNER', pg_get_userbyid(lomowner)::text]) END
@@ -28,8 +30,9 @@ const chunksQuery = `SELECT m.oid, start, lo_get(m.oid, start, ` + largeObjectCh
 		FROM pg_largeobject WHERE loid = m.oid ORDER BY pageno DESC LIMIT 1), 0), ` + largeObjectChunk + `) start
 	WHERE m.oid IN (%s)`
 
-// restoreLargeObjects creates the objects that the target lacks, under their old OIDs, and never writes to the others.
-// Its verb is the level and its text the advice with which it reports one that differs.
+// restoreLargeObjects creates the objects that the destination lacks, under their old OIDs, and never writes to the
+// others. It takes the level of RAISE and the advice with which it reports one that differs. An owner or a grant that
+// cannot be restored, as when the role is gone, causes only a warning.
 const restoreLargeObjects = `DECLARE
     changed text;
     c record;

@@ -22,8 +22,8 @@ type Situation struct {
 
 // Decision is what an undo does about rollbacks.
 type Decision struct {
-	Withheld   []pg.TransactionID // those whose records stay deleted
-	Mismatched []*objects.Object  // those that stay as a rollback left them, although its records return
+	Withheld   []pg.TransactionID // the rollbacks whose records stay deleted
+	Mismatched []*objects.Object  // the objects that stay as a rollback left them, although its records return
 	Renames    Renames
 }
 
@@ -42,7 +42,9 @@ type effects struct {
 	oldNames map[objects.ID]string // of renamed
 }
 
-// Decide takes the result of FindRollbacks.
+// Decide takes the result of FindRollbacks. A rollback's records are withheld only if the tool can safely run its
+// migrations again: some of its DDL lasts, the undo takes back none, and its transaction did nothing else. Otherwise they
+// return, and whatever lasts is mismatched. The renames of one rollback are reverted together or not at all.
 func Decide(rollbacks []Rollback, s Situation) (decision Decision) {
 	d := &decider{Situation: s, past: map[objects.ID]string{}, names: map[objects.ID]string{}}
 	for _, r := range slices.Backward(rollbacks) {
@@ -69,7 +71,14 @@ func Decide(rollbacks []Rollback, s Situation) (decision Decision) {
 	return decision
 }
 
-// effectsOf ignores what no longer stands, as when the tool has run the migration again.
+// effectsOf sorts the DDL of one rollback:
+//
+//   - What it dropped or revoked is undone.
+//   - A definition that it replaced is undone with Revert, and otherwise lasts.
+//   - What it created lasts. The parts of a new table are not listed separately.
+//   - An object that it altered is renamed, or lasts for another change, or both.
+//
+// It ignores what no longer stands, as when the tool has run the migration again.
 func (d *decider) effectsOf(ddl *objects.Difference) effects {
 	e := effects{undone: ddl.Restores(), oldNames: map[objects.ID]string{}}
 	redefined := map[objects.ID]bool{}

@@ -17,7 +17,7 @@ import (
 
 // Rename gives an object its former name.
 type Rename struct {
-	Object, Whole *objects.Object // as they are today; Whole may be nil
+	Object, Whole *objects.Object // as they are today; Whole is the table or type that Object is a part of, or nil
 	To            string
 }
 
@@ -68,7 +68,8 @@ func (renames Renames) SQL() string {
 	return checks.String() + away.String() + back.String()
 }
 
-// check fails unless the destination's object has the name that the history shows.
+// check returns a PL/pgSQL block that fails unless the destination's object has the name that the history shows. It reads
+// the object's row in its system catalog, where Catalog.Name is the column with the name.
 func (r Rename) check() string {
 	o := r.Object
 	where := fmt.Sprintf("oid = '%d'", o.OID)
@@ -87,6 +88,7 @@ END;
 `, o.Catalog.Name, o.Catalog.OID, session.Literal(where), session.Literal(o.Name), refuse)
 }
 
+// statement returns a PL/pgSQL statement that renames the object.
 func (r Rename) statement(from, to string) string {
 	form := renameForms[r.Object.Kind]
 	if r.Object.Kind == "constraint" && r.Whole.Kind == "type" {

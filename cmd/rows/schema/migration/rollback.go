@@ -28,6 +28,9 @@ type Rollback struct {
 }
 
 // FindRollbacks returns those of a set, oldest first. net is the difference of the whole set, and now has today's objects.
+//
+// It visits the selected commits in order. One that writes no record only adds its DDL to the unrecorded DDL. One that
+// writes records accounts for its own DDL, or if it has none, for the unrecorded DDL.
 func FindRollbacks(ctx context.Context, source *rowchange.Source, set *rowchange.Set, net *objects.Difference, now objects.Snapshot) ([]Rollback, error) {
 	tables := historyTables(now)
 	if len(tables) == 0 || len(net.Created)+len(net.Altered) == 0 { // the undo keeps no DDL
@@ -98,10 +101,11 @@ func filesOf(ctx context.Context, source *rowchange.Source, set *rowchange.Set, 
 // recordWrites is how a transaction wrote records.
 type recordWrites struct {
 	table     pg.Oid
-	kinds     pageapi.WriteKinds
-	otherRows bool // it may also have written the application's rows
+	kinds     pageapi.WriteKinds // 0 if it wrote no record
+	otherRows bool               // it may also have written the application's rows
 }
 
+// classify sums up the writes of a commit. files maps the files of records to their tables.
 func classify(c pageapi.CommitWrites, files map[pg.RelFileLocator]pg.Oid) recordWrites {
 	w := recordWrites{otherRows: c.Partial}
 	for _, f := range c.Files {

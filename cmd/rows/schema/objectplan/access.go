@@ -14,9 +14,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// An undo opens no access. It could, because it combines old grants, policies and values with newer ones. Instead of
-// foreseeing each combination, the destination compares three descriptions of each relation: the original one, the one
-// just before the undo, and the one after it.
+// This file keeps an undo from letting a role read more than it could. That could happen because it combines old grants,
+// policies and values with newer ones: if users.salary is dropped and users is then granted to interns, they could read
+// the restored salaries.
+//
+// Instead of foreseeing each combination, the destination compares three descriptions of each relation: the original one,
+// the recent one from just before the undo, and the one after it.
+
+// accessRoutines creates temporary routines. everpage_access describes who may read a relation. everpage_withhold takes
+// back the restored grants and policies by which a role gains access, and fails if that is not enough.
 //
 //go:embed access.sql
 var accessRoutines string
@@ -29,7 +35,9 @@ type guarded struct {
 	lost     string // the holder's columns whose values may return, as an array
 }
 
-// describeAccess sets r.guarded.
+// describeAccess sets r.guarded from the source. A relation is affected if it was dropped, has lost a column, a grant or
+// a policy, is a view that is reverted, or may have been opened to new readers by the transactions. The query adds the
+// ancestors of each, because a table's rows can also be read through those.
 func (r *Recovery) describeAccess(ctx context.Context) error {
 	affected := map[objectID]bool{}
 	for _, o := range slices.Concat(r.Destroyed, r.Revoked) {
@@ -67,7 +75,9 @@ func (r *Recovery) describeAccess(ctx context.Context) error {
 	})
 }
 
-// guardAccess returns the PL/pgSQL statements that enclose the whole restoration, and whether lost values return.
+// guardAccess returns the PL/pgSQL statements that enclose the whole restoration: before records the recent descriptions,
+// and after compares. written are the tables whose rows return. refills says that a lost column of one of them gets its
+// values back.
 func (r *Recovery) guardAccess(written []pg.Oid) (before, after string, refills bool) {
 	if len(r.guarded) == 0 {
 		return "", "", false

@@ -12,16 +12,16 @@ import (
 type phase int
 
 const (
-	phaseDefine phase = iota
-	phaseKeys
-	phaseAttach // a partition that has its indexes joins an existing table, which adopts them
+	phaseDefine phase = iota // schemas, types, functions, views, empty tables and nullable columns
+	phaseKeys                // indexes, and the constraints that have one
+	phaseAttach              // a partition that has its indexes joins an existing table, which adopts them
 	phaseForeignKeys
-	phaseDefaults // and generated columns, which rewrite their tables
-	phaseColumns
-	phaseRest
-	phasePrivileges
-	phaseRefresh
-	phases
+	phaseDefaults   // and generated columns, which rewrite their tables
+	phaseColumns    // NOT NULL and the other properties of restored columns
+	phaseRest       // triggers, policies, and whatever else must wait for the rows
+	phasePrivileges // and event triggers
+	phaseRefresh    // of materialized views
+	phases          // the number of phases
 )
 
 // phaseOf returns the earliest phase of an entry.

@@ -13,15 +13,15 @@ type entry struct {
 	id           int
 	object       objectID // class is "0" for what is not an object of its own, such as a comment or a grant
 	kind         string   // such as TABLE or FK CONSTRAINT
-	tag          string
+	tag          string   // its name, as pg_restore lists it
 	sql          string
 	schema       string
 	owner        string
 	tablespace   string
 	accessMethod string
-	partitioned  bool // known since PostgreSQL 17, which gave partitioned tables an access method
-	postData     bool // it runs after the rows are loaded
-	dependencies []int
+	partitioned  bool  // known since PostgreSQL 17, which gave partitioned tables an access method
+	postData     bool  // it runs after the rows are loaded
+	dependencies []int // the IDs of other entries
 
 	privileges string // statements that run once it has its owner; pg_dump has separate entries for these
 }
@@ -47,7 +47,7 @@ func parseArchive(data []byte) ([]*entry, error) {
 	if string(r.bytes(len(magic))) != magic {
 		return nil, errors.New("the output of pg_dump is not an archive")
 	}
-	head := r.bytes(6)
+	head := r.bytes(6) // the major, minor and revision numbers; the sizes of an integer and an offset; the format
 	major, minor, offsetSize := head[0], head[1], int(head[4])
 	if r.intSize = int(head[3]); major != 1 || minor < archive14 || minor > archive17 || r.intSize != 4 || head[5] != customFormat {
 		return nil, fmt.Errorf("pg_dump wrote an archive of version %d.%d, which this release of Everpage cannot read", major, minor)
@@ -92,7 +92,8 @@ func parseArchive(data []byte) ([]*entry, error) {
 	return entries, nil
 }
 
-// archiveReader returns zeros after the end of its input.
+// archiveReader decodes the fields of an archive. After the end of its input it returns zeros and sets damaged, so that
+// the caller checks only once.
 type archiveReader struct {
 	rest    []byte
 	intSize int

@@ -17,6 +17,8 @@ import (
 // last values. All renamed objects first get interim names, since they may have swapped theirs. One whose present name
 // is taken keeps the interim one, which no statement can resolve. user is the role of the session, and keeps its name.
 func (l Loss) catchUp(user string) string {
+	// These run in this order, because an object is moved to a schema by that schema's present name. catalog.Name and
+	// catalog.Schema below are columns of the object's system catalog, such as relname and relnamespace.
 	var interim, schemas, others string
 	for id, then := range l.Then {
 		now, catalog := l.Now[id], then.Catalog

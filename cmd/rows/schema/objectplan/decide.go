@@ -14,6 +14,14 @@ import (
 
 // This file has the SQL by which the destination of a rescue decides. Each unit is a row of a temporary table, and gets
 // the state 'left alone', 'created' or 'not created'. A step of the rescue runs only if its unit is 'created'.
+//
+// The role of a unit says what happens if the destination lacks it:
+//
+//	table          it must be created, or the rescue fails
+//	dependent      it went with the tables, and is created if all that it needs is there
+//	prerequisite   it is created if a created unit needs it
+//	external       others need it, but it is never created
+//	lost           it went with the tables, but cannot be created
 
 // decide returns the statements with which the destination finds out which units it creates.
 func (r *rescuer) decide() string {
@@ -31,7 +39,9 @@ func (r *rescuer) decide() string {
 	return setUp + "INSERT INTO pg_temp.everpage_units VALUES" + strings.Join(rows, ",") + r.omitSubscriptions + ";\n" + sqlscript.Do(decideUnits)
 }
 
-// setUp creates the temporary objects of a rescue.
+// setUp creates the temporary objects of a rescue. In everpage_units, needs has the IDs of other units, and omits
+// describes what the unit lacks even if it is created. type, names and arguments are its address for
+// pg_get_object_address. missing is the label of the unit whose absence holds it back.
 var setUp = setUpStatements + `CREATE TEMPORARY TABLE everpage_units (
     id int PRIMARY KEY, role text, needs int[], omits text[], label text, type text, names text[], arguments text[],
     state text, missing text) ON COMMIT DROP;
@@ -76,6 +86,9 @@ END`
 
 // OutcomesQuery lists what happens to the objects. One that exists although it needs a created one is not the original,
 // but another object of its name: a view or a sequence that has followed a renamed table, for example.
+//
+// Each row has a state and a phrase. The three branches of the union yield the unit itself, its omissions, and a
+// partitioned index that has remained invalid.
 const OutcomesQuery = `SELECT o.* FROM pg_temp.everpage_units u, LATERAL (
         SELECT state = 'left alone' AND EXISTS (SELECT FROM pg_temp.everpage_units WHERE id = ANY (u.needs) AND state = 'created')) t (taken), LATERAL (
         SELECT CASE WHEN taken THEN 'not created' ELSE state END, label || CASE

@@ -17,11 +17,12 @@ type definitions struct {
 	source   *source
 	entries  []*entry // in an order in which they can run
 	byObject map[objectID]*entry
-	lastID   int
+	lastID   int // the highest ID in use; added entries continue from it
 }
 
-// readDefinitions runs pg_dump. That writes defaults and checks inside CREATE TABLE or CREATE DOMAIN. Those that are in
-// separate, while their table or domain is not, also get entries of kindInline.
+// readDefinitions runs pg_dump. That writes defaults and checks inside CREATE TABLE or CREATE DOMAIN, which is of no use
+// if the destination has the table or domain. So each default or check in the set separate also gets an entry of
+// kindInline, with an ALTER statement, unless its table or domain is in that set too.
 func readDefinitions(ctx context.Context, from *source, dumper *pgdump.Dumper, encoding string, separate map[objectID]bool) (*definitions, error) {
 	archive, err := dumper.Definitions(ctx, encoding)
 	if err != nil {
@@ -44,7 +45,7 @@ func readDefinitions(ctx context.Context, from *source, dumper *pgdump.Dumper, e
 	return d, err
 }
 
-// append gives an entry an ID if it has none.
+// append adds an entry, and gives it an ID if it has none.
 func (d *definitions) append(e *entry) {
 	if e.id == 0 {
 		d.lastID++
@@ -85,6 +86,9 @@ func (d *definitions) addDumped(ctx context.Context, entries []*entry) error {
 
 // inlineQuery returns the table or domain, and the statement, of those objects that pg_dump may write inside CREATE TABLE
 // or CREATE DOMAIN: defaults and check constraints.
+//
+// o is one of the objects that the caller passes. After it, a row has the catalog and OID of the table or domain, and the
+// statement.
 const inlineQuery = `SELECT o.*, 'pg_class'::regclass::oid, adrelid,
 			format('ALTER TABLE ONLY %s ALTER COLUMN %I SET DEFAULT %s;', adrelid::regclass, attname, pg_get_expr(adbin, adrelid))
 		FROM ` + objectsItem + ` JOIN pg_attrdef d ON (d.tableoid, d.oid) = (classid, objid)

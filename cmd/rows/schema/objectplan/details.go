@@ -33,10 +33,16 @@ func (r *Recovery) addDetails(ctx context.Context) error {
 	})
 }
 
-// applyFact takes a row of details.sql. Usually a is a statement, and b a condition under which the destination does not
-// need it.
+// applyFact takes a row of details.sql, which is a fact about object o. Usually a is a statement, and b a condition under
+// which the destination does not need it. These facts differ:
+//
+//	partition   a has the names of the partition and its table, and b is the table's OID
+//	bounds      a has those names and the partition's constraint
+//	parent      a is the OID of the partitioned table's index or constraint
+//	user        a and b are the catalog and OID of an object that needs this column
 func (r *Recovery) applyFact(o objectID, what, a, b string) {
 	p := r.ofID[o]
+	// forSuccessor adds a part that only a successor needs, because pg_dump's statements include it.
 	forSuccessor := func(in phase) {
 		detail := r.addDetail(p, what, in, a)
 		detail.present = b
@@ -50,26 +56,26 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 	case "generated":
 		p.sql = a
 		p.phase = phaseDefaults
-	case "member":
+	case "member": // of an operator family
 		p.sql = a
 		p.kind = kindDetail
-	case "completion":
+	case "completion": // gives a column its domain, once it has values
 		p.completion = a
 	case "validate":
 		p.validate = a
 
 	// Further pieces.
-	case "suspension":
+	case "suspension": // drops a NOT VALID check while the rows return
 		r.addDetail(p, "the unchecked rows", phaseDefine, sqlscript.Do(a))
 	case "properties":
 		r.addDetail(p, "the properties", phaseColumns, a)
-	case "fill":
+	case "fill": // gives newer rows the default of a restored NOT NULL column
 		if !r.SomeRows {
 			r.addDetail(p, "the default values", phaseColumns, sqlscript.UnderDatabaseSettings(sqlscript.Do(a)))
 		}
 	case "not null":
 		r.addDetail(p, "NOT NULL", phaseColumns, a)
-	case "row security", "the value":
+	case "row security", "the value": // the latter of a sequence
 		forSuccessor(phaseRest)
 	case "the replica identity":
 		forSuccessor(phaseKeys)

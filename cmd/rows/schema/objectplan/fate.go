@@ -17,7 +17,7 @@ const (
 	fateNone    fate = iota // it comes with another piece, or is not needed
 	fatePresent             // the destination has it, or a successor
 	fateOmitted             // it is not selected, or needs something that is not
-	fateCreated
+	fateCreated             // its statements run, unless it is irrecoverable
 )
 
 // fates are the decisions for one destination.
@@ -26,7 +26,8 @@ type fates struct {
 	decided map[*piece]fate
 }
 
-// askDestination evaluates piece.present, in one round trip.
+// askDestination evaluates for each piece the SQL condition under which the destination has it, in one round trip. The
+// first results are those of creating the functions that the conditions call.
 func askDestination(ctx context.Context, conn *pgconn.PgConn, pieces []*piece) (*fates, error) {
 	tested := slices.DeleteFunc(slices.Clone(pieces), func(p *piece) bool { return p.present == "" })
 	var tests strings.Builder
@@ -48,7 +49,7 @@ func (f *fates) created(p *piece) bool { return f.fate(p) == fateCreated }
 
 func (f *fates) omitted(p *piece) bool { return f.fate(p) == fateOmitted }
 
-// fate returns fateNone for nil.
+// fate returns the fate of a piece, and decides it on first use. It returns fateNone for nil.
 func (f *fates) fate(p *piece) fate {
 	if _, known := f.decided[p]; !known && p != nil {
 		f.decided[p] = fateNone // ends a cycle
@@ -57,6 +58,9 @@ func (f *fates) fate(p *piece) fate {
 	return f.decided[p]
 }
 
+// decide creates a piece unless one of its cases applies. A piece without a condition in p.present cannot be looked for,
+// and returns only with its whole. An inline piece is included in its whole's statements. The parent of a partition's
+// piece is the partitioned table or index that it joins.
 func (f *fates) decide(p *piece) fate {
 	withWhole := f.created(p.whole)
 	switch {
@@ -75,9 +79,9 @@ func (f *fates) decide(p *piece) fate {
 		return fatePresent
 	case !p.selected, f.omitted(p.whole), slices.ContainsFunc(p.needs, f.omitted):
 		return fateOmitted
-	case p.kind == kindAlign && f.created(p.parent): // a restored table has gained nothing
+	case p.kind == kindAlign && f.created(p.parent): // it adds the table's newer columns, and a restored table has none
 		return fateNone
-	case p.phase == phaseKeys && p.parent != nil && !withWhole: // see scheduler.withPartitions
+	case p.phase == phaseKeys && p.parent != nil && !withWhole: // a surviving partition's index is created with its parent
 		return fateNone
 	}
 	return fateCreated

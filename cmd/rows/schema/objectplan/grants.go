@@ -15,6 +15,9 @@ import (
 
 // This file gives an undo a piece for each lost privilege. pg_dump's grants serve only objects that are created again:
 // one that still exists, or has a successor, must keep its newer grants and get just those that it lacks.
+//
+// r.Then has the objects before the loss, and r.Now those of today. In an object of r.Revoked, Grants has only the lost
+// privileges. Grantee 0 is PUBLIC, and a membership counts as a grant on the role.
 
 // grantKinds maps the kinds of object whose keyword in GRANT differs.
 var grantKinds = map[string]string{
@@ -24,6 +27,9 @@ var grantKinds = map[string]string{
 
 // addGrants adds the privileges that were revoked, and those of destroyed objects for their successors, among which
 // are the members of a restored extension.
+//
+// For a destroyed object, it leaves out what every new object has anyway: the privileges of the owner, and those of
+// PUBLIC on functions, types and languages.
 func (r *Recovery) addGrants(ctx context.Context) error {
 	rows, err := session.Query(ctx, r.source.conn, `SELECT oid, quote_ident(rolname) FROM pg_roles UNION ALL SELECT 0, 'PUBLIC'`)
 	if err != nil {
@@ -60,6 +66,9 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 }
 
 // addGrantsOf adds those of an object's original grants that are lost. roles has the names by OID.
+//
+// Each piece has a GRANT, and a condition that finds the privilege in the destination's ACL. It is inline, so it does not
+// run if the object is created again. A membership is not restored; its piece only reports it if it is still missing.
 func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost func(objects.Grant) bool) {
 	name := r.namings[idOf(o.ID)]
 	whole := r.ofID[idOf(o.ID)]
@@ -93,6 +102,9 @@ func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost 
 }
 
 // addPolicyRoles adds the roles that surviving policies have lost, as by DROP OWNED. roles has the names by OID.
+//
+// ALTER POLICY replaces the whole list, so the statement appends the role to those that the policy has when it runs. It
+// is not needed if the policy is gone, or applies to the role or to PUBLIC.
 func (r *Recovery) addPolicyRoles(o *objects.Object, roles map[string]string) {
 	for _, g := range r.Then[o.ID].Grants {
 		if !slices.Contains(o.Grants, g) {

@@ -52,8 +52,8 @@ type graph struct {
 	namings map[objectID]naming
 	pieces  []*piece // in an order in which they can be created
 	ofID    map[objectID]*piece
-	ofEntry map[int]*piece
-	notes   []string // for the report
+	ofEntry map[int]*piece // by the entry's ID
+	notes   []string       // for the report
 }
 
 func newGraph(d *definitions) *graph {
@@ -97,6 +97,7 @@ func (g *graph) dependency(e *entry, i int) *piece {
 	return g.ofEntry[e.dependencies[i]]
 }
 
+// needsOf returns the pieces of an entry's dependencies. Those without a piece are not being restored, and are left out.
 func (g *graph) needsOf(e *entry) (needs []*piece) {
 	for _, id := range e.dependencies {
 		// A foreign key comes after the attached indexes of all partitions that it refers to, but needs none of them.

@@ -17,7 +17,8 @@ type InvalidIndex struct {
 	Note  string // in the database's encoding
 }
 
-// InvalidIndexes lists those of a private clone's database.
+// InvalidIndexes lists the invalid indexes of a private clone's database. It leaves out those that Everpage itself has
+// marked invalid because of a different sort order; see package sortorder.
 func InvalidIndexes(ctx context.Context, conn *pgconn.PgConn) (list []InvalidIndex, _ error) {
 	rows, err := session.Query(ctx, conn, `SELECT indexrelid,
 			format('index %s was invalid, so neither it nor a constraint on it is restored: %s', indexrelid::regclass, pg_get_indexdef(indexrelid))

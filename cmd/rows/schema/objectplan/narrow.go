@@ -28,6 +28,7 @@ func (r *Recovery) narrow(ctx context.Context) error {
 		id.column = "0" // a column goes by its table
 		p.selected = went[id]
 	}
+	// Spread the selection to parts and to needed pieces, until it no longer grows.
 	for grown := true; grown; {
 		grown = false
 		choose := func(p *piece) {
@@ -49,6 +50,8 @@ func (r *Recovery) narrow(ctx context.Context) error {
 }
 
 // relatedQuery returns the tables that depend on the given ones by foreign keys, and all that those refer to.
+//
+// For orders, down adds order_lines, and up adds customers and products.
 const relatedQuery = `WITH RECURSIVE
     down (id) AS (SELECT objid FROM ` + objectsItem + `
         UNION SELECT conrelid FROM down JOIN pg_constraint ON confrelid = id),

@@ -8,9 +8,12 @@ import (
 )
 
 // This file has the SQL with which an undo attaches a restored partition to a table that has changed in the meantime.
+//
+// everpage_evaluate runs a statement under the database's time zone, formats and search path.
 
-// alignPartition takes a new partition and its table, and adds the columns and check constraints that the table has
-// gained since.
+// alignPartition takes a new partition and its table, which become pair[1] and pair[2]. It adds the columns and check
+// constraints that the table has gained since, without which PostgreSQL would not attach the partition. The columns come
+// first and in order, because a constraint's NULL sorts after every attnum.
 const alignPartition = `DECLARE
     pair regclass[] := ARRAY[%s];
     addition text;
@@ -32,6 +35,10 @@ END`
 // attachWithRows encloses the statement that attaches a partition to an existing table. PostgreSQL refuses that while
 // the default partition has rows within the bounds, so those move to the new partition, where they would have gone
 // without the accident. arguments are the partition, the table and the partition's constraint, as literals.
+//
+// The block first tries to attach. After a check violation it takes the rows out of the default partition (fallback),
+// attaches again, and inserts them. The replica role keeps triggers and foreign key actions from taking that for a
+// deletion. If a trigger or rule would fire even then, the error stands.
 func attachWithRows(attach, arguments string) string {
 	return sqlscript.Do(fmt.Sprintf(`DECLARE
     given text[] := ARRAY[%s];

@@ -24,10 +24,10 @@ type Loss struct {
 	*objects.Difference
 	Then, Now  objects.Snapshot       // of the source and of the destination
 	Reverted   []objects.Redefinition // those of Redefined that are to be reverted
-	LastValues map[pg.Oid]int64
-	Tables     []pg.Oid // unless nil, only what went with these tables is selected
-	Related    bool     // and what went with the tables that foreign keys connect them to
-	SomeRows   bool     // a restored column does not get all of its values back
+	LastValues map[pg.Oid]int64       // of the destroyed sequences, when they were dropped
+	Tables     []pg.Oid               // unless nil, only what went with these tables is selected
+	Related    bool                   // and what went with the tables that foreign keys connect them to
+	SomeRows   bool                   // a restored column does not get all of its values back
 }
 
 // Recovery has the definitions of lost objects. Its texts are in the database's encoding.
@@ -36,12 +36,15 @@ type Recovery struct {
 	Publications map[pg.Oid][]string // those that published each destroyed table, if the server could have subscribers
 
 	*graph
-	inventory  inventory.Inventory
-	guarded    []guarded
-	reversions []reversion
+	inventory  inventory.Inventory // the tables and parts that must exist afterwards
+	guarded    []guarded           // the relations whose readers are checked
+	reversions []reversion         // the pieces of Loss.Reverted
 }
 
 // Recover reads the definitions from a private clone before the loss, which it modifies. conn has session.Params.
+//
+// It gives the clone's surviving objects their present names, runs pg_dump, and builds the pieces in stages. It does not
+// look at the destination; Schedule does.
 func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, loss Loss) (*Recovery, error) {
 	if err := session.Exec(ctx, conn, loss.catchUp(dumper.User())); err != nil {
 		return nil, err
@@ -180,6 +183,9 @@ func (r *Recovery) addEntries() {
 }
 
 // withoutInitialRows makes the statements for an extension empty those new tables whose old rows all return.
+//
+// CREATE EXTENSION may insert rows of its own, which the returning ones would duplicate. The block notes which tables are
+// absent, runs sql, and empties those that have appeared. seeded says that some table keeps its initial rows.
 func (r *Recovery) withoutInitialRows(sql string) (_ string, seeded bool) {
 	var tables []string
 	for _, o := range r.Destroyed {

@@ -20,6 +20,8 @@ import (
 //go:embed redefined.sql
 var definitionSQL string
 
+// definitionFunction creates everpage_definition. It has fixed settings, so that texts from different servers can be
+// compared.
 var definitionFunction = strings.Replace(definitionSQL, "{settings}",
 	sqlscript.FixedClauses(sqlscript.OutputSettings...)+sqlscript.FixedClauses("lc_monetary", "quote_all_identifiers", "search_path"), 1)
 
@@ -31,6 +33,8 @@ type reversion struct {
 	address string // the arguments of pg_get_object_address
 }
 
+// definition returns an SQL expression for the statements that would give the object the definition that it has on the
+// server which evaluates the expression. It is NULL if the object is absent, or of a kind that cannot be replaced.
 func (v reversion) definition() string { return "pg_temp.everpage_definition(" + v.address + ")" }
 
 // addReversions adds pieces with the old definitions. GuardReversions completes them.
@@ -82,8 +86,12 @@ func (r *Recovery) GuardReversions(ctx context.Context, now *pgconn.PgConn) erro
 	return nil
 }
 
-// reversionGuard also refuses a function whose results are stored: those of the newer rows would no longer match it.
-// pg_depend lacks the calls in a body that is a string, so callers are found by name.
+// reversionGuard takes the expression for an object's definition, its expected text, and the object's address. It fails
+// if the definition differs.
+//
+// It also refuses a function whose results are stored: those of the newer rows would no longer match it. callers has the
+// function and all user-defined functions that call it, at any depth. pg_depend lacks the calls in a body that is a
+// string, so they are found by name.
 const reversionGuard = `BEGIN
     IF %s IS DISTINCT FROM %s THEN
         RAISE '` + changedSince + `';

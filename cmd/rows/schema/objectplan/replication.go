@@ -14,7 +14,7 @@ import (
 // This file finds the part that lost tables played in logical replication: the publications that sent their rows, and the
 // subscriptions that filled them.
 
-// findPublications sets r.Publications.
+// findPublications records for an undo which publications sent the rows of each destroyed table or partition.
 func (r *Recovery) findPublications(ctx context.Context) error {
 	rows, err := session.Query(ctx, r.source.conn, "SELECT leaf, name FROM "+replication.PublishedItem)
 	if err != nil {
@@ -39,7 +39,9 @@ func unsubscribed(subscription, table string) string {
     AND NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubid = s.oid AND srrelid = to_regclass(%s)))`, session.Literal(subscription), session.Literal(table))
 }
 
-// planReplication makes an omission of each subscription that a restored table has left, and notes if one was published.
+// planReplication prepares two reports for a rescue. A table that is created again is no longer in the subscriptions that
+// filled it, so a statement adds each to the omissions of the table's unit, if the destination has that subscription. And
+// if any table was published, a note says that its rows are not sent again.
 func (r *rescuer) planReplication(ctx context.Context) error {
 	var tables []objectID
 	for _, p := range r.pieces {

@@ -51,6 +51,9 @@ type rescuer struct {
 }
 
 // PlanRescue takes a superuser's session on the source, with the search path pg_catalog.
+//
+// It makes pieces of the whole database, groups them into units, and keeps the units that DROP ... CASCADE of the request
+// would remove, with those that they need.
 func PlanRescue(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, request Request) (*Rescue, error) {
 	from := &source{conn}
 	var roots []objectID
@@ -83,6 +86,7 @@ func PlanRescue(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper,
 	return r.result(), nil
 }
 
+// result orders the pieces, and divides their steps into those before and after the rows.
 func (r *rescuer) result() *Rescue {
 	result := &Rescue{Decide: r.decide(), Notes: r.notes}
 	steps := newAgenda()
@@ -111,6 +115,7 @@ func (r *rescuer) result() *Rescue {
 // schedule adds a step that creates a piece if the destination creates its unit.
 func (r *rescuer) schedule(steps *agenda, p *piece) {
 	earliest, sql := p.phase, p.sql
+	// The piece needs a table that the rescue does not create, as when a single partition is rescued.
 	joinsExisting := slices.ContainsFunc(p.needs, func(n *piece) bool { return n.kind == "TABLE" && r.unitOf(n).role != roleTable })
 	switch {
 	case p.kind == "TABLE ATTACH" && joinsExisting: // after the rows, so that the table's triggers do not fire
@@ -134,7 +139,7 @@ func (r *rescuer) labelOf(p *piece) string {
 	return r.namings[p.entry.object].label
 }
 
-// addForeignKey takes the statement that adds a foreign key, and the key's label.
+// addForeignKey adds a foreign key, as NOT VALID if rows violate it. It takes pg_dump's statement and the key's label.
 const addForeignKey = `DECLARE
     statement text := %s;
 BEGIN

@@ -13,6 +13,9 @@ import (
 )
 
 // This file turns the pieces that an undo creates into PL/pgSQL, and lists what it restores and leaves out.
+//
+// The fate of a piece says whether it is created, is present in the destination already, or is omitted because the user
+// did not select it. fate.go decides that.
 
 // Schedule is the part of a Recovery that a destination lacks.
 type Schedule struct {
@@ -21,7 +24,7 @@ type Schedule struct {
 	Before, After string
 	Statements    []string // the SQL of the pieces in both
 
-	Restored      []string
+	Restored      []string // the labels of the objects that are created, without their parts
 	Notes         []string
 	Seeded        []string          // restored extensions whose tables may keep their initial rows
 	Refreshed     []string          // the qualified names of the materialized views that After fills
@@ -35,6 +38,10 @@ const Failures = "pg_temp.everpage_failures"
 
 // Schedule asks the destination, in a transaction with the search path pg_catalog, which pieces it has. written are the
 // tables whose rows return, by their former OIDs.
+//
+// After ends with three checks: that the pieces without statements have come with others, that the inventory of lost
+// tables and parts is complete, and that no role can read more than before. If there is nothing to restore or to check,
+// Before and After are empty.
 func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []pg.Oid) (*Schedule, error) {
 	decisions, err := askDestination(ctx, conn, r.pieces)
 	if err != nil {
@@ -147,9 +154,9 @@ func (s *scheduler) create(p *piece) {
 	case existing && p.kind == "FK CONSTRAINT" && p.validate != "": // the undo finds conflicts by this foreign key before the rows satisfy it
 		add(in, p.label, strings.TrimSuffix(p.sql, ";")+" NOT VALID")
 		add(phaseRest, "the validity of "+p.label, p.validate)
-	case existing && p.phase == phaseKeys && p.partitioned:
+	case existing && p.phase == phaseKeys && p.partitioned: // pg_dump's statement would not reach the partitions
 		add(in, p.label, s.withPartitions(p))
-	case in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "":
+	case in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "": // rows may have to leave the default partition
 		s.add(in, p.label, p.sql, attachWithRows(p.sql, p.whole.bounds))
 	case p.completion != "": // what needs this column waits for its type
 		add(in, p.label, p.sql)
@@ -184,7 +191,8 @@ func (s *scheduler) add(in phase, label, ddl, run string) {
 	}
 }
 
-// attempt takes statements and their label. Errors that a retry may not meet, such as lock timeouts, end the undo.
+// attempt takes statements and their label. It runs them in a subtransaction, and records an error in Failures. Errors
+// that a retry may not meet, such as lock timeouts, end the undo instead.
 const attempt = `BEGIN
     EXECUTE %s;
 EXCEPTION WHEN lock_not_available OR transaction_rollback OR insufficient_resources OR insufficient_privilege THEN RAISE;

@@ -31,6 +31,11 @@ func evaluated(kind, sql string) string {
 // PostgreSQL prints definitions without the schema pg_catalog. Although that comes first in the path, a user's function
 // or operator wins if it matches better than a polymorphic built-in one. So a statement that names such a rival keeps
 // the path pg_catalog, as in pg_restore.
+//
+// In the query, u is a user's function or operator that the statement's text may name, and b a built-in one of the same
+// name; OIDs below 16384 are built in. u is a rival if its schema is on the path, it belongs to no extension, and b takes
+// a pseudo-type such as anyarray. An operator other than || must also take an array, composite, enum, pseudo-type or
+// range. IS DISTINCT FROM, NULLIF and CASE use = without naming it.
 var evaluateProcedure = `CREATE OR REPLACE PROCEDURE pg_temp.everpage_evaluate(statements text) LANGUAGE plpgsql AS $$
 DECLARE
     path text;

@@ -43,7 +43,8 @@ func (s *source) texts(ctx context.Context, sql string, args ...string) ([]strin
 // objectsItem is the FROM item for the objects that queryObjects passes.
 const objectsItem = "unnest($1::oid[], $2::oid[], $3::int[]) o (classid, objid, objsubid)"
 
-// queryObjects runs a query that reads objectsItem. The first three columns of its result identify an object.
+// queryObjects runs a query that reads the given objects from objectsItem. The first three columns of its result must
+// identify an object. It calls row with that object and the remaining columns.
 func (s *source) queryObjects(ctx context.Context, sql string, objects []objectID, row func(objectID, []string)) error {
 	var classes, oids, columns []string
 	for _, o := range objects {
@@ -59,6 +60,9 @@ func (s *source) queryObjects(ctx context.Context, sql string, objects []objectI
 
 // cascade returns the objects that DROP ... CASCADE of the given ones removes, including those. It leaves out
 // temporary tables, which ended with their sessions.
+//
+// Each step of the recursion adds what depends on a dropped object o, and the object of which o is an internal part ('i')
+// or an extension member ('e'). A view's rule, for example, depends on a table, and takes the view with it.
 func (s *source) cascade(ctx context.Context, roots ...objectID) (map[objectID]bool, error) {
 	dropped := map[objectID]bool{}
 	return dropped, s.queryObjects(ctx, `WITH RECURSIVE dropped AS (SELECT * FROM `+objectsItem+`
@@ -72,6 +76,9 @@ func (s *source) cascade(ctx context.Context, roots ...objectID) (map[objectID]b
 
 // wholes maps those objects that are a part of a relation or a type, such as indexes and constraints, to the whole.
 // Partitions, the sequences of serial columns and memberships in publications count as objects of their own.
+//
+// A part has an automatic or internal dependency on its whole. Among relations, only indexes and the sequences of
+// identity columns are parts. A constraint trigger may depend on two tables, and belongs to the one that it is on.
 func (s *source) wholes(ctx context.Context, objects []objectID) (map[objectID]objectID, error) {
 	wholes := map[objectID]objectID{}
 	return wholes, s.queryObjects(ctx, `SELECT o.*, refclassid, refobjid FROM `+objectsItem+` JOIN pg_depend USING (classid, objid, objsubid)

@@ -23,9 +23,12 @@ var ownedKinds = map[string]string{
 	"PUBLICATION": "",
 }
 
-// statements returns an entry's definition with what pg_restore would add to it, and with a sequence's value.
+// statements returns an entry's definition with what pg_restore would add to it: its tablespace, access method and owner.
+// It also sets a sequence's value, and takes away privileges that a new object would get although the original lacked
+// them. identity is the object's qualified name.
 func (s *source) statements(ctx context.Context, e *entry, identity string) (string, error) {
 	list := []string{strings.TrimSpace(e.sql)}
+	// with encloses the statements so far in a change of a setting, unless the entry has the usual value.
 	with := func(setting, value, usual string) {
 		if value != "" && value != usual {
 			set := func(to string) []string { return []string{"SET LOCAL " + setting + " = " + session.Literal(to) + ";"} }
@@ -117,8 +120,9 @@ BEGIN
 END $$;
 `
 
-// existsFunction tests for an object by its address, or for a privilege in its catalog's column acl. It returns NULL if
-// an object of another kind has the name.
+// existsFunction creates everpage_exists, which tests whether an object exists. Its first three arguments are those of
+// pg_get_object_address. Given the others, it tests whether role who has a privilege on the object; acl names the
+// catalog's column, such as relacl. It returns NULL if an object of another kind has the name.
 const existsFunction = `CREATE OR REPLACE FUNCTION pg_temp.everpage_exists(type text, names text[], arguments text[],
     acl text = NULL, who text = NULL, privilege text = NULL, grantable bool = NULL) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE

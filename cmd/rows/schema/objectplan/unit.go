@@ -9,7 +9,8 @@ import (
 	"everpage/cmd/internal/session"
 )
 
-// This file groups the pieces of a rescue into units, and keeps the units that the rescue may have to do with.
+// This file groups the pieces of a rescue into units. It keeps the units that went with the requested tables and schemas,
+// and those that they need. r.dropped has the objects that went: all that DROP ... CASCADE would remove.
 
 // A unit is an object with its parts, such as a view with its triggers, comments and grants. It is created whole or not
 // at all.
@@ -37,7 +38,7 @@ var externalKinds = []string{"TABLE", "VIEW", "MATERIALIZED VIEW", "FOREIGN TABL
 
 func (u *unit) creatable() bool { return u.role != roleExternal && u.role != roleLost }
 
-// addPieces adds those of the whole database.
+// addPieces adds the pieces of the whole database, and ties each part to its whole.
 func (r *rescuer) addPieces(ctx context.Context) error {
 	for id := range r.byObject {
 		r.ofID[id] = &piece{}
@@ -60,6 +61,7 @@ func (r *rescuer) addPieces(ctx context.Context) error {
 	return nil
 }
 
+// unitOf returns the unit of a piece's outermost whole, and makes it on first use.
 func (r *rescuer) unitOf(p *piece) *unit {
 	for p.whole != nil {
 		p = p.whole
@@ -162,6 +164,9 @@ func (r *rescuer) findOmissions(ctx context.Context) error {
 }
 
 // omissions returns the data of an object that its definition does not bring back, other than the rows of a table.
+//
+// That is the value of an unlogged sequence, and the user's rows in the configuration tables of an extension, which the
+// WHERE clauses in extcondition select.
 func (s *source) omissions(ctx context.Context, e *entry) (list []string, err error) {
 	switch e.kind {
 	case "SEQUENCE": // that of an unlogged table starts again with its table

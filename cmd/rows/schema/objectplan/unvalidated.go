@@ -13,10 +13,13 @@ import (
 // afterFilling has the statements that add the constraints again.
 const afterFilling sqlscript.Pending = "everpage.after_filling"
 
-// suspension is a format, for SQL's function of that name, of the block that suspends one constraint.
+// suspension is the block that drops one constraint, and adds its definition to afterFilling. It is a template for SQL's
+// format(), which the source fills with the table, the constraint's name and OID, and the OIDs of its validated copies.
 var suspension = "BEGIN\n" + notvalid.Suspend(notvalid.Check{Table: "%1$s", Name: "%2$I", OID: "%3$L", Validated: "%4$L"}, afterFilling) + "END"
 
-// suspensionDetails continues detailsQuery, with that block for each constraint of the object (classid, objid).
+// suspensionDetails is a branch of detailsQuery, which lists facts about a lost object (classid, objid). It yields a fact
+// named suspension, with that block, for each NOT VALID check k that the object's table or an ancestor defines. validated
+// has the inherited constraints of that name that were valid, and must become so again.
 var suspensionDetails = `
 	UNION ALL
 	SELECT 'suspension', true, format(` + session.Literal(suspension) + `, conrelid::regclass, conname, k.oid, validated), ''

@@ -33,7 +33,14 @@ var ownerPrivileges = map[string][]string{
 	"database": {"CREATE", "TEMPORARY", "CONNECT"}, "tablespace": {"CREATE"}, "server": {"USAGE"}, "foreign-data wrapper": {"USAGE"},
 }
 
-// grants decodes an aclitem[]. An item has a grantee, a grantor, and the bits of the privileges and of their options.
+// grants decodes the stored ACL of an object. There are three cases:
+//
+//   - It is NULL, which stands for the built-in privileges of PUBLIC and of the owner.
+//   - The object is a policy, and acl is the array of its roles.
+//   - It is an aclitem[]. An item has a grantee and a grantor of 4 bytes each, and a mask. The lower half of that has the
+//     privileges, and the upper half their grant options. PostgreSQL 16 widened each half from 2 bytes to 4.
+//
+// A privilege with its grant option yields two Grants.
 func grants(o *Object, acl []byte, major pg.Major) (list []Grant) {
 	const arrayHeader = 20
 	if acl == nil {

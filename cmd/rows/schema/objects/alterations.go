@@ -25,6 +25,8 @@ func (c *comparison) alterations() (list []string) {
 	return list
 }
 
+// differences names what changed between two versions of an object. Definitions are known only as hashes, so it cannot be
+// more precise about them. rowSecurity[0] says that row security is enabled.
 func differences(old, next *Object) (list []string) {
 	if old.Name != next.Name || old.Schema != next.Schema {
 		list = append(list, "was "+old.Label)
@@ -51,6 +53,7 @@ func differences(old, next *Object) (list []string) {
 // Describe returns a phrase for each object that was dropped, altered or created. Dropped tables come first.
 func (d *Difference) Describe() (phrases []string) {
 	dropped := Labels(d.Destroyed)
+	// The labels are sorted, and begin with their kinds. The list is rotated to start at the first table.
 	tables, _ := slices.BinarySearch(dropped, "table ")
 	for _, label := range slices.Concat(dropped[tables:], dropped[:tables]) {
 		phrases = append(phrases, "drop "+label)

@@ -9,9 +9,9 @@ import (
 // Catalog describes a system catalog of objects by the names of its columns.
 type Catalog struct {
 	OID          pg.Oid
-	kind         string
-	Name, Schema string
-	parent       string // the relation or type
+	kind         string // what its objects are called
+	Name, Schema string // the columns with an object's name and schema; empty if there is none
+	parent       string // the column with the OID of the object's whole
 	owner, ACL   string
 	compare      string // the other columns that make up the definition
 	Shared       bool   // by all databases
@@ -72,9 +72,11 @@ var catalogs = []*Catalog{
 	{subscriptions, "subscription", "subname", "", "", "subowner", "", "subenabled subconninfo subpublications", true},
 }
 
+// relationKinds names the rows of pg_class by their relkind. All others are tables.
 var relationKinds = map[byte]string{
 	'v': "view", 'm': "materialized view", 'S': "sequence", 'i': "index", 'I': "index", 'f': "foreign table", 'c': "type",
 }
 
-// describing has a further column of some catalogs. It fills a field of an Object, but a change in it does not alter it.
+// describing has a further column of some catalogs, from which Object.Inherited is set. It is no part of the definition,
+// so a change in it does not make the object an altered one.
 var describing = map[pg.Oid]string{attributes: "attinhcount", constraints: "coninhcount"}

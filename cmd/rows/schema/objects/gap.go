@@ -27,7 +27,7 @@ func SubscriptionGap(subscription, table string) Gap {
 	}
 }
 
-// addSubscription takes a row of pg_subscription_rel.
+// addSubscription takes a row of pg_subscription_rel, and gives its table the gap that dropping it would leave.
 func (s Snapshot) addSubscription(r row) {
 	table := s[ID{Relations, r.number("srrelid"), 0}]
 	subscription := s[ID{subscriptions, r.number("srsubid"), 0}]
@@ -37,6 +37,9 @@ func (s Snapshot) addSubscription(r row) {
 }
 
 // addContainer takes a dependency, and records it if the values of one object can contain those of the other.
+//
+// A type contains what it depends on: a row type its table, an array its element, and a domain its base type. A column
+// contains its type.
 func (s Snapshot) addContainer(dependent, on ID) {
 	outer, inner := s[dependent], s[on]
 	switch {
@@ -49,6 +52,10 @@ func (s Snapshot) addContainer(dependent, on ID) {
 }
 
 // fieldGaps returns the stored values that have lost a field with a column, because they contain its table's row type.
+//
+// If orders.ship_to has the row type of table addresses, dropping addresses.zip also takes that field from each order.
+// The search goes outward from the column's table: to the types and columns that contain it, from a column to its own
+// relation, and so on. Each column on the way is a gap if it stores values and still exists in after.
 func (s Snapshot) fieldGaps(column *Object, after Snapshot) (gaps []Gap) {
 	found := []ID{column.Whole}
 	for i := 0; i < len(found); i++ {

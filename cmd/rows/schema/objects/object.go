@@ -10,8 +10,8 @@ import (
 
 // ID identifies an object as pg_depend does.
 type ID struct {
-	Class, OID pg.Oid
-	Column     int16
+	Class, OID pg.Oid // of its system catalog, and of its row there; a column has those of its table
+	Column     int16  // the attnum of a column, and otherwise 0
 }
 
 // Object is a row of a system catalog. Its texts are in the database's encoding.
@@ -30,14 +30,14 @@ type Object struct {
 	Invalid   bool // of a constraint: its index is invalid
 
 	Irrecoverable string // why an undo cannot restore it or its data, if so
-	Gaps          []Gap
+	Gaps          []Gap  // what is lost with it, and does not return with it
 
-	definition  uint64  // a digest: the sum of one hash for each value
+	definition  uint64  // the sum of a hash for each catalog value that defines it, other than its ACL
 	nameDigest  uint64  // the share of the name in that
 	typed       bool    // of a table: it takes its columns from a type
 	constraint  *Object // of an index: the one that it implements
-	behavior    uint64  // a digest of Catalog.compare alone, and of the query of a view
-	arguments   string  // of a function, as stored
+	behavior    uint64  // the same without name, schema, owner and comment; it includes a view's query
+	arguments   string  // the argument types of a function, as stored
 	rowSecurity [2]bool // enabled, forced
 	containers  []ID    // the types and columns whose values can contain its own
 }

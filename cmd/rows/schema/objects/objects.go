@@ -29,14 +29,14 @@ type Difference struct {
 
 	// The lists are sorted by label, and include the parts of objects; see Labels.
 	Destroyed []*Object
-	Revoked   []*Object // they remain, and lost their Grants
+	Revoked   []*Object // they remain; their Grants are the privileges that they lost
 	Created   []*Object
 	Altered   []*Object // including indexes, constraints and the like that were created again under their names
 
 	Former Snapshot // the first versions of the Altered objects, unless they were created again
 
 	Redefined    []Redefinition
-	inSuccessors []Redefinition // see Revertible
+	inSuccessors []Redefinition // those of the parts of tables that were dropped and created again
 
 	Alterations []string // a phrase for each altered object, with what changed
 
@@ -61,7 +61,8 @@ func Labels(list []*Object) (labels []string) {
 	return labels
 }
 
-// Compare reads no page for a set that is known to have no DDL. It fails if objects of several databases changed.
+// Compare returns what a set of transactions did to objects. It reads no page for a set that is known to have no DDL. It
+// fails if objects of several databases changed.
 func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) (*Difference, error) {
 	c := newComparison(source, set.Branch)
 	databases, err := c.findDDL(ctx, source.Pages, set)
@@ -88,7 +89,8 @@ func newComparison(source *rowchange.Source, branch uint32) *comparison {
 	return c
 }
 
-// finish follows the last change.
+// finish turns the recorded changes into a Difference. A part that was destroyed and created again under its name in the
+// same whole counts as altered. That excludes columns and sequences, which have lost their values.
 func (c *comparison) finish(database string) *Difference {
 	c.findRedefinitions()
 	successors := map[string]*Object{}
@@ -113,6 +115,9 @@ func (c *comparison) finish(database string) *Difference {
 
 // LastValues returns the values that the destroyed sequences had when they were dropped, unless they were never used.
 // db is the database that had them.
+//
+// A binary search finds the last DDL transaction before whose commit a sequence's file still exists. Its result is not
+// needed, because the last successful probe leaves the value in the map.
 func (d *Difference) LastValues(ctx context.Context, src pgcatalog.Source, db pg.Oid) (map[pg.Oid]int64, error) {
 	names, err := pgcatalog.OpenNames(ctx, src, d.DDL[0].Start)
 	if err != nil {
@@ -136,6 +141,7 @@ func (d *Difference) LastValues(ctx context.Context, src pgcatalog.Source, db pg
 	return values, err
 }
 
+// comparison builds a Difference, run by run.
 type comparison struct {
 	Difference
 	src    pgcatalog.Source
@@ -149,6 +155,10 @@ type comparison struct {
 }
 
 // findDDL sets c.DDL and c.others, and returns the databases to compare.
+//
+// The nodes' notes tell which transactions ran DDL, and in which database. Where the notes are partial or have gaps, any
+// transaction may have, unless it is known to be Plain. Databases that were created or dropped in the meantime are left
+// out.
 func (c *comparison) findDDL(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (map[pg.Oid]string, error) {
 	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return !t.Plain }) {
 		return nil, nil
@@ -193,7 +203,8 @@ func overlaps(ranges []pageapi.LSNRange, first, last *rowchange.Transaction) boo
 	return slices.ContainsFunc(ranges, func(r pageapi.LSNRange) bool { return r.After < last.End && r.At > first.Start })
 }
 
-// compare adds the changes of consecutive members. It bisects them until no other transaction's DDL lies in between.
+// compare adds the changes of consecutive selected transactions. It bisects them until no other transaction's DDL lies in
+// between, and then records each object that differs between the two ends.
 func (c *comparison) compare(ctx context.Context, db pg.Oid, run []*rowchange.Transaction) error {
 	first, last := run[0], run[len(run)-1]
 	after, err := Read(ctx, c.src, last.End, db)
@@ -214,6 +225,8 @@ func (c *comparison) compare(ctx context.Context, db pg.Oid, run []*rowchange.Tr
 		}
 		return c.compare(ctx, db, run[half:])
 	}
+	// What has changed since the previous run is the work of other transactions. An object whose label changed, as by a
+	// rename, does not count.
 	for id, o := range before {
 		if p := c.previous[id]; c.previous != nil && !o.equal(p) && (p == nil || p.Label == o.Label) {
 			c.interfered[id] = o
@@ -266,7 +279,12 @@ func (c *comparison) recordOpening(before, after *Object) {
 	}
 }
 
-// record adds the change of an object. One of its versions may be nil.
+// record adds the change of an object in one run to the net effect. One of its versions may be nil.
+//
+//   - An object that an earlier run created stays a created one, or is forgotten if it is dropped.
+//   - Any other dropped object is destroyed, whatever happened to it before.
+//   - A surviving object is altered if its definition changed, or if anyone but its owner gained a privilege.
+//   - It is also revoked while it lacks a privilege that it had, other than those of a former owner.
 func (c *comparison) record(id ID, before, after *Object) {
 	switch {
 	case after == nil && c.created[id] != nil:

@@ -8,8 +8,8 @@ import "everpage/wal/pg"
 // property is a system catalog whose rows are no objects, but belong to the definition of one.
 type property struct {
 	catalog pg.Oid
-	columns string
-	object  func(row) ID
+	columns string       // those that are hashed, separated by blanks
+	object  func(row) ID // returns the object that a row belongs to
 }
 
 var properties = []property{
@@ -23,14 +23,17 @@ var properties = []property{
 	{2964, "setdatabase setrole setconfig", configured},                                                          // pg_db_role_setting
 }
 
+// by returns a property.object for a catalog in which one column has the object's OID.
 func by(class pg.Oid, column string) func(row) ID {
 	return func(r row) ID { return ID{class, r.number(column), 0} }
 }
 
+// described returns the object of a comment or a security label.
 func described(r row) ID {
 	return ID{r.number("classoid"), r.number("objoid"), int16(r.number("objsubid"))}
 }
 
+// configured returns the role of a row of pg_db_role_setting, or its database if it applies to all roles.
 func configured(r row) ID {
 	if role := r.number("setrole"); role != 0 {
 		return ID{roles, role, 0}

@@ -40,8 +40,9 @@ func sameBehavior(a, b *Object) bool {
 	return a.behavior == b.behavior
 }
 
-// Revertible returns Redefined. The successor of a table keeps its definition unless it is emptied; then the result includes
-// its parts. Those may differ only in the OIDs that they refer to.
+// Revertible returns the redefinitions that an undo can revert. The successor of a table normally keeps its own defaults,
+// policies and triggers. If the undo empties such tables, those are included, although they may differ from the originals
+// only in the OIDs that they refer to.
 func (d *Difference) Revertible(emptied bool) []Redefinition {
 	if emptied {
 		return slices.Concat(d.Redefined, d.inSuccessors)
@@ -49,7 +50,8 @@ func (d *Difference) Revertible(emptied bool) []Redefinition {
 	return d.Redefined
 }
 
-// findRedefinitions lists those among the altered and the destroyed objects, oldest first.
+// findRedefinitions compares each altered object with its first version, and each destroyed one with its successor: the
+// created object with the same label and, for a function, the same arguments. The result is in the order of the old OIDs.
 func (c *comparison) findRedefinitions() {
 	var list []Redefinition
 	add := func(old, next *Object) {

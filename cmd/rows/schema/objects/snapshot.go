@@ -70,6 +70,7 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 	if err != nil {
 		return nil, err
 	}
+	// scan reads some columns of a catalog. After an error it does nothing, and Read returns that error at its end.
 	scan := func(catalog pg.Oid, list string, fn func(row)) {
 		columns := strings.Fields(list)
 		if err == nil && (catalog != publishedSchemas || reader.Major() >= 15) {
@@ -95,6 +96,8 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 	for _, p := range properties {
 		scan(p.catalog, p.columns, func(r row) { r.digest(s[p.object(r)]) })
 	}
+	// An invalid index is not restored. Which index is the replica identity or the clustering index counts towards the
+	// definition of its table.
 	scan(pgIndex, "indisvalid indcheckxmin indexrelid indrelid indisreplident indisclustered", func(r row) {
 		marked := stamped && r.number("indcheckxmin") != 0 // it is valid in a private clone: see sortorder.Mark
 		if o := s[ID{Relations, r.number("indexrelid"), 0}]; o != nil && r.number("indisvalid") == 0 && !marked {
@@ -115,7 +118,8 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 	return s, err
 }
 
-// describeBehavior takes the row of an object.
+// describeBehavior sets the fields by which a redefinition is recognized, from the object's row. The query of a view is
+// in its rule _RETURN, so that counts for the view too.
 func (s Snapshot) describeBehavior(o *Object, r row) {
 	o.rowSecurity = [2]bool{r.number("relrowsecurity") != 0, r.number("relforcerowsecurity") != 0}
 	o.arguments = string(r.get("proargtypes"))
@@ -127,7 +131,11 @@ func (s Snapshot) describeBehavior(o *Object, r row) {
 	}
 }
 
-// addDependency takes a row of pg_depend.
+// addDependency takes a row of pg_depend, and completes the dependent object.
+//
+// That is internal if it is a member of an extension ('e'), a partition's share of a partitioned object ('P'), or a part
+// of another object's implementation ('i'), except for the sequence of an identity column. Indexes, owned sequences,
+// statistics objects and members of operator families also learn their wholes here.
 func (s Snapshot) addDependency(r row) {
 	id := ID{r.number("classid"), r.number("objid"), int16(r.number("objsubid"))}
 	on := ID{r.number("refclassid"), r.number("refobjid"), 0}
@@ -161,6 +169,7 @@ func (s Snapshot) add(c *Catalog, r row, major pg.Major) {
 	if builtIn || id.Column < 0 || r.number("attisdropped") != 0 {
 		return
 	}
+	// A row of pg_auth_members becomes a grant on its role, and no object of its own.
 	if role, member := s[ID{roles, r.number("roleid"), 0}], s[ID{roles, r.number("member"), 0}]; role != nil && member != nil {
 		role.Grants = append(role.Grants, Grant{Grantee: member.OID, Privilege: "MEMBER"})
 		return

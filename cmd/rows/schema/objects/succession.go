@@ -21,6 +21,10 @@ type Succession struct {
 
 // CompareSuccession is Compare as if the two databases were one, and the drop had destroyed all objects in it. The
 // successor exists at now.
+//
+// It first records the drop, by comparing the old database with the successor as it was before its first selected DDL, or
+// else at now. Only objects with the same OID in both survive, such as the schema public. It then adds the selected DDL
+// in the successor as usual.
 func CompareSuccession(ctx context.Context, source *rowchange.Source, s Succession, now pg.LSN) (*Difference, error) {
 	c := newComparison(source, s.Later.Branch)
 	if _, err := c.findDDL(ctx, source.Pages, s.Later); err != nil {

@@ -62,7 +62,8 @@ func (d *Dumper) Definitions(ctx context.Context, encoding string) ([]byte, erro
 
 // dump writes an archive in the custom format.
 func (d *Dumper) dump(ctx context.Context, w io.Writer, args ...string) error {
-	// The clone has not done this if the database accepted no connections, as often before it is dropped.
+	// pg_dump omits invalid indexes, so those that package sortorder has marked invalid must be unmarked. The clone has
+	// not done that if the database accepted no connections, as often before it is dropped.
 	if err := sortorder.Unmark(ctx, d.config); err != nil {
 		return err
 	}
@@ -90,6 +91,7 @@ type relayedClient struct {
 	connect   func(client net.Conn) (server net.Conn, _ error)
 }
 
+// run listens on a socket in a private directory, and runs the program with that as its host.
 func (c relayedClient) run(ctx context.Context) error {
 	dir, err := os.MkdirTemp("", "everpage-")
 	if err != nil {

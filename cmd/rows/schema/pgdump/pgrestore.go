@@ -16,6 +16,9 @@ import (
 
 // CopyDatabase pipes pg_dump into pg_restore, which takes over a session in an empty database and commits its transaction.
 // pg_restore thus needs no credentials, and cannot outlive this process.
+//
+// The relay answers pg_restore's login itself, so the user and database on its command line are placeholders. The caller
+// cannot use the session afterwards.
 func (d *Dumper) CopyDatabase(ctx context.Context, to *pgconn.PgConn, encoding string) error {
 	// pg_dump leaves these settings to the session.
 	if err := session.Exec(ctx, to, "SET lc_monetary = 'C'; SET array_nulls = on; SET transform_null_equals = off"); err != nil {

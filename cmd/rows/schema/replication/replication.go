@@ -31,6 +31,9 @@ func FamilyOf(table string) string {
 // Mute returns a statement after which the publications of a table publish none of this transaction's writes, until
 // Unmute. Decoding sees the catalogs as each write saw them, so other transactions are not affected. Unless only is nil,
 // it names the publications that may be muted. Both statements work under any search path.
+//
+// The block sets each publication to publish nothing, and saves the statements that set it back in the parameter
+// everpage.unmute. It fails if the role may not alter a publication.
 func Mute(table string, only []string) string {
 	return sqlscript.Do(fmt.Sprintf(`DECLARE
     path pg_catalog.text := pg_catalog.current_setting('search_path');

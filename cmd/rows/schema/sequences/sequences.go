@@ -1,5 +1,11 @@
-// Package sequences generates the SQL that advances sequences past the values of restored rows. See
-// docs/internals/sequences.md.
+// Package sequences generates the SQL that advances sequences past the values of restored rows.
+//
+// After TRUNCATE orders RESTART IDENTITY, the orders 1 to 500 may return while their sequence is at 1, and the next
+// INSERT would fail. Advance moves the sequence past 500. It never lowers one.
+//
+// The rows do not always show how far a sequence had come, as when a trigger uses it or several tables share it. Read
+// therefore takes earlier states from the history's pages, and such a sequence returns to its earlier value if it was set
+// back. See docs/internals/sequences.md.
 package sequences
 
 import (
@@ -59,7 +65,7 @@ func Read(ctx context.Context, pages *pageapi.Client, branch uint32, db pg.Oid, 
 // Logged calls fn with the value that the WAL has for a sequence, unless the sequence is unused.
 func Logged(ctx context.Context, src mvcc.Pages, file pg.RelFileLocator, at pg.LSN, fn func(int64)) error {
 	return mvcc.Scan(ctx, src, file, at, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
-		const isCalled = 16 // after last_value and log_cnt
+		const isCalled = 16 // the offset of is_called in the sequence's tuple, after last_value and log_cnt
 		for _, t := range tuples {
 			if data := t.Tuple[t.Hoff():]; len(data) > isCalled && data[isCalled] != 0 {
 				fn(int64(binary.LittleEndian.Uint64(data)))
@@ -82,6 +88,8 @@ var advance string
 
 // Advance returns a DO statement that advances the sequences that feed the tables. Its effect is transactional. It reads
 // rows under the caller's search path.
+//
+// The body is advance.sql, which finds the sequences when it runs. Its inputs are the three variables declared here.
 func Advance(tables []Table, earlier []State) string {
 	var names, rows, states []string
 	for _, t := range tables {
