@@ -5,20 +5,23 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file defines what package apply passes to Judge: the verdict on each row, and the keys of the tables.
+
 // Findings is what a run of an undo with conflicts has learned from the database.
 type Findings struct {
 	// Rows has the selected rows that the undo would write, and those in conflict.
 	Rows map[rowchange.RowID]Verdict
-	// SelectsAll reports whether the undo would select any row of a table.
+	// SelectsAll reports whether the undo covers all rows of a table, so that neither --table nor --where leaves any
+	// out.
 	SelectsAll func(*rowchange.Table) bool
 	// Undone has the transactions that an earlier undo claims to have reverted as a whole.
 	Undone map[pg.TransactionID]bool
-	// Restored has the transactions whose objects the undo restores.
+	// Restored has the transactions whose objects, such as dropped tables, the undo restores.
 	Restored map[pg.TransactionID]bool
 
-	Merge      bool
-	Counters   []Key // each has one column, whose difference the merge adds back
-	Unique     []Key
+	Merge      bool  // the undo merges rows
+	Counters   []Key // each is one column that a merge reverts by its difference, whatever was written to it since
+	Unique     []Key // the unique indexes
 	References []Reference
 }
 
@@ -36,7 +39,7 @@ const (
 	None      Conflict = iota // the row is written
 	Updated                   // by another transaction; the selected changes after that one can still be reverted
 	Duplicate                 // another row has its unique value, so no row that gave that up can have it back
-	Other
+	Other                     // any other conflict; it is charged to every selected transaction that changed the row
 )
 
 // Key is some columns of a table, or of the root of a partition tree.

@@ -7,7 +7,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file connects the transactions, and makes the pass over them.
+// This file has Judge. It first goes through the written rows, and records for each transaction what it did and whether
+// it has a conflict. It then visits the transactions from the newest to the oldest. One that stays leaves its writes in
+// state that it shares with the older ones, which find there whether they are blocked: in a sharedRow for each row
+// (rows.go), and in the keyState for unique and foreign keys (keys.go).
 
 // Verdicts are those on the selected transactions. The lists are in commit order.
 type Verdicts struct {
@@ -76,17 +79,18 @@ func lastWriters(xids []pg.TransactionID, f *Findings) []pg.TransactionID {
 type graph struct {
 	findings     *Findings
 	transactions map[pg.TransactionID]*transaction
-	added        map[rowchange.RowID]bool // of findings.Rows
-	keys         keyState
+	added        map[rowchange.RowID]bool // the entries of findings.Rows that addRow has seen
+	keys         keyState                 // as the transactions that have been kept so far leave them
 	tally        Tally
 }
 
+// transaction is what one selected transaction did.
 type transaction struct {
 	hasWrittenRow bool // it changed a row that the undo writes
 	hasSkippedRow bool // it changed a row in conflict
 	hasConflict   bool // and its own change of such a row cannot be reverted
 
-	writes []rowWrite
+	writes []rowWrite // of the rows that have several writes
 	keys   keyChanges
 }
 
@@ -133,6 +137,12 @@ func (g *graph) addRow(row rowchange.WrittenRow) {
 	}
 }
 
+// addVerdict charges the verdict on a row to the selected transactions that changed it. Two conflicts are special:
+//
+//   - Updated concerns only the changes before the other transaction's write. If A, another and B updated the row in
+//     that order, A has a conflict, but B can be undone alone.
+//   - Duplicate means that another row holds a unique value that this one gave up. All values that it gave up are
+//     recorded as taken, which blocks every transaction that released one of them, in whichever row.
 func (g *graph) addVerdict(row rowchange.WrittenRow, verdict Verdict) {
 	affected := true
 	for _, w := range row.Writes {
@@ -150,7 +160,8 @@ func (g *graph) addVerdict(row rowchange.WrittenRow, verdict Verdict) {
 	}
 }
 
-// addWrites ignores DDL: a copy of a row is in nobody's way, and a dropped column is filled whatever was written to the others.
+// addWrites gives the selected writers of a row one sharedRow. It ignores DDL: a copy of a row in a rewritten table is
+// in nobody's way, and a dropped column gets its values back whatever was written to the others.
 func (g *graph) addWrites(row rowchange.WrittenRow) {
 	if len(row.Writes) == 1 {
 		return
@@ -166,6 +177,7 @@ func (g *graph) addWrites(row rowchange.WrittenRow) {
 	}
 }
 
+// addKeys records what the selected writes of a row did to unique and foreign keys.
 func (g *graph) addKeys(row rowchange.WrittenRow) {
 	for _, w := range row.Writes {
 		if w.Selected && !w.ByDDL {

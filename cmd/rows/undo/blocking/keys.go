@@ -9,6 +9,10 @@ import (
 )
 
 // This file finds the transactions that block each other through different rows, by a unique index or a foreign key.
+//
+// A row takes a unique value when it gets it, and releases the value when it is deleted or gets another. Likewise, a
+// child refers to a value and abandons it. Suppose that A deletes user 1, and B inserts another user 1. A has released
+// the value, and B has taken it. If B stays, the value is occupied, and A cannot be undone.
 
 // value is a hash of a unique key's table, columns and texts. A child has the value of the parent that it refers to.
 type value uint64
@@ -22,6 +26,7 @@ type keyChanges struct {
 // add records a write to a table.
 func (k *keyChanges) add(f *Findings, table *rowchange.Table, w rowchange.Write) {
 	for _, key := range f.Unique {
+		// A key that refers to itself has the same hash as the references of its children.
 		itself := Reference{Child: key, Parent: key}
 		if before, after := itself.valueIn(table, w.Old), itself.valueIn(table, w.New); before != after {
 			k.released = appendValue(k.released, before)
@@ -101,6 +106,7 @@ func (s keyState) keep(k *keyChanges) {
 	}
 }
 
+// decide sets the occupancy of a value, unless a newer change has done so.
 func (s keyState) decide(v value, o occupancy) {
 	if s.values[v] == undecided {
 		s.values[v] = o

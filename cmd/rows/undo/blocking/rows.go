@@ -8,20 +8,23 @@ import (
 )
 
 // This file finds the transactions that block each other by writing the same row.
+//
+// Transactions are visited from the newest to the oldest. Each asks whether its write is blocked, and calls keep if it
+// stays. A row's values are texts, one for each column.
 
 // sharedRow is a row with several writes. It records what the transactions that stay have done to it.
 type sharedRow struct {
 	counters    []int // the columns that a merge reverts whatever was written to them
-	written     bool
+	written     bool  // a write of the row stays
 	sealed      bool  // not even a merge can revert an earlier write
-	overwritten []int // columns
+	overwritten []int // the columns that such writes changed, apart from counters
 }
 
 // rowWrite is one transaction's write of a sharedRow. Columns are indexes in rowchange.Table.Columns.
 type rowWrite struct {
 	row     *sharedRow
 	kind    rowchange.Kind
-	changed []int // by an update
+	changed []int // the columns that an update changed, apart from generated ones
 }
 
 func newSharedRow(f *Findings, table *rowchange.Table) *sharedRow {
@@ -67,7 +70,8 @@ func (w rowWrite) keep() {
 	}
 }
 
-// blocked reports whether the later writes that stay keep this one from being reverted.
+// blocked reports whether the later writes that stay keep this one from being reverted. Without a merge, any of them
+// does. A merge needs an update of which at least one column has not been overwritten, in a row that is not sealed.
 func (w rowWrite) blocked(merge bool) bool {
 	r := w.row
 	if !r.written || w.changesNothing() {

@@ -9,6 +9,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file counts the changes of the selected transactions. It has no part in deciding which of them stay.
+
 // Tally counts the rows that each transaction changed, so that a report can say what stays.
 type Tally map[tallyKey]int64
 
@@ -18,6 +20,7 @@ type tallyKey struct {
 	kind  rowchange.Kind
 }
 
+// add counts the selected writes of a row, except updates that changed no value. A partition counts as its table.
 func (t Tally) add(row rowchange.WrittenRow) {
 	for _, w := range row.Writes {
 		if write := compare(row.Table, w.Old, w.New); w.Selected && !write.changesNothing() {

@@ -1,6 +1,11 @@
 // Package remedy runs an undo as often as it takes to get past its conflicts. It has no SQL and no rules about rows: each
 // answer comes from a run of packages plan and apply, with other options or other transactions.
 //
+// An undo reverts selected transactions. Package plan reads what they did from the history, which is the WAL and the
+// pages that Everpage keeps. Package apply carries that plan out at the destination, the user's database, or rehearses
+// it on a clone, a temporary server. A conflict is a row that cannot be reverted without harm to later work. Unless it
+// is skipped, the run is blocked: it writes nothing, and the command refuses. A transaction stays if it is not undone.
+//
 // A Request is an undo as a command line describes it. A Runner turns that into an Outcome. Two things take several runs:
 //
 //   - Request.SkipTransactions. After a run with conflicts, package blocking names the transactions that must stay. They

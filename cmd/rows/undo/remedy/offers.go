@@ -15,6 +15,9 @@ import (
 
 // This file tries proposals, and offers those that succeed. A trial is a rehearsal on a clone, so that it takes no locks
 // in the user's database. Only where the history lacks that database's latest work does it run there, and writes no row.
+//
+// A proposal is the refused request with further flags, or with more transactions (proposal.go). Its premises are the
+// assumptions of those flags that only the user can confirm, such as that a column is a counter.
 
 // The limits of a search. Each trial takes about as long as a rehearsal.
 const (
@@ -25,7 +28,7 @@ const (
 // Offer is a request that has succeeded in a trial.
 type Offer struct {
 	report.Offer
-	Wider *rowchange.Set // nil if it selects the same transactions
+	Wider *rowchange.Set // the transactions that it selects; nil if they are those of the refused request
 }
 
 // Advice is the result of a search.
@@ -35,14 +38,15 @@ type Advice struct {
 	Offers []Offer
 	// Failures has a sentence for each error that kept a proposal from being offered.
 	Failures []string
-	// NeedsDestination says that a rehearsal would not see the conflicts.
+	// NeedsDestination says that the trials ran at the destination, because a rehearsal would not see the conflicts.
 	NeedsDestination bool
 }
 
+// search is the state of one search for offers. It collects its result in Advice.
 type search struct {
 	Advice
 	runner  *Runner
-	how     mode
+	how     mode     // where the trials run
 	refused Request  // without SkipTransactions
 	tried   []string // the names of the proposals that resolve has seen
 }
@@ -53,7 +57,13 @@ type stuck struct {
 	outcome *Outcome
 }
 
-// newSearch lets trials on a clone see the conflicts that have appeared since the command began.
+// newSearch decides where the trials run. There are three cases:
+//
+//   - The refused run was a rehearsal. The trials are rehearsals at the same position.
+//   - The history lacks the destination's latest work, because it ends early or the destination has forked. The trials
+//     run at the destination.
+//   - Otherwise they are rehearsals. Runner.Now advances, so that they see the conflicts that have appeared since the
+//     command began.
 func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error) {
 	refused.SkipTransactions = false
 	refused.Running.Limit = 0 // a trial lists no rows
@@ -73,7 +83,9 @@ func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error
 	return s, nil
 }
 
-// ForConflicts finds the offers for an outcome that is Blocked.
+// ForConflicts finds the offers for an outcome that is Blocked. It first tries to resolve the conflicts. It then adds
+// --skip-transactions, and lastly --skip-conflicts, to the proposals that remain stuck and to the refused request
+// itself.
 func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 	if o.MoreConflicts { // each trial would take the time that this run has saved
 		return Advice{}, nil
@@ -118,7 +130,8 @@ func provenFirst(offers []Offer) []Offer {
 	return append(proven, trusting...)
 }
 
-// ForSettings finds the offers for a request that has failed because it names no role.
+// ForSettings finds the offers for a request that has failed because roles differ in a setting, such as the time zone,
+// on which stored values depend. Each offer names a role with --settings-of.
 func (r *Runner) ForSettings(ctx context.Context, refused Request, cause *sqlscript.RoleNeeded) (Advice, error) {
 	s, err := r.newSearch(ctx, refused)
 	if err != nil {
@@ -130,6 +143,9 @@ func (r *Runner) ForSettings(ctx context.Context, refused Request, cause *sqlscr
 
 // resolve tries proposals, and those that their own conflicts suggest. It returns the ones that are worth combining with
 // skipping: they still have conflicts, and each further remedy would need another premise.
+//
+// For example, a stuck proposal that --merge would improve is not returned, since --merge has no premise. One that only
+// --add-back would improve is returned, since the user may reject the premise of that flag.
 func (s *search) resolve(ctx context.Context, queue []proposal) (remaining []stuck) {
 	for len(queue) > 0 && len(s.tried) < maxProposals {
 		p := queue[0]
@@ -152,12 +168,14 @@ func (s *search) resolve(ctx context.Context, queue []proposal) (remaining []stu
 	return remaining
 }
 
+// skipTransactions tries a proposal with --skip-transactions, continuing from its blocked run.
 func (s *search) skipTransactions(ctx context.Context, p stuck) {
 	p.SkipTransactions = true
 	o, err := s.runner.skipTransactions(ctx, p.outcome, s.how)
 	s.conclude(ctx, p.proposal, o, err, "")
 }
 
+// skipConflicts tries a proposal with --skip-conflicts, unless that would leave nothing to write.
 func (s *search) skipConflicts(ctx context.Context, p stuck) {
 	if !p.outcome.Writes() {
 		return
@@ -172,7 +190,8 @@ func (s *search) skipConflicts(ctx context.Context, p stuck) {
 	s.conclude(ctx, p.proposal, o, err, report.UndoneInPart(verdicts.Split))
 }
 
-// conclude takes the result of a trial. If that asks for a role, it is repeated under the settings of each candidate.
+// conclude records the result of a trial: an error as a failure, and a success that writes something as an offer with
+// the given warning. If the error asks for a role, the trial is repeated under the settings of each candidate.
 func (s *search) conclude(ctx context.Context, p proposal, o *Outcome, err error, warning string) {
 	needed, asksForRole := errors.AsType[*sqlscript.RoleNeeded](err)
 	switch {
@@ -200,7 +219,7 @@ func (s *search) fail(p proposal, err error) {
 	s.Failures = append(s.Failures, fmt.Sprintf("with %s, the undo would fail: %s", s.name(p), reason))
 }
 
-// addedFlags returns those that the refused command lacks.
+// addedFlags returns the flags of a proposal that the refused command lacks.
 func (s *search) addedFlags(p proposal) []string {
 	given := s.refused.flags()
 	return slices.DeleteFunc(p.flags(), func(flag string) bool { return slices.Contains(given, flag) })

@@ -17,6 +17,7 @@ type proposal struct {
 	premises []string
 }
 
+// assuming returns a copy of the proposal with one more premise.
 func (p proposal) assuming(format string, args ...any) proposal {
 	p.premises = append(slices.Clone(p.premises), fmt.Sprintf(format, args...))
 	return p
@@ -42,7 +43,13 @@ func (q Request) flags() (flags []string) {
 	return flags
 }
 
-// next returns the proposals that each add one remedy to p, whose run was blocked.
+// next returns the proposals that each add one remedy to p, whose run was blocked and has the report r:
+//
+//   - --empty-new-tables, if the undo keeps rows that the transactions loaded into tables that they created.
+//   - Failing that, --trust-keys, if loaded rows have the keys of lost ones but are not proven to be the same rows.
+//   - --merge, if that would revert the other columns of some row that was updated since.
+//   - --merge with --trust-keys, if rows were written after the history's end, so that only their keys identify them.
+//   - --add-back, if a merge leaves columns unreverted that the history shows counting.
 func (p proposal) next(r *report.Report) (list []proposal) {
 	switch {
 	case r.InNewTables > 0 && !p.Planning.EmptyNewTables:
@@ -77,7 +84,8 @@ func (p proposal) next(r *report.Report) (list []proposal) {
 	return list
 }
 
-// widened also selects the transactions that deleted the missing parents.
+// widened returns a proposal that also selects the transactions that deleted the parents which rows in conflict refer
+// to. If only some tables are selected, it adds --related, so that parents in other tables return too.
 func (p proposal) widened(ctx context.Context, source *rowchange.Source, o *Outcome) (proposal, error) {
 	set, err := source.Select(ctx, rowchange.Selection{XIDs: slices.Concat(o.XIDs, o.ParentsDeletedBy), Branch: p.Set.Branch})
 	if err != nil {

@@ -17,13 +17,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file takes one request through the stages of an undo.
+// This file takes one request through the stages of an undo: it reads a plan, prepares its SQL program, and runs that.
+// Plans are slow to read, so the runs of a command share them.
 
 // Request is an undo with its flags.
 type Request struct {
-	Set      *rowchange.Set
-	Planning plan.Options
-	Running  apply.Options
+	Set      *rowchange.Set // the selected transactions
+	Planning plan.Options   // the flags that affect the plan
+	Running  apply.Options  // the flags that affect only a run of it
 	// SkipTransactions leaves out the transactions that have a conflict, and those that they block.
 	SkipTransactions bool
 }
@@ -53,14 +54,14 @@ func (o *Outcome) judge(ctx context.Context) (*blocking.Verdicts, error) {
 
 // Runner runs the requests of one command. The caller closes it.
 type Runner struct {
-	Source      *rowchange.Source
-	Now         pageapi.Position // up to which the history is read
-	Destination *pgconn.PgConn   // the database to write; nil for a rehearsal
+	Source      *rowchange.Source // reads the history, and starts clones
+	Now         pageapi.Position  // up to which the history is read
+	Destination *pgconn.PgConn    // the database to write; nil for a rehearsal
 	// Hold keeps garbage collection away from the history up to a position while read runs.
 	Hold func(ctx context.Context, to pageapi.Position, read func() error) error
 
 	plans   []keptPlan
-	reports []*report.Report
+	reports []*report.Report // of all runs, for Close
 }
 
 // keptPlan is a plan with what it was read for.
@@ -110,6 +111,8 @@ func (r *Runner) Run(ctx context.Context, request Request) (*Outcome, error) {
 	if o.MoreConflicts {
 		o.Notes = append(o.Notes, "more rows may be in conflict; without that flag, the command finds all, and other ways to continue")
 	}
+
+	// If rows in conflict were skipped and others written, the report names the transactions that are undone in part.
 	if o.Skipped == 0 || !o.Writes() {
 		return o, nil
 	}
@@ -122,6 +125,7 @@ func (r *Runner) Run(ctx context.Context, request Request) (*Outcome, error) {
 	return o, nil
 }
 
+// run runs a request once, and goes on without the transactions in conflict if the request asks for that.
 func (r *Runner) run(ctx context.Context, request Request, how mode) (*Outcome, error) {
 	o, err := r.runOnce(ctx, request, how)
 	if err != nil || !o.Blocked() || !request.SkipTransactions {
@@ -130,7 +134,7 @@ func (r *Runner) run(ctx context.Context, request Request, how mode) (*Outcome, 
 	return r.skipTransactions(ctx, o, how)
 }
 
-// runOnce leaves out no transaction.
+// runOnce plans, prepares and runs the undo of all transactions in request.Set.
 func (r *Runner) runOnce(ctx context.Context, request Request, how mode) (*Outcome, error) {
 	p, err := r.planOf(ctx, request)
 	if err != nil {
@@ -175,7 +179,8 @@ func (r *Runner) Read(ctx context.Context, outline *plan.Outline, options plan.O
 	return p, nil
 }
 
-// planOf reads a plan only if no earlier run had the same.
+// planOf returns the plan for a request. It reuses one that has the same transactions, position and planning flags. The
+// requests of one command differ only in the options that Request.flags spells, so no others are compared.
 func (r *Runner) planOf(ctx context.Context, request Request) (*plan.Plan, error) {
 	for _, p := range r.plans {
 		sameFlags := slices.Equal(Request{Planning: p.Options}.flags(), Request{Planning: request.Planning}.flags())

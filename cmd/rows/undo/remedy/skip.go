@@ -68,7 +68,8 @@ func (q Request) without(stays map[pg.TransactionID]bool) Request {
 	return q
 }
 
-// reach returns how many neighbors on each side a round leaves out.
+// reach returns how many neighbors on each side a round leaves out: none up to exactRounds, and then 7, 63, 511 and so
+// on.
 func reach(round int) int {
 	n := 1
 	for range round - exactRounds {

@@ -8,7 +8,10 @@ import (
 	"everpage/cmd/rows/change/rowout"
 )
 
-// PrintCSV writes a line for each listed row. Its key is a JSON object.
+// This file prints the rows that are in conflict or merged as CSV. That format has no place for the rest of a report.
+
+// PrintCSV writes a line for each listed row. Its key is a JSON object. With protectFormulas, a value that a spreadsheet
+// would evaluate gets a leading apostrophe. Otherwise the first such value is reported to warnings.
 func (r *Report) PrintCSV(w io.Writer, protectFormulas bool, warnings io.Writer) error {
 	b := bufio.NewWriter(w)
 	out := rowout.NewCSV(b, protectFormulas, warnings)

@@ -10,6 +10,10 @@
 //   - left out, because it was not selected or cannot be restored. That causes a warning.
 //   - kept, because an undo does not drop what the transactions created.
 //
+// The transactions are those that the user has selected to undo, and the program is the SQL transaction that does it. An
+// object is anything that DDL creates. The history is the WAL and the pages that Everpage keeps. Names such as Merge,
+// SkipConflicts and TrustKeys are fields of apply.Options or plan.Options, and stand for the flags --merge and so on.
+//
 // For example, the text of an undo that skips one conflict is:
 //
 //	TABLE         INSERTED  UPDATED  DELETED

@@ -13,7 +13,8 @@ import (
 // This file prints a report as JSON. The lists of rows may not fit into memory, so they are appended row by row to the
 // encoding of the other fields.
 
-// PrintJSON writes one object, with a line for each listed row.
+// PrintJSON writes one object, with a line for each listed row. mode says whether the undo was rehearsed, applied or
+// written as a script, and xids are its transactions.
 func (r *Report) PrintJSON(w io.Writer, mode string, xids []pg.TransactionID) error {
 	head, err := json.MarshalIndent(struct {
 		Mode string             `json:"mode"`

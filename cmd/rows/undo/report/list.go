@@ -15,15 +15,16 @@ import (
 
 // This file keeps the rows that a report lists. They may be millions, so they are in a temporary file.
 
-// Conflict is a row that later work affects.
+// Conflict is a row that later work affects. It describes a merged row as well as one in conflict.
 type Conflict struct {
 	Table  string           `json:"table"`
 	Key    rowout.Object    `json:"key"` // the whole row, if the table has no key
 	Reason string           `json:"reason"`
-	Code   string           `json:"code"`
+	Code   string           `json:"code"`          // classifies Reason for programs, such as "updated" or "duplicate"
 	XID    pg.TransactionID `json:"xid,omitempty"` // of the later transaction, if it is known
 
-	Omitted int64 `json:"-"` // the rows with the same table and reason that follow it, beyond Options.Examples
+	// Omitted counts the further rows with this table and reason that are not listed, because of apply.Options.Examples.
+	Omitted int64 `json:"-"`
 }
 
 // List is a sequence of conflicts in a temporary file. The zero value is empty.
@@ -32,7 +33,8 @@ type List struct {
 	w      *bufio.Writer
 	length int
 
-	// What NameTransactions looks up and what it finds. It has at most maxSearches of each.
+	// A row may name a subtransaction, since that is what its xmin has. xids are the first maxSearches distinct IDs in
+	// the file, and parents has their top-level transactions once NameTransactions has run.
 	xids    []pg.TransactionID
 	parents map[pg.TransactionID]pg.TransactionID
 }
@@ -122,7 +124,8 @@ const maxSearches = 100
 // Len returns the number of rows in the list.
 func (l *List) Len() int { return l.length }
 
-// NameTransactions replaces the IDs of subtransactions in the lists. parent returns the transaction of an ID.
+// NameTransactions makes the lists show top-level transactions in place of subtransactions. parent searches the history
+// for the transaction of an ID. The files stay as they are; IDs are translated when they are read.
 func (r *Report) NameTransactions(parent func(pg.TransactionID) (pg.TransactionID, error)) error {
 	parents := map[pg.TransactionID]pg.TransactionID{0: 0}
 	for _, l := range []*List{&r.Conflicts, &r.Merged} {

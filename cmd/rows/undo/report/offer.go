@@ -8,6 +8,9 @@ import (
 )
 
 // This file describes the ways past conflicts: the commands that a refusal offers, and what each leaves undone.
+//
+// A refusal is the answer to an undo that is Blocked. --skip-transactions gets past it by leaving whole transactions
+// out, and --skip-conflicts by leaving single rows out, which may undo a transaction only in part.
 
 // Offer is a command that is forecast to succeed where the reported one has not.
 type Offer struct {
@@ -41,7 +44,7 @@ func (s Staying) skippedWarning() string {
 // SplitRisk ends a warning about transactions that are undone in part.
 const SplitRisk = "rows that the application wrote together may no longer agree"
 
-// UndoneInPart returns the warning about such transactions, or "" if there are none.
+// UndoneInPart returns the warning about transactions that are undone in part, or "" if there are none.
 func UndoneInPart(xids []pg.TransactionID) string {
 	if len(xids) == 0 {
 		return ""
@@ -70,7 +73,8 @@ func (r *Report) Effect() string {
 	return text
 }
 
-// Counters returns the unreverted columns for which --add-back may be offered.
+// Counters returns the unreverted columns for which --add-back may be offered. That flag reverts a number by adding back
+// the difference that the transactions made, so that later increments stay.
 func (p Partial) Counters() (names []string) {
 	for _, c := range p.Unreverted {
 		if c.AddBack != "" {

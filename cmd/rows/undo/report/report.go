@@ -22,7 +22,7 @@ type Report struct {
 	MergedCount   int64          `json:"merged_count"`
 	Partial
 	AlreadyUndone int64 `json:"already_undone"` // rows
-	Skipped       int64 `json:"skipped"`
+	Skipped       int64 `json:"skipped"`        // ConflictCount with SkipConflicts, and otherwise 0
 	// PartlyUndone are the transactions of which SkipConflicts undoes some changes, and not others.
 	PartlyUndone []pg.TransactionID `json:"partly_undone,omitempty"`
 	Staying
@@ -39,11 +39,16 @@ type Report struct {
 	Next       []string            `json:"next"`             // commands; the caller sets them
 	Offers     []Offer             `json:"offers,omitempty"` // those of them that get past conflicts
 
-	// What other options or a wider selection would undo.
-	Redefined        []string           `json:"redefined,omitempty"`          // with RevertDefinitions
-	InNewTables      int64              `json:"in_new_tables,omitempty"`      // rows, with EmptyNewTables
-	Unproven         int64              `json:"-"`                            // loaded rows that TrustKeys would pair, in tables with conflicts
-	ParentsDeletedBy []pg.TransactionID `json:"parents_deleted_by,omitempty"` // NameTransactions sets it
+	// What other options or a wider selection would undo:
+	//   - Redefined names the replaced definitions and the renames that RevertDefinitions would revert.
+	//   - InNewTables counts the rows in tables that the transactions created, which EmptyNewTables would delete.
+	//   - Unproven counts the lost rows of reloaded tables with conflicts that TrustKeys would identify with loaded
+	//     ones.
+	//   - ParentsDeletedBy has the other transactions that deleted rows to which those in conflict refer.
+	Redefined        []string           `json:"redefined,omitempty"`
+	InNewTables      int64              `json:"in_new_tables,omitempty"`
+	Unproven         int64              `json:"-"`
+	ParentsDeletedBy []pg.TransactionID `json:"parents_deleted_by,omitempty"`
 
 	// The listed rows, which may be fewer than ConflictCount and MergedCount.
 	Conflicts List `json:"-"`
@@ -69,7 +74,7 @@ type Unreverted struct {
 	Table   string `json:"table"`
 	Column  string `json:"column"`
 	Rows    int64  `json:"rows"`
-	AddBack string `json:"add_back,omitempty"` // its name for Options.AddBack, if it counts
+	AddBack string `json:"add_back,omitempty"` // the argument for --add-back, if the history shows the column counting
 }
 
 // Forecast counts the rows that Merge would merge, and those that would remain in conflict.
@@ -80,7 +85,7 @@ type Forecast struct {
 	Unseen int64 `json:"-"` // as in Report
 }
 
-// New has no list that JSON would print as null.
+// New returns an empty report. Its lists are not nil, which JSON would print as null.
 func New(database string, transactions int) *Report {
 	return &Report{
 		Database: database, TransactionCount: transactions, SelectedTables: []rowout.Total{}, Tables: []rowout.Total{},
@@ -89,6 +94,7 @@ func New(database string, transactions int) *Report {
 	}
 }
 
+// NoteUndone is the note of a report that finds all selected changes undone.
 const NoteUndone = "there is nothing to undo: the selected changes are undone already"
 
 // Writes reports whether the undo writes rows or restores objects.
@@ -103,7 +109,8 @@ func (r *Report) Close() {
 // Blocked reports whether conflicts kept the program from writing.
 func (r *Report) Blocked() bool { return r.ConflictCount > r.Skipped }
 
-// Convert replaces the texts of the report, apart from those of its lists.
+// Convert passes the texts of the report through display, which converts them from the database's encoding to UTF-8. The
+// rows in Conflicts and Merged are in UTF-8 already.
 func (r *Report) Convert(display func(string) string) {
 	texts := []*string{&r.Database}
 	for _, list := range [][]string{r.Notes, r.Restored, r.Kept, r.Rescue, r.Redefined} {
@@ -143,4 +150,6 @@ func (r *Report) Rows() (n int64) {
 	return n
 }
 
+// NotSelected begins LeftOut.Reason if the user's selection leaves something out. Any other reason means that it cannot
+// be restored.
 const NotSelected = "not selected"

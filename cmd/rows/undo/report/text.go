@@ -70,6 +70,7 @@ func printItems(w io.Writer, title string, items []string) {
 	}
 }
 
+// print writes the listed rows under a title. total also counts the rows that are not in the list.
 func (l *List) print(w io.Writer, title string, total int64) error {
 	if total == 0 {
 		return nil

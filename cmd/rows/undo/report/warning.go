@@ -10,7 +10,8 @@ import (
 
 // This file words the warnings that an undo is incomplete. They accompany every format, and a script repeats them.
 
-// leftOut lists what cannot be restored, or what is not selected.
+// leftOut describes one part of Report.LeftOut: with lost, what cannot be restored and why, and otherwise what is not
+// selected. It returns "" if that part is empty.
 func (r *Report) leftOut(lost bool) string {
 	var items []string
 	var rows int64

@@ -30,6 +30,7 @@ func Abridge(items []string) string {
 	return strings.Join(items, ", ")
 }
 
+// CountRows returns "1 row", "2 rows" and so on.
 func CountRows(n int64) string {
 	if n == 1 {
 		return "1 row"

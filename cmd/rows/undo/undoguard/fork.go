@@ -15,12 +15,19 @@ import (
 	"everpage/wal/pg"
 )
 
-// A plan depends on the lineage's history up to Now. A copy that has the transactions may have forked before that.
+// This file finds where a server left the history of a lineage. An undo is planned from that history up to a position,
+// now, and takes later writes and earlier undos into account. A copy that has the transactions may have forked before
+// now, and then lacks some of those.
 
+// sharedSetting carries the result of findFork out of its PL/pgSQL block.
 const sharedSetting = "everpage.shared_until"
 
 // findFork returns statements that set sharedSetting to the first fork that only the server or only a lineage has, or
 // to now if that is earlier or the role cannot read the server's ancestry.
+//
+// The query lays the two lists of forks side by side. m is a fork of the server, with its LSN in m[2] and its reason in
+// m[3]; lsn and reason are those of the lineage's fork. The shorter list is padded with NULL. The result is the least
+// LSN in any pair that differs. An anonymous fork is compared only by its LSN.
 func findFork(lineage []ancestry.Fork, now pg.LSN) string {
 	var lsns, reasons []string
 	for _, f := range lineage {
@@ -53,7 +60,7 @@ func SharedUntil(ctx context.Context, pages *pageapi.Client, now pageapi.Positio
 	if err != nil {
 		return 0, err
 	}
-	// The session then waits until the plan is read.
+	// The session will be idle while the undo is planned, and must not time out.
 	if err := session.Exec(ctx, conn, "SET idle_session_timeout = 0; BEGIN; SET LOCAL standard_conforming_strings = on"); err != nil {
 		return 0, err
 	}

@@ -1,5 +1,3 @@
-// Package undoguard decides whether a server's own history contains the transactions that are to be undone there. See
-// docs/undo-rules.md.
 package undoguard
 
 import (
@@ -18,6 +16,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file generates the guard: PL/pgSQL that runs on the server, and needs no connection to Everpage. The commit means
+// that of the newest transaction to undo.
+
 // evidence is why a server is believed to have a commit. The guard leaves it in evidenceSetting.
 type evidence string
 
@@ -30,8 +31,7 @@ const (
 
 const evidenceSetting = "everpage.evidence"
 
-// Guard generates the check that a server's own history contains some commits of one lineage. Every copy of a server
-// has its system identifier, and assigns the same transaction IDs and LSNs to other transactions.
+// Guard generates the check that a server's own history contains some commits of one lineage.
 type Guard struct {
 	systemID    uint64
 	segmentSize wal.SegmentSize
@@ -41,10 +41,10 @@ type Guard struct {
 	forks       []ancestry.Fork        // before newest
 	lineage     []ancestry.Fork        // all forks of the lineage
 	nextFork    pg.LSN                 // at which the lineage left that timeline; 0 if it has not
-	followed    pg.TimelineID          // of the lineage's primary; 0 for a branch
+	followed    pg.TimelineID          // the present timeline of the lineage's primary; 0 for a branch
 }
 
-// New takes a state of the lineage after the transactions, which are in commit order.
+// New returns the guard for some transactions, which are in commit order. now is a state of their lineage after them.
 func New(now *pageapi.ClusterState, transactions []*rowchange.Transaction) (*Guard, error) {
 	forks, err := ancestry.Parse(now.TimelineHistory)
 	if err != nil {
@@ -58,9 +58,13 @@ func New(now *pageapi.ClusterState, transactions []*rowchange.Transaction) (*Gua
 	if len(forks) == 0 || !forks[len(forks)-1].IsBranch() {
 		g.followed = g.timeline
 	}
+
+	// If the lineage has forked since the commit, the first such fork names the timeline on which the commit lies.
 	if i := slices.IndexFunc(forks, func(f ancestry.Fork) bool { return f.LSN >= g.newest.End }); i >= 0 {
 		g.timeline, g.forks, g.nextFork = forks[i].Timeline, forks[:i], forks[i].LSN
 	}
+
+	// pg_xact_status takes 64-bit IDs. Each is found by its distance from the next ID to be assigned.
 	next := control.Copy.NextXID
 	const checked = 16
 	for _, t := range slices.Backward(transactions[max(0, len(transactions)-checked):]) {
@@ -69,13 +73,16 @@ func New(now *pageapi.ClusterState, transactions []*rowchange.Transaction) (*Gua
 	return g, nil
 }
 
+// notCommitted returns the RAISE statement for a server that lacks a commit.
 func notCommitted(xid pg.TransactionID, why string) string {
 	return sqlscript.Raise(fmt.Sprintf("transaction %d did not commit on this server: %s", xid, why),
 		"Connect to the server or branch that ran the transaction, or to a copy that was made after it.")
 }
 
 // SQL returns PL/pgSQL statements that fail on a server which lacks the commits, and set evidenceSetting on any other.
-// If database is 0, they may run in any.
+// They check the system identifier, the database and the status of the newest transactions, and then run historyCheck.
+//
+// If database is 0, they may run in any. name is the database's name, for a hint.
 func (g *Guard) SQL(database pg.Oid, name string) string {
 	sql := fmt.Sprintf(`IF (SELECT system_identifier FROM pg_control_system()) <> '%d'::bigint THEN
     %s
@@ -112,17 +119,30 @@ END IF;
 	).Replace(historyCheck)
 }
 
-// readAncestry replaces the setting in the variable history with the server's ancestry, or null if that is unknown.
+// readAncestry sets the variable history to the text of the server's ancestry, or to null if that is unknown. It prefers
+// the timeline history file, which not every role may read. Everpage's copies repeat that file in a setting, with which
+// the variable must be initialized. The setting begins with the timeline that it describes, and is ignored on any other.
+// Timeline 1 has no forks.
 const readAncestry = `history := CASE WHEN timeline = 1 THEN '' WHEN starts_with(history, timeline || ';') THEN history END;
     BEGIN
         history := coalesce(encode(pg_read_binary_file('pg_wal/' || timeline_name || '.history', 0, 1 << 24, true), 'escape'), history);
     EXCEPTION WHEN insufficient_privilege THEN NULL;
     END;`
 
+// nodeStreams tests whether a node of Everpage is streaming WAL from the server.
 const nodeStreams = "EXISTS (SELECT FROM pg_replication_slots WHERE active AND slot_name ~ '^everpage_.+_')"
 
-// historyCheck uses the best evidence that the role can read. The last resort is an active slot of a node: among the
-// servers with the same timeline number, it marks the one that Everpage follows.
+// historyCheck is a template, whose placeholders SQL fills. It fails if the server's WAL ends before the commit, and
+// otherwise uses the best evidence that the role can read:
+//
+//   - The server is on the commit's timeline, and pg_wal has the segment. The record there must have the commit's time.
+//   - The ancestry is readable, and no fork before the commit is anonymous. The server's first {depth} forks must be
+//     those before the commit, and must lead to its timeline. If the server has left that timeline, at left_at, it must
+//     have done so after the commit. That fork is known if Everpage made it, or if the lineage has it too.
+//   - A node streams from the server. Among the servers with the primary's timeline number, that marks the one that
+//     Everpage follows.
+//
+// In the query, m is the server's nth fork: the timeline that it left, its LSN, and its reason if Everpage made it.
 const historyCheck = `DECLARE
     timeline_name text := left(pg_walfile_name(pg_current_wal_insert_lsn()), 8);
     timeline bigint := ('x' || timeline_name)::bit(32)::bigint;
@@ -163,7 +183,8 @@ BEGIN
 END;
 `
 
-// RequireEvidence follows SQL in a script, which cannot ask the cluster.
+// RequireEvidence returns a statement that fails if those of SQL have found no evidence at all. It is for scripts, which
+// cannot wait for a probe.
 func (g *Guard) RequireEvidence() string {
 	return fmt.Sprintf("IF current_setting('%s') = '%s' THEN\n    %s\nEND IF;\n", evidenceSetting, noEvidence,
 		sqlscript.Raise(fmt.Sprintf("cannot verify that transaction %d committed on this server", g.newest.XID),

@@ -13,6 +13,9 @@ import (
 	"everpage/wal/retry"
 )
 
+// This file sends a probe to a server, and looks for its commit in the history. It also words the error for a server
+// that no check has confirmed.
+
 // Probe is an empty transaction that ran the guard and committed. If the cluster receives that commit on the lineage of
 // the undone transactions, the server's history contains them.
 type Probe struct {
@@ -24,9 +27,15 @@ type Probe struct {
 	end           pg.LSN       // at or after the end of the commit record
 }
 
-// SendProbe fails on a server that evidently lacks the transactions. begin must start a transaction and run SQL.
+// SendProbe commits a probe, and fails on a server that evidently lacks the transactions. The statements in begin must
+// start a transaction, and include those of Guard.SQL.
+//
+// Another copy of the server may commit a transaction with the same ID. To tell the two apart, SendProbe reads the
+// server's clock before and after the COMMIT, in the unit of commit records: microseconds since the year 2000.
 func (g *Guard) SendProbe(ctx context.Context, conn *pgconn.PgConn, begin string) (p Probe, _ error) {
 	const clock = "(extract(epoch FROM pg_catalog.clock_timestamp() OPERATOR(pg_catalog.-) '2000-01-01 00:00+00') OPERATOR(pg_catalog.*) 1000000)::bigint"
+
+	// A descendant is one of Everpage's copies, unless it is on the primary's present timeline, as after a failover.
 	slotless := fmt.Sprintf("NOT %s AND (current_setting('%s') <> '%s' OR pg_walfile_name(pg_current_wal_insert_lsn()) LIKE '%08X%%')",
 		nodeStreams, evidenceSetting, descendant, g.followed)
 	results, err := conn.Exec(ctx, begin+";\nSELECT "+clock+", pg_current_xact_id()::xid, current_setting("+
@@ -34,6 +43,8 @@ func (g *Guard) SendProbe(ctx context.Context, conn *pgconn.PgConn, begin string
 	if err != nil {
 		return Probe{}, err
 	}
+
+	// These are the rows of the two SELECT statements, before and after the COMMIT.
 	inside, outside := results[len(results)-3].Rows[0], results[len(results)-1].Rows[0]
 	p.evidence, p.Slotless = evidence(inside[2]), string(inside[3]) == "t" && g.followed != 0
 	p.Streamed = string(inside[4]) == "t"
@@ -49,7 +60,8 @@ func (p Probe) Conclusive() bool { return p.evidence == inWAL || p.evidence == d
 // SameAncestry reports whether the server has the transactions unless it is a copy, or was set back.
 func (p Probe) SameAncestry() bool { return p.evidence == sameAncestry }
 
-// Await reports whether a lineage receives the probe's commit in time.
+// Await reports whether the lineage of a branch receives the probe's commit within wait. It gives up early once the
+// history has passed the place of that commit without containing it.
 func (p Probe) Await(ctx context.Context, pages *pageapi.Client, branch uint32, wait time.Duration) (bool, error) {
 	for deadline := time.Now().Add(wait); ; {
 		now, err := pages.Resolve(ctx, pageapi.Target{Branch: branch})

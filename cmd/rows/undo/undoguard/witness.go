@@ -18,9 +18,13 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file compares a sample of the server's pages with the history. That is the last resort if the server has recycled
+// the commit record, and the history ends too early for a probe to arrive.
+//
 // A witness is a heap page that has the same LSN and tuples in the server's files as in the history, and that the newest
-// transaction or later work wrote. Had the server diverged during that transaction, the guard would have found it
-// aborted. A server recycles WAL only after a checkpoint, so the pages are in its files once the commit record is gone.
+// transaction or later work wrote. It shows that the two histories agree up to that write. Had the server diverged
+// between the write and the commit, the guard would have found the transaction aborted. A server recycles WAL only after
+// a checkpoint, so the pages are in its files once the commit record is gone.
 
 const (
 	heapMethod      = 2 // the OID of the access method
@@ -31,6 +35,10 @@ const (
 )
 
 // HasWitness reports whether a sample of the server's pages has a witness, and no page with other tuples at the same LSN.
+//
+// It samples the blocks of the permanent heap tables among relations that changed between the newest transaction's first
+// write and now. ours is the history's page, and theirs the server's. Pages with different LSNs prove nothing either
+// way. The result is false if the role may not read the server's files.
 func (g *Guard) HasWitness(ctx context.Context, conn *pgconn.PgConn, pages *pageapi.Client, now pageapi.Position,
 	relations map[pg.Oid]*pgcatalog.Relation) (bool, error) {
 	permitted, err := session.Query(ctx, conn,
@@ -100,7 +108,8 @@ func wrote(t *rowchange.Transaction, page pg.Page) bool {
 	return false
 }
 
-// sameTuples compares two heap pages, apart from the header fields that redo does not reproduce exactly.
+// sameTuples compares the line pointers and tuples of two heap pages. It skips the header fields from t_cid up to
+// t_hoff, such as the hint bits, which redo does not reproduce exactly.
 func sameTuples(a, b pg.Page) bool {
 	if !a.Valid() || a.Lower() != b.Lower() {
 		return false
