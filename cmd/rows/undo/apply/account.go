@@ -20,11 +20,13 @@ func (p *Program) readingDeadline() time.Time {
 	return time.Now().Add(max(30*time.Second, 3*p.options.Wait))
 }
 
-// account follows match. It reports whether the plans now reflect all that was written since Outline.Now.
+// account runs after the rows are matched and locked. It reports whether the planned rows now reflect all that was
+// written since Outline.Now.
 //
 //   - If the history does not receive the destination's commits, they cannot.
 //   - If no row or parent has been written, and another undo would have shown as conflicts, they do already.
-//   - Otherwise it waits for the history, fails if that has another undo, and matches the written rows again.
+//   - Otherwise it waits for the history, fails if that has another undo, and matches the written rows again. If parents
+//     were written, it also reads anew which rows their keys have stood for.
 func (p *Program) account(db database) (bool, error) {
 	if p.stale != "" || p.options.Forked {
 		return false, nil
@@ -111,9 +113,13 @@ func (s *step) writtenSince(db database) (numbers []int64, _ error) {
 	return numbers, err
 }
 
-// restage enters the later states of rows as if the plan had known them, and matches the step again. The states travel
-// as one text, and f has the fields of each: N, Xmin, Writer, Written, Same, Deleted and Restated. In a table that the
-// program has rewritten, the row's present xmin stands for the history's.
+// restage enters the later states of rows as if the plan had known them, and matches the step again. A staged row gets
+// the xmin to expect, its last writer and the columns that were written. It gets a refusal if it has lost its key, or
+// was written again with the same values. It is removed if nothing remains to be undone.
+//
+// The states travel as one text. l.f[1] to l.f[7] are the fields of one: N, Xmin, Writer, Written, Same, Deleted and
+// Restated. p is the planned row, but only in a table that the program has rewritten, where the row's present xmin
+// stands for the history's.
 func (s *step) restage(db database, states []plan.LaterState) error {
 	var list strings.Builder
 	var gone sqlscript.Ranges
@@ -151,7 +157,8 @@ func (s *step) mask(set func(column) bool) string {
 
 func (s *step) matchAgain() string { return "DROP TABLE " + s.planned + ";\n" + s.match() }
 
-// replaceReferences gives the steps references with other tenures.
+// replaceReferences replaces the former foreign keys of all steps, after the history has shown that further keys have
+// passed from one row to another. That may change which columns are carried, so all steps are matched again.
 func (p *Program) replaceReferences(db database, references []*plan.Reference) error {
 	if err := db.exec(sqlscript.UseFixedSettings); err != nil {
 		return err

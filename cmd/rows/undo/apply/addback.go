@@ -18,7 +18,8 @@ func (s *step) addBackName(c column) string {
 	return s.Table.String() + "." + pgcatalog.RelName{Relation: s.Table.Columns[c.old].Name}.String()
 }
 
-// resolveAddBack marks the counters among the destination's columns.
+// resolveAddBack marks the counters among the destination's columns. It fails for one that the plan has not found in any
+// changed table, or whose column does not qualify.
 func (p *Program) resolveAddBack() error {
 	for _, c := range p.plan.Counters {
 		if c.OID == 0 && len(p.options.Staying.SkippedXIDs) == 0 { // the transactions that stay may be all that changed it

@@ -22,6 +22,9 @@ import (
 //   - A dropped foreign key returns, and ties Ann's remaining orders to Bob (withdrawForeignKeys).
 //
 // In the SQL, c is a child and p its parent, each with its key as k0, k1 and so on. n is the number of a staged row.
+//
+// A tenure is a period of the history in which a key stood for one row. A link is a foreign key with the steps of its
+// child (from) and its parent (to). A planned row repoints if it gets its old key or reference back.
 
 // stageTenures returns the statements that give the destination the periods in which keys stood for one row each.
 func stageTenures(references []*plan.Reference) string {
@@ -78,7 +81,10 @@ func (all steps) rejectStrangers(s *step) (sql string) {
 }
 
 // withdrawForeignKeys fails for a restored foreign key that ties rows which were never lost to other parents. With
-// SkipConflicts it drops the constraint again.
+// SkipConflicts it drops the constraint again. It looks for a child c in the table for which either holds:
+//
+//   - By the tenures, its key meant another row while the foreign key existed.
+//   - Its staged parent p does not get the key back, and a row t of the parent's table has it.
 func (p *Program) withdrawForeignKeys() (sql string) {
 	const reason = "its rows refer to keys that other rows have taken"
 	for _, label := range slices.Sorted(maps.Keys(p.revived)) {
@@ -126,7 +132,8 @@ func (l link) rejectAdopted() string {
 		l.from.reject(reason{codeMissingParent, "the row that it referred to by foreign key " + l.name + " is in conflict"}, children(allOf(missing, "selected")))
 }
 
-// forfeitsKey tests whether staged row s has lost its key, and does not get it back.
+// forfeitsKey tests whether staged row s has lost its key, and does not get it back. It gets it back if it is still
+// planned, as p, and that is either no update or one that leaves no column of the key to be reverted.
 func (s *step) forfeitsKey(d side) string {
 	regained := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), func(c column) string {
 		return anyOf("p.revert"+c.slot, "NOT "+changed(c), fmt.Sprintf("pg_catalog.get_bit(p.changed, %d) = 0", c.index))
@@ -135,6 +142,10 @@ func (s *step) forfeitsKey(d side) string {
 }
 
 // rejectAdopting makes conflicts of the parents that would hand their keys back, and newer rows with them.
+//
+// Planned row b has the key before the undo, and another one, a, after it. b is rejected if a newer child c refers to
+// the key. The two checks of judge.go for rows that can only be undone together run here too, in each round of the
+// search.
 func (all steps) rejectAdopting(s *step) (sql string) {
 	for _, k := range s.foreignKeys {
 		if !s.addsKeys(k.parent) || !s.removesKeys(k.parent) {
@@ -150,6 +161,10 @@ func (all steps) rejectAdopting(s *step) (sql string) {
 
 // newerChildren is a subquery for the references that stay, and that may date from after the first selected transaction.
 // They are those of the rows that other transactions wrote, and the selected ones that are not undone.
+//
+// The first part has the rows c of the table whose xmin is newer or tells nothing, as after a rewrite, unless a planned
+// row r removes their reference. The second has the references that the transactions made in staged rows without such an
+// r.
 func (all steps) newerChildren(p *Program, k *constraint) string {
 	newer := anyOf(p.atStart.precedes("c.writer"), "c.rel IN ("+rewrittenTables+")")
 	if k.abandoned {

@@ -39,13 +39,16 @@ const (
 //go:embed backoff.sql
 var backOffSQL string
 
-// backOff returns a PL/pgSQL block that separates two attempts. It takes expressions for the texts of the error.
+// backOff returns a PL/pgSQL block that separates two attempts. It takes expressions for the texts of the error. The
+// block adds the OID of the busy object to everpage.failures, or 0 if the detail names none. It then pauses, and waits
+// for the busy row, if any. It fails if there have been too many attempts.
 func backOff(message, detail string) string {
 	body := strings.NewReplacer("{hint}", session.Literal(lockHint), "{database settings}", sqlscript.UseDatabaseSettings).Replace(backOffSQL)
 	return fmt.Sprintf("DECLARE\n    message text := %s;\n    detail text := %s;\n%s;\n", message, detail, body)
 }
 
-// failIfBusy ends the attempt if a query returns the rel and tid of a row, which could not be locked in a mode.
+// failIfBusy ends the attempt if a query returns the rel and tid of a row, which could not be locked in a mode. backOff
+// parses the detail of the error.
 func failIfBusy(query, mode string) string {
 	return fmt.Sprintf(`FOR everpage_name IN SELECT pg_catalog.format('Object %%s is busy at %%s %s', rel, tid) FROM (%s) busy LOOP
     RAISE lock_not_available USING MESSAGE = 'a row is locked', DETAIL = everpage_name;
@@ -53,8 +56,8 @@ END LOOP;
 `, mode, query)
 }
 
-// attempts returns PL/pgSQL that takes locks and runs statements, until that succeeds. They are a block of their own, so
-// that no plan outlives the objects of a failed attempt.
+// attempts returns the loop of attempts for a script: PL/pgSQL that takes locks and runs statements, until that
+// succeeds. They are a block of their own, so that no cached query plan outlives the objects of a failed attempt.
 func attempts(locks tableLocks, statements string) string {
 	return fmt.Sprintf(`%sDECLARE
     everpage_message text;
@@ -73,7 +76,7 @@ END;
 		strings.Join(raceStates, "', '"), writersExcluded, backOff("everpage_message", "everpage_detail"))
 }
 
-// attempt is attempts for work that takes several round trips.
+// attempt is the same loop in Go, for work that takes several round trips.
 func (d database) attempt(locks tableLocks, work func() error) error {
 	if err := d.exec(resetFailures); err != nil {
 		return err

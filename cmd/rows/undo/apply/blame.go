@@ -28,7 +28,8 @@ func (p *Program) NameTransactions(ctx context.Context, r *report.Report) error 
 // maxOrphanKeys bounds the keys that are looked up for one foreign key.
 const maxOrphanKeys = 100_000
 
-// readOrphanKeys follows findConflicts.
+// readOrphanKeys runs after findConflicts. For each foreign key of the history, it returns the old values in the rows
+// that are in conflict for lack of a parent. NameTransactions later searches the history for those keys.
 func (p *Program) readOrphanKeys(db database) (all []plan.OrphanKeys, _ error) {
 	for _, r := range p.references {
 		s := element(p.steps, slices.IndexFunc(p.steps, func(s *step) bool { return s.Batch == r.Batch }))

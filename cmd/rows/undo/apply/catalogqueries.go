@@ -146,6 +146,7 @@ const triggersQuery = `SELECT 'trigger ' || quote_ident(tgname) AS description F
 // family is the OIDs of table $1 and its partitions.
 const family = "(SELECT $1 UNION SELECT relid::oid FROM pg_partition_tree($1))"
 
+// fromItem is the name of a table for a FROM clause. It has ONLY, unless the table is partitioned.
 func fromItem(oid string) string {
 	return "(SELECT CASE x.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || x.oid::regclass::text FROM pg_class x WHERE x.oid = " + oid + ")"
 }

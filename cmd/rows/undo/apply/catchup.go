@@ -25,6 +25,10 @@ func (p *Program) notReceived() string {
 // promise that, since it may follow a standby and commits may be asynchronous, so the destination is asked.
 //
 // complete is false if the destination's commits do not reach the history. If they only take too long, that is an error.
+//
+// All those transactions have IDs below bound. Each round takes the transactions that have ended in the history, and
+// asks the destination whether another one below bound has committed. The history must also have the probe, an empty
+// transaction that Prepare committed, or else it could be that of another copy of the server.
 func (p *Program) catchUp(db database) (now pageapi.Position, complete bool, _ error) {
 	bound, err := session.Query(db.ctx, db.conn, "SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())")
 	if err != nil {

@@ -47,6 +47,9 @@ func (s *step) check() error {
 }
 
 // checkColumns fails if lost values have no place in the table, and notes those that later DDL has made obsolete.
+//
+// f is a column of the batch, and j the index of the destination's column for it. A column is ignored if it is
+// generated, or if neither an update nor a returning row has an old value for it.
 func (s *step) checkColumns() error {
 	for i, f := range s.Table.Columns {
 		j := slices.IndexFunc(s.now.columns, func(c column) bool { return c.old == i || (f.Added && c.new == i) })

@@ -7,9 +7,17 @@ import (
 // Constraints are checked twice. Before anything is written, the tables as the plans would leave them are searched for
 // violations, which become conflicts. Afterwards the real rows are checked, under the locks that PostgreSQL's own checks
 // take, so that neither concurrent sessions nor the defaults of new columns can leave a violation behind.
+//
+// This file does both for unique indexes, exclusion constraints and foreign keys. The second check is needed because
+// session_replication_role = replica turns off those of foreign keys and deferrable constraints. A tolerant foreign key
+// is one that was NOT VALID, so that old rows may lack their parents. joining and colliding only steer the query
+// planner, evaluating only changes settings, and OFFSET 0 keeps a subquery from being flattened.
 
 // resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
 // conflict, so it repeats until none is left.
+//
+// For example, if a customer cannot return because its key is taken, its orders cannot, and then their items cannot. The
+// checks that need no repetition run first (misfit.go). cutShort has statements that may end the search early.
 func (all steps) resolve(cutShort string) string {
 	adopted := all.join(roleParent, all.rejectStrangers)
 	for _, l := range all.links() {
@@ -22,6 +30,12 @@ func (all steps) resolve(cutShort string) string {
 }
 
 // rejectViolations is one round of resolve for the unique indexes, exclusion constraints and foreign keys of a step.
+//
+// It rejects a planned row in three cases. An unplanned row is one of a table that the undo leaves as it is.
+//
+//   - Its key after the undo, a, collides with that of an unplanned row t.
+//   - It would refer to a parent that does not exist.
+//   - It gives up a key b that no planned row takes, and to which an unplanned child c refers.
 func (all steps) rejectViolations(s *step) (sql string) {
 	for _, k := range s.now.constraints {
 		if !k.foreign && s.addsKeys(k.child) {
@@ -42,7 +56,8 @@ func (all steps) rejectViolations(s *step) (sql string) {
 	return sql
 }
 
-// orphans is a FROM clause for the planned rows c that would lack their parents.
+// orphans is a FROM clause for the planned rows c whose parents would be neither among the planned rows nor among the
+// unplanned ones.
 func (all steps) orphans(s *step, k *constraint) string {
 	children, match := s.after(k.child), k.compare("p", "c", k.operators)
 	if parent := all.affecting(k.parent); parent != nil {
@@ -56,7 +71,9 @@ const countRound = `everpage_count := everpage_count + 1;
 IF everpage_count > 20 AND NOT ` + writersExcluded + ` THEN RAISE lock_not_available; END IF;
 `
 
-// verify checks the constraints that a replica session skips.
+// verify runs after the writes, and checks the constraints that a replica session skips. It fails if a written row
+// collides with another in a deferrable index, if it has no parent, or if a child c refers to a removed key b that no
+// parent p has.
 func (s *step) verify() (sql string) {
 	for _, k := range s.now.constraints {
 		violated := func(query string) string {

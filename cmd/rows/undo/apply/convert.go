@@ -14,9 +14,16 @@ import (
 //
 //   - The plan has a doubt: a migration did more to the other rows than a cast, or may have. See package conversion.
 //   - Today's type cannot hold the value unchanged. The destination finds that out when it casts the staged texts.
+//
+// For example, after ALTER price TYPE int USING price * 100, the old price 5 is doubtful although it is an integer.
+// After a plain change from numeric to int, 5 fits and 5.5 does not. Doubts are applied in Go, by the projection that
+// turns each row of a batch into a staged row. Casts are applied in SQL.
 
 // doubt returns the refusal of the current row if it depends on a value that is older than a doubtful migration, or nil.
 // A row depends on the values that it gets back. Without a key, it also depends on those by which it is found.
+//
+// Three values of each column are checked: the old one that it gets back, the initial one that a returning row gets in a
+// newer column, and the new one by which a row without a key is found.
 func (p *projection) doubt() []byte {
 	if p.role != roleTarget || p.Conversion.Doubts == nil {
 		return nil
@@ -41,7 +48,8 @@ func (p *projection) doubt() []byte {
 	return nil
 }
 
-// missed returns the first doubt that concerns a value of a position, as plan.Plan.Offset counts them, or nil.
+// missed returns the first doubt about a migration that a value has missed, or nil. position is when the value was in
+// use, as plan.Plan.Offset counts it. A NULL is exempt from a migration that was seen to leave NULL alone.
 func (s *step) missed(doubts []conversion.Doubt, position int64, value []byte) *conversion.Doubt {
 	for i, d := range doubts {
 		if position < s.program.plan.Offset(d.Commit.End) && (value != nil || !d.SparesNull) {
@@ -88,7 +96,8 @@ func (s *step) convert() string {
 	return sql + "DELETE FROM " + s.staged + " WHERE action = 'u' AND pg_catalog.bit_count(changed) = 0 AND stuck IS NULL;\n"
 }
 
-// add casts the old or the new value of a column, if the batch has it in another type.
+// add casts the old or the new value of a column, if the batch has it in another type. version is "old" or "new", and
+// from is that type, or "" if the batch has no such value.
 func (all *casts) add(s *step, c column, version, from string) {
 	if from == "" || (from == c.typ && !c.retyped) {
 		return

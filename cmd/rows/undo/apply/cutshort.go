@@ -7,7 +7,8 @@ package apply
 // wasCutShort tests whether the search has ended early.
 const wasCutShort = "pg_catalog.current_setting('everpage.cut_short', true) = 'on'"
 
-// cutShort returns the statements that end the search at the start of a round. They act before countRound locks out writers.
+// cutShort returns the statements that end the search at the start of a round. everpage_count has the number of rounds
+// so far. The limit is below that of countRound, which would start another attempt and lock out all writers.
 func (p *Program) cutShort() string {
 	if !p.options.SomeConflicts || p.options.SkipConflicts || len(p.plan.Outline.Set.Transactions) == 1 {
 		return ""

@@ -15,7 +15,8 @@ import (
 
 // This file wraps the connection to the destination.
 
-// database is a sink that runs its statements at once.
+// database is a session on the destination. As a sink, it runs the program's statements at once, whereas a script saves
+// them.
 type database struct {
 	ctx  context.Context
 	conn *pgconn.PgConn
@@ -34,7 +35,8 @@ func (d database) holds(condition string) (bool, error) {
 	return err == nil && rows[0][0] == "t", err
 }
 
-// fetch reads the rows of a query in portions. No timeout ends a session that is sending rows to a stalled client.
+// fetch reads the rows of a query in portions, through a cursor. While fn runs the session is idle, so that a timeout
+// can release its locks. None would end a session that is sending rows to a stalled client.
 func (d database) fetch(query string, fn func(rows [][][]byte) error) error {
 	if err := d.exec("DECLARE everpage_rows NO SCROLL CURSOR FOR " + query); err != nil {
 		return err

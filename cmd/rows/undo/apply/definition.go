@@ -52,7 +52,8 @@ func describe(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (*table, 
 }
 
 // readExpired finds the partitions of a batch that the table no longer has. Such a partition has expired, unless it or
-// the whole table has a successor. The bounds may differ in either case, so they become one more check.
+// the whole table has a successor. The rows of an expired partition are conflicts. In either case the bounds may have
+// changed, so the table gets one more check: that some partition accepts the row.
 func (t *table) readExpired(db database, b *plan.Batch) error {
 	var leaves []string
 	for _, oid := range slices.Sorted(maps.Keys(b.Leaves)) {

@@ -52,7 +52,9 @@ func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error 
 	return p.plan.Guard.Unverified(p.stale != "")
 }
 
-// requireLaterHistory keeps a script from running on an earlier fork if it may omit rows because of later transactions.
+// requireLaterHistory makes a script fail on a copy of the server that forked before Outline.Now, if the script may omit
+// rows because of transactions that the copy lacks. It omits those that an earlier undo has reverted, and does not fill
+// those that were deleted since.
 func (p *Program) requireLaterHistory() string {
 	fills := func(s *step) bool { return slices.ContainsFunc(s.now.columns, func(c column) bool { return c.filled }) }
 	if len(p.plan.Priors) == 0 && !slices.ContainsFunc(p.steps, fills) {

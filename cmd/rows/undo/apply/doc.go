@@ -11,7 +11,11 @@
 //   - The transactions are those that are undone. Old values are from before them, and new values from after them.
 //   - The history is the WAL and the pages that Everpage keeps. The plan has read it up to plan.Outline.Now. It is stale
 //     if the destination's later commits do not reach it.
+//   - A position is an LSN in the history. A clone is a temporary server at a position; a rehearsal runs on one.
+//   - An object is anything that DDL creates. Its label, such as "table public.users", names it in reports and maps.
 //   - A step is the part of the program for one table, with all its partitions. Its rows are a plan.Batch.
+//   - A step is a target (roleTarget) if its rows are written. With roleParent, they only show what became of the
+//     parents of other rows. steps.join(role, f) concatenates the SQL of the steps with at least that role.
 //   - A staged row is a row of the batch, as text in a temporary table. It has a number n, and the alias s.
 //   - A planned row is a staged one that is still to be written, with the place of the table's row t. These are in a
 //     second temporary table, which comments also call the step's plan. See step.go.
@@ -22,6 +26,20 @@
 //     dropped one. To fill a column is to give it the values of the dropped one.
 //   - A child refers to a parent by a foreign key. Each is a side of that constraint.
 //
+// # Steps and columns
+//
+// step.found is the definition of the table as the destination has it, and step.now the one after objects are restored.
+// step.key is the unique index by which rows are found, or nil. A plan.Action is what the undo does, so Has(plan.Insert)
+// means that the transactions deleted rows.
+//
+// column.old and column.new are the indexes of the batch's columns that have its old and new values, or -1. A column is
+// touched if an update of the transactions changed it, and carried if planned rows have its value after the undo.
+// column.slot is the suffix of its fields in the temporary tables.
+//
+// A constraint is checked by joining subqueries that return the keys of a side as k0, k1 and so on (keys.go). current
+// has the keys in the table, and before and after have those of the planned rows. A former foreign key is one that
+// existed at the time of the transactions, whether or not the destination has it.
+//
 // # The temporary tables
 //
 // Staged and planned rows have an action: 'i' to insert, 'u' to update, or 'd' to delete the row. A planned one may also
@@ -30,6 +48,9 @@
 // The texts of the table's column 3 are old3 and new3 in a staged row. A planned row has before3 and after3, around the
 // undo, and revert3 says whether that column is written. rel and tid locate the table's row. writer is another
 // transaction that wrote it. A row that is not selected is never written, and is there only as a parent of others.
+//
+// A staged row with a refusal is in conflict whatever the table holds. A planned row is unseen if it was written after
+// the history's end. conflictsTable lists the rows in conflict and the merged ones, by step and n.
 //
 // # The program
 //

@@ -12,6 +12,12 @@ import (
 
 // This file refuses what only the history could decide, where that ends at Outline.Now: in a script, and on a server whose
 // later commits it does not receive. See docs/undo-rules.md.
+//
+// The xmin of a row shows that it is newer than that end, which atNow.precedes tests. It does not show whether the row
+// was updated, was replaced by another with its key, or was written by an earlier run of this undo. With TrustKeys, the
+// user vouches that a key always means the same row. hidesNewer stands in for the xmins of a table that the program
+// itself has rewritten. The left joins with opaque conditions are inner joins, written so for the query planner
+// (joins.go).
 
 // rejectUnseen makes conflicts of the rows that would be merged or filled, but were written after the history's end.
 func (s *step) rejectUnseen() string {
@@ -77,6 +83,8 @@ func (s *step) refuseWrittenCounters() string {
 // refuseReturned fails if rows are to be inserted although some have returned after the history's end. An earlier run
 // may have inserted all of them, and those that are missing may have been deleted on purpose. Without a key, any newer
 // row may be one that returned and was updated.
+//
+// For each step, pending tests whether it has rows to insert, and returned whether a newer row t equals a deleted row s.
 func (p *Program) refuseReturned() string {
 	var pending, returned []string
 	var keyless string
@@ -104,8 +112,9 @@ func (p *Program) refuseReturned() string {
 		"deleted rows have returned after the history's end, so the undo may have run already", undoguard.ExtendHistory) + keyless
 }
 
-// newerParents tests whether a planned reference, or a restored foreign key, leads to a row that is newer than the plan.
-// An orphan may have lost its parent since then.
+// newerParents tests whether a planned reference, or a restored foreign key, leads from a child c to a parent p that is
+// newer than the plan. It also holds if more rows lack a parent under a NOT VALID foreign key than in the rehearsal,
+// since one of them may have lost its parent in the meantime.
 func (p *Program) newerParents() string {
 	tests := []string{fmt.Sprint(p.steps.countOrphans(), " > ", p.knownOrphans)}
 	add := func(k *constraint, children string, parent side) {

@@ -13,7 +13,8 @@ import (
 
 // This file adds advice to the errors of the destination.
 
-// explain is the function of that name, with advice that depends on the plan.
+// explain adds the advice that depends on the program, and then the general advice. The former is how far to enlarge a
+// full lock table (53200 is out_of_memory), and which roles --settings-of could name.
 func (p *Program) explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
 	if err == nil {
 		return nil

@@ -33,7 +33,8 @@ FROM (
 ) ranges
 ORDER BY code`
 
-// readJudgedRows follows findConflicts.
+// readJudgedRows runs after findConflicts, and saves the verdict on each row in p.judged. That is needless without
+// conflicts, or if there is only one transaction to charge them to.
 func (p *Program) readJudgedRows(db database, r *report.Report) error {
 	if r.ConflictCount == 0 || r.TransactionCount == 1 {
 		return nil
@@ -71,7 +72,8 @@ func conflictOf(code reasonCode) blocking.Conflict {
 	return blocking.Other
 }
 
-// JudgeTransactions takes the report of the last run, which must have conflicts.
+// JudgeTransactions tells which transactions must stay if each is to be undone whole or not at all, and which are undone
+// in part if the conflicts are skipped. It takes the report of the last run, which must have conflicts.
 func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (blocking.Verdicts, error) {
 	outline := p.plan.Outline
 	xids := outline.XIDs()
@@ -110,7 +112,8 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 	return blocking.Judge(xids, f, func(add func(rowchange.WrittenRow)) error { return p.plan.Writes(ctx, add) })
 }
 
-// describeKeys adds the step's counters, and those of its constraints that apply to all its rows.
+// describeKeys adds the step's counters, its unique indexes and the foreign keys of which it is the child. It omits
+// partial indexes and the constraints of single partitions, since package blocking evaluates no conditions.
 func (s *step) describeKeys(f *blocking.Findings) {
 	key := func(root string, columns ...int) blocking.Key {
 		return blocking.Key{Table: pg.Oid(integer([]byte(root))), Columns: columns}

@@ -10,7 +10,8 @@ import (
 
 // This file counts the conflicts, and forecasts what Options.Merge would make of them.
 
-// forecastMerge judges the rows again, as Merge would.
+// forecastMerge judges the rows of a blocked run again, as Merge would, and sets Report.WithMerge. At the savepoint
+// everpage_matched, the rows were matched and locked but not yet judged.
 func (p *Program) forecastMerge(db database, r *report.Report) (err error) {
 	if p.options.Merge {
 		return nil
@@ -24,6 +25,9 @@ func (p *Program) forecastMerge(db database, r *report.Report) (err error) {
 	return err
 }
 
+// countConflicts sums up conflictsTable. For each column that others have overwritten, it also counts the rows in which
+// that is not reverted. It suggests --add-back for such a column if the history shows it counting, and if no unique
+// index, exclusion constraint or foreign key of the table reads it.
 func (p *Program) countConflicts(db database) (*report.Forecast, error) {
 	counts, err := db.count(conflictsTable, "merged", "NOT merged", partlyMerged, codeUnseen.listed())
 	if err != nil {

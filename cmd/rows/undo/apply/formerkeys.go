@@ -16,8 +16,17 @@ import (
 
 // This file gives the steps the foreign keys of the history (plan.Reference), in terms of today's columns. Such a
 // former key is not enforced, but tells which parent an old row meant. adoption.go has the checks that use it.
+//
+// For example, the transactions dropped the foreign key of orders and deleted customer 1 with her orders, and a new
+// customer has key 1 now. No present constraint would keep her orders from returning as his.
+//
+// A reference has tenures if some of its key's values have stood for several rows; they say when each meant which. from
+// is the step of the child, and to that of the parent. A side without a root is absent.
 
 // addReferences gives the steps the references that have tenures, or that no present foreign key stands for.
+//
+// A reference needs nothing if its child has no rows in the undo or still has that foreign key, its parent has no rows
+// in the undo, and it has no tenures, is not restored and has not been retargeted.
 func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all steps) error {
 	p.revived = map[string][]link{}
 	for _, r := range p.references {
@@ -41,6 +50,13 @@ func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all st
 	return nil
 }
 
+// addReference makes the former foreign key for a reference, unless the child has lost one of its columns. It gives that
+// to those who need it:
+//
+//   - Program.revived gets a copy if the program restores the foreign key, to check the children that were never lost.
+//   - The child's step gets it if no present foreign key stands for it, if it has tenures, or if it is retargeted.
+//   - The parent's step gets it if no present foreign key stands for it, and both tables have rows in the undo. Only
+//     then does it keep its side parent, which links the two steps.
 func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *plan.Reference, from, to *step) (err error) {
 	key, equals := to.keyColumns(r.Parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.Child.Key))
 	k := &constraint{
@@ -136,6 +152,7 @@ func (s *step) refersElsewhere(r *plan.Reference) bool {
 	})
 }
 
+// restores reports whether the program restores a foreign key that the transactions dropped from a surviving table.
 func (p *Program) restores(r *plan.Reference) bool {
 	return slices.Contains(p.schedule.Restored, r.Dropped)
 }
@@ -155,6 +172,9 @@ func (p *Program) stepOrEmpty(ctx context.Context, conn *pgconn.PgConn, s *step,
 
 // findRetargeted marks the foreign keys on the columns of a former one whose targets its tenures do not describe: the
 // parent's namesake, other columns of the parent, or a column of another type that has replaced the key.
+//
+// For example, customers was renamed to customers_old, and the orders now refer to a new table customers. Nothing shows
+// that its keys mean the same rows, so the old references become conflicts.
 func (p *Program) findRetargeted(ctx context.Context, conn *pgconn.PgConn, r *plan.Reference, former link) error {
 	if p.plan.Options.TrustKeys {
 		return nil
@@ -192,6 +212,7 @@ func keyReplaced(r *plan.Reference, parent *step) bool {
 	return false
 }
 
+// hasForeignKey reports whether the step has a foreign key from the columns of child to the table with the OID parent.
 func (s *step) hasForeignKey(child side, parent string) bool {
 	return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool {
 		return k.child.from == child.from && k.referenced().root == parent && slices.Equal(k.child.columns, child.columns)
@@ -206,7 +227,12 @@ func (k *constraint) referenced() side {
 	return k.parent
 }
 
-// findAbandoned sets abandoned in the foreign keys to a table.
+// findAbandoned sets abandoned in the foreign keys of a step. Children that have the xmin of a selected transaction then
+// count as newer references that stay. That is needed in three cases:
+//
+//   - The transactions wrote references in the child's table, which the undo does not write.
+//   - They created that table, other than by reloading it with rows that are paired with the lost ones.
+//   - They updated rows there after another transaction, whose write their xmin hides.
 func (all steps) findAbandoned(s *step) {
 	for _, k := range s.foreignKeys {
 		child := pg.Oid(integer([]byte(k.child.root)))

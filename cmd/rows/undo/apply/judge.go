@@ -11,6 +11,10 @@ import (
 
 // markReturned finds the deleted rows that the table has again, with the same values, or as a version that the
 // history has traced from such a return. In the table that lost it, an equal row without a key is only a duplicate.
+//
+// Such a row gets the action 'k'. Its counterpart t must not be a row p that the undo updates or deletes. Without a key,
+// equal rows count in two cases: in a successor of the table, and for unselected rows that may be parents. Unselected
+// rows that are not back leave the plan, since they are never inserted.
 func (s *step) markReturned() (sql string) {
 	if !s.Has(plan.Insert) {
 		return ""
@@ -46,6 +50,9 @@ func (s *step) rejectCoupled() string {
 
 // rejectReplacements keeps a row that took the key of one which cannot return. Applications also update rows by deleting
 // and inserting them, and would otherwise be left with neither version.
+//
+// The vacant keys are those of selected deleted rows that no planned row will have. A deletion of such a key is
+// rejected.
 func (s *step) rejectReplacements() string {
 	if s.key == nil || !s.Has(plan.Insert) || !s.Has(plan.Delete) {
 		return ""
@@ -78,7 +85,8 @@ END IF;
 `, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markReturned() + s.rejectUpdated(merge) + s.rejectUnseen()
 }
 
-// reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame.
+// reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame. An
+// unselected row leaves the plan without being listed. If any row leaves, everpage_again makes the search go on.
 func (s *step) reject(why reason, query string) string {
 	return fmt.Sprintf(`WITH violation (n, writer) AS (%s),
     removed AS (DELETE FROM %s p USING violation v WHERE p.n = v.n RETURNING p.n, p.selected, v.writer),

@@ -75,7 +75,7 @@ func (d side) keyNames(alias string) string {
 	return commas(list...)
 }
 
-// current is a subquery for the keys that the table has.
+// current is a subquery for the keys that the table has, each with the place and the xmin of its row.
 func (d side) current() string {
 	return fmt.Sprintf("(SELECT tableoid AS rel, ctid AS tid, xmin AS writer, %s FROM %s WHERE %s)", d.keyList(), d.from, allOf(d.predicate))
 }
@@ -102,7 +102,8 @@ func (s *step) plannedKeys(d side, columns func(column) bool, prefix, condition 
 	return fmt.Sprintf("(SELECT %s\n        FROM (%s) x WHERE %s)", keys, rows, opaque(allOf(d.bound, d.predicate)))
 }
 
-// compare tests whether the keys of two subqueries match.
+// compare tests whether the keys of two subqueries match, given their aliases and an operator for each key column. In an
+// index with NULLS NOT DISTINCT, two NULLs match too.
 func (k *constraint) compare(left, right string, operators []string) string {
 	list := make([]string, len(operators))
 	for i, operator := range operators {
@@ -145,6 +146,7 @@ type version struct {
 	value  func(column) string // the expression for a column's text
 }
 
+// A staged row has an old text only for the columns that changed. In the others, the new text serves both versions.
 var (
 	oldVersion = version{hasOldVersion, func(c column) string {
 		return fmt.Sprintf("CASE WHEN %s THEN s.old%[2]s ELSE s.new%[2]s END", changed(c), c.slot)
@@ -163,7 +165,8 @@ func (s *step) stagedKeys(d side, v version, condition string) string {
 	return fmt.Sprintf("(SELECT %s AS n, %s FROM (%s) x WHERE %s)", rowNumber, d.keyList(), s.stagedAs(v, condition), allOf(d.bound))
 }
 
-// lostKey tests whether the transactions deleted staged row s or changed its key.
+// lostKey tests whether the transactions deleted staged row s or changed its key. All columns of a deleted row count as
+// changed. Batch.Returned adds the updates whose rows were deleted and inserted again on the way.
 func (s *step) lostKey(d side) string {
 	return anyOf(append(each(s.columns(d.covers), changed), s.Returned.Has("s.n"))...)
 }
@@ -174,5 +177,5 @@ func (s *step) repoints(d side) string {
 	return anyOf(append(reverts, returnsWhole, s.Returned.Has("n"))...)
 }
 
-// repointed is a subquery for the keys of those rows.
+// repointed is a subquery for the keys that planned rows get back.
 func (s *step) repointed(d side) string { return s.plannedKeys(d, s.carried(), "after", s.repoints(d)) }

@@ -15,7 +15,7 @@ import (
 // This file copies the rows that are in conflict or merged from conflictsTable into the lists of a report, each with
 // its key and in UTF-8.
 
-// listRows fills the lists of a report.
+// listRows fills the lists of a report. Its decoder converts texts to UTF-8, for which it may need a clone.
 func (p *Program) listRows(db database, r *report.Report) (err error) {
 	decoder := rowout.NewDecoder(db.ctx, func(fn func(*pgconn.Config) error) error {
 		return p.plan.Outline.Source.Clone(db.ctx, p.plan.Outline.Now, fn)

@@ -10,22 +10,28 @@ import (
 // This file begins the program's transaction, and copies the plan's rows into temporary tables. No table of the user is
 // locked yet.
 
-// conflictsTable and the following temporary tables are shared by all steps. It has the rows that are merged or in
-// conflict, by step and number. For filesTable see rewrite.go, and for namesTable typenames.go.
+// The temporary tables that all steps share:
+//
+//   - conflictsTable has the rows that are merged or in conflict, with the other transaction (xid) and the names of the
+//     columns that are not reverted.
+//   - filesTable has the files of tables before the program rewrites them (rewrite.go).
+//   - parentsTable has the keys of the parents that are locked (lockrows.go).
+//   - namesTable has the enum labels and other names that staged values may contain (typenames.go).
 const (
 	conflictsTable = "pg_temp.everpage_conflicts"
 	filesTable     = "pg_temp.everpage_files"
-	parentsTable   = "pg_temp.everpage_parents" // the keys of those that are locked
+	parentsTable   = "pg_temp.everpage_parents"
 	namesTable     = "pg_temp.everpage_names"
 )
 
-// sink receives the statements and rows of the program.
+// sink receives the statements and rows of the program. It is a session on the destination, or a script.
 type sink interface {
 	exec(sql string) error
 	copy(sql string, data io.Reader) error
 }
 
-// begin starts the transaction, and checks that the server is one on which the transactions ran.
+// begin returns the statements that start the transaction, check that the server has the undone transactions, and turn
+// triggers off.
 func (p *Program) begin() string {
 	checks := p.plan.Guard.SQL(p.plan.DatabaseOID, p.plan.Database) + p.checkSuccessorAccess()
 	// The server should notice a client that was killed, and release the locks. Not every platform can.

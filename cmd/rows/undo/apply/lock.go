@@ -48,6 +48,9 @@ const harmlessWait = `(SELECT greatest(1, 1000 * extract(epoch FROM least(t / 4,
 
 // acquire returns a statement that takes all locks, or fails after lock_timeout. From then on the session neither waits
 // for locks, nor survives being idle. It needs the fixed settings.
+//
+// The statement is locktables.sql, with three parallel arrays: the tables, whether their descendants are included, and
+// the levels. It takes the highest level of each table, and raises that where earlier attempts have failed.
 func (locks tableLocks) acquire() string {
 	var names, recursing, levels []string
 	for _, l := range locks {

@@ -11,7 +11,8 @@ import (
 // This file locks the rows that the undo writes, and the parents that those will refer to. It never waits: a busy row
 // ends the attempt (attempt.go).
 
-// lockedExclusively tests whether no other session can write or lock the rows of a table.
+// lockedExclusively tests whether no other session can write or lock the rows of a table. The attempt has listed the
+// tables that it locked so in the setting everpage.exclusive.
 func (all steps) lockedExclusively(oid string) string {
 	if slices.ContainsFunc(all, func(s *step) bool { return s.now.oid == oid && s.found.oid == "" }) {
 		return "true" // the program creates it
@@ -66,7 +67,8 @@ func (all steps) lockParents() (lock, check string) {
 	return lock, check
 }
 
-// lockParentsBy is lockParents for one foreign key.
+// lockParentsBy is lockParents for one foreign key. needed joins the distinct keys c of the planned children with their
+// parents p. The check looks for a needed parent that is not in parentsTable, and names its row in the error.
 func (s *step) lockParentsBy(k *constraint) (lock, check string) {
 	mode := "FOR KEY SHARE"
 	if k.former {

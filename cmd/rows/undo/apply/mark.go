@@ -15,7 +15,8 @@ import (
 // This file marks the program's transaction as an undo, with a message in the WAL that lists the undone transactions
 // (package undomark). By that, later commands know what has been undone, and whether as a whole.
 
-// checkMark tells the user if the undo cannot be marked.
+// checkMark adds a note if the undo cannot be marked. With counters it fails instead: without a mark, a second undo
+// would add their differences again.
 func (p *Program) checkMark(ctx context.Context, conn *pgconn.PgConn) error {
 	permitted, err := session.Query(ctx, conn, "SELECT "+undomark.Permitted)
 	if err != nil {
@@ -39,8 +40,8 @@ const (
 	unmarked   = ", so later commands cannot recognize this undo"
 )
 
-// mark returns the statements that mark the transaction as an undo. whole is an SQL condition. A script may run under
-// another role than the one that checkMark saw.
+// mark returns the statements that mark the transaction as an undo. whole is an SQL condition that holds if nothing was
+// left out. They check the permission again, since a script may run under another role than the one that checkMark saw.
 func (p *Program) mark(whole string) string {
 	if p.plan.Unreverted {
 		whole = "false"
@@ -56,7 +57,8 @@ func (p *Program) mark(whole string) string {
 	return fmt.Sprintf("IF %s THEN\n    PERFORM %s;\nELSE\n    RAISE %s '%s';\nEND IF;\n", undomark.Permitted, emit, level, markDenied+unmarked)
 }
 
-// idempotent reports whether conflicts would reveal that another undo of the transactions has committed.
+// idempotent reports whether conflicts would reveal that another undo of the transactions has committed. They would not
+// for counters, or for rows that return to an existing table without a key: both could be written twice.
 func (p *Program) idempotent() bool {
 	return len(p.plan.Options.AddBack) == 0 && !slices.ContainsFunc(p.steps, func(s *step) bool { return s.key == nil && s.Has(plan.Insert) && s.found.oid != "" })
 }

@@ -10,6 +10,10 @@ import (
 // This file finds the row t of the table for each staged row s, by its key or else by all its values. It fills the
 // step's table planned with those pairs, and with the values that each row will have. judge.go then removes the
 // conflicts.
+//
+// Values are compared as text. For a column c, printed(c) is its text in t, changed(c) tests whether the transactions
+// changed it, and unchanged(c) whether t still has the new value. s.untouched is the xmin that the history last saw in
+// the row, and s.place is its TID there.
 
 // sameKey tests whether row t has the key of the given values.
 func (s *step) sameKey(value func(column) string) string {
@@ -25,6 +29,9 @@ func (s *step) sameKey(value func(column) string) string {
 // pairEqual is a FROM clause that pairs the staged rows s that meet a condition with equal rows t, one for one. Both
 // sides number the rows that have the same text (whole), and the nth of one is paired with the nth of the other. The
 // rows that no other transaction wrote come first on both sides, so that they find each other.
+//
+// m has the numbered rows of the table, and known marks those that are still at the place of a staged row. For example,
+// if the transactions inserted two equal rows and the table has three, the two at the staged places are paired.
 func (s *step) pairEqual(condition string, compared func(column) bool, value func(column) string) string {
 	columns := s.columns(compared)
 	staged, current := textArray(each(columns, value))+"::pg_catalog.text", textArray(each(columns, printed))+"::pg_catalog.text"
@@ -50,6 +57,8 @@ const matchable = "s.action <> 'i' AND s.selected AND s.refusal IS NULL"
 
 // matches is the FROM clause that pairs each staged row s with the table's row t. The pairs are in the table's order, so
 // that locking and writing each pass over its pages once.
+//
+// A step that is only a parent updates and deletes nothing, so it has no pairs.
 func (s *step) matches() string {
 	const order = " ORDER BY t.tableoid, t.ctid"
 	switch {

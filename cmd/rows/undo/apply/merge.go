@@ -14,6 +14,12 @@ import (
 //   - It is stuck if another wrote it between two of them, so that only the later change can be reverted.
 //
 // A dropped column is filled whatever was written to the others, even in a row that is in conflict.
+//
+// For example, the transactions changed a and b, and another then wrote b. A merge reverts a, and lists b as unreverted.
+// Without a merge, the row is in conflict.
+//
+// In the SQL, s is the planned row. untouched says that nobody else wrote it. same is false for a row to delete that no
+// longer has all its new values, and stuck is NULL unless a column is stuck.
 
 // rejectUpdated makes conflicts of the rows that other transactions wrote, unless they can be merged. It also removes the
 // updates that have nothing left to revert.

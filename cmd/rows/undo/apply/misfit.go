@@ -44,8 +44,9 @@ INSERT INTO %[3]s (step, n, merged, reason) SELECT %[4]d, n, false, reason FROM 
 `, s.planned, firstReason, conflictsTable, s.id)
 }
 
-// rejectByCheck evaluates a check constraint. One that reads a generated value or a default is left to PostgreSQL, and
-// fails the whole undo.
+// rejectByCheck evaluates a check constraint, whose side selects the rows that violate it. One that reads a generated
+// value or a default is left to PostgreSQL, and fails the whole undo. A tolerant one was NOT VALID before the
+// transactions, so old rows may violate it (suspend.go).
 func (s *step) rejectByCheck(k *constraint) string {
 	known := s.columns(func(c column) bool { return k.child.covers(c) && !c.generated && (c.inserted() || !s.Has(plan.Insert)) })
 	if !s.addsKeys(k.child) || k.tolerant || len(known) != len(k.child.columns) {

@@ -15,6 +15,10 @@ import (
 
 // This file says in the report which objects the undo restores, which it leaves out, and which work of the transactions
 // it keeps.
+//
+// Outline.Objects has what the transactions created, altered and redefined. Program.schedule has what the program
+// restores at this destination. Restoration.Tables counts the changes of each table that the undo keeps: rows in new
+// tables, and the records of migration tools.
 
 // reportObjects adds what is known about objects before the program runs.
 func (p *Program) reportObjects(r *report.Report) {

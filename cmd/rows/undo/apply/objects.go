@@ -18,6 +18,10 @@ import (
 // undo unless Options.SkipConflicts is set.
 
 // prepareObjects returns the PL/pgSQL statements that run before and after the rows are written.
+//
+// It sets p.schedule to the part of the plan's objects that the destination lacks. If something is known to be
+// irrecoverable, it refuses at once, unless Options.SkipConflicts is set. Lossy changes of column types are reverted
+// first, and large objects are restored last.
 func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (before, after string, err error) {
 	if err := p.keepRefilledRecords(ctx, conn); err != nil {
 		return "", "", err
@@ -60,13 +64,16 @@ func (p *Program) undoneAsAWhole() bool {
 	return whole && p.plan.AlreadyUndone > 0 && !slices.ContainsFunc(p.batches, func(b *plan.Batch) bool { return b.Rows > 0 })
 }
 
-// announceFailures takes a level, a message and a hint.
+// announceFailures raises a message that lists the objects whose statements failed, if there are any. It takes a level,
+// a message and a hint.
 const announceFailures = `IF EXISTS (TABLE ` + objectplan.Failures + `) THEN
     RAISE %s USING MESSAGE = '%s', HINT = '%s',
         DETAIL = (SELECT string_agg(object || ': ' || reason, E'\n') FROM (TABLE ` + objectplan.Failures + ` LIMIT 20) f);
 END IF;
 `
 
+// irrecoverable lists what is known beforehand not to return: objects, large objects, the rows of subscribers, and the
+// values of dropped columns in rows that an earlier undo restored.
 func (p *Program) irrecoverable() (list []report.LeftOut) {
 	for _, object := range slices.Sorted(maps.Keys(p.schedule.Irrecoverable)) {
 		list = append(list, report.LeftOut{Object: object, Reason: p.schedule.Irrecoverable[object]})

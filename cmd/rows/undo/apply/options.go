@@ -15,12 +15,12 @@ type Options struct {
 
 	// SomeConflicts lets a run that is going to be blocked stop before it has found all conflicts. See cutshort.go.
 	SomeConflicts bool
-	Staying       report.Staying // what the user has selected besides the transactions of the plan
+	Staying       report.Staying // the selected transactions that --skip-transactions has left out of the plan
 
 	Limit    int // how many conflicts and merged rows a report lists; negative for all
 	Examples int // unless 0, how many of those it lists for one table and reason
 
-	Forked bool          // the destination left the lineage at Outline.Now
+	Forked bool          // the destination is a copy that shares the history only up to Outline.Now
 	Stale  string        // why the history may lack the destination's later work, and where it ends; empty if it is current
-	Wait   time.Duration // how long Apply waits for the cluster to receive a commit of the server
+	Wait   time.Duration // how long Apply waits for the history to receive a commit of the destination
 }

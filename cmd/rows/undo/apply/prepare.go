@@ -17,6 +17,14 @@ import (
 
 // Prepare generates the program for the definitions that a session on the plan's database sees. After an error the
 // caller must close conn.
+//
+// It works in these stages:
+//
+//  1. Commit the probe, an empty transaction that checks the server (package undoguard).
+//  2. Find out which objects are missing, and describe the tables as they are.
+//  3. Restore the objects that rows need on trial, describe the tables again, and make the steps.
+//  4. With the trial rolled back, take digests of the definitions, by which the program notices later DDL.
+//  5. Outside of any transaction, read from the history what the steps need.
 func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options Options) (_ *Program, err error) {
 	p := &Program{
 		plan:       from,
@@ -133,7 +141,8 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 	return found, p.checkMark(db.ctx, db.conn)
 }
 
-// digestTables sets tableChecks.
+// digestTables sets tableChecks to statements that repeat the catalog queries of each table, and fail if a result
+// differs.
 func (p *Program) digestTables(db database) error {
 	for _, s := range p.steps {
 		var conditions []string
@@ -149,8 +158,8 @@ func (p *Program) digestTables(db database) error {
 	return nil
 }
 
-// makeSteps describes the tables as they are with the restored objects. It holds the locks for those, and therefore does
-// not read the history.
+// makeSteps makes a step for each batch, and keeps those that have a role. It describes the tables as they are with the
+// restored objects. The session holds the locks for those, so it must not take the time to read the history.
 func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*table) (err error) {
 	var all steps
 	for i, b := range p.batches {
@@ -195,6 +204,7 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*t
 	return nil
 }
 
+// stillHolds fails unless a check holds. object is the kind of thing that has changed in that case, such as "table".
 func stillHolds(check, object string) string {
 	return "IF NOT " + check + " THEN\n    " +
 		raise("the definition of a "+object+" has changed since the undo was prepared", `Run "everpage undo" again.`) + "\nEND IF;\n"

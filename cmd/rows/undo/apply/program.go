@@ -23,31 +23,31 @@ type Program struct {
 	options Options
 
 	// The destination.
-	probe       undoguard.Probe
-	destination string // the database's name now
+	probe       undoguard.Probe // an empty transaction that Prepare committed there; see destination.go
+	destination string          // the database's name now
 	encoding    string
 	where       string // plan.Options.Where in that encoding
 
 	// What the program knows of the history, beyond the plan.
-	pasts      *plan.Pasts
-	references []*plan.Reference // those of the plan, until account reads newer ones
-	atStart    *snapshot         // before the first transaction; nil unless it is needed
-	atNow      *snapshot         // at the end of the history that the plan has read
+	pasts      *plan.Pasts       // a cache of the system catalogs at past positions
+	references []*plan.Reference // the plan's former foreign keys, until account reads them anew
+	atStart    *snapshot         // tells which xmins are newer than the first transaction; nil unless it is needed
+	atNow      *snapshot         // tells which xmins are newer than Outline.Now
 	stale      string            // Options.Stale, or what a run has found out to that effect
 
 	// The rows.
 	batches         []*plan.Batch      // those of the plan, without refilledRecords
-	refilledRecords []*rowchange.Table // see records.go
+	refilledRecords []*rowchange.Table // tables whose deleted migration records do not return; see records.go
 	steps           steps
 	allSteps        steps // including those without a role
 
 	// The objects.
 	schedule           objectplan.Schedule // what the destination lacks of the plan's objects
-	retyped            []restoredType
-	before, after      string            // the statements that restore objects, around the writing of rows
-	revived            map[string][]link // restored foreign keys of tables that were not dropped, by label
-	refreshLocks       tableLocks        // of the materialized views to refresh
-	restoredProperties []string          // the labels of those of Plan.Properties that after restores
+	retyped            []restoredType      // the changes of column types that are reverted
+	before, after      string              // the statements that restore objects, around the writing of rows
+	revived            map[string][]link   // restored foreign keys of tables that were not dropped, by label
+	refreshLocks       tableLocks          // of the materialized views to refresh
+	restoredProperties []string            // the labels of a dropped database's grants and settings that after restores
 
 	// Statements that fail unless the definitions are those that the program was made for.
 	tableChecks string // before it restores objects
@@ -66,7 +66,7 @@ type outcome struct {
 	orphans      []plan.OrphanKeys      // the keys of missing parents, for NameTransactions
 	judged       map[*step][]judgedRows // for JudgeTransactions
 	warnings     []string               // about what it left out, for a script to repeat
-	knownOrphans int64                  // countOrphans in the rehearsal
+	knownOrphans int64                  // the rows that NOT VALID foreign keys let return without a parent in the rehearsal
 }
 
 // note adds a note to the report, unless that has it.
@@ -82,6 +82,13 @@ func (p *Program) idle() bool { return len(p.steps) == 0 && p.before+p.after+p.r
 // setUp restores the objects that the rows need, converts and selects the staged rows, and locks and matches them. It
 // returns the statements that precede the attempts, and those that begin one. No lock keeps a staged text from changing
 // its meaning, so types are checked both here and after the last write.
+//
+// There are two orders:
+//
+//   - If no object is restored first, the staged rows are converted and selected before any table is locked. The attempt
+//     only checks the definitions and matches the rows.
+//   - Otherwise the rows may need those objects, and everything is part of the attempt. Restoring a column may rewrite
+//     its table, so what the xmins tell is saved before that, and applied after it (rewrite.go).
 func (p *Program) setUp() (unlocked, locked string) {
 	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, (*step).relabel) + sqlscript.UseDatabasePath
 	rows += p.steps.join(roleParent, func(s *step) string {
@@ -115,6 +122,10 @@ func (p *Program) setUp() (unlocked, locked string) {
 var checkSettings = sqlscript.UseFixedSettings + sqlscript.CheckWritten + sqlscript.UseDatabasePath
 
 // write carries out the plans, restores the remaining objects, and marks the transaction as an undo.
+//
+// It also refreshes materialized views and advances sequences. Renames are reverted last, since all other statements use
+// the present names. The mark calls the undo whole if nothing is left out, no object failed, no row is in conflict or
+// merged only in part, and all staged rows are selected.
 func (p *Program) write() string {
 	_, checkParents := p.steps.lockParents()
 	sql := checkSettings + checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +

@@ -17,6 +17,10 @@ import (
 
 // This file turns the rows of a batch into the COPY text for the table staged (staging.go). It arranges their values by
 // today's columns, and leaves out the values and rows that no statement needs.
+//
+// Each column of a row has marks. MarkDiffers says that it has an old value to get back, MarkWritten that another
+// transaction wrote it, and MarkStuck that a change of it cannot be reverted. column.missing is a column's initial
+// value: the one that existing rows got when it was added.
 
 // stagedRows returns the batch as COPY text, arranged by the destination's columns. Of an update it has only the columns
 // that changed or that select the row.
@@ -29,13 +33,14 @@ func (s *step) stagedRows() io.Reader {
 	return p
 }
 
+// projection is an io.Reader that converts the rows of a batch as they are read.
 type projection struct {
 	*step
 	in                *plan.RowReader
-	always, parentKey []bool // by column
+	always, parentKey []bool // by column: its value is staged even if it is unchanged; children refer to it
 	out               bytes.Buffer
 
-	// The current row.
+	// The current row, with its values and marks by the destination's columns.
 	n          int64
 	row        *plan.Row
 	olds, news [][]byte
@@ -56,6 +61,16 @@ func (p *projection) Read(b []byte) (_ int, err error) {
 }
 
 // project fills olds, news and marks, and reports whether the program needs the row.
+//
+// Most columns keep the values and marks of the batch. The exceptions are:
+//
+//   - A returning row gets every column back, and the initial value in one that it never had. A column that another
+//     transaction wrote counts as stuck.
+//   - A filled column is expected to have its initial value, unless the transactions wrote it. It is left alone if the
+//     row is gone, or if no value was lost.
+//
+// A target needs all inserts and deletes, and the updates with a changed or stuck column that is not generated. A step
+// that is only a parent needs the rows that may have lost a referenced key.
 func (p *projection) project() (needed bool) {
 	action, marks := p.row.Action, p.row.Marks
 	gone := p.row.State == rowlife.Gone
@@ -104,7 +119,8 @@ func (p *projection) source(c *column) int {
 	return c.old
 }
 
-// refusal returns why the row is in conflict whatever the table holds, or nil.
+// refusal returns why the row is in conflict whatever the table holds, or nil. Only a Pending row can be written, and
+// only if its partition still exists, no earlier undo may have restored it, and no migration casts doubt on its values.
 func (p *projection) refusal() []byte {
 	for _, oid := range p.row.Leaves {
 		if p.now.expired[oid] {
@@ -130,6 +146,9 @@ func (p *projection) refusal() []byte {
 	return p.goneReason().text()
 }
 
+// appendLine appends the current row as a line of COPY text, in the order of stagingColumns: n, action, selected, the
+// expected xmin, writer, the period of the old values, the place, the refusal, a bit string for each kind of mark, the
+// old values and the new values. The values of a wide table are packed into arrays.
 func (p *projection) appendLine(line []byte) []byte {
 	selected := byte('0')
 	if p.row.Selected {
@@ -169,7 +188,8 @@ func (p *projection) appendLine(line []byte) []byte {
 	return append(line, '\n')
 }
 
-// appendField appends a tab and a value. No server encoding has ASCII bytes inside of other characters.
+// appendField appends a tab and a value, escaped for COPY. It can go byte by byte, since no server encoding has ASCII
+// bytes inside of other characters.
 func appendField(line, value []byte) []byte {
 	line = append(line, '\t')
 	if value == nil {

@@ -50,6 +50,7 @@ func adoptedReason(foreignKey string) reason {
 	return reason{codeReusedKey, "another row has taken the key of the row that it referred to by foreign key " + foreignKey}
 }
 
+// goneReason is for a row that the table no longer has. Without a key, an updated row cannot be found either.
 func (s *step) goneReason() reason {
 	if s.key == nil {
 		return reason{codeGone, "a later transaction deleted or updated the row"}

@@ -20,7 +20,7 @@ import (
 
 // This file restores a dropped database whose name is free. rebuildcopy.go copies its contents.
 
-// interimComment marks that database until it has its own name.
+// interimComment marks the database that is being built, until it has its own name.
 const interimComment = "An unfinished everpage undo. Running the undo again drops this database."
 
 // Rebuild is the undo of a DROP DATABASE whose name is free. That cannot be one transaction, so the database is built
@@ -68,7 +68,8 @@ func (b *Rebuild) Apply(ctx context.Context, config *pgconn.Config) (*report.Rep
 	return b.report, b.run(ctx, config, true)
 }
 
-// maintenanceSettings keep those of the role and the database from getting in the way. Names pass as they are stored.
+// maintenanceSettings keep the settings of the role and the database from getting in the way. With SQL_ASCII, names pass
+// as they are stored.
 const maintenanceSettings = `SET role = none; SET search_path = pg_catalog; SET client_encoding = SQL_ASCII; SET statement_timeout = 0;
 SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET idle_in_transaction_session_timeout = 0;
 SET standard_conforming_strings = on; SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'`
@@ -86,6 +87,8 @@ func connectForMaintenance(ctx context.Context, config *pgconn.Config) (database
 	return db, nil
 }
 
+// run builds the database and commits. If the build fails, it drops the unfinished database, even after ctx is canceled.
+// verify is false on a clone, which is known to have the history.
 func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) error {
 	db, err := connectForMaintenance(ctx, config)
 	if err != nil {
@@ -121,6 +124,9 @@ func (b *Rebuild) begin() string {
 }
 
 // claim checks the server, and keeps other runs in the same database away until the session ends.
+//
+// The role must be a superuser, the name must be free, and the drop must have committed on this server. If the server
+// cannot show that itself and verify is set, the probe, an empty transaction, must arrive in the history.
 func (b *Rebuild) claim(db database, verify bool) error {
 	d := b.plan.Outline.Dropped
 	checks := failIf("NOT current_setting('is_superuser')::boolean", "only a superuser can restore a dropped database", "Connect as one.") +
@@ -140,7 +146,9 @@ func (b *Rebuild) claim(db database, verify bool) error {
 	return b.plan.Outline.RefuseDatabase("nothing shows that it was dropped on this server, whose latest commits are not in the same history in Everpage")
 }
 
-// build leaves the last transaction open.
+// build creates the database under its interim name, gives it its settings, and copies its contents. A connection limit
+// of 0 keeps all but superusers out. The last transaction restores its attributes, grants and name, and is left open for
+// the caller to commit.
 func (b *Rebuild) build(db database, config *pgconn.Config) error {
 	d := b.plan.Outline.Dropped
 	interim := d.InterimName()
@@ -168,6 +176,7 @@ func (b *Rebuild) build(db database, config *pgconn.Config) error {
 	return db.exec("BEGIN;\n" + finish + rename + block(replaced) + ";\n" + b.mark(len(b.report.LeftOut) == 0))
 }
 
+// mark returns the statement that marks a transaction in the WAL as this undo. whole says that nothing is left out.
 func (b *Rebuild) mark(whole bool) string {
 	emit, _ := undomark.Emit(b.plan.Outline.XIDs(), fmt.Sprint(whole))
 	return "SELECT " + emit

@@ -18,8 +18,8 @@ import (
 // This file copies the contents of a dropped database from a clone into the empty database that rebuild.go has created,
 // with pg_dump and pg_restore.
 
-// fill copies the dropped database from a clone, and returns the OID of the copy. The transaction has a mark, so that it is
-// not taken for an accident.
+// fill copies the dropped database from a clone of the last position at which it was intact, and returns the OID of the
+// copy. The copying transaction is marked as a partial undo, so that it is not taken for an accident.
 func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ error) {
 	at := pageapi.Position{Branch: b.plan.Outline.Now.Branch, LSN: b.plan.Outline.Dropped.Drop.Start}
 	cluster, err := b.plan.Outline.Catalogs().Cluster(ctx, at.LSN)
@@ -75,10 +75,11 @@ func (b *Rebuild) checkCopy(ctx context.Context, config *pgconn.Config) error {
 	return db.exec("SET jit = off;\n" + b.plan.Inventory.Check(inventory.NoFailures))
 }
 
-// copiedTables lists those of which pg_dump writes all rows.
+// copiedTables lists the tables of which pg_dump writes all rows: the user's permanent ones, outside of extensions.
 const copiedTables = `SELECT oid::regclass FROM pg_class c WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384
 	AND NOT ` + inExtension + " ORDER BY oid"
 
+// inExtension tests whether relation c belongs to an extension.
 const inExtension = "EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))"
 
 // describeContents fills the report from a clone of the dropped database, and fails if that cannot be copied exactly.

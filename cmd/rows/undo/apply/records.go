@@ -16,6 +16,10 @@ import (
 
 // This file decides whether deleted migration records return. These are the rows in which a tool such as Flyway or
 // Rails lists the migrations that it has run. It also carries out and reports the plan's decision about rollbacks.
+//
+// The records must agree with the schema. A rollback is a transaction in which the tool reverted a migration and deleted
+// its record. If the undo keeps the rollback's DDL, the plan may withhold the record, which then stays deleted. With
+// plan.Options.RevertDefinitions, it may also revert the rollback's renames.
 
 // keepRefilledRecords takes the deleted records out of the program where a migration tool has replaced them.
 func (p *Program) keepRefilledRecords(ctx context.Context, conn *pgconn.PgConn) error {
@@ -68,7 +72,9 @@ func (p *Program) revertRenames() string {
 	return p.refuseObjectTriggers() + renames.SQL()
 }
 
-// reportMigrations takes the labels of the objects that the undo keeps, and removes those that get their names back.
+// reportMigrations adds the renames that are or could be reverted, and notes the records that stay deleted or do not
+// match the schema. kept has the labels of the objects whose changes the undo keeps. It removes those that were only
+// renamed, and get their names back.
 func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 	decision := p.plan.Restoration.Migrations
 	for _, rename := range p.plan.Restoration.Revertible {

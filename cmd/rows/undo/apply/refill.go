@@ -12,7 +12,8 @@ import (
 // This file concerns a database that was dropped and created again. Its objects and rows return like those of dropped
 // tables. What remains are the grants and settings of the database itself.
 
-// checkSuccessorAccess returns the statements that refuse a successor that has more readers.
+// checkSuccessorAccess fails if PUBLIC may connect to the new database, but could not connect to the dropped one. The
+// restored rows could otherwise get more readers than they had.
 func (p *Program) checkSuccessorAccess() string {
 	if len(p.plan.Properties.Of(plan.PropertyPrivate)) == 0 {
 		return ""

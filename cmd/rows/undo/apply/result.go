@@ -74,7 +74,7 @@ func (p *Program) reportWrites(db database, r *report.Report) error {
 	return err
 }
 
-// addTotal counts what becomes of a step's rows.
+// addTotal counts a step's rows that are written, that are back already, and that are not selected.
 func (d database) addTotal(r *report.Report, s *step) error {
 	if s.role != roleTarget {
 		return nil

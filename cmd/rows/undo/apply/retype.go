@@ -39,7 +39,9 @@ func (p *Program) restoreTypes(ctx context.Context, conn *pgconn.PgConn) (sql st
 	return createPrinters() + evaluating(sql) + sqlscript.UseFixedSettings, nil
 }
 
-// restoreTypesOf is restoreTypes for one table.
+// restoreTypesOf is restoreTypes for one table. It considers the columns that the transactions altered, and that still
+// have the type which they got then. The change rewrote all rows, so the table is unwritten as long as each xmin is one
+// of the transactions'. The statements check that again under the lock.
 func (p *Program) restoreTypesOf(db database, b *plan.Batch) (string, error) {
 	retypings := p.plan.Restoration.Tables[b.Table].Retypings
 	if len(retypings) == 0 || p.plan.Options.Where != "" || !p.plan.SelectsTable(b.Table) {
@@ -115,8 +117,8 @@ WHERE y.oid = pg_catalog.to_regtype(%s)::oid
 	return fmt.Sprintf("ALTER %s TYPE %s USING (%s)::%s", c.quoted(), typ, text, t.Column.OldType), nil
 }
 
-// adoptRewrite marks the columns whose types are restored, and returns the statement after which the rewritten rows
-// count as untouched.
+// adoptRewrite marks the columns whose types are restored. That rewrites the table and gives all rows one new xmin, so
+// it returns the statement that makes the staged rows expect this xmin.
 func (s *step) adoptRewrite() (sql string) {
 	for i, c := range s.now.columns {
 		if slices.ContainsFunc(s.program.retyped, func(t restoredType) bool { return t.ID.OID == s.Table.OID && int(t.ID.Column) == c.number }) {

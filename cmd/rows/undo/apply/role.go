@@ -6,6 +6,9 @@ import (
 
 // This file decides which tables take part in the program, and which of them are written. That matters with
 // plan.Options.Tables, since foreign keys lead from the selected tables to others.
+//
+// For example, the transactions deleted customers, their orders and the items of those, and only orders is selected.
+// Then customers is a parent, and items is left out. With plan.Options.Related, all three are targets.
 
 // role is why a table is part of the program.
 type role int
@@ -53,7 +56,8 @@ func (all steps) assignRoles(related bool) {
 	}
 }
 
-// spread gives a role to the steps that have none and that follow reaches, until it reaches no more.
+// spread gives a role to further steps until nothing changes. For each link, follow returns the step at one end, and
+// whether the role extends to it. A step that has a role keeps it.
 func spread(links []link, r role, follow func(link) (next *step, reached bool)) {
 	for again := true; again; {
 		again = false

@@ -13,13 +13,13 @@ import (
 // This file runs a Program over a connection, as a rehearsal or for good. Unlike a script, a run can consult the
 // history and fill a report between its statements.
 
-// purpose is that of a run.
+// purpose says how far a run goes.
 type purpose int
 
 const (
-	toRehearse purpose = iota
-	toForecast
-	toCommit
+	toRehearse purpose = iota // on a clone: it writes and rolls back
+	toForecast                // at the destination: it finds the conflicts and rolls back
+	toCommit                  // at the destination: it writes and commits
 )
 
 // Stale returns Options.Stale, or what the last run has found out to that effect.
@@ -40,6 +40,8 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*report.Repor
 	if err := p.confirmServer(ctx, conn); err != nil {
 		return nil, err
 	}
+
+	// An interrupted Rebuild may have left its unfinished database behind.
 	if p.plan.Outline.Dropped != nil {
 		if err := removeLeftover(database{ctx, conn}, p.plan.Outline.Dropped); err != nil {
 			return nil, err
@@ -48,6 +50,8 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*report.Repor
 	return p.run(ctx, conn, toCommit)
 }
 
+// run executes the program, ends its transaction, and completes the report. It commits only if that is its purpose, no
+// conflict blocks it, and it has an effect: on rows, objects or sequences, or by its mark alone.
 func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ *report.Report, err error) {
 	r := p.newReport()
 	defer func() {
@@ -86,6 +90,10 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 }
 
 // execute runs the program up to its end, or up to the conflicts that stop it.
+//
+// The rows are staged once. The rest is an attempt, which may be repeated and so begins the report anew. If the history
+// cannot account for the writes since the plan, doubts has the statements that fail where those could matter. The
+// savepoint everpage_matched lets a blocked run judge the same rows again as a merge.
 func (p *Program) execute(db database, r *report.Report, why purpose) error {
 	if err := p.load(db, p.begin()); err != nil {
 		return err

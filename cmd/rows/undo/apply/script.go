@@ -11,12 +11,14 @@ import (
 	"everpage/cmd/rows/undo/report"
 )
 
-// This file writes the program as a script for psql.
+// This file writes the program as a script for psql. A script can neither consult the history nor fill a report. It
+// therefore fails where writes since the plan leave a doubt (doubt.go), and tells its results with RAISE.
 
 // scriptExamples is how many rows of each table a script's messages show.
 const scriptExamples = 20
 
-// announce raises a message that lists the merged rows, or those in conflict, if there are any.
+// announce raises a message that lists the merged rows, or those in conflict, if there are any. At the level EXCEPTION,
+// that ends the script. Each line of the detail joins an entry c of conflictsTable with the key of its staged row s.
 func (p *Program) announce(level string, merged bool, message, hint string) string {
 	if len(p.steps) == 0 {
 		return ""

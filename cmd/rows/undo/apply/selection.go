@@ -12,6 +12,10 @@ import (
 
 // This file implements plan.Options.Where and plan.Options.Related. Both set the column selected of the staged rows,
 // before any row is matched.
+//
+// Where is a condition that narrows the undo to some rows of the selected tables. Related widens it again along foreign
+// keys. stagedAs presents the old or new version of staged rows with the table's own column names and types, so that the
+// condition can be evaluated on them.
 
 // undecided is the refusal, as an expression, of a row for which the condition cannot be evaluated.
 var undecided = misfitReason("--where reads a value that cannot be converted to the current type").sql()

@@ -17,6 +17,11 @@ import (
 //   - It evaluates the expressions of constraints, whose text is part of its own statements, under UseDatabaseOutput.
 //   - It writes rows and refreshes views under UseDatabaseSettings. These statements qualify every name, and convert
 //     values with functions that have the fixed settings.
+//
+// Rows travel as text, which must not depend on settings such as DateStyle. The user's defaults, generated columns and
+// indexes, however, must be computed as in the application's sessions. UseDatabasePath adds only the database's search
+// path to the fixed settings, and UseDatabaseOutput also its time zone and output formats. This file has the wrappers
+// that switch, and the functions that convert values under any settings.
 
 // evaluating wraps statements that contain the expressions of checks, indexes or partitions, and print no value.
 func evaluating(statements string) string {
@@ -57,6 +62,7 @@ const (
 	formatFunction = "pg_temp.everpage_format" // for formattedTypes
 )
 
+// createPrinters creates those two functions. concat calls the output function of its argument's type.
 func createPrinters() string {
 	const create = "CREATE OR REPLACE FUNCTION %s(anyelement) RETURNS text LANGUAGE sql STABLE%s AS 'SELECT pg_catalog.concat($1)';\n"
 	output := sqlscript.FixedClauses(sqlscript.OutputSettings...)
@@ -64,7 +70,7 @@ func createPrinters() string {
 		fmt.Sprintf(create, printFunction, output+sqlscript.FixedClauses("lc_monetary", "quote_all_identifiers", "search_path"))
 }
 
-// printedAnywhere is printed, for any settings.
+// printedAnywhere is the text of a column of row t as under the fixed settings, whichever settings are in effect.
 func printedAnywhere(c column) string {
 	switch {
 	case plainTypes[c.base] != "":
@@ -78,11 +84,12 @@ func printedAnywhere(c column) string {
 // commonType returns the name in pg_catalog of a type that is read alike under all settings, and "" for others.
 func (c column) commonType() string { return plainTypes[c.base] + formattedTypes[c.base] }
 
+// reader names the temporary function that converts a text to the column's base type.
 func (c column) reader() string {
 	return fmt.Sprintf("pg_temp.everpage_read_%.8x", sha256.Sum256([]byte(c.base)))
 }
 
-// typedAnywhere is typed, for any settings.
+// typedAnywhere converts a text expression to the column's base type, whichever settings are in effect.
 func (c column) typedAnywhere(text string) string {
 	if c.commonType() != "" {
 		return text + "::pg_catalog." + c.commonType()

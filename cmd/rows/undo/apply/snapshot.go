@@ -13,7 +13,8 @@ import (
 // This file tests in SQL whether a row was written after a position of the history, by comparing its xmin with the
 // transactions that had ended there.
 
-// snapshot adds the tests in SQL to plan.Snapshot.
+// snapshot adds the tests in SQL to plan.Snapshot. Its IDs have 64 bits. All below Base had ended at its position. Seen
+// has the ranges of the later ones that had ended, or that are being undone.
 type snapshot plan.Snapshot
 
 func (p *Program) snapshotAt(ctx context.Context, lsn pg.LSN) (*snapshot, error) {

@@ -19,7 +19,8 @@ const (
 
 func (t *table) packed() bool { return len(t.columns) > maxUnpacked }
 
-// assignSlots sets each column's place in the temporary tables.
+// assignSlots sets each column's place in the temporary tables. The old value of the third column is old3, by its
+// attnum, or in a packed table old0[3].
 func (t *table) assignSlots() {
 	for i := range t.columns {
 		c := &t.columns[i]
@@ -36,6 +37,9 @@ func field(prefix string) func(column) string {
 }
 
 // pack returns the columns of a temporary table that hold the fields of the wanted columns, and their values.
+//
+// For the prefix "after" and the second of three columns, that is after2 with its value. If those three were a packed
+// group, it would be after0 with ARRAY[NULL, value, NULL].
 func (t *table) pack(prefix string, wanted func(column) bool, value func(column) string) (names, values []string) {
 	if !t.packed() {
 		columns := t.filter(wanted)

@@ -17,6 +17,9 @@ import (
 // readersQuery finds the populated materialized views that may read the relations $1, with their files. The catalogs do
 // not record what a function reads if its body is a string, so each such function of the user's counts as a reader,
 // unless it is declared immutable.
+//
+// written adds the descendants of those relations. readers grows from there by catalog and OID, through parent tables,
+// rules, views, functions and operators.
 const readersQuery = `WITH RECURSIVE
     written (id) AS (SELECT unnest($1::oid[])
         UNION SELECT inhrelid FROM written JOIN pg_inherits ON inhparent = id),
@@ -41,7 +44,8 @@ type readingView struct {
 	name      string
 }
 
-// findReadingViews returns those that the undo does not refresh itself. It follows makeSteps.
+// findReadingViews returns the materialized views that read a table, view or definition which the undo changes, except
+// those that it refreshes itself. It needs the steps.
 func (p *Program) findReadingViews(db database) (views []readingView, _ error) {
 	var written []string
 	for _, s := range p.steps {

@@ -25,10 +25,10 @@ import (
 type step struct {
 	*plan.Batch
 	program                  *Program
-	id                       int
+	id                       int // in conflictsTable, and in the names of its temporary tables
 	role                     role
 	found, now               *table        // before and after objects are restored
-	key                      *constraint   // nil if there is none
+	key                      *constraint   // the unique index by which rows are found; nil if there is none
 	foreignKeys              []*constraint // from and to the table, including former ones
 	staged, planned, written string
 	names                    []byte // its rows of namesTable, as COPY text
@@ -37,7 +37,7 @@ type step struct {
 // steps are those of one program. Constraints hold before the first and after the last.
 type steps []*step
 
-// join concatenates the statements of the steps that have at least a role.
+// join concatenates the statements of the steps that have at least the given role. roleParent includes the targets.
 func (all steps) join(least role, statements func(*step) string) string {
 	var sql strings.Builder
 	for _, s := range all {
@@ -48,6 +48,8 @@ func (all steps) join(least role, statements func(*step) string) string {
 	return sql.String()
 }
 
+// newStep makes the step of a batch. Its key is the first index that identifies rows, and whose columns are neither
+// newer than the old rows nor filled. The primary key comes first.
 func (p *Program) newStep(id int, b *plan.Batch, found, now *table) *step {
 	name := func(kind string) string { return fmt.Sprintf("pg_temp.everpage_%s_%d", kind, id) }
 	s := &step{Batch: b, program: p, id: id, found: found, now: now, staged: name("staged"), planned: name("plan"), written: name("written")}
@@ -73,9 +75,13 @@ func (c column) inserted() bool {
 // stable reports whether the batch has a column's values both before and after the transactions.
 func (c column) stable() bool { return c.old >= 0 && !c.filled && !c.generated }
 
+// reverted reports whether the undo's updates may assign to a column.
 func (c column) reverted() bool { return c.touched && !c.generated }
 
 // carried returns a test for whether the plan has a column's value after the undo.
+//
+// It has whole rows if some are inserted, if triggers may alter them, or if an update may have to delete and insert its
+// row (markReplaced). Otherwise it has the changed columns, and those that checks and foreign keys need.
 func (s *step) carried() func(column) bool {
 	whole := s.Has(plan.Insert) || len(s.now.triggers) > 0 || slices.ContainsFunc(s.now.constraints, s.maySwap) ||
 		slices.ContainsFunc(s.now.columns, func(c column) bool { return c.always && c.touched })
@@ -85,7 +91,8 @@ func (s *step) carried() func(column) bool {
 	}
 }
 
-// referenced reports whether the plan has a column's value before the undo.
+// referenced reports whether the checks of a foreign key to the table need a column. The plan then has its value before
+// the undo.
 func (s *step) referenced(c column) bool {
 	return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.needs(k.parent, c) })
 }
@@ -113,11 +120,13 @@ func printedBy(function string, c column) string {
 	return fmt.Sprintf(`(CASE WHEN t.%[1]s IS DISTINCT FROM NULL THEN %[2]s(t.%[1]s) END COLLATE pg_catalog."C")`, c.quoted(), function)
 }
 
+// unchanged tests whether a column of row t still has the value that the transactions left.
 func unchanged(c column) string { return printed(c) + " IS NOT DISTINCT FROM " + field("s.new")(c) }
 
 // changed tests whether the transactions changed a column of row s.
 func changed(c column) string { return marked("changed", c) }
 
+// marked tests a column's bit in one of the bit strings of row s: changed, written or stuck.
 func marked(mask string, c column) string {
 	return fmt.Sprintf("coalesce(pg_catalog.get_bit(s.%s, %d) = 1, false)", mask, c.index)
 }

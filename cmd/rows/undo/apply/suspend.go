@@ -17,11 +17,15 @@ import (
 // Some definitions tolerate the old rows, but not the writes that bring them back: constraints that are NOT VALID, and
 // the replica identity of a published table that has yet to be restored. This file decides which of them stand in the
 // way, and suspends those during the writes. Package notvalid explains the first kind.
+//
+// For example, a row with price 0 predates CHECK (price > 0) NOT VALID. It could stay in the table, but cannot be
+// inserted again. Such a constraint is tolerant. A check is dropped for the writes, and added again after them. A
+// foreign key needs no suspension, since a replica session does not enforce it.
 
 // afterWrites has the statements that reinstate the suspended definitions.
 const afterWrites sqlscript.Pending = "everpage.after_writes"
 
-// suspending wraps the writes.
+// suspending encloses the writes in the statements that suspend and reinstate definitions.
 func (p *Program) suspending(writes string) string {
 	suspend := evaluating(p.steps.join(roleTarget, (*step).suspendChecks)) + p.steps.join(roleTarget, (*step).lendIdentity)
 	if suspend == "" {
@@ -77,6 +81,9 @@ func (all steps) countOrphans() string {
 
 // suspendChecks drops the tolerant check constraints that a planned row violates. If the table is busy, the next attempt
 // locks it against readers first.
+//
+// It looks for a violation in the present version t of each planned row p, since even an update of other columns is
+// checked, and in the values after the undo.
 func (s *step) suspendChecks() (sql string) {
 	for _, k := range s.now.checks {
 		if !k.tolerant {
@@ -100,10 +107,15 @@ END; END IF;
 	return sql
 }
 
+// identityPattern matches DDL that gives a table its replica identity.
 var identityPattern = ddlPattern(`.*?ALTER TABLE {table}\s+(?:REPLICA IDENTITY|ADD CONSTRAINT {name} PRIMARY KEY)`)
 
-// lendIdentity gives REPLICA IDENTITY FULL to a table whose own identity returns only after its rows. While that lacks a
-// column, a subscriber finds no row. This is right only for filling the column, which the subscriber has kept.
+// lendIdentity gives REPLICA IDENTITY FULL to a table whose own identity returns only after its rows. Without any,
+// PostgreSQL refuses to update or delete the rows of a published table.
+//
+// As long as a restored column is not filled, a subscriber finds no row by that identity. That is harmless for the
+// filling itself, since the subscriber has kept the column. It would lose other changes, so a step that has both gets no
+// identity.
 func (s *step) lendIdentity() string {
 	if s.found.oid == "" {
 		return ""

@@ -23,7 +23,7 @@ type table struct {
 	triggers    []string        // descriptions of the triggers and rules that fire in a replica session
 	checks      []*constraint   // their child is the rows that violate them
 	virtual     []string        // select list items for its virtual generated columns
-	expired     map[pg.Oid]bool // partitions of the batch that it no longer has
+	expired     map[pg.Oid]bool // partitions of the batch that it no longer has; false if there is a successor
 	partition   bool            // it is a partition itself
 	queries     []string        // that returned this definition
 }
@@ -38,10 +38,10 @@ func (t *table) filter(keep func(column) bool) []column {
 
 // column is a stored column of a table. Its texts are SQL, except where noted.
 type column struct {
-	binding
+	binding          // which columns of the batch have its values
 	index     int    // in its table's columns
 	slot      string // the suffix of its fields in the temporary tables
-	number    int
+	number    int    // its attnum
 	name      string // not quoted
 	typ       string // with its modifiers
 	base      string // its type without domains and modifiers, which accepts NULL and has the operators
@@ -70,18 +70,18 @@ func (c column) typed(text string) string { return "(" + text + ")::" + c.base +
 type constraint struct {
 	name          string
 	foreign       bool
-	contested     *contestedKey // of a former one; may be nil
+	contested     *contestedKey // of a former one whose key values have stood for several rows; otherwise nil
 	former        bool          // it stands for a foreign key of the history, which is not enforced
 	unenforced    side          // of a former one: its parent, unless a present one stands for it
 	abandoned     bool          // references that stay may have the xmin of a selected transaction
 	retargeted    bool          // it leads to another table or column than the old rows referred to
 	child, parent side
-	operators     []string // parent's key to child's
-	parentEquals  []string // parent's key to parent's
-	collations    []string
-	nullsCompare  bool   // MATCH FULL or NULLS NOT DISTINCT
-	notValid      string // its name, not quoted, if it is not validated
-	tolerant      bool   // the old rows may violate it
+	operators     []string // by key column: compares the parent's key with the child's
+	parentEquals  []string // by key column: compares two keys of the parent
+	collations    []string // by key column: a COLLATE clause, or ""
+	nullsCompare  bool     // MATCH FULL or NULLS NOT DISTINCT
+	notValid      string   // its name, not quoted, if it is not validated
+	tolerant      bool     // it is NOT VALID and older than the transactions, so the old rows may violate it
 	deferrable    bool
 	temporal      bool // a foreign key with PERIOD
 	sortable      bool // it is unique by the default equality of its keys

@@ -32,7 +32,7 @@ func differingTraits(ctx context.Context, conn *pgconn.PgConn, t plan.Traits, re
 	return notes, nil
 }
 
-// compareTraits follows prepareObjects.
+// compareTraits adds those notes to the program. It runs after prepareObjects, which decides whose types are restored.
 func (p *Program) compareTraits(db database) error {
 	var retyped []string
 	for _, t := range p.retyped {
@@ -43,7 +43,8 @@ func (p *Program) compareTraits(db database) error {
 	return err
 }
 
-// compareExtensions takes a clone of the dropped database, and its empty copy.
+// compareExtensions notes the extensions that will have another version in a rebuilt database. from is a clone of the
+// dropped database, and to its empty copy.
 func (b *Rebuild) compareExtensions(ctx context.Context, from *pgconn.Config, to *pgconn.PgConn) error {
 	conn, err := pgconn.ConnectConfig(ctx, from)
 	if err != nil {

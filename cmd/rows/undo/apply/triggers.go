@@ -10,6 +10,8 @@ import (
 
 // The program turns triggers and rules off, since their work is among the rows that it undoes. A role without that right
 // can go on if none would fire. PostgreSQL then checks the foreign keys itself, after each statement.
+//
+// This file has the checks for such a role, and the order of writes that satisfies the foreign keys.
 
 const turnTriggersOff = `BEGIN
     SET LOCAL session_replication_role = replica;
@@ -82,7 +84,8 @@ func (all steps) refuseRowTriggers() string {
 	return refuseFiring(queries)
 }
 
-// refuseObjectTriggers precedes the restored objects. Their statements fill columns, and move rows between partitions.
+// refuseObjectTriggers fails if triggers are on, and restoring the objects would fire any. Besides event triggers, that
+// concerns those of rows, since the statements fill columns and move rows between partitions.
 func (p *Program) refuseObjectTriggers() string {
 	queries := []string{"SELECT pg_describe_object(tableoid, oid, 0) FROM pg_event_trigger WHERE evtenabled = 'O'"}
 	for _, sql := range p.schedule.Statements {
@@ -101,7 +104,8 @@ var (
 	attachPattern = ddlPattern(`.*?ALTER TABLE {table} ATTACH PARTITION`)
 )
 
-// inKeyOrder sorts the steps so that parents return before their children, and go after them. That fails for a cycle.
+// inKeyOrder sorts the steps so that parents return before their children, and are deleted after them. A cycle is broken
+// where the search meets it, and PostgreSQL may then reject a write if triggers are on.
 func (all steps) inKeyOrder() (sorted steps) {
 	earlier := map[*step]steps{}
 	for _, l := range all.links() {

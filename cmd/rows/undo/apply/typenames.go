@@ -14,6 +14,10 @@ import (
 // renamed since the history printed it, its text means another value or none. compareTypes (types.go) lists the names of
 // that time in namesTable. When the program runs, a plain enum column gets today's labels. Any other value that may
 // contain an outdated name fails the undo.
+//
+// A part is a type that a column has or contains. It is whole if it is the column's own type, apart from domains. A row
+// f of namesTable has an object's catalog, OID and former name, and its parent: its schema, or for a label, its enum
+// type.
 
 // formerNames is a subquery for the names that the values of a part could contain.
 func (s *step) formerNames(p part, c plan.NameCatalog) string {
@@ -32,6 +36,8 @@ func (s *step) staleNames(p part, c plan.NameCatalog) string {
 
 // words replaces the punctuation of arrays, records, ranges, qualified names and ACLs with spaces, and removes the quoting.
 // The words of a name are therefore among those of every value that contains the name.
+//
+// For example, {public.users} becomes " public users " with further spaces around it, which contains " users ".
 func words(text string) string {
 	return `(' ' || translate(` + text + `, '{}()[],.=/"\', '          ') || ' ')`
 }

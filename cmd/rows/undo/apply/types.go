@@ -14,6 +14,9 @@ import (
 // Values travel as text, and the text of some types means what the system catalogs say: an enum label or the name in a
 // regclass stands for an OID, and the fields of a composite value are told apart by position. This file compares those
 // catalogs as they were at the transaction with what they are when the program runs.
+//
+// A composite type whose fields have changed refuses the undo. Names are only collected here, in step.names. The program
+// checks the staged values against them when it runs (typenames.go).
 
 // part is a type with such a text, which a column has or contains.
 type part struct {
@@ -171,7 +174,8 @@ func (s *step) compareTypes(ctx context.Context) error {
 	return nil
 }
 
-// compareType is compareTypes for one column and position.
+// compareType is compareTypes for one column and position. It also marks the column as retyped if its type had another
+// OID, so that its values are converted even if the type's name is the same.
 func (s *step) compareType(c column, then *plan.Past, listed listedNames) error {
 	for _, f := range then.Columns[formatOID(s.Table.OID)] {
 		if f.Number == element(s.Table.Columns, c.old).Number && f.Type != c.typeOID {

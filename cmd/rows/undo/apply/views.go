@@ -8,8 +8,8 @@ import (
 
 // This file refreshes materialized views, whose rows cannot be written. It follows the writes to their tables.
 
-// refreshViews refreshes the materialized views that the transactions filled. The restored ones may read those, so they
-// are refreshed once more. Policies may apply to their owners.
+// refreshViews refreshes the materialized views that the transactions filled. The views that the program has restored
+// may read those, so they are refreshed once more.
 func (p *Program) refreshViews() string {
 	if len(p.plan.Refreshed) == 0 {
 		return ""
@@ -29,6 +29,10 @@ const ifPopulated = "(SELECT oid FROM pg_catalog.pg_class WHERE relispopulated A
 
 // refreshInOrder refreshes each view after those that it reads. The catalogs do not record what a function reads, so it
 // empties all views first. One that reads an empty view fails, and is tried again in the next pass.
+//
+// Each pass fills at least one view, so there are as many passes as views, and a failure in the last is final.
+// row_security is on meanwhile, since policies may apply to the views' owners. The arguments are equalsOperator and the
+// OIDs.
 const refreshInOrder = `DECLARE everpage_views pg_catalog.oid[] := ARRAY[%[2]s]::pg_catalog.oid[];
 BEGIN
     FOR everpage_name IN SELECT oid::pg_catalog.regclass FROM pg_catalog.pg_class WHERE oid%[1]sANY (everpage_views) LOOP

@@ -54,6 +54,7 @@ const (
 	atPlannedPlace    = "t.tableoid" + equalsOperator + "p.rel AND t.ctid" + equalsOperator + "p.tid"
 )
 
+// deleteRows deletes the rows that are to be deleted or replaced, and fails unless it has deleted all of them.
 func (s *step) deleteRows() string {
 	statements := fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE %[3]s AND %[4]s;
 GET DIAGNOSTICS everpage_count = ROW_COUNT;
@@ -62,6 +63,8 @@ IF everpage_count OPERATOR(pg_catalog.<>) (SELECT pg_catalog.count(*) FROM %[2]s
 	return s.ifAny(toDeleteOrReplace, s.now.byTID(statements))
 }
 
+// updateRows sets the columns that each planned row p reverts, and keeps the others. UPDATE cannot assign to an identity
+// column that is GENERATED ALWAYS; such a row is replaced instead.
 func (s *step) updateRows() string {
 	set := each(s.columns(func(c column) bool { return c.reverted() && !c.always }), func(c column) string {
 		return fmt.Sprintf("%s = CASE WHEN p.revert%s THEN %s ELSE t.%[1]s END", c.quoted(), c.slot, valueAfter(c))
@@ -100,8 +103,9 @@ func (s *step) recording(statement string, columns []column) string {
 		statement, digest(columns, printedAnywhere), s.written)
 }
 
-// allowExtension lets an update of many locked rows wait for the sessions that extend the table's files. Unless it fires
-// triggers or computes keys, it meets no lock that lasts for a transaction.
+// allowExtension raises the attempt's short lock_timeout for an update of many locked rows, so that it can wait for the
+// sessions that extend the table's files. Unless it fires triggers or computes keys, it meets no lock that lasts for a
+// transaction, so the wait cannot cause a deadlock.
 func (s *step) allowExtension(update string) string {
 	if s.Rows < manyRows || len(s.now.triggers) > 0 || slices.ContainsFunc(s.now.columns, func(c column) bool { return c.generated }) {
 		return update
@@ -115,7 +119,8 @@ func (s *step) raiseInexact() string {
 		"A trigger or rule that is enabled ALWAYS or REPLICA may have changed them. Disable it, and try again.")
 }
 
-// verifyValues fails unless the written rows hold the planned values.
+// verifyValues fails unless the written rows hold the planned values. It compares the number of rows and the sum of
+// their digests, which needs no join between the two.
 func (s *step) verifyValues() string {
 	expected := digest(s.rewrittenColumns(), field("after"))
 	if s.Has(plan.Insert) {
@@ -147,8 +152,9 @@ func (t *table) byTID(statements string) string {
 		statements + "SET LOCAL enable_hashjoin = on; SET LOCAL enable_mergejoin = on;\n"
 }
 
-// markReplaced selects the updates that UPDATE cannot do: of an identity column that is GENERATED ALWAYS, and to a unique
-// value that another row has yet to give up.
+// markReplaced gives the action 'r' to the updates that UPDATE cannot do: of an identity column that is GENERATED
+// ALWAYS, and to a unique value that another row has yet to give up, as when two rows exchange their keys. It returns ""
+// if the step can have none.
 func (s *step) markReplaced() (sql string) {
 	mark := "UPDATE " + s.planned + " SET action = 'r' WHERE action = 'u' AND %s;\n"
 	for _, c := range s.columns(func(c column) bool { return c.always && c.reverted() }) {
@@ -163,7 +169,7 @@ func (s *step) markReplaced() (sql string) {
 	return sql
 }
 
-// restoredValues is a query for the values that the step has written.
+// restoredValues is a query for the values that the step has written, past which sequences are advanced.
 func (s *step) restoredValues() string {
 	list := each(s.columns(func(c column) bool { return c.touched || s.Has(plan.Insert) }), func(c column) string {
 		return c.typed(field("after")(c)) + " AS " + c.quoted()
