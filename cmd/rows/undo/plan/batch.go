@@ -13,9 +13,9 @@ import (
 // This file defines a batch: the rows that the undo writes in one table, or in one partitioned table with all its
 // partitions. A leaf is a table or partition that stores rows; the top is the table that the batch is named after.
 
-// Batch is the spooled rows of one table or partition tree.
+// Batch is the planned rows of one table or partition tree. They are in the plan's temporary file, numbered from 1.
 type Batch struct {
-	Table  *rowchange.Table
+	Table  *rowchange.Table            // the top, with the columns from before and after the transactions
 	Leaves map[pg.Oid]*rowchange.Table // the tables that held the rows
 	alone  map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
 
@@ -25,24 +25,27 @@ type Batch struct {
 	// inserted one. Undoing only some of those could lose or duplicate rows.
 	Coupled bool
 	// Vanished counts the rows that the transactions inserted, that others wrote or deleted, and that are gone; also
-	// those that are rowlife.Reversal.Overwritten.
+	// those that an earlier undo has updated into deleted ones. They are not in the batch, so if it is Coupled, its
+	// inserts and deletes can no longer all be undone.
 	Vanished int64
-	// Accounted is rowtrace.Tracer.Accounted after the last row.
+	// Accounted says that the deleted rows which were not found among the inserts of an earlier undo are known to be
+	// absent. Otherwise they may be back already, and are conflicts.
 	Accounted bool
 
 	// Counting has the names of the columns that the history shows counting. It is read only if a merge would leave a number
 	// unreverted.
 	Counting []string
-	sample   updateSample
+	sample   updateSample // the rows in whose history that is looked for
 
-	Conversion Conversion
+	Conversion Conversion // how the rows fit today's definition of the table
 
-	rescueXID  pg.TransactionID // before which rescue finds the table intact
-	formerName string           // at that time
+	// For RescueCommand: a transaction before which the table was intact, and its name at that time.
+	rescueXID  pg.TransactionID
+	formerName string
 
-	Actions        map[Action]int64
-	Updated        []bool // by column: an update changed it
-	Rows, Selected int64
+	Actions        map[Action]int64 // the number of rows with each action
+	Updated        []bool           // by column: an update changed it
+	Rows, Selected int64            // the number of all rows, and of those that Options.Tables selects
 
 	file       io.ReaderAt
 	start, end int64 // in the file
@@ -58,8 +61,10 @@ func position(leaf, top *rowchange.Table, i int) int {
 	return slices.IndexFunc(own, func(o rowchange.Column) bool { return o.Name == c.Name || o.Name == c.OldName })
 }
 
+// Has reports whether any row has an action.
 func (b *Batch) Has(action Action) bool { return b.Actions[action] > 0 }
 
+// LeftOut returns the report's entry for a number of the batch's rows that are not selected.
 func (b *Batch) LeftOut(rows int64) report.LeftOut {
 	return report.LeftOut{Table: b.Table.String(), Rows: rows, Reason: report.NotSelected}
 }

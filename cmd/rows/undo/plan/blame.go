@@ -39,6 +39,9 @@ type OrphanKeys struct {
 
 // ParentDeleters returns the other transactions that deleted the parents with some keys.
 // It ignores the keys that only a server can print.
+//
+// It goes through the tenures of each parent's key: the periods in which a value stood for one row, each with the
+// transaction that deleted that row. Values narrows the search, and Keys decides.
 func (p *Plan) ParentDeleters(ctx context.Context, orphans []OrphanKeys) ([]pg.TransactionID, error) {
 	tracer := p.newTracer(p.Outline.Set.First().Start, p.Outline.Now, p.Outline.Undos)
 	deleters := map[pg.TransactionID]bool{}

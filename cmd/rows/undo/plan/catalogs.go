@@ -16,11 +16,13 @@ func (p *Plan) namesAt(ctx context.Context, lsn pg.LSN) (*pgcatalog.Names, error
 	return pgcatalog.OpenNames(ctx, datadir.CatalogSource(p.Outline.Source.Pages.Past(p.Outline.Now.Branch)), lsn)
 }
 
+// Catalogs returns the source of catalog pages for any position of the outline's history.
 func (o *Outline) Catalogs() pgcatalog.Source {
 	return datadir.CatalogSource(o.Source.Pages.Past(o.Now.Branch))
 }
 
-// relationsIn returns nil if the database does not exist at the LSN.
+// relationsIn returns the relations of a database by OID, or nil if it does not exist at the position. Before the drop
+// of a database, the OID of its successor stands for it.
 func (o *Outline) relationsIn(ctx context.Context, db pg.Oid, at pg.LSN) (map[pg.Oid]*pgcatalog.Relation, error) {
 	db = o.databaseAt(db, at)
 	names, err := pgcatalog.OpenNames(ctx, o.Catalogs(), at)
@@ -35,6 +37,7 @@ func (p *Plan) RelationsAt(ctx context.Context, lsn pg.LSN) (map[pg.Oid]*pgcatal
 	return p.Outline.relationsIn(ctx, p.DatabaseOID, lsn)
 }
 
+// CatalogOf returns the name, encoding and relations of a database at a position.
 func (o *Outline) CatalogOf(ctx context.Context, db pg.Oid, at pg.LSN) (pageread.Catalog, error) {
 	m, err := pageread.Open(ctx, o.Source.Pages, o.Now.Branch, at)
 	if err != nil {

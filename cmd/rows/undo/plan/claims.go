@@ -14,6 +14,9 @@ import (
 // X empties a table, Y loads some of its rows again, and the undo of X inserts only the others. That older undo (see
 // older.go) has a claim on the rows of Y: they are the original rows now, and the undo of Y must not delete them. This file
 // finds the claims, by looking up what X deleted among what Y inserted, and applies them to the plan's rows.
+//
+// A search has two passes: addInserted collects the rows of Y, and addLost looks up those of X. Later, while the plan's
+// own changes are read, confirm and applyClaim see each of them.
 
 // claim says that an older undo may have counted an inserted row as the return of a deleted one.
 type claim struct {
@@ -24,7 +27,7 @@ type claim struct {
 	confirmed bool
 }
 
-// claims are by the last version that the transactions wrote before the older undo.
+// claims has the claim on each row, by the last version that the transactions wrote before the older undo.
 type claims map[versionID]claim
 
 type versionID struct {
@@ -41,7 +44,7 @@ func lastVersion(c *rowchange.Change) versionID {
 type claimSearch struct {
 	plan     *planner
 	undo     *olderUndo
-	file     *rowpair.File
+	file     *rowpair.File   // a temporary file with the inserted rows
 	inserted []*rowpair.Rows // by the selected transactions; one for each table
 
 	lostFrom tableID          // the table whose deleted rows are being looked up
@@ -53,8 +56,8 @@ func (p *planner) newClaimSearch(u *olderUndo) (*claimSearch, error) {
 	return &claimSearch{plan: p, undo: u, file: file}, err
 }
 
-// addInserted takes the changes of the selected transactions. The rows of a selected undo are always returns, and to
-// remove them is why it was selected.
+// addInserted takes a change of the selected transactions, and saves the row if they inserted it and it remained. It
+// ignores the rows of a selected undo: they are always returns, and to remove them is why it was selected.
 func (s *claimSearch) addInserted(c rowchange.Change) error {
 	first, top := c.Steps[0], c.Table.Top()
 	if first.Kind != rowchange.Insert || c.New == nil || top.Materialized || s.plan.Outline.Undos.Of(first.XID) != nil {
@@ -66,7 +69,7 @@ func (s *claimSearch) addInserted(c rowchange.Change) error {
 	return s.inserted[len(s.inserted)-1].Add(s.file, c, s.undo.found.Of(c.XID))
 }
 
-// addLost then takes the changes that the older undo reverted.
+// addLost takes a change that the older undo reverted. If that is a deletion, it judges the inserted rows that match it.
 func (s *claimSearch) addLost(lost rowchange.Change) error {
 	if lost.Kind != rowchange.Delete {
 		return nil
@@ -104,10 +107,11 @@ func (s *claimSearch) indexFor(table *rowchange.Table) error {
 	return nil
 }
 
-// judge takes an inserted row that has the key of a deleted one. There is no claim in two cases:
+// judge records the claim on an inserted row that matches a deleted one. link says whether they are the same row: it
+// continues if they are, and breaks if they are not or if that is unknown. There is no claim in two cases:
 //
-//   - The table has no key, and is the one that lost the row. The older undo then inserted a duplicate, unless it named the
-//     insertion too.
+//   - The table has no key, and is the one that lost the row. The older undo then inserted a duplicate, unless it named
+//     the insertion too.
 //   - The row has differed ever since it was inserted, and the older undo left rows out. This was one of its conflicts.
 func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed bool) {
 	if !keyed && idOf(inserted.Table.Top()) == s.lostFrom && !s.undo.Covers(inserted.XID) {
@@ -122,7 +126,8 @@ func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed
 	}
 }
 
-// confirm sees each net change of all selected transactions.
+// confirm sees each net change of all selected transactions. If that ends with the claimed version, none of them has
+// written the row after the older undo.
 func (all claims) confirm(c *rowchange.Change) {
 	if found, ok := all[lastVersion(c)]; ok && c.Kind != rowchange.Delete {
 		found.confirmed = true
@@ -130,7 +135,8 @@ func (all claims) confirm(c *rowchange.Change) {
 	}
 }
 
-// applyClaim keeps a claimed row from being deleted.
+// applyClaim keeps a claimed row from being deleted. It counts as undone if the claim is certain, and is in conflict
+// otherwise.
 func (s *spooler) applyClaim(r *resolved) {
 	c, claimed := s.claims[lastVersion(r.change)]
 	if !claimed || r.Kind != rowchange.Insert || (r.State != rowlife.Pending && r.State != rowlife.Restated) {

@@ -13,7 +13,8 @@ import (
 
 // This file opens sessions on private clones: temporary servers that show the database as it was at a position.
 
-// OnClone runs fn with a session on the rows' database, in a private clone of the latest position.
+// OnClone runs fn with a session on the plan's database, in a private clone of Outline.Now. The database may have been
+// renamed, so a first session looks up its name. If the plan has no database, fn gets that session.
 func (p *Plan) OnClone(ctx context.Context, fn func(*pgconn.PgConn) error) error {
 	return p.Outline.Source.Clone(ctx, p.Outline.Now, func(config *pgconn.Config) error {
 		conn, err := pgconn.ConnectConfig(ctx, config)
@@ -41,7 +42,8 @@ func (p *Plan) OnClone(ctx context.Context, fn func(*pgconn.PgConn) error) error
 	})
 }
 
-// onCloneAt runs fn with a session on the plan's database, in a private clone.
+// onCloneAt runs fn with a session on the plan's database, in a private clone of a position. fn also gets the session's
+// configuration and the server's major version, as for pg_dump.
 func (p *Plan) onCloneAt(ctx context.Context, at pg.LSN, fn func(*pgconn.PgConn, *pgconn.Config, pg.Major) error) error {
 	cluster, err := p.Outline.Catalogs().Cluster(ctx, at)
 	if err != nil {

@@ -14,6 +14,9 @@ import (
 
 // This file asks package conversion how the rows of each batch fit the definition that their table has at Outline.Now.
 // That may read all rows which lived through a migration, so it asks only about the columns that the undo depends on.
+//
+// A doubt says that a migration did more to a column than a cast, or may have. For example, after ALTER price TYPE int
+// USING price * 100, an old price must not return as it was. Package apply makes conflicts of the rows with such values.
 
 // Conversion is what the history tells about the DDL that the rows of a batch have missed.
 type Conversion struct {
@@ -21,12 +24,12 @@ type Conversion struct {
 
 	Today     pg.Oid              // the table or its successor; 0 if no DDL has touched its columns
 	Added     map[int]AddedColumn // by attnum in that table; set if rows return
-	Filenodes map[pg.Oid]pg.Oid   // of the table and its partitions, by their OIDs
+	Filenodes map[pg.Oid]pg.Oid   // of the table and its partitions, by their OIDs; they reveal a rewrite after Now
 }
 
 // AddedColumn is what a returning row gets in a column that is newer than the row.
 type AddedColumn struct {
-	Initial conversion.Initial
+	Initial conversion.Initial // what the existing rows got when the column was added
 	Doubts  []conversion.Doubt
 }
 
@@ -37,7 +40,9 @@ type Origin struct {
 	Added    int // a column that they added
 }
 
-// Origins applies conversion.Match to the columns of the batch's table as it is today, or to those of its successor.
+// Origins returns the origin of each column of the batch's table as it is today, or of its successor if sameTable is
+// false. conversion.Match finds a column by its number, or else by the name of one that has vanished. It is applied
+// separately to the columns that the transactions found and to those that they added.
 func (b *Batch) Origins(today []conversion.Column, sameTable bool) []Origin {
 	today = slices.Clone(today)
 	existing := make([]conversion.Column, len(b.Table.Columns)) // the zero column matches nothing
@@ -111,7 +116,9 @@ func (p *planner) checkNames(ctx context.Context, reader *conversion.Reader, b *
 	return nil
 }
 
-// checkConversion finds the doubts about the old values of one batch, and the initial values of its newer columns.
+// checkConversion sets the Conversion of a batch, unless no DDL has touched its columns. It first reads the doubts about
+// the batch's columns, and then, if rows return, the initial values of today's. i is an index of the former, and j of
+// the latter.
 func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader, b *Batch) error {
 	table, err := reader.Open(ctx, conversion.TableID{Database: b.Table.DatabaseOID, OID: b.Table.OID, Schema: b.Table.Schema, Name: b.Table.Name})
 	if err != nil || table == nil {

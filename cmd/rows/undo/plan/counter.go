@@ -17,10 +17,12 @@ import (
 
 // This file looks up the columns that Options.AddBack names. Such a counter is reverted by adding back the difference
 // that the transactions made, so that later increments stay.
+//
+// For example, if they took a stock from 10 to 0 and it is 3 now, it becomes 13.
 
 // Counter is an element of Options.AddBack. Its names are those of the time of the transactions.
 type Counter struct {
-	text, schema, table, column string
+	text, schema, table, column string // as the user wrote it, and its parts
 
 	OID   pg.Oid // of the table, once it is found
 	Index int    // in its Columns
@@ -35,7 +37,8 @@ func (c *Counter) Errorf(format string, args ...any) error {
 func (h *history) parseCounters(ctx context.Context) error {
 	p := h.plan
 	for _, text := range p.Options.AddBack {
-		name, err := pgcatalog.ParseRelName(text) // also up to three parts, each one level higher
+		// The parser is that of DATABASE.SCHEMA.TABLE, so each part of SCHEMA.TABLE.COLUMN lands one level higher.
+		name, err := pgcatalog.ParseRelName(text)
 		c := &Counter{text: text, schema: name.Database, table: name.Schema, column: name.Relation}
 		h.plan.Counters = append(h.plan.Counters, c)
 		if err != nil || c.table == "" {
@@ -45,6 +48,8 @@ func (h *history) parseCounters(ctx context.Context) error {
 	if len(h.plan.Counters) == 0 {
 		return nil
 	}
+
+	// Only the gaps matter here: the ranges of WAL that an older release ingested, whose marks may be missing.
 	rates, err := p.Outline.Source.Pages.WriteRates(ctx, p.Outline.Now, p.Outline.Set.Last().Start, 1)
 	if err == nil && slices.ContainsFunc(rates.Gaps, func(gap pageapi.LSNRange) bool { return gap.At >= p.Outline.Now.LSN }) {
 		return h.plan.Counters[0].Errorf("an older release ingested the latest WAL and does not record undos, so a difference could be added twice; upgrade all nodes")

@@ -13,6 +13,9 @@ import (
 // This file finds the columns for which a report may offer --add-back. It takes a sample of each table's updated rows, and
 // has their history read for signs of counting; package counting says what those are. A row is contested if the
 // transactions changed a number in it that another transaction wrote too. Without such rows there is nothing to offer.
+//
+// --add-back reverts a number by the difference that the transactions made. That is right for a stock that the
+// application increments, and wrong for a price that it sets.
 
 // The sizes of a sample. Each row may cost the history of one block.
 const (
@@ -24,8 +27,8 @@ const (
 type updateSample struct {
 	contested []rowchange.Place // the first ones
 	spread    []rowchange.Place // of the remaining rows, one in 2^halvings
-	remaining int
-	halvings  int
+	remaining int               // how many rows have been offered to spread
+	halvings  int               // how often spread has been thinned out
 }
 
 // add offers a row to the sample. Whenever the spread is full, every second row leaves it.
@@ -51,6 +54,7 @@ func (s *updateSample) add(r *resolved) {
 	s.remaining++
 }
 
+// contested reports whether the row has a number that another transaction wrote after a selected change of it.
 func (r *resolved) contested() bool {
 	for i, old := range r.Old {
 		overwritten := element(r.Written, i) && !rowout.Equal(old, r.New[i])

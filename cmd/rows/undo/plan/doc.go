@@ -10,7 +10,18 @@
 //   - A net change is what the transactions together did to one row: they inserted, updated or deleted it.
 //   - An object is anything that DDL creates, such as a table, column, index or function.
 //   - A successor is a database, table or column that has the name of a dropped one.
+//   - A label, such as "table public.users", names an object in reports and maps.
+//   - A leaf is a table or partition that stores rows. Its top is the root of its partition tree, or else itself.
+//   - A row's life is the series of its versions, whoever wrote them. A tracer (package rowtrace) follows it in the
+//     history.
+//   - A row returns if the undo inserts it again. It is in conflict if it cannot be reverted without harm to later work.
+//     A merge reverts only those of its columns that no other transaction wrote.
 //   - A mark is the message that an undo leaves in the WAL, with the transactions that it has undone.
+//
+// Outline.Set has the transactions in commit order. Start and End of each are those of its commit record, so its work is
+// invisible at Start and visible at End. Old values are from before the transactions, and new values from after them. A
+// rowchange.Kind says what they did, and an Action what the undo does: rowchange.Delete leads to Insert. An earlier undo
+// stands unless it has been undone itself, and is whole if it left nothing out.
 //
 // # Stages
 //

@@ -24,6 +24,8 @@ import (
 
 // DroppedDatabase is one that a selected transaction dropped. Its Successor is 0 if it is missing.
 type DroppedDatabase struct {
+	// Succession has the database's OID and Name, the transaction that dropped it (Drop), the OID of the database that
+	// has its name now (Successor), and the selected transactions that wrote in that one (Later).
 	objects.Succession
 	Rebuilt bool             // an earlier undo has built it again
 	refusal string           // why it cannot be restored, if so
@@ -84,6 +86,8 @@ func (o *Outline) findDrop(ctx context.Context) error {
 }
 
 // beingDropped reports whether pg_database lists the database at a position, but as invalid or without its files.
+//
+// PostgreSQL marks an invalid database with a connection limit of -2, which is read here as unsigned.
 func (o *Outline) beingDropped(ctx context.Context, at pg.LSN) (damaged bool, _ error) {
 	const pgDatabase, invalidLimit = 1262, 1<<32 - 2
 	names, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), at)
@@ -145,6 +149,8 @@ func (o *Outline) findSuccessor(ctx context.Context) (err error) {
 // shared objects, such as by CREATE DATABASE, and must not have committed during the drop.
 func (o *Outline) findLater(ctx context.Context) error {
 	d := o.Dropped
+
+	// The database that each transaction wrote, by the end of its commit; 0 if it wrote only shared catalogs.
 	written := map[pg.LSN]pg.Oid{d.Drop.End: 0}
 	end := pageapi.Position{Branch: o.Set.Branch, LSN: o.Set.Last().End}
 	_, err := o.Source.Pages.Writes(ctx, end, o.Set.First().Start, func(c pageapi.CommitWrites) error {
@@ -167,7 +173,9 @@ func (o *Outline) findLater(ctx context.Context) error {
 	return err
 }
 
-// checkSuccessor refuses one that cannot take the rows, and otherwise compares the objects of both databases.
+// checkSuccessor records a refusal if the successor cannot take the rows, and otherwise compares the objects of both
+// databases. The plan treats the two as one, so no OID may stand for a table in both, as it does after a common
+// template.
 func (o *Outline) checkSuccessor(ctx context.Context) error {
 	d := o.Dropped
 	if o.Rebuilds() || d.refusal != "" {
@@ -198,7 +206,7 @@ func (o *Outline) checkSuccessor(ctx context.Context) error {
 	return err
 }
 
-// unloggedRelations lists those of the dropped database.
+// unloggedRelations lists the unlogged relations of the dropped database, whose contents the history lacks.
 func (o *Outline) unloggedRelations(ctx context.Context) (lost []report.LeftOut, _ error) {
 	all, err := objects.Read(ctx, o.Catalogs(), o.Dropped.Drop.Start, o.Dropped.OID)
 	var labels []string

@@ -13,7 +13,7 @@ import (
 // This file finds the flags that "everpage changes" adds to the undo that it suggests. By default, an undo keeps the
 // rows that were loaded into new tables, and the definitions that were replaced.
 
-// Flags returns those without which "everpage undo" would keep a part of the transactions' work. It starts no clone.
+// Flags returns the flags without which "everpage undo" would keep a part of the transactions' work. It starts no clone.
 func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
 	o = o.asRefill()
 	filled, err := o.fillsNewTables(ctx)
@@ -30,6 +30,9 @@ func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
 }
 
 // fillsNewTables reports whether the transactions inserted rows into a table that they created, and that still exists.
+//
+// The tables of migration tools do not count. It reads no rows, but only the history's record of which files each commit
+// wrote. The first file of a table is named after its OID, and a rewrite gives it another.
 func (o *Outline) fillsNewTables(ctx context.Context) (filled bool, _ error) {
 	tables := slices.DeleteFunc(slices.Clone(o.Objects.Created), func(t *objects.Object) bool {
 		return t.Kind != "table" || t.Internal || migration.IsTable(t.Name)

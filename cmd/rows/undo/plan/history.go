@@ -26,10 +26,11 @@ type history struct {
 
 	// Of the partition tree whose rows are being resolved.
 	table   *rowchange.Table
-	addBack []string // the names of its counters
-	columns map[*rowchange.Table][]rowlife.Column
+	addBack []string                              // the names of its columns in Options.AddBack
+	columns map[*rowchange.Table][]rowlife.Column // the results of describe, by leaf
 }
 
+// newHistory prepares the tracing of rows from the first commit on. It also sets Plan.Priors and Plan.Counters.
 func newHistory(ctx context.Context, p *planner) (*history, error) {
 	h := &history{plan: p}
 	undos := p.Outline.Undos.Without(p.Outline.Set.Contains) // a selected undo is reverted like any other transaction, and cancels nothing
@@ -54,7 +55,9 @@ type resolved struct {
 // mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
 func (r *resolved) mayLiveOn() bool { return r.change.Link.Unknown() || r.trace.Resumed }
 
-// resolve folds the lives of rows of one partition tree.
+// resolve returns what remains to be undone of each change. The changes are of one partition tree, and there is at least
+// one. A column is settled if an earlier undo has merged the row without it. That is no conflict again, but keeps this
+// undo from being whole.
 func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]resolved, error) {
 	if top := changes[0].Table.Top(); h.table == nil || idOf(h.table) != idOf(top) {
 		h.table = top

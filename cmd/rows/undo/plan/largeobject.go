@@ -30,13 +30,14 @@ const pgLargeobjectMetadata = 2995
 
 // LargeObjects are the deleted large objects that returning values refer to.
 type LargeObjects struct {
-	handled    bool // a removed value referred to a large object
-	Lost       []report.LeftOut
-	Statements *largeobject.Statements
-	file       *os.File
+	handled    bool                    // a removed value referred to a large object
+	Lost       []report.LeftOut        // those that are not restored
+	Statements *largeobject.Statements // that stage and create the others; nil if there are none
+	file       *os.File                // their contents
 }
 
-// MayHoldOIDs includes all types that are not built in, because they may be domains such as lo.
+// MayHoldOIDs reports whether a column may refer to large objects. That includes all types that are not built in, whose
+// names have a schema, because they may be domains such as lo.
 func MayHoldOIDs(c *rowchange.Column) bool {
 	typ := cmp.Or(c.OldType, c.Type)
 	return typ == "oid" || typ == "oid[]" || strings.Contains(typ, ".")
@@ -62,6 +63,8 @@ func (p *planner) readLargeObjects(ctx context.Context) error {
 	if len(p.referred) == 0 || p.DatabaseOID == 0 {
 		return nil
 	}
+
+	// A candidate that exists now needs no restoring.
 	var oid pg.Oid
 	existing := tabledef.Open(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, p.DatabaseOID)
 	existing.Each(ctx, pgLargeobjectMetadata, tabledef.Fields{"oid": tabledef.Int(&oid)}, func() {

@@ -25,12 +25,12 @@ type Restoration struct {
 	Now        objects.Snapshot               // the objects at Outline.Now; nil without DDL
 	Recovery   *objectplan.Recovery           // nil if nothing was destroyed, and no access has to be checked
 	Tables     map[*rowchange.Table]*Observed // by Batch.Table
-	Traits     Traits
+	Traits     Traits                         // what is not restored, but reported if it differs
 	Large      LargeObjects
 	Incomplete []report.LeftOut // the dropped columns without which an older undo has restored rows
 	Diverged   []report.LeftOut // the published tables that the undo cannot repair on subscribers
 
-	Migrations migration.Decision // about those that the transactions rolled back
+	Migrations migration.Decision // which records of rolled-back migrations return, and which renames are reverted
 	Revertible migration.Renames  // what Options.RevertDefinitions would add to that
 
 	reverted []objects.Redefinition // with Options.RevertDefinitions
@@ -66,11 +66,14 @@ func (p *planner) readObjects(ctx context.Context) error {
 	return p.recover(ctx)
 }
 
+// restores reports whether there are dropped objects to restore, or replaced definitions to revert.
 func (p *planner) restores() bool {
 	return p.Outline.Objects.Restores() || len(p.Restoration.reverted) > 0
 }
 
-// recover sets Restoration.Recovery.
+// recover sets Restoration.Recovery, which has the definitions as pg_dump prints them on the clone. If no object is to
+// be restored, it only has the checks of who can read the returning rows. To revert definitions takes a second clone, of
+// Now: each reversion fails unless the destination still has the definition that this one shows.
 func (p *planner) recover(ctx context.Context) (err error) {
 	o, d := p.Restoration, p.Outline.Objects
 	loss := objectplan.Loss{Difference: d, Now: o.Now, Reverted: o.reverted, Related: p.Options.Related, SomeRows: p.Options.Where != ""}
@@ -106,7 +109,12 @@ func (p *planner) recover(ctx context.Context) (err error) {
 	})
 }
 
-// completeObjects follows the last change.
+// completeObjects does the work on objects that needs the batches:
+//
+//   - It gives dropped tables the names under which they return.
+//   - If rows return to a table that the transactions opened, as by a GRANT or a changed policy, it has the access
+//     checked.
+//   - It finds the tables that stay wrong on subscribers, and saves the large objects that rows refer to.
 func (p *planner) completeObjects(ctx context.Context) error {
 	o := p.Restoration
 	if o.Recovery != nil { // a dropped table returns under its first name to its first schema, whatever that is called now

@@ -15,9 +15,9 @@ import (
 
 // Observed is what the changes of a table or partition tree tell about objects.
 type Observed struct {
-	created   bool
-	Records   migration.RecordKind
-	Kept      int64
+	created   bool                 // the transactions created the table
+	Records   migration.RecordKind // whether a tool such as Flyway lists its migrations in it
+	Kept      int64                // the number of changes that the undo keeps
 	Retypings map[string]*Retyping // by the name of the column
 }
 

@@ -19,7 +19,8 @@ type Obstacle struct {
 	Skippable bool   // SkipConflicts restores other objects; otherwise only a clone has the data
 }
 
-// Obstacle returns nil if only the rows can tell whether the undo succeeds.
+// Obstacle returns the first obstacle that the catalogs show, or nil if only the rows can tell whether the undo
+// succeeds.
 func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
 	if o.Dropped != nil {
 		return o.databaseObstacle(ctx)
@@ -40,7 +41,9 @@ func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
 	return o.objectObstacle(ctx, db)
 }
 
-// objectObstacle is Obstacle for the objects of a database.
+// objectObstacle is Obstacle for the objects of a database. In this order, it looks for a table whose rows an extension
+// stores elsewhere, a dropped object that cannot be restored, one of which a part cannot (a gap), and a replaced
+// definition that cannot be reverted.
 func (o *Outline) objectObstacle(ctx context.Context, db pg.Oid) (*Obstacle, error) {
 	external, err := o.Source.CheckExternalRows(ctx, o.Set.Branch, o.Set.First().Start, o.Set.Last().End, db)
 	if err != nil {

@@ -31,11 +31,14 @@ import (
 type olderUndo struct {
 	*undomark.Mark
 	found   *rowchange.Set     // the selected transactions that committed before it
-	undid   []pg.TransactionID // the others
+	undid   []pg.TransactionID // the unselected transactions that it names, and that precede the last of found
 	expired bool               // some of them are no longer in the history
 }
 
 // readOlderUndos sets planner.claims, planner.overlaps and Restoration.Incomplete.
+//
+// If the transactions of an older undo matter but are no longer in the history, it fails, unless Options.TrustKeys is
+// set.
 func (p *planner) readOlderUndos(ctx context.Context) error {
 	p.claims = claims{}
 	p.overlaps = overlaps{}
@@ -84,7 +87,8 @@ func xidFlag(xids []pg.TransactionID) string {
 	return "--xid " + strings.Join(list, ",")
 }
 
-// asOlderUndo returns nil if a mark is not that of an older undo.
+// asOlderUndo returns nil if a mark is not that of an older undo. A transaction that is no longer in the history has the
+// zero commit, and so counts as older.
 func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderUndo, error) {
 	set := p.Outline.Set
 	others := slices.DeleteFunc(slices.Clone(mark.Undoes), set.Contains)
@@ -111,6 +115,9 @@ func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderU
 }
 
 // readOlderUndo adds the claims of an older undo, and returns the dropped columns whose values it could not restore.
+//
+// It also adds the overlaps. The changes of X are read only if one of the three cases is possible: Y inserted rows, a
+// column was absent, or the undo names selected transactions too.
 func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*objects.Object, _ error) {
 	absent, err := p.absentColumns(ctx, u)
 	if err != nil {
@@ -168,6 +175,9 @@ func (p *planner) eachChange(ctx context.Context, set *rowchange.Set, fn func(ro
 
 // absentColumns returns the dropped columns that neither existed nor had a successor after an older undo, in the selected
 // tables that it may have dealt with.
+//
+// A table counts as left out if the undo was partial and is known not to have written it. A partitioned table has no
+// file that could show this.
 func (p *planner) absentColumns(ctx context.Context, u *olderUndo) (absent []*objects.Object, _ error) {
 	dropped := slices.DeleteFunc(slices.Clone(p.Outline.Objects.Destroyed), func(o *objects.Object) bool {
 		return o.Kind != "column" || (!p.selects(o.OID) && !p.Options.Related)
@@ -215,6 +225,9 @@ func lostValue(c *rowchange.Change, column *objects.Object) bool {
 }
 
 // noteRevived warns if a row returns as an older accident wrote it, because it was absent when that was undone.
+//
+// For example, X updates a row, Y deletes it, and the undo of X skips it. The undo of Y brings it back with the values
+// of X.
 func (s *spooler) noteRevived(r *resolved) {
 	if r.Kind != rowchange.Delete || r.State != rowlife.Pending || len(r.change.Steps) == 0 {
 		return

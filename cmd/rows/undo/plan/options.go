@@ -12,7 +12,7 @@ type Options struct {
 	AddBack   []string            // TABLE.COLUMN of counters, to which a merge adds the difference back
 	TrustKeys bool                // where the history cannot tell, a row is the one that had its key
 
-	RevertDefinitions bool // revert objects.Difference.Redefined
+	RevertDefinitions bool // also revert the definitions that the transactions replaced, such as those of functions
 	EmptyNewTables    bool // also delete the rows that were inserted into the tables that the transactions created
 
 	Bin      string                  // where pg_dump is looked for first

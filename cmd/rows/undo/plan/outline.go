@@ -13,13 +13,13 @@ import (
 
 // This file makes the first, cheap stage of a plan. "everpage changes" makes one for each accident that it lists.
 
-// Outline is the first stage of a Plan: what the catalogs and the nodes' notes tell without a clone.
+// Outline is the first stage of a Plan: what catalog pages and the history's record of commits tell without a clone.
 type Outline struct {
-	Source  *rowchange.Source
-	Now     pageapi.Position // the latest position of the lineage
-	Set     *rowchange.Set   // not empty; it includes transactions that have been undone
-	Objects *objects.Difference
-	Undos   *undomark.Marks // from the first transaction until Now
+	Source  *rowchange.Source   // reads the history, and starts clones
+	Now     pageapi.Position    // up to which the history is read; not before the last transaction
+	Set     *rowchange.Set      // not empty; it includes transactions that have been undone
+	Objects *objects.Difference // what the transactions dropped, created and altered
+	Undos   *undomark.Marks     // the marks of all undos from the first transaction until Now
 
 	Dropped *DroppedDatabase    // nil unless the transactions dropped a database
 	refill  *objects.Difference // replaces Objects if that has a successor; see asRefill
@@ -46,6 +46,7 @@ func (o *Outline) XIDs() (xids []pg.TransactionID) {
 	return xids
 }
 
+// newGuard returns the check that a destination's own history contains the transactions.
 func (o *Outline) newGuard(ctx context.Context) (*undoguard.Guard, error) {
 	state, err := o.Source.Pages.State(ctx, o.Now)
 	if err != nil {

@@ -39,6 +39,9 @@ func overlapOf(undo *undomark.Mark, t *rowchange.Table, row [][]byte) overlap {
 }
 
 // applyOverlaps keeps a row from getting values back that an older undo has rejected.
+//
+// A step is one transaction's write of the row. Those from r.From through r.Until remain to be undone. The row is in
+// conflict if an undo names such a step, and the step began with a row that the undo's other transactions left behind.
 func (p *planner) applyOverlaps(r *resolved) {
 	if len(p.overlaps) == 0 || r.State != rowlife.Pending || r.Kind == rowchange.Insert {
 		return

@@ -18,8 +18,8 @@ import (
 // NameCatalog is a system catalog whose names appear in values.
 type NameCatalog struct {
 	OID      pg.Oid
-	Relation string // that every role can read
-	Name     string // a column
+	Relation string // the catalog, or a view of it that every role can read
+	Name     string // the column that has the names
 	Parent   string // the column within whose value names are unique; "oid" if there is none
 }
 
@@ -46,6 +46,7 @@ type Past struct {
 	Columns map[string][]FormerColumn // by the OID of their relation, in order
 }
 
+// oidText and nameText decode values of the types oid and name as a tuple stores them.
 func oidText(stored []byte) string { return formatOID(binary.LittleEndian.Uint32(stored)) }
 
 func nameText(stored []byte) string {
@@ -62,7 +63,8 @@ type Pasts struct {
 // NewPasts returns an empty cache for the lineage of an outline.
 func NewPasts(o *Outline) *Pasts { return &Pasts{outline: o, known: map[databaseAt]*Past{}} }
 
-// At returns the catalogs of a database at a position.
+// At returns the catalogs of a database at a position. It reads pg_attribute at once, and the others on demand, under
+// the same ctx.
 func (c *Pasts) At(ctx context.Context, lsn pg.LSN, database pg.Oid) (*Past, error) {
 	if p := c.known[databaseAt{database, lsn}]; p != nil {
 		return p, nil

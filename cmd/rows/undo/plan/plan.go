@@ -27,17 +27,17 @@ type Plan struct {
 	Guard       *undoguard.Guard // recognizes the servers on which the transactions ran
 
 	// What it writes.
-	Batches     []*Batch   // the rows, by table
-	Counters    []*Counter // the columns of Options.AddBack
-	Restoration *Restoration
+	Batches     []*Batch          // the rows, by table
+	Counters    []*Counter        // the columns of Options.AddBack
+	Restoration *Restoration      // the objects
 	Properties  Properties        // of a dropped database
-	Refreshed   []*Batch          // materialized views
+	Refreshed   []*Batch          // the materialized views to refresh
 	Sequences   []sequences.State // as they were before the transactions
 
 	// What the checks at the destination need to know.
 	References []*Reference     // the foreign keys at the time of the transactions
 	Masked     map[pg.Oid]bool  // the tables in which a selected transaction's xmin may hide a write of another since the first
-	AtStart    *Snapshot        // before the first transaction; nil if there is only one
+	AtStart    *Snapshot        // tells which xmins are newer than the first transaction; nil if that is the only one
 	RanDDL     bool             // the transactions ran DDL other than TRUNCATE
 	Priors     []*undomark.Mark // the earlier undos of selected transactions, unless they are selected themselves
 	Unreverted bool             // one of those left columns that this undo leaves too
@@ -51,7 +51,7 @@ type Plan struct {
 	Unreadable    []rowout.Unreadable // tables that the transactions may have changed too
 
 	selected map[tableID]string       // the names of Options.Tables and their descendants; nil for all tables
-	paired   map[pg.Oid]*PairedReload // by the OIDs of both tables
+	paired   map[pg.Oid]*PairedReload // the tables that were dropped and loaded again, by the OIDs of both
 	filter   rowchange.Filter         // with which the rows were read
 	file     *os.File                 // the rows of all batches
 }

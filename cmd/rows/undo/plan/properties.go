@@ -19,6 +19,8 @@ import (
 //go:embed properties.sql
 var propertiesQuery string
 
+// PropertyKind decides when a property is restored. A rebuilt database gets all, and a successor only grants and
+// settings.
 type PropertyKind string
 
 const (
@@ -33,10 +35,10 @@ const (
 // Property is something that the shared catalogs say about a database. See properties.sql.
 type Property struct {
 	kind       PropertyKind
-	Label      string // for the report
-	head, tail string // its statement, before and after the name of the database
-	Present    string // a condition under which the session's database has it
-	setting    sqlscript.PendingSetting
+	Label      string                   // for the report
+	head, tail string                   // its statement, before and after the name of the database
+	Present    string                   // a condition under which the session's database has it
+	setting    sqlscript.PendingSetting // of a PropertySetting: its role, name and value
 }
 
 // Statement returns the SQL that gives the property to a database.
@@ -44,6 +46,7 @@ func (p Property) Statement(database string) string {
 	return p.head + " " + pgx.Identifier{database}.Sanitize() + " " + p.tail
 }
 
+// Properties are those of one database.
 type Properties []Property
 
 // Of returns the properties of some kinds.
@@ -51,6 +54,7 @@ func (all Properties) Of(kinds ...PropertyKind) Properties {
 	return slices.DeleteFunc(slices.Clone(all), func(p Property) bool { return !slices.Contains(kinds, p.kind) })
 }
 
+// Statements returns the SQL that gives all the properties to a database.
 func (all Properties) Statements(database string) (sql string) {
 	for _, p := range all {
 		sql += p.Statement(database) + ";\n"
@@ -66,7 +70,8 @@ func (all Properties) Settings() (list []sqlscript.PendingSetting) {
 	return list
 }
 
-// readProperties returns those that the dropped database had before the transactions.
+// readProperties returns the properties that the dropped database had before the transactions. The query runs on a
+// clone, and returns the fields of Property in their order.
 func (o *Outline) readProperties(ctx context.Context) (all Properties, _ error) {
 	err := o.Source.Clone(ctx, pageapi.Position{Branch: o.Now.Branch, LSN: o.beforeDrop()}, func(config *pgconn.Config) error {
 		conn, err := pgconn.ConnectConfig(ctx, config)

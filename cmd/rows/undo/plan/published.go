@@ -11,10 +11,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// Subscribers keep the rows of a dropped table, so the undo does not publish them again. That leaves a subscriber right
-// if the drop is all that happened to the rows. If the transactions also wrote them, it has received those writes.
+// This file concerns dropped tables that were published for logical replication. Subscribers keep the rows of a dropped
+// table, so the undo does not publish them again. That leaves a subscriber right if the drop is all that happened to the
+// rows. If the transactions also wrote them, it has received those writes but will not receive their undo: it has
+// diverged.
 
-// Publications returns those that published the dropped tables of a batch.
+// Publications returns the names of the publications that had the dropped tables of a batch.
 func (p *Plan) Publications(b *Batch) (names []string) {
 	if p.Restoration.Recovery == nil {
 		return nil
@@ -26,7 +28,8 @@ func (p *Plan) Publications(b *Batch) (names []string) {
 	return slices.Compact(names)
 }
 
-// findDiverged sets Restoration.Diverged.
+// findDiverged lists in Restoration.Diverged the published leaves that the undo writes, and that were not merely
+// dropped.
 func (p *planner) findDiverged(ctx context.Context) error {
 	if p.Restoration.Recovery == nil || len(p.Restoration.Recovery.Publications) == 0 {
 		return nil

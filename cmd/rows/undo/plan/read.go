@@ -18,11 +18,11 @@ import (
 // planner builds a Plan. Only its methods write to the plan, and it holds the state that the finished plan does not need.
 type planner struct {
 	*Plan
-	pasts    *Pasts
-	history  *history
-	claims   claims
-	overlaps overlaps
-	reloads  map[pg.Oid]*reload // by the OIDs of both tables; nil without Options.EmptyNewTables
+	pasts    *Pasts             // a cache of the system catalogs at past positions
+	history  *history           // applies the work of other transactions to rows
+	claims   claims             // the inserted rows on which an earlier undo relies
+	overlaps overlaps           // the rows whose changes an earlier undo covered together with older ones
+	reloads  map[pg.Oid]*reload // the tables that were dropped and loaded again; nil without Options.EmptyNewTables
 	referred map[pg.Oid]bool    // the OIDs in removed values, which may be those of large objects
 }
 
@@ -37,7 +37,8 @@ func newPlanner(outline *Outline, options Options) *planner {
 	return &planner{Plan: plan, pasts: NewPasts(outline), referred: map[pg.Oid]bool{}}
 }
 
-// Read completes an outline with the rows, unless that Rebuilds. It fails if the selected changes are not known exactly.
+// Read completes an outline to a plan. It fails if the selected changes are not known exactly. For an outline that
+// Rebuilds, use ReadRebuild instead.
 func Read(ctx context.Context, outline *Outline, options Options) (*Plan, error) {
 	p := newPlanner(outline, options)
 	if err := p.read(ctx); err != nil {
@@ -56,6 +57,8 @@ func (p *planner) read(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
+	// First comes what the planning of rows depends on: the selected tables, the objects, and the earlier undos.
 	if err := p.lookUpTables(ctx); err != nil {
 		return err
 	}
@@ -68,6 +71,8 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err := p.readOlderUndos(ctx); err != nil {
 		return err
 	}
+
+	// The rows go into batches, which are then completed and checked.
 	changes, err := p.spool(ctx)
 	if err != nil {
 		return err
@@ -88,6 +93,8 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err := p.findUnreadable(ctx); err != nil {
 		return err
 	}
+
+	// A refusal offers to rescue a table from before the first transaction, if it existed then.
 	former, err := p.RelationsAt(ctx, p.Outline.Set.First().Start)
 	if err != nil {
 		return err
@@ -100,6 +107,8 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err := p.checkConversions(ctx); err != nil {
 		return err
 	}
+
+	// Last come the foreign keys and sequences of the time, which package apply needs around its writes.
 	if p.References, err = p.ReadReferences(ctx, p.pasts, p.Outline.Now, p.Outline.Undos); err != nil {
 		return err
 	}
@@ -110,6 +119,14 @@ func (p *planner) read(ctx context.Context) (err error) {
 }
 
 // review refuses what cannot be undone exactly, and removes the batches whose rows are not written.
+//
+// A table whose changes could not be read refuses the undo if it is selected, unless its loss is dealt with elsewhere.
+// So does a surviving partition with inserts or deletes that is selected without its table. A batch is then:
+//
+//   - dropped silently, if it is empty or is of a materialized view that the transactions dropped or created;
+//   - left out, if it is of another database, or of a materialized view that is not selected;
+//   - refreshed, if it is of any other materialized view;
+//   - or else kept in Plan.Batches.
 func (p *planner) review(changes *rowchange.Report) error {
 	p.Notes = append(p.Notes, changes.Notes...)
 	p.RanDDL = slices.ContainsFunc(changes.Events, func(e rowchange.Event) bool { return e.Kind != rowchange.Truncated })
@@ -153,7 +170,8 @@ func (p *planner) review(changes *rowchange.Report) error {
 	return nil
 }
 
-// useDatabase sets the database in which the undo runs.
+// useDatabase sets the database in which the undo runs, and fails if that is a second one. A dropped database is
+// ignored, since its successor stands for it.
 func (p *planner) useDatabase(oid pg.Oid, name string) error {
 	if p.Outline.Dropped != nil && oid == p.Outline.Dropped.OID {
 		return nil

@@ -17,8 +17,8 @@ import (
 type Rebuild struct {
 	Outline    *Outline
 	Options    Options
-	Guard      *undoguard.Guard // recognizes the servers on which the database was dropped
-	Properties Properties
+	Guard      *undoguard.Guard    // recognizes the servers on which the database was dropped
+	Properties Properties          // its locale, owner, limits, grants and settings
 	Inventory  inventory.Inventory // what the copy must have
 	Unlogged   []report.LeftOut    // the relations whose contents are lost
 }
@@ -54,6 +54,8 @@ func ReadRebuild(ctx context.Context, outline *Outline, options Options) (_ *Reb
 // InterimPrefix begins the name under which a Rebuild creates its database.
 const InterimPrefix = "everpage_undo_"
 
+// InterimName returns the name of the database while it is being built. That is the same in each run for one drop, so
+// that a run finds what an interrupted one has left.
 func (d *DroppedDatabase) InterimName() string {
 	return fmt.Sprintf("%s%d_%x", InterimPrefix, d.OID, uint64(d.Drop.End))
 }

@@ -11,8 +11,12 @@ import (
 // This file concerns migration records: the rows in which a tool such as Flyway or Rails lists the migrations that it
 // has run. An undo keeps the objects that a migration created, and so it keeps its new records too.
 // Package migration decides about the records that a rollback deleted.
+//
+// A rollback is a transaction in which the tool reverted a migration and deleted its record. If the undo takes back none
+// of its DDL, the record may be withheld: it stays deleted, so that the tool runs the migration again.
 
-// recordsIn returns NoRecords also for a table that the user has named.
+// recordsIn returns the kind of records that a table holds. A table that the user has named has NoRecords, and so is
+// undone like any other.
 func (p *planner) recordsIn(top *rowchange.Table) migration.RecordKind {
 	if p.Narrowed() && p.SelectsTable(top) {
 		return migration.NoRecords
@@ -20,7 +24,8 @@ func (p *planner) recordsIn(top *rowchange.Table) migration.RecordKind {
 	return migration.RecordsIn(top)
 }
 
-// keepsRecord reports whether a change of a migration record stays.
+// keepsRecord reports whether a change of a migration record stays. A deletion stays if it is withheld. An insert or
+// update stays, unless the row only lost values to dropped columns.
 func (p *planner) keepsRecord(c *rowchange.Change) bool {
 	if c.Kind == rowchange.Delete {
 		return slices.Contains(p.Restoration.Migrations.Withheld, c.XID)
@@ -28,7 +33,8 @@ func (p *planner) keepsRecord(c *rowchange.Change) bool {
 	return !c.Unwritten
 }
 
-// decideMigrations sets Restoration.Migrations and Restoration.Revertible.
+// decideMigrations decides about the rollbacks in the selected tables, and sets Restoration.Migrations. Without
+// Options.RevertDefinitions, it also sets Restoration.Revertible, so that the report can say what that option would do.
 func (p *planner) decideMigrations(ctx context.Context) error {
 	o, net := p.Restoration, p.Outline.Objects
 	if p.Outline.Dropped != nil {

@@ -17,12 +17,15 @@ import (
 
 // This file reads the foreign keys that existed at the time of the transactions. They tell which parent an old row
 // meant, even if they have been dropped since. A tenure is a period in which a key stood for one row; see tenure.go.
+//
+// A table is reloaded if the transactions dropped it and filled its successor. Its lost rows may then be paired with the
+// loaded ones; see reload.go.
 
 // Reference is a foreign key at the time of a selected transaction. The destination may lack it.
 type Reference struct {
 	Name          string
-	Child, Parent *rowchange.Table   // their Key is its columns
-	ParentColumns []FormerColumn     // by parent.Columns
+	Child, Parent *rowchange.Table   // the Key of each is its columns in the foreign key
+	ParentColumns []FormerColumn     // parallel to Parent.Columns
 	Batch         *Batch             // of the child or its partition tree; may be nil
 	Dropped       string             // its label, if the transactions dropped it and not its table
 	NotValid      bool               // it was NOT VALID, so some children may never have had a parent
@@ -31,6 +34,10 @@ type Reference struct {
 }
 
 // ReadReferences returns the foreign keys that concern the plan, with the tenures of their keys up to a position.
+//
+// It looks at the catalogs before the first and before the last transaction. A foreign key concerns the plan if its
+// child has a batch, or if the transactions dropped it. It is returned once for each of these positions that has it, and
+// for each period in which its keys are traced.
 func (p *Plan) ReadReferences(ctx context.Context, pasts *Pasts, until pageapi.Position, undos *undomark.Marks) (all []*Reference, _ error) {
 	var found []*Reference
 	for _, t := range slices.Compact([]*rowchange.Transaction{p.Outline.Set.Last(), p.Outline.Set.First()}) {
@@ -59,7 +66,9 @@ func (p *Plan) ReadReferences(ctx context.Context, pasts *Pasts, until pageapi.P
 	return all, nil
 }
 
-// tenurePeriods returns those in which the keys of a parent are traced. Across a reload, the pairing of its rows has decided.
+// tenurePeriods returns the periods in which the keys of a parent are traced. Usually that is one, from the first
+// transaction on. A paired reload is left out, from the drop to the end of the load: there the pairing has decided which
+// rows are the same.
 func (p *Plan) tenurePeriods(r *Reference, until pg.LSN) []mvcc.Range {
 	start := p.Outline.Set.First().Start
 	reload := p.PairedReload(r.Parent.OID)
@@ -74,7 +83,7 @@ func (p *Plan) tenurePeriods(r *Reference, until pg.LSN) []mvcc.Range {
 	return periods
 }
 
-// FormerOID returns that of the table which had the lost rows.
+// FormerOID returns the OID of the table that had a batch's old rows. After a paired reload, that is the dropped table.
 func (p *Plan) FormerOID(b *Batch) pg.Oid {
 	if r := p.PairedReload(b.Table.OID); r != nil {
 		return r.lostOID
@@ -82,6 +91,8 @@ func (p *Plan) FormerOID(b *Batch) pg.Oid {
 	return b.Table.OID
 }
 
+// referencesBefore reads all foreign keys from the pages of pg_constraint, as they were just before a commit. It skips
+// other constraints, which have no parent table, and the copies for partitions. The references have no tenures yet.
 func (p *Plan) referencesBefore(ctx context.Context, pasts *Pasts, t *rowchange.Transaction) (list []*Reference, err error) {
 	const pgConstraint = 2606
 	relations, err := p.RelationsAt(ctx, t.Start)
@@ -107,6 +118,8 @@ func (p *Plan) referencesBefore(ctx context.Context, pasts *Pasts, t *rowchange.
 	for _, o := range p.Outline.Objects.Destroyed {
 		destroyed[o.ID] = o.Label
 	}
+
+	// Each decodes a row into the variables above, and then calls the function.
 	catalogs := tabledef.Open(ctx, p.Outline.Catalogs(), t.Start, p.Outline.databaseAt(p.DatabaseOID, t.Start))
 	catalogs.Each(ctx, pgConstraint, tabledef.Fields{
 		"oid": tabledef.Int(&oid), "conname": tabledef.Name(&name), "conrelid": tabledef.Int(&child), "confrelid": tabledef.Int(&parent),
@@ -144,7 +157,8 @@ func (p *Plan) formerTable(then *Past, r *pgcatalog.Relation) *rowchange.Table {
 	return table
 }
 
-// KeyPositions returns the indexes of a table's key among the columns of one in the same partition tree, or -1.
+// KeyPositions returns, for each column in the Key of table of, its index among the columns of table in, or -1. Columns
+// correspond by number within one table, and otherwise by name, as between a partition and its root.
 func KeyPositions(of, in *rowchange.Table) (list []int) {
 	for _, i := range of.Key {
 		list = append(list, slices.IndexFunc(in.Columns, func(c rowchange.Column) bool {

@@ -10,10 +10,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// A dropped database and its successor count as one database, in which the drop destroyed every object. The plan is then
-// that for dropped tables. It knows the database by the successor's OID, and databaseAt translates that for earlier positions.
+// This file plans a refill: the undo of a DROP DATABASE after which another database has got the name.
+//
+// The dropped database and its successor count as one database, in which the drop destroyed every object. The plan is
+// then that for dropped tables. It knows the database by the successor's OID, and databaseAt translates that for earlier
+// positions. Dropped.Drop is the dropping transaction, with its Start moved back to where the database was still intact.
+// Dropped.Later has the selected transactions that wrote in the successor.
 
-// asRefill returns the outline in those terms. Without a successor to refill, it returns o.
+// asRefill returns a copy of the outline in which the two databases are one. Without a successor to refill, it returns
+// o.
 func (o *Outline) asRefill() *Outline {
 	if o.refill == nil {
 		return o
@@ -68,7 +73,7 @@ func (p *planner) beginRefill(ctx context.Context) (err error) {
 	return p.useDatabase(d.Successor, d.Name)
 }
 
-// droppedLargeObjects returns those of the dropped database, each with the positions at which it is intact.
+// droppedLargeObjects returns the large objects of the dropped database, each with the positions at which it is intact.
 func (p *Plan) droppedLargeObjects(ctx context.Context) (map[pg.Oid]mvcc.Range, error) {
 	at := p.Outline.Dropped.Drop.Start
 	intact := map[pg.Oid]mvcc.Range{}
@@ -78,7 +83,8 @@ func (p *Plan) droppedLargeObjects(ctx context.Context) (map[pg.Oid]mvcc.Range, 
 	return intact, s.Err
 }
 
-// netChanges is rowchange.Source.NetChanges, with the rows of a dropped database.
+// netChanges calls fn for each net change of the transactions. For a dropped database, it first passes on all its rows
+// as if they had been deleted from the successor, and then the changes that were made there.
 func (o *Outline) netChanges(ctx context.Context, f rowchange.Filter, fn func(rowchange.Change) error) (*rowchange.Report, error) {
 	d := o.Dropped
 	if d == nil {

@@ -17,6 +17,7 @@ type Refusal struct{ error }
 // Refusef formats a Refusal.
 func Refusef(format string, args ...any) error { return Refusal{fmt.Errorf(format, args...)} }
 
+// Subject names the transactions for a message, such as "transactions 750, 752".
 func (p *Plan) Subject() string { return report.Describe(p.Outline.XIDs()) }
 
 // Refuse returns the error for a batch that cannot be undone exactly.
@@ -25,7 +26,7 @@ func (p *Plan) Refuse(b *Batch, format string, args ...any) error {
 		p.Subject(), fmt.Sprintf(format, args...), b.RescueCommand())
 }
 
-// RescueCommand recovers the table as it was before the transactions.
+// RescueCommand returns the command that recovers the table as it was before the transactions.
 func (b *Batch) RescueCommand() string {
 	name := pgcatalog.RelName{Database: b.Table.Database}.String() + "." + b.formerName
 	return fmt.Sprintf("everpage rescue --table %s --xid %d --before --file rescued.sql", hint.QuoteName(name), b.rescueXID)

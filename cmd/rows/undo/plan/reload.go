@@ -15,6 +15,9 @@ import (
 // A table is reloaded if the transactions dropped it and filled its successor, as a dump does. With EmptyNewTables, this
 // file holds back the lost rows of the one and the loaded rows of the other. Package rowpair turns them into changes of the
 // successor, which are then undone like any others. A row that is equal in both is no change, so later work on it stays.
+//
+// For example, the table had Ann and Bob, and the dump has the same Ann and Cy. The changes are a deletion of Bob and an
+// insertion of Cy. Two rows that are found to be the same, as Ann's are, form a pair.
 
 // reload is a table or partition tree and its successor.
 type reload struct {
@@ -22,7 +25,7 @@ type reload struct {
 	lost, loaded       rowpair.Rows
 }
 
-// findReloads returns them by the OIDs of both tables.
+// findReloads finds the created tables that have the names of dropped ones. It returns each reload under both OIDs.
 func findReloads(d *objects.Difference) map[pg.Oid]*reload {
 	dropped := map[string]pg.Oid{}
 	for _, o := range d.Destroyed {
@@ -65,7 +68,8 @@ func (s *spooler) addOrHold(ctx context.Context, c rowchange.Change) error {
 	return r.loaded.Add(s.held, c, s.Outline.Set.Of(c.XID))
 }
 
-// addReloads follows the last call of addOrHold.
+// addReloads plans the rows that addOrHold has held back. It pairs all tables first, since a pair of children may depend
+// on whether their parents are a pair.
 func (s *spooler) addReloads(ctx context.Context) error {
 	var ordered []*reload
 	all := rowpair.Pairings{}
@@ -99,7 +103,8 @@ func (s *spooler) pair(r *reload) (*rowpair.Pairing, error) {
 	if s.recordsIn(r.loaded.Table) == migration.NoRecords {
 		return p, nil
 	}
-	// A migration tool has written its own records, unless they are an older copy.
+	// A table of migration records is paired only if the loaded rows are an older copy: a subset of the lost ones.
+	// Otherwise the tool has written its own records.
 	older := true
 	err = p.Each(func(c rowchange.Change) error {
 		older = older && c.Kind == rowchange.Delete
@@ -111,6 +116,7 @@ func (s *spooler) pair(r *reload) (*rowpair.Pairing, error) {
 	return p, nil
 }
 
+// addReload plans the changes of a reload, and records it in the plan if it has a pairing. p may be nil.
 func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) error {
 	if p == nil {
 		return s.addUnpaired(ctx, r)
@@ -123,6 +129,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 	return p.Each(func(c rowchange.Change) error { return s.add(ctx, c) })
 }
 
+// addUnpaired plans the lost and the loaded rows as they came, as changes of two tables.
 func (s *spooler) addUnpaired(ctx context.Context, r *reload) error {
 	add := func(_ int, c rowchange.Change) error { return s.add(ctx, c) }
 	if err := r.lost.Each(add); err != nil {
@@ -132,6 +139,8 @@ func (s *spooler) addUnpaired(ctx context.Context, r *reload) error {
 }
 
 // separateStrangers takes apart the pairs whose parents are different rows, going by the foreign keys of the lost tables.
+//
+// Two equal orders of customer 1 are not the same order if the dump's customer 1 is somebody else.
 func (p *planner) separateStrangers(ctx context.Context, all rowpair.Pairings) error {
 	if p.Options.TrustKeys || len(all) == 0 {
 		return nil

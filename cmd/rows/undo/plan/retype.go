@@ -17,9 +17,11 @@ type Retyping struct {
 	ID     objects.ID
 	Column rowchange.Column
 	Values []string // as literals
-	bytes  int
+	bytes  int      // about the size of Values
 }
 
+// sample adds an old value of column c, until the sample has about maxBytes. c may be a partition's column, so its
+// number is looked up by name in the top.
 func (t *Observed) sample(top *rowchange.Table, c *rowchange.Column, old []byte) {
 	const maxBytes = 1 << 20
 	r := t.Retypings[c.Name]

@@ -126,6 +126,7 @@ func (r *RowReader) Next() (*Row, error) {
 	return &r.row, nil
 }
 
+// appendPlace encodes the TID and xmin of a version in 12 bytes.
 func appendPlace(field []byte, tid heap.TID, xmin pg.TransactionID) []byte {
 	for _, n := range [...]uint32{tid.Block, uint32(tid.Item), xmin} {
 		field = binary.LittleEndian.AppendUint32(field, n)

@@ -29,6 +29,7 @@ func (p *Plan) SelectsTable(t *rowchange.Table) bool {
 	return p.selected == nil || p.selected[idOf(t)] != ""
 }
 
+// selectsName is SelectsTable for a name with its schema.
 func (p *Plan) selectsName(name string) bool {
 	return p.selected == nil || slices.Contains(slices.Collect(maps.Values(p.selected)), name)
 }

@@ -17,13 +17,13 @@ import (
 // This file answers what has happened after Outline.Now, since the application goes on while the undo is planned.
 // Package apply asks once it has locked the rows. The answers are new values; the plan stays as it is.
 
-// LaterState is what has become of a staged row after the plan was made.
+// LaterState is what has become of a row of a batch after the plan was made.
 type LaterState struct {
-	N           int64
-	Same        bool // it still exists, with the same key
+	N           int64 // its number in the batch
+	Same        bool  // it still exists, with the same key
 	Deleted     bool
-	GoneAlready bool             // as in rowlife.Reversal
-	Restated    bool             // it is in conflict as for rowlife.Restated
+	GoneAlready bool             // the undo would delete it, and another transaction has done so
+	Restated    bool             // others have stored all its values again, which is a conflict
 	Xmin        pg.TransactionID // of its latest version
 	Writer      pg.TransactionID // the last transaction that wrote it, or 0
 	Written     []bool           // by column of Batch.Table: a transaction changed it
@@ -31,7 +31,9 @@ type LaterState struct {
 	action Action
 }
 
-// Since follows the staged rows with some ascending numbers from Outline.Now to a later position.
+// Since follows the rows with some ascending numbers from Outline.Now to a later position, and returns a state for each.
+// It reads from the batch where each row was at Now, and traces the rows of each leaf together. A row that is to be
+// inserted, or is in conflict already, is not followed.
 func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pageapi.Position) ([]LaterState, error) {
 	states := make([]LaterState, len(numbers))
 	traces := make([]*rowtrace.Trace, len(numbers))
@@ -71,7 +73,8 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 	return states, nil
 }
 
-// set takes a finished trace. As in rowlife.Fold, an update that changed no value has written all columns.
+// set fills the state from a finished trace. As in rowlife.Fold, an update that changed no value has written all
+// columns. The row is Restated if it was deleted and has returned, or if it is to be deleted and had such an update.
 func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table) {
 	s.Same = t.KeepsKey(leaf)
 	s.Deleted = t.Fate == rowtrace.RowDeleted
@@ -89,7 +92,8 @@ func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table) {
 	}
 }
 
-// UndosUntil fails if another undo of the transactions has committed since the plan was made.
+// UndosUntil returns the marks up to a later position. It fails if another undo of the transactions has committed since
+// the plan was made.
 func (p *Plan) UndosUntil(ctx context.Context, now pageapi.Position) (*undomark.Marks, error) {
 	undos, err := undomark.Read(ctx, p.Outline.Source.Pages, now, p.Outline.Set.First().Start)
 	if err != nil {

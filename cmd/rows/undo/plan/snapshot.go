@@ -20,7 +20,8 @@ type Snapshot struct {
 	Seen sqlscript.Ranges // from Base on: those that had ended, and the selected ones
 }
 
-// SnapshotAt reads the snapshot of a position.
+// SnapshotAt reads the snapshot of a position. The selected transactions that committed later are added, with their IDs
+// widened to 64 bits by their distance from Base.
 func (p *Plan) SnapshotAt(ctx context.Context, lsn pg.LSN) (*Snapshot, error) {
 	m, err := pageread.Open(ctx, p.Outline.Source.Pages, p.Outline.Now.Branch, lsn)
 	if err != nil {
@@ -41,7 +42,8 @@ func (p *Plan) SnapshotAt(ctx context.Context, lsn pg.LSN) (*Snapshot, error) {
 	return s, nil
 }
 
-// lacks reports whether a committed xmin may be newer than the snapshot.
+// lacks reports whether a committed xmin may be newer than the snapshot: it is not before Base, and in none of the
+// half-open ranges of Seen.
 func (s *Snapshot) lacks(xmin pg.TransactionID) bool {
 	full := s.Base + int64(int32(xmin-pg.TransactionID(s.Base)))
 	i := sort.Search(len(s.Seen), func(i int) bool { return s.Seen[i][1] > full })

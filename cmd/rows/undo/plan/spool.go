@@ -22,8 +22,8 @@ import (
 type spooler struct {
 	*planner
 	w       *bufio.Writer
-	size    int64
-	held    *rowpair.File
+	size    int64         // the bytes written so far
+	held    *rowpair.File // the rows of reloaded tables, until they are paired; see reload.go
 	current *Batch
 	pending []rowchange.Change // the portion that flush plans next
 	bytes   int                // of the values in pending
@@ -41,6 +41,8 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 			return nil, err
 		}
 	}
+
+	// Updates that changed no value are read too. They need no undo, but masksWriter must see them.
 	s.filter = rowchange.Filter{
 		Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.history.tracer.Undos, TrustKeys: p.Options.TrustKeys, Progress: p.Options.Progress,
 		Succeeded: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
@@ -94,7 +96,7 @@ func (p *planner) mayHaveSuccessor(ctx context.Context, t *rowchange.Table, drop
 	return columns == nil || slices.ContainsFunc(columns, func(c FormerColumn) bool { return c.Name == dropped.Name || c.Name == dropped.OldName })
 }
 
-// add takes the next net change.
+// add takes the next net change, and counts it in Plan.Wrote. Unless the undo keeps the change, it joins the portion.
 func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	const maxRows, maxBytes = 4096, 16 << 20 // of a portion
 	top := c.Table.Top()
@@ -131,7 +133,7 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	return nil
 }
 
-// beginBatch takes a table and the transaction of its first change.
+// beginBatch makes a new current batch for a table. xid is the transaction of its first change.
 func (s *spooler) beginBatch(top *rowchange.Table, xid pg.TransactionID) error {
 	if !s.Narrowed() { // or else the named tables have decided
 		if err := s.useDatabase(top.DatabaseOID, top.Database); err != nil {
@@ -168,6 +170,8 @@ func memoryOf(c *rowchange.Change) (bytes int) {
 }
 
 // masksWriter reports whether a selected transaction wrote a row that another had written since the first of them.
+//
+// The row's xmin then no longer shows the other's write, although package apply finds newer references by their xmins.
 func (s *spooler) masksWriter(c *rowchange.Change) bool {
 	return s.AtStart != nil && c.Kind != rowchange.Delete && slices.ContainsFunc(c.Steps, func(step rowchange.Step) bool {
 		return step.Kind == rowchange.Update && s.AtStart.lacks(step.From.Xmin)
@@ -201,6 +205,8 @@ func (s *spooler) flush(ctx context.Context) error {
 		if r.GoneAlready() && s.SelectsTable(r.change.Table) {
 			s.GoneAlready++
 		}
+		// Others have had a hand in this row. If it may be a deleted row under another key, to restore that could
+		// duplicate it or revert their work; see Batch.Coupled.
 		if r.Overwritten || (r.From != 0 && r.Writer != 0) {
 			s.current.Vanished++
 			s.current.Coupled = s.current.Coupled || r.Overwritten || r.mayLiveOn()
@@ -211,7 +217,8 @@ func (s *spooler) flush(ctx context.Context) error {
 	return nil
 }
 
-// write appends a row to the current batch, unless it only gained values in new columns.
+// write appends a row to the current batch and updates the batch's counts, unless the row only gained values in new
+// columns. Its action is the opposite of the change that remains.
 func (s *spooler) write(r *resolved) error {
 	b, c, action := s.current, r.change, Update
 	switch r.Kind {

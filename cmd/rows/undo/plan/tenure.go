@@ -14,8 +14,16 @@ import (
 // This file chooses the keys whose tenures the undo needs. A tenure is a period in which a key stood for one row; see
 // package reference. They matter for the old references that the undo writes, and for all references of a foreign key that
 // the transactions dropped.
+//
+// For example, customer 1 was Ann until she was deleted, and is Bob now. An old order of customer 1 dates from Ann's
+// tenure, and must not return as Bob's.
 
-// readTenures sets those of the references that the undo restores.
+// readTenures sets Reference.Tenures for the period of a tracer. It skips a foreign key that was not dropped, and of
+// which the undo writes no value. Those to the same key share one search, which is narrowed to the values in the batches
+// unless one of them was dropped.
+//
+// Under a NOT VALID foreign key, a row may return without a parent, but only if it had none before. That search
+// therefore includes the vacated keys, which no other row has taken.
 func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, references []*Reference) error {
 	byKey := map[string][]*Reference{} // those that share a search
 	columns := map[*Batch][]int{}      // whose old values are references
@@ -57,7 +65,8 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 	return reader.Finish(ctx)
 }
 
-// oldValues returns a test for the old values in some columns of batches. It has false positives.
+// oldValues returns a test for the old values in some columns of batches. It keeps only a flag for each hash, so that
+// its memory is fixed. A false positive merely widens the search.
 func oldValues(columns map[*Batch][]int) (func([]byte) bool, error) {
 	seen := make([]bool, 1<<22)
 	slot := func(text []byte) *bool { return &seen[crc32.ChecksumIEEE(text)%uint32(len(seen))] }

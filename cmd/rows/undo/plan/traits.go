@@ -15,12 +15,14 @@ import (
 
 // Traits are the parts of definitions that an undo does not restore. The report names those that differ.
 type Traits struct {
-	query  string
-	Former map[string]string // by label
+	query  string            // traitsQuery with its arguments
+	Former map[string]string // the values before the loss, by label
 }
 
 // traitsQuery takes the names of extensions, and the qualified names of tables. An extension that is not installed has
 // the version that a dump would install. The search path is pg_catalog.
+//
+// It returns a label and a value for each trait, such as "the type of column a of table public.t" and "integer".
 const traitsQuery = `WITH t AS (
 		SELECT c.oid, ' of table ' || c.oid::regclass::text AS suffix FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 		WHERE nspname || '.' || relname = ANY (ARRAY[%[2]s]::text[]))
@@ -37,7 +39,7 @@ const traitsQuery = `WITH t AS (
 	UNION ALL SELECT format('index %%I%%s', relname, suffix), pg_get_indexdef(i.oid)
 		FROM t JOIN pg_index ON indrelid = t.oid JOIN pg_class i ON i.oid = indexrelid`
 
-// ReadTraits takes a session on a clone from before the loss.
+// ReadTraits reads the traits of some extensions and tables. conn is a session on a clone from before the loss.
 func ReadTraits(ctx context.Context, conn *pgconn.PgConn, extensions, tables []string) (_ Traits, err error) {
 	if len(extensions)+len(tables) == 0 {
 		return Traits{}, nil
@@ -55,6 +57,7 @@ func literalList(texts []string) string {
 	return strings.Join(list, ", ")
 }
 
+// Read returns the traits of the same extensions and tables in another session, by label.
 func (t Traits) Read(ctx context.Context, conn *pgconn.PgConn) (map[string]string, error) {
 	rows, err := session.Query(ctx, conn, t.query)
 	if err != nil {
@@ -67,7 +70,8 @@ func (t Traits) Read(ctx context.Context, conn *pgconn.PgConn) (map[string]strin
 	return values, nil
 }
 
-// readLostTraits reads those of dropped extensions, and of the tables that a load or a new database may have replaced.
+// readLostTraits reads the traits of dropped extensions, and of the tables that a load or a new database may have
+// replaced.
 func (p *Plan) readLostTraits(ctx context.Context, conn *pgconn.PgConn) (Traits, error) {
 	var extensions, tables []string
 	for _, o := range p.Outline.Objects.Destroyed {

@@ -15,8 +15,8 @@ import (
 
 // This file resolves what the user has selected: the transactions, and the database that the names of tables refer to.
 
-// Select returns the selected transactions, or a NotFound error if there are none. A span never selects an undo: a
-// command that is run again must not revert its own work.
+// Select returns the selected transactions, or a NotFound error if there are none. A selection is a list of IDs or a
+// span of the history. A span never selects an undo: a command that is run again must not revert its own work.
 func Select(ctx context.Context, source *rowchange.Source, s rowchange.Selection) (*rowchange.Set, error) {
 	all, err := source.Select(ctx, s)
 	if err != nil || len(s.XIDs) > 0 {
@@ -52,7 +52,7 @@ func databaseOf(ctx context.Context, source *rowchange.Source, branch uint32, t 
 	return db, err
 }
 
-// writtenDatabase returns 0 for a transaction that wrote only shared catalogs.
+// writtenDatabase returns the database of the files that a commit wrote, or 0 if it wrote only shared catalogs.
 func writtenDatabase(c pageapi.CommitWrites) (db pg.Oid) {
 	for _, f := range c.Files {
 		db = max(db, f.File.DB)

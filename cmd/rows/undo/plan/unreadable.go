@@ -49,6 +49,7 @@ func (p *planner) findUnreadable(ctx context.Context) error {
 		} else if p.Narrowed() && !p.Options.Related {
 			continue
 		}
+		// A row that moved to or from an unreadable partition looks like a delete or an insert in the batch of its root.
 		for relations[r.Parent] != nil {
 			r = relations[r.Parent]
 		}
@@ -60,6 +61,8 @@ func (p *planner) findUnreadable(ctx context.Context) error {
 		}
 		p.Unreadable = append(p.Unreadable, u)
 	}
+
+	// Plan.Unreadable replaces the note of package rowchange about such tables.
 	p.Notes = slices.DeleteFunc(p.Notes, func(note string) bool { return strings.HasPrefix(note, rowchange.UnknownNote) })
 	return nil
 }

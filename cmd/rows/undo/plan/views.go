@@ -11,7 +11,8 @@ import (
 
 // This file finds the materialized views that have to be refreshed although the transactions did not refresh them.
 
-// refreshSuccessors adds the materialized views that a load or a new database created again, from the wrong rows.
+// refreshSuccessors adds to Plan.Refreshed the materialized views that have the names of dropped ones. A load or a new
+// database has created them again, from the rows that the undo replaces. Their batches have only an OID.
 func (p *planner) refreshSuccessors() {
 	if !p.Options.EmptyNewTables && p.Outline.Dropped == nil {
 		return
