@@ -16,9 +16,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file counts what each transaction of a span did to one table. It walks the table's timeline, and enters every
-// tuple that was written or removed in a ledger of its transaction. Ledgers compare stored values, so a clone is needed
-// only where those cannot tell whether a row changed.
+// This file counts what each transaction of a span did to one table, for "everpage changes TABLE". The covered tables
+// are those that had the name, with their descendants. It walks their definitions, and enters every tuple that was
+// written or removed in a ledger (ledger.go), of which there is one for each transaction and table. Ledgers compare
+// stored values, so a clone is needed only where those cannot tell whether a row changed.
 
 // Transactions lists the transactions that committed in (from, to] and changed a table, its partitions or its
 // inheritance children. It follows the table through renames, and includes other tables that had its name. Most counts need
@@ -227,6 +228,7 @@ func (t *tally) countFile(ctx context.Context, file timeline.Definitions) error 
 	counts := func(c mvcc.Commit) bool { return c.End != 0 && t.coversAround(file, c) }
 	return t.Versions(ctx, file[0].File, since, span.After, span.Until, func(v *mvcc.Version) {
 		tuple := v.Tuple.Tuple
+		// A version that one transaction both wrote and removed is no change by itself, but is part of a chain.
 		if counts(v.Born) && v.Born.End == v.Died.End {
 			t.ledger(v.Born, oid).pass(v)
 			return

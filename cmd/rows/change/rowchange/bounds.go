@@ -44,6 +44,8 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 			return &Transaction{XID: c.XID, Branch: now.At.Branch, Start: c.Start, End: c.End, Time: c.Time}, err
 		}
 	}
+	// The user named no lineage, so the search of all lineages decides. If that finds nothing either, keep the error of
+	// parentCommit, which says why main lacks the transaction.
 	if branch == 0 {
 		if other, failure := s.Pages.Resolve(ctx, pageapi.Target{XID: &xid, Anywhere: true}); err == nil || !missing(failure) {
 			r, err = other, failure
@@ -56,6 +58,7 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 	return &Transaction{XID: xid, Branch: r.Branch, Start: c.Start, End: c.End, Time: c.Time, Note: r.Note}, err
 }
 
+// commitIn picks a transaction's commit from the records around the position that its xid was resolved to.
 func commitIn(r *pageapi.Resolution, xid pg.TransactionID) (pageapi.Commit, error) {
 	for _, e := range r.Around {
 		switch {
@@ -99,6 +102,9 @@ func (s *Source) parentCommit(ctx context.Context, now *pageread.Moment, xid pg.
 }
 
 // subtransactions returns the other xids whose pg_xact bits a commit record set.
+//
+// A subtransaction gets its xid after its parent does, so only later xids are examined. completeUnnoted also passes a
+// range of several commit records as c.
 func (s *Source) subtransactions(ctx context.Context, branch uint32, c pageapi.Commit) (xids []pg.TransactionID, err error) {
 	before, err := s.moment(ctx, branch, c.Start)
 	if err != nil {

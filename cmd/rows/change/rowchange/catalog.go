@@ -136,7 +136,8 @@ func (d *database) tables() []relationPair {
 	})
 }
 
-// contained leaves out the moments at which a table's rows are not among the contents.
+// contained returns p without the sides at which the table is neither the one in d.contents nor a descendant of it. A
+// partition that was detached in between thus has only its old side, and its rows count as deleted.
 func (d *database) contained(p relationPair) relationPair {
 	oid := p.latest().Oid
 	if !d.old.Under(oid, d.contents[earlier]) {
@@ -158,6 +159,7 @@ func (d *database) files() (files []pg.RelFileLocator) {
 	return files
 }
 
+// root returns the top of a table's partition tree, at the later moment if the table exists then.
 func (d *database) root(p relationPair) *pgcatalog.Relation {
 	if p.new != nil {
 		return d.new.Root(p.new)
@@ -171,7 +173,8 @@ type catalogRow struct {
 	xmin pg.TransactionID
 }
 
-// rowBalance returns by how many the rows of a system catalog have become more or fewer, where that is not 0.
+// rowBalance counts the rows of a system catalog at the later moment, less those at the earlier one, and omits the
+// zeros. An updated row thus appears twice: with -1 under its old xmin, and with 1 under its new one.
 func (c *comparison) rowBalance(ctx context.Context, p relationPair) (map[catalogRow]int, error) {
 	rows := map[catalogRow]int{}
 	count := func(n int) pageread.TupleFunc {

@@ -10,15 +10,16 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file finds the last version that one transaction gave each row that it updated. All chains advance one step at a
-// time, so that their pages are read in batches.
+// This file finds the last version that one transaction gave each row that it updated, for comparison.scanChains. If it
+// updated a row twice, the chain leads from a gone tuple through one that nobody else saw to a fresh one. All chains
+// advance one step at a time, so that their pages are read in batches.
 
 // cachedPages bounds a cache of pages.
 const cachedPages = 2048
 
 // chain is a row that one transaction updated, on the way from its old version to its new one.
 type chain struct {
-	old, next heap.TID
+	old, next heap.TID         // the version from before the transaction, and the one to examine next
 	updater   pg.TransactionID // must be the xmin of next
 }
 
@@ -32,6 +33,14 @@ type follower struct {
 }
 
 // follow returns the TIDs of the old and new versions of the rows that still exist, and those of the deleted ones.
+//
+// olds[i] and news[i] are one row, and deleted has old versions. In each round, the next tuple of a chain is one of
+// these:
+//
+//   - Absent, or written by another transaction. The pointer is stale, and the row was deleted.
+//   - Visible after the commit. It is the row's new version.
+//   - Updated again. The chain stays open for another round.
+//   - Deleted, or moved to another partition. Both count as deleted here.
 func (f *follower) follow(ctx context.Context, chains []chain) (olds, news, deleted []heap.TID, err error) {
 	for len(chains) > 0 {
 		if err := f.load(ctx, chains); err != nil {

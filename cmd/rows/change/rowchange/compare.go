@@ -73,11 +73,12 @@ type comparison struct {
 	commitCache   *pageread.CommitCache // shared by its scopes
 	output
 
-	wrote      bool // tuples differ, even if no row does
-	sharedSeen map[pg.Oid]bool
-	unknown    []Unreadable // tables that were not asked for by name, and of which the history shows nothing
+	wrote      bool            // tuples differ, even if no row does
+	sharedSeen map[pg.Oid]bool // the shared catalogs that were compared already, together with an earlier database
+	unknown    []Unreadable    // tables that were not asked for by name, and of which the history shows nothing
 }
 
+// newComparison opens the moments at both ends of a span.
 func (s *Source) newComparison(ctx context.Context, span Span, oneCommit bool) (c *comparison, err error) {
 	c = &comparison{source: s, oneCommit: oneCommit, sharedSeen: map[pg.Oid]bool{}}
 	if c.after, err = s.moment(ctx, span.Branch, span.To); err != nil {
@@ -94,7 +95,8 @@ func (c *comparison) diff() pageread.Diff {
 	return pageread.Diff{Before: c.before, After: c.after, OneCommit: c.oneCommit, Candidates: c.candidates}
 }
 
-// compare reads no rows if fn is nil. t is nil unless the span is its commit record.
+// compare implements Changes and Between. t is nil unless the span is that transaction's commit record. If fn is nil,
+// no rows are read, which leaves the events and the tables that are known to be unreadable.
 func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filter, fn func(Change) error) (_ *Report, err error) {
 	c, err := s.newComparison(ctx, span, t != nil)
 	if err != nil {
@@ -133,6 +135,7 @@ func openDatabase(ctx context.Context, before, after *pageread.Moment, db pg.Oid
 	return d, err
 }
 
+// namedTables compares the tables that have one of the names at either moment, with their descendants.
 func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgcatalog.RelName) error {
 	databases := map[pg.Oid]*database{}
 	for _, name := range names {
@@ -157,6 +160,7 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 			}
 			databases[id.db].named[id.oid] = true
 		}
+		// A diff of one name compares what that name shows at each moment, even if it has passed to another table.
 		if len(names) == 1 && !c.oneCommit {
 			for db, d := range databases {
 				at := func(id tableID) map[pg.Oid]bool { return map[pg.Oid]bool{id.oid: id.db == db} }
@@ -202,6 +206,7 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 			}
 		}
 	}
+	// A transaction writes in one database. The files of shared catalogs have the database 0.
 	var db pg.Oid
 	for _, file := range files {
 		db = max(db, file.DB)
@@ -218,6 +223,10 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 	return files, err
 }
 
+// allTables compares the tables of all databases, beginning with those that have changed blocks.
+//
+// Writes to unlogged tables leave no trace. If the comparison finds nothing else, such tables probably explain the
+// commit, and are reported as unreadable. Otherwise they only get a note.
 func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 	files, err := c.writtenFiles(ctx)
 	if err != nil {
@@ -277,6 +286,7 @@ func unknownNote(tables []Unreadable) string {
 	return UnknownNote + ", because they are unlogged or not heap tables: " + strings.Join(names, ", ")
 }
 
+// compareDatabase reports the events of a database and its unreadable tables, and emits the changed rows of the others.
 func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 	events, err := c.tableEvents(ctx, d)
 	if err != nil {
@@ -291,6 +301,8 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 			return err
 		}
 	}
+	// Group the leaves by their roots. With d.contents, all are in one group, so that the rows of a table can be paired
+	// with those of the table that took its name.
 	trees := map[pg.Oid][]relationPair{}
 	for _, p := range d.tables() {
 		var root pg.Oid
@@ -321,6 +333,9 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 }
 
 // skip records a table whose rows cannot be read.
+//
+// The table is reported as unreadable if the user named it, or if there are signs that it was written. Otherwise it
+// goes to c.unknown, unless it is a foreign table.
 func (c *comparison) skip(ctx context.Context, d *database, p relationPair, reason string) error {
 	r := p.latest()
 	if d.named != nil {
@@ -370,6 +385,7 @@ func (c *comparison) unreadable(d *database, r *pgcatalog.Relation, reason strin
 	c.report.Unreadable = append(c.report.Unreadable, d.unreadable(r, reason))
 }
 
+// emit completes a change with its transaction, and with its step if the filter asks for lives, and passes it on.
 func (c *comparison) emit(change Change) error {
 	if c.transaction != nil {
 		change.XID = c.transaction.XID

@@ -23,6 +23,9 @@ var objectCatalogs = strings.Fields(`pg_class pg_type pg_constraint pg_trigger p
 	pg_event_trigger pg_foreign_server pg_foreign_data_wrapper pg_user_mapping pg_ts_config pg_ts_dict`)
 
 // containerOffsets tell where the rows of those catalogs have the OID of the object's schema or relation.
+//
+// 68 is the column after the OID and a name of 64 bytes. For a catalog that is not listed, offset 0 yields the object
+// itself.
 var containerOffsets = map[string]int{"pg_class": 68, "pg_type": 68, "pg_constraint": 68, "pg_trigger": 4, "pg_rewrite": 68,
 	"pg_proc": 68, "pg_policy": 68, "pg_statistic_ext": 4}
 
@@ -77,7 +80,8 @@ type dropCount struct {
 	names     map[objectAt]string // of the objects that may be created again
 }
 
-// add counts a version of a catalog row.
+// add counts a version of a catalog row: 1 for the commit that wrote it, and -1 for the one that removed it, unless
+// that removal loses nothing. An ALTER thus leaves an object's balance at 0, and a DROP makes it -1.
 func (d *dropCount) add(v *mvcc.Version) {
 	row := v.Tuple.Tuple
 	data := pageread.DataOf(row)
@@ -106,7 +110,8 @@ func (d *dropCount) add(v *mvcc.Version) {
 	d.balance[written]++
 }
 
-// commits lists those that dropped an object. It may repeat one, and include the zero commit.
+// commits lists the commits in which an object has a negative balance, unless another object of its name makes up for
+// that. It may repeat one, and include the zero commit.
 func (d *dropCount) commits() (list []mvcc.Commit) {
 	type nameAt struct {
 		end  pg.LSN

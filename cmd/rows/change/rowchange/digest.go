@@ -8,12 +8,13 @@ import (
 	"everpage/wal/heap"
 )
 
-// This file hashes stored tuples, so that a ledger can recognize an unchanged row without keeping or printing it.
+// This file hashes stored tuples, so that a ledger, which counts one transaction's changes (ledger.go), can recognize
+// an unchanged row without keeping or printing it. Values in the TOAST table are not fetched.
 
 // digest is a hash of a tuple's stored values. Tuples whose digests differ only in pointers may have the same values.
 type digest struct {
-	values   uint64 // of a value in the TOAST table, only its size
-	pointers uint64 // to the TOAST table
+	values   uint64 // a hash of the values; one in the TOAST table contributes only its size
+	pointers uint64 // the sum of the hashes of the pointers into the TOAST table
 }
 
 func (d digest) compare(o digest) int {
@@ -44,6 +45,8 @@ func (l layout) keyDigest(t heap.Tuple) uint64 {
 
 // digest is the same for tuples that differ only in dropped columns, in whether they store a later column's default, or in
 // compression.
+//
+// A tuple that cannot be split into columns is hashed as a whole.
 func (l layout) digest(t heap.Tuple) digest {
 	const rawSizeEnd = 6 // of va_rawsize in a TOAST pointer
 	values, err := l.Values(t, len(l.Attributes))

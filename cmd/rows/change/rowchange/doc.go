@@ -1,18 +1,27 @@
-// Package rowchange finds the rows that a transaction changed, or that differ between two positions of a lineage.
+// Package rowchange finds the rows that a transaction changed, or that differ between two positions of a lineage. It
+// serves the commands changes and diff, and the planner of undo.
 //
-// It needs no WAL. Tuple headers in the stored pages tell which tuples stopped or began to be visible, and two private
-// clones, one at each position, print them. See docs/internals/row-changes.md.
-//
-// Branch numbers in this package and those beside it are lineages.
+// It needs no WAL. Tuple headers in the stored pages tell which tuples stopped or began to be visible, and private
+// clones print them. See docs/internals/row-changes.md.
 //
 // # Terms
 //
+//   - A lineage is one line of a server's history, and a position is an LSN on it. Fields named Branch hold the number
+//     of a lineage. A clone is a temporary PostgreSQL server at one position.
 //   - A tuple, or version, is one state of a row on a heap page. An UPDATE writes a new one, and the old one's t_ctid
 //     points to it; those pointers form a chain.
-//   - A moment is the history at one position. Between two moments, a tuple is gone if only the earlier one sees it, and
-//     fresh if only the later one does.
+//   - A commit is a record in the WAL. Its transaction is invisible at its Start and visible at its End. A version is
+//     born at the commit that wrote it, and dies at the one that removed it. A commit outside the span is the zero
+//     value.
+//   - A moment is the history at one position. Between two moments, a tuple is gone if only the earlier one sees it,
+//     and fresh if only the later one does.
+//   - An LSN named since precedes all writes of the transactions in question, so only the blocks that changed after it
+//     are read. If it is 0, all blocks are.
 //   - A tree is a table with all its partitions. A leaf is a table or partition that stores rows.
+//   - A definition is a table's columns and file during one period, between two commits with DDL (package timeline).
 //   - A set is the selected transactions, which are its members. Other transactions may commit between them.
+//   - A link says whether two versions belong to the same row, and a life is the versions of one row (package rowlife).
+//     A commit's label tells which undos reverted it, and what it reverted if it is an undo.
 //   - The nodes' notes list the files that each transaction wrote. They save searching, and may be missing.
 //
 // # Questions

@@ -10,7 +10,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file lists the rows that went with a dropped database.
+// This file lists the rows that went with a dropped database, for the planner of undo. It is an ordinary comparison in
+// which the later catalog is empty, so every table counts as dropped, and only the earlier moment needs a clone.
 
 // DroppedRows is Changes for a DROP DATABASE: each row of the database is a deletion. The database must be intact at
 // drop.Start, which therefore lies before the commit record.

@@ -77,6 +77,8 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 	if c.oneCommit {
 		return []EventKind{replacement(p.old, p.new)}, nil
 	}
+	// The file may have been replaced several times. Go back from one replacement to the previous one, until the old
+	// file is reached or both kinds have been found.
 	for r, at := p.new, c.after.At.LSN; r != nil && r.File != p.old.File && at > c.before.At.LSN && len(kinds) < 2; {
 		before, after, err := pageread.FileAssigned(ctx, c.source.Pages, c.after.At.Branch, r, c.before.At.LSN, at)
 		if err != nil {
@@ -96,6 +98,10 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 }
 
 // otherDDL reports the system catalogs that changed, except as a side effect of the given events or of temporary tables.
+//
+// For example, CREATE FUNCTION yields an event for pg_proc, but CREATE TABLE yields none for pg_class or pg_type. The
+// first switch skips whole catalogs that are explained, and the second skips single rows. A shared catalog is compared
+// only once for all databases. Large objects are data, so changes to them make the answer incomplete.
 func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) error {
 	truncated := slices.ContainsFunc(events, func(e Event) bool { return e.Kind == Truncated })
 	defined := slices.ContainsFunc(events, func(e Event) bool { return e.Kind != Truncated })

@@ -32,6 +32,8 @@ func (s *Source) CheckExternalRows(ctx context.Context, branch uint32, from, to 
 
 // appendExternal adds the hypertables with compressed chunks to a list, if they or their chunks are selected by name, or
 // have lost a file. Other changes to them are complete as changes to the extension's own tables.
+//
+// A hypertable is the table that the user sees, and its chunks inherit from it.
 func (d *database) appendExternal(ctx context.Context, list []Unreadable, before, after *pageread.Moment) ([]Unreadable, error) {
 	affected := map[pg.Oid]bool{}
 	for _, p := range d.tables() {
@@ -58,6 +60,8 @@ func (d *database) appendExternal(ctx context.Context, list []Unreadable, before
 	return list, nil
 }
 
+// compressedHypertables reads from TimescaleDB's own tables which hypertables have a compressed chunk at a moment. It
+// returns none if the database lacks those tables.
 func compressedHypertables(ctx context.Context, m *pageread.Moment, db pg.Oid, c pageread.Catalog) (tables []*pgcatalog.Relation, err error) {
 	const extensionSchema, compressedStatus = "_timescaledb_catalog", 1
 	byName := map[[2]string]*pgcatalog.Relation{}

@@ -38,8 +38,8 @@ type versionGraph struct {
 	root    pg.Oid
 	top     netTable // the root, if it is partitioned
 	files   []*heapFile
-	commits map[pg.LSN]*commitRef
-	changed mvcc.Range // from the start of the first selected commit that changed the tree to the end of the last
+	commits map[pg.LSN]*commitRef // by the ends of their records
+	changed mvcc.Range            // from the start of the first selected commit that changed the tree to the end of the last
 	spool   *os.File
 	size    int64 // of spool
 }
@@ -58,9 +58,9 @@ func (c *commitRef) isSelected() bool { return c != nil && c.selected }
 type heapFile struct {
 	timeline.Definitions
 	table              *netTable
-	began, ended       *commitRef       // nil at the ends of the span
+	began, ended       *commitRef       // the commits at which the table got and lost the file; nil at the ends of the span
 	drops              []*commitRef     // the members that dropped columns, if the filter asks for their values
-	arrival, departure pageread.Rebuild // by began and by ended, as far as rows of the graph pass there
+	arrival, departure pageread.Rebuild // how rows passed through those two commits; set by examineRebuilds
 	blocks             map[pg.BlockNumber]*heapBlock
 }
 
@@ -76,9 +76,9 @@ type heapBlock struct {
 // rowVersion is a committed tuple.
 type rowVersion struct {
 	block         *heapBlock
-	next          *rowVersion
-	born, died    *commitRef // nil before the span, and if not known
-	seen          pg.LSN     // as in mvcc.Version
+	next          *rowVersion // the next version of the same row, once it is linked
+	born, died    *commitRef  // nil before the span, and if not known
+	seen          pg.LSN      // the last position at which a read found it; a later death is not known
 	xmin, updater pg.TransactionID
 	ctid          heap.TID
 	offset        uint32 // in the block's part of the spool
@@ -90,6 +90,7 @@ type rowVersion struct {
 
 func (v *rowVersion) tid() heap.TID { return heap.TID{Block: v.block.number, Item: v.item} }
 
+// updated reports whether it was replaced by a version in the same file, to which ctid points.
 func (v *rowVersion) updated() bool {
 	return v.died != nil && v.ctid != v.tid() && v.ctid.Item <= mvcc.MaxItems
 }
@@ -102,12 +103,14 @@ func (v *rowVersion) survives(c *commitRef) bool {
 	return (v.born == nil || v.born.End < c.End) && (v.died == nil && v.seen >= c.End || v.died != nil && v.died.End > c.End)
 }
 
+// losesColumn reports whether a member dropped a column while this version was the current one.
 func (v *rowVersion) losesColumn() bool { return slices.ContainsFunc(v.block.file.drops, v.survives) }
 
 func compareVersions(a, b rowVersion) int {
 	return cmp.Or(cmp.Compare(a.item, b.item), cmp.Compare(a.xmin, b.xmin))
 }
 
+// find returns a version that has been read, or nil. It needs the xmin, because items are reused.
 func (f *heapFile) find(tid heap.TID, xmin pg.TransactionID) *rowVersion {
 	if b := f.blocks[tid.Block]; b != nil {
 		if i, ok := slices.BinarySearchFunc(b.versions, rowVersion{item: tid.Item, xmin: xmin}, compareVersions); ok {
@@ -163,6 +166,7 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 	return nil
 }
 
+// commit returns the graph's reference to a commit, or nil for the zero commit. A member's commit extends g.changed.
 func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 	ref := g.commits[c.End]
 	if ref == nil && c.End != 0 {
@@ -176,6 +180,10 @@ func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 }
 
 // readSelected reads the versions that members wrote or removed, from the pages as they were around their commits.
+//
+// For each file, it groups the members that may have written it into windows, and finds the blocks that changed there
+// and the positions at which to read each (window.go). A member that created or replaced the file, or dropped a column,
+// affects rows whose headers do not name it. For such a member, every tuple of every block is examined.
 func (g *versionGraph) readSelected(ctx context.Context) error {
 	for _, f := range g.files {
 		file, extent, whole := f.Last().File, f.Extent(), false
@@ -246,6 +254,7 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 			b := f.blocks[t.TID.Block]
 			v := rowVersion{block: b, born: cmp.Or(g.commit(t.Born), f.began), died: g.commit(t.Died), seen: t.Seen,
 				xmin: t.Xmin(), updater: t.Updater, ctid: t.Ctid(), item: t.TID.Item, size: uint16(len(t.Tuple.Tuple))}
+			// A version that lasts to the end of its file dies with the file, and has no successor in it.
 			if v.died == nil && t.Seen == extent.Until {
 				v.died, v.ctid = f.ended, t.TID
 			}
@@ -278,6 +287,13 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 }
 
 // readBetween reads the versions through which other transactions may have passed a row from one member to another.
+//
+// Such a path ends in a version that another transaction wrote and a member changed. The horizon is the last commit
+// that wrote such a version, so no path needs to be followed beyond it. A row can travel in three ways:
+//
+//   - By updates within a file. The chains are followed from the members' versions.
+//   - By another transaction's rewrite of the table. No pointer leads to the copies, so readFile searches the new file.
+//   - By a move to another partition. No pointer leads there either, so readFile searches all files of the tree.
 func (g *versionGraph) readBetween(ctx context.Context) error {
 	var horizon pg.LSN // the last commit of another transaction whose version a member changed
 	for v := range versionsIn(g.files...) {
@@ -347,6 +363,9 @@ func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN
 }
 
 // follow reads the blocks through which the update chains of some versions lead, up to a member or the horizon.
+//
+// Each round advances every chain through the versions that are known. If it stops at an unknown version, or at one
+// that may have died after it was last seen, that block is read completely for the next round.
 func (g *versionGraph) follow(ctx context.Context, f *heapFile, open []pageread.TupleID, horizon pg.LSN) error {
 	for len(open) > 0 {
 		missing, rest := map[pg.BlockNumber]bool{}, open[:0]
@@ -382,6 +401,7 @@ func (g *versionGraph) linkUpdates(context.Context) error {
 				v.linkTo(next, rowlife.Chained())
 				break
 			}
+			// Take over the transient version's pointer. If that version was deleted, v counts as deleted too.
 			v.ctid, v.updater = next.ctid, next.updater
 			if next.ctid == next.tid() {
 				v.ctid = v.tid()

@@ -14,12 +14,17 @@ import (
 // This file finds the positions from which deleted large objects can be recovered. A large object is a row of
 // pg_largeobject_metadata and its pages in pg_largeobject, so the versions of those rows tell when it was written.
 
-// DeletedLargeObjects finds the wanted large objects that any transaction deleted from the start of a set until an LSN,
-// at which none of them may exist. It returns for each the positions, including both ends, at which it had its last
-// state that members did not write.
+// DeletedLargeObjects tells the planner of undo where to read large objects that were deleted, by any transaction,
+// between the start of a set and until. None of the wanted objects may exist at until. For each one that it finds, it
+// returns the positions, including both ends, at which the object had its last state that members did not write.
+//
+// For example, another transaction writes an object, member X overwrites it, and Y deletes it. The range is from the
+// end of the first commit to the start of X's.
 func (s *Source) DeletedLargeObjects(ctx context.Context, set *Set, until pg.LSN, db pg.Oid, wanted map[pg.Oid]bool) (map[pg.Oid]mvcc.Range, error) {
 	from := set.First().Start
 	commits := map[pg.Oid]map[mvcc.Commit]int{} // 1 for a creation, -1 for a deletion, 0 for another write
+	// The first scan finds the deletions. The second, of the contents, only has to reach the start of the last
+	// deletion.
 	for _, catalog := range []pg.Oid{pgLargeobjectMetadata, pgLargeobject} {
 		last := from
 		err := s.scanCatalog(ctx, Span{Branch: set.Branch, From: from, To: until}, db, catalog, func(v *mvcc.Version) {
@@ -43,6 +48,7 @@ func (s *Source) DeletedLargeObjects(ctx context.Context, set *Set, until pg.LSN
 	}
 	intact := map[pg.Oid]mvcc.Range{}
 	for oid, effects := range commits {
+		// The list is newest first, so it begins with the deletion. Skip the members' writes that directly precede it.
 		list := slices.SortedFunc(maps.Keys(effects), func(a, b mvcc.Commit) int { return cmp.Compare(b.End, a.End) })
 		for set.Contains(list[1].XID) && effects[list[1]] == 0 {
 			list = list[1:]

@@ -9,13 +9,13 @@ import (
 )
 
 // This file turns the tuples that one transaction wrote and removed into net counts of inserted, updated and deleted
-// rows. It keeps only their digests. A row that was updated twice counts once, and one that was written with the same
-// values not at all.
+// rows, for Source.Transactions. It keeps only their digests, which are hashes of their stored values. A row that was
+// updated twice counts once, and one that was written with the same values not at all.
 
 // interim is a version that one transaction both wrote and replaced or deleted.
 type interim struct {
 	next              pageread.TupleID
-	inserted, deleted bool
+	inserted, deleted bool // it is the first version of its row; it is the last one
 }
 
 // ledger collects the tuples that one transaction removed from a table and added to it.
@@ -29,7 +29,7 @@ type ledger struct {
 type posting struct {
 	digest
 	key     uint64 // its keyDigest, unless an update wrote or replaced it
-	updated bool
+	updated bool   // an UPDATE wrote or replaced it
 }
 
 func newPosting(l layout, t heap.Tuple, updated bool) posting {
@@ -58,6 +58,7 @@ func (l *ledger) remove(layout layout, t heap.Tuple, updated bool) {
 	l.removed = append(l.removed, newPosting(layout, t, updated))
 }
 
+// pass enters an interim version.
 func (l *ledger) pass(v *mvcc.Version) {
 	if l.interim == nil {
 		l.interim = map[pageread.TupleID]interim{}
@@ -68,6 +69,8 @@ func (l *ledger) pass(v *mvcc.Version) {
 }
 
 // updatedThenDeleted counts the chains of versions that begin at an older row and end in a deletion.
+//
+// Those are all chains that end in a deleted interim version, less those that also begin with an inserted one.
 func (l *ledger) updatedThenDeleted() (n int64) {
 	for _, v := range l.interim {
 		if v.deleted {
@@ -83,8 +86,17 @@ func (l *ledger) updatedThenDeleted() (n int64) {
 	return n
 }
 
-// count returns the net numbers of rows. Tuples with the same stored values cancel, and a deletion and an insertion of
-// one key are an update. ok is false if only the rows' text can tell.
+// count returns the net numbers of rows. ok is false if only the rows' text can tell.
+//
+// If the transaction changed the table's file and the contents differ, the answer is known only if one side is empty.
+// Otherwise the removed and the added tuples are merged in the order of their digests:
+//
+//   - Tuples with equal digests cancel.
+//   - Tuples that differ only in their TOAST pointers may or may not be equal, so ok is false.
+//   - A removed tuple that has a successor is an update, unless its chain ends in a deletion.
+//   - A deletion and an insertion of one key are an update too.
+//
+// The tuples that remain are insertions and deletions.
 func (l *ledger) count(table *Table) (_ Count, ok bool) {
 	if was, is := l.files[earlier], l.files[later]; was != is {
 		return Count{Table: table, Inserted: is.rows, Deleted: was.rows}, was.rows == 0 || is.rows == 0
@@ -101,7 +113,7 @@ func (l *ledger) count(table *Table) (_ Count, ok bool) {
 		}
 		switch {
 		case len(rest) > 0 && rest[0].digest == r.digest:
-			rest[0].key = 0
+			rest[0].key = 0 // so that it is not paired again by its key
 			added, rest = added-1, rest[1:]
 		case len(rest) > 0 && rest[0].values == r.values:
 			return Count{}, false

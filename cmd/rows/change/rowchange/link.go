@@ -10,7 +10,10 @@ import (
 	"everpage/pageapi/mvcc"
 )
 
-// This file has what the readers of one transaction and of several share to tell the lives of rows.
+// This file has the helpers that decide whether an old and a new version with one key are the same row, and that turn a
+// change into a step of that row's life. rows.go uses them for one transaction, and netlinks.go and netrows.go for a
+// set. A rebuild is a commit that gave a table a new file. Its passage says whether the rows were copied, as by
+// CLUSTER, were removed, as by TRUNCATE, or cannot be traced.
 
 // examine reads the evidence of how a commit passed the rows of a table to a new file.
 func (c *comparison) examine(ctx context.Context, commit mvcc.Commit, p relationPair, t *Table) (*pageread.Rebuild, error) {
@@ -47,7 +50,8 @@ func (c *comparison) split(change Change, fn func(Change) error) error {
 	return fn(Change{Table: change.Table, Kind: Insert, New: change.New, NewTID: change.NewTID, NewXmin: change.NewXmin})
 }
 
-// setStep describes a change of the compared transaction as a life.
+// setStep sets Steps and Last of a change by the compared transaction, as NetChanges does for a set. There is one step,
+// which for an update lists the columns whose values were lost.
 func (c *comparison) setStep(change *Change) {
 	commit := c.transaction.commit()
 	s := Step{Event: rowlife.Event{

@@ -24,7 +24,7 @@ const matchMemory = 32 << 20
 // A matcher turns the rows that disappeared and those that appeared into net changes. It sorts both and joins them,
 // so its memory depends neither on their number nor on how many are equal.
 type matcher struct {
-	key, rest         []int // the columns that both sides have
+	key, rest         []int // indexes of the columns that both sides have: those of the key, and the others
 	columns           []Column
 	onlyUnique        bool     // different rows are paired only if no other row has their key
 	shared            [][]byte // a row with the latest key that several rows of one side had
@@ -92,6 +92,10 @@ func (m *matcher) flush(fn func(Change) error) error {
 
 // order is negative if the next deleted row has no partner, positive if the next inserted one has none, and 0 if they
 // are a pair. Among rows with one key, equal ones are paired first.
+//
+// If the keys are equal and the other values are not, the two rows are normally an update. But the smaller one is left
+// without a partner if the row after it has that key too, since that row may be an exact match. Without a key, or with
+// onlyUnique and a shared key, only equal rows are pairs.
 func (m *matcher) order(before, after *cursor) int {
 	switch {
 	case after.row == nil:
@@ -131,6 +135,7 @@ func (m *matcher) close() {
 	m.inserted.close()
 }
 
+// compare is the order of both sorts: by key, by the other values, and then by location, which makes it deterministic.
 func (m *matcher) compare(a, b storedRow) int {
 	if order := compareColumns(m.key, a.values, b.values); order != 0 {
 		return order
@@ -216,6 +221,7 @@ func (s *sorter) add(r storedRow) error {
 	return nil
 }
 
+// spill appends the rows in memory to the file as one sorted run.
 func (s *sorter) spill() (err error) {
 	if s.file == nil {
 		if s.file, err = spoolfile.Create(); err != nil {
@@ -236,6 +242,7 @@ func (s *sorter) spill() (err error) {
 	return err
 }
 
+// encode appends a row's record. Its first field has the table's index, the TID and the xmin, and the values follow.
 func (s *sorter) encode(b []byte, r storedRow) []byte {
 	table := slices.Index(s.tables, r.table)
 	if table < 0 {

@@ -30,6 +30,9 @@ func (t *Transaction) note(c pageapi.CommitWrites) {
 	}
 }
 
+// selectXIDs implements Select for a list of IDs. The first ID determines the lineage, on which the others are looked
+// up in one request. An ID without a commit record goes through findCommit, which finds its parent or says why it
+// fails.
 func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.TransactionID) (*Set, error) {
 	first, err := s.findCommit(ctx, branch, xids[0])
 	if err != nil {
@@ -86,6 +89,7 @@ func (s *Source) complete(ctx context.Context, set *Set) error {
 			return err
 		}
 	}
+	// A first write from before the retained history cannot bound a search, so it becomes 0.
 	for _, t := range set.Transactions {
 		if t.First != 0 && t.First < set.First().Start {
 			if _, err := s.moment(ctx, set.Branch, t.First); pageapi.CodeOf(err) == pageapi.OutOfWindow {
@@ -98,7 +102,11 @@ func (s *Source) complete(ctx context.Context, set *Set) error {
 	return nil
 }
 
-// completeUnnoted halves a list of transactions until no subtransaction commits among them, or one is left.
+// completeUnnoted completes members that have no notes. All get the first write of the one with the oldest xid.
+//
+// Finding the subtransactions of each member separately would read pg_xact twice for each. So it examines a whole part
+// of the list at once: if as many xids became committed as there are commit records, no subtransaction is among them.
+// Otherwise it halves the part, down to single transactions.
 func (s *Source) completeUnnoted(ctx context.Context, branch uint32, members []*Transaction) error {
 	oldest := slices.MinFunc(members, func(a, b *Transaction) int { return int(int32(a.XID - b.XID)) })
 	first, err := pageread.FirstWrite(ctx, s.Pages, branch, oldest.XID, members[0].Start)

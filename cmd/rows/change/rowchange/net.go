@@ -66,6 +66,7 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 			}
 		}
 	}
+	// If the members left no other trace, they probably wrote tables of which the history shows nothing.
 	if len(c.report.Tables)+len(c.report.Events)+len(c.report.Unreadable) == 0 && !c.wrote {
 		c.report.Unreadable = c.unknown
 	} else if len(c.unknown) > 0 {
@@ -89,6 +90,7 @@ func (n *netting) writersOf(db, number pg.Oid) []*Transaction {
 	return slices.Concat(n.writers[filenode{db, number}], n.writers[filenode{}])
 }
 
+// lookUpTables adds each table of the filter to the scope of its database.
 func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*scope) error {
 	for _, name := range n.Tables {
 		name, err := n.source.spell(ctx, name, n.before, n.after)
@@ -108,6 +110,9 @@ func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*scope)
 }
 
 // findWriters sets n.writers, and returns the databases that the members may have written. 0 stands for any.
+//
+// The files of a Plain member are known from the nodes' notes. Any other member counts as a writer of every file that
+// changed around its time, or of all files if the history does not reach back to its first write.
 func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) (map[pg.Oid]bool, error) {
 	written := map[pg.Oid]bool{}
 	add := func(file pg.RelFileLocator, members ...*Transaction) {
@@ -148,6 +153,9 @@ func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) 
 }
 
 // database emits the changes in one database.
+//
+// It groups the tables that members may have affected into trees, and reads one tree at a time. A damaged page, an SQL
+// error of a clone or an inexact result makes only that tree unreadable. Any other error ends the call.
 func (n *netting) database(ctx context.Context, t *scope) error {
 	if err := t.readSchema(ctx); err != nil {
 		return err
@@ -214,6 +222,9 @@ func (n *netting) mayAffect(t *scope, table pg.Oid) bool {
 }
 
 // checkReadable reports a table whose rows are not in the history.
+//
+// The table is unreadable if the user named it, or if its blocks changed around the members' commits. Otherwise it goes
+// to n.unknown, unless it is a foreign table.
 func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Definitions) error {
 	for _, d := range list {
 		reason, written := pageread.WhyUnreadable(d.Relation), t.covers(d)
@@ -240,6 +251,9 @@ func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Def
 }
 
 // events reports what the members did to system catalogs, one commit after another.
+//
+// The versions of the catalogs' rows tell which members ran DDL. Each of those is then compared on its own, without
+// rows. If the filter names tables, only the events of the selected ones are kept.
 func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool) (err error) {
 	members := map[*Transaction]bool{}
 	for _, p := range t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == 'r' }) {

@@ -17,7 +17,7 @@ import (
 // netTable describes a table for all the changes of a set, although its columns may differ between them.
 type netTable struct {
 	timeline.Definitions
-	described   *Table
+	described   *Table                   // nil until versionGraph.describe has set it and the next four fields
 	missing     map[int][]byte           // by attnum: the values of rows that are older than the column
 	computed    int                      // the last column that another transaction added by a rewrite, or 0
 	lasting     []int                    // the indexes in described.Columns of those that exist throughout
@@ -25,8 +25,14 @@ type netTable struct {
 	transient   map[int]pg.TransactionID // by attnum: the member that dropped a column which another member added
 }
 
-// describe sets the fields of t. Only DDL from the first to the last member that changed the tree counts. A column that
-// another transaction added in between is an ordinary one, and one that it dropped is left out.
+// describe sets the fields of t. Only DDL from the first to the last member that changed the tree counts. A column's
+// life is the definitions of that time that have it. A column that does not exist throughout is treated as follows:
+//
+//   - If a member added it or dropped it, it is marked as Added or Dropped. If members did both, it is left out.
+//   - If another transaction added it, it is an ordinary column, in which older rows have its default. If that
+//     transaction rewrote the table, their values are unknown; see checkComplete.
+//   - If another transaction dropped it, it is left out with a note. If another column took its name, the table is
+//     inexact.
 func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 	if t.described != nil {
 		return nil
@@ -100,6 +106,9 @@ func (t *netTable) findKey(first, last *timeline.Definition) {
 }
 
 // describeColumn describes a column that all of some definitions have.
+//
+// The name and the type come from the last definition. The first one supplies the old name and type, and the value of
+// rows that are older than the column, which a later rewrite would have cleared.
 func (g *versionGraph) describeColumn(ctx context.Context, life timeline.Definitions, number int) (c Column, err error) {
 	var old Column
 	for i, d := range slices.Compact(timeline.Definitions{life[0], life.Last()}) {
@@ -169,6 +178,9 @@ func (n *netting) transientColumns(list timeline.Definitions) map[int]pg.Transac
 }
 
 // checkBetween fails if a Change cannot express what other transactions did to a row, given its first version.
+//
+// That is so if a member added a column, another transaction stored a value in it, and a member dropped it. The column
+// is not among the described ones, so an undo would silently lose that value.
 func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error {
 	var previous *rowVersion
 	for v := first; v != nil && len(list) > 0; previous, v = v, v.next {

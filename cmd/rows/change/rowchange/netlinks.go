@@ -13,16 +13,23 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file links the versions of a graph that no update chain connects.
+// This file links the versions of a graph (graph.go) that no update chain connects. A chain breaks where a row is
+// copied into a new file, which is called a rebuild, where it moves to another partition, and where it is deleted and
+// inserted again. Each break leaves two loose ends: a removed version without a successor, and an added one without a
+// predecessor.
+//
+// linkKeys sorts the loose ends by key, and package rowlife decides which pairs are one row. For example, if member X
+// updates a row, another transaction runs CLUSTER, and member Y updates the copy, X's version is linked to the copy.
 
 // looseEnd is a version that no update chain continues, or that none leads to.
 type looseEnd struct {
-	key     [15]byte // a hash
+	key     [15]byte // a hash of the columns that identify the row
 	side    int8     // earlier for the end of a chain, later for a beginning
-	values  uint64   // a hash of all of them
+	values  uint64   // a hash of the columns that exist throughout
 	version *rowVersion
 }
 
+// commit returns the commit that removed or added the version.
 func (e looseEnd) commit() *commitRef {
 	if side(e.side) == earlier {
 		return e.version.died
@@ -30,7 +37,8 @@ func (e looseEnd) commit() *commitRef {
 	return e.version.born
 }
 
-// looseEnds yields those that members made, or that commits made by moving rows or replacing a table's file.
+// looseEnds yields the loose ends that members made, or that other commits made by moving rows or replacing a table's
+// file.
 func (g *versionGraph) looseEnds(yield func(looseEnd) bool) {
 	for v := range versionsIn(g.files...) {
 		f := v.block.file
@@ -67,6 +75,8 @@ func (g *versionGraph) examineRebuilds(ctx context.Context) error {
 
 // linkKeys links the versions that have the same key, or without a key, the same values.
 func (g *versionGraph) linkKeys(ctx context.Context) error {
+	// An addition before the first removal has no partner, nor has a removal after the last addition. Skipping those
+	// saves printing them, so a set that only deletes prints nothing here.
 	firstRemoved, lastAdded := g.after.LSN+1, pg.LSN(0)
 	for e := range g.looseEnds {
 		if side(e.side) == earlier {
@@ -121,6 +131,8 @@ func (g *versionGraph) linkKeys(ctx context.Context) error {
 // linkEqual links the loose ends of one key, which are in commit order. A key is unique only within its table, so it
 // connects partitions only if one commit moved just one row with it.
 func (g *versionGraph) linkEqual(ends []looseEnd) {
+	// Versions are paired within a scope. One member may bring back what another removed, but any other transaction can
+	// continue only a row that it removed itself.
 	type scope struct {
 		table  *netTable
 		commit *commitRef // nil for all members
@@ -152,6 +164,9 @@ func (g *versionGraph) linkEqual(ends []looseEnd) {
 
 // predecessor returns the index of the removed version that an added one continues, or -1. Rows that another transaction
 // deleted are not continued, even if they return. Without Filter.Lives, members' versions are also paired by key alone.
+//
+// A row that was deleted and inserted with equal values is continued only between members with the same label. Without
+// a key, very many rows can be equal, so only the latest maxTried are considered.
 func (g *versionGraph) predecessor(removed []looseEnd, added looseEnd) int {
 	const maxTried = 16
 	selected := added.commit().selected
@@ -184,6 +199,7 @@ func decide(removed, added looseEnd) rowlife.Link {
 	return rowlife.Decide(passage, removed.values == added.values)
 }
 
+// linkMove links the two sides of a move between partitions, if a commit has exactly one candidate for each.
 func linkMove(moved, added []*rowVersion) {
 	if len(moved) != 1 || len(added) != 1 {
 		return

@@ -11,8 +11,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file turns the linked versions of a row (graph.go) into a Change with its steps. Versions are printed in batches,
-// so each is queued with a function that takes its text. Those functions run in order, and build up a netRow.
+// This file turns the linked versions of a row (graph.go) into a Change with its steps. Versions are printed in
+// batches, so each is queued with a function that takes its text. Those functions run in order, and build up a netRow.
+//
+// For example, members X and Y update a row from v0 to v1 and v2, another transaction writes v3, and member Z deletes
+// it. There are three transitions, each of which becomes a step, and v1 is never printed:
+//
+//	v0 to v2, by X and Y   netRow.removed(v0), added(v2)
+//	v2 to v3, by another   passed(v3)
+//	v3 to nothing, by Z    removed(v3), finish
 
 // print queues a version. then receives its values at an LSN, in the order of its Table.Columns.
 func (g *versionGraph) print(ctx context.Context, v *rowVersion, at pg.LSN, then func([][]byte) error) error {
@@ -48,7 +55,7 @@ type transition struct {
 func (g *versionGraph) transitions(list []transition, first *rowVersion) []transition {
 	add := func(t transition) {
 		switch n := len(list); {
-		case t.end == nil, n == 0 && !t.end.selected:
+		case t.end == nil, n == 0 && !t.end.selected: // outside the span, or before the first member
 		case g.written == nil && n > 0 && t.end.selected && list[n-1].end.selected && list[n-1].end.label.Equal(t.end.label):
 			list[n-1].new, list[n-1].end = t.new, t.end
 		default:
@@ -74,6 +81,7 @@ func (g *versionGraph) transitions(list []transition, first *rowVersion) []trans
 	return list
 }
 
+// emitRows emits every row of the graph. A row begins at a version to which no other one is linked.
 func (g *versionGraph) emitRows(ctx context.Context) error {
 	var list []transition
 	for first := range versionsIn(g.files...) {
@@ -142,6 +150,9 @@ func (v *rowVersion) place(at pg.LSN) Place {
 }
 
 // attachTuples sets Place.Tuple where a trace compares it. Each is visible at another LSN, so reading them again is slow.
+//
+// A trace (package rowtrace) follows a row on to the present. It gets the last version of a deleted row, and the
+// version before each step that an undo has reverted.
 func (r *netRow) attachTuples(c *Change) (err error) {
 	if c.Kind == Delete {
 		if c.Last.Tuple, err = r.tuple(r.last); err != nil {
@@ -175,11 +186,12 @@ type netRow struct {
 	nulled      []int    // the added columns in which another transaction replaced the default by NULL
 
 	// Of the latest selected step.
-	old       *timeline.Definition
+	old       *timeline.Definition // under which its old version was read
 	oldValues [][]byte
-	unwritten bool
+	unwritten bool // it only dropped columns
 }
 
+// step returns the latest step.
 func (r *netRow) step() *Step { return &r.steps[len(r.steps)-1] }
 
 // othersWrote reports whether the value of a column may be another transaction's.
@@ -190,7 +202,13 @@ func (r *netRow) othersWrote(column int) bool {
 	return slices.ContainsFunc(r.steps, func(s Step) bool { return !s.Selected && slices.Contains(s.Changed, column) })
 }
 
-// removed takes the version that a selected transition begins with.
+// removed takes the version that a selected transition begins with, and opens a step, unless the previous one goes on.
+// The step's old values are what an undo would restore, so two kinds of column are adjusted:
+//
+//   - A column that an earlier member dropped has no value in this version. It gets the one from the previous selected
+//     step, or else that of its successor, the column that took its name.
+//   - A column that a member added gets nil, which stands for its default, unless another transaction may have stored
+//     the value. A NULL that another transaction stored cannot be expressed, so it is recorded for finish to check.
 func (r *netRow) removed(t transition, values [][]byte) {
 	if len(r.steps) > 0 && r.step().Selected && r.step().Label.Equal(t.end.label) { // the row was only copied in between
 		r.unwritten = r.unwritten && t.old == t.new
@@ -227,7 +245,8 @@ func (r *netRow) removed(t transition, values [][]byte) {
 	r.unwritten = t.old == t.new
 }
 
-// added takes the version that a selected transition ends with.
+// added takes the version that a selected transition ends with, and completes the step. For an update, it lists the
+// columns whose values the step lost.
 func (r *netRow) added(t transition, values [][]byte) {
 	if t.old == nil {
 		r.steps = []Step{{Event: rowlife.Event{Label: t.end.label, Kind: Insert, At: t.start.Start, Selected: true}}}
@@ -251,6 +270,9 @@ func (r *netRow) added(t transition, values [][]byte) {
 }
 
 // passed takes a version that another transaction wrote. A rebuild that changes no value is no step.
+//
+// Any other write that changes no value restates the row. A write to the successor of a dropped column also counts as a
+// write to that column. The event joins the previous step if that can absorb it.
 func (r *netRow) passed(t transition, values [][]byte) {
 	event := rowlife.Event{Label: t.end.label, Kind: Update, XID: t.end.XID, At: t.start.Start, Old: r.previous, New: values}
 	columns := t.new.table().Columns
@@ -276,6 +298,9 @@ func (r *netRow) passed(t transition, values [][]byte) {
 }
 
 // finish emits the row, after its last transition.
+//
+// The last step determines the kind and the values of the Change. A row that one step both inserted and deleted is no
+// change.
 func (r *netRow) finish(t transition) error {
 	s := r.step()
 	c := Change{Table: s.To.Table, XID: t.end.XID, Steps: r.steps, Last: s.To}

@@ -27,6 +27,9 @@ func (o *output) advance(done, total int) {
 }
 
 // wanted is false for an update that changed no value that the filter asks for.
+//
+// Insertions, deletions and rows with several steps are always wanted. A single update is wanted if it changed a value,
+// if it wrote the row and Unchanged is set, or if it lost a value to a dropped column and DroppedColumns is set.
 func (f Filter) wanted(c *Change) bool {
 	columns := c.Table.Columns
 	if c.Kind != Update || len(c.Steps) > 1 {
@@ -51,6 +54,8 @@ func (f Filter) Differs(c *Change) bool {
 
 // losesValue reports whether dropping a column loses anything of a row. NULL counts where the row could get a default
 // instead: from the column's successor, or from its type, which may be a domain unless it is built in.
+//
+// Types are printed under the search path pg_catalog, so a dot in the name marks one that is not built in.
 func (f Filter) losesValue(t *Table, dropped int, value []byte) bool {
 	c := &t.Columns[dropped]
 	return value != nil || successor(t.Columns, dropped) >= 0 || strings.Contains(c.Type, ".") || (f.Succeeded != nil && f.Succeeded(t, c))
@@ -62,6 +67,7 @@ func successor(columns []Column, dropped int) int {
 	return slices.IndexFunc(columns, func(c Column) bool { return !c.Dropped && (c.Name == d.Name || c.Name == d.OldName) })
 }
 
+// emit counts a wanted change, and passes it to the caller.
 func (o *output) emit(change Change) error {
 	if !o.wanted(&change) {
 		return nil

@@ -25,11 +25,12 @@ import (
 type printer struct {
 	clones   *clones
 	database *database
-	conns    [2]*pgconn.PgConn
-	tables   map[pg.Oid]*Table
-	spools   [2]stored.Spool
+	conns    [2]*pgconn.PgConn // by side; nil where the database does not exist
+	tables   map[pg.Oid]*Table // the roots of partition trees that have been described
+	spools   [2]stored.Spool   // by side: tuples that the clone can print without reading their pages
 }
 
+// connect waits for both clones and connects to them, unless that was done before. The settings favor plain TID scans.
 func (p *printer) connect(ctx context.Context) error {
 	p.clones.launch(ctx)
 	for i, name := range []string{p.database.old.Database, p.database.new.Database} {
@@ -66,7 +67,8 @@ func (p *printer) close(ctx context.Context) {
 	}
 }
 
-// describe sets l.table.
+// describe sets l.table and l.queries. Both queries return the merged columns, with NULL for those that their side
+// lacks.
 func (p *printer) describe(ctx context.Context, l *leaf) error {
 	if l.table != nil {
 		return nil
@@ -148,6 +150,7 @@ func (p *printer) table(ctx context.Context, pair relationPair, root *Table) (t 
 	return t, sides, err
 }
 
+// columnsOf returns a table's stored columns, each with the value that rows older than the column have in it.
 func columnsOf(ctx context.Context, conn *pgconn.PgConn, table pg.Oid) ([]Column, error) {
 	rows, err := session.Query(ctx, conn, `SELECT attnum, attname, format_type(atttypid, atttypmod), attgenerated <> '', attidentity,
 			atthasmissing, array_to_string(attmissingval, '')
@@ -205,6 +208,8 @@ func (c *Column) setOld(name, typ string) {
 }
 
 // sortLike puts the columns of a partition into the order of its root's.
+//
+// Columns that the root lacks go last, since their index -1 is converted to the largest uint.
 func sortLike(columns []Column, root *Table) {
 	position := func(c Column) uint {
 		return uint(slices.IndexFunc(root.Columns, func(r Column) bool { return r.Name == c.Name && r.Dropped == c.Dropped }))
@@ -212,7 +217,9 @@ func sortLike(columns []Column, root *Table) {
 	slices.SortStableFunc(columns, func(a, b Column) int { return cmp.Compare(position(a), position(b)) })
 }
 
-// keyOf must agree with tabledef.Table.Key.
+// keyOf returns the indexes in t.Columns of the table's key. The query finds the valid unique indexes on plain columns
+// that cover all rows and cannot contain NULL. It prefers the primary key, then the replica identity, then the fewest
+// columns, then the lowest OID. This choice must agree with tabledef.Table.Key.
 func keyOf(ctx context.Context, conn *pgconn.PgConn, t *Table) (key []int, err error) {
 	rows, err := session.Query(ctx, conn, `SELECT unnest(columns) FROM (
 		SELECT columns FROM pg_index, LATERAL (SELECT (indkey::int2[])[0:indnkeyatts - 1]) k(columns)

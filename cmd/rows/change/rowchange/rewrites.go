@@ -16,6 +16,15 @@ import (
 
 // afterRewrites adds the commit that began a definition by a rewrite, if it went on to write rows of the wanted kinds.
 // A new file has only copies until the table's row in pg_class names it.
+//
+// old is the definition before that commit. The transaction may have rewritten the table several times, and each new
+// file is examined in two steps:
+//
+//  1. Search for the position at which a row of pg_class first named the file.
+//  2. Visit the tuples in the blocks that changed after that. One that the transaction removed shows an update or a
+//     delete. One that it wrote shows an insert, unless an UPDATE made it or it was there at that position.
+//
+// The user's condition can be tested only in the last file. If the outcome depends on another one, the selection fails.
 func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, d *timeline.Definition) error {
 	commit := d.Began
 	m, err := r.source.moment(ctx, r.after.At.Branch, commit.Start)

@@ -89,6 +89,9 @@ func (c *comparison) noteLostDefault(l *leaf) {
 }
 
 // exchangeRows reports whether a row that left one partition is recognized in another.
+//
+// Both must have the same columns and key, and must have stayed in their tree, unless the contents of one name are
+// compared. Rows do not move between inheritance children, so those are excluded unless the user named them.
 func (d *database) exchangeRows(a, b *leaf) bool {
 	stayed := func(l *leaf) bool { return l.both() && d.old.Root(l.old).Oid == d.new.Root(l.new).Oid }
 	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
@@ -128,6 +131,8 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 		}
 	}
 	gone, fresh := into(l.gone, earlier), into(l.fresh, later)
+	// was and is say at which moments the leaf's rows count. In a span with named tables, those are the moments at
+	// which it belongs to one of them. Unless both count and the file is the same, all its rows are gone or fresh.
 	was, is := l.old != nil, l.new != nil
 	if d := p.database; d.named != nil && d.contents == nil && !c.oneCommit {
 		was, is = d.old.Under(l.latest().Oid, d.named), d.new.Under(l.latest().Oid, d.named)
@@ -176,6 +181,8 @@ func (c *comparison) emitUnwritten(ctx context.Context, p *printer, l *leaf) err
 	return c.emitUpdates(ctx, p, l, tids, tids)
 }
 
+// scanChains is scanLeaf for one commit in one file. It follows the chains of gone tuples in batches, and emits the
+// updates. The scan reports their new versions as fresh too, so those are removed from l.fresh at the end.
 func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh pageread.TupleFunc) error {
 	f := &follower{after: c.after, file: l.new.File, pages: map[pg.BlockNumber]pg.Page{}, moved: l.moved}
 	successors := pageread.TIDSet{}
@@ -246,6 +253,7 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 // emitUnchained emits the remaining tuples of some tables. A key is unique only within its table, so rows are paired there
 // first. What is left is paired across the tables where the key leaves no doubt.
 func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*leaf) error {
+	// leaves reports whether a row may have left a partition. For one commit, the old tuple's header says so.
 	leaves := func(l *leaf) bool { return len(l.moved) > 0 || (!c.oneCommit && len(l.gone) > 0) }
 	var across *matcher
 	if len(group) > 1 && slices.ContainsFunc(group, leaves) && slices.ContainsFunc(group, func(l *leaf) bool { return len(l.fresh) > 0 }) {
@@ -269,6 +277,8 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 		return nil
 	}
 	return across.flush(func(change Change) error {
+		// For one commit, every old row here has moved. If no other partition has its key, the move changed the key or
+		// the key is ambiguous, so the row cannot be traced.
 		rekeyed := change.Kind == Delete || (change.Kind == Update && change.Moved == nil)
 		switch {
 		case !c.oneCommit:

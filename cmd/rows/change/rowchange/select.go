@@ -21,6 +21,7 @@ import (
 // of rows show in the nodes' notes, or else in the tuples, on which a clone also tests the user's condition. Without a
 // table, destructive.go does the search.
 
+// writeKinds has the valid elements of Selection.Kinds, with their bits in the nodes' notes. DDL has none.
 var writeKinds = map[string]pageapi.WriteKinds{"insert": pageapi.Inserts, "update": pageapi.Updates, "delete": pageapi.Deletes, "truncate": 0, "drop": 0}
 
 // Select finds transactions. The set may be empty. The caller keeps garbage collection away from them.
@@ -79,8 +80,8 @@ func (s Selection) writes() (kinds pageapi.WriteKinds) {
 type selector struct {
 	Selection
 	*comparison
-	since pg.LSN // as in Span
-	found map[pg.LSN]*Transaction
+	since pg.LSN                  // as in Span
+	found map[pg.LSN]*Transaction // by the ends of their commit records
 }
 
 func (r *selector) add(c mvcc.Commit) {
@@ -108,6 +109,9 @@ func (r *selector) run(ctx context.Context) error {
 }
 
 // touching adds the transactions that changed one table.
+//
+// It searches in three places: the commits that redefined the table (redefinitions), the writes to each of its files
+// (writers), and the writes that followed a rewrite within one transaction (afterRewrites).
 func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 	name, err := r.source.spell(ctx, name, r.before, r.after)
 	if err != nil {
@@ -160,6 +164,9 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 }
 
 // redefinitions adds the commits that began and ended a table's i-th definition, if they are of the wanted kinds.
+//
+// A commit that created or truncated the table has inserted all rows that the table has afterwards. With a condition, a
+// truncation or a drop counts if one of the rows before it matches, and any other alteration does not count.
 func (r *selector) redefinitions(ctx context.Context, values *valueReader, list timeline.Definitions, i int) error {
 	d := list[i]
 	byRows := func(commit mvcc.Commit, at pg.LSN) error { // adds the commit if one of the table's rows matches
@@ -231,6 +238,8 @@ func (r *selector) test(ctx context.Context, values *valueReader, d *timeline.De
 // nodes' notes are incomplete.
 func (r *selector) writers(ctx context.Context, values *valueReader, files map[pg.RelFileLocator]timeline.Definitions) error {
 	kinds := r.writes()
+	// unclear has the commits that their notes do not decide. The pages around those, and in the gaps, are scanned
+	// below.
 	var unclear []*Transaction
 	gaps, err := r.source.Pages.Writes(ctx, r.after.At, r.before.LSN, func(c pageapi.CommitWrites) error {
 		wrote := slices.ContainsFunc(c.Files, func(f pageapi.FileWrites) bool {
@@ -275,6 +284,8 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 func (r *selector) scan(ctx context.Context, values *valueReader, list timeline.Definitions, w window) error {
 	file, extent, kinds := list[0].File, list.Extent(), r.writes()
 	var failure error
+	// A version is evidence for two commits: the one that wrote it, by an insert or an update, and the one that removed
+	// it, by a delete or an update. For each, it is tested at a position at which it is visible.
 	visit := func(v *mvcc.Version) {
 		test := func(c mvcc.Commit, kind pageapi.WriteKinds, updated bool, at pg.LSN) {
 			if updated {

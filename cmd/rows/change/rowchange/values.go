@@ -25,8 +25,8 @@ import (
 type valueReader struct {
 	*scope
 	clones   *clones
-	printers map[pg.LSN]*stored.Printer
-	shapes   map[pg.LSN]func(pg.Oid) tabledef.Shape
+	printers map[pg.LSN]*stored.Printer             // by the positions of their clones
+	shapes   map[pg.LSN]func(pg.Oid) tabledef.Shape // by position: the enum labels and composite attributes of each type
 
 	pending   []*tupleValues
 	bytes     int    // of pending, once it is detoasted
@@ -57,6 +57,7 @@ func (r *valueReader) print(ctx context.Context, d *timeline.Definition, t heap.
 	if err != nil {
 		return err
 	}
+	// Estimate the size after detoasting, so that a batch of small tuples with large values stays bounded.
 	for i, v := range values {
 		const overhead, compressed, sizeMask = 100, 2, 1<<30 - 1
 		switch a := &d.Attributes[i]; {
@@ -84,6 +85,8 @@ func (r *valueReader) test(ctx context.Context, d *timeline.Definition, t heap.T
 	})
 }
 
+// flush detoasts the pending tuples, prints or tests them in groups of one definition, and then calls their functions
+// in the order in which they were queued.
 func (r *valueReader) flush(ctx context.Context) error {
 	batch, groups := r.pending, map[*timeline.Definition][]*tupleValues{}
 	r.pending, r.bytes = nil, 0
@@ -113,6 +116,7 @@ func (r *valueReader) flush(ctx context.Context) error {
 	return nil
 }
 
+// detoast replaces stored values with their contents. Those in TOAST tables are fetched concurrently.
 func (r *valueReader) detoast(ctx context.Context, batch []*tupleValues) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(16)
@@ -140,6 +144,7 @@ func (r *valueReader) detoast(ctx context.Context, batch []*tupleValues) error {
 	return group.Wait()
 }
 
+// project returns the values that a group of tuples has in some columns.
 func project(group []*tupleValues, columns []tabledef.Attribute) [][][]byte {
 	rows := make([][][]byte, len(group))
 	for i, t := range group {
@@ -151,6 +156,7 @@ func project(group []*tupleValues, columns []tabledef.Attribute) [][][]byte {
 	return rows
 }
 
+// printGroup replaces the values of a group with their texts. Different columns may need different clones.
 func (r *valueReader) printGroup(ctx context.Context, d *timeline.Definition, columns []tabledef.Attribute, group []*tupleValues) error {
 	byPrinter := map[*stored.Printer][]tabledef.Attribute{}
 	for _, a := range columns {
@@ -175,6 +181,7 @@ func (r *valueReader) printGroup(ctx context.Context, d *timeline.Definition, co
 	return nil
 }
 
+// testGroup removes the function of each tuple that fails the condition. One clone must know the types of all columns.
 func (r *valueReader) testGroup(ctx context.Context, d *timeline.Definition, columns []tabledef.Attribute, group []*tupleValues) error {
 	p, err := r.earliestPrinter(ctx, d, columns...)
 	if err != nil {

@@ -25,6 +25,8 @@ type window struct {
 }
 
 // windows groups transactions, which are in commit order, so that long stretches between them need not be read.
+//
+// A new window begins after a gap of more than 1 MiB of WAL, or of more than 1/256 of the whole span if that is longer.
 func windows(transactions []*Transaction) (list []window) {
 	const minGap, maxWindows = 1 << 20, 256
 	for i, t := range transactions {
@@ -40,9 +42,17 @@ func windows(transactions []*Transaction) (list []window) {
 
 // readPoints returns for each block the positions in a window at which it has all tuples that the members wrote or
 // removed. Nothing prunes those before their commit, so a page is read just before the first removal after that.
+//
+// It walks the list of each page's versions backward, without reading the page. The possible positions are the end of
+// the window, and the LSN before each record that may have removed tuples. A write by a member makes the first of them
+// at or after its commit necessary. In this example, the page is read at 39 for X, and at the end for Y:
+//
+//	10 X updates   20 prune   30 X commits   40 prune   50 prune   60 Y updates   70 Y commits
+//
+// A block that no member wrote gets nil. If the members' first write is unknown, every block gets the whole window.
 func (w window) readPoints(ctx context.Context, pages *pageapi.Client, set *Set, file pg.RelFileLocator, blocks []pg.BlockNumber) ([][]mvcc.Range, error) {
 	begun := slices.SortedFunc(slices.Values(w.members), func(a, b *Transaction) int { return cmp.Compare(a.First, b.First) })
-	lastCommit := make([]pg.LSN, len(begun)+1) // of the first i of begun
+	lastCommit := make([]pg.LSN, len(begun)+1) // lastCommit[i] is the latest commit among begun[:i]
 	for i, t := range begun {
 		lastCommit[i+1] = max(lastCommit[i], t.End)
 	}

@@ -18,7 +18,7 @@ type RowID struct {
 	XID   pg.TransactionID // of that transaction
 }
 
-// RowID needs Filter.Lives.
+// RowID returns the ID of the changed row. The change must have been read with Filter.Lives.
 func (c *Change) RowID() RowID {
 	id := RowID{TID: c.Last.TID, Xmin: c.Last.Xmin, XID: c.XID}
 	if c.Last.Table != nil {

@@ -46,8 +46,8 @@ type definition struct {
 
 type column struct {
 	tabledef.Attribute
-	base  pg.Oid // Type, unless that is a domain
-	shape tabledef.Shape
+	base  pg.Oid         // Type, unless that is a domain
+	shape tabledef.Shape // the enum labels and composite attributes that its text depends on
 }
 
 // printsAs reports whether the values of a column have the same text in a later form of it.
@@ -119,6 +119,9 @@ type class struct {
 type catalogScan struct{ *tabledef.Scanner }
 
 // define reads the table's definition at an LSN.
+//
+// The definition is empty if the table or its database does not exist then. A partition may number its columns
+// differently from its parent, so each leaf's columns are matched by name and type.
 func (r *reader) define(ctx context.Context, at pg.LSN) (*definition, error) {
 	cluster, err := r.past.Cluster(ctx, at)
 	if err != nil {
@@ -255,6 +258,8 @@ func (s catalogScan) indexes(ctx context.Context, classes map[pg.Oid]class, colu
 			return
 		}
 		x := index{file: c.file, unique: row.Unique, width: len(row.Columns)}
+		// The search compares values by their type's default order under the column's collation. So it can use the
+		// index only up to the first expression, other operator class or other collation.
 		for i, number := range row.Columns {
 			position := int(number) - 1
 			if position < 0 || position >= len(columns[table]) {

@@ -35,13 +35,13 @@ type keyColumn struct {
 type keyPart struct {
 	printer  *stored.Printer
 	column   column
-	text     string
+	text     string                 // the typed value, as its type prints it
 	local    func(value []byte) int // if the order is known here
 	exact    bool                   // equal values have the bytes of text
 	sortable bool                   // this machine's collation is the one that the primary's indexes were built with
 
 	mu    sync.Mutex
-	known map[string]int
+	known map[string]int // the clone's earlier answers, by value
 }
 
 // maxKnown bounds keyPart.known.
@@ -50,6 +50,8 @@ const maxKnown = 100_000
 // invalidValue says that a column's type has no such value.
 type invalidValue struct{ error }
 
+// newKeyPart has the clone parse the typed value, and chooses how to compare with it. Integers and UUIDs are ordered
+// here. Text under a deterministic collation is tested for equality here, but ordered by the clone.
 func newKeyPart(ctx context.Context, p *stored.Printer, c column, typed string) (*keyPart, error) {
 	text, err := session.Encode(ctx, p.Conn, typed)
 	if err != nil {
@@ -176,6 +178,7 @@ func (k key) filter(ctx context.Context, l *leaf, tuples []mvcc.Tuple) ([]mvcc.T
 	return tuples, nil
 }
 
+// matchesRow reports whether a row that has passed filter has the key, now that its TOAST values have been fetched.
 func (k key) matchesRow(ctx context.Context, row [][]byte) (bool, error) {
 	for _, c := range k {
 		if orders, err := c.equal(ctx, row[c.position:][:1]); err != nil || orders[0] != 0 {
@@ -186,6 +189,8 @@ func (k key) matchesRow(ctx context.Context, row [][]byte) (bool, error) {
 }
 
 // bestIndex returns a search of the index that narrows the key down most, or nil.
+//
+// That is a unique index whose columns are all in the key, or else the one with the most leading columns in it.
 func (k key) bestIndex(l *leaf) *mvcc.Index {
 	var best *mvcc.Index
 	for _, x := range l.indexes {

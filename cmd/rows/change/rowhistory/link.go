@@ -24,6 +24,16 @@ func (r *reader) noteLink(ctx context.Context, v *Version, before, after state) 
 }
 
 // link relates the tuples that had the key before and after a commit.
+//
+// The cases are, in order:
+//
+//   - No commit lies between them, so it is the same row.
+//   - They are in different partitions. It is the same row if an UPDATE moved it.
+//   - They are in one file. It is the same row if t_ctid leads from the old tuple to the new one, in any number of
+//     steps.
+//   - The table got a new file. pageread.FileChange examines whether the commit copied the rows with their keys.
+//
+// A row that was deleted and inserted instead counts as the same only if its values are equal.
 func (r *reader) link(ctx context.Context, commit mvcc.Commit, before, after state) (rowlife.Link, error) {
 	old, next := before.tuple, after.tuple
 	equal := !changed(before, after)

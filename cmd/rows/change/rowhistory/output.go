@@ -69,6 +69,7 @@ func (h *History) Print(w io.Writer, span rowout.Span, o rowout.Options, flags s
 	return errors.Join(err, out.Flush())
 }
 
+// decode converts the history from the database's encoding to UTF-8.
 func (h *History) decode(span rowout.Span, d *rowout.Decoder) (r *report, err error) {
 	text := func(s string) string {
 		if err == nil {
@@ -133,6 +134,8 @@ func (r *report) printCSV(w io.Writer, o rowout.Options) error {
 	return nil
 }
 
+// printTable writes the report for a terminal. previous is the row before the first version that is shown, if the limit
+// omitted any. It ends with the command that shows the whole of the last transaction.
 func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object, flags string) error {
 	var conditions []string
 	for _, k := range key {

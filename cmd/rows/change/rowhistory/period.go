@@ -18,7 +18,7 @@ type period struct {
 	from, to pg.LSN
 	commit   mvcc.Commit // that ends at from and changed the definition, if there is one
 	tuples   []*tuple    // that had the key
-	span     *mvcc.Span  // opened on first use
+	span     *mvcc.Span  // finds the commits of tuples; opened on first use
 }
 
 // periods divides the request's span. named is an LSN at which the table exists.
@@ -32,6 +32,7 @@ func (r *reader) periods(ctx context.Context, named pg.LSN) ([]*period, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Divide each period again at the commits that bisection may have missed.
 	for i := 0; i < len(periods); i++ {
 		p := periods[i]
 		probes, err := r.revisions(ctx, p)

@@ -108,6 +108,9 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 				r.history.Table, p.from, p.to, p.unreadable)
 		}
 	}
+	// Read the periods from the newest to the oldest. A clone at the end of one period, the host, also serves the
+	// earlier ones for as long as it has their types. A key that is invalid for the newest type is the user's mistake.
+	// For an older type, it only means that no row had the key then.
 	for newest := true; len(todo) > 0; newest = false {
 		host := todo[len(todo)-1]
 		err := r.withPrinter(ctx, src, host.to, func(out *stored.Printer) error {
@@ -247,7 +250,9 @@ func (r *reader) keyOf(p *period) []int {
 	return positions
 }
 
-// readPeriod sets p.tuples.
+// readPeriod sets p.tuples to the tuples that had the key in a period, in the order of their commits. It searches each
+// leaf, fetches the TOAST values, and has the clone print the rows in batches. Tuples that only their own transaction
+// saw are kept without text, because their headers tell an insert or a delete from an update of the key.
 func (r *reader) readPeriod(ctx context.Context, p *period, out *stored.Printer) error {
 	defer func() { p.span = nil }() // release its caches
 	var k key

@@ -29,6 +29,9 @@ type pageRanges = map[pg.BlockNumber][]mvcc.Range
 func (p *period) whole() mvcc.Range { return mvcc.Range{After: p.from, Until: p.to} }
 
 // search returns the committed tuples of a leaf that may have had the key in a period.
+//
+// It uses an index if there is one whose entries are in the expected order. Otherwise it takes the pages that had the
+// key at the start of the period, which a full scan finds, and all pages that changed during it.
 func (r *reader) search(ctx context.Context, p *period, l *leaf, k key) ([]*mvcc.Version, error) {
 	filter := func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) { return k.filter(ctx, l, tuples) }
 	if index := k.bestIndex(l); index != nil {

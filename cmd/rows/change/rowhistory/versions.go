@@ -31,6 +31,10 @@ func (s state) version(kind Kind, commit mvcc.Commit, note string) Version {
 }
 
 // versions turns the tuples of all periods into versions.
+//
+// It replays the commits in order, and tracks the tuple that is visible after each. A period's first step is its start,
+// which brings in the tuples that were visible already. In the first period that gives the existing row, and in later
+// ones the effect of the commit that redefined the table. Two visible tuples mean that the key is not unique.
 func (r *reader) versions(ctx context.Context, periods []*period) ([]Version, error) {
 	var versions []Version
 	var now state
@@ -83,6 +87,9 @@ func (r *reader) versions(ctx context.Context, periods []*period) ([]Version, er
 }
 
 // appendWritten appends the version that a commit within a period made.
+//
+// A key can also appear or disappear through an UPDATE, which a note then says. An update that changed no value is
+// omitted.
 func appendWritten(versions []Version, before, after state, s *step) []Version {
 	const heapUpdated = 0x2000 // in t_infomask: an UPDATE made the tuple
 	note := ""

@@ -68,12 +68,21 @@ func (c *CSVWriter) Abort(cause error) {
 
 var number = regexp.MustCompile(`^[-+]?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?$`)
 
+// isFormula reports whether a spreadsheet might evaluate a value. A signed number is harmless.
 func isFormula(value []byte) bool {
 	trimmed := bytes.TrimLeft(value, " ")
 	return len(trimmed) > 0 && strings.IndexByte("=+-@\t\r\n", trimmed[0]) >= 0 && !number.Match(value)
 }
 
 // csvFormat prints a line for each row if it is wide, and otherwise a line for each value.
+//
+// Only rows with the same columns can share a wide header. An update of (1, 100) to (1, 0) looks like this:
+//
+//	wide:  database,table,kind,old.id,old.credit,new.id,new.credit
+//	       shop,public.users,update,1,100,1,0
+//	long:  database,table,kind,row,column,old,new
+//	       shop,public.users,update,1,id,1,1
+//	       shop,public.users,update,1,credit,100,0
 type csvFormat struct {
 	out      *CSVWriter
 	wide     bool
@@ -84,6 +93,7 @@ type csvFormat struct {
 	rows     int64
 }
 
+// open writes the header, unless that was done before. A wide one has the columns of the first table.
 func (f *csvFormat) open(t *Table) error {
 	if f.header != nil {
 		return nil
@@ -106,6 +116,7 @@ func (f *csvFormat) open(t *Table) error {
 	return f.out.Strings(f.header...)
 }
 
+// table finds a table's columns in a wide header by their names, and fails if one has no place there.
 func (f *csvFormat) table(t *Table) error {
 	if err := f.open(t); err != nil || !f.wide {
 		return err

@@ -18,7 +18,7 @@ type Decoder struct {
 	convert func(encoding, character string) (text string, ok bool, err error)
 	stop    func() error
 	known   map[[2]string]string // by encoding and character
-	escaped bool
+	escaped bool                 // a byte has been written as \xNN
 }
 
 // NewDecoder returns a Decoder. onServer runs its argument with the address of any server, such as a private clone.
@@ -114,6 +114,8 @@ func (d *Decoder) table(t *Table) (_ *Table, err error) {
 	return out, err
 }
 
+// bytes converts text, and returns it uncopied if it is ASCII or already valid. Text that should be UTF-8 only has its
+// invalid bytes escaped. Any other encoding is converted one character at a time.
 func (d *Decoder) bytes(encoding string, text []byte) ([]byte, error) {
 	unicode := encoding == "UTF8" || encoding == "SQL_ASCII" || encoding == "" // the last two as far as they are valid
 	if unicode && utf8.Valid(text) || !slices.ContainsFunc(text, func(b byte) bool { return b >= utf8.RuneSelf }) {

@@ -70,6 +70,7 @@ type jsonFormat struct {
 
 func (*jsonFormat) table(*Table) error { return nil }
 
+// open begins the object with the fields of f.head, and opens the array of rows.
 func (f *jsonFormat) open() error {
 	f.opened = true
 	var head bytes.Buffer
@@ -123,6 +124,8 @@ func (f *jsonFormat) row(r Row) error {
 	return err
 }
 
+// finish closes the array of rows, and continues the object with the summary, whose own opening brace it drops. Its
+// lists are copied so that empty ones appear as [] and not as null.
 func (f *jsonFormat) finish(r report) error {
 	tail, err := json.MarshalIndent(struct {
 		Omitted    int64        `json:"omitted_rows"`

@@ -136,7 +136,7 @@ type Options struct {
 
 // A format prints rows whose text is UTF-8.
 type format interface {
-	table(t *Table) error
+	table(t *Table) error // announces the table of the following rows
 	row(r Row) error
 	finish(r report) error
 	abort(cause error)
@@ -159,11 +159,11 @@ type Writer struct {
 	totals  []Total
 	index   map[[2]string]int // of totals, by database and table
 
-	described map[*rowchange.Table]*Table
+	described map[*rowchange.Table]*Table // the tables that WriteChange has converted
 
-	source, decoded *Table // the table of the last row
-	total           int    // its index in totals
-	old, new        [][]byte
+	source, decoded *Table   // the table of the last row, as given and in UTF-8
+	total           int      // its index in totals
+	old, new        [][]byte // buffers for the decoded values
 }
 
 // NewWriter returns a Writer that prints to w.

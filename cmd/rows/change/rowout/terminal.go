@@ -101,6 +101,8 @@ type terminalFormat struct {
 
 func (*terminalFormat) table(*Table) error { return nil }
 
+// row adds a line to the held rows. An insert or a delete shows all values. An update shows the key, or without one all
+// unchanged values, and then each change.
 func (f *terminalFormat) row(r Row) error {
 	if f.current == nil || f.current.Database != r.Table.Database || f.current.Name != r.Table.Name {
 		fmt.Fprintf(&f.rows, "\n%s\n", Escape(fullName(r.Table.Database, r.Table.Name)))

@@ -20,7 +20,7 @@ type Catalog struct {
 	Relations map[pg.Oid]*pgcatalog.Relation
 }
 
-// Catalog reads that of a database.
+// Catalog reads the relations of a database.
 func (m *Moment) Catalog(ctx context.Context, db pg.Oid) (c Catalog, err error) {
 	names, err := m.Names(ctx)
 	if err != nil {
@@ -35,7 +35,9 @@ func (m *Moment) Catalog(ctx context.Context, db pg.Oid) (c Catalog, err error) 
 	}
 	c.Encoding = encodings[db]
 	c.Relations, err = names.Relations(ctx, db)
-	for oid, r := range c.Relations { // pg_repack drops its transient table later
+	// A table whose file is numbered after another relation has taken that file over, so its rows were copied.
+	// pg_repack leaves this state, because it drops its transient table later.
+	for oid, r := range c.Relations {
 		r.Copied = r.Copied || (r.File.Rel != oid && c.Relations[r.File.Rel] != nil)
 	}
 	return c, err

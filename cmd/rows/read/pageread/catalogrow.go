@@ -37,9 +37,9 @@ func ClassRow(t heap.Tuple, major pg.Major) *pgcatalog.Relation {
 	const relfilenode, reltablespace = 88, 92
 	relhasindex := 112 // relisshared, relpersistence and relkind follow, one byte each
 	if major >= 18 {
-		relhasindex += 4
+		relhasindex += 4 // relallfrozen precedes it
 	}
-	flags := OidAt(t, relhasindex)
+	flags := OidAt(t, relhasindex) // the four bytes as one little-endian word
 	return &pgcatalog.Relation{
 		Oid: OidAt(t, 0), Name: SecondName(t), Persistence: byte(flags >> 16), Kind: byte(flags >> 24),
 		File: pg.RelFileLocator{Spc: OidAt(t, reltablespace), Rel: OidAt(t, relfilenode)},

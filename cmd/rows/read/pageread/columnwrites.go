@@ -26,7 +26,7 @@ type ColumnID struct {
 
 // ColumnWrite is what one transaction did to a column.
 type ColumnWrite struct {
-	Retyped bool // it ran ALTER COLUMN TYPE, with any type
+	Retyped bool // it may have run ALTER COLUMN TYPE, even to the same type; see retypedColumns
 	// Missing is the content of attmissingval in one of the versions that it wrote, by the type of that version.
 	Missing map[pg.Oid][]byte
 }
@@ -38,6 +38,8 @@ type attributeRow struct {
 }
 
 // ColumnWrites returns an entry for each column whose row a transaction wrote.
+//
+// Package conversion uses it to learn how a migration changed stored values.
 func ColumnWrites(ctx context.Context, pages *pageapi.Client, branch uint32, commit mvcc.Commit, db pg.Oid) (map[ColumnID]ColumnWrite, error) {
 	r, err := openCommit(ctx, pages, branch, commit, db)
 	if err != nil {

@@ -64,8 +64,8 @@ type CommitCache struct {
 	xids int // that were assigned in the range
 
 	mu      sync.Mutex
-	asked   int
-	commits []mvcc.Commit // by xid
+	asked   int           // the number of xids that have been requested so far
+	commits []mvcc.Commit // sorted by xid; nil until the range is listed
 }
 
 // NewCommitCache returns a cache for the range between two moments.
@@ -75,6 +75,9 @@ func NewCommitCache(before, after *Moment) *CommitCache {
 }
 
 // CommitsOf implements mvcc.CommitIndex for the commits of the range.
+//
+// One lookup is taken to cost as much as listing listedPerLookup commits. A range of more than maxListed xids is never
+// listed, which bounds the memory.
 func (c *CommitCache) CommitsOf(ctx context.Context, at pg.LSN, xids []pg.TransactionID) (map[pg.TransactionID]mvcc.Commit, error) {
 	const listedPerLookup, maxListed = 256, 2 << 20
 	c.mu.Lock()

@@ -88,7 +88,9 @@ func (m *Moment) EachEnded(ctx context.Context, fn func(from, to int64)) (int64,
 				return 0, err
 			}
 		}
-		// A word has 32 statuses. The two bits of one differ if the transaction has committed or aborted.
+		// A word has 32 statuses, and is shifted so that xid's comes first. The two bits of a status differ if the
+		// transaction has committed or aborted. The mask leaves a bit for each other status, so the trailing zeros
+		// measure the run of ended transactions. The zeros that were shifted in end that run with the word.
 		word := binary.LittleEndian.Uint64(page[xid%pg.XactsPerPage/32*8:]) >> (xid % 32 * 2)
 		if n = int64(bits.TrailingZeros64(^(word^word>>1)&0x5555555555555555) / 2); n > 0 {
 			fn(xid, xid+n)

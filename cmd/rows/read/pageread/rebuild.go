@@ -51,6 +51,13 @@ type FileChange struct {
 
 // Examine reads the evidence. Rows count as copied if PostgreSQL filled each file from the one before, and neither that
 // nor an UPDATE of the transaction changed a key.
+//
+// The passage is one of these:
+//
+//   - Copied: the rows with equal keys are the same, apart from those in Rebuild.Inserted.
+//   - Removed: the table was emptied, so the new rows were inserted.
+//   - Renumbered: keys may have changed, so a row may have the former key of another.
+//   - Opaque: the pages do not show where the new rows came from, as when another table took the name.
 func (c FileChange) Examine(ctx context.Context, pages *pageapi.Client) (r *Rebuild, err error) {
 	switch {
 	case c.Old.Oid != c.New.Oid:
@@ -117,6 +124,9 @@ type examination struct {
 	keyBalance uint64
 }
 
+// run examines a rewrite. It notes what the transaction wrote in the old file, and in each new file after the copies,
+// and then gives the verdict. Inserts into an intermediate file have unknown keys, so together with any delete they may
+// have replaced a row.
 func (e *examination) run(ctx context.Context) (*Rebuild, error) {
 	opaque := &Rebuild{Passage: rowlife.Opaque}
 	for _, r := range e.catalog.Relations {
@@ -210,6 +220,10 @@ func (e *examination) readNew(ctx context.Context, f newFile) error {
 }
 
 // note accounts for a tuple. layout is nil in an intermediate file.
+//
+// The two versions of an update share the new TID, so they cancel in keyBalance exactly if they have the same key.
+// Where the keys cannot be compared, the balance is upset on purpose: for a move to another partition, and in an
+// intermediate file for an update whose header says that it changed a key.
 func (e *examination) note(t writtenTuple, layout *tabledef.Layout) error {
 	inserted := t.created && t.Infomask()&HeapUpdated == 0
 	updated := t.removed && HasSuccessor(t.TID, t.Tuple.Tuple)
@@ -336,7 +350,8 @@ func (e *examination) eachKey(ctx context.Context, file pg.RelFileLocator, at pg
 	})
 }
 
-// cycle hashes a sequence so that all its rotations are equal.
+// cycle hashes a sequence so that all its rotations are equal. It sums a hash of each element with the next, and of the
+// last with the first.
 type cycle struct {
 	length           int64
 	first, last, sum uint64

@@ -49,6 +49,10 @@ func Exactly(lo, hi pg.LSN) bool { return hi-lo == 1 }
 
 // SearchBack finds where a condition that holds at an LSN began to hold: not at lo, but at hi. It narrows the two until
 // near accepts them. lo is 0 if the condition holds in all of the retained history.
+//
+// It steps back by distances that grow fourfold until the condition fails, and then bisects. A position that is no
+// longer retained also bounds the search, but proves nothing, so the search then goes on until it finds a retained one
+// at which the condition fails, or none is left.
 func SearchBack(at pg.LSN, near func(lo, hi pg.LSN) bool, holds func(pg.LSN) (bool, error)) (lo, hi pg.LSN, err error) {
 	retained := false // of lo
 	hi = at

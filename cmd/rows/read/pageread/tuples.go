@@ -181,6 +181,7 @@ func readAhead[T any](ctx context.Context, blocks []pg.BlockNumber,
 	batches := slices.Collect(slices.Chunk(blocks, pageapi.MaxBatch))
 	for i, batch := range batches {
 		for _, ahead := range batches[len(pending):min(i+depth, len(batches))] {
+			// The goroutine starts the read. Calling result again waits for that read, and returns what it returned.
 			result := sync.OnceValues(func() (T, error) { return read(ctx, ahead) })
 			pending = append(pending, result)
 			running.Go(func() { _, _ = result() })
@@ -203,6 +204,9 @@ func pageOrEmpty(pages []pg.Page, i int) pg.Page {
 	return make(pg.Page, pg.BlockSize)
 }
 
+// comparePages compares two versions of a page item by item. An item that is visible in both holds the same tuple if
+// its xmin is the same. The exception is a frozen tuple that gave way to an unfrozen one with other data: its xmin was
+// assigned again after wraparound.
 func (d Diff) comparePages(ctx context.Context, block pg.BlockNumber, oldPage, newPage pg.Page, gone, fresh TupleFunc) error {
 	for item := range pg.OffsetNumber(max(oldPage.ItemCount(), newPage.ItemCount())) {
 		tid := heap.TID{Block: block, Item: item + 1}

@@ -31,6 +31,8 @@ func (w *Window) Moment(ctx context.Context, at pg.LSN) (*Moment, error) {
 }
 
 // Blocks lists those of a file that the commits in a range may have written.
+//
+// If since is 0, those are all blocks that the file had at the start of the range, and those that it gained during it.
 func (w *Window) Blocks(ctx context.Context, file pg.RelFileLocator, since pg.LSN, r mvcc.Range) ([]pg.BlockNumber, error) {
 	at := pageapi.Position{Branch: w.After.At.Branch, LSN: r.Until}
 	changed, err := ChangedBlocks(ctx, w.After.client, at, cmp.Or(since, r.After), []pg.RelFileLocator{file})

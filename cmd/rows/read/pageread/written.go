@@ -62,6 +62,8 @@ func (r *commitReader) eachWritten(ctx context.Context, file pg.RelFileLocator, 
 		blocks = BlockRange(0, size)
 	}
 	return r.before.EachTuple(ctx, file, blocks, func(tid heap.TID, t heap.Tuple) error {
+		// Only this transaction's status differs between the two moments. It created the tuple if the inserter counts
+		// as committed only afterwards. If neither that nor the visibility differs, it did not touch the tuple.
 		older, err1 := r.before.Inserted(ctx, t)
 		committed, err2 := r.after.Inserted(ctx, t)
 		was, err3 := r.before.Visible(ctx, t)
@@ -82,7 +84,8 @@ type newFile struct {
 	filled pg.LSN // at which pg_class first named it; it then had the copies and nothing else
 }
 
-// newFiles returns those of a table, in order.
+// newFiles returns the files that the transaction gave a table, in order. Each appears in a version of the table's row
+// in pg_class, and a search finds when that version was written. Of several versions with one file, the first counts.
 func (r *commitReader) newFiles(ctx context.Context, old *pgcatalog.Relation) (files []newFile, _ error) {
 	probe := TupleProbe{Pages: r.before.Past, File: r.catalog.Relations[pgClass].File}
 	err := r.eachWritten(ctx, probe.File, r.first, func(t writtenTuple) error {

@@ -22,7 +22,7 @@ type CloneFunc = func(ctx context.Context, at pageapi.Position, fn func(*pgconn.
 type Clones struct {
 	Clone  CloneFunc
 	Branch uint32
-	Err    error // of a start
+	Err    error // set once a clone has failed to start; every later Start returns it
 
 	all     map[pg.LSN]*clone
 	running sync.WaitGroup
@@ -30,8 +30,8 @@ type Clones struct {
 
 type clone struct {
 	config         *pgconn.Config
-	ready, release chan struct{}
-	err            error // of its start if config is nil, else of its removal
+	ready, release chan struct{} // closed when it runs or has failed to start, and when it is to stop
+	err            error         // of its start if config is nil, else of its removal
 }
 
 // Len returns the number of clones that have been launched.

@@ -73,6 +73,8 @@ func OpenPrinter(ctx context.Context, config *pgconn.Config, database pg.Oid) (*
 	return &Printer{Conn: conn, types: map[string]rowType{}}, nil
 }
 
+// rowType returns the temporary type for a list of columns, and creates it on first use. Its fields are c0, c1 and so
+// on.
 func (p *Printer) rowType(ctx context.Context, columns []tabledef.Attribute) (rowType, error) {
 	var list []string
 	for i, c := range columns {
@@ -82,6 +84,8 @@ func (p *Printer) rowType(ctx context.Context, columns []tabledef.Attribute) (ro
 	if t, ok := p.types[signature]; ok {
 		return t, nil
 	}
+	// The query builds the list of fields, and counts the types that the clone has with the expected length and
+	// alignment. The positions of c, s, i and d in the string are their alignments in bytes: 1, 2, 4 and 8.
 	rows, err := session.Query(ctx, p.Conn, `
 		SELECT count(*), string_agg(format('c%s %s', n, format_type(typ, -1))
 		                            || CASE WHEN coll <> 0 THEN ' COLLATE ' || coll::regcollation ELSE '' END, ', ' ORDER BY n)
@@ -154,6 +158,8 @@ func arrayHeader(element pg.Oid, length int) (array []byte) {
 }
 
 // Print returns the text of rows.
+//
+// OFFSET 0 keeps the planner from flattening the subquery. A result is nil exactly where the input is NULL.
 func (p *Printer) Print(ctx context.Context, columns []tabledef.Attribute, rows [][][]byte) ([][][]byte, error) {
 	texts, err := p.query(ctx, columns, rows, "SELECT (r).* FROM (SELECT %[1]s_of(unnest($1)) AS r OFFSET 0) s", nil)
 	for i, text := range texts {
@@ -218,6 +224,7 @@ func (r rowType) form(columns []tabledef.Attribute, values [][]byte) []byte {
 		if v == nil {
 			continue
 		}
+		// Mark the column as not NULL, pad to its alignment, and give a varlena its four-byte header.
 		t[heap.HeaderSize+i/8] |= 1 << (i % 8)
 		t = append(t, make([]byte, -len(t)&(columns[i].Align-1))...)
 		if columns[i].Length == heap.Variable {

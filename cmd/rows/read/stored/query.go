@@ -22,6 +22,7 @@ type Query struct {
 	Columns []string // an empty name stands for NULL
 }
 
+// list returns the columns of a row variable for a select list, each preceded by a comma.
 func (q Query) list(row string) (list string) {
 	for _, name := range q.Columns {
 		if name == "" {

@@ -72,7 +72,9 @@ const createCasts = `UPDATE pg_event_trigger SET evtenabled = 'D';
 const selectSpooled = `SELECT tid, xmin%s
 	FROM (SELECT unnest($1) AS tid, unnest($2) AS xmin, pg_temp.row_of(unnest($3), NULL::%s) AS t OFFSET 0) s`
 
-// datum is form for a whole heap tuple, whose visibility information it overwrites.
+// datum turns a heap tuple, in place, into a value of its table's row type, without the length word. The two have the
+// same layout, except that a value has its type where a tuple has its visibility information. So the header comes from
+// r.empty, and only the tuple's number of columns and the flags that describe its data are kept.
 func (r rowType) datum(t heap.Tuple) []byte {
 	const infomask2Offset, layoutFlags = 18, 0x000f // HEAP_HASNULL through HEAP_HASOID_OLD
 	copy(t, r.empty[:infomask2Offset])
@@ -82,6 +84,8 @@ func (r rowType) datum(t heap.Tuple) []byte {
 }
 
 // Fetch is Query.Fetch for the next tuples of a segment. If the spool lacks any, the clone reads them from its table.
+//
+// tids must be the segment's next ones, in the order in which they were added.
 func (s *Spool) Fetch(ctx context.Context, g *Segment, q Query, tids []heap.TID) (_ *Rows, err error) {
 	if g.tuples -= len(tids); g.tuples < 0 || s.out.Flush() != nil {
 		return q.Fetch(ctx, tids), nil

@@ -30,6 +30,9 @@ type cachedPage struct {
 }
 
 // ReadBlocks implements pgcatalog.Pages.
+//
+// It fetches one range, from the first to the last page that the cache lacks. Pages of SLRUs such as pg_xact and new
+// pages have no LSN, so they are not cached. A full cache evicts nothing, but still updates the pages that it has.
 func (c *pageCache) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
 	if _, slru := (pg.PageKey{RelFork: fork}).SLRU(); slru {
 		return c.Source.ReadBlocks(ctx, fork, first, at, dst)

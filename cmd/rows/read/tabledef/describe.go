@@ -29,6 +29,7 @@ type Declaration struct {
 // Tables describes the wanted relations.
 func (s *Scanner) Tables(ctx context.Context, wanted func(pg.Oid) bool) map[pg.Oid]*Table {
 	const pgClass, pgConstraint = 1259, 2606
+	// owners finds a table by the OID of its TOAST table.
 	layouts, tables, owners := s.Layouts(ctx, wanted), map[pg.Oid]*Table{}, map[pg.Oid]*Table{}
 	var oid, toast, modifier pg.Oid
 	s.Each(ctx, pgClass, Fields{"oid": Int(&oid), "reltoastrelid": Int(&toast)}, func() {
@@ -45,6 +46,7 @@ func (s *Scanner) Tables(ctx context.Context, wanted func(pg.Oid) bool) map[pg.O
 			tables[oid].Declarations[number-1] = d
 		}
 	})
+	// Since PostgreSQL 18, a NOT NULL constraint can be NOT VALID. attnotnull is then set although rows may have NULL.
 	if s.Err == nil && s.reader.Major() >= 18 {
 		var kind byte
 		var valid bool
@@ -55,6 +57,7 @@ func (s *Scanner) Tables(ctx context.Context, wanted func(pg.Oid) bool) map[pg.O
 			}
 		})
 	}
+	// best has the index that supplies each table's key so far. A lower preference is better.
 	best := map[pg.Oid]Index{}
 	preference := func(x Index) int { return slices.Index([]bool{x.Primary, x.ReplicaIdentity, true}, true) }
 	s.Indexes(ctx, func(x Index) {

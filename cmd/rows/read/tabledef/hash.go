@@ -13,7 +13,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file compares stored values without a server.
+// This file hashes and compares stored values without a server, so that callers can recognize a row in a table's next
+// file. A migration may have changed a key from integer to bigint or text, so values are hashed in a canonical form in
+// which 42 is the same under all of those types.
 
 // IsInteger reports whether the column is a smallint, an integer or a bigint.
 func (a *Attribute) IsInteger() bool {
@@ -59,6 +61,9 @@ func (a *Attribute) Canonical(content []byte) []byte {
 	return content
 }
 
+// canonicalNumeric returns the text of a whole number in numeric's short format, and any other content unchanged. The
+// header has a sign, a scale and a weight, and the number has weight+1 digits in base 10000, of which trailing zeros
+// are not stored. For example, weight 1 with the single digit 12 is 120000.
 func canonicalNumeric(content []byte) (text []byte) {
 	const short, negative, weight = 0x8000, 0x2000, 0x3f
 	header := binary.LittleEndian.Uint16(content)

@@ -14,7 +14,7 @@ import (
 // Scanner decodes the rows of system catalogs into variables. After its first error, its methods do nothing.
 type Scanner struct {
 	reader  *pgcatalog.Reader
-	stamped bool // a stamp has been found
+	stamped bool // caches a positive answer of hasStamp
 	Err     error
 }
 
@@ -28,6 +28,11 @@ func Open(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) *Scan
 type Fields map[string]func(value []byte)
 
 // Each sets the fields and calls fn for each visible row of a catalog.
+//
+// For example, this collects the names in pg_class:
+//
+//	var name string
+//	s.Each(ctx, pgClass, Fields{"relname": Name(&name)}, func() { names = append(names, name) })
 func (s *Scanner) Each(ctx context.Context, catalog pg.Oid, fields Fields, fn func()) {
 	if s.Err != nil {
 		return
@@ -68,7 +73,7 @@ func Name(to *string) func([]byte) {
 
 // Elements returns the data of a one-dimensional array without NULLs, which has no varlena header.
 func Elements(array []byte) []byte {
-	const header = 20
+	const header = 20 // five words: dimensions, data offset, element type, length and lower bound
 	return array[min(header, len(array)):]
 }
 

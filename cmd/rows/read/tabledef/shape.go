@@ -27,6 +27,10 @@ func (s Shape) Within(later Shape) bool {
 }
 
 // Shapes returns a function that gives the shape of a type. That of a built-in or nonexistent type is empty.
+//
+// It reads the parts of every type once: a domain's base type, an array's element, a range's subtype and a composite
+// type's attributes. The function walks those parts, and collects entries such as "label 16390 red" for an enum's
+// label, and "type 16400 [1 3]" for a composite type whose second attribute was dropped.
 func (s *Scanner) Shapes(ctx context.Context) func(pg.Oid) Shape {
 	const pgType, pgEnum, pgRange = 1247, 3501, 3541
 	parts, entries := map[pg.Oid][]pg.Oid{}, map[pg.Oid][]string{} // by type

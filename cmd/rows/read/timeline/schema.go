@@ -79,6 +79,7 @@ const pgClass = 1259
 // transient reports whether one transaction both wrote and removed a version, so that no other one saw it.
 func transient(v *mvcc.Version) bool { return v.Born.End == v.Died.End }
 
+// noteClass takes a version of a row of pg_class. A change to a TOAST table or its index counts for the owning table.
 func (s *Schema) noteClass(v *mvcc.Version) {
 	r := pageread.ClassRow(v.Tuple.Tuple, s.window.After.Major)
 	if r.Persistence == 'p' {
@@ -201,7 +202,8 @@ func (s *Schema) Table(ctx context.Context, table pg.Oid) (Definitions, error) {
 	t := Timeline[*Definition]{
 		Lineage: s.window.Lineage.Lineage,
 		Define:  func(ctx context.Context, at pg.LSN) (*Definition, error) { return s.define(ctx, table, at) },
-		Equal:   func(a, b *Definition) bool { return a == b },
+		// define returns the same pointer until the next commit that redefines the table, so nothing is bisected.
+		Equal: func(a, b *Definition) bool { return a == b },
 	}
 	if err := t.Read(ctx, []pg.LSN{s.window.Before.LSN, s.window.After.LSN}, s.Commits(table)); err != nil {
 		return nil, err
@@ -213,6 +215,8 @@ func (s *Schema) Table(ctx context.Context, table pg.Oid) (Definitions, error) {
 		}
 		d.Period = t.Periods[i]
 		d.Altered = s.altered[tableAt{table, d.Began.End}]
+		// Copied says that the file was filled by a rewrite. After a TRUNCATE, that rewrite copied none of the old
+		// rows.
 		if d.Copied && len(list) > 0 && s.truncatedFirst(list.Last(), d) {
 			d.Copied = false
 		}

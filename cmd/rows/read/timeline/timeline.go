@@ -8,7 +8,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file divides a span into periods.
+// This file divides a span into periods. The timeline grows forward: the last period always ends at the latest position
+// up to which its definition is known to hold. If the definition at the next position of interest differs, bisection
+// finds each change in between.
 
 // Period is a part of a table's timeline: the positions at which it has one definition.
 type Period struct {
@@ -100,6 +102,7 @@ func (t *Timeline[D]) findChange(ctx context.Context, at pg.LSN, next D) error {
 			at, next = middle, d
 		}
 	}
+	// The definition changes exactly at this LSN, which is normally the end of a commit record.
 	commit, committed, err := t.Lineage.EndedAt(ctx, at)
 	if err != nil {
 		return err
