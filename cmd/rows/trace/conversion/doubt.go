@@ -9,12 +9,15 @@ import (
 )
 
 // This file checks the way of an old value to today's column: through each change of type, and into a successor.
+//
+// A period is a span in which no DDL touched the table's columns, and the life of a column is its definition in each
+// period. The final column is the last of these, to whose type an old value is cast.
 
 // Doubt says that a value which is older than a commit cannot be converted.
 type Doubt struct {
 	Commit     mvcc.Commit
 	Reason     string // a clause for people, in the database's encoding
-	SparesNull bool   // there were witnesses, and all were NULL and stayed so
+	SparesNull bool   // NULL can still be converted: there were witnesses, and all were NULL and stayed so
 }
 
 func newDoubt(commit mvcc.Commit, c column, format string) Doubt {
@@ -35,6 +38,9 @@ const weakEvidence = "transaction %d rewrote column %s of table %s while all row
 
 // Doubts checks the values of a column of the original table. today is the number of the column that continues it, or 0 if
 // the caller restores the column as it was when it was dropped.
+//
+// There are up to three steps: the old column's changes of type, its replacement by a successor, and the successor's
+// changes of type. A column that is generated in the end needs no check, because no old value is written to it.
 func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 	life := lifeOf(t.original, old)
 	successor := lifeOf(t.today, today)

@@ -13,6 +13,9 @@ import (
 // This file finds the value that an old row gets in a column that was added since. There are two candidates: what
 // ADD COLUMN recorded for the existing rows, and the column's default at the end of the migration. Today's catalogs have
 // neither: a rewrite clears the record, and the default may have changed.
+//
+// A period is a span in which no DDL touched the table's columns, and the life of a column is its definition in each
+// period, from the one in which it was added to the final one.
 
 // Initial is the value of an added column in the rows that are older than the column.
 type Initial struct {
@@ -27,7 +30,14 @@ type candidate struct {
 	refuted bool // by a witness
 }
 
-// Initial returns that of one of today's columns, which continues no old one.
+// Initial returns the initial value of today's column with a number, which continues no old column. It has three steps:
+//
+//   - whenAdded finds the value that the rows had when the column was added.
+//   - If that is NULL, whenFilled checks whether they were filled with the default afterwards.
+//   - carryForward casts the value to today's type.
+//
+// If the witnesses refute both candidates, the result is a Doubt. The value is not Known for a generated or identity
+// column, or for a default that is not constant.
 func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error) {
 	r := t.reader
 	life := lifeOf(t.today, today)
@@ -136,6 +146,7 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 	return null, nil
 }
 
+// hasDefault reports whether a column has a default or an identity at the end of its period. It needs no clone.
 func (r *Reader) hasDefault(ctx context.Context, c column) (found bool, _ error) {
 	const pgAttrdef = 2604
 	var table pg.Oid
@@ -147,9 +158,10 @@ func (r *Reader) hasDefault(ctx context.Context, c column) (found bool, _ error)
 	return found || c.Identity != 0, s.Err
 }
 
-// defaultQuery returns the default of column $2 of table $1, or else of its domain, as an expression of the column's type.
-// It also tells whether the value may differ between two evaluations. The catalogs record no dependencies on built-in
-// functions, so that is read from the expression's tree.
+// defaultQuery returns the default of column $2 of table $1, or else of its domain, as an expression of the column's
+// type. It also tells whether there is a default, and whether its value may differ between two evaluations. The catalogs
+// record no dependencies on built-in functions, so that is read from the expression's tree. SQLVALUEFUNCTION is the node
+// of CURRENT_DATE and its like.
 const defaultQuery = `
 	SELECT format('(%s)::%s', coalesce(pg_get_expr(tree, attrelid), 'NULL'), format_type(atttypid, atttypmod)),
 	       tree IS NOT NULL,
@@ -162,7 +174,8 @@ const defaultQuery = `
 	CROSS JOIN coalesce(adbin, typdefaultbin) tree
 	WHERE attrelid = $1 AND attnum = $2`
 
-// byDefault checks the default that a column had after a migration. One that is not constant is exempt.
+// byDefault evaluates the default that a column had after a migration, and compares the witnesses with it. A default that
+// is not constant cannot be checked, and yields a candidate that is neither Known nor refuted.
 func (r *Reader) byDefault(ctx context.Context, m *migration, c column) (candidate, error) {
 	sessions, err := r.connect(ctx, m.after.position)
 	if err != nil {

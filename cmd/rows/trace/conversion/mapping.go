@@ -17,7 +17,8 @@ type Mapping struct {
 	Doubts  []Doubt
 }
 
-// Map converts the rows that a table had at History.From. It returns nil if no DDL has touched the table's columns since,
+// Map tells how to convert the rows that a table had at History.From. It returns a Mapping for each of today's columns,
+// and then one for each old column that none continues. It returns nil if no DDL has touched the table's columns since,
 // or if the table is gone without a successor.
 func (r *Reader) Map(ctx context.Context, database, table pg.Oid) ([]Mapping, error) {
 	t, err := r.Open(ctx, TableID{Database: database, OID: table})

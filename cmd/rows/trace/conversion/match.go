@@ -13,6 +13,11 @@ type Column struct {
 // Match returns for each of today's columns the index of the old one that it continues, or -1. A column is found by its
 // number, whatever its name. Failing that, it succeeds an old column that had its name and has vanished. Unless both
 // lists are of the same table, numbers mean nothing, and all old columns have vanished.
+//
+//	old         today            result
+//	1 a, 2 b    1 b, 2 a         0, 1       the names were exchanged
+//	1 a, 2 b    1 a, 3 b         0, 1       b was dropped and added again
+//	1 a, 2 b    1 a, 2 c, 3 b    0, 1, -1   b was renamed to c, so the new b continues nothing
 func Match(old, today []Column, sameTable bool) []int {
 	survives := map[int]bool{}
 	for _, c := range today {

@@ -13,6 +13,9 @@ import (
 )
 
 // This file describes a migration by catalog pages and notes alone. That tells whether its witnesses have to be read.
+//
+// The notes are the nodes' summaries of notable commits, with the number of rows that each wrote to each file. A period
+// is a span in which no DDL touched the table's columns.
 
 // state is a table at one position.
 type state struct {
@@ -43,8 +46,8 @@ func (r *Reader) state(ctx context.Context, p *period, lsn pg.LSN) (*state, erro
 // table was replaced or filled in several steps.
 type migration struct {
 	before, after *state
-	commit        mvcc.Commit                                // the last
-	writes        map[pageread.ColumnID]pageread.ColumnWrite // of that commit; nil if it is not about the same table
+	commit        mvcc.Commit                                // the one that began the later period
+	writes        map[pageread.ColumnID]pageread.ColumnWrite // what that commit did to columns; nil if the table was replaced
 }
 
 func (r *Reader) migration(ctx context.Context, from, to *period) (m *migration, err error) {
@@ -116,8 +119,8 @@ func (r *Reader) mayHave(m *migration, test func(pageapi.FileCount) bool) bool {
 	return slices.ContainsFunc(r.notes.Transactions[i].Files, func(f pageapi.FileCount) bool { return files[f.File] && test(f) })
 }
 
-// missing returns the content that ADD COLUMN recorded for the existing rows, or nil. Only leaves have that record, and
-// their columns may have other numbers than the root's.
+// missing returns the stored value that ADD COLUMN recorded for the existing rows in attmissingval, or nil. Only leaves
+// have that record, and their columns may have other numbers than the root's.
 func (m *migration) missing(c column) []byte {
 	for oid, leaf := range m.after.leaves {
 		number := 1 + slices.IndexFunc(leaf.Attributes, func(a tabledef.Attribute) bool { return a.Name == c.Name })
@@ -130,7 +133,8 @@ func (m *migration) missing(c column) []byte {
 }
 
 // identifying returns the names, before and after the migration, of the columns by which a witness is recognized when
-// another column is examined. They are the key if that has stayed comparable, and otherwise all columns that have.
+// another column is examined. They are the key, if each of its columns has kept its type or prints alike in both types.
+// Otherwise they are all columns that have kept their types. The examined column and generated ones are never used.
 func (m *migration) identifying(examined column) (before, after []string) {
 	old, next := m.before.table, m.after.table
 	counterparts := map[int16]string{}

@@ -126,6 +126,7 @@ type snapshot struct {
 
 const pgAttribute pg.Oid = 1249
 
+// snapshot reads the catalogs at a position, or takes them from the cache, which is emptied when it is full.
 func (r *Reader) snapshot(ctx context.Context, at position) (*snapshot, error) {
 	const maxRelations = 1 << 16 // in the cache
 	if s := r.snapshots[at]; s != nil {
@@ -143,7 +144,7 @@ func (r *Reader) snapshot(ctx context.Context, at position) (*snapshot, error) {
 		return s, nil
 	}
 	err = m.EachVisible(ctx, s.Relations[pgAttribute].File, func(_ heap.TID, t heap.Tuple) error {
-		s.stamps[pageread.OidAt(t, 0)] += tabledef.Combine(0, uint64(t.Xmin()))
+		s.stamps[pageread.OidAt(t, 0)] += tabledef.Combine(0, uint64(t.Xmin())) // by attrelid
 		return nil
 	})
 	if err != nil {
@@ -173,7 +174,9 @@ func (r *Reader) definitions(ctx context.Context, at position) (map[pg.Oid]*time
 	return s.definitions, err
 }
 
-// connect returns a session in the clone at each of some positions. They are valid until the next call.
+// connect returns a session in the clone at each of some positions. They are valid until the next call, which removes all
+// clones if it would exceed maxClones. The clones are all launched before any is waited for, so that they start in
+// parallel.
 func (r *Reader) connect(ctx context.Context, positions ...position) (sessions []*stored.Printer, _ error) {
 	const maxClones = 6
 	needed := r.clones.Len()

@@ -79,7 +79,7 @@ func (t *Table) Today() []Column {
 	return last(t.today).columns()
 }
 
-// TodayOID returns that of the table which Today describes, or 0.
+// TodayOID returns the OID of the table that Today describes, or 0.
 func (t *Table) TodayOID() pg.Oid {
 	if t.today == nil {
 		return 0
@@ -93,10 +93,11 @@ func (t *Table) Succeeded() bool { return t.today == nil || t.today[0] != t.orig
 // version is what distinguishes periods. It is zero while there is no table.
 type version struct {
 	database, table pg.Oid
-	stamp           uint64 // see snapshot
+	stamp           uint64 // a hash of the xmins of its rows in pg_attribute, which any DDL on a column changes
 }
 
-// Open returns nil if no DDL has touched a table's columns, so that its old rows need no conversion.
+// Open reads the periods of a table and of its successor. It returns nil if no DDL has touched the table's columns, so
+// that its old rows need no conversion.
 func (r *Reader) Open(ctx context.Context, id TableID) (*Table, error) {
 	if err := r.readNotes(ctx); err != nil {
 		return nil, err
@@ -128,7 +129,8 @@ func (r *Reader) Open(ctx context.Context, id TableID) (*Table, error) {
 	return t, nil
 }
 
-// readTimeline divides the span. The notes only save searching: the stamps reveal any DDL that they lack.
+// readTimeline divides the history into periods with one version each. The commits that the nodes noted as DDL on the
+// table are likely boundaries. They only save searching: the stamps reveal any DDL that the notes lack.
 func (t *Table) readTimeline(ctx context.Context) (*timeline.Timeline[version], error) {
 	h := t.reader.history
 	first, err := t.versionAt(ctx, h.From)

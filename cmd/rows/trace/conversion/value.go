@@ -12,7 +12,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file has clones print and cast values. A value travels as the text that its type prints, and nil is NULL.
+// This file prints, evaluates and casts values in a clone. A value travels as the text that its type prints, and nil is
+// NULL.
 
 func quote(names ...string) string { return pgx.Identifier(names).Sanitize() }
 
@@ -37,7 +38,7 @@ func evaluate(ctx context.Context, conn *pgconn.PgConn, expression string) ([]by
 	if err != nil {
 		return nil, fmt.Errorf("could not evaluate %s: %w", expression, err)
 	}
-	row := results[2].Rows[0]
+	row := results[2].Rows[0] // of the SELECT
 	if string(row[1]) != "0" {
 		return nil, nil
 	}
@@ -60,7 +61,7 @@ func (r *Reader) print(ctx context.Context, c column, at pg.LSN, content []byte)
 	return texts[0][0], nil
 }
 
-// typeName returns that of a column, or "" if the clone lacks the type.
+// typeName returns the name of a column's type with its modifier, or "" if the clone lacks the type.
 func typeName(ctx context.Context, conn *pgconn.PgConn, c column) (string, error) {
 	rows, err := session.Query(ctx, conn, "SELECT format_type(oid, $2) FROM pg_type WHERE oid = $1", fmt.Sprint(c.Type), fmt.Sprint(c.Modifier))
 	if err != nil || len(rows) == 0 {

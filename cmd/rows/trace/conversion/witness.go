@@ -44,6 +44,9 @@ type finding struct {
 // Rows with the same identity form a group, which is a single row if the table has a key. A group refutes the expectation
 // if it has both lost a value and gained another. If it has only lost or only gained, the migration deleted or inserted
 // rows. An old value that cannot be cast is no witness, because such a value is never restored.
+//
+// sides has the rows from before the migration (expected) and after it (actual), with their values cast to one type.
+// counts tells how often a group has each value on each side, and groups judges each group.
 const findingQuery = `
 	WITH sides AS MATERIALIZED (
 	    SELECT true AS expected, identity, value IS NULL AS is_null, %s AS value FROM pg_temp.expected
@@ -66,7 +69,8 @@ const findingQuery = `
 	       (SELECT min(value) = max(value) FROM counts WHERE expected > 0 AND actual > 0)
 	FROM groups`
 
-// examine answers a question.
+// examine answers a question. It builds a query for the rows on each side of the migration, and connects to the two
+// clones only if both sides have pages.
 func (r *Reader) examine(ctx context.Context, q question) (finding, error) {
 	oldNames, newNames := q.identifying(q.column)
 	expected := literal(q.constant)

@@ -7,7 +7,9 @@ import (
 	"everpage/cmd/rows/trace/rowtrace"
 )
 
-// This file hands the outcomes of rows to a server that has those rows, and so can join them by table and TID.
+// This file turns a list of holders into SQL. A holder is a row at one position, and its outcome says whether it still
+// holds its key at the end of the history. The list goes to a server that knows those rows by their leaf, which is the
+// table or partition that stores them, and their TID. A row that is not listed has kept its key.
 
 // Holders lists rows of one position with what has become of their keys. The zero value is empty.
 type Holders struct {
@@ -31,7 +33,8 @@ func (list *Holders) Add(h rowtrace.Holder) {
 // Len returns the number of rows.
 func (list *Holders) Len() int { return list.count }
 
-// FromItem returns the list as a table named holder, with the columns leaf, tid, outcome and latest.
+// FromItem returns the list as a table named holder, with the columns leaf, tid, outcome and latest. latest is the xmin
+// of the row's last version, or 0 if it no longer holds its key.
 func (list *Holders) FromItem() string {
 	return fmt.Sprintf(`ROWS FROM (
     pg_catalog.unnest('{%s}'::pg_catalog.oid[]),
@@ -45,7 +48,7 @@ func (list *Holders) Join() string {
 	return " LEFT JOIN " + list.FromItem() + "\nON holder.leaf OPERATOR(pg_catalog.=) p.tableoid AND holder.tid OPERATOR(pg_catalog.=) p.ctid"
 }
 
-// Has tests whether the joined holder has one of some outcomes. It is never NULL.
+// Has returns an SQL condition: the joined holder has one of some outcomes. It is never NULL.
 func Has(outcomes ...rowtrace.Outcome) string {
 	numbers := make([]string, len(outcomes))
 	for i, o := range outcomes {

@@ -20,6 +20,7 @@ type Tenures struct {
 	rows  [][]byte // each is the text of an array: the tenure's last position, its life, and the key's values
 }
 
+// tenuresTable has the tenures of all lists. Its column id names the list, and f is an element of Tenures.rows.
 const tenuresTable = "pg_temp.everpage_tenures"
 
 func (t *Tenures) add(last int64, life int, key [][]byte) {
@@ -76,6 +77,9 @@ func (t *Tenures) Query(convert func(texts []string) []string) string {
 //   - returning has the parents that will get their old keys back, in the same form. It may be empty. Every other key stays
 //     with life 0.
 //   - sameKey compares the keys of two aliases.
+//
+// In the SQL, meant is a tenure during which reference c was in use. p is the returning parent with that key, if any, and
+// holder is its tenure. c breaks the rule if the two tenures are of different lives.
 func Strangers(tenures, children, returning string, sameKey func(a, b string) string) string {
 	during := func(row, tenure string) string {
 		return sameKey(tenure, row) + fmt.Sprintf(" AND %[1]s.after < %[2]s.valid_until AND %[2]s.valid_from <= %[1]s.until", tenure, row)

@@ -14,17 +14,17 @@ import (
 
 // Index has loaded rows by their keys, or without a key, by all their values.
 type Index struct {
-	Keyed bool
+	Keyed bool // the loaded table has a key, and the lost one has all its columns
 
 	loaded  *Rows
-	former  []string // for each column of the loaded table, its name in the lost one, or ""
-	shared  []int    // the columns that both have
-	key     []int
-	passage rowlife.Passage // Opaque if a type has changed, so that one value may have two texts
-	byKey   map[keyDigest][]int
+	former  []string            // for each column of the loaded table, its name in the lost one, or ""
+	shared  []int               // the columns that both have
+	key     []int               // the columns by which rows are looked up
+	passage rowlife.Passage     // Opaque if a type has changed, so that one value may have two texts
+	byKey   map[keyDigest][]int // indexes into loaded
 }
 
-// NewIndex prepares loaded rows for those that a table has lost.
+// NewIndex indexes loaded rows, so that the rows that a table has lost can be looked up among them.
 func NewIndex(loaded *Rows, lost *rowchange.Table) (*Index, error) {
 	top := loaded.Table
 	x := &Index{loaded: loaded, former: make([]string, len(top.Columns)), passage: rowlife.Removed, byKey: map[keyDigest][]int{}}
@@ -55,6 +55,7 @@ func NewIndex(loaded *Rows, lost *rowchange.Table) (*Index, error) {
 	})
 }
 
+// loadedValues returns an inserted row in the column order of the loaded table, from which a partition's may differ.
 func (x *Index) loadedValues(c rowchange.Change) (values [][]byte) {
 	for _, column := range x.loaded.Table.Columns {
 		values = append(values, element(c.New, columnNamed(c.Table, column.Name)))
@@ -62,6 +63,7 @@ func (x *Index) loadedValues(c rowchange.Change) (values [][]byte) {
 	return values
 }
 
+// lostValues returns a deleted row in the same order, with nil for the columns that it lacks.
 func (x *Index) lostValues(c rowchange.Change) (values [][]byte) {
 	for _, name := range x.former {
 		values = append(values, element(c.Old, columnNamed(c.Table, name)))

@@ -14,11 +14,12 @@ import (
 // jointLayout describes a dropped table and its successor as one table that was altered. Columns correspond by name. The
 // dropped table becomes a leaf of the successor, so that its rows are still traced from its own file.
 type jointLayout struct {
-	top    *rowchange.Table
+	top    *rowchange.Table                // the successor, with the joint columns
 	shared []int                           // the columns that both tables have
 	leaves map[*rowchange.Table]*jointLeaf // by their original descriptions
 }
 
+// jointLeaf is a leaf of either table, described with the joint columns.
 type jointLeaf struct {
 	table   *rowchange.Table
 	sources []int // the original index of each column, or -1
@@ -28,7 +29,9 @@ func columnNamed(t *rowchange.Table, name string) int {
 	return slices.IndexFunc(t.Columns, func(c rowchange.Column) bool { return c.Name == name })
 }
 
-// joinLayouts returns nil if a table is nil, or if the transactions added a column to the one that they dropped.
+// joinLayouts lists the successor's columns, and then those that only the lost table has. The key is the successor's if
+// both tables have its columns, or else the lost table's on the same condition. It returns nil if a table is nil, or if
+// the transactions added a column to the one that they dropped.
 func joinLayouts(lost, loaded *rowchange.Table) *jointLayout {
 	if lost == nil || loaded == nil || slices.ContainsFunc(lost.Columns, func(c rowchange.Column) bool { return c.Added }) {
 		return nil
@@ -115,7 +118,8 @@ func (l *jointLayout) arrange(t *rowchange.Table, row [][]byte) [][]byte {
 	return values
 }
 
-// convert returns a change of either table in the joint layout.
+// convert returns a change of either table in the joint layout. It reorders the values and the changed columns of each
+// step of the row's life, and replaces each table that the change refers to.
 func (l *jointLayout) convert(c rowchange.Change) rowchange.Change {
 	tables := []**rowchange.Table{&c.Table, &c.Moved, &c.Last.Table}
 	c.Old = l.arrange(c.Table, c.Old)

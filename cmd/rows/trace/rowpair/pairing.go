@@ -20,13 +20,14 @@ type Pairing struct {
 
 	*jointLayout
 	lost, loaded *Rows
-	passage      rowlife.Passage
-	partners     []int // for each loaded row, the index of the lost one, or noPartner
+	passage      rowlife.Passage // Opaque, under which only equal rows are partners, or Copied if keys are trusted
+	partners     []int           // for each loaded row, the index of the lost one, or noPartner
 }
 
 const noPartner = -1
 
-// Pair returns nil if the rows of the two tables cannot be compared. trustKeys says that each key means the same row in both.
+// Pair finds the partners among lost and loaded rows. It returns nil if the rows of the two tables cannot be compared.
+// trustKeys says that each key means the same row in both.
 func Pair(lost, loaded *Rows, trustKeys bool) (*Pairing, error) {
 	layout := joinLayouts(lost.Table, loaded.Table)
 	if layout == nil {
@@ -106,7 +107,8 @@ func (p *Pairing) match() error {
 	})
 }
 
-// Each passes on the changes in the joint layout.
+// Each passes on the net changes, in the joint layout, which has the columns of both tables. Partners become one update,
+// or nothing if no value differs or was lost with its column. A row without a partner keeps its own change.
 func (p *Pairing) Each(emit func(rowchange.Change) error) error {
 	paired := make([]bool, p.lost.len())
 	err := p.loaded.Each(func(n int, c rowchange.Change) error {

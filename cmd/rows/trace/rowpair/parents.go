@@ -11,13 +11,13 @@ import (
 // A lost and a loaded row that refer to the same key are one row only if their parents are. Otherwise, later work on
 // the loaded row would pass to the lost row's owner. This file separates such pairs, and then their descendants.
 
-// Pairings has an entry for each reload, by the OID of its lost table. It is nil if the rows cannot be paired.
+// Pairings has an entry for each reload, by the OID of its lost table. An entry is nil if the rows cannot be paired.
 type Pairings map[pg.Oid]*Pairing
 
-// ForeignKey is one from before the reload. The Key of each table is its columns.
+// ForeignKey is a foreign key from before the reload. The Key of each table lists the constraint's columns in that table.
 type ForeignKey struct{ Child, Parent *rowchange.Table }
 
-// pair is a loaded row and its partner.
+// pair is a loaded row, given by its index, and its partner: the lost row that it is taken to be.
 type pair struct {
 	of     *Pairing
 	loaded int
@@ -57,7 +57,8 @@ func (g *pairGraph) ancestry(table pg.Oid) (oids []pg.Oid) {
 	return oids
 }
 
-// pairingOf takes a lost table or one of its partitions.
+// pairingOf returns the pairing of a lost table or of one of its partitions. reloaded may be true without a pairing;
+// every row that refers to such a table is then a stranger.
 func (g *pairGraph) pairingOf(table pg.Oid) (_ *Pairing, reloaded bool) {
 	for _, oid := range g.ancestry(table) {
 		p, ok := g.pairings[oid]

@@ -52,6 +52,8 @@ type heldOrigin struct {
 	at    pg.LSN
 }
 
+// heldRow is what stays in memory of one change. Its record in the file has the stored tuple, and then the printed
+// values.
 type heldRow struct {
 	template   *rowchange.Change
 	start, end int64 // in the file; equal if the template is the change itself
@@ -101,7 +103,8 @@ func (h *Rows) Add(file *File, c rowchange.Change, by *rowchange.Transaction) er
 
 func (h *Rows) len() int { return len(h.rows) }
 
-// get returns a change by its index. Only Steps and Last locate its tuples.
+// get returns a change by its index, which it rebuilds from its template and its record. Only Steps and Last locate its
+// tuples.
 func (h *Rows) get(n int) (rowchange.Change, error) {
 	row := h.rows[n]
 	c := *row.template

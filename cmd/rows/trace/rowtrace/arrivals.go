@@ -31,12 +31,17 @@ func (a arrival) compare(b arrival) int {
 // small accident in a large table takes little memory.
 type arrivalIndex struct {
 	list    []arrival
-	wanted  map[uint64]bool // nil once the list is complete
-	taken   map[arrival]int // by the first of equal arrivals: how many of them traces have continued in
-	commits map[pg.LSN]mvcc.Commit
+	wanted  map[uint64]bool        // the identities that list has; nil if it has all
+	taken   map[arrival]int        // by the first of equal arrivals: how many of them traces have continued in
+	commits map[pg.LSN]mvcc.Commit // those that inserted the tuples, by their ends
 }
 
-// cover returns an index that has the wanted identities. x may be nil. If necessary, read fills a new one.
+// cover returns an index that has the wanted identities. read fills an index, and is called at most twice over all
+// batches:
+//
+//   - If x is nil, it reads only the wanted identities.
+//   - If x has them all, x is returned.
+//   - Otherwise it reads all identities. The new index remembers which arrivals were taken.
 func (x *arrivalIndex) cover(wanted map[uint64]bool, read func(*arrivalIndex) error) (*arrivalIndex, error) {
 	next := &arrivalIndex{wanted: wanted, taken: map[arrival]int{}, commits: map[pg.LSN]mvcc.Commit{}}
 	if x != nil {
@@ -64,7 +69,8 @@ func (x *arrivalIndex) from(identity, order uint64) []arrival {
 	return x.list[start:end]
 }
 
-// take returns the first of some arrivals. Without a key, equal rows are interchangeable, and it returns each only once.
+// take returns the first of some arrivals. Without a key, equal rows are interchangeable, but two traces must not
+// continue in one tuple. So each call then returns the next arrival with the first one's order, until they run out.
 func (x *arrivalIndex) take(list []arrival, keyed bool) (_ arrival, ok bool) {
 	if len(list) == 0 {
 		return arrival{}, false

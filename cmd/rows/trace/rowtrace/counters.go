@@ -18,8 +18,8 @@ import (
 // updates within the same blocks.
 
 const (
-	lookBack      = 16 << 20 // bytes of WAL before the selected transactions
-	sampleUpdates = 2000     // of other transactions
+	lookBack      = 16 << 20 // how many bytes of WAL are searched before the selected transactions
+	sampleUpdates = 2000     // the most updates of other transactions in a sample
 )
 
 // updateSample has updates of one partition tree.
@@ -30,6 +30,8 @@ type updateSample struct {
 
 // Counters returns the names of the columns that the history shows counting. rows are a few versions in one partition
 // tree, each from before a selected update.
+//
+// A second tracer follows those rows, only so that its onUpdate sees their updates. Those of undos are ignored.
 func (t *Tracer) Counters(ctx context.Context, rows []rowchange.Place) ([]string, error) {
 	sample := &updateSample{byColumn: map[string][]counting.Update{}}
 	reader := &Tracer{Pages: t.Pages, From: t.Selected.First().Start, Until: t.Until, DatabaseAt: t.DatabaseAt}
@@ -110,7 +112,7 @@ func (e *epoch) observeEarlierUpdates(ctx context.Context, blocks []pg.BlockNumb
 	for window := min(lookBack, until/2); window > 0; window /= 2 {
 		err := e.observeUpdates(ctx, blocks, mvcc.Range{After: until - window, Until: until})
 		switch code := pageapi.CodeOf(err); {
-		case errors.Is(err, errWindowFull), code == pageapi.OutOfWindow:
+		case errors.Is(err, errWindowFull), code == pageapi.OutOfWindow: // try a shorter range
 		case errors.Is(err, mvcc.ErrDamaged), code == pageapi.Corrupt:
 			return nil
 		default:

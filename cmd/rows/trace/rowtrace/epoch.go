@@ -40,13 +40,13 @@ type epoch struct {
 	attributes []*tabledef.Attribute // by Table.Columns; nil for those that the relation lacks
 	toast      stored.Toast
 
-	changed    []pg.BlockNumber         // since Tracer.From; nil before listChanged
+	changed    []pg.BlockNumber         // the blocks written since Tracer.From; nil before listChanged
 	listedFrom pg.LSN                   // before the first write of any commit since then; 0 if that is unknown
 	filled     []pg.BlockNumber         // those of changed that may have got new rows; nil before listFilled
-	traced     int                      // the number of rows so far
-	rebuild    *pageread.Rebuild        // into next; nil before examine
+	traced     int                      // how many rows have been followed in it
+	rebuild    *pageread.Rebuild        // how its rows passed into next; nil before examine
 	copies     *arrivalIndex            // the tuples at the start
-	inserted   map[string]*arrivalIndex // by the columns that identify them
+	inserted   map[string]*arrivalIndex // the inserted tuples, for each list of identifying columns
 }
 
 // epochs are those of a table, in order. They have gaps where no readable table has its OID or its name.
@@ -86,7 +86,8 @@ func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.C
 	return c, nil
 }
 
-// timeline returns the epochs of a table which exists at an LSN. They begin before the selected transactions.
+// timeline returns the epochs of a table which exists at an LSN. They begin before the selected transactions. It keeps
+// those of one partition tree, and forgets them when it is asked about another.
 func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg.LSN) (epochs, error) {
 	if t.tree != table.Top().OID {
 		t.tree = table.Top().OID
@@ -215,6 +216,7 @@ func (e *epoch) describe(ctx context.Context) error {
 	return nil
 }
 
+// bindColumns sets e.attributes. A match by number counts only in the traced table itself, and overrides one by name.
 func (e *epoch) bindColumns() {
 	e.attributes = make([]*tabledef.Attribute, len(e.table.Columns))
 	for i, column := range e.table.Columns {
@@ -235,6 +237,9 @@ func (e *epoch) span() mvcc.Range {
 }
 
 // listChanged sets e.changed, once. Its cost grows with the table or with the range's WAL, whichever is smaller.
+//
+// A transaction that commits after Tracer.From may have written its rows earlier, so the list begins at the first write
+// of the oldest such transaction. If the history does not reach back that far, all blocks count as changed.
 func (e *epoch) listChanged(ctx context.Context) error {
 	if err := e.open(ctx); err != nil || e.changed != nil {
 		return err

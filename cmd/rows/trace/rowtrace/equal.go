@@ -9,6 +9,9 @@ import (
 )
 
 // This file compares versions in all columns of their relations, including those that the traced table did not have yet.
+//
+// An attribute is a column of the relation in one epoch. Its index is its attnum - 1, and it is Hidden if it is dropped
+// or virtual.
 
 // equals reports whether the stored values prove that a later version equals this one, from the attribute at an index on.
 // A value whose type has changed must have kept its canonical form. Columns that were added after this version was
@@ -69,6 +72,9 @@ type value struct {
 	stored    []byte
 }
 
+// equals compares two values, whatever their compression and storage. Equal bytes, a NULL, or different sizes of two
+// TOASTed values decide at once. Otherwise both are detoasted and compared in canonical form, in which the integer 7
+// equals the bigint 7 and the text '7'.
 func (v value) equals(ctx context.Context, other value) (bool, error) {
 	a, b := v.attribute, other.attribute
 	switch {

@@ -11,8 +11,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file runs the search of Tenures for a single position, Tracer.From. Each key has one holder there, so the holders
-// need not be collected and grouped, and are identified in batches as they are read.
+// This file tells a rescue whether the rows of one position, Tracer.From, still hold their keys at the end of the
+// history. A holder is a version that had a key. To identify it is to trace it to the end; its life is 0 if its row holds
+// the key there. A leaf is a table or partition that stores rows.
+//
+// It is the search of Tenures for a single position. Each key has one holder there, so the holders need not be collected
+// and grouped, and are identified in batches as they are read.
 
 // Outcome says whether a row still holds the key that it had.
 type Outcome int
@@ -62,7 +66,8 @@ func (t *Tracer) Holders(ctx context.Context, table *rowchange.Table, only map[p
 	return nil
 }
 
-// streamHolders is Holders for one leaf, given its first epoch.
+// streamHolders is Holders for one leaf, given its first epoch. The callback of scan cannot return an error, so a batch
+// that fails cancels the context instead.
 func (s *keySearch) streamHolders(ctx context.Context, e *epoch, wanted func(heap.TID) bool, fn func(Holder)) error {
 	const batchRows = 1 << 16
 	ctx, fail := context.WithCancelCause(ctx)
@@ -91,6 +96,7 @@ func (s *keySearch) streamHolders(ctx context.Context, e *epoch, wanted func(hea
 	return s.reportHolders(ctx, batch, fn)
 }
 
+// reportHolders traces a batch of holders, and calls fn with the outcome of each.
 func (s *keySearch) reportHolders(ctx context.Context, holders []holder, fn func(Holder)) error {
 	final, err := s.catalog(ctx, s.Parent.DatabaseOID, s.Until.LSN)
 	if err != nil {

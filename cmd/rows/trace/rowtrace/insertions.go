@@ -23,6 +23,7 @@ type insertions struct {
 	files   map[pg.RelFileLocator]bool
 }
 
+// readInsertions lists the files into which commits inserted rows, once.
 func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
 	if t.insertions != nil {
 		return t.insertions, nil
@@ -84,6 +85,8 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	if err := e.listFilled(ctx); err != nil {
 		return err
 	}
+	// The filter drops the tuples that an UPDATE wrote, and those with unwanted identities. It keeps a tuple whose
+	// identity would need a TOAST fetch, and one whose key its own transaction may have changed before it committed.
 	errExternal := errors.New("the value is external")
 	noFetch := func(heap.ToastPointer) ([]byte, error) { return nil, errExternal }
 	scan, err := e.versionScan(ctx, e.span(), func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
@@ -111,7 +114,7 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	})
 }
 
-// listFilled sets e.filled, once.
+// listFilled sets e.filled to the changed blocks that may have got new rows, once.
 func (e *epoch) listFilled(ctx context.Context) (err error) {
 	if err := e.listChanged(ctx); err != nil || e.filled != nil {
 		return err
@@ -124,7 +127,9 @@ func (e *epoch) listFilled(ctx context.Context) (err error) {
 	return err
 }
 
-// eachInitial calls fn for the rows that the commit which began the epoch may have inserted.
+// eachInitial calls fn for the rows that the commit which began the epoch may have inserted, as by TRUNCATE and COPY in
+// one transaction. It leaves out known copies. After a renumbering, equal keys prove nothing, so it leaves out all rows,
+// unless the commit is an undo, which restores old keys.
 func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
 	if e.Began.End <= e.tracer.From {
 		return nil
@@ -155,6 +160,9 @@ func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
 }
 
 // atCommit returns the version of an inserted row that its transaction committed, whose Tuple is nil if there is none.
+//
+// Born and Died are the commits that added and removed a version. If they are equal, the transaction went on to update or
+// delete the row.
 func (e *epoch) atCommit(ctx context.Context, v *mvcc.Version) (version, error) {
 	if v.Died != v.Born {
 		return e.version(v.Tuple, v.Born.End), nil

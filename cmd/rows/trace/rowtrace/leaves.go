@@ -20,11 +20,12 @@ import (
 // leaf is a table or partition that stores rows of the referenced table, with the columns of that table.
 type leaf struct {
 	*rowchange.Table
-	exists       pg.LSN // at which it exists
-	joined, left bool   // it was attached or detached, perhaps with rows
+	exists       pg.LSN // a position at which it exists
+	joined, left bool   // it was no leaf at From; it exists at Until, but is no longer one
 }
 
-// findLeaves lists those at the ends of the search and at Until. A leaf's timeline includes its successors.
+// findLeaves sets s.leaves from the catalogs at four positions: where the referenced table is described, both ends of the
+// search, and the end of the history. A leaf's epochs include its successors, so those are not listed again.
 func (s *keySearch) findLeaves(ctx context.Context) error {
 	initial, err := s.catalog(ctx, s.Parent.DatabaseOID, s.From)
 	if err != nil {
@@ -79,6 +80,9 @@ func (s *keySearch) leavesIn(c pageread.Catalog) map[pg.Oid]bool {
 }
 
 // describeLeaves gives each column of the referenced table the name and the number that it has in some leaves at an LSN.
+//
+// A partition has the column names of its table, but may number them differently. So a column's number in the table gives
+// its name at the LSN, and that name gives its number in the leaf, or 0 if the leaf lacks it.
 func (s *keySearch) describeLeaves(ctx context.Context, c pageread.Catalog, at pg.LSN, leaves map[pg.Oid]bool) (tables []*rowchange.Table, _ error) {
 	parent := s.Parent
 	if len(leaves) == 0 {

@@ -15,6 +15,9 @@ import (
 
 // Lives continues changes of the selected transactions in one partition tree up to Until. They must have been read with
 // rowchange.Filter.Lives. The events of each trace are the whole life from the first selected change on.
+//
+// The trace of a deleted row begins as absent, and searches for its return. If it finds none, doubtAbsence checks whether
+// an undo may have restored the row unrecognized.
 func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace, error) {
 	t.findWiderUndos()
 	traces := make([]Trace, len(changes))
@@ -58,8 +61,10 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 	return traces, nil
 }
 
-// isBack judges the finished trace of a deletion. A return equals the version that was deleted, so that must
-// also be the version which the undo would restore, and no column may have been lost with it.
+// isBack reports whether a row that the selected transactions deleted needs no undo, because others have inserted it
+// again. It must exist under its key, by a return that is proven and that no selected transaction made. A return equals
+// the version that was deleted, so that must also be the version which the undo would restore, and no column may have
+// been lost with it.
 func (r *Trace) isBack(c *rowchange.Change) bool {
 	if !r.KeepsKey(c.Table) || len(r.Events) == len(c.Steps) || r.Resumed || r.unproven {
 		return false
@@ -94,7 +99,8 @@ func (t *Tracer) locate(ctx context.Context, p rowchange.Place) (*version, error
 	return &version{epoch: e, Tuple: p.Tuple, TID: p.TID, at: p.At}, nil
 }
 
-// hashSteps sets Before and After in the events that need them.
+// hashSteps sets the hashes by which rowlife tells whether an undo restored a value: Before in each event that an undo
+// names, and After in each event of an undo. It collects the versions first, to read them in batches.
 func (t *Tracer) hashSteps(ctx context.Context, changes []rowchange.Change, traces []Trace) (err error) {
 	var places []rowchange.Place
 	var results []*[]uint64

@@ -53,6 +53,8 @@ func shortNumeric(content []byte) *big.Rat {
 	}
 	base := big.NewRat(10000, 1)
 	n := new(big.Rat)
+	// The weight is a signed number of 7 bits. The loop reads the digits as an integer, and leaves in exponent the power
+	// of 10000 of the last one. For 12.5, the digits are 12 and 5000, and the weight is 0: 125000 times 10000 to the -1.
 	exponent := int(header&weightMask) - int(header&negativeWeight) + 1
 	for digit := range slices.Chunk(content[2:], 2) {
 		n.Mul(n, base)

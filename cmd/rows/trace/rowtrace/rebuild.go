@@ -24,6 +24,10 @@ func (e *epoch) ending() mvcc.Commit {
 }
 
 // examine returns the evidence of what became of the rows at the end of the epoch.
+//
+// If the relation itself ends there, and no table can have its rows today, they were Removed. If one can, but no epoch
+// adjoins, the passage is Opaque. In all other cases, pageread examines the commit that led from the one file to the
+// other.
 func (e *epoch) examine(ctx context.Context) (_ *pageread.Rebuild, err error) {
 	if e.rebuild != nil {
 		return e.rebuild, nil
@@ -58,6 +62,9 @@ func (e *epoch) examine(ctx context.Context) (_ *pageread.Rebuild, err error) {
 }
 
 // mayBeOutlived reports whether the rows of a relation that was dropped or became unreadable may be in a table at Until.
+//
+// They may if the relation or a table with its name exists there, unless that is known to have no pages. The rows of a
+// partition may also be in a successor of its partitioned table.
 func (e *epoch) mayBeOutlived(ctx context.Context) (bool, error) {
 	t := e.tracer
 	final, err := t.catalog(ctx, e.table.DatabaseOID, t.Until.LSN)
@@ -106,7 +113,7 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 		}
 	}
 	for _, r := range present {
-		if r.At > e.Until {
+		if r.At > e.Until { // it has moved to its copy
 			continue
 		}
 		if err := r.end(ctx, commit, rebuild.Passage); err != nil {
@@ -185,6 +192,8 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 }
 
 // withAllColumns returns the epoch and the next as those of a table with all columns that the relation has at the end.
+//
+// Versions that are compared through these also differ in columns that were added after the trace began.
 func (e *epoch) withAllColumns() (old, next *epoch) {
 	table := &rowchange.Table{DatabaseOID: e.table.DatabaseOID, OID: e.relation.Oid}
 	for _, a := range e.definition.Attributes {

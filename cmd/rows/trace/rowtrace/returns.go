@@ -21,14 +21,14 @@ import (
 //
 // The candidates of a row are the later insertions with its identity. They are tried in commit order.
 
-// search is that for the return of one row.
+// search looks for the return of one deleted row. Hashes are by column.
 type search struct {
 	*Trace
 	hashes   []uint64                    // of its last version
 	expected map[*undomark.Mark][]uint64 // those with which each undo would insert it
 
 	candidates []arrival // in commit order
-	found      version   // the first of them
+	found      version   // the candidate that is being tried
 }
 
 // deletion returns the event with which the row's life has ended so far.
@@ -69,8 +69,9 @@ func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
 	return slices.DeleteFunc(append(undos, r.undosOfDeletion()...), func(m *undomark.Mark) bool { return m.End < e.After || m.End > e.Until })
 }
 
-// acceptsEqual reports whether any inserted row with equal values is a deleted one. Without a key, it is a duplicate. The
-// lives of selected changes accept one too, unless an undo has ended them.
+// acceptsEqual reports whether the row may return in the second way, by any insertion with equal values. Without a key it
+// may not, because an equal row could be a duplicate. With one, it may if the caller has set AnyReturn, or if the trace
+// continues a selected change and it was no undo that deleted the row.
 func (r *Trace) acceptsEqual() bool {
 	if len(r.last.table.Key) == 0 {
 		return false
@@ -105,7 +106,8 @@ func (e *epoch) findReturns(ctx context.Context, absent []*Trace) (returned []*T
 	return returned, nil
 }
 
-// searchReturns is findReturns for the rows that were deleted in one epoch.
+// searchReturns is findReturns for the rows that were deleted in the epoch origin. It computes the identities under which
+// they may return, indexes this epoch's insertions with those, and tries each row's candidates.
 func (e *epoch) searchReturns(ctx context.Context, origin *epoch, traces []*Trace) error {
 	if err := errors.Join(origin.describe(ctx), e.describe(ctx)); err != nil {
 		return err
@@ -167,7 +169,8 @@ func (e *epoch) tryCandidates(ctx context.Context, searches []*search, index *ar
 	}
 }
 
-// skipDifferent reports whether a candidate remains.
+// skipDifferent drops the leading candidates that are known to differ from the row, and reports whether one remains.
+// contents has a hash of the compared columns for the candidates that have been read, except those of undos.
 func (s *search) skipDifferent(contents map[arrival]uint64, compared []int) bool {
 	own := combine(s.hashes, compared)
 	for ; len(s.candidates) > 0; s.candidates = s.candidates[1:] {

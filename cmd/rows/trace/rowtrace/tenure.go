@@ -54,21 +54,21 @@ type holder struct {
 	key   uint64 // a hash of its bitwise columns; only the server can compare the others
 	until pg.LSN
 	tupleAt
-	life      int
+	life      int // as in Tenure; identify sets it and deletedBy
 	deletedBy pg.TransactionID
 }
 
-// keySearch is one call of Tenures.
+// keySearch is one call of Tenures or Holders.
 type keySearch struct {
 	KeySearch
 	*Tracer
-	leaves    []leaf
-	timelines []epochs // by leaf
-	bitwise   []int    // the columns of the key that are so in all epochs
-	current   map[uint64]tupleAt
+	leaves    []leaf             // the table or its partitions
+	timelines []epochs           // by leaf
+	bitwise   []int              // the columns of the key whose equal values have equal bytes in all epochs
+	current   map[uint64]tupleAt // by holder.key: the rows at Until that may have taken their keys since From
 	holders   []holder
-	doubtful  map[*rowchange.Table]bool // its rows may live on under other keys
-	left      map[*rowchange.Table]bool
+	doubtful  map[*rowchange.Table]bool // the leaves whose rows may live on under other keys
+	left      map[*rowchange.Table]bool // the leaves that have been detached
 }
 
 // Tenures calls fn for the tenures of the keys that more than one row may have held. Any other key means the same row at
@@ -102,7 +102,7 @@ func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) 
 	const batchRows = 1 << 14
 	for rest := s.holders; len(rest) > 0; {
 		n := min(batchRows, len(rest))
-		for n < len(rest) && rest[n].key == rest[n-1].key {
+		for n < len(rest) && rest[n].key == rest[n-1].key { // the holders of one key stay in one batch
 			n++
 		}
 		if _, err := s.identify(ctx, rest[:n]); err != nil {
@@ -131,8 +131,9 @@ func byKey(holders []holder) iter.Seq[[]holder] {
 	}
 }
 
-// keepContested removes the keys that only one tuple has held. It leaves the holders of each key together and in order,
-// and the keys in the physical order of their first holders.
+// keepContested removes the keys that only one tuple has held, unless that has given up its key and either Vacated is set
+// or its leaf is doubtful. A tuple that several scans found is kept once, with its last position. The holders of each key
+// end up together and oldest first, and the keys in the physical order of their first holders.
 func (s *keySearch) keepContested() {
 	physical := func(a, b holder) int {
 		return cmp.Or(cmp.Compare(a.epoch.relation.File.Rel, b.epoch.relation.File.Rel), cmp.Compare(a.TID.Block, b.TID.Block),

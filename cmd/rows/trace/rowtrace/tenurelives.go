@@ -13,7 +13,13 @@ import (
 // to the end of the history, and gets the number of its life: 0 if its row holds the key there. Two holders get the same
 // number if their traces meet, at the version that was first deleted or at the last one.
 
-// identify sets the lives of holders, and returns their traces.
+// identify sets the lives of holders, and returns their traces. The holders of a key must be adjacent, oldest first. Each
+// gets the first of these that applies:
+//
+//   - 0, if its row holds the key at the end, and its partition has not been detached.
+//   - The life of an earlier holder whose trace reached the version with which this row was first deleted.
+//   - The life of one whose trace reached this row's last version, if no link on the way there is in doubt.
+//   - A new number.
 func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, error) {
 	traces := make([]Trace, len(holders))
 	byTable := map[*rowchange.Table][]*Trace{}
@@ -60,6 +66,9 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, er
 
 // acceptEqual recognizes the returns that no trace follows: into another partition, and with the values that the row had
 // when it was referred to. The row that holds the key must never have been updated, or an undo might change it again.
+//
+// It compares each holder that was deleted or detached with the row that holds the key now, and gives it life 0 if they
+// are equal. It does not if the current row may be a copy from an earlier epoch.
 func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []Trace) error {
 	var open []int
 	var versions []*version

@@ -18,7 +18,12 @@ import (
 // A key can pass to another row only in a block that changed, so the other blocks are not read. PostgreSQL sets
 // HEAP_KEYS_UPDATED in a tuple that is deleted or whose key is updated, which marks the versions that gave up their keys.
 
-// readTimelines leaves out the leaves in which nothing has happened.
+// readTimelines reads the epochs of each leaf, and leaves out the leaves in which nothing has happened. It also sets:
+//
+//   - s.bitwise, the columns of the key that can be compared by their bytes in all epochs. A holder's key is a hash of
+//     these.
+//   - s.doubtful, the leaves with a rebuild through which rows cannot be followed.
+//   - s.left, the leaves that have been detached.
 func (s *keySearch) readTimelines(ctx context.Context) error {
 	s.doubtful = map[*rowchange.Table]bool{}
 	s.left = map[*rowchange.Table]bool{}
@@ -76,7 +81,8 @@ func (s *keySearch) readCurrent(ctx context.Context) error {
 	return nil
 }
 
-// readHolders adds those of an epoch.
+// readHolders adds the holders of an epoch, within the search: the rows at its end, those at Tracer.From, and the
+// versions that gave up their keys in between.
 func (s *keySearch) readHolders(ctx context.Context, e *epoch) error {
 	window := mvcc.Range{After: e.span().After, Until: min(e.Until, s.Last)}
 	if window.After > window.Until {
@@ -91,7 +97,9 @@ func (s *keySearch) readHolders(ctx context.Context, e *epoch) error {
 			return err
 		}
 	}
-	// A transaction may update a row several times, and give up its key with a version that only it has seen.
+	// A transaction may update a row several times, and give up its key with a version that only it has seen, which was
+	// Born and Died in one commit. The holder is then the version from before that transaction, which the second scan
+	// finds.
 	released := map[uint64][]mvcc.Commit{}
 	err := s.scanVersions(ctx, e, window, true, func(v *mvcc.Version, h holder) {
 		if v.Born == v.Died {
@@ -110,7 +118,8 @@ func (s *keySearch) readHolders(ctx context.Context, e *epoch) error {
 	})
 }
 
-// scanVersions passes on the wanted versions that were removed in a range, with or without HEAP_KEYS_UPDATED.
+// scanVersions passes on the wanted versions that were removed in a range. With keysUpdated, it passes on only those that
+// have HEAP_KEYS_UPDATED.
 func (s *keySearch) scanVersions(ctx context.Context, e *epoch, r mvcc.Range, keysUpdated bool, fn func(*mvcc.Version, holder)) error {
 	scan, err := e.versionScan(ctx, r, func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
 		return slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool {
@@ -130,7 +139,8 @@ func (s *keySearch) scanVersions(ctx context.Context, e *epoch, r mvcc.Range, ke
 	})
 }
 
-// scan passes on the wanted rows at an LSN. It skips the blocks that never change, unless whole is set.
+// scan passes on the wanted rows at an LSN. It skips the blocks that never change, unless whole is set or the epoch is
+// only a part of the timeline.
 func (s *keySearch) scan(ctx context.Context, e *epoch, at pg.LSN, whole bool, fn func(holder)) error {
 	m, err := s.moment(ctx, at)
 	if err != nil {

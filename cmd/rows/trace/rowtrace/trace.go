@@ -37,7 +37,8 @@ type Trace struct {
 	TID  heap.TID
 	Xmin pg.TransactionID
 	At   pg.LSN // the end of the commit that wrote the tuple, or a later LSN at which it is visible
-	// AnyReturn continues the trace wherever the row returns. Without it, see acceptsEqual.
+	// AnyReturn continues the trace of a deleted row in any later insertion with its key and equal values. Without it,
+	// that holds only for the lives of selected changes, and other rows return only through an undo. See acceptsEqual.
 	AnyReturn bool
 
 	Fate Fate
@@ -47,7 +48,7 @@ type Trace struct {
 	// Events are appended to. Their columns are those of the traced table, where a dropped one stands for its successor.
 	Events []rowlife.Event
 
-	key   uint64  // the row's identity before its key first changed
+	key   uint64  // the row's identity before its key first changed; 0 until then
 	last  version // the tuple at which t_ctid ended
 	first tupleAt // the version with which the row was first deleted
 
@@ -70,7 +71,7 @@ type Tracer struct {
 	Undos *undomark.Marks // may be nil; none is among Selected
 	// Selected, unless nil, are the transactions whose changes the traces continue. See Lives.
 	Selected  *rowchange.Set
-	TrustKeys bool // as in pageread.FileChange
+	TrustKeys bool // the user vouches that a key means the same row before and after a rebuild
 	// Paired are the partition trees in which the caller has found all rows that the selected transactions inserted again.
 	Paired []pg.Oid
 	// DatabaseAt, unless nil, returns the database that stands for another at an LSN.
@@ -78,8 +79,8 @@ type Tracer struct {
 
 	onUpdate func(commit mvcc.Commit, old, next version) error // unless nil, it sees each update of a traced row
 
-	since       *pg.LSN                 // pageread.Since for From; nil until it is needed
-	insertions  *insertions             // likewise
+	since       *pg.LSN                 // the first write of any transaction that commits after From; nil until it is needed
+	insertions  *insertions             // the files into which rows were inserted; nil until it is needed
 	wider       map[*undomark.Mark]bool // whether an undo names transactions that are not selected
 	definitions pgcatalog.Source
 	catalogs    map[catalogAt]pageread.Catalog
@@ -165,6 +166,9 @@ func (e *epoch) advance(ctx context.Context, traces []*Trace) error {
 func (r *Trace) exists() bool { return r.Fate < RowDeleted }
 
 // record appends the event of a commit. old or next is zero if the row was absent.
+//
+// Values are hashed only for an undo and for an event that one names, so that rowlife can tell whether the undo restored
+// them.
 func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event, old, next version) (err error) {
 	tracer := cmp.Or(old.epoch, next.epoch).tracer
 	e.Label = tracer.Undos.Label(commit)
@@ -207,7 +211,8 @@ func (r *Trace) position() tupleAt {
 	return tupleAt{r.last.epoch, pageread.TupleID{TID: r.TID, Xmin: r.Xmin}}
 }
 
-// move makes the next version of a row its last, and returns the columns in which they differ.
+// move advances the trace to the next version of its row, and returns the columns in which the two differ. The row is
+// RowRekeyed while its identity is not the one that it began with, so a key that changes and changes back is kept.
 func (r *Trace) move(ctx context.Context, old, next version) ([]int, error) {
 	columns, err := old.differences(ctx, next)
 	if err != nil {

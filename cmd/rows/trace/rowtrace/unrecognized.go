@@ -12,11 +12,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// An undo may restore a row in a form that no trace recognizes: converted to another type, in another partition, or with
-// other bytes for the same text. That it left a row out therefore needs evidence too: the traces must account for all rows
-// that it inserted.
+// This file keeps a row from being restored twice. An undo may restore a row in a form that no trace recognizes:
+// converted to another type, in another partition, or with other bytes for the same text. That it left a row out
+// therefore needs evidence too: the traces must account for all rows that it inserted.
+//
+// Suppose that 10 rows were deleted, and an undo inserted 8. If 8 traces find their rows, the other 2 are absent. If only
+// 7 do, any of the other 3 may be back.
 
-// account is that of one undo in the current partition tree.
+// account compares the number of rows that one undo inserted into the current partition tree with those that traces
+// explain.
 type account struct {
 	inserted  *int64 // nil unless the undo may have restored a row that has not been found
 	explained map[fileTuple]struct{}
@@ -53,8 +57,11 @@ func (t *Tracer) Accounted() bool {
 	return true
 }
 
-// doubtAbsence takes the finished trace of a row that the selected transactions deleted. An undo that also names other
-// transactions inserts rows that have no trace, and may restore this one under an earlier key.
+// doubtAbsence takes the finished trace of a row that the selected transactions deleted. If the row has not been found,
+// although an undo of its deletion inserted rows, it becomes RowNotRestored, and Accounted decides later.
+//
+// A wider undo, which also names other transactions, inserts rows that have no trace, and may restore this one under an
+// earlier key. The row then also gets a doubtful event.
 func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 	if r.Fate != RowDeleted {
 		return nil

@@ -46,6 +46,9 @@ func (e *epoch) followUpdates(ctx context.Context, traces []*Trace) error {
 }
 
 // superseded returns the traces whose tuples are not visible at the end of the epoch.
+//
+// A tuple beyond the end of the file is superseded without a read. In the final epoch, one in an unchanged block needs no
+// read either. In earlier epochs, each surviving tuple is kept in Trace.last, so that its copy can be looked up.
 func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace, _ error) {
 	if err := e.open(ctx); err != nil {
 		return nil, err
@@ -81,7 +84,8 @@ func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace,
 	return open, err
 }
 
-// followBatch reads the history in windows of WAL whose versions fit in memory.
+// followBatch reads the history in windows of WAL whose versions fit in memory. It first tries the whole epoch. A window
+// that is too full is tried again at a quarter of its size, and each success doubles the next.
 func (e *epoch) followBatch(ctx context.Context, traces []*Trace) error {
 	window := e.Until - e.After
 	for len(traces) > 0 {
@@ -101,7 +105,8 @@ func (e *epoch) followBatch(ctx context.Context, traces []*Trace) error {
 	return nil
 }
 
-// followWindow advances traces by the commits in a range.
+// followWindow advances traces by the commits in a range. A version's Died is the commit that updated or deleted it, and
+// is zero if it outlives the range.
 func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace) error {
 	versions, err := e.readChains(ctx, r, traces)
 	if err != nil {
@@ -134,7 +139,8 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 	return nil
 }
 
-// update advances a trace by one UPDATE.
+// update advances a trace by one UPDATE. If that changed no value, not even in a column that was added after the trace
+// began, its event Restates the row.
 func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next version) error {
 	columns, err := r.move(ctx, old, next)
 	if err != nil {
@@ -159,6 +165,10 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 }
 
 // readChains returns all versions that the traces have in a range. Each round reads the blocks that they have reached.
+//
+// The head of a trace is the furthest version known so far. A round moves each head along the versions that have been
+// read, and the next round reads the blocks of the heads that have left those. A chain that breaks off or loops is
+// corrupt.
 func (e *epoch) readChains(ctx context.Context, r mvcc.Range, traces []*Trace) (map[pageread.TupleID]*mvcc.Version, error) {
 	starts, missing := pageread.TIDSet{}, map[pg.BlockNumber]bool{}
 	heads := make([]pageread.TupleID, len(traces))

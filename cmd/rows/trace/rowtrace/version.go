@@ -107,6 +107,9 @@ func (v version) stored(ctx context.Context) ([][]byte, error) {
 
 // values returns the stored values by Table.Columns. If a column was replaced after the trace began, tuples from before
 // that have the former one, so that copying a value to its successor is no change.
+//
+// A column is replaced if it was dropped, and a newer attribute has its name. The former value is used if the tuple is
+// too old to have that attribute, or has NULL for a part of the key. Both must be stored alike, or be a key of integers.
 func (v version) values(ctx context.Context) ([][]byte, error) {
 	stored, err := v.stored(ctx)
 	if err != nil {
@@ -133,11 +136,12 @@ func (v version) values(ctx context.Context) ([][]byte, error) {
 	return values, nil
 }
 
+// fetcher returns a function that reads the version's values from the TOAST table.
 func (v version) fetcher(ctx context.Context) func(heap.ToastPointer) ([]byte, error) {
 	return func(p heap.ToastPointer) ([]byte, error) { return v.toast.Fetch(ctx, v.tracer.lineage(), v.at, p) }
 }
 
-// hashes returns one for each of Table.Columns.
+// hashes returns a hash of the value in each of Table.Columns.
 func (v version) hashes(ctx context.Context) ([]uint64, error) {
 	values, err := v.values(ctx)
 	if err != nil {
@@ -165,7 +169,7 @@ func (v version) identity(ctx context.Context, columns []int) (uint64, error) {
 	return v.identityWith(ctx, columns, v.fetcher(ctx))
 }
 
-// identityWith is identity with a fetch function as for tabledef.Attribute.Hash.
+// identityWith is identity with another way to read TOASTed values. If fetch is nil, only their sizes are hashed.
 func (v version) identityWith(ctx context.Context, columns []int, fetch func(heap.ToastPointer) ([]byte, error)) (sum uint64, _ error) {
 	values, err := v.values(ctx)
 	if err != nil {
