@@ -171,7 +171,8 @@ func (db *database) read(log []entry, selected []int) (events []Event, span int)
 			events = append(events, e)
 			continue
 		}
-		if e.Kind == Insert && log[span-1].next.exists && member {
+		deletedByOther := !log[i-1].next.exists && !slices.Contains(selected, log[i-1].step)
+		if e.Kind == Insert && member && (log[span-1].next.exists || deletedByOther) {
 			break
 		}
 		if member && !x.old.exists && !x.next.exists {

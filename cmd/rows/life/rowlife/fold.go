@@ -233,7 +233,7 @@ func (f *folding) stands(e *Event) bool {
 
 // state judges a row that has a remaining change. If another transaction has deleted it, there are three cases:
 //
-//   - The selected transactions inserted it, and an undo names both. That had nothing to write, and it is Undone.
+//   - The selected transactions inserted it, and an undo names both but no return. That had nothing to write, and it is Undone.
 //   - It is absent now, and Gone.
 //   - It has returned. If the selected transactions deleted it too, it is back as they found it. Otherwise the return has
 //     Restated what they wrote.
@@ -244,7 +244,10 @@ func (f *folding) state(sameKey bool) State {
 	writes := f.existence.standing()
 	isOthersDeletion := func(w *write) bool { return !w.Selected && w.Kind == Delete }
 	if first := slices.IndexFunc(writes, isOthersDeletion); first >= 0 {
-		namesDeletion := func(m *undomark.Mark) bool { return m.Standing && writes[first].namedBy(m) }
+		namesDeletion := func(m *undomark.Mark) bool {
+			last := writes[len(writes)-1]
+			return m.Standing && writes[first].namedBy(m) && (last.Kind == Delete || !last.namedBy(m))
+		}
 		switch {
 		case f.Kind == Insert && slices.ContainsFunc(f.life[0].UndoneBy, namesDeletion):
 			return Undone

@@ -68,3 +68,24 @@ func checkHistories(t *testing.T, total int) {
 		t.Errorf("only %d of %d histories had to be undone completely", unobstructed, total)
 	}
 }
+
+// A row is inserted, written again and updated. The second undo must not take the first for its removal.
+func TestFoldAfterPartialUndoOfReturnedRow(t *testing.T) {
+	commit := func(s ...undomodel.Statement) undomodel.Step { return undomodel.Step{Statements: s} }
+	undo := func(steps ...int) undomodel.Step {
+		return undomodel.Step{Recovery: &undomodel.Recovery{Selected: steps, SkipConflicts: true}}
+	}
+	update := func(value int) undomodel.Step {
+		return commit(undomodel.Statement{Kind: undomodel.Update, Column: 1, Value: value})
+	}
+	insert := undomodel.Statement{Kind: undomodel.Insert, Row: undomodel.Row{1, 0, 0}}
+	again := commit(undomodel.Statement{Kind: undomodel.Delete}, insert)
+	for _, h := range []undomodel.History{
+		{commit(), commit(insert), again, update(0), undo(1, 2), undo(1)},
+		{commit(), commit(insert), again, update(2), undo(1, 3), undo(1, 2, 3)},
+	} {
+		if r := run(h); r.fault != "" {
+			t.Error(r.script, r.fault)
+		}
+	}
+}

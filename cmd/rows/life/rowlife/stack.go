@@ -134,7 +134,7 @@ func (l *ledger) addRestatement(e *Event, columns []Column) {
 func (l *ledger) addUndo(e *Event, columns []Column) {
 	always := func(*Event) bool { return true }
 	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken.
-	overwrites := e.Kind == Update && l.removedBy(e.Undo)
+	overwrites := e.Kind == Update && l.removedBy(e.Undo) && !l.revertsUpdates(e)
 	if e.Kind != Update || overwrites {
 		l.existence = l.existence.revert(e, func(other *Event) bool { return other.Kind != e.Kind })
 	}
@@ -161,6 +161,18 @@ func (l *ledger) addUndo(e *Event, columns []Column) {
 			s.cancelSelected(&write{Event: e})
 		}
 	}
+}
+
+// revertsUpdates reports whether a partial undo only gave columns the values from before updates that it names. It does that to an
+// inserted row if another transaction deleted the row and wrote it again before those updates.
+func (l *ledger) revertsUpdates(e *Event) bool {
+	for _, i := range e.Changed {
+		restored := func(w *write) bool { return w.Before != nil && w.Before[i] == e.After[i] }
+		if !slices.ContainsFunc(l.columns[i].top(e.Undo), restored) {
+			return false
+		}
+	}
+	return len(e.Changed) > 0 && !e.Undo.Whole
 }
 
 // removedBy reports whether the row did not exist before the events that an undo can revert.
