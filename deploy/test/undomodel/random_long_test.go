@@ -73,6 +73,14 @@ func chosen[T ~string](t *testing.T, list string, all []T) (values []T) {
 	return values
 }
 
+// possibleThemes leaves out those that restore definitions, on the major whose test build has no pg_dump.
+func possibleThemes() []Theme {
+	if *major == 19 {
+		return []Theme{Writes, Returns, Migrations, Partitions, Appends}
+	}
+	return Themes
+}
+
 // themedBatch is histories with a common outline.
 type themedBatch struct {
 	theme     Theme
@@ -88,7 +96,7 @@ func randomBatches(t *testing.T) (batches []themedBatch) {
 	if *seed == 0 {
 		random = randtest.New(t)
 	}
-	themes := chosen(t, *themes, Themes)
+	themes := chosen(t, *themes, possibleThemes())
 	policies := chosen(t, *policies, []Policy{SkipConflicts, Stop, SkipConflicts, SkipTransactions})
 	for i, left := 0, *histories; left > 0; i++ {
 		round, turn := i/len(themes), i%len(themes)
