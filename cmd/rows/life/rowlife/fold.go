@@ -24,15 +24,15 @@ type State byte
 
 // The values of State. Those from Gone on are conflicts, except as Reversal.GoneAlready says.
 const (
-	Pending      State = iota
-	Undone             // by an undo that still stands
-	Void               // they cancel each other
-	Gone               // the row has been deleted since
-	Rekeyed            // it has got another key
-	Unidentified       // it may exist, but nothing shows which row it is
-	Restated           // others have stored all its values again, and so may want them as they are
-	Claimed            // it was inserted, and another undo may rely on it as the return of a deleted row; Fold cannot see that
-	Overlapped         // another undo named its changes with earlier ones, which they may have canceled; nor can Fold see that
+	Pending      State = iota // they can be undone
+	Undone                    // by an undo that still stands
+	Void                      // they cancel each other
+	Gone                      // the row has been deleted since
+	Rekeyed                   // it has got another key
+	Unidentified              // it may exist, but nothing shows which row it is
+	Restated                  // others have stored all its values again, and so may want them as they are
+	Claimed                   // it was inserted, and another undo may rely on it as the return of a deleted row; Fold cannot see that
+	Overlapped                // another undo named its changes with earlier ones, which they may have canceled; nor can Fold see that
 )
 
 // Reversal is what remains to be undone in a row.
@@ -56,6 +56,10 @@ func (r *Reversal) GoneAlready() bool { return r.Kind == Insert && r.State == Go
 
 // Fold returns what an undo of the selected events does to a row. The life begins with a selected event. sameKey says
 // that the row's latest version has the key that it had at the last selected event.
+//
+// It folds the row's existence, and then each column. Nothing is left to do if the selected transactions both inserted
+// and deleted the row, if its insertion has been canceled, or if no selected write remains, which leaves From at 0.
+// Otherwise the remaining change is an insertion, a deletion or an update, and state looks for a conflict.
 func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	f := &folding{ledger: newLedger(life, columns), life: life, described: columns}
 	f.start()
@@ -126,6 +130,16 @@ func (f *folding) remains(e *Event) {
 
 // foldColumn divides the standing writes of a column into three parts. From the top, they are the writes after the last
 // selected event, the selected writes that Old reverts, and the rest.
+//
+// For a column that began as 100, with X, Y and Z selected:
+//
+//	other: 7    later, so the column is Written
+//	Z: 2        New is 2
+//	Y: 1        Old is 5, the value before this write
+//	other: 5    the rest begins here
+//	X: 0        buried; see foldBuried
+//
+// inserted says that the undo deletes the row, so that there is no value to restore.
 func (f *folding) foldColumn(i int, inserted bool) {
 	all := f.columns[i]
 	if len(all) == 0 {
@@ -170,7 +184,13 @@ func (f *folding) isLater(w *write, column int) bool {
 	return w.New == nil || (!w.Selected && f.described[column].Dropped)
 }
 
-// foldBuried accounts for the selected ones among writes that end with another transaction's.
+// foldBuried accounts for the selected writes in a stack whose top is another transaction's write. There are three cases:
+//
+//   - The column is a counter, and their differences are added back to Old.
+//   - An earlier undo has merged the row without them, and the column is Settled.
+//   - Otherwise it is Stuck.
+//
+// A generated column needs nothing, because it follows the others.
 func (f *folding) foldBuried(i int, writes stack) {
 	buried := slices.DeleteFunc(slices.Clone(writes), func(w *write) bool { return !w.Selected })
 	if len(buried) == 0 || f.described[i].Generated {
@@ -210,7 +230,8 @@ func (f *folding) flag(columns *[]bool, i int) {
 	(*columns)[i] = true
 }
 
-// lastWriter computes Reversal.Writer.
+// lastWriter returns the newest transaction that is not selected, came after the first remaining change, and still has an
+// effect on the row. It returns 0 if there is none.
 func (f *folding) lastWriter() pg.TransactionID {
 	for i := len(f.life) - 1; i > 0 && f.life[i].At > f.From; i-- {
 		if e := &f.life[i]; !e.Selected && f.stands(e) {

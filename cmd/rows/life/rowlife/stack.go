@@ -11,12 +11,14 @@ import (
 //
 //	X: credit = 0, U: undo of X             X is canceled, U is neutral, and no write stands
 //	X: credit = 0, U: undo of X, undo of U  U is canceled, so X stands again
+//
+// An undo names the transactions that it was to revert. It is whole if it left nothing out, and otherwise partial.
 
 // write is what an event did to one element of a row.
 type write struct {
 	*Event
-	canceledBy *write
-	neutral    bool // an undo only canceled other writes with it
+	canceledBy *write // the write of the undo that took it back, or nil
+	neutral    bool   // an undo only canceled other writes with it
 }
 
 // effective reports whether no undo has canceled the write. An undo that is canceled itself cancels nothing.
@@ -36,6 +38,9 @@ func (s stack) standing() (list stack) {
 }
 
 // top returns the writes that an undo can revert, newest first: those that it names, down to one that it does not.
+//
+// It looks past canceled writes, and past neutral ones that the undo does not name. But if the undo reverts an earlier
+// undo, the writes which that had canceled are revived, and count like any other.
 func (s stack) top(undo *undomark.Mark) (list stack) {
 	for _, w := range slices.Backward(s) {
 		revived := w.canceledBy != nil && slices.Contains(list, w.canceledBy)
@@ -87,6 +92,7 @@ type ledger struct {
 	restated  bool // an update that changed no value stands
 }
 
+// newLedger enters the events of a life in order. An undo that is selected itself counts as an ordinary write.
 func newLedger(life []Event, columns []Column) *ledger {
 	l := &ledger{columns: make([]stack, len(columns))}
 	for i := range life {
@@ -197,7 +203,7 @@ func Expected(life []Event, current []uint64, undo *undomark.Mark) []uint64 {
 	return hashes
 }
 
-// Doubtful reports whether a life of some width has an unknown link that no undo has taken back.
+// Doubtful reports whether a life has an unknown link that no undo has taken back. width is the number of columns.
 func Doubtful(life []Event, width int) bool {
 	return len(newLedger(life, make([]Column, width)).doubts.standing()) > 0
 }
