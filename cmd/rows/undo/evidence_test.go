@@ -137,6 +137,16 @@ func TestColumnMissedByOlderUndo_Slow(t *testing.T) {
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }
 
+func TestRowMissedByOlderUndo_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, threeRows)}
+	drop, deletion := s.Commit("alter table t drop v"), s.Commit("delete from t where id = 1")
+	older, _ := applyUndo(t, s.Recording, undoOptions{}, drop.XID)
+	_, text := tryUndo(t, s.Recording, undoOptions{}, deletion.XID)
+	s.wantText(text, fmt.Sprintf("--xid %d,%d,%d", drop.XID, deletion.XID, older.UndoXID))
+	applyUndo(t, s.Recording, undoOptions{}, drop.XID, deletion.XID, older.UndoXID)
+	s.wantRows("t", "(1,10) (2,20) (3,)")
+}
+
 func TestOnlyCountersAreOffered_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, `create table t (id int primary key, status int, credit numeric, views bigint);
 		insert into t values (1, 1, 0.0005, 7), (2, 2, 20000, 9)`)}

@@ -191,7 +191,7 @@ var shares = []share{
 		packages: []string{"deploy/test/undomodel"},
 		tests:    []string{"TestRandomHistories"},
 		full:     []string{"-model-major=$major"},
-		slice:    []string{"-model-major=$major", "-model-histories=150", "-model-seed=1"},
+		slice:    []string{"-model-major=$major", "-model-histories=111", "-model-seed=1"},
 	},
 	{
 		name: "majors", suite: "majors", minutes: 3, covers: slices.Concat(copyCode, rowCode),

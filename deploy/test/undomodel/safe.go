@@ -100,8 +100,12 @@ func (s *search) assign(table Table, index int) {
 // explain returns the state in which a life is an observed row, if it may have that.
 func (s *search) explain(l *life, r Row) (_ state, ok bool) {
 	next := state{r[0], r[1], r[2], 1}
+	own := next
+	if r[migratedColumn] == null && l.lastStored()[migratedColumn] == null && s.report.names(l) {
+		own[migratedColumn] = l.now[migratedColumn] // the report admits that the row still lacks a dropped value
+	}
 	if l.table == Parent {
-		return next, l.mayHaveState(s.selected, next)
+		return next, l.mayHaveState(s.selected, own)
 	}
 	holder := slices.IndexFunc(s.lives, func(p *life) bool { return p.table == Parent && s.assigned[p][keyColumn] == r[parentColumn] })
 	if holder < 0 {
@@ -110,7 +114,6 @@ func (s *search) explain(l *life, r Row) (_ state, ok bool) {
 	next[parentColumn] = holder
 	// The child's own parent must hold the key, or else a row with the values of that parent.
 	for i, parent := range s.lives {
-		own := next
 		own[parentColumn] = i
 		if l.mayHaveState(s.selected, own) && (i == holder || parent.hasHad(s.assigned[s.lives[holder]])) {
 			return next, true

@@ -262,6 +262,9 @@ func (f *folding) state(sameKey bool) State {
 	if len(f.doubts.standing()) > 0 {
 		return Unidentified
 	}
+	if f.Kind == Insert && slices.ContainsFunc(f.life, f.restoresEqualRow) {
+		return Undone
+	}
 	writes := f.existence.standing()
 	isOthersDeletion := func(w *write) bool { return !w.Selected && w.Kind == Delete }
 	if first := slices.IndexFunc(writes, isOthersDeletion); first >= 0 {
@@ -289,6 +292,12 @@ func (f *folding) state(sameKey bool) State {
 		}
 	}
 	return Pending
+}
+
+// restoresEqualRow reports whether an event is an insertion by an undo that names the row's own insertion. Such an undo
+// never brings this row back, so it has restored an older one with equal values, which must stay.
+func (f *folding) restoresEqualRow(e Event) bool {
+	return e.Kind == Insert && !e.Selected && e.Undo != nil && e.Undo.Standing && slices.Contains(f.life[0].UndoneBy, e.Undo)
 }
 
 func equal(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }

@@ -24,6 +24,7 @@ import (
 //   - X deleted or updated a row, and Y dropped a column. The older undo restored the row without that column. If the column
 //     returned now, it would lack the row's value.
 //   - Y reversed a change of X, and the older undo named both. See overlap.go.
+//   - X dropped a column, and Y deleted a row, which the older undo could therefore not fill. See unfilled.go.
 //
 // This file finds these, by reading the net changes of X again.
 
@@ -116,7 +117,7 @@ func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderU
 
 // readOlderUndo adds the claims of an older undo, and returns the dropped columns whose values it could not restore.
 //
-// It also adds the overlaps. The changes of X are read only if one of the three cases is possible: Y inserted rows, a
+// It also adds the overlaps. The changes of X are read only if one of three cases is possible: Y inserted rows, a
 // column was absent, or the undo names selected transactions too.
 func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*objects.Object, _ error) {
 	absent, err := p.absentColumns(ctx, u)
@@ -128,7 +129,19 @@ func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*ob
 		return nil, err
 	}
 	defer search.file.Close()
-	if err := p.eachChange(ctx, u.found, search.addInserted); err != nil {
+	var deletedFrom []*rowchange.Table
+	err = p.eachChange(ctx, u.found, func(c rowchange.Change) error {
+		top := c.Table.Top()
+		returns := c.Kind == rowchange.Delete && !u.Covers(c.XID) && (p.selects(top.OID) || p.Options.Related)
+		if n := len(deletedFrom); returns && (n == 0 || idOf(deletedFrom[n-1]) != idOf(top)) {
+			deletedFrom = append(deletedFrom, top)
+		}
+		return search.addInserted(c)
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := p.noteUnfilled(ctx, u, deletedFrom); err != nil {
 		return nil, err
 	}
 	overlapping := slices.ContainsFunc(u.Undoes, p.Outline.Set.Contains)
