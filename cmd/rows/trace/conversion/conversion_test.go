@@ -102,6 +102,7 @@ var withoutClones = map[string]migration{
 	"exchanged": {
 		first: "drop table t;" + empty, second: "alter table t rename v to w; alter table t rename id to v; alter table t rename w to id", want: "altered v, altered id",
 	},
+	"new_unit":    {first: "alter table t rename v to w; update t set w = w * 100", want: "v>w, converted w"},
 	"rolled_back": {first: "savepoint s; alter table t alter v type int using 0; rollback to s; alter table t alter v set default 1" + rewrite},
 }
 

@@ -22,8 +22,8 @@
 //	ADD net int; UPDATE ... SET net = price     the witness has 40 and not NULL, so the row is in doubt
 //
 // Witnesses are compared across the whole transaction of the DDL. An UPDATE in another transaction is the application's
-// work, which a returning row misses like any other. Only the columns that were added, replaced or given a type are
-// compared, so an UPDATE of any other column is not noticed, even if the transaction also renamed it.
+// work, which a returning row misses like any other. Only the columns that were added, renamed, replaced or given a
+// type are compared.
 //
 // # Cost
 //

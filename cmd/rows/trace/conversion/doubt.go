@@ -71,7 +71,8 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 	return slices.Concat(doubts, replacement, later), err
 }
 
-// checkRetypes checks each ALTER COLUMN TYPE in a column's life, for values that are cast directly to the final type.
+// checkRetypes checks each ALTER COLUMN TYPE in a column's life, for values that are cast directly to the final type. It also
+// checks a rename whose transaction updated rows, as from price to cents.
 //
 //   - If the transaction wrote no rows, PostgreSQL kept the stored values, as for a longer varchar. There is no doubt.
 //   - Otherwise one witness that does not agree with the cast refutes it.
@@ -89,7 +90,9 @@ func (t *Table) checkRetypes(ctx context.Context, life []column, final column, n
 		if err != nil {
 			return nil, err
 		}
-		if !m.retyped(after.Number) || !r.mayWrite(m) {
+		retyped := m.retyped(after.Number)
+		renamed := before.Name != after.Name && r.mayUpdate(m)
+		if (!retyped && !renamed) || !r.mayWrite(m) {
 			continue
 		}
 		found, err := r.examine(ctx, question{migration: m, old: &before, column: after, final: final})
@@ -99,7 +102,7 @@ func (t *Table) checkRetypes(ctx context.Context, life []column, final column, n
 		switch {
 		case found.refuted:
 			doubts = append(doubts, newDoubt(m.commit, final, converted))
-		case !needsWitness || !m.mayRewrite():
+		case !retyped || !needsWitness || !m.mayRewrite():
 		case !found.valueAgrees:
 			doubt := newDoubt(m.commit, final, unwitnessed)
 			doubt.SparesNull = found.nullAgrees
