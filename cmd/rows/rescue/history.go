@@ -63,15 +63,15 @@ type reach struct {
 
 // consult finds the end of the later history, and calls read to read it. A node's error that a retry would meet again,
 // such as expired history, becomes a note. The returned reach is then zero, and what read has found is incomplete. Other
-// errors fail the rescue.
+// errors fail the rescue, and so does damage: history that exists may show that a row lives on.
 func (j *job) consult(ctx context.Context, read func(reach) error) (reach, error) {
 	later, err := j.findEnd(ctx)
 	if err == nil {
 		err = read(later)
 	}
 	e, fromNode := errors.AsType[*pageapi.Error](err)
-	lasting := fromNode && e.Code != pageapi.Unavailable && e.Code != pageapi.Exhausted && ctx.Err() == nil
-	if lasting {
+	unreadable := []pageapi.Code{pageapi.Unavailable, pageapi.Exhausted, pageapi.Corrupt, pageapi.Internal}
+	if fromNode && !slices.Contains(unreadable, e.Code) && ctx.Err() == nil {
 		j.note("keys that were changed or reused since, and migrations, are not known, because the later history cannot be read: " + err.Error())
 		return reach{}, nil
 	}

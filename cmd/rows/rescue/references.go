@@ -112,6 +112,11 @@ func (r *restorer) sendReferenced(ctx context.Context, k restoredKey, key, colum
 	if err != nil {
 		return err
 	}
+	for _, note := range j.result.Notes {
+		if !slices.Contains(r.result.Notes, note) {
+			r.result.Notes = append(r.result.Notes, note)
+		}
+	}
 	err = r.sink.exec(ctx, "CREATE TEMPORARY TABLE "+referencedRows+" (key text, digest text, latest xid) ON COMMIT DROP")
 	if err != nil {
 		return err
