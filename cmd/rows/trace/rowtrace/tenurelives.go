@@ -47,7 +47,7 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, er
 		if keeps := r.KeepsKey(h.epoch.table) && !s.left[h.epoch.table]; keeps || !known {
 			life = 0
 			if !keeps {
-				life = len(lives) + 1
+				life = i + 1
 			}
 		}
 		h.life = life
