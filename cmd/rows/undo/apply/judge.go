@@ -24,7 +24,7 @@ func (s *step) markReturned() (sql string) {
 		known := s.columns(func(c column) bool { return (c.old >= 0 || c.touched) && !c.generated })
 		equal := each(known, func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
 		back := anyOf(allOf(equal...), s.untouched())
-		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), "coalesce("+back+", false)"))
+		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), opaque(back)))
 	} else if s.succeeds() {
 		pairs = s.pairEqual(wanted, column.stable, field("s.old"))
 	} else if s.program.plan.Narrowed() && len(s.columns(s.referenced)) > 0 {
