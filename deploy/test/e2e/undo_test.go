@@ -298,9 +298,9 @@ insert into seats values (11, 1, null, null), (12, null, 2, null), (13, null, nu
 	s.wantRows("keyless", "(1)")
 	s.want("select string_agg(id::text, ' ' order by id) from seats", "4 11 12 13")
 
-	// Only the check after the write can see the default of a new column.
+	// Only the check after the write can see the volatile default of a new column.
 	xid = s.commit("delete from child")
-	s.commit("alter table child add other int references parent; alter table child alter other set default 999")
+	s.commit("alter table child add other int references parent default 999 + random()")
 	s.refused(xid, "would violate constraint child_other_fkey", s.into()...)
 }
 
