@@ -94,34 +94,20 @@ func (c costCase) rowsRead(t *testing.T, rows int) (float64, string) {
 	return total, costliest
 }
 
-func TestCostIsLinear_Slow(t *testing.T) {
-	const (
-		rows    = 200
-		deleted = "delete from {table} where id <= {rows}"
-		mixed   = `insert into {table} select -id, -up, -v from {table} where id <= {rows} / 2;
-			delete from {table} where id between 1 and {rows} / 2;
-			update {table} set v = -v, note = 'wrong' where id between 1 and {rows}`
-		current = "analyze {table}"
-		// As if the table had been analyzed between a DELETE of all rows and their return.
-		stale = "analyze {table}; update pg_class set reltuples = 0 where relname ~ '^{table}' and relnamespace = 'public'::regnamespace"
-	)
-	for name, c := range map[string]costCase{
-		"all deleted":            {0, deleted, current},
-		"all written, stale":     {0, mixed, stale},
-		"a part written":         {5, mixed, current},
-		"a part, never analyzed": {5, mixed, ""},
-	} {
-		t.Run(name, func(t *testing.T) {
-			few, _ := c.rowsRead(t, rows)
-			many, costliest := c.rowsRead(t, 10*rows)
-			t.Logf("the primary has read %.0f and %.0f rows: %.1f times as many", few, many, many/few)
-			if few < rows || many > 15*few {
-				t.Errorf("ten times the rows cost more than 15 times as much; the costliest plan is:%s", costliest)
-			}
-			// Tables of a few pages are scanned instead of searched, which inflates the smaller count.
-			if pairs := float64(10 * rows * 10 * rows); many >= pairs {
-				t.Errorf("that is as much as one join of each row with each; the costliest plan is:%s", costliest)
-			}
-		})
+func (c costCase) testLinear(t *testing.T) {
+	const rows = 200
+	few, _ := c.rowsRead(t, rows)
+	many, costliest := c.rowsRead(t, 10*rows)
+	t.Logf("the primary has read %.0f and %.0f rows: %.1f times as many", few, many, many/few)
+	if few < rows || many > 15*few {
+		t.Errorf("ten times the rows cost more than 15 times as much; the costliest plan is:%s", costliest)
 	}
+	// Tables of a few pages are scanned instead of searched, which inflates the smaller count.
+	if pairs := float64(10 * rows * 10 * rows); many >= pairs {
+		t.Errorf("that is as much as one join of each row with each; the costliest plan is:%s", costliest)
+	}
+}
+
+func TestCostOfDeleteIsLinear_Slow(t *testing.T) {
+	costCase{accident: "delete from {table}", statistics: "analyze {table}"}.testLinear(t)
 }

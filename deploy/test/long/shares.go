@@ -159,6 +159,11 @@ var shares = []share{
 		tests:    []string{"TestUndoSchemaOfAThousandTables"},
 	},
 	{
+		name: "undo-cost", suite: "rows", minutes: 1, covers: rowCode,
+		packages: []string{"cmd/rows/undo"},
+		tests:    []string{"TestCostOfAllWritesIsLinear"},
+	},
+	{
 		name: "conversions", suite: "rows", minutes: 1, covers: rowCode,
 		packages: []string{"cmd/rows/trace/conversion"},
 		tests:    []string{"TestConversionsOnEachMajor/$major"},
