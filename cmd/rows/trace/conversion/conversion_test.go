@@ -102,13 +102,13 @@ var withoutClones = map[string]migration{
 	"exchanged": {
 		first: "drop table t;" + empty, second: "alter table t rename v to w; alter table t rename id to v; alter table t rename w to id", want: "altered v, altered id",
 	},
-	"new_unit":    {first: "alter table t rename v to w; update t set w = w * 100", want: "v>w, converted w"},
 	"rolled_back": {first: "savepoint s; alter table t alter v type int using 0; rollback to s; alter table t alter v set default 1" + rewrite},
 }
 
 var withClones = map[string]migration{
 	"wider":       {first: "alter table t alter v type numeric(9, 2), alter id type bigint", second: "alter table t alter v type numeric(9, 4)"},
 	"cents":       {first: "alter table t alter v type bigint using v * 100", second: "alter table t rename v to c", want: "converted c"},
+	"new_unit":    {first: "alter table t rename v to w; update t set w = w * 100", want: "converted w"},
 	"same_type":   {first: "alter table t alter v type int using 30 - v", want: "converted v"},
 	"second":      {first: "alter table t alter v type bigint", second: "alter table t alter v type int using v + 1", want: "converted v"},
 	"updated":     {first: "alter table t alter v type bigint; update t set v = v * 100", want: "converted v"},
