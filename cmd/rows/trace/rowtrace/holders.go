@@ -23,7 +23,7 @@ type Outcome int
 
 // The values of Outcome.
 const (
-	KeyKept      Outcome = iota // it does, and it has never left its table
+	KeyKept      Outcome = iota // it does, and it has never left its table, or only undos have brought it back
 	KeyRegained                 // it does: it was removed, and has returned with equal values
 	KeyVacated                  // it was deleted or detached, and is not known to have returned
 	KeyChanged                  // it has another key, or may have: it moved to another partition, or keys were reassigned
@@ -130,7 +130,10 @@ func (s *keySearch) outcome(h holder, r *Trace, leafDropped bool) Outcome {
 	removed := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete })
 	lost := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete && e.Doubtful })
 	moved := r.Fate == RowLost && r.last.Tuple != nil && pageread.MovedAway(r.last.Tuple)
+	reinserted := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Insert && e.Undo == nil })
 	switch {
+	case h.life == 0 && !detached && !reinserted && r.KeepsKey(h.epoch.table):
+		return KeyKept
 	case h.life == 0 && (removed || detached):
 		return KeyRegained
 	case h.life == 0:
