@@ -131,7 +131,7 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 	if err != nil {
 		return err
 	}
-	isCopy := parent.kinship == unrelated && parent.past.quoted() != k.parent.quoted()
+	isCopy := parent.kinship != original && parent.past.quoted() != k.parent.quoted()
 	if isCopy || parent.past.isView() {
 		return nil
 	}

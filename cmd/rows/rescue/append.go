@@ -27,6 +27,7 @@ type appender struct {
 	layout
 	origin     origin
 	keys       []string // for each unique index of the target, the condition under which it identifies a row
+	key        []column // the rescued columns by which a row of the target is recognized; may be empty
 	mayCompare bool     // the role may read the target and create temporary tables
 	muted      []string // the publications whose subscribers have the rows already
 
@@ -64,19 +65,19 @@ func (a *appender) run(ctx context.Context) error {
 	}
 	merge := hasRows && len(a.keys) > 0
 	checksRelatives := (hasChildren && !a.AllowDuplicates) || (a.isPartition() && a.guardsSurvivors())
-	if copyable && !merge && !checksRelatives && len(foreignKeys) == 0 {
+	hasWitnesses := hasRows && a.mayCompare && a.needsWitnesses()
+	if copyable && !merge && !checksRelatives && !hasWitnesses && len(foreignKeys) == 0 {
 		return a.copyDirectly(ctx)
 	}
 
 	if a.total, err = a.stage(ctx); err != nil {
 		return err
 	}
-	if merge {
-		if err := a.removePresent(ctx); err != nil {
-			return err
-		}
+	if err := a.askWitnesses(ctx); err != nil {
+		return err
 	}
-	if err := a.removeConflicts(ctx, foreignKeys); err != nil {
+	a.noteAdded()
+	if err := a.keepMissing(ctx, merge, foreignKeys); err != nil {
 		return err
 	}
 	if a.waiting != "" {
@@ -87,8 +88,17 @@ func (a *appender) run(ctx context.Context) error {
 	})
 }
 
-// removeConflicts deletes the staged rows that are in conflict, except those that an index will reject.
-func (a *appender) removeConflicts(ctx context.Context, foreignKeys []foreignKey) error {
+// keepMissing deletes the staged rows that are in conflict, except those that an index will reject. With merge, it first
+// deletes those that are present.
+func (a *appender) keepMissing(ctx context.Context, merge bool, foreignKeys []foreignKey) error {
+	if err := session.Exec(ctx, a.conn, "CREATE TEMPORARY TABLE "+presentTraits+" (digest bytea)"); err != nil {
+		return err
+	}
+	if merge {
+		if err := a.removePresent(ctx); err != nil {
+			return err
+		}
+	}
 	if err := a.checkChildren(ctx); err != nil {
 		return err
 	}
@@ -96,6 +106,12 @@ func (a *appender) removeConflicts(ctx context.Context, foreignKeys []foreignKey
 		return err
 	}
 	if err := a.removeSurvivors(ctx); err != nil {
+		return err
+	}
+	if err := a.removeLookalikes(ctx); err != nil {
+		return err
+	}
+	if err := session.Exec(ctx, a.conn, "DROP TABLE "+presentTraits); err != nil {
 		return err
 	}
 	return a.removeDependents(ctx, foreignKeys)
@@ -126,6 +142,9 @@ func (a *appender) copyBlindly(ctx context.Context) error {
 			return fmt.Errorf("table %s may have some of the rescued rows under other keys: %s", a.target(), advice)
 		}
 	}
+	if a.kinship != unrelated && !a.described {
+		a.note("this role cannot check whether " + a.target() + " has rescued rows under other keys")
+	}
 	err := a.copyDirectly(ctx)
 	if sqlscript.State(err) == uniqueViolation {
 		return fmt.Errorf("table %s has some of the rescued keys: %s", a.target(), advice)
@@ -135,6 +154,12 @@ func (a *appender) copyBlindly(ctx context.Context) error {
 
 // copyDirectly copies all rows into the target, without staging them.
 func (a *appender) copyDirectly(ctx context.Context) error {
+	var unconfirmed []column
+	for _, i := range a.suspected() {
+		unconfirmed = append(unconfirmed, a.columns[i])
+	}
+	a.noteUnconfirmed(unconfirmed)
+	a.noteAdded()
 	write := func() (err error) {
 		if a.result.Rows, err = a.copyInto(ctx, a.target(), a.written()); err != nil {
 			return err
@@ -162,12 +187,17 @@ func (a *appender) describe(ctx context.Context) error {
 	if err := a.planColumns(ctx); err != nil {
 		return err
 	}
-	if err := a.checkLabels(ctx); err != nil {
+	if err := a.refuseMisread(ctx, a.target(), a.table.columns, a.columns); err != nil {
 		return err
 	}
 	a.keys, err = firsts(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, sqlscript.Literals(rawNames(a.columns))), today.oid))
 	if err != nil {
 		return err
+	}
+	if len(a.keys) > 0 {
+		if err := a.findKey(ctx); err != nil {
+			return err
+		}
 	}
 	a.muted, err = a.formerPublications(ctx)
 	return err
@@ -233,6 +263,15 @@ func (a *appender) count(ctx context.Context, sql string) (rows int64, err error
 	return rows, err
 }
 
+// query runs a query on rows.
+func (a *appender) query(ctx context.Context, sql string) (rows [][]string, err error) {
+	err = a.onRows(ctx, func() (err error) {
+		rows, err = session.Query(ctx, a.conn, sql)
+		return err
+	})
+	return rows, err
+}
+
 // insertFrom returns the statement that inserts the rows of a temporary table into the target.
 func (a *appender) insertFrom(table string) string {
 	columns := names(columnsIn(a.written()))
@@ -276,9 +315,6 @@ func (a *appender) finish(ctx context.Context, table string) error {
 	a.result.Skipped = missing - a.result.Rows
 	if a.result.Skipped != 0 && !a.SkipConflicts {
 		return fmt.Errorf("the destination stored only %d of %d rows", a.result.Rows, missing)
-	}
-	if err := a.checkUnseenRewrite(); err != nil {
-		return err
 	}
 	if err := a.advanceSequences(ctx, "TABLE "+table); err != nil {
 		return err

@@ -16,7 +16,8 @@ import (
 // them against the witnesses: the rows that lived through each migration.
 //
 // The history follows the rescued table into the target only if their kinship is traced: the target is that table, or its
-// successor, which took its name after it was dropped. Otherwise columns correspond by name.
+// successor, which took its name after it was dropped. Otherwise columns correspond by name. What the history leaves open
+// is decided from the target's rows, in witnesses.go and additions.go.
 
 // transfer is a column of the target, with the expression by which the source fills it.
 type transfer struct {
@@ -31,8 +32,12 @@ type misfit struct{ condition, reason string }
 // layout says which column of the target receives which value.
 type layout struct {
 	columns []column   // the target's definitions of the source's columns, in the source's order
-	added   []transfer // the newer columns for which the history tells what the existing rows got
+	added   []transfer // the newer columns for which it is known what the existing rows got
 	misfits []misfit
+
+	described bool            // the history is complete, and ends with the target's files
+	followed  map[string]bool // the names of the target's columns whose migrations the history shows
+	additions []addition      // the newer columns that are not followed
 	// unseenRewrite says that the table has new files, and that the history does not tell how it got them.
 	unseenRewrite bool
 }
@@ -58,6 +63,19 @@ func (a *appender) planColumns(ctx context.Context) error {
 		}
 		a.columns = append(a.columns, today)
 	}
+	for _, c := range a.today.columns {
+		if a.kinship == unrelated || c.generated || a.followed[c.name] || slices.Contains(a.columns, c) {
+			continue
+		}
+		if err := a.planAddition(ctx, c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// noteAdded tells the user what the newer columns get.
+func (a *appender) noteAdded() {
 	filled := columnsIn(a.transfers())
 	defaulted := slices.DeleteFunc(slices.Clone(a.today.columns), func(c column) bool { return slices.Contains(filled, c) })
 	if len(defaulted) > 0 {
@@ -66,7 +84,6 @@ func (a *appender) planColumns(ctx context.Context) error {
 	if len(a.added) > 0 {
 		a.note("columns that were added since get the values that the existing rows got: " + strings.Join(names(columnsIn(a.added)), ", "))
 	}
-	return nil
 }
 
 // applyMigrations adds to the layout what the history knows. The destination may be a clone that has not had all of the
@@ -80,7 +97,10 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 	seen := later.files[a.today.file]        // the target has the file that it has at the end of the history
 	unchanged := a.today.file == a.past.file // it still has the source's file
 	a.unseenRewrite = !seen && !unchanged
+	a.described = seen && later.complete
+	a.followed = map[string]bool{}
 	for _, m := range mappings {
+		a.followed[m.Today] = a.described
 		if a.kinship == successor && seen && m.Old != "" { // only the history knows of renames in two tables
 			a.renamed[m.Old] = m.Today
 		}
@@ -113,6 +133,7 @@ func (a *appender) applyAddition(m conversion.Mapping) {
 	if !ok || a.oldNames([]string{m.Today}) != nil {
 		return
 	}
+	a.followed[today.name] = !a.unseenRewrite // which may have converted the value
 	for _, doubt := range m.Doubts {
 		a.misfits = append(a.misfits, misfit{"true", doubt.Reason})
 	}
@@ -228,16 +249,4 @@ func (a *appender) removeMisfits(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// checkUnseenRewrite follows the INSERT. If the history does not show a change of type, the target's rows are the only
-// witnesses. There must be one, and none may differ from its rescued row, because an update looks like a conversion.
-func (a *appender) checkUnseenRewrite() error {
-	retyped := a.retyped()
-	witnessed := a.result.Present > 0 && a.result.Skipped == 0
-	if !a.unseenRewrite || len(retyped) == 0 || witnessed || a.result.Rows == 0 {
-		return nil
-	}
-	return fmt.Errorf("the rescued rows cannot be converted for %s: column %s has another type now, and neither the history nor the remaining rows "+
-		"show that its values stayed the same: rescue into a new table and merge manually", a.target(), a.columns[retyped[0]].quoted())
 }

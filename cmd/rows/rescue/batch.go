@@ -141,7 +141,12 @@ func (c *copier) load(ctx context.Context) (*Result, error) {
 		j.batch = c.jobs
 	}
 	for _, group := range c.groups {
-		if err := c.loadGroup(ctx, group); err != nil {
+		err := c.loadGroup(ctx, group)
+		if sqlscript.State(err) == foreignKeyViolation {
+			return nil, fmt.Errorf("a rescued row refers to a row that the destination lacks, so nothing was written: "+
+				"to bring that back too, name its table first, with another --table and --as; without --append and --as all rows go into a new table: %w", err)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -36,6 +36,10 @@ type columnRestorer struct {
 	equals       []string // the operator that compares each column of the key
 	others       []column // neither in the key nor dropped
 	unverified   bool     // without the history, any row may have given up its key
+
+	// followed names the rescued columns that the history follows into a successor. doubts has for each the reason why
+	// its old values do not fit there, or an empty text.
+	followed, doubts []string
 }
 
 // prepare divides the columns of the source's table into the dropped ones, a key, and the others.
@@ -153,11 +157,43 @@ func (c *columnRestorer) stage(ctx context.Context) error {
 	if err := c.sink.exec(ctx, create); err != nil {
 		return err
 	}
+	if err := c.checkTypes(ctx, staged); err != nil {
+		return err
+	}
 	c.result.Rows, err = c.copyQuery(ctx, staged, copied, query)
 	return err
 }
 
+// checkTypes fails if a table of the destination would misread the keys or the rescued values.
+func (c *columnRestorer) checkTypes(ctx context.Context, table string) error {
+	columns := slices.Concat(c.key, c.dropped)
+	return c.refuseMisread(ctx, table, columns, columns)
+}
+
+// followColumns asks the history whether migrations have converted the values that the successors have.
+func (c *columnRestorer) followColumns(ctx context.Context) error {
+	mappings, _, err := c.readMappings(ctx, c.table.oid)
+	if err != nil {
+		return err
+	}
+	for _, m := range mappings {
+		if m.Today != m.Old || !slices.Contains(rawNames(c.dropped), m.Old) {
+			continue
+		}
+		reason := ""
+		if len(m.Doubts) > 0 {
+			reason = m.Doubts[0].Reason
+		}
+		c.followed = append(c.followed, m.Today)
+		c.doubts = append(c.doubts, reason)
+	}
+	return nil
+}
+
 func (c *columnRestorer) update(ctx context.Context) error {
+	if err := c.followColumns(ctx); err != nil {
+		return err
+	}
 	if err := c.stage(ctx); err != nil {
 		return err
 	}
@@ -165,6 +201,9 @@ func (c *columnRestorer) update(ctx context.Context) error {
 		return err
 	}
 	if err := c.sink.exec(ctx, checkColumns(c.target(), c.key, "it is a part of the key, so rescue into a new table and merge manually")); err != nil {
+		return err
+	}
+	if err := c.checkTypes(ctx, c.target()); err != nil {
 		return err
 	}
 	err := c.onRows(ctx, func() error {
@@ -226,6 +265,8 @@ func (c *columnRestorer) fillStatement() string {
 		"{key_list}", session.Literal(fields("t", c.key)),
 		"{columns}", sqlscript.Literals(rawNames(c.dropped)),
 		"{others}", sqlscript.Literals(rawNames(c.others)),
+		"{followed}", sqlscript.Literals(c.followed),
+		"{doubts}", sqlscript.Literals(c.doubts),
 		"{same_key}", session.Literal(c.sameKey()),
 		"{keep}", session.Literal(strings.Join(keep, ", ")),
 		"{fill}", session.Literal(sqlscript.UnderDatabaseSettings(update)+useComparisonSettings),

@@ -53,9 +53,13 @@ func TestConflicts(t *testing.T) {
 		{"row_returned", taken + "update a set boss = null where id = 4; alter table a drop phone", "a", "phone", false, "{111,222,333,444}"},
 		{"null_key", "update n set id = 1", "n", "", false, "have NULL in them"},
 		{"null_key_column", "alter table n drop v", "n", "v", false, "had no primary key"},
-		{"successor_written", readd, "a", "phone", false, "1 rows have another value"},
-		{"successor", readd, "a", "phone", true, "{111,new,333,444}"},
-		{"narrow_successor", "alter table a drop phone, add phone varchar(2)", "a", "phone", true, "does not hold 4"},
+		{"kept_successor_written", readd, "a", "phone", false, "1 rows have another value"},
+		{"kept_successor", readd, "a", "phone", true, "{111,new,333,444}"},
+		{"kept_narrow_successor", "alter table a drop phone, add phone varchar(2)", "a", "phone", true, "does not hold 4"},
+		{"kept_unfit_successor", "alter table a drop phone, add phone uuid", "a", "phone", true, "rename that column"},
+		{"kept_numeric_successor", "alter table a drop phone, add phone numeric(9, 2)", "a", "phone", true, "does not hold 4"},
+		{"parent_missing", "truncate a cascade", "b", "", false, "name its table first"},
+		{"parent_deleted", "truncate b, c; delete from a where id = 4", "b", "", true, "name its table first"},
 	}
 	var setup []string
 	for _, c := range cases {

@@ -12,7 +12,7 @@
 //   - Rows are staged while they are in a temporary table of the destination, to be compared with the target's.
 //   - A conflict is a row that cannot be written without harm. It fails the rescue, unless SkipConflicts leaves it out.
 //   - The later history is what Everpage has after the recovery target. It tells what became of rows and columns, but
-//     may have expired, and does not show the writes to other servers.
+//     may have expired, and does not show the writes to other servers. The target's own rows are then the evidence.
 //
 // # Methods
 //

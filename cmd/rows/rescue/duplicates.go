@@ -16,7 +16,8 @@ import (
 //
 //   - It is present: unchanged in all rescued columns. Comparing the values finds it.
 //   - It was updated, and has its key. A unique index rejects the old version, so every row must be in one.
-//   - It is a survivor: it has another key, as after a move to another partition. Only the history finds it.
+//   - It is a survivor: it has another key, as after a move to another partition. The history finds it, or else
+//     lookalikes.go.
 //   - It is in an inheritance child, which no index of the target covers.
 //
 // With AllowDuplicates, the rows that no index rejects are added. Present rows are still left out, unless the target has
@@ -52,26 +53,26 @@ const inIndexKey = `attrelid = indrelid AND attnum > 0 AND (
 	OR (indexprs IS NOT NULL AND attnum IN (
 	    SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid)))`
 
-// digest returns an SQL expression that hashes the text of a row's rescued columns, other than generated ones. Rows are
-// compared as text because some types have no equality, and others call different values equal.
+// digest hashes the rescued columns of row r, other than generated ones.
 func (a *appender) digest() string {
-	stored := slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return c.generated })
-	row := "ROW(" + strings.Join(names(stored), ", ") + ")::pg_catalog.text"
-	return "pg_catalog.sha256(pg_catalog.convert_to(" + row + ", pg_catalog.getdatabaseencoding()))"
+	return rowDigest("r", slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return c.generated }))
 }
 
-// deletePresent deletes the staged rows that the target has, each as often as the target has it. It takes the target's
-// rows and the digest.
+// deletePresent deletes the staged rows that the target has, each as often as the target has it, and records them in
+// presentTraits. It takes the target's rows, and the digests of row r and of its traits.
 const deletePresent = `
-	WITH rescued (id, digest) AS (SELECT ctid, %[2]s FROM ` + staged + `),
+	WITH rescued (id, digest) AS (SELECT ctid, %[2]s FROM ` + staged + ` r),
 	     numbered AS (SELECT *, pg_catalog.row_number() OVER (PARTITION BY digest) AS nth FROM rescued),
-	     existing (digest, copies) AS (SELECT %[2]s, pg_catalog.count(*) FROM %[1]s GROUP BY 1)
-	DELETE FROM ` + staged + `
-	WHERE ctid IN (SELECT id FROM numbered JOIN existing USING (digest) WHERE nth <= copies)`
+	     existing (digest, copies) AS (SELECT %[2]s, pg_catalog.count(*) FROM %[1]s r GROUP BY 1),
+	     present AS (
+	         DELETE FROM ` + staged + ` r
+	         WHERE ctid IN (SELECT id FROM numbered JOIN existing USING (digest) WHERE nth <= copies)
+	         RETURNING %[3]s)
+	INSERT INTO ` + presentTraits + ` TABLE present`
 
 // removePresent deletes the staged rows that are present. It fails if no index would recognize one of the others.
 func (a *appender) removePresent(ctx context.Context) (err error) {
-	a.result.Present, err = a.count(ctx, fmt.Sprintf(deletePresent, a.today.rows(), a.digest()))
+	a.result.Present, err = a.count(ctx, fmt.Sprintf(deletePresent, a.today.rows(), a.digest(), rowDigest("r", a.traits())))
 	if err != nil || a.AllowDuplicates {
 		return err
 	}
@@ -100,7 +101,7 @@ func (a *appender) removeSurvivors(ctx context.Context) error {
 	if !a.guardsSurvivors() || a.result.Present == a.total {
 		return nil
 	}
-	hasOthers, err := a.exists(ctx, fmt.Sprintf("%s OFFSET %d", a.today.rows(), a.result.Present))
+	hasOthers, err := a.hasOtherRows(ctx)
 	if err != nil {
 		return err
 	}
@@ -118,15 +119,25 @@ func (a *appender) removeSurvivors(ctx context.Context) error {
 	return a.conflict(rows, "may live on in "+a.target()+" under other keys, or in other partitions")
 }
 
+// hasOtherRows reports whether the target has more than the present rows.
+func (a *appender) hasOtherRows(ctx context.Context) (bool, error) {
+	return a.exists(ctx, fmt.Sprintf("%s OFFSET %d", a.today.rows(), a.result.Present))
+}
+
+// followRows is findHolders for all rescued rows, and the key that they had in the source.
+func (a *appender) followRows(ctx context.Context, keep func(rowtrace.Holder) bool) (*reference.Holders, reach, error) {
+	key, err := firsts(session.Query(ctx, a.source.conn, fmt.Sprintf(keyQuery, ""), a.table.oid))
+	if err != nil {
+		return nil, reach{}, err
+	}
+	return a.findHolders(ctx, keyQuestion{table: a.table.oid, key: key, keep: keep})
+}
+
 // findSurvivors lists the rows that got another key: the one that the source had, or one that the target has.
 //
 // Without the later history, only the keys can decide. That needs TrustKeys in a partitioned table, where each key must
 // include the partition's columns, and so changes with a date or a status.
 func (a *appender) findSurvivors(ctx context.Context) (*reference.Holders, error) {
-	key, err := firsts(session.Query(ctx, a.source.conn, fmt.Sprintf(keyQuery, ""), a.table.oid))
-	if err != nil {
-		return nil, err
-	}
 	unique, err := firsts(session.Query(ctx, a.conn, uniqueColumnsQuery, a.today.oid))
 	if err != nil {
 		return nil, err
@@ -135,7 +146,7 @@ func (a *appender) findSurvivors(ctx context.Context) (*reference.Holders, error
 	survives := func(h rowtrace.Holder) bool {
 		return h.Outcome == rowtrace.KeyChanged || slices.ContainsFunc(h.Changed, isUnique)
 	}
-	survivors, later, err := a.findHolders(ctx, keyQuestion{table: a.table.oid, key: key, keep: survives})
+	survivors, later, err := a.followRows(ctx, survives)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +166,7 @@ func (a *appender) checkChildren(ctx context.Context) error {
 	for _, child := range a.today.children {
 		suspects := "ONLY " + child
 		if slices.Contains(a.table.children, child) { // it had rows of its own already
-			suspects += fmt.Sprintf(" WHERE %[1]s IN (SELECT %[1]s FROM %s)", a.digest(), staged)
+			suspects += fmt.Sprintf(" r WHERE %[1]s IN (SELECT %[1]s FROM %s r)", a.digest(), staged)
 		}
 		found, err := a.exists(ctx, suspects)
 		if err != nil {

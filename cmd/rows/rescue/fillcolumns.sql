@@ -9,6 +9,8 @@ DECLARE
     key_list text := {key_list};
     columns name[] := ARRAY[{columns}];                -- that are rescued
     others name[] := ARRAY[{others}]::name[];          -- neither rescued nor in the key
+    followed name[] := ARRAY[{followed}]::name[];      -- the columns that the history follows into a successor
+    doubts text[] := ARRAY[{doubts}]::text[];          -- for each, why its old values do not fit there, or ''
     same_key text := {same_key};                       -- the condition that joins t and s
     keep text := {keep};                               -- assignments of the current values to s
     fill text := {fill};                               -- the final UPDATE
@@ -52,21 +54,35 @@ BEGIN
 
     -- A successor, which is an existing column with a rescued one's name, must hold the old values unchanged. Its own value
     -- is a conflict, unless it is NULL, the old value, or the initial one with which the column was added.
+    --
+    -- No migration may have converted its values. Where the history cannot tell, an own value in another type may be the
+    -- result of one, unless both types are strings.
     FOR o IN
         SELECT attname,
             pg_catalog.format_type(t.atttypid, t.atttypmod) AS type,
             (t.atttypid, t.atttypmod) <> (s.atttypid, s.atttypmod) AS retyped,
-            CASE t.atttypid WHEN 'numeric'::regtype::oid THEN 'numeric' ELSE 'text COLLATE "C"' END AS compared,
+            tt.typcategory = 'S' AND st.typcategory = 'S' AS strings,
+            doubts[pg_catalog.array_position(followed, attname)] AS doubt,
+            CASE WHEN t.atttypid = 'numeric'::regtype::oid AND st.typcategory = 'N' THEN 'numeric' ELSE 'text COLLATE "C"' END AS compared,
             ARRAY(SELECT (attmissingval::text::text[])[1] FROM pg_catalog.pg_attribute
                   WHERE attname = t.attname AND atthasmissing AND attrelid = ANY (family)) AS initial
         FROM pg_catalog.pg_attribute t JOIN pg_catalog.pg_attribute s USING (attname)
+        JOIN pg_catalog.pg_type tt ON tt.oid = t.atttypid
+        JOIN pg_catalog.pg_type st ON st.oid = s.atttypid
         WHERE t.attrelid = target::oid AND s.attrelid = 'pg_temp.everpage_rows'::regclass::oid
             AND attname = ANY (columns) AND attname IN (TABLE pg_temp.everpage_existing)
     LOOP
+        IF o.doubt <> '' THEN
+            RAISE 'the rescued values cannot be converted, because %: rename that column first', o.doubt;
+        END IF;
         IF o.retyped THEN
-            EXECUTE pg_catalog.format('
-                SELECT pg_catalog.count(*) FROM pg_temp.everpage_rows
-                WHERE %1$I::text::%3$s <> %1$I::text::%2$s::%3$s', o.attname, o.type, o.compared) INTO conflicts;
+            BEGIN
+                EXECUTE pg_catalog.format('
+                    SELECT pg_catalog.count(*) FROM pg_temp.everpage_rows
+                    WHERE %1$I::text::%3$s <> %1$I::text::%2$s::%3$s', o.attname, o.type, o.compared) INTO conflicts;
+            EXCEPTION WHEN data_exception THEN
+                RAISE 'column % is of type % now, which does not hold its values (%): rename that column first', o.attname, o.type, SQLERRM;
+            END;
             IF conflicts > 0 THEN
                 RAISE 'column % is of type % now, which does not hold % of its values unchanged: rename that column first', o.attname, o.type, conflicts;
             END IF;
@@ -80,7 +96,9 @@ BEGIN
                 AND t.%1$I::text COLLATE "C" IS DISTINCT FROM s.%1$I::text
                 AND pg_catalog.concat(t.%1$I) COLLATE "C" <> ALL ($1)', o.attname, target, same_key) USING o.initial;
         GET DIAGNOSTICS conflicts = ROW_COUNT;
-        IF conflicts > 0 AND NOT skip_conflicts THEN
+        IF conflicts > 0 AND o.retyped AND NOT o.strings AND (o.doubt IS NULL OR target::oid <> original) THEN
+            RAISE 'the rescued values cannot be converted, because column % has another type and other values now, and the history does not show its migration: rename that column first', o.attname;
+        ELSIF conflicts > 0 AND NOT skip_conflicts THEN
             RAISE '% rows have another value in column % now, so nothing was written: --skip-conflicts keeps those values and fills the other rows', conflicts, o.attname;
         ELSIF conflicts > 0 THEN
             RAISE WARNING '% rows keep their current value in column %', conflicts, o.attname;

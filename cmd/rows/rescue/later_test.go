@@ -66,6 +66,11 @@ func TestLaterChanges_Slow(t *testing.T) {
 		{"added_rewritten", plain, loss + "alter table a add z int default 5; alter table a alter z set default 6; cluster a using a_pkey", "append", "a",
 			"(1,1,10,5) (2,1,20,5) (3,1,30,5)", ""},
 
+		{"inserted_alike", plain, loss + "insert into a values (4, 1, 30)", "append", "a", intact + " (4,1,30)", ""},
+		{"column_converted", plain, cents + "update a set y = null", "y", "a", "", "converted column"},
+		{"column_replaced", plain, "alter table a drop y, add y bigint default 0", "y", "a", intact, ""},
+		{"kept_column_converted", plain, cents + "update a set y = null where id = 3", "y", "a", "", "cannot be converted"},
+
 		{"parent_renamed", family, reuse + "alter table p rename to q", "append", "a", "", orphans},
 		{"parent_key_renamed", family, reuse + swap + "alter table p rename id to n", "append", "a", "", orphans},
 		{"parent_detached", family, "delete from a; alter table p detach partition p1; create table p2 partition of p default; insert into p values (1, 'Bob')",

@@ -19,10 +19,20 @@ import (
 type kinship int
 
 const (
-	unrelated kinship = iota // another table, or one of another cluster; only the names of the columns connect the two
+	unrelated kinship = iota // another table, such as an archive; only the names of the columns connect the two
 	original                 // the table itself or a member of its partition tree, also in a clone or branch
 	successor                // it has the table's name in the same database, and the table is gone
 	namesake                 // likewise, but the table lives on under another name
+	standIn                  // any other that has its name, as on another cluster, or any table where none has that name
+)
+
+// columnFate is what the catalogs show of an old column's way into today's table.
+type columnFate int
+
+const (
+	copied  columnFate = iota // today's column is another one, or belongs to another table
+	altered                   // it is the same column, and DDL has touched it
+	untouched
 )
 
 // traced reports whether the history follows the rows and columns of the one table into the other.
@@ -92,7 +102,8 @@ type pairing struct {
 	// basis is the OID of the source's table whose migrations apply. Between two members of a partition tree it is their
 	// root: they number their columns differently, but always have the root's names.
 	basis   string
-	renamed map[string]string // today's name for each old one that has a counterpart
+	renamed map[string]string     // today's name for each old one that has a counterpart
+	fates   map[string]columnFate // by the old name
 }
 
 // pair relates a table or view of the source to a table of the destination. It first decides their kinship, and then
@@ -104,27 +115,14 @@ func (a *appender) pair(ctx context.Context, source *table, today *storedTable) 
 		return nil, err
 	}
 	p := &pairing{past: past, today: today, basis: source.oid}
-	switch {
-	case past == nil: // a view
+	if past == nil { // a view
 		p.past = &storedTable{table: *source}
-	case !a.origin.sameCluster:
-	case past.oid == today.oid:
-		p.kinship = original
-	case past.root == today.root:
-		p.kinship = original
-		p.basis = past.root
-	case a.origin.sameDatabase && past.quoted() == today.quoted():
-		remaining, err := tableOf(ctx, a.conn, past.oid)
-		if err != nil {
-			return nil, err
-		}
-		p.kinship = namesake
-		if remaining == nil {
-			p.kinship = successor
-		}
+	} else if p.kinship, err = a.findKinship(ctx, past, today); err != nil {
+		return nil, err
 	}
 	old, current := p.past.columns, today.columns
 	if p.kinship == original && past.oid != today.oid {
+		p.basis = past.root
 		if old, err = columnsOf(ctx, a.source.conn, p.basis); err != nil {
 			return nil, err
 		}
@@ -133,12 +131,45 @@ func (a *appender) pair(ctx context.Context, source *table, today *storedTable) 
 		}
 	}
 	p.renamed = map[string]string{}
+	p.fates = map[string]columnFate{}
 	for i, match := range conversion.Match(numbered(old), numbered(current), p.kinship == original) {
-		if match >= 0 {
-			p.renamed[old[match].name] = current[i].name
+		if match < 0 {
+			continue
+		}
+		was, now := old[match], current[i]
+		p.renamed[was.name] = now.name
+		switch {
+		case p.kinship != original || was.number != now.number:
+			p.fates[was.name] = copied
+		case was.version != now.version:
+			p.fates[was.name] = altered
+		default:
+			p.fates[was.name] = untouched
 		}
 	}
 	return p, nil
+}
+
+// findKinship tells what a table of the destination is to one of the source.
+func (a *appender) findKinship(ctx context.Context, past, today *storedTable) (kinship, error) {
+	if a.origin.sameCluster && (past.oid == today.oid || past.root == today.root) {
+		return original, nil
+	}
+	if past.quoted() != today.quoted() {
+		named, err := session.Query(ctx, a.conn, targetQuery, past.schema, past.name)
+		if err != nil || len(named) > 0 {
+			return unrelated, err
+		}
+		return standIn, nil
+	}
+	if !a.origin.sameDatabase {
+		return standIn, nil
+	}
+	remaining, err := tableOf(ctx, a.conn, past.oid)
+	if err != nil || remaining != nil {
+		return namesake, err
+	}
+	return successor, nil
 }
 
 func numbered(columns []column) (list []conversion.Column) {

@@ -197,6 +197,9 @@ END`, session.Literal(j.target()), sqlscript.Literals(j.table.readers), sqlscrip
 	if err := j.sink.exec(ctx, sql); err != nil {
 		return err
 	}
+	if err := j.keepMisreadAsText(ctx); err != nil {
+		return err
+	}
 	if err := j.copyUnpublished(ctx, j.target()); err != nil || !j.table.rowSecurity {
 		return err
 	}

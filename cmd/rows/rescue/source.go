@@ -92,6 +92,7 @@ type column struct {
 	number    int  // its attnum
 	builtin   bool // every database has its type
 	generated bool
+	version   string // the xmin of its row in pg_attribute, which any DDL on it changes
 }
 
 // rowsOf is the FROM item for the rows of a table and its partitions, without those of inheritance children.
@@ -204,7 +205,7 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 }
 
 const columnsQuery = `
-	SELECT attname, format_type(atttypid, atttypmod), typnamespace = 'pg_catalog'::regnamespace, attgenerated <> '', attnum
+	SELECT attname, format_type(atttypid, atttypmod), typnamespace = 'pg_catalog'::regnamespace, attgenerated <> '', attnum, pg_attribute.xmin
 	FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
 	WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped
 	ORDER BY attnum`
@@ -217,7 +218,7 @@ func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, 
 	}
 	columns := make([]column, len(rows))
 	for i, r := range rows {
-		columns[i] = column{name: r[0], typ: r[1], builtin: r[2] == "t", generated: r[3] == "t"}
+		columns[i] = column{name: r[0], typ: r[1], builtin: r[2] == "t", generated: r[3] == "t", version: r[5]}
 		if columns[i].number, err = strconv.Atoi(r[4]); err != nil {
 			return nil, err
 		}

@@ -28,6 +28,19 @@ func fields(row string, columns []column) string {
 	return row + "." + strings.Join(names(columns), ", "+row+".")
 }
 
+// rowDigest returns an SQL expression that hashes the text of some columns of a row. Rows are compared as text because some
+// types have no equality, and others call different values equal.
+func rowDigest(row string, columns []column) string {
+	values := ""
+	if len(columns) > 0 {
+		values = fields(row, columns)
+	}
+	return "pg_catalog.sha256(pg_catalog.convert_to(ROW(" + values + ")::pg_catalog.text, pg_catalog.getdatabaseencoding()))"
+}
+
+// printed returns an SQL expression for the text of a value, which compares bytewise.
+func printed(value string) string { return "(" + value + `::pg_catalog.text COLLATE "C")` }
+
 // rawNames returns the unquoted names of columns.
 func rawNames(columns []column) (list []string) {
 	for _, c := range columns {

@@ -158,11 +158,11 @@ func (r *Reader) hasDefault(ctx context.Context, c column) (found bool, _ error)
 	return found || c.Identity != 0, s.Err
 }
 
-// defaultQuery returns the default of column $2 of table $1, or else of its domain, as an expression of the column's
+// DefaultQuery returns the default of column $2 of table $1, or else of its domain, as an expression of the column's
 // type. It also tells whether there is a default, and whether its value may differ between two evaluations. The catalogs
 // record no dependencies on built-in functions, so that is read from the expression's tree. SQLVALUEFUNCTION is the node
 // of CURRENT_DATE and its like.
-const defaultQuery = `
+const DefaultQuery = `
 	SELECT format('(%s)::%s', coalesce(pg_get_expr(tree, attrelid), 'NULL'), format_type(atttypid, atttypmod)),
 	       tree IS NOT NULL,
 	       attidentity <> '' OR tree::text LIKE '%{SQLVALUEFUNCTION %' OR EXISTS (
@@ -182,7 +182,7 @@ func (r *Reader) byDefault(ctx context.Context, m *migration, c column) (candida
 		return candidate{}, err
 	}
 	conn := sessions[0].Conn
-	rows, err := session.Query(ctx, conn, defaultQuery, fmt.Sprint(c.table.Oid), fmt.Sprint(c.Number))
+	rows, err := session.Query(ctx, conn, DefaultQuery, fmt.Sprint(c.table.Oid), fmt.Sprint(c.Number))
 	if err != nil {
 		return candidate{}, err
 	}

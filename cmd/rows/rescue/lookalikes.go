@@ -1,0 +1,69 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/trace/rowtrace"
+)
+
+// This file finds the rows that got another key where the history does not show it, for --append: it has expired, or the
+// target is on another server.
+//
+// The traits of a row are its rescued values outside the key. A staged row s is a lookalike if the target lacks its key, but
+// has a row t with its traits: (4, 'Ann') is gone, and (40, 'Ann') is new. That is a conflict, with two exceptions:
+//
+//   - An unchanged row has those traits too, such as a quantity of 1. They identify no row then.
+//   - The history shows that s was deleted.
+//
+// A row that got both another key and other traits cannot be told from a deleted one and a new one. The user is told so.
+
+// presentTraits is a temporary table with a digest of the traits of each unchanged row. removePresent fills it.
+const presentTraits = "pg_temp.everpage_present"
+
+// traits returns the columns that have them.
+func (a *appender) traits() []column {
+	return slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return c.generated || slices.Contains(a.key, c) })
+}
+
+// removeLookalikes deletes the staged rows that are lookalikes. It follows removeSurvivors.
+func (a *appender) removeLookalikes(ctx context.Context) error {
+	if a.kinship == unrelated || a.TrustKeys || a.AllowDuplicates || a.result.Present == a.total {
+		return nil
+	}
+	hasOthers, err := a.hasOtherRows(ctx)
+	if err != nil || !hasOthers {
+		return err
+	}
+	if !a.described {
+		a.note("the history does not show all writes to " + a.target() + ": a row that got another key counts as deleted, unless its other values identify it")
+	}
+	traits := a.traits()
+	if len(traits) == 0 {
+		return nil
+	}
+	lookalikes := fmt.Sprintf("%s s WHERE %s IN (SELECT %s FROM %s t EXCEPT TABLE %s) AND %s",
+		staged, rowDigest("s", traits), rowDigest("t", traits), a.today.rows(), presentTraits, a.isMissing())
+	if a.kinship.traced() {
+		found, err := a.count(ctx, "SELECT FROM "+lookalikes+" HAVING pg_catalog.count(*) > 0")
+		if err != nil || found == 0 {
+			return err
+		}
+		deleted, _, err := a.followRows(ctx, wasDeleted)
+		if err != nil {
+			return err
+		}
+		lookalikes += " AND NOT EXISTS (SELECT FROM " + deleted.FromItem() + " WHERE holder.leaf = s.everpage_leaf AND holder.tid = s.everpage_tid)"
+	}
+	rows, err := a.count(ctx, "DELETE FROM "+lookalikes)
+	if err != nil {
+		return err
+	}
+	return a.conflict(rows, "may live on in "+a.target()+", which has their values under other keys (if keys never change, specify --trust-keys)")
+}
+
+// wasDeleted keeps the rows that the history shows leaving their table.
+func wasDeleted(h rowtrace.Holder) bool {
+	return h.Outcome == rowtrace.KeyVacated || h.Outcome == rowtrace.KeyRegained
+}

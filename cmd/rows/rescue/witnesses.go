@@ -1,0 +1,183 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
+)
+
+// This file looks for conversions that the history does not show, for --append: it has expired, or the target is on another
+// server. The evidence is then in the witnesses, which are the staged rows s whose key a row t of the target has. They have
+// lived through all migrations since the recovery target. The other staged rows are missing.
+//
+// Unlike the witnesses of package conversion, they have also lived through all updates, and an update looks like a
+// conversion. How much a difference proves therefore depends on what the catalogs say about its column.
+
+// suspicion is what the catalogs say about conversions of a column that the history does not show.
+type suspicion int
+
+const (
+	// cleared means that there was none, so differences are updates.
+	cleared suspicion = iota
+	// possible means that the catalogs cannot tell: the values were copied to another column or table of the same type,
+	// or an UPDATE may have gone with a new name or type. The witnesses refute them only by differing throughout.
+	possible
+	// likely means that the values were copied to another type, or that the column was altered and its table rewritten.
+	// One witness that differs refutes the values.
+	likely
+)
+
+// suspicionOf judges the source's column with an index.
+func (a *appender) suspicionOf(i int) suspicion {
+	old, today := a.table.columns[i], a.columns[i]
+	fate := a.fates[old.name]
+	switch {
+	case a.kinship == unrelated, today.generated, a.followed[today.name]:
+		return cleared
+	case fate == altered && a.unseenRewrite:
+		return likely
+	case fate == altered && (old.name != today.name || old.typ != today.typ):
+		return possible
+	case fate != copied:
+		return cleared
+	case old.typ != today.typ:
+		return likely
+	}
+	return possible
+}
+
+// findKey sets a.key to the target's best key among the rescued columns, or else to all of them that are in a unique index.
+func (a *appender) findKey(ctx context.Context) error {
+	newer := slices.DeleteFunc(slices.Clone(a.today.columns), func(c column) bool { return slices.Contains(a.columns, c) })
+	for _, query := range []string{fmt.Sprintf(keyQuery, sqlscript.Literals(rawNames(newer))), uniqueColumnsQuery} {
+		key, err := firsts(session.Query(ctx, a.conn, query, a.today.oid))
+		if err != nil {
+			return err
+		}
+		a.key = slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return !slices.Contains(key, c.name) })
+		if len(a.key) > 0 {
+			break
+		}
+	}
+	return nil
+}
+
+// sameKey tests whether rows s and t have the same key. Without a key, they must agree in all rescued columns.
+func (a *appender) sameKey() string {
+	if len(a.key) == 0 {
+		return rowDigest("s", a.columns) + " = " + rowDigest("t", a.columns)
+	}
+	return rowDigest("s", a.key) + " = " + rowDigest("t", a.key) + " AND pg_catalog.num_nonnulls(" + fields("s", a.key) + ") > 0"
+}
+
+// isMissing tests whether staged row s is missing.
+func (a *appender) isMissing() string {
+	return "NOT EXISTS (SELECT FROM " + a.today.rows() + " t WHERE " + a.sameKey() + ")"
+}
+
+// suspected returns the indexes of the source's columns that are not cleared.
+func (a *appender) suspected() (list []int) {
+	for i := range a.columns {
+		if a.suspicionOf(i) != cleared {
+			list = append(list, i)
+		}
+	}
+	return list
+}
+
+// needsWitnesses reports whether the history leaves a question about the target's columns open.
+func (a *appender) needsWitnesses() bool { return len(a.suspected())+len(a.additions) > 0 }
+
+// askWitnesses fails unless the missing rows fit among the witnesses. It precedes the removal of any staged row.
+func (a *appender) askWitnesses(ctx context.Context) error {
+	if !a.needsWitnesses() {
+		return nil
+	}
+	missing, err := a.count(ctx, "SELECT FROM "+staged+" s WHERE "+a.isMissing()+" HAVING pg_catalog.count(*) > 0")
+	if err != nil || missing == 0 {
+		return err
+	}
+	if err := a.checkConversions(ctx); err != nil {
+		return err
+	}
+	for _, added := range a.additions {
+		if err := a.checkAddition(ctx, added); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// testimony is what the witnesses say about a column.
+type testimony string
+
+const (
+	silent   testimony = "silent"   // there is no witness
+	agreeing testimony = "agreeing" // all have their old values
+	divided  testimony = "divided"  // some differ
+	// differingThroughout says that several values have been replaced, and at most one has stayed, as 0 does in a change of
+	// unit. NULL counts as neither.
+	differingThroughout testimony = "throughout"
+)
+
+// testimonyAggregate takes the texts of a witness's old value and of today's, and returns a testimony.
+const testimonyAggregate = `CASE
+	WHEN pg_catalog.count(*) = 0 THEN 'silent'
+	WHEN pg_catalog.bool_and(%[1]s IS NOT DISTINCT FROM %[2]s) THEN 'agreeing'
+	WHEN min(%[1]s) FILTER (WHERE %[1]s = %[2]s) < max(%[1]s) FILTER (WHERE %[1]s = %[2]s) THEN 'divided'
+	WHEN min(%[1]s) FILTER (WHERE %[1]s <> %[2]s) < max(%[1]s) FILTER (WHERE %[1]s <> %[2]s) THEN 'throughout'
+	ELSE 'divided' END`
+
+// checkConversions fails if the witnesses refute a suspected column, and notes the columns that they do not confirm.
+//
+// As in package conversion, a column that was rewritten to another type needs a witness. A table that may never have had the
+// old type does not.
+func (a *appender) checkConversions(ctx context.Context) error {
+	suspected := a.suspected()
+	if len(suspected) == 0 {
+		return nil
+	}
+	var aggregates []string
+	for _, i := range suspected {
+		name := a.columns[i].quoted()
+		aggregates = append(aggregates, fmt.Sprintf(testimonyAggregate, printed("s."+name), printed("t."+name)))
+	}
+	join := a.sameKey()
+	if len(a.key) == 0 { // a converted row would not be recognized
+		join = "false"
+	}
+	found, err := a.query(ctx, fmt.Sprintf("SELECT %s FROM %s s JOIN %s t ON %s", strings.Join(aggregates, ", "), staged, a.today.rows(), join))
+	if err != nil {
+		return err
+	}
+	var unconfirmed []column
+	for n, i := range suspected {
+		said, today := testimony(found[0][n]), a.columns[i]
+		switch {
+		case said == differingThroughout, said == divided && a.suspicionOf(i) == likely:
+			return a.cannotConvert(today, "the remaining rows have other values in it now")
+		case said == silent && a.unseenRewrite && a.table.columns[i].typ != today.typ:
+			return a.cannotConvert(today, "no remaining row shows that its values stayed the same in its new type")
+		case said != agreeing:
+			unconfirmed = append(unconfirmed, today)
+		}
+	}
+	a.noteUnconfirmed(unconfirmed)
+	return nil
+}
+
+func (a *appender) noteUnconfirmed(columns []column) {
+	if len(columns) > 0 {
+		a.note("neither the history nor the table's rows show whether a migration has converted these columns, which get their old values: " +
+			strings.Join(names(columns), ", "))
+	}
+}
+
+func (a *appender) cannotConvert(c column, evidence string) error {
+	return fmt.Errorf("the rescued rows cannot be converted for %s, because the history does not show the migrations of column %s, and %s: "+
+		"rescue into a new table and merge manually", a.target(), c.quoted(), evidence)
+}
