@@ -35,7 +35,30 @@ func TestConvertingMigrations_Slow(t *testing.T) {
 		},
 		"by_the_accident": {setup: threeRows, accident: deleteFirst, second: toCents, want: "(1,10) (2,20) (3,)"},
 		"partitions":      {setup: partitioned, accident: "drop table t1", later: "alter table t add w int; update t set w = v", want: "(2,20,20)", conflicts: []string{"t id=1" + doubted}},
-		"wider_tree":      {setup: partitioned, accident: deleteFirst, later: "alter table t alter v type bigint", want: "(1,10) (2,20)"},
+		"wider_tree": {
+			setup: partitioned + "; create table t3 partition of t default; insert into t values (3, 30)", accident: deleteFirst,
+			later: "alter table t alter v type bigint", want: "(1,10) (2,20) (3,30)",
+		},
+		"zeros": {
+			setup: threeRows + "update t set v = 0 where id > 1", accident: "delete from t where id < 3", later: toCents,
+			want: "(2,0) (3,0)", conflicts: []string{"t id=1" + doubted},
+		},
+		"detached": {
+			setup: partitioned, accident: deleteFirst, want: "(2,20)", conflicts: []string{"t id=1" + doubted},
+			later: "alter table t detach partition t1; alter table t1 alter v type int using -v; alter table t attach partition t1 for values in (1)",
+		},
+		"own_backfill": {
+			setup: threeRows, accident: deleteFirst + "alter table t add w int; update t set w = id",
+			want: "(2,20,2) (3,,3)", conflicts: []string{"t id=1" + doubted},
+		},
+		"own_backfill_first": {
+			setup: threeRows, accident: "alter table t add w int; update t set w = id", second: deleteFirst,
+			want: "(2,20,2) (3,,3)", conflicts: []string{"t id=1" + doubted},
+		},
+		"reused_label": {
+			setup: "create type e as enum ('a', 'b'); create table t as select 1 id, 'a'::e v", accident: deleteFirst,
+			later: "alter type e rename value 'a' to 'z'; alter type e rename value 'b' to 'a'", want: "(1,z)",
+		},
 		"keyless": { // the good row now reads like the inserted one
 			setup: "create table t as select 1::numeric v", accident: "insert into t values (100)", later: toCents,
 			want: "(100) (10000)", conflicts: []string{"t v=100" + doubted},
@@ -53,6 +76,17 @@ func TestConvertingMigrations_Slow(t *testing.T) {
 			want: "(2,20,2) (3,,3)", conflicts: []string{"t id=1" + doubted},
 		},
 	})
+}
+
+// The nodes keep no notes of these small updates.
+func TestMigrationWithoutTransaction_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, threeRows+"insert into t values (4, 40); create table u (like t including all); insert into u table t")}
+	accident := s.Commit(deleteFirst + "delete from u where id = 1")
+	s.Commit("alter table t rename v to cents; alter table u rename v to w")
+	s.Commit("update t set cents = cents * 100; update u set w = 0 where id = 2")
+	applyUndo(t, s.Recording, undoOptions{SkipConflicts: true}, accident.XID)
+	s.wantRows("t", "(2,2000) (3,) (4,4000)")
+	s.wantRows("u", "(1,10) (2,0) (3,) (4,40)")
 }
 
 func TestConversionAfterThePlan_Slow(t *testing.T) {

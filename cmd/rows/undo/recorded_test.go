@@ -185,11 +185,11 @@ func TestNetChangesUnderLaterWork(t *testing.T) {
 			later: "alter table t drop v, add v numeric(5, 1) default 0, add w int not null default 7; alter table t alter w drop default",
 		},
 		"narrower": {
-			setup: threeRows + "update t set v = 5 where id = 1; insert into t values (4, 4)", accident: "delete from t where id < 4",
+			setup: threeRows + "update t set v = 5 where id = 1; insert into t values (4, 4), (5, 6)", accident: "delete from t where id < 4",
 			later: "alter table t alter v type varchar(1)",
-			want:  "(1,5) (3,) (4,4)", conflicts: []string{"t id=2" + misfit},
+			want:  "(1,5) (3,) (4,4) (5,6)", conflicts: []string{"t id=2" + misfit},
 		},
-		"wider": {setup: threeRows, accident: "update t set v = 0", later: "alter table t alter v type bigint", want: "(1,10) (2,20) (3,)"},
+		"wider": {setup: threeRows, accident: "update t set v = id", later: "alter table t alter v type bigint", want: "(1,10) (2,20) (3,)"},
 		"expired": {
 			setup: partitioned, accident: "delete from t", later: "drop table t1; create table t3 partition of t default",
 			want: "(2,20)", conflicts: []string{"t id=1" + misfit + "partition"},

@@ -114,7 +114,7 @@ var attver = regexp.MustCompile(`pg_attver=\d+`)
 // retypedColumns finds the columns for which ALTER COLUMN TYPE may have run. With the same type, that command need not
 // change any field. So each update of a row counts, unless one of these explains it:
 //
-//   - it changed a field that belongs to another command;
+//   - it dropped the column, or changed a field that belongs to another command;
 //   - it only passed on the new attver of a preceding column.
 func retypedColumns(rows map[heap.TID]*attributeRow) map[ColumnID]bool {
 	type command struct {
@@ -125,7 +125,7 @@ func retypedColumns(rows map[heap.TID]*attributeRow) map[ColumnID]bool {
 	stamped := map[command][]int{} // the numbers of the columns that got each new attver
 	for tid, row := range rows {
 		next := rows[row.Ctid()]
-		if !row.removed || !HasSuccessor(tid, row.Tuple.Tuple) || next == nil {
+		if !row.removed || !HasSuccessor(tid, row.Tuple.Tuple) || next == nil || next.integer("attisdropped") != 0 {
 			continue
 		}
 		id := row.id()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"everpage/wal/pg"
 )
@@ -24,6 +25,23 @@ func (s Shape) Within(later Shape) bool {
 		}
 	}
 	return true
+}
+
+// ReusesLabel reports whether a label was renamed, and another value has got its name in a later shape.
+func (s Shape) ReusesLabel(later Shape) bool {
+	taken := later.labelsNotIn(s)
+	return slices.ContainsFunc(s.labelsNotIn(later), func(name string) bool { return slices.Contains(taken, name) })
+}
+
+// labelsNotIn returns the labels of the values that another shape lacks, or has under other names.
+func (s Shape) labelsNotIn(other Shape) (names []string) {
+	for _, entry := range s {
+		words := strings.SplitN(entry, " ", 3) // the kind, the OID and the rest
+		if _, kept := slices.BinarySearch(other, entry); !kept && words[0] == "label" {
+			names = append(names, words[2])
+		}
+	}
+	return names
 }
 
 // Shapes returns a function that gives the shape of a type. That of a built-in or nonexistent type is empty.

@@ -51,15 +51,21 @@ const (
 	keyless     = "create table t (id int, v int)" + rows + rows
 	partitioned = empty + ` partition by list (id); create table t0 partition of t for values in (0);
 		create table t1 (v int, id int not null); alter table t attach partition t1 default` + rows
+	zeros   = empty + "; insert into t values (1, 0), (2, 0)"
+	labeled = "create type e as enum ('a', 'b', 'c'); create table t as select unnest('{b,c}'::e[]) v"
+	reuse   = "alter type e rename value 'a' to 'z'; alter type e add value 'a'"
+	detach  = "alter table t detach partition t1;"
+	attach  = "; alter table t attach partition t1 default"
+	cents   = "update t set v = v * 100"
 	rewrite = "; cluster t using t_pkey;"
 	swap    = "; drop table t; alter table n rename to t"
 )
 
-// migration is two transactions on table t, in a schema of its own.
+// migration is up to three transactions on table t, in a schema of its own.
 type migration struct {
-	setup, first, second string // by default, t has a key and three rows
-	want                 string // as summarize prints it
-	noted                bool   // the evidence is weak
+	setup, first, second, third string // by default, t has a key and three rows
+	want                        string // as summarize prints it
+	note                        string // a part of the note that it must cause
 }
 
 // summarize lists the columns that need more than a cast: renames, initial values, and the verb of each doubt.
@@ -71,6 +77,9 @@ func summarize(mappings []conversion.Mapping) string {
 			parts = append(parts, strings.Fields(m.Doubts[0].Reason)[2]+" "+m.Today)
 			if m.Doubts[0].SparesNull {
 				parts = append(parts, "not NULL")
+			}
+			if spared := m.Doubts[0].Spares; spared != nil {
+				parts = append(parts, "not "+spared[0])
 			}
 		case m.Old == m.Today:
 		case m.Old != "":
@@ -112,11 +121,11 @@ var withClones = map[string]migration{
 	"same_type":   {first: "alter table t alter v type int using 30 - v", want: "converted v"},
 	"second":      {first: "alter table t alter v type bigint", second: "alter table t alter v type int using v + 1", want: "converted v"},
 	"updated":     {first: "alter table t alter v type bigint; update t set v = v * 100", want: "converted v"},
-	"other_rows":  {first: "delete from t where id = 1; alter table t alter v type text; insert into t values (4, 'x')", noted: true},
+	"other_rows":  {first: "delete from t where id = 1; alter table t alter v type text; insert into t values (4, 'x')", want: "rewrote v, not NULL, not 20"},
 	"nulls_set":   {first: "alter table t alter v type bigint using coalesce(v, 0)", want: "converted v"},
 	"only_nulls":  {first: "delete from t where id < 3", second: "alter table t alter v type text", want: "rewrote v, not NULL"},
 	"key":         {first: "alter table t alter id type int using 4 - id", want: "converted id"},
-	"zeros":       {first: "update t set v = 0", second: "alter table t alter v type int using v * 100", noted: true},
+	"zeros":       {setup: zeros, first: "alter table t alter v type bigint using v * 100", want: "rewrote v, not 0"},
 	"overwritten": {first: "update t set v = 0", second: "alter table t alter v type int using v + 1; update t set v = 0", want: "rewrote v"},
 	"detour":      {first: "alter table t alter v type numeric(5, 1)", second: "alter table t alter v type text", want: "converted v"},
 	"rounded":     {setup: "create table t as select 1 id, 2.4 v union values (2, 3)", first: "alter table t alter v type int"},
@@ -142,14 +151,14 @@ var withClones = map[string]migration{
 	"by_default":   {first: "alter table t add w int; update t set w = 7; alter table t alter w set default 7", want: "w=7"},
 	"in_steps":     {first: "alter table t add w int", second: "update t set w = 7; alter table t alter w set default 7", want: "w=7"},
 	"other_value": {
-		first: "alter table t add w int", second: "update t set w = 1; alter table t alter w set default 7, alter w set not null", want: "added w",
+		first: "alter table t add w int", second: "update t set w = 1; alter table t alter w set default 7, alter w set not null", want: "updated w",
 	},
 	"domain": {
 		first:  "create domain d int default 7 check (value > 0); alter table t add w d",
 		second: "alter table t alter w set default 8", want: "w=7",
 	},
 	"relabeled":   {first: "create type e as enum ('a'); alter table t add w e default 'a'", second: "alter type e rename value 'a' to 'b'", want: "w=b"},
-	"added_wider": {first: "alter table t add w int default 7", second: "alter table t alter w type numeric(3, 1)", want: "w=7.0", noted: true},
+	"added_wider": {first: "alter table t add w int default 7", second: "alter table t alter w type numeric(3, 1)", want: "w=7.0"},
 	"added_using": {first: "alter table t add w int default 7", second: "alter table t alter w type int using w * 2", want: "converted w"},
 
 	"added_again":  {first: "alter table t drop v, add v bigint default 0"},
@@ -157,6 +166,53 @@ var withClones = map[string]migration{
 	"column_cents": {first: "alter table t add w int; update t set w = v * 100; alter table t drop v", second: "alter table t rename w to v", want: "replaced v"},
 	"table_copy":   {first: "create table n as select v::bigint, id, null::int w from t" + swap, want: "w=NULL"},
 	"table_cents":  {first: "create table n as select id, v * 100 v, v w from t", second: swap, want: "replaced v, added w"},
+
+	"confirmed":       {first: "alter table t alter v type bigint", note: "only cast"},
+	"needless":        {first: "alter table t alter v type int using abs(v)", want: "rewrote v, not NULL"},
+	"zeros_renamed":   {setup: zeros, first: cents + "; alter table t rename v to w", want: "rewrote w, not 0"},
+	"zeros_copied":    {setup: zeros, first: "create table n as select id, v * 100 v from t" + swap, want: "rewrote v, not NULL, not 0"},
+	"keyless_copy":    {setup: keyless, first: "create table n as select distinct * from t" + swap},
+	"keyless_both":    {setup: keyless, first: "create table n as select id * 9 id, v * 9 v from t" + swap, want: "replaced id, replaced v"},
+	"renumbered":      {first: "create table n as select id * 9 id, v * 9 v from t" + swap, want: "replaced id, replaced v"},
+	"seeded":          {first: "drop table t;" + empty + "; insert into t values (4, 40)", note: "only cast"},
+	"recreated":       {first: "alter table t alter v type int using v * 100; drop table t;" + empty, want: "rewrote v"},
+	"readded":         {first: "alter table t alter v type int using v * 100; alter table t drop v, add v int", want: "rewrote v"},
+	"interim":         {first: "create table n as select id, v * 100 v from t" + swap, second: "drop table t;" + empty, want: "replaced v"},
+	"default_dropped": {setup: empty + rows + "alter table t alter v set default 1, alter id add generated by default as identity", first: "drop table t;" + empty},
+
+	"reattached":    {setup: partitioned, first: detach, second: attach},
+	"archived":      {setup: partitioned, first: detach, second: "alter table t1 alter v type int using -v"},
+	"detached":      {setup: partitioned, first: detach, second: "alter table t1 alter v type int using -v", third: attach, want: "converted v"},
+	"detached_once": {setup: partitioned, first: detach + "alter table t1 alter v type int using -v" + attach, want: "converted v"},
+	"detached_add": {
+		setup: partitioned, first: detach, second: "alter table t add w int default 1; alter table t1 add w int default 2", third: attach, want: "altered w",
+	},
+	"leaf_copied": {
+		setup: partitioned, want: "replaced v",
+		first: "create table n (like t); insert into n select id, -v from t; drop table t1; alter table n rename to t1" + attach,
+	},
+
+	"swept_after":  {first: "alter table t alter v type bigint", second: cents, want: "updated v"},
+	"swept_before": {first: cents, second: "alter table t rename v to w", want: "updated w"},
+	"swept_other":  {first: "alter table t add w int", second: cents, want: "w=NULL"},
+	"contracted":   {first: "alter table t add w int", second: "update t set w = v", third: "alter table t drop v", want: "updated w, v>"},
+	"sparse":       {first: "alter table t add w int", second: "update t set w = v where id = 1", third: "alter table t drop v", want: "added w, v>"},
+	"flagged":      {first: "alter table t add w bool default false", second: "update t set w = id = 1", want: "updated w"},
+	"batches":      {first: "alter table t add w int", second: "update t set w = v where id = 1", third: "update t set w = v where id = 2", want: "added w"},
+	"in_use":       {first: "alter table t add w int, alter v type bigint", second: "update t set w = 1, v = 1 where id = 1", want: "w=NULL", note: "repeat them"},
+
+	"stable": {
+		first: "set local my.x = 'then'; create domain d text check (value > ''); alter table t add w d default current_setting('my.x')", want: "w=then",
+	},
+	"stable_filled": {first: "alter table t add w date default now(); update t set w = date '2001-01-01' + id", want: "added w"},
+
+	"label_left":    {setup: labeled, first: reuse, second: "alter table t alter v type text", want: "gave v"},
+	"label_entered": {setup: labeled + "; alter table t alter v type text", first: "alter table t alter v type e using v::e", second: reuse, want: "gave v"},
+	"label_initial": {setup: labeled, first: "alter table t add w e default 'a'", second: reuse, want: "gave w"},
+	"attribute_left": {
+		setup: "create type p as (a int, b int); create table t as select (g, g)::p v from generate_series(1, 2) g",
+		first: "alter type p drop attribute a, add attribute c int", second: "alter table t alter v type text", want: "gave v",
+	},
 }
 
 func TestMigrations_Slow(t *testing.T) { checkMigrations(t, pgtest.DefaultMajor) }
@@ -174,14 +230,16 @@ func checkMigrations(t *testing.T, major int) {
 	from := r.Commit(phase(func(m migration) string { return cmp.Or(m.setup, empty+rows) })).Position
 	oids := readOIDs(t, r)
 	r.Commit(phase(func(m migration) string { return m.first }))
-	until := r.Commit(phase(func(m migration) string { return m.second })).Position
+	r.Commit(phase(func(m migration) string { return m.second }))
+	until := r.Commit(phase(func(m migration) string { return m.third })).Position
 
 	check := func(h conversion.History, migrations map[string]migration) {
 		reader := conversion.NewReader(h)
 		defer reader.Close()
 		for name, m := range migrations {
+			reader.Notes = nil
 			mappings, err := reader.Map(t.Context(), oids[recording.Database], oids[name])
-			if noted := strings.Contains(fmt.Sprint(reader.Notes), `"`+name+`"`); noted != m.noted {
+			if !strings.Contains(fmt.Sprint(reader.Notes), m.note) {
 				t.Errorf("%s: got the notes %q", name, reader.Notes)
 			}
 			if got := summarize(mappings); err != nil || got != m.want {

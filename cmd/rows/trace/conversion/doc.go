@@ -9,24 +9,26 @@
 //
 // A migration may have done something else, and the history has no statements. But it has the witnesses: the rows that
 // lived through the DDL. The rules must turn every witness as it was before into what it was afterwards. If they do not,
-// or if a rewrite could have computed anything and there is no witness, the old values are in Doubt, and the caller must
-// not write them. No other conversion is ever inferred.
+// or if a rewrite could have computed anything and the witnesses show too little, the old values are in Doubt, and the
+// caller must not write them. No other conversion is ever inferred.
 //
-// In these examples the row (1, 25) was deleted, and (2, 40) stayed:
+// In these examples the row (1, 25) was deleted, and (2, 40) and (3, 60) stayed:
 //
 //	ALTER price TYPE bigint                     40 became 40, so the row returns with 25
 //	ALTER price TYPE bigint USING price * 100   40 became 4000, so 25 is in doubt
 //	the same two, on an empty table             nothing tells them apart, so 25 is in doubt
+//	the same two, if all prices were 0          the same; only an old 0 would return
 //	ADD plan text DEFAULT 'legacy'              the row gets 'legacy', whatever the default is today
 //	ADD token uuid DEFAULT gen_random_uuid()    no value could be reproduced, so the row gets the default
 //	ADD net int; UPDATE ... SET net = price     the witness has 40 and not NULL, so the row is in doubt
 //
-// Witnesses are compared across the whole transaction of the DDL. An UPDATE in another transaction is the application's
-// work, which a returning row misses like any other. Only the columns that were added, renamed, replaced or given a
-// type are compared.
+// Only the columns that were added, renamed, replaced or given a type are compared. That is done across the whole
+// transaction of the DDL, and across each sweep: another transaction that updated more than half of the rows. Smaller
+// updates are the application's work, which a returning row misses like any other, unless together they have filled an
+// added column. Reader.Notes tells the user of them.
 //
 // # Cost
 //
-// Without DDL since the old rows, only the nodes' notes are read. DDL that wrote no rows is judged by catalog pages.
+// Without DDL since the old rows, only the nodes' notes are read. If no rows were written, catalog pages decide.
 // Otherwise two private clones compare all witnesses, once for each column in question.
 package conversion

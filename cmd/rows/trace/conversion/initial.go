@@ -2,11 +2,8 @@ package conversion
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
-	"everpage/cmd/internal/session"
-	"everpage/cmd/rows/read/tabledef"
 	"everpage/wal/pg"
 )
 
@@ -27,17 +24,19 @@ type Initial struct {
 type candidate struct {
 	Initial
 	column  column
-	refuted bool // by a witness
+	printed pg.LSN // when Value was its text
+	refuted bool   // by a witness
 }
 
 // Initial returns the initial value of today's column with a number, which continues no old column. It has three steps:
 //
 //   - whenAdded finds the value that the rows had when the column was added.
-//   - If that is NULL, whenFilled checks whether they were filled with the default afterwards.
+//   - whenFilled checks whether they were given other values afterwards.
 //   - carryForward casts the value to today's type.
 //
-// If the witnesses refute both candidates, the result is a Doubt. The value is not Known for a generated or identity
-// column, or for a default that is not constant.
+// If the witnesses refute both candidates, the result is a Doubt. That also holds for a selected transaction, because an
+// undo keeps the columns that it added, with their values. The value is not Known for a generated or identity column, or
+// for a volatile default.
 func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error) {
 	r := t.reader
 	life := lifeOf(t.today, today)
@@ -50,18 +49,20 @@ func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error
 	if err != nil {
 		return Initial{}, nil, err
 	}
-	if c.Known && c.Value == nil && !c.refuted {
-		if c, err = r.whenFilled(ctx, previous, life); err != nil {
-			return Initial{}, nil, err
-		}
+	if c.refuted {
+		return Initial{}, doubtAll(added.Began, final, backfilled), nil
 	}
-	if c.refuted && !r.selected(added.Began) { // what the accident itself filled in is not owed to the rows that it deleted
-		return Initial{}, []Doubt{newDoubt(added.Began, final, backfilled)}, nil
+	c, filled, err := r.whenFilled(ctx, previous, life, c)
+	if err != nil {
+		return Initial{}, nil, err
 	}
-	if !c.Known {
-		return Initial{}, nil, nil
+	initial, carried, err := t.carryForward(ctx, c, life)
+	if err != nil {
+		return Initial{}, nil, err
 	}
-	return t.carryForward(ctx, c, life)
+	partitions, err := t.checkInitialOfPartitions(ctx, final, initial)
+	doubts := slices.Concat(carried, filled, partitions)
+	return initial, slices.DeleteFunc(doubts, func(d Doubt) bool { return initial.Known && !d.Concerns(initial.Value) }), err
 }
 
 // periodBefore returns the last period without a column, given the first with it. It returns nil if no row passed from
@@ -90,7 +91,7 @@ func (r *Reader) whenAdded(ctx context.Context, previous *period, life []column)
 	}
 	content := m.missing(added)
 	certain := content != nil || !m.mayRewrite()
-	if !certain || (r.mayWrite(m) && !r.selected(m.commit)) {
+	if !certain || r.mayWrite(m) {
 		text, err := r.print(ctx, added, added.After, content)
 		if err != nil {
 			return candidate{}, err
@@ -99,113 +100,112 @@ func (r *Reader) whenAdded(ctx context.Context, previous *period, life []column)
 		if err != nil {
 			return candidate{}, err
 		}
-		if found.refuted || (!certain && !found.nullAgrees) {
+		if found.refuted() || (!certain && !found.nullAgrees) {
 			return r.byDefault(ctx, m, added)
 		}
 	}
 	// The value is printed as late as its type lasts, so that an enum has its latest label.
-	latest := added
-	for i := 1; i < len(life) && life[i].sameType(added); i++ {
-		latest = life[i]
-	}
+	latest := lastOfFirstType(life)
 	text, err := r.print(ctx, latest, latest.Until, content)
-	return candidate{Initial: Initial{Known: true, Value: text}, column: added}, err
+	return candidate{Initial: Initial{Known: true, Value: text}, column: added, printed: latest.Until}, err
 }
 
-// whenFilled decides between NULL and the default, for a column that began as NULL. A migration that avoids long locks
-// adds a column, sets its default, fills it in batches, and perhaps makes it NOT NULL. The witnesses are read after that
-// last step, or else today. NULL holds if one of them still has it, or if there is none and the column accepts it.
-func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column) (candidate, error) {
-	null := candidate{Initial: Initial{Known: true}, column: life[0]}
-	final := last(life)
-	defaulted, err := r.hasDefault(ctx, final)
-	if err != nil || !defaulted {
-		return null, err
+// whenFilled checks what other transactions did to the value c, which the rows got with the column. A migration that avoids
+// long locks adds a column, sets its default, fills it at once or in batches, and perhaps makes it NOT NULL or drops the
+// column from which it was filled.
+//
+//   - If all witnesses were given the default, that replaces c. So it does without witnesses, if NULL is no longer allowed.
+//   - c is in doubt if a sweep changed the column, if most witnesses have other values, or if some have and an older column
+//     was dropped afterwards.
+//   - Otherwise the updates count as the application's work.
+func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column, c candidate) (candidate, []Doubt, error) {
+	added, final := life[0], last(life)
+	u, err := r.updatesDuring(ctx, life, r.selected(added.Began))
+	if err != nil {
+		return c, nil, err
 	}
-	filled, at := final, final.Until
-	if final.NotNull {
+	forbidden := c.Value == nil && final.NotNull
+	var found finding
+	if c.Known && (u.exist || forbidden) {
+		q, err := r.askFilled(ctx, previous, life, c)
+		if err != nil {
+			return c, nil, err
+		}
+		if found, err = r.examine(ctx, q); err != nil {
+			return c, nil, err
+		}
+		defaulted, err := r.hasDefault(ctx, final)
+		if err != nil {
+			return c, nil, err
+		}
+		switch {
+		case !defaulted || found.agreeing > 0:
+		case found.refuted():
+			other, err := r.byDefault(ctx, q.migration, q.column)
+			if err != nil || !other.refuted {
+				return other, nil, err
+			}
+		case forbidden:
+			c = candidate{}
+		}
+	}
+	doubts, err := r.checkSweeps(ctx, life, final, r.selected(added.Began))
+	if found.differing > found.agreeing || (found.refuted() && added.table.LosesColumn(final.table)) {
+		doubts = append(doubts, doubtAll(added.Began, final, backfilled)...)
+	}
+	return c, doubts, err
+}
+
+// askFilled returns the question whether the witnesses still had the value c when the filling must have been over: when
+// NULL was forbidden, or else today. A value that is not NULL is followed only as long as its type lasts.
+func (r *Reader) askFilled(ctx context.Context, previous *period, life []column, c candidate) (question, error) {
+	filled := last(life)
+	if c.Value != nil {
+		filled = lastOfFirstType(life)
+	}
+	at := filled.Until
+	if c.Value == nil && filled.NotNull {
 		filled = life[slices.IndexFunc(life, func(c column) bool { return c.NotNull })]
 		at = filled.After
 	}
 	m, err := r.migration(ctx, previous, filled.period)
 	if err != nil {
-		return null, err
+		return question{}, err
 	}
-	if m.after, err = r.state(ctx, filled.period, at); err != nil {
-		return null, err
-	}
-	found, err := r.examine(ctx, question{migration: m, column: filled, final: filled})
-	switch {
-	case err != nil, found.nullAgrees:
-		return null, err
-	case found.refuted:
-		return r.byDefault(ctx, m, filled)
-	case final.NotNull:
-		return candidate{}, nil
-	}
-	return null, nil
+	m.after, err = r.state(ctx, filled.period, at)
+	return question{migration: m, constant: c.Value, column: filled, final: filled}, err
 }
 
-// hasDefault reports whether a column has a default or an identity at the end of its period. It needs no clone.
-func (r *Reader) hasDefault(ctx context.Context, c column) (found bool, _ error) {
-	const pgAttrdef = 2604
-	var table pg.Oid
-	var number int16
-	s := r.scanner(ctx, position{c.database, c.Until})
-	s.Each(ctx, pgAttrdef, tabledef.Fields{"adrelid": tabledef.Int(&table), "adnum": tabledef.Int(&number)}, func() {
-		found = found || (table == c.table.Oid && int(number) == c.Number)
-	})
-	return found || c.Identity != 0, s.Err
-}
-
-// DefaultQuery returns the default of column $2 of table $1, or else of its domain, as an expression of the column's
-// type. It also tells whether there is a default, and whether its value may differ between two evaluations. The catalogs
-// record no dependencies on built-in functions, so that is read from the expression's tree. SQLVALUEFUNCTION is the node
-// of CURRENT_DATE and its like.
-const DefaultQuery = `
-	SELECT format('(%s)::%s', coalesce(pg_get_expr(tree, attrelid), 'NULL'), format_type(atttypid, atttypmod)),
-	       tree IS NOT NULL,
-	       attidentity <> '' OR tree::text LIKE '%{SQLVALUEFUNCTION %' OR EXISTS (
-	           SELECT FROM regexp_matches(tree::text, 'funcid ([0-9]+)', 'g') call
-	           JOIN pg_proc p ON p.oid = call[1]::oid AND provolatile <> 'i')
-	FROM pg_attribute
-	JOIN pg_type y ON y.oid = atttypid
-	LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
-	CROSS JOIN coalesce(adbin, typdefaultbin) tree
-	WHERE attrelid = $1 AND attnum = $2`
-
-// byDefault evaluates the default that a column had after a migration, and compares the witnesses with it. A default that
-// is not constant cannot be checked, and yields a candidate that is neither Known nor refuted.
-func (r *Reader) byDefault(ctx context.Context, m *migration, c column) (candidate, error) {
-	sessions, err := r.connect(ctx, m.after.position)
-	if err != nil {
-		return candidate{}, err
+// lastOfFirstType returns the last definition before a column's first change of type.
+func lastOfFirstType(life []column) column {
+	i := 1
+	for i < len(life) && life[i].sameType(life[0]) {
+		i++
 	}
-	conn := sessions[0].Conn
-	rows, err := session.Query(ctx, conn, DefaultQuery, fmt.Sprint(c.table.Oid), fmt.Sprint(c.Number))
-	if err != nil {
-		return candidate{}, err
-	}
-	expression, exists, varies := rows[0][0], rows[0][1] == "t", rows[0][2] == "t"
-	if varies {
-		return candidate{}, nil
-	}
-	var value []byte
-	if exists {
-		if value, err = evaluate(ctx, conn, expression); err != nil {
-			return candidate{}, err
-		}
-	}
-	found, err := r.examine(ctx, question{migration: m, constant: value, column: c, final: c})
-	return candidate{Initial{Known: true, Value: value}, c, found.refuted}, err
+	return life[i-1]
 }
 
 // carryForward takes an initial value through the later changes of the column's type, like any old value.
 func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (Initial, []Doubt, error) {
+	if !c.Known {
+		return Initial{}, nil, nil
+	}
 	final := last(life)
 	start := slices.IndexFunc(life, func(other column) bool { return other.period == c.column.period })
-	doubts, err := t.checkRetypes(ctx, life[start:], final, c.Value != nil)
-	if err != nil || c.Value == nil || c.column.sameType(final) {
+	doubts, _, err := t.checkAlterations(ctx, life[start:], final, c.Value != nil)
+	if err != nil || c.Value == nil {
+		return c.Initial, doubts, err
+	}
+	outdated, err := t.reader.outdated(ctx, c)
+	if err != nil {
+		return Initial{}, nil, err
+	}
+	if outdated {
+		return Initial{}, doubtAll(life[0].Began, final, reshaped), nil
+	}
+	shapes, err := t.checkShapes(ctx, life[start:])
+	doubts = append(doubts, shapes...)
+	if err != nil || c.column.sameType(final) {
 		return c.Initial, doubts, err
 	}
 	sessions, err := t.reader.connect(ctx, position{final.database, final.Until})
@@ -222,7 +222,7 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 	}
 	if value == nil {
 		retyped := life[slices.IndexFunc(life, final.sameType)]
-		doubts = append(doubts, newDoubt(retyped.Began, final, converted))
+		doubts = append(doubts, doubtAll(retyped.Began, final, converted)...)
 	}
 	return Initial{Known: true, Value: value}, doubts, nil
 }

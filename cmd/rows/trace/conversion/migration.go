@@ -43,11 +43,11 @@ func (r *Reader) state(ctx context.Context, p *period, lsn pg.LSN) (*state, erro
 }
 
 // migration leads from the end of one period to the start of a later one. It is a single transaction, unless a column or
-// table was replaced or filled in several steps.
+// table was replaced or filled in several steps. It also describes a sweep (sweep.go), which may lie within a period.
 type migration struct {
 	before, after *state
 	commit        mvcc.Commit                                // the one that began the later period
-	writes        map[pageread.ColumnID]pageread.ColumnWrite // what that commit did to columns; nil if the table was replaced
+	writes        map[pageread.ColumnID]pageread.ColumnWrite // what that commit did to columns; nil for a sweep or another table
 }
 
 func (r *Reader) migration(ctx context.Context, from, to *period) (m *migration, err error) {
@@ -61,10 +61,7 @@ func (r *Reader) migration(ctx context.Context, from, to *period) (m *migration,
 	if !m.sameTable() {
 		return m, nil
 	}
-	if r.writes[m.commit] == nil {
-		r.writes[m.commit], err = pageread.ColumnWrites(ctx, r.history.Pages, r.history.Until.Branch, m.commit, to.database)
-	}
-	m.writes = r.writes[m.commit]
+	m.writes, err = r.columnWrites(ctx, m.commit, to.database)
 	return m, err
 }
 
@@ -72,9 +69,31 @@ func (m *migration) sameTable() bool {
 	return m.before.database == m.after.database && m.before.table.Oid == m.after.table.Oid
 }
 
-// retyped reports whether ALTER COLUMN TYPE ran for a column.
-func (m *migration) retyped(number int) bool {
-	return m.writes[pageread.ColumnID{Table: m.after.table.Oid, Number: number}].Retyped
+// retyped reports whether ALTER COLUMN TYPE ran for the column that has a name afterwards, in the table or in a partition.
+func (m *migration) retyped(name string) bool {
+	for oid, leaf := range m.after.leaves {
+		if m.before.leaves[oid] != nil && m.writeTo(leaf, name).Retyped {
+			return true
+		}
+	}
+	return m.writeTo(m.after.table, name).Retyped
+}
+
+// writeTo finds a column by its name, since a partition's columns may have other numbers than the root's.
+func (m *migration) writeTo(table *timeline.Definition, name string) pageread.ColumnWrite {
+	return m.writes[pageread.ColumnID{Table: table.Oid, Number: numberIn(table, name)}]
+}
+
+// changesTypes reports whether any column is new or has another type afterwards. If none does, ALTER TABLE rewrites the table
+// only for a USING clause.
+func (m *migration) changesTypes() bool {
+	old, next := m.before.table, m.after.table
+	for i, a := range old.Attributes {
+		if next.Has(a.Number) && (a.Type != next.Attributes[i].Type || old.Declarations[i].Modifier != next.Declarations[i].Modifier) {
+			return true
+		}
+	}
+	return len(next.Attributes) > len(old.Attributes)
 }
 
 // mayRewrite reports whether PostgreSQL copied the rows to new files, and so could compute new values. If no table with
@@ -120,11 +139,10 @@ func (r *Reader) mayHave(m *migration, test func(pageapi.FileCount) bool) bool {
 }
 
 // missing returns the stored value that ADD COLUMN recorded for the existing rows in attmissingval, or nil. Only leaves
-// have that record, and their columns may have other numbers than the root's.
+// have that record.
 func (m *migration) missing(c column) []byte {
 	for oid, leaf := range m.after.leaves {
-		number := 1 + slices.IndexFunc(leaf.Attributes, func(a tabledef.Attribute) bool { return a.Name == c.Name })
-		content := m.writes[pageread.ColumnID{Table: oid, Number: number}].Missing[c.Type]
+		content := m.writeTo(leaf, c.Name).Missing[c.Type]
 		if content != nil && m.before.leaves[oid] != nil {
 			return content
 		}
@@ -148,7 +166,7 @@ func (m *migration) identifying(examined column) (before, after []string) {
 			continue
 		}
 		b := next.Attributes[j]
-		kept := a.Type == b.Type && old.Declarations[i].Modifier == next.Declarations[j].Modifier && !m.retyped(b.Number)
+		kept := a.Type == b.Type && old.Declarations[i].Modifier == next.Declarations[j].Modifier && !m.retyped(b.Name)
 		if kept {
 			untouched = append(untouched, int16(a.Number))
 		}

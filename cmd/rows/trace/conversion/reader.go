@@ -26,7 +26,8 @@ type History struct {
 	From  pg.LSN           // no value is older
 	Until pageapi.Position // today
 
-	// These may be nil.
+	// These may be zero.
+	Newest     pg.LSN                      // no value is newer; by default, From
 	Selected   func(pg.TransactionID) bool // the caller is undoing this transaction
 	Undos      *undomark.Marks             // in the span
 	DatabaseAt func(pg.Oid, pg.LSN) pg.Oid // the OID that a database had, if it was dropped and created again
@@ -34,12 +35,13 @@ type History struct {
 
 // Reader checks conversions. It is for one goroutine. The caller closes it.
 type Reader struct {
-	Notes []string // for the user, about checks that passed on weak evidence
+	Notes []string // for the user, about what could not be checked
 
 	history   History
 	notes     *pageapi.Notable // nil before readNotes
 	snapshots map[position]*snapshot
 	writes    map[mvcc.Commit]map[pageread.ColumnID]pageread.ColumnWrite
+	updates   map[updateSearch]updates
 	clones    stored.Clones
 	sessions  map[position]*stored.Printer
 }
@@ -56,6 +58,7 @@ func NewReader(h History) *Reader {
 		history:   h,
 		snapshots: map[position]*snapshot{},
 		writes:    map[mvcc.Commit]map[pageread.ColumnID]pageread.ColumnWrite{},
+		updates:   map[updateSearch]updates{},
 		clones:    stored.Clones{Clone: h.Clone, Branch: h.Until.Branch},
 		sessions:  map[position]*stored.Printer{},
 	}
@@ -68,6 +71,22 @@ func (r *Reader) Close() error {
 	}
 	clear(r.sessions)
 	return r.clones.Close()
+}
+
+func (r *Reader) at(lsn pg.LSN) pageapi.Position {
+	return pageapi.Position{Branch: r.history.Until.Branch, LSN: lsn}
+}
+
+func commitOf(n pageapi.NotableTransaction) mvcc.Commit {
+	return mvcc.Commit{XID: n.XID, Start: n.Start, End: n.End, Time: n.Time}
+}
+
+// columnWrites tells what a commit did to columns.
+func (r *Reader) columnWrites(ctx context.Context, commit mvcc.Commit, database pg.Oid) (_ map[pageread.ColumnID]pageread.ColumnWrite, err error) {
+	if r.writes[commit] == nil {
+		r.writes[commit], err = pageread.ColumnWrites(ctx, r.history.Pages, r.history.Until.Branch, commit, database)
+	}
+	return r.writes[commit], err
 }
 
 // selected reports whether the caller is undoing a commit.
@@ -122,6 +141,7 @@ type snapshot struct {
 	// and none changes it back.
 	stamps      map[pg.Oid]uint64
 	definitions map[pg.Oid]*timeline.Definition // nil before Reader.definitions
+	shapes      func(pg.Oid) tabledef.Shape     // nil before Reader.shape
 }
 
 const pgAttribute pg.Oid = 1249

@@ -1,7 +1,6 @@
 package conversion
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -26,8 +25,13 @@ type TableID struct {
 type Table struct {
 	reader   *Reader
 	id       TableID
-	original []*period // not empty
-	today    []*period // the same as original, or else those of its successor; nil if there is neither
+	line     *timeline.Timeline[version]
+	original []*period   // not empty
+	interim  [][]*period // of each table that had the name after the original, and is gone too
+	today    []*period   // the same as original, or else those of its successor; nil if there is neither
+
+	partitions []*Table // those with DDL of their own
+	root       *Table   // of which this is such a partition, or nil
 }
 
 // period is a span in which no DDL touched the columns of a table.
@@ -47,11 +51,22 @@ func (p *period) columns() (columns []Column) {
 	return columns
 }
 
+// number returns that of the column with a name, or 0.
+func (p *period) number(name string) int { return numberIn(p.table, name) }
+
+func numberIn(table *timeline.Definition, name string) int {
+	return 1 + slices.IndexFunc(table.Attributes, func(a tabledef.Attribute) bool { return a.Name == name })
+}
+
 // column is one column in one period.
 type column struct {
 	*period
 	tabledef.Attribute
 	tabledef.Declaration
+}
+
+func (c column) id() pageread.ColumnID {
+	return pageread.ColumnID{Table: c.table.Oid, Number: c.Number}
 }
 
 // sameType includes the modifier, such as a length.
@@ -107,66 +122,96 @@ func (r *Reader) Open(ctx context.Context, id TableID) (*Table, error) {
 		return nil, nil
 	}
 	t := &Table{reader: r, id: id}
-	line, err := t.readTimeline(ctx)
-	if err != nil || len(line.Periods) == 1 {
+	if err := t.readTimeline(ctx); err != nil {
 		return nil, err
 	}
-	first := slices.IndexFunc(line.Definitions, func(v version) bool { return v.table == id.OID })
-	if first < 0 { // it existed only within one transaction
+	if err := t.openPartitions(ctx); err != nil {
+		return nil, err
+	}
+	if len(t.line.Periods) == 1 && len(t.partitions) == 0 {
 		return nil, nil
 	}
-	if t.original, err = r.periodsOf(ctx, line, line.Definitions[first]); err != nil {
+	if err := t.readPeriods(ctx); err != nil {
 		return nil, err
 	}
-	switch final := last(line.Definitions); {
-	case last(t.original).Period == last(line.Periods):
-		t.today = t.original
-	case final.table != 0:
-		if t.today, err = r.periodsOf(ctx, line, final); err != nil {
-			return nil, err
-		}
+	if t.original == nil { // it existed only within one transaction
+		return nil, nil
 	}
 	return t, nil
 }
 
+// readPeriods describes the periods of the timeline, from the original table on, and groups them by their tables.
+func (t *Table) readPeriods(ctx context.Context) error {
+	var tables [][]*period
+	indexes := map[version]int{} // in tables, by a version without its stamp
+	current := -1
+	for i, v := range t.line.Definitions {
+		current = -1
+		if v.table == 0 || (tables == nil && v.table != t.id.OID) {
+			continue
+		}
+		definitions, err := t.reader.definitions(ctx, position{v.database, t.line.Periods[i].After})
+		if err != nil {
+			return err
+		}
+		v.stamp = 0
+		if _, known := indexes[v]; !known {
+			indexes[v] = len(tables)
+			tables = append(tables, nil)
+		}
+		current = indexes[v]
+		tables[current] = append(tables[current], &period{t.line.Periods[i], v.database, definitions[v.table]})
+	}
+	if tables != nil {
+		t.original = tables[0]
+	}
+	if current >= 0 {
+		t.today = tables[current]
+	}
+	if current > 0 {
+		t.interim = tables[1:current]
+	}
+	return nil
+}
+
 // readTimeline divides the history into periods with one version each. The commits that the nodes noted as DDL on the
 // table are likely boundaries. They only save searching: the stamps reveal any DDL that the notes lack.
-func (t *Table) readTimeline(ctx context.Context) (*timeline.Timeline[version], error) {
+func (t *Table) readTimeline(ctx context.Context) error {
 	h := t.reader.history
 	first, err := t.versionAt(ctx, h.From)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	final, err := t.versionAt(ctx, h.Until.LSN)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	untouched := first == final && first.table == t.id.OID
 	var commits []mvcc.Commit
 	for _, n := range t.reader.notes.Transactions {
 		if !untouched && (n.Partial || slices.Contains(n.Relations, t.id.OID) || slices.Contains(n.Relations, final.table)) {
-			commits = append(commits, mvcc.Commit{XID: n.XID, Start: n.Start, End: n.End, Time: n.Time})
+			commits = append(commits, commitOf(n))
 		}
 	}
-	line := &timeline.Timeline[version]{
+	t.line = &timeline.Timeline[version]{
 		Lineage: pageread.NewLineage(h.Pages, h.Until.Branch),
 		Define:  t.versionAt,
 		Equal:   func(a, b version) bool { return a == b },
 	}
-	return line, line.Read(ctx, []pg.LSN{h.From, h.Until.LSN}, commits)
+	return t.line.Read(ctx, []pg.LSN{h.From, h.Until.LSN}, commits)
 }
 
 // versionAt finds the table by its OID, or else by its name. The first call completes a TableID without a name.
 func (t *Table) versionAt(ctx context.Context, lsn pg.LSN) (version, error) {
-	at := position{t.id.Database, lsn}
-	if databaseAt := t.reader.history.DatabaseAt; databaseAt != nil {
-		at.database = databaseAt(at.database, lsn)
-	}
+	at := t.positionAt(lsn)
 	s, err := t.reader.snapshot(ctx, at)
 	if err != nil {
 		return version{}, err
 	}
-	relation := cmp.Or(s.Relations[t.id.OID], s.Table(t.id.Schema, t.id.Name))
+	relation := s.Relations[t.id.OID]
+	if relation == nil {
+		relation = s.Table(t.id.Schema, t.id.Name)
+	}
 	if relation == nil || !pageread.IsTable(relation) {
 		return version{}, nil
 	}
@@ -176,17 +221,10 @@ func (t *Table) versionAt(ctx context.Context, lsn pg.LSN) (version, error) {
 	return version{at.database, relation.Oid, s.stamps[relation.Oid]}, nil
 }
 
-// periodsOf describes the periods of one table, given any of its versions.
-func (r *Reader) periodsOf(ctx context.Context, line *timeline.Timeline[version], of version) (periods []*period, _ error) {
-	for i, v := range line.Definitions {
-		if v.database != of.database || v.table != of.table {
-			continue
-		}
-		definitions, err := r.definitions(ctx, position{v.database, line.Periods[i].After})
-		if err != nil {
-			return nil, err
-		}
-		periods = append(periods, &period{line.Periods[i], v.database, definitions[v.table]})
+// positionAt returns the table's database at an LSN.
+func (t *Table) positionAt(lsn pg.LSN) position {
+	if databaseAt := t.reader.history.DatabaseAt; databaseAt != nil {
+		return position{databaseAt(t.id.Database, lsn), lsn}
 	}
-	return periods, nil
+	return position{t.id.Database, lsn}
 }

@@ -1,9 +1,11 @@
 package conversion
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -30,44 +32,60 @@ type question struct {
 	onlyFilled bool
 }
 
-// finding is the answer to a question. It is zero if there is no witness.
+// finding is the answer to a question. It is zero if either side has no rows.
 type finding struct {
-	refuted     bool // a witness has another value than expected
-	valueAgrees bool // one has the expected value, which is not NULL
-	nullAgrees  bool // one has NULL as expected
-	uniform     bool // all that agree have the same value, apart from NULL
+	agreeing, differing int64    // the numbers of witnesses with the expected value, and with another
+	nullAgrees          bool     // one has NULL as expected
+	varied              bool     // those that agree have several values, apart from NULL
+	onlyValue           []string // if they have just one: its texts before and after the cast
+	sample              []byte   // a value of some row after the migration; nil if all are NULL
 }
 
-// findingQuery returns a finding. Its arguments are the cast of an expected value, the cast of an actual one, and a query
-// for the actual rows.
+func (f finding) refuted() bool { return f.differing > 0 }
+
+// strays counts the rows whose identity exists on only one side of a migration.
+type strays struct {
+	lost, gained int64
+	differing    int64 // if all of them are compared as one group
+}
+
+// findingQuery returns the parts of a finding and the strays. Its arguments are the cast of an expected value, the cast of
+// an actual one, and a query for the actual rows.
 //
-// Rows with the same identity form a group, which is a single row if the table has a key. A group refutes the expectation
-// if it has both lost a value and gained another. If it has only lost or only gained, the migration deleted or inserted
-// rows. An old value that cannot be cast is no witness, because such a value is never restored.
+// Rows with the same identity form a group, which is a single row if the table has a key. A witness differs if its group
+// has both lost a value and gained another. If it has only lost or only gained, the migration deleted or inserted rows. An
+// old value that cannot be cast is no witness, because such a value is never restored.
 //
 // sides has the rows from before the migration (expected) and after it (actual), with their values cast to one type.
-// counts tells how often a group has each value on each side, and groups judges each group.
+// pooled gives all strays the identity NULL. counts tells how often a group has each value on each side.
 const findingQuery = `
 	WITH sides AS MATERIALIZED (
-	    SELECT true AS expected, identity, value IS NULL AS is_null, %s AS value FROM pg_temp.expected
+	    SELECT true AS expected, identity, value IS NULL AS is_null, %s AS value, value AS original FROM pg_temp.expected
 	    UNION ALL
-	    SELECT false, identity, value IS NULL, %s FROM (%s) actual
-	), counts AS (
-	    SELECT identity, is_null, value,
-	           count(*) FILTER (WHERE expected) AS expected, count(*) FILTER (WHERE NOT expected) AS actual
+	    SELECT false, identity, value IS NULL, %s, NULL FROM (%s) actual
+	), pooled AS (
+	    SELECT expected, is_null, value, original,
+	           CASE WHEN bool_or(expected) OVER same AND bool_or(NOT expected) OVER same THEN identity END AS identity
 	    FROM sides
+	    WINDOW same AS (PARTITION BY identity)
+	), counts AS (
+	    SELECT identity, is_null, value, min(original) AS original,
+	           count(*) FILTER (WHERE expected) AS expected, count(*) FILTER (WHERE NOT expected) AS actual
+	    FROM pooled
 	    WHERE is_null OR value IS NOT NULL OR NOT expected
 	    GROUP BY identity, is_null, value
 	), groups AS (
-	    SELECT bool_or(expected > actual) AND bool_or(actual > expected) AS refutes,
-	           bool_or(expected > 0 AND actual > 0 AND NOT is_null) AS value_agrees,
-	           bool_or(expected > 0 AND actual > 0 AND is_null) AS null_agrees
+	    SELECT identity, sum(expected) AS expected, sum(actual) AS actual, sum(least(expected, actual)) AS agreeing,
+	           least(sum(expected), sum(actual)) - sum(least(expected, actual)) AS differing
 	    FROM counts
 	    GROUP BY identity
 	)
-	SELECT bool_or(refutes), bool_or(value_agrees), bool_or(null_agrees),
-	       (SELECT min(value) = max(value) FROM counts WHERE expected > 0 AND actual > 0)
-	FROM groups`
+	SELECT * FROM
+	    (SELECT sum(agreeing), sum(differing) FROM groups WHERE identity IS NOT NULL) witnesses,
+	    (SELECT sum(expected), sum(actual), sum(differing) FROM groups WHERE identity IS NULL) strays,
+	    (SELECT bool_or(is_null), min(value) < max(value), min(original), min(value) FROM counts
+	     WHERE identity IS NOT NULL AND expected > 0 AND actual > 0) agreed,
+	    (SELECT count(value) > 0, min(value) FROM counts WHERE actual > 0) sample`
 
 // examine answers a question. It builds a query for the rows on each side of the migration, and connects to the two
 // clones only if both sides have pages.
@@ -179,5 +197,43 @@ func (q question) compare(ctx context.Context, conn *pgconn.PgConn, actualRows s
 	if err != nil {
 		return finding{}, err
 	}
-	return finding{refuted: rows[0][0] == "t", valueAgrees: rows[0][1] == "t", nullAgrees: rows[0][2] == "t", uniform: rows[0][3] == "t"}, nil
+	return q.parseFinding(rows[0])
+}
+
+// parseFinding reads the result of findingQuery, in which NULL is empty.
+func (q question) parseFinding(row []string) (f finding, err error) {
+	var s strays
+	for i, count := range []*int64{&f.agreeing, &f.differing, &s.lost, &s.gained, &s.differing} {
+		if *count, err = strconv.ParseInt(cmp.Or(row[i], "0"), 10, 64); err != nil {
+			return finding{}, err
+		}
+	}
+	f.differing += q.differingStrays(s)
+	nullAgrees, varied, texts, hasSample, sample := row[5], row[6], row[7:9], row[9], row[10]
+	f.nullAgrees = nullAgrees == "t"
+	f.varied = varied == "t"
+	if varied == "f" {
+		f.onlyValue = texts
+	}
+	if hasSample == "t" {
+		f.sample = []byte(sample)
+	}
+	return f, nil
+}
+
+// differingStrays returns how many strays count against the expectation. They may be deleted and inserted rows, or
+// witnesses whose identity was converted too. They never confirm anything.
+//
+//   - In the copy of a table without a key, any new row may be a lost one with other values.
+//   - Otherwise, without a key, the strays' values are compared.
+//   - So they are in a successor table with enough new rows to be a renumbered copy. Fewer are taken for seed data.
+func (q question) differingStrays(s strays) int64 {
+	keyless := len(q.before.table.Key) == 0
+	switch {
+	case keyless && !q.sameTable() && q.old != nil:
+		return min(s.lost, s.gained)
+	case keyless, !q.sameTable() && 2*s.gained > s.lost:
+		return s.differing
+	}
+	return 0
 }

@@ -36,7 +36,7 @@ func (p *projection) doubt() []byte {
 			found = p.missed(p.Conversion.Doubts[source], p.row.ValidFrom, p.olds[i])
 		}
 		if found == nil && p.row.Action == plan.Insert {
-			found = p.missed(c.added.Doubts, p.row.ValidUntil, p.olds[i])
+			found = p.missedFilling(c, source >= 0)
 		}
 		if found == nil && p.row.Action != plan.Insert && p.key == nil {
 			found = p.missed(p.Conversion.Doubts[c.new], p.row.ValidUntil, p.news[i])
@@ -48,11 +48,27 @@ func (p *projection) doubt() []byte {
 	return nil
 }
 
+// missedFilling returns the first doubt about what a returning row gets in an added column, or nil. The row has missed the
+// work of other transactions if it was deleted before. What the selected ones filled in stays in the other rows, but
+// never returns with this one, unless it has a value of its own to get back.
+func (p *projection) missedFilling(c *column, hasOwnValue bool) *conversion.Doubt {
+	for i, d := range c.added.Doubts {
+		missed := p.row.ValidUntil < p.program.plan.Offset(d.Commit.End)
+		if p.program.plan.Outline.Set.Contains(d.Commit.XID) {
+			missed = !hasOwnValue
+		}
+		if missed {
+			return &c.added.Doubts[i]
+		}
+	}
+	return nil
+}
+
 // missed returns the first doubt about a migration that a value has missed, or nil. position is when the value was in
-// use, as plan.Plan.Offset counts it. A NULL is exempt from a migration that was seen to leave NULL alone.
+// use, as plan.Plan.Offset counts it. A value is exempt from a migration that was seen to leave it alone.
 func (s *step) missed(doubts []conversion.Doubt, position int64, value []byte) *conversion.Doubt {
 	for i, d := range doubts {
-		if position < s.program.plan.Offset(d.Commit.End) && (value != nil || !d.SparesNull) {
+		if position < s.program.plan.Offset(d.Commit.End) && d.Concerns(value) {
 			return &doubts[i]
 		}
 	}

@@ -73,7 +73,7 @@ func (b *Batch) Origins(today []conversion.Column, sameTable bool) []Origin {
 func (p *planner) checkConversions(ctx context.Context) (err error) {
 	o := p.Outline
 	reader := conversion.NewReader(conversion.History{
-		Pages: o.Source.Pages, Clone: o.Source.Clone, From: o.Set.First().Start, Until: o.Now,
+		Pages: o.Source.Pages, Clone: o.Source.Clone, From: o.Set.First().Start, Newest: o.Set.Last().Start, Until: o.Now,
 		Selected: o.Set.Contains, Undos: o.Undos.Without(o.Set.Contains), DatabaseAt: o.databaseAt,
 	})
 	defer func() { err = errors.Join(err, reader.Close()) }()

@@ -1,0 +1,125 @@
+package conversion
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+
+	"everpage/cmd/rows/read/timeline"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// This file checks the partitions that had DDL of their own. DDL on a column normally applies to a whole tree, and is checked
+// at its root. But a partition can be detached, converted and attached again, or be replaced by a converted copy, and the
+// root's columns show nothing of it. Such a partition is checked as a Table of its own, whose doubts apply to the whole
+// tree. While it is attached, its columns have the names of the root's, but perhaps other numbers.
+
+// openPartitions sets t.partitions.
+func (t *Table) openPartitions(ctx context.Context) error {
+	r := t.reader
+	members := map[pg.Oid]TableID{} // that may have held old rows
+	for _, lsn := range []pg.LSN{r.history.From, max(r.history.From, r.history.Newest)} {
+		s, err := r.snapshot(ctx, t.positionAt(lsn))
+		if err != nil {
+			return err
+		}
+		for oid, relation := range s.Relations {
+			if relation.Kind == 'r' && relation.Parent != 0 && s.Under(relation.Parent, map[pg.Oid]bool{t.id.OID: true}) {
+				members[oid] = TableID{t.id.Database, oid, relation.Schema, relation.Name}
+			}
+		}
+	}
+	for _, oid := range slices.Sorted(maps.Keys(members)) {
+		p := &Table{reader: r, id: members[oid], root: t}
+		if err := p.readTimeline(ctx); err != nil {
+			return err
+		}
+		if !p.hasOwnDDL() {
+			continue
+		}
+		if err := p.readPeriods(ctx); err != nil {
+			return err
+		}
+		t.partitions = append(t.partitions, p)
+	}
+	return nil
+}
+
+// hasOwnDDL reports whether a commit altered or replaced a partition, and did not do the same to its root.
+func (t *Table) hasOwnDDL() bool {
+	for i, v := range t.line.Definitions[1:] {
+		alone := !t.root.alteredBy(t.line.Periods[i+1].Began)
+		swapped := v.table != t.id.OID && last(t.root.line.Definitions).table == t.root.id.OID
+		if v.table != 0 && (alone || swapped) {
+			return true
+		}
+	}
+	return false
+}
+
+// alteredBy reports whether a commit touched the table's columns.
+func (t *Table) alteredBy(commit mvcc.Commit) bool {
+	return slices.ContainsFunc(t.line.Periods[1:], func(p timeline.Period) bool { return p.Began.End == commit.End })
+}
+
+// counterpart returns the number that a column of the root has in a partition, or 0. It goes by the first time at which
+// the partition was attached and the root had the column.
+func (t *Table) counterpart(life []column) int {
+	for _, p := range t.original {
+		for _, c := range life {
+			if p.After <= c.Until && c.After <= p.Until && slices.Contains(p.table.Ancestors, c.table.Oid) {
+				return p.number(c.Name)
+			}
+		}
+	}
+	return 0
+}
+
+// finalCounterpart returns the number that today's column of the root has in a partition or its successor. It is 0 if the
+// root was replaced, or the partition is no longer attached.
+func (t *Table) finalCounterpart(final column) int {
+	if t.today == nil || t.root.Succeeded() || !slices.Contains(last(t.today).table.Ancestors, final.table.Oid) {
+		return 0
+	}
+	return last(t.today).number(final.Name)
+}
+
+// checkPartitions returns the partitions' doubts about an old column of the root.
+func (t *Table) checkPartitions(ctx context.Context, life []column, final column) (doubts []Doubt, _ error) {
+	for _, p := range t.partitions {
+		old, today := p.counterpart(life), p.finalCounterpart(final)
+		archived := !p.Succeeded() && today == 0 // it stays detached, so no row returns to it
+		if old == 0 || archived {
+			continue
+		}
+		if !p.Succeeded() && old != today && last(p.today).table.Has(old) { // its columns have exchanged their names
+			return doubtAll(last(p.today).Began, final, diverged), nil
+		}
+		found, err := p.Doubts(ctx, old, today)
+		if err != nil {
+			return nil, err
+		}
+		doubts = append(doubts, found...)
+	}
+	return doubts, nil
+}
+
+// checkInitialOfPartitions doubts the initial value of the root's column unless the partitions have the same.
+func (t *Table) checkInitialOfPartitions(ctx context.Context, final column, initial Initial) ([]Doubt, error) {
+	for _, p := range t.partitions {
+		number := p.finalCounterpart(final)
+		if number == 0 || p.Succeeded() || p.today[0].table.Has(number) {
+			continue
+		}
+		own, doubts, err := p.Initial(ctx, number)
+		if err != nil || len(doubts) > 0 {
+			return doubts, err
+		}
+		if own.Known != initial.Known || (own.Value == nil) != (initial.Value == nil) || !bytes.Equal(own.Value, initial.Value) {
+			return doubtAll(last(p.today).Began, final, diverged), nil
+		}
+	}
+	return nil, nil
+}

@@ -1,0 +1,211 @@
+package conversion
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// This file checks the route of an old value to today's column: through each change of type, and into each successor.
+//
+// A period is a span in which no DDL touched the table's columns, and the life of a column is its definition in each
+// period. A route is the life of the old column, followed by those of its successors. The final column is the last
+// definition of all, to whose type an old value is cast.
+
+// Doubts checks the values of a column of the original table. today is the number of the column that continues it, or 0 if
+// the caller restores the column as it was when it was dropped. A column that is generated in the end needs no check,
+// because no old value is written to it.
+func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
+	route := t.route(old, today)
+	if len(route) == 0 || last(last(route)).Generated {
+		return nil, nil
+	}
+	final := last(last(route))
+	doubts, err := t.checkShapes(ctx, slices.Concat(route...))
+	if err != nil {
+		return nil, err
+	}
+	for i, life := range route {
+		migrated := false
+		if i > 0 {
+			dropped := last(route[i-1])
+			found, err := t.checkReplacement(ctx, dropped, life[0], final)
+			if err != nil {
+				return nil, err
+			}
+			doubts = append(doubts, found...)
+			migrated = singledOut(dropped, life[0]) && !t.reader.reverted(dropped.Ended)
+		}
+		// An application rebuilds a lost table by running all its migrations again, without rows. If those end with the
+		// old type, they need no witness.
+		replayed := i > 0 && final.sameType(last(route[0]))
+		found, altered, err := t.checkAlterations(ctx, life, final, !replayed)
+		if err != nil {
+			return nil, err
+		}
+		doubts = append(doubts, found...)
+		if migrated || altered {
+			if found, err = t.reader.checkSweeps(ctx, life, final, false); err != nil {
+				return nil, err
+			}
+			doubts = append(doubts, found...)
+		}
+	}
+	found, err := t.checkPartitions(ctx, route[0], final)
+	return append(doubts, found...), err
+}
+
+// route returns the lives of an old column and of its successors, none of them empty. A successor takes over once the
+// column before it is gone and it has its name.
+func (t *Table) route(old, today int) [][]column {
+	life, successor := lifeOf(t.original, old), lifeOf(t.today, today)
+	if len(life) == 0 {
+		return nil
+	}
+	route := [][]column{life}
+	if len(successor) == 0 || last(successor).period == last(life).period {
+		return route
+	}
+	var lives [][]column
+	for _, periods := range t.interim {
+		lives = append(lives, lifeOf(periods, last(periods).number(last(successor).Name)))
+	}
+	for _, next := range append(lives, successor) {
+		dropped := last(last(route))
+		start := slices.IndexFunc(next, func(c column) bool {
+			return c.After > dropped.Until && (c.Name == last(next).Name || c.Name == dropped.Name)
+		})
+		if start >= 0 {
+			route = append(route, next[start:])
+		}
+	}
+	return route
+}
+
+// checkAlterations checks each ALTER COLUMN TYPE in a column's life, and each rename whose transaction updated rows, as from
+// price to cents. If the transaction wrote no rows, PostgreSQL kept the stored values, as for a longer varchar.
+//
+// altered reports whether the column was given a type or a name at all, or its table was detached or attached.
+func (t *Table) checkAlterations(ctx context.Context, life []column, final column, needsWitness bool) (doubts []Doubt, altered bool, _ error) {
+	r := t.reader
+	for i, after := range life[1:] {
+		before := life[i]
+		moved := before.table.Root != after.table.Root
+		checkedByRoot := t.root != nil && !moved && after.table.Root == t.root.id.OID && t.root.alteredBy(after.Began)
+		if checkedByRoot || (r.reverted(after.Began) && !r.selected(after.Began)) {
+			continue
+		}
+		m, err := r.migration(ctx, before.period, after.period)
+		if err != nil {
+			return nil, false, err
+		}
+		retyped, renamed := m.retyped(after.Name), before.Name != after.Name
+		altered = altered || retyped || renamed || moved
+		mayConvert := (retyped && r.mayWrite(m)) || (renamed && r.mayUpdate(m))
+		if !mayConvert || r.selected(m.commit) {
+			continue
+		}
+		found, err := r.examine(ctx, question{migration: m, old: &before, column: after, final: final})
+		if err != nil {
+			return nil, false, err
+		}
+		rewritten := retyped && m.mayRewrite()
+		switch {
+		case found.refuted():
+			doubts = append(doubts, doubtAll(m.commit, final, converted)...)
+		case needsWitness && rewritten:
+			doubts = append(doubts, r.judgeRewrite(m, final, found)...)
+		case needsWitness && r.mayUpdate(m) && found.onlyValue != nil:
+			doubts = append(doubts, doubtOthers(m.commit, final, found)...)
+		}
+	}
+	return doubts, altered, nil
+}
+
+// judgeRewrite decides on a rewrite that no witness refutes. It may still have had a USING clause.
+//
+//   - Different values that all stayed the same confirm the cast, unless no cast needed the rewrite.
+//   - A single value confirms only itself: zeros agree with any change of unit.
+//   - It does not even do that if the transaction also updated rows, because it may have stored the value itself.
+func (r *Reader) judgeRewrite(m *migration, final column, found finding) []Doubt {
+	if found.varied && m.changesTypes() {
+		r.note(onlyCast, final)
+		return nil
+	}
+	if r.mayUpdate(m) {
+		found.onlyValue = nil
+	}
+	return doubtOthers(m.commit, final, found)
+}
+
+// checkReplacement checks that values which were copied to a successor stayed the same.
+//
+//   - A successor that was left empty says nothing against the old values, unless the transaction that dropped the column
+//     had changed its type first. That needs witnesses like any change of type.
+//   - A single value confirms only itself. But most tables have some column with a single value, so in the copy of a
+//     whole table that matters only if the type changed or the value is zero.
+func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final column) ([]Doubt, error) {
+	r := t.reader
+	if dropped.database != successor.database || r.reverted(dropped.Ended) {
+		return nil, nil
+	}
+	m, err := r.migration(ctx, dropped.period, successor.period)
+	if err != nil {
+		return nil, err
+	}
+	found, err := r.examine(ctx, question{migration: m, old: &dropped, column: successor, final: final, onlyFilled: true})
+	if err != nil {
+		return nil, err
+	}
+	writes, err := r.columnWrites(ctx, dropped.Ended, dropped.database)
+	if err != nil {
+		return nil, err
+	}
+	suspect := singledOut(dropped, successor)
+	switch {
+	case found.refuted():
+		return doubtAll(m.commit, final, replaced), nil
+	case writes[dropped.id()].Retyped && !found.varied:
+		return doubtOthers(dropped.Ended, final, found), nil
+	case found.onlyValue != nil && (suspect || isZero(found.onlyValue[0])):
+		found.nullAgrees = true // rows with NULL were not compared
+		return doubtOthers(m.commit, final, found), nil
+	case found.sample != nil || !dropped.sameType(successor):
+		r.note(onlyCast, final)
+	}
+	return nil, nil
+}
+
+// singledOut reports whether a replacement was about this column, and did not merely take it along with its table.
+func singledOut(dropped, successor column) bool {
+	return dropped.table.Oid == successor.table.Oid || !dropped.sameType(successor)
+}
+
+// isZero recognizes the text of a number, an amount of money or an interval that no factor changes.
+func isZero(text string) bool { return text != "" && strings.Trim(text, "0.:$") == "" }
+
+// NameDoubt returns nil unless names cannot tell which column of a successor table is which. That is so if the successor
+// once had all names of the original, and one of those has since passed from a column that still exists to another.
+func (t *Table) NameDoubt() *Doubt {
+	if t.today == nil || !t.Succeeded() {
+		return nil
+	}
+	old, final := last(t.original).columns(), last(t.today)
+	today := final.columns()
+	now := Match(today, old, false)
+	for _, p := range slices.Backward(t.today) {
+		columns := p.columns()
+		then := Match(columns, old, false)
+		if p.After < last(t.original).Until || slices.Contains(then, -1) {
+			continue
+		}
+		for i, c := range old {
+			holder := columns[then[i]].Number
+			if now[i] >= 0 && today[now[i]].Number != holder && final.table.Has(holder) {
+				return &Doubt{Commit: p.Ended, Reason: fmt.Sprintf(reassigned, p.Ended.XID, quote(c.Names[0]))}
+			}
+		}
+	}
+	return nil
+}

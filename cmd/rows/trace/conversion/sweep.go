@@ -1,0 +1,121 @@
+package conversion
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// This file checks sweeps: transactions that updated more than half of a table's rows. Without BEGIN, these statements are
+// two transactions, in either order, and the comparison across the DDL finds nothing:
+//
+//	UPDATE item SET price = price * 100;
+//	ALTER TABLE item ALTER price TYPE bigint;
+//
+// So a sweep that changes a column counts as part of any migration of that column. The life of a column is its definition
+// in each period between two commits with DDL, and the final column has the type in which values are compared.
+
+// checkSweeps returns the doubts that sweeps cast on a column which a migration has touched. withSelected says that the
+// caller keeps what the selected transactions wrote to the column, so that their sweeps count too.
+//
+// Each comparison needs two clones, so the last one that is allowed spans all remaining sweeps.
+func (r *Reader) checkSweeps(ctx context.Context, life []column, final column, withSelected bool) (doubts []Doubt, _ error) {
+	const maxComparisons = 4
+	u, err := r.updatesDuring(ctx, life, withSelected)
+	if err != nil {
+		return nil, err
+	}
+	for i, first := range u.sweeps[:min(len(u.sweeps), maxComparisons)] {
+		m := &migration{commit: first}
+		if i == maxComparisons-1 {
+			m.commit = last(u.sweeps)
+		}
+		before, after := columnAt(life, first.Start), columnAt(life, m.commit.End)
+		if m.before, err = r.state(ctx, before.period, first.Start); err != nil {
+			return nil, err
+		}
+		if m.after, err = r.state(ctx, after.period, m.commit.End); err != nil {
+			return nil, err
+		}
+		found, err := r.examine(ctx, question{migration: m, old: &before, column: after, final: final})
+		if err != nil {
+			return nil, err
+		}
+		switch {
+		case found.refuted():
+			doubts = append(doubts, doubtAll(m.commit, final, swept)...)
+		case found.onlyValue != nil && isZero(found.onlyValue[0]):
+			doubts = append(doubts, doubtOthers(m.commit, final, found)...)
+		}
+	}
+	if u.exist && len(doubts) == 0 {
+		r.note(onlyDDL, final)
+	}
+	return doubts, nil
+}
+
+// columnAt returns the definition at an LSN within a column's life.
+func columnAt(life []column, lsn pg.LSN) column {
+	return life[slices.IndexFunc(life, func(c column) bool { return lsn <= c.Until })]
+}
+
+// isSweep compares the number of rows that a transaction updated with the size of the table before it. Without a note, it
+// first counts the rows that are visible before the commit, and have given way to a new version after it.
+func (r *Reader) isSweep(ctx context.Context, life []column, u updater) (bool, error) {
+	p := columnAt(life, u.Start).period
+	if u.rows == 0 {
+		after, err := pageread.Open(ctx, r.history.Pages, r.history.Until.Branch, u.End)
+		if err != nil {
+			return false, err
+		}
+		_, err = r.countRows(ctx, p, u.Start, smallTable, func(tid heap.TID, t heap.Tuple) error {
+			stays, err := after.Visible(ctx, t)
+			if !stays && pageread.HasSuccessor(tid, t) {
+				u.rows++
+			}
+			return err
+		})
+		if err != nil {
+			return false, err
+		}
+	}
+	size, err := r.countRows(ctx, p, u.Start, 2*u.rows, nil)
+	return size < 2*u.rows, err
+}
+
+var errEnough = errors.New("enough rows were read")
+
+// countRows counts the rows of a table at a position of a period, up to a limit. It calls visit for each, unless that is nil.
+func (r *Reader) countRows(ctx context.Context, p *period, lsn pg.LSN, limit int64, visit pageread.TupleFunc) (count int64, _ error) {
+	files, err := r.filesAt(ctx, p, lsn)
+	if err != nil {
+		return 0, err
+	}
+	moment, err := pageread.Open(ctx, r.history.Pages, r.history.Until.Branch, lsn)
+	if err != nil {
+		return 0, err
+	}
+	for file := range files {
+		err := moment.EachVisible(ctx, file, func(tid heap.TID, t heap.Tuple) error {
+			if count == limit {
+				return errEnough
+			}
+			count++
+			if visit == nil {
+				return nil
+			}
+			return visit(tid, t)
+		})
+		if errors.Is(err, errEnough) {
+			break
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return count, nil
+}
