@@ -19,7 +19,7 @@ type addition struct {
 	// proposed is a literal: the value that ADD COLUMN recorded, or NULL if the column has no default. It is empty if
 	// neither applies. A rewrite clears the record, and a dump does not have it.
 	proposed string
-	// byDefault is an expression for today's default. It is empty if that varies, like now() or a sequence.
+	// byDefault is an expression for today's default. It is empty if that is volatile, like a sequence.
 	byDefault string
 }
 
@@ -35,13 +35,13 @@ func (a *appender) planAddition(ctx context.Context, c column) error {
 	if err != nil {
 		return err
 	}
-	expression, hasDefault, varies := rows[0][0], rows[0][1] == "t", rows[0][2] == "t"
+	expression, hasDefault, volatile := rows[0][0], rows[0][1] == "t", rows[0][2] == "v"
 	recorded, err := firsts(session.Query(ctx, a.conn, recordedQuery, a.today.oid, c.name))
 	if err != nil {
 		return err
 	}
 	added := addition{column: c}
-	if !varies {
+	if !volatile {
 		added.byDefault = expression
 	}
 	known := slices.Index(columnsIn(a.added), c)
@@ -51,7 +51,7 @@ func (a *appender) planAddition(ctx context.Context, c column) error {
 	case len(recorded) == 1:
 		added.proposed = session.Literal(recorded[0])
 		a.added = append(a.added, transfer{c, added.proposed})
-	case !hasDefault && !varies:
+	case !hasDefault && !volatile:
 		added.proposed = "NULL"
 	}
 	a.additions = append(a.additions, added)
@@ -59,10 +59,10 @@ func (a *appender) planAddition(ctx context.Context, c column) error {
 }
 
 // additionQuery takes the text of a witness's value, the witnesses, and tests whether v is the proposed value and the
-// default. It returns whether any witness has the proposed value, and whether most have NULL or the default. Without
+// default. It returns whether half of them have the proposed value, and whether most have NULL or the default. Without
 // witnesses it returns no row.
 const additionQuery = `
-	SELECT pg_catalog.bool_or(%[3]s),
+	SELECT 2 * pg_catalog.count(*) FILTER (WHERE %[3]s) >= pg_catalog.count(*),
 	       pg_catalog.count(*) FILTER (WHERE v IS NULL) > pg_catalog.count(*) / 2,
 	       pg_catalog.count(*) FILTER (WHERE %[4]s) > pg_catalog.count(*) / 2
 	FROM (SELECT %[1]s FROM %[2]s) witnesses (v)
@@ -70,9 +70,9 @@ const additionQuery = `
 
 // checkAddition settles the value of an added column. The application may have updated any witness, so:
 //
-//   - The proposed value holds if one witness still has it.
+//   - The proposed value holds if at least half still have it.
 //   - NULL holds if most have it. The default was set afterwards.
-//   - The default holds if most have it, or if it varies, so that no value could be reproduced.
+//   - The default holds if most have it, or if it is volatile, so that no value could be reproduced.
 //   - Otherwise the migration filled the column in a way that is not known.
 //
 // Without witnesses the plan stays, and its note tells the user what the rows get.
@@ -91,9 +91,9 @@ func (a *appender) checkAddition(ctx context.Context, c addition) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	anyProposed, mostNull, mostDefault := rows[0][0] == "t", rows[0][1] == "t", rows[0][2] == "t"
+	halfProposed, mostNull, mostDefault := rows[0][0] == "t", rows[0][1] == "t", rows[0][2] == "t"
 	switch {
-	case anyProposed:
+	case halfProposed:
 		return nil
 	case mostNull && c.proposed == "":
 		a.added = append(a.added, transfer{c.column, "NULL"})

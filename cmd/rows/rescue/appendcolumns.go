@@ -115,11 +115,7 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 			continue
 		}
 		for _, doubt := range m.Doubts {
-			condition := "true"
-			if doubt.SparesNull {
-				condition = today.quoted() + " IS DISTINCT FROM NULL"
-			}
-			a.misfits = append(a.misfits, misfit{condition, doubt.Reason})
+			a.misfits = append(a.misfits, misfit{doubt.Condition(today.quoted()), doubt.Reason})
 		}
 	}
 	return nil

@@ -93,7 +93,7 @@ func TestRepeatedUndo_Slow(t *testing.T) {
 			- undo X skip => 1 (1,50.0,0) (2,50.0,0)`,
 		"in part, with another scale": `
 			X delete from k
-			- insert into k values (9, 9, 9)
+			- insert into k values (8, 8, 8), (9, 9, 9)
 			- alter table @ alter a type numeric(5, 1)
 			- delete from k
 			- undo X id=1 => 0 (1,50.0,0) (2,50.0,0) / (1,50.0,0)
@@ -123,7 +123,7 @@ func TestRepeatedUndo_Slow(t *testing.T) {
 			- update @ set a = id
 			- update k set id = 0
 			X delete from k
-			- insert into k values (9, 9, 9)
+			- insert into k values (8, 8, 8), (9, 9, 9)
 			- alter table k alter a type float8
 			- delete from k
 			- undo X a=2 => 0 (1,1,0) (2,2,0) / (0,2,0)

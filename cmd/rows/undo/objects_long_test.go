@@ -72,7 +72,7 @@ func TestUndoEachKindOfDDL(t *testing.T) {
 			accident: []string{"drop schema s cascade"}},
 		{name: "owners", setup: "create publication own; alter publication own owner to reader; alter table base owner to reader",
 			accident: []string{"drop publication own; revoke all on base from reader; revoke all on numbers from current_user"}},
-		{name: "wider since", setup: "insert into heir values (9, 'h', 9)", accident: []string{"delete from heir where id = 2"},
+		{name: "wider since", setup: "insert into heir values (8, 'h', 8), (9, 'h', 9)", accident: []string{"delete from heir where id = 2"},
 			later: "alter table heir alter w type bigint"},
 		{name: "other tools", setup: "alter table schema_migrations add checksum text; create table migration (version text, apply_time int)",
 			accident: []string{recorded + "update sales set n = 7"}, stays: recorded},

@@ -59,7 +59,7 @@ func TestDatabaseSettings(t *testing.T) {
 	const use = "set search_path = app; set timezone = 'America/New_York';"
 	accident := s.Commit(use + `delete from c; delete from t where id = 1; update t set at = null, d = null, n = 4, name = 'x', a = null;
 		insert into log values (1); alter sequence t_id_seq restart; refresh materialized view daily`)
-	s.Commit(use + "insert into c values (9)") // it shows that the change of type is a plain cast
+	s.Commit(use + "insert into c values (8), (9)") // they show that the change of type is a plain cast
 	s.Commit(use + "update t set n = 14; alter table c alter id type bigint")
 	s.Commit(use + "delete from c")
 	tables := []pgcatalog.RelName{{Relation: "t"}, {Relation: "log"}, {Relation: "daily"}}

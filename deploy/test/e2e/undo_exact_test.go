@@ -48,7 +48,7 @@ insert into nested values (1, '{ok}', span_multirange(span('ok', 'other')), row(
 	s.wantRows("plain", `("very ""bad""",ok,$1.23,"{""very \\""bad\\""""}") (ok,"very ""bad""","-$92,233,720,368,547,758.08",) (other,,$0.00,)`)
 	s.want("select concat(safe, kept) from nested", "{other}z")
 
-	s.commit("insert into nested (id, s) values (99, 'l')") // it shows that the labels are kept
+	s.commit("insert into nested (id, s) values (99, 's')") // it shows that the label is kept
 	s.commit("alter type size rename to old; create type size as enum ('l', 's'); alter table nested alter s type size using s::text::size")
 	s.commit("delete from nested where id = 99")
 	s.undo(0, cleared["s"], s.into("--merge")...)
