@@ -56,6 +56,7 @@ func TestLaterChanges_Slow(t *testing.T) {
 		{"converted", plain, loss + cents, "skip", "a", "(1,1,1000) (2,1,2000)", ""},
 		{"converted_in_type", plain, loss + "alter table a alter y type int using y * 100", "skip", "a", "(1,1,1000) (2,1,2000)", ""},
 		{"zeros", plain + "update a set y = 0 where id < 3", "delete from a where id > 1;" + cents, "skip", "a", "(1,1,0) (2,1,0)", ""},
+		{"kept_zeros", plain + "update a set y = 0 where id < 3", loss + cents, "skip", "a", "", "cannot be converted"},
 		{"unwitnessed", plain, "delete from a;" + cents, "append", "a", "", "cannot be converted"},
 		{"kept_widened", plain, loss + "alter table a alter y type bigint", "append", "a", intact, ""},
 		{"kept_converted", plain, loss + cents, "skip", "a", "", "cannot be converted"},

@@ -116,7 +116,7 @@ func (a *appender) askWitnesses(ctx context.Context) error {
 type testimony string
 
 const (
-	silent   testimony = "silent"   // there is no witness
+	silent   testimony = "silent"   // there is no witness, or they have kept a single value and missing rows have others
 	agreeing testimony = "agreeing" // all have their old values
 	divided  testimony = "divided"  // some differ
 	// differingThroughout says that several values have been replaced, and at most one has stayed, as 0 does in a change of
@@ -124,10 +124,14 @@ const (
 	differingThroughout testimony = "throughout"
 )
 
-// testimonyAggregate takes the texts of a witness's old value and of today's, and returns a testimony.
+// testimonyAggregate takes the texts of a witness's old value and of today's, and the table of staged rows. It
+// returns a testimony.
 const testimonyAggregate = `CASE
 	WHEN pg_catalog.count(*) = 0 THEN 'silent'
-	WHEN pg_catalog.bool_and(%[1]s IS NOT DISTINCT FROM %[2]s) THEN 'agreeing'
+	WHEN pg_catalog.bool_and(%[1]s IS NOT DISTINCT FROM %[2]s) THEN CASE
+	    WHEN min(%[1]s) < max(%[1]s) THEN 'agreeing'
+	    WHEN ARRAY[min(%[1]s), max(%[1]s)] = (SELECT ARRAY[min(%[1]s), max(%[1]s)] FROM %[3]s s) THEN 'agreeing'
+	    ELSE 'silent' END
 	WHEN min(%[1]s) FILTER (WHERE %[1]s = %[2]s) < max(%[1]s) FILTER (WHERE %[1]s = %[2]s) THEN 'divided'
 	WHEN min(%[1]s) FILTER (WHERE %[1]s <> %[2]s) < max(%[1]s) FILTER (WHERE %[1]s <> %[2]s) THEN 'throughout'
 	ELSE 'divided' END`
@@ -144,7 +148,7 @@ func (a *appender) checkConversions(ctx context.Context) error {
 	var aggregates []string
 	for _, i := range suspected {
 		name := a.columns[i].quoted()
-		aggregates = append(aggregates, fmt.Sprintf(testimonyAggregate, printed("s."+name), printed("t."+name)))
+		aggregates = append(aggregates, fmt.Sprintf(testimonyAggregate, printed("s."+name), printed("t."+name), staged))
 	}
 	join := a.sameKey()
 	if len(a.key) == 0 { // a converted row would not be recognized

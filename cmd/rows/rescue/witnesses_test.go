@@ -34,7 +34,7 @@ func TestWithoutHistory_Slow(t *testing.T) {
 		{"converted", "alter table a alter v type bigint using least(v, 25)", "skip", refused},
 		{"converted_in_type", "alter table a alter v type int using v * 100", "skip", refused},
 		{"replaced", "alter table a add w int; update a set w = v * 100; alter table a drop v; alter table a rename w to v", "skip", refused},
-		{"added", added + reset + "update a set z = 6 where id > 1", "append", "(4,40,5) (5,20,5)"},
+		{"added", added + reset + "update a set z = 6 where id > 2", "append", "(4,40,5) (5,20,5)"},
 		{"added_to_empty", "delete from a; alter table a add z text[] default '{''}'; alter table a alter z drop default", "append", "(4,40,{'})"},
 		{"added_null", "alter table a add z int;" + reset, "append", "(4,40,) (5,20,)"},
 		{"added_rewritten", added + repack + "update a set z = 0 where id = 1", "append", "(4,40,5) (5,20,5)"},
@@ -42,7 +42,8 @@ func TestWithoutHistory_Slow(t *testing.T) {
 		{"added_serial", "alter table a add z serial", "append", "(4,40,4) (5,20,5)"},
 		{"filled_by_default", added + reset + "update a set z = default", "append", "(4,40,6) (5,20,6)"},
 		{"filled", "alter table a add z int; update a set z = v", "append", refused},
-		{"filled_in_part", "alter table a add z int; update a set z = v where id > 1", "append", "(4,40,) (5,20,)"},
+		{"filled_in_part", "alter table a add z int; update a set z = v where id > 2", "append", "(4,40,) (5,20,)"},
+		{"filled_mostly", "alter table a add z int; update a set z = v where id > 1", "append", refused},
 	}
 	setup := []string{schema}
 	for _, c := range cases {
