@@ -121,9 +121,8 @@ func TestOlderUndoBetweenAccidents_Slow(t *testing.T) {
 	_, text := tryUndo(t, s.Recording, undoOptions{}, load.XID, deletion.XID)
 	s.wantText(text, "undo the transactions after it first")
 	applyUndo(t, s.Recording, undoOptions{}, deletion.XID)
-	_, text = applyUndo(t, s.Recording, undoOptions{}, load.XID)
-	s.wantText(text, "counted as restored", "run that undo again")
-	applyUndo(t, s.Recording, undoOptions{}, older.XID)
+	_, text = applyUndo(t, s.Recording, undoOptions{SkipConflicts: true}, load.XID)
+	s.wantText(text, "counted as restored", "t id=4: an undo of older transactions relies")
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }
 
@@ -133,6 +132,8 @@ func TestColumnMissedByOlderUndo_Slow(t *testing.T) {
 	older, _ := applyUndo(t, s.Recording, undoOptions{}, deletion.XID)
 	_, text := tryUndo(t, s.Recording, undoOptions{}, drop.XID)
 	s.wantText(text, fmt.Sprintf("--xid %d,%d,%d", deletion.XID, drop.XID, older.UndoXID))
+	_, text = tryUndo(t, s.Recording, undoOptions{}, deletion.XID, drop.XID)
+	s.wantText(text, "restored rows while it was missing")
 	applyUndo(t, s.Recording, undoOptions{}, deletion.XID, drop.XID, older.UndoXID)
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }

@@ -175,6 +175,23 @@ func (r *netRow) attachTuples(c *Change) (err error) {
 	return nil
 }
 
+// attachAbsences sets Change.Absences.
+func (r *netRow) attachAbsences(c *Change) error {
+	for v := r.first; v.next != nil; v = v.next {
+		if !v.link.Returned() || v.died == v.next.born {
+			continue
+		}
+		tuple, err := r.tuple(v)
+		if err != nil {
+			return err
+		}
+		last := v.place(v.died.Start)
+		last.Tuple = tuple
+		c.Absences = append(c.Absences, Absence{v.died.XID, last})
+	}
+	return nil
+}
+
 // netRow builds the Change of a row from its versions, in their order.
 type netRow struct {
 	*output
@@ -291,6 +308,7 @@ func (r *netRow) passed(t transition, values [][]byte) {
 		return
 	}
 	event.Restates = len(event.Changed) == 0
+	event.Updates = [][]int{event.Changed}
 	if !r.step().Absorb(event) {
 		r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
 	}
@@ -335,6 +353,9 @@ func (r *netRow) finish(t transition) error {
 		}
 	}
 	if r.Lives {
+		if err := r.attachAbsences(&c); err != nil {
+			return err
+		}
 		if err := r.attachTuples(&c); err != nil {
 			return err
 		}

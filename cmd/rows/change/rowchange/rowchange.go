@@ -137,6 +137,14 @@ type Change struct {
 	// single transaction it is set only with Filter.Lives.
 	Steps []Step
 	Last  Place // with Steps: the row's last version, also if that was deleted
+
+	Absences []Absence // only with Filter.Lives
+}
+
+// Absence says that one selected transaction deleted a row, which a later one inserted again with equal values.
+type Absence struct {
+	XID  pg.TransactionID // of the deletion
+	Last Place            // the deleted version
 }
 
 // Step is an event of a row's life, and the versions before and after it.

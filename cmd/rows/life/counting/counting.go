@@ -14,6 +14,7 @@ package counting
 import (
 	"cmp"
 	"math/big"
+	"regexp"
 	"slices"
 
 	"everpage/wal/pg"
@@ -38,6 +39,12 @@ const (
 	// minShare is the part of the changes that must have the size of that difference. The others may reset the counter.
 	minShare = 0.75
 )
+
+var codeName = regexp.MustCompile(`(?i:(status|state|stage|phase|type|kind|priority|severity|(^|_)(id|code|step|role|mode|tier))$)|[a-z]I[dD]$`)
+
+// IsCode reports whether the name of a column shows a status or a reference. A status that goes from 1 to 2, 3 and 4 leaves
+// the same history as a counter, so only its name can tell.
+func IsCode(name string) bool { return codeName.MatchString(name) }
 
 // Shown reports whether the updates of some rows show a column counting. They do if the selected updates or the others
 // repeat a difference, or if the column is a version number. A column that follows a sequence never counts.

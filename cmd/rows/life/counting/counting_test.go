@@ -25,6 +25,16 @@ func parse(history string) (updates []Update) {
 	return updates
 }
 
+func TestIsCode(t *testing.T) {
+	for want, names := range map[bool]string{true: "status order_state status_id ownerId step", false: "paid steps status_count stock"} {
+		for name := range strings.FieldsSeq(names) {
+			if IsCode(name) != want {
+				t.Errorf("%s: want %t", name, want)
+			}
+		}
+	}
+}
+
 func TestShown(t *testing.T) {
 	for history, want := range map[string]bool{
 		"":                                  false,

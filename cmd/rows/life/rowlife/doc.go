@@ -20,7 +20,8 @@
 // restored the value from before them. The selected writes that are then at the top can be reverted. Those below a write
 // of another transaction cannot, whether that came between the selected ones or after them.
 //
-// An update that changed no value does not show which columns it meant, so it counts as a write of all. So does a return.
+// An update that changed no value does not show which columns it meant, so it counts as a write of all. So does a return,
+// and an update that changed only a stamp such as updated_at (repeat.go).
 //
 // In these examples, X and Y are selected, and the row begins as (1, 'Ann', 100):
 //

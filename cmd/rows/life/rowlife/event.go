@@ -31,6 +31,9 @@ type Event struct {
 	Changed  []int            // the indexes of the columns whose values it changed
 	// Restates says that an update of another transaction changed no value, not even in a column that was added later.
 	Restates bool
+	// Updates has the distinct sets of columns that single updates of other transactions changed. It omits the updates that
+	// also changed a column which was added later.
+	Updates [][]int
 	// Doubtful says that the link is unknown: a deleted row may live on, and any other may be another row from here on.
 	Doubtful bool
 
@@ -50,6 +53,11 @@ func (e *Event) Absorb(next Event) bool {
 	e.New = next.New
 	e.After = next.After
 	e.Restates = e.Restates || next.Restates
+	for _, changed := range next.Updates {
+		if !slices.ContainsFunc(e.Updates, func(known []int) bool { return slices.Equal(known, changed) }) {
+			e.Updates = append(e.Updates, changed)
+		}
+	}
 	for _, column := range next.Changed {
 		if !slices.Contains(e.Changed, column) {
 			e.Changed = append(e.Changed, column)

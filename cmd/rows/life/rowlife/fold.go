@@ -17,6 +17,7 @@ type Column struct {
 	Generated bool
 	Dropped   bool // by the selected transactions; later events write its successor
 	Counter   bool // the differences of the selected writes are added back
+	Stamp     Stamp
 }
 
 // State is what has become of the selected changes of a row.
@@ -31,8 +32,10 @@ const (
 	Rekeyed                   // it has got another key
 	Unidentified              // it may exist, but nothing shows which row it is
 	Restated                  // others have stored all its values again, and so may want them as they are
-	Claimed                   // it was inserted, and another undo may rely on it as the return of a deleted row; Fold cannot see that
-	Overlapped                // another undo named its changes with earlier ones, which they may have canceled; nor can Fold see that
+
+	// These depend on other rows or on older transactions, so it is not Fold that finds them.
+	ReliedOn        // an undo of older transactions may have left the row alone because of these changes
+	ReplacementGone // the row was deleted, and another transaction has deleted the row that replaced it
 )
 
 // Reversal is what remains to be undone in a row.

@@ -103,11 +103,16 @@ func newLedger(life []Event, columns []Column) *ledger {
 		} else {
 			l.addWrite(e)
 		}
-		if e.Restates && e.Undo == nil && !e.withdrawnIn(life) {
+		if e.Undo == nil && e.MayRepeat(columns, l.hasSelected) && !e.withdrawnIn(life) {
 			l.addRestatement(e, columns)
 		}
 	}
 	return l
+}
+
+// hasSelected reports whether a selected event has changed a column so far.
+func (l *ledger) hasSelected(column int) bool {
+	return slices.ContainsFunc(l.columns[column], func(w *write) bool { return w.Selected })
 }
 
 func (l *ledger) addWrite(e *Event) {
@@ -122,11 +127,11 @@ func (l *ledger) addWrite(e *Event) {
 	}
 }
 
-// addRestatement enters an update that changed no value. Its author wanted some column to have the value that it had
+// addRestatement enters an update that MayRepeat. Its author may have wanted some column to have the value that it had
 // already, and nothing shows which, so it counts as a write on top of all standing ones. It cannot have meant a value that
 // was lost with its column.
 func (l *ledger) addRestatement(e *Event, columns []Column) {
-	l.restated = true
+	l.restated = l.restated || e.Restates
 	for i, s := range l.columns {
 		if len(s.standing()) > 0 && !columns[i].Dropped && !slices.Contains(e.Changed, i) {
 			l.columns[i] = append(s, &write{Event: e})

@@ -28,6 +28,8 @@ import (
 // maxContent is the size up to which nodes store the message.
 const maxContent = 1 << 20
 
+const tablesPrefix = "tables="
+
 // Permitted is an SQL condition: the current role may emit the message. PostgreSQL 17 added a fourth parameter.
 const Permitted = `pg_catalog.has_function_privilege(coalesce(
     pg_catalog.to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, pg_catalog.text, pg_catalog.text, boolean)'),
@@ -36,12 +38,18 @@ const Permitted = `pg_catalog.has_function_privilege(coalesce(
 // Emit returns an SQL expression that marks the current transaction as the undo of others. whole is an SQL condition:
 // none of their changes remains. ok is false if the transactions are too many for a mark.
 //
-// The content is "whole" or "part", the lowest xid, and the increments to the others: "whole 731+1+4".
-func Emit(xids []pg.TransactionID, whole string) (sql string, ok bool) {
+// The content is "whole" or "part", the lowest xid, and the increments to the others: "whole 731+1+4". Unless there are
+// no tables, it ends with their OIDs: "tables=16384,16390".
+func Emit(xids []pg.TransactionID, tables []pg.Oid, whole string) (sql string, ok bool) {
 	var list []byte
 	var previous pg.TransactionID
 	for _, xid := range slices.Sorted(slices.Values(xids)) {
 		list, previous = fmt.Appendf(list, "+%d", xid-previous), xid
+	}
+	separator := " " + tablesPrefix
+	for _, table := range tables {
+		list = fmt.Appendf(list, "%s%d", separator, table)
+		separator = ","
 	}
 	return fmt.Sprintf("pg_catalog.pg_logical_emit_message(true, '%s', pg_catalog.concat(CASE WHEN %s THEN 'whole' ELSE 'part' END, ' %s'))",
 		pageapi.UndoPrefix, whole, list[1:]), len("whole")+len(list) <= maxContent
@@ -52,6 +60,7 @@ type Mark struct {
 	XID        pg.TransactionID
 	Start, End pg.LSN             // of its commit record
 	Undoes     []pg.TransactionID // top-level transactions, ascending
+	Tables     []pg.Oid           // those in which it had changes to revert; nil if it does not say
 	Whole      bool               // none of their changes remained, and no part of this undo has been undone
 	Standing   bool               // it has not been undone as a whole
 
@@ -64,11 +73,38 @@ func (m *Mark) Covers(xid pg.TransactionID) bool {
 	return ok
 }
 
+// Concerns reports whether the undo may have had changes to revert in a table.
+func (m *Mark) Concerns(table pg.Oid) bool {
+	return m.Tables == nil || slices.Contains(m.Tables, table)
+}
+
+// Includes reports whether the mark covers all of some transactions, and concerns all of some tables.
+func (m *Mark) Includes(xids []pg.TransactionID, tables []pg.Oid) bool {
+	return !slices.ContainsFunc(xids, func(xid pg.TransactionID) bool { return !m.Covers(xid) }) &&
+		!slices.ContainsFunc(tables, func(table pg.Oid) bool { return !m.Concerns(table) })
+}
+
+// parseTables returns nil unless a word is a list of tables.
+func parseTables(word string) (tables []pg.Oid) {
+	list, ok := strings.CutPrefix(word, tablesPrefix)
+	if !ok {
+		return nil
+	}
+	for field := range strings.SplitSeq(list, ",") {
+		oid, err := strconv.ParseUint(field, 10, 32)
+		if err != nil {
+			return nil
+		}
+		tables = append(tables, pg.Oid(oid))
+	}
+	return tables
+}
+
 // parse reads the content that Emit wrote, and reports whether it is well formed. It ignores further words, which later
 // releases may add.
 func (m *Mark) parse(content string) bool {
 	words := strings.Fields(content)
-	if len(words) < 2 || words[0] != "whole" && words[0] != "part" {
+	if len(words) < 2 || (words[0] != "whole" && words[0] != "part") {
 		return false
 	}
 	var xid uint64
@@ -78,6 +114,9 @@ func (m *Mark) parse(content string) bool {
 			return false
 		}
 		m.Undoes = append(m.Undoes, pg.TransactionID(xid))
+	}
+	if len(words) > 2 {
+		m.Tables = parseTables(words[2])
 	}
 	m.Whole = words[0] == "whole"
 	return !m.Covers(m.XID)

@@ -64,7 +64,7 @@ func (t *Tracer) Counters(ctx context.Context, rows []rowchange.Place) ([]string
 	}
 	var names []string
 	for name, updates := range sample.byColumn {
-		if counting.Shown(updates) {
+		if !counting.IsCode(name) && counting.Shown(updates) {
 			names = append(names, name)
 		}
 	}

@@ -22,6 +22,9 @@ func (v version) equals(ctx context.Context, next version, from int) (bool, erro
 
 // equalsIn compares the attributes with the indexes in [from, to), whenever they were added.
 func (v version) equalsIn(ctx context.Context, next version, from, to int) (bool, error) {
+	if from >= to {
+		return true, nil
+	}
 	olds, err := v.stored(ctx)
 	if err != nil {
 		return false, err
@@ -48,6 +51,16 @@ func (v version) equalsIn(ctx context.Context, next version, from, to int) (bool
 		}
 	}
 	return true, nil
+}
+
+// firstAdded returns the index of the first attribute after those that the traced table has.
+func (e *epoch) firstAdded() (index int) {
+	for _, a := range e.attributes {
+		if a != nil {
+			index = max(index, a.Number)
+		}
+	}
+	return index
 }
 
 // counterpart returns the attribute of a later epoch that continues one of this epoch, or nil.

@@ -25,6 +25,7 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 	for i := range changes {
 		c, r := &changes[i], &traces[i]
 		*r = Trace{TID: c.Last.TID, Xmin: c.Last.Xmin, At: t.Selected.Of(c.XID).End}
+		r.KeylessReturn = c.Steps[0].Kind == rowchange.Insert && c.Kind != rowchange.Delete
 		for _, s := range c.Steps {
 			r.Events = append(r.Events, s.Event)
 		}

@@ -187,7 +187,8 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 		if unchanged && !e.rebuild.Reloaded && !e.rebuild.Updated.Has(found.TID) {
 			return nil
 		}
-		return r.record(ctx, e.ending(), rowlife.Event{Kind: rowlife.Update, Changed: columns, Restates: unchanged}, r.last, found)
+		event := rowlife.Event{Kind: rowlife.Update, Changed: columns, Restates: unchanged, Updates: [][]int{columns}}
+		return r.record(ctx, e.ending(), event, r.last, found)
 	})
 }
 

@@ -70,11 +70,11 @@ func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
 }
 
 // acceptsEqual reports whether the row may return in the second way, by any insertion with equal values. Without a key it
-// may not, because an equal row could be a duplicate. With one, it may if the caller has set AnyReturn, or if the trace
+// may only with KeylessReturn, unless an undo deleted it. With one, it may if the caller has set AnyReturn, or if the trace
 // continues a selected change and it was no undo that deleted the row.
 func (r *Trace) acceptsEqual() bool {
 	if len(r.last.table.Key) == 0 {
-		return false
+		return r.KeylessReturn && r.deletion().Undo == nil
 	}
 	return r.AnyReturn || (r.last.tracer.Selected != nil && r.deletion().Undo == nil)
 }
@@ -223,16 +223,38 @@ func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 			break
 		}
 	}
-	if !keyed || !s.acceptsEqual() {
+	if !s.acceptsEqual() {
 		return
 	}
 	later := index.from(combine(s.hashes, key), uint64(s.At))
+	if !keyed {
+		if s.KeylessReturn && len(s.candidates) == 0 {
+			s.takeEqual(index, later)
+		}
+		return
+	}
 	if len(s.candidates) == 0 {
 		s.candidates = later // without a copy for each search
 		return
 	}
 	s.candidates = append(s.candidates, later...)
 	slices.SortStableFunc(s.candidates, func(a, b arrival) int { return cmp.Compare(a.order, b.order) })
+}
+
+// takeEqual makes a candidate of the first of some equal rows without a key that no other trace has taken. The rows of
+// undos and of selected transactions belong to other lives.
+func (s *search) takeEqual(index *arrivalIndex, equal []arrival) {
+	t := s.last.tracer
+	for ; len(equal) > 0; equal = index.from(equal[0].identity, equal[0].order+1) {
+		commit := index.commits[pg.LSN(equal[0].order)]
+		if t.selects(commit.XID) || t.Undos.Label(commit).Undo != nil {
+			continue
+		}
+		if a, ok := index.take(equal, false); ok {
+			s.candidates = []arrival{a}
+			return
+		}
+	}
 }
 
 // try continues the trace in the version that was found, if that is its row. What selected transactions inserted has a

@@ -40,6 +40,9 @@ type Trace struct {
 	// AnyReturn continues the trace of a deleted row in any later insertion with its key and equal values. Without it,
 	// that holds only for the lives of selected changes, and other rows return only through an undo. See acceptsEqual.
 	AnyReturn bool
+	// KeylessReturn does the same in a table without a key. An equal row may only be a duplicate there, so this is for rows
+	// whose return is a conflict, and whose absence is none.
+	KeylessReturn bool
 
 	Fate Fate
 	// Resumed says that after the row was deleted, a selected transaction inserted it again, or renumbered its table and
@@ -47,6 +50,8 @@ type Trace struct {
 	Resumed bool
 	// Events are appended to. Their columns are those of the traced table, where a dropped one stands for its successor.
 	Events []rowlife.Event
+
+	onVisit func(Visit) // unless nil, it sees each write
 
 	key   uint64  // the row's identity before its key first changed; 0 until then
 	last  version // the tuple at which t_ctid ended
@@ -176,6 +181,8 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 	e.At = commit.Start
 	// The selected changes from here on are those of another trace, and only one of the two can write the row.
 	e.Doubtful = e.Doubtful || (e.Kind == rowlife.Update && tracer.selects(commit.XID))
+	r.visit(e, old)
+	r.visit(e, next)
 	if e.Undo != nil && next.epoch != nil {
 		if e.After, err = next.hashes(ctx); err != nil {
 			return err

@@ -150,11 +150,17 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 		return nil
 	}
 	event := rowlife.Event{Kind: rowlife.Update, Changed: columns}
-	if len(columns) == 0 {
-		event.Restates, err = old.equalsIn(ctx, next, 0, len(old.definition.Attributes))
-		if err != nil {
-			return err
-		}
+	from := 0 // the first attribute that remains to be compared
+	if len(columns) > 0 {
+		from = old.firstAdded()
+	}
+	restIsEqual, err := old.equalsIn(ctx, next, from, len(old.definition.Attributes))
+	if err != nil {
+		return err
+	}
+	if restIsEqual {
+		event.Restates = len(columns) == 0
+		event.Updates = [][]int{columns}
 	}
 	if observe := old.tracer.onUpdate; observe != nil {
 		if err := observe(commit, old, next); err != nil {

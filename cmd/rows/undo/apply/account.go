@@ -126,6 +126,7 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 	for _, state := range states {
 		if state.GoneAlready {
 			gone.Add(state.N)
+			s.program.goneSince = true
 		}
 		written := s.mask(func(c column) bool { return element(state.Written, c.old) || element(state.Written, c.new) })
 		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.Same, state.Deleted, state.Restated)
@@ -140,8 +141,20 @@ FROM (SELECT string_to_array(string_to_table('%[4]s', ','), ' ')) l (f) LEFT JOI
 WHERE s.n = l.f[1]::bigint;
 DELETE FROM %[1]s WHERE action = 'u' AND refusal IS NOT NULL AND bit_count(changed) = 0 AND stuck IS NULL;
 `, s.staged, s.goneReason().sql(), unfilled, list.String(), s.planned, rewrittenTables, restatedReason.sql())
+	update += s.refuseReplaced(gone)
 	update += "DELETE FROM " + s.staged + " WHERE " + gone.Has("n") + ";\n"
 	return db.exec(sqlscript.UseFixedSettings + withoutNestedLoops(update) + sqlscript.UseDatabasePath + block(s.matchAgain()))
+}
+
+// refuseReplaced makes conflicts of the deleted rows whose keys went to some inserted rows that are gone, as the plan does
+// for those that it knows of (plan/replaced.go).
+func (s *step) refuseReplaced(gone sqlscript.Ranges) string {
+	if s.key == nil || len(gone) == 0 || !s.Has(plan.Insert) {
+		return ""
+	}
+	key := func(prefix string) string { return commas(each(s.columns(s.key.child.covers), field(prefix))...) }
+	return fmt.Sprintf("UPDATE %[1]s SET refusal = %[2]s WHERE action = 'i' AND (%[3]s) IN (SELECT %[4]s FROM %[1]s WHERE %[5]s);\n",
+		s.staged, replacedReason.sql(), key("old"), key("new"), gone.Has("n"))
 }
 
 // mask returns the digits of a bit string with a bit for each column.

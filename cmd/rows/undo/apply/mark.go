@@ -23,8 +23,8 @@ func (p *Program) checkMark(ctx context.Context, conn *pgconn.PgConn) error {
 		return err
 	}
 	why := markDenied
-	if _, ok := undomark.Emit(p.plan.Outline.XIDs(), ""); !ok {
-		why = "the transactions are too many to list in the WAL"
+	if _, ok := undomark.Emit(p.plan.Outline.XIDs(), p.plan.Scope, ""); !ok {
+		why = markTooLong
 	} else if permitted[0][0] == "t" {
 		return nil
 	}
@@ -36,25 +36,29 @@ func (p *Program) checkMark(ctx context.Context, conn *pgconn.PgConn) error {
 }
 
 const (
-	markDenied = "this role may not execute pg_logical_emit_message"
-	unmarked   = ", so later commands cannot recognize this undo"
+	markDenied  = "this role may not execute pg_logical_emit_message"
+	markTooLong = "the transactions are too many to list in the WAL"
+	unrecorded  = "the undo relies on later changes, and cannot record that: "
+	unmarked    = ", so later commands cannot recognize this undo"
 )
 
 // mark returns the statements that mark the transaction as an undo. whole is an SQL condition that holds if nothing was
 // left out. They check the permission again, since a script may run under another role than the one that checkMark saw.
+// Without a mark, they fail if the undo relies on later changes (reliance.go).
 func (p *Program) mark(whole string) string {
 	if p.plan.Unreverted {
 		whole = "false"
 	}
-	emit, ok := undomark.Emit(p.plan.Outline.XIDs(), whole)
+	emit, ok := undomark.Emit(p.plan.Outline.XIDs(), p.plan.Scope, whole)
 	if !ok {
-		return ""
+		return failIf(p.relies(), unrecorded+markTooLong, "Undo fewer transactions at a time, beginning with the newest.")
 	}
 	level := "WARNING"
 	if len(p.plan.Options.AddBack) > 0 {
 		level = "EXCEPTION"
 	}
-	return fmt.Sprintf("IF %s THEN\n    PERFORM %s;\nELSE\n    RAISE %s '%s';\nEND IF;\n", undomark.Permitted, emit, level, markDenied+unmarked)
+	refusal := failIf(p.relies(), unrecorded+markDenied, "Grant EXECUTE on that function, or connect as another role.")
+	return fmt.Sprintf("IF %s THEN\n    PERFORM %s;\nELSE\n%s    RAISE %s '%s';\nEND IF;\n", undomark.Permitted, emit, refusal, level, markDenied+unmarked)
 }
 
 // idempotent reports whether conflicts would reveal that another undo of the transactions has committed. They would not

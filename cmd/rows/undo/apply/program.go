@@ -34,6 +34,7 @@ type Program struct {
 	atStart    *snapshot         // tells which xmins are newer than the first transaction; nil unless it is needed
 	atNow      *snapshot         // tells which xmins are newer than Outline.Now
 	stale      string            // Options.Stale, or what a run has found out to that effect
+	goneSince  bool              // a run has found rows gone already that the plan still has
 
 	// The rows.
 	batches         []*plan.Batch      // those of the plan, without refilledRecords
@@ -77,7 +78,9 @@ func (p *Program) note(format string, args ...any) {
 }
 
 // idle reports whether there is nothing to run.
-func (p *Program) idle() bool { return len(p.steps) == 0 && p.before+p.after+p.revertRenames() == "" }
+func (p *Program) idle() bool {
+	return len(p.steps) == 0 && p.before+p.after+p.revertRenames() == "" && !p.foundGone()
+}
 
 // setUp restores the objects that the rows need, converts and selects the staged rows, and locks and matches them. It
 // returns the statements that precede the attempts, and those that begin one. No lock keeps a staged text from changing
@@ -105,7 +108,7 @@ func (p *Program) setUp() (unlocked, locked string) {
 	match := p.steps.join(roleParent, (*step).match) + lockParents
 	checks := p.tableChecks + p.steps.join(roleTarget, (*step).refuseRewritten)
 	if p.before == "" {
-		return rows + sqlscript.UseFixedSettings, checks + p.steps.cacheIndexes() + match
+		return rows + sqlscript.UseFixedSettings + p.excludeOtherUndos(), checks + p.steps.cacheIndexes() + match
 	}
 	var save, restore string
 	for _, s := range p.steps {
@@ -114,7 +117,7 @@ func (p *Program) setUp() (unlocked, locked string) {
 		restore += after
 	}
 	objects := sqlscript.UseFixedSettings + p.before + p.steps.cacheIndexes() + sqlscript.UseFixedSettings
-	return "", checks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
+	return p.excludeOtherUndos(), checks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
 }
 
 // checkSettings fails if a table that the program writes has values that depend on a setting in which roles differ. It runs

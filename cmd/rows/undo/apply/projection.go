@@ -138,10 +138,10 @@ func (p *projection) refusal() []byte {
 		return unidentifiedReason.text()
 	case state == rowlife.Restated:
 		return restatedReason.text()
-	case state == rowlife.Claimed:
-		return claimedReason.text()
-	case state == rowlife.Overlapped:
-		return overlappedReason.text()
+	case state == rowlife.ReliedOn:
+		return reliedOnReason.text()
+	case state == rowlife.ReplacementGone:
+		return replacedReason.text()
 	}
 	return p.goneReason().text()
 }

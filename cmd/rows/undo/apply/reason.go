@@ -36,8 +36,8 @@ const (
 
 var (
 	restatedReason     = reason{codeUpdated, "a later transaction wrote the row again with the same values"}
-	claimedReason      = reason{codeUnidentified, "an undo of older transactions may have taken it for a row that they deleted; select those too"}
-	overlappedReason   = reason{codeUpdated, "an earlier undo covered this change together with older changes of the row; select all its transactions"}
+	reliedOnReason     = reason{codeUpdated, "an undo of older transactions relies on this change; select those too"}
+	replacedReason     = reason{codeGone, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
 	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
 	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
 )

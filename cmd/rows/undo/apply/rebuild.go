@@ -178,7 +178,7 @@ func (b *Rebuild) build(db database, config *pgconn.Config) error {
 
 // mark returns the statement that marks a transaction in the WAL as this undo. whole says that nothing is left out.
 func (b *Rebuild) mark(whole bool) string {
-	emit, _ := undomark.Emit(b.plan.Outline.XIDs(), fmt.Sprint(whole))
+	emit, _ := undomark.Emit(b.plan.Outline.XIDs(), nil, fmt.Sprint(whole))
 	return "SELECT " + emit
 }
 

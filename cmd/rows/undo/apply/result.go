@@ -13,6 +13,9 @@ import (
 
 // This file fills the report of a run from the temporary tables.
 
+// mergeNote says what a merge cannot check.
+const mergeNote = "the history shows only changed values: if a later update of a merged row meant to keep a reverted value, set that again"
+
 // newReport returns what is known before the program runs.
 func (p *Program) newReport() *report.Report {
 	r := report.New(cmp.Or(p.destination, p.plan.Database), len(p.plan.Outline.Set.Transactions))
@@ -70,6 +73,16 @@ func (p *Program) reportWrites(db database, r *report.Report) error {
 	}
 	r.Notes = append(r.Notes, slices.Concat(notes...)...)
 	p.advanced = len(notes) > 0
+	relies, err := db.holds(p.relies())
+	if err != nil {
+		return err
+	}
+	if relies {
+		r.Notes = append(r.Notes, relianceNote)
+	}
+	if r.MergedCount > 0 {
+		r.Notes = append(r.Notes, mergeNote)
+	}
 	r.Locks, err = db.heldLocks()
 	return err
 }

@@ -64,7 +64,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 		if err := p.execute(db, r, why); err != nil {
 			return nil, fmt.Errorf("nothing was written: %w", p.explain(ctx, conn, err))
 		}
-		if why != toCommit || r.Blocked() || (!r.Writes() && !p.advanced && !p.claimsReturns(r)) {
+		if why != toCommit || r.Blocked() || (!r.Writes() && !p.advanced && !p.recordsReliance(r)) {
 			if err := db.exec("ROLLBACK"); err != nil {
 				return nil, err
 			}
@@ -101,6 +101,11 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 	unlocked, _ := p.setUp()
 	if err := db.exec(block(unlocked)); err != nil {
 		return err
+	}
+	if why == toCommit {
+		if err := p.refuseOtherUndos(db); err != nil {
+			return err
+		}
 	}
 	return db.attempt(p.tableLocks(), func() error {
 		_, locked := p.setUp()
@@ -152,17 +157,4 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 		// Dropping the temporary tables may overflow the lock table. That must fail the rehearsal too, and not the COMMIT.
 		return db.exec("DISCARD TEMPORARY")
 	})
-}
-
-// claimsReturns reports whether the run is the first to find that others have inserted deleted rows again. It then commits
-// its mark even if it writes no row, so that an undo of those insertions keeps them. Where the history is incomplete, an
-// earlier run may have inserted the rows.
-func (p *Program) claimsReturns(r *report.Report) bool {
-	if r.AlreadyUndone == p.plan.AlreadyUndone || p.stale != "" || p.options.Forked {
-		return false
-	}
-	last := p.plan.Outline.Set.Last()
-	undos, whole := p.plan.Outline.Undos.UndoneBy(last.XID, last.End)
-	completes := r.ConflictCount == 0 && len(r.LeftOut) == 0 && !p.plan.Unreverted
-	return len(undos) == 0 || (completes && !whole)
 }

@@ -73,6 +73,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
 	}
 	write += "FOR everpage_name IN " + sequences.Notes + " LOOP\n    RAISE NOTICE USING MESSAGE = everpage_name;\nEND LOOP;\n"
+	write += "IF " + p.relies() + " THEN\n    RAISE NOTICE USING MESSAGE = " + session.Literal(relianceNote) + ";\nEND IF;\n"
 	for _, warning := range p.warnings {
 		write += "RAISE WARNING USING MESSAGE = " + session.Literal(warning) + ";\n"
 	}

@@ -19,6 +19,9 @@ type Batch struct {
 	Leaves map[pg.Oid]*rowchange.Table // the tables that held the rows
 	alone  map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
 
+	inScope          bool                       // the undo has changes to revert in it, even if they need no write
+	lostReplacements map[uint64]lostReplacement // by hashKey
+
 	Returned sqlscript.Ranges // the numbers of the updates whose rows were deleted and inserted again on the way
 
 	// Coupled says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any

@@ -15,7 +15,7 @@ import (
 // older.go) has a claim on the rows of Y: they are the original rows now, and the undo of Y must not delete them. This file
 // finds the claims, by looking up what X deleted among what Y inserted, and applies them to the plan's rows.
 //
-// A search has two passes: addInserted collects the rows of Y, and addLost looks up those of X. Later, while the plan's
+// A search has two passes: addWritten collects the rows of Y, and addLost looks up those of X. Later, while the plan's
 // own changes are read, confirm and applyClaim see each of them.
 
 // claim says that an older undo may have counted an inserted row as the return of a deleted one.
@@ -44,8 +44,9 @@ func lastVersion(c *rowchange.Change) versionID {
 type claimSearch struct {
 	plan     *planner
 	undo     *olderUndo
-	file     *rowpair.File   // a temporary file with the inserted rows
-	inserted []*rowpair.Rows // by the selected transactions; one for each table
+	file     *rowpair.File      // a temporary file with the inserted rows
+	inserted []*rowpair.Rows    // by the selected transactions; one for each table
+	updated  map[versionID]bool // those of them that were only updated
 
 	lostFrom tableID          // the table whose deleted rows are being looked up
 	indexes  []*rowpair.Index // of the rows that were inserted into it, or into a successor
@@ -53,15 +54,25 @@ type claimSearch struct {
 
 func (p *planner) newClaimSearch(u *olderUndo) (*claimSearch, error) {
 	file, err := rowpair.NewFile()
-	return &claimSearch{plan: p, undo: u, file: file}, err
+	return &claimSearch{plan: p, undo: u, file: file, updated: map[versionID]bool{}}, err
 }
 
-// addInserted takes a change of the selected transactions, and saves the row if they inserted it and it remained. It
-// ignores the rows of a selected undo: they are always returns, and to remove them is why it was selected.
-func (s *claimSearch) addInserted(c rowchange.Change) error {
+// addWritten takes a change of the selected transactions, and saves the row if it remained. An updated row is saved as if
+// it had been inserted, since it may have got the values of a deleted one. The rows of a selected undo are ignored: they are
+// always returns, and to remove them is why it was selected.
+func (s *claimSearch) addWritten(c rowchange.Change) error {
 	first, top := c.Steps[0], c.Table.Top()
-	if first.Kind != rowchange.Insert || c.New == nil || top.Materialized || s.plan.Outline.Undos.Of(first.XID) != nil {
+	if c.New == nil || top.Materialized || s.plan.Outline.Undos.Of(first.XID) != nil {
 		return nil
+	}
+	if first.Kind == rowchange.Update {
+		if len(top.Key) == 0 || s.undo.Covers(c.XID) {
+			return nil
+		}
+		s.updated[lastVersion(&c)] = true
+		c.Kind = rowchange.Insert
+		c.Old = nil
+		c.Steps = c.Steps[len(c.Steps)-1:]
 	}
 	if n := len(s.inserted); n == 0 || idOf(s.inserted[n-1].Table) != idOf(top) {
 		s.inserted = append(s.inserted, &rowpair.Rows{})
@@ -108,12 +119,16 @@ func (s *claimSearch) indexFor(table *rowchange.Table) error {
 }
 
 // judge records the claim on an inserted row that matches a deleted one. link says whether they are the same row: it
-// continues if they are, and breaks if they are not or if that is unknown. There is no claim in two cases:
+// continues if they are, and breaks if they are not or if that is unknown. There is no claim in three cases:
 //
+//   - The row was only updated, and not into the deleted one.
 //   - The table has no key, and is the one that lost the row. The older undo then inserted a duplicate, unless it named
 //     the insertion too.
 //   - The row has differed ever since it was inserted, and the older undo left rows out. This was one of its conflicts.
 func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed bool) {
+	if s.updated[lastVersion(inserted)] && !link.Continues() {
+		return
+	}
 	if !keyed && idOf(inserted.Table.Top()) == s.lostFrom && !s.undo.Covers(inserted.XID) {
 		return
 	}
@@ -135,16 +150,16 @@ func (all claims) confirm(c *rowchange.Change) {
 	}
 }
 
-// applyClaim keeps a claimed row from being deleted. It counts as undone if the claim is certain, and is in conflict
-// otherwise.
+// applyClaim keeps a claimed row as it is. It counts as undone if it was inserted and the claim is certain, and is in
+// conflict otherwise.
 func (s *spooler) applyClaim(r *resolved) {
 	c, claimed := s.claims[lastVersion(r.change)]
-	if !claimed || r.Kind != rowchange.Insert || (r.State != rowlife.Pending && r.State != rowlife.Restated) {
+	if !claimed || r.Kind == rowchange.Delete || (r.State != rowlife.Pending && r.State != rowlife.Restated) {
 		return
 	}
 	r.Writer = c.undo.XID
-	if !c.certain {
-		r.State = rowlife.Claimed
+	if !c.certain || r.Kind == rowchange.Update {
+		r.State = rowlife.ReliedOn
 		return
 	}
 	r.State = rowlife.Undone

@@ -89,21 +89,26 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 	return rows, nil
 }
 
-// describe returns the columns of a table for rowlife.Fold. Without a key, a row is found by all its lasting columns.
+// describe is describeColumns with a cache.
 func (h *history) describe(t *rowchange.Table) []rowlife.Column {
-	if columns, ok := h.columns[t]; ok {
-		return columns
+	if h.columns[t] == nil {
+		h.columns[t] = describeColumns(t, h.addBack)
 	}
+	return h.columns[t]
+}
+
+// describeColumns returns the columns of a table for package rowlife. Without a key, a row is found by all its lasting columns.
+func describeColumns(t *rowchange.Table, addBack []string) []rowlife.Column {
 	columns := make([]rowlife.Column, len(t.Columns))
 	for i, c := range t.Columns {
 		columns[i] = rowlife.Column{
 			Key:       slices.Contains(t.Key, i) || (len(t.Key) == 0 && !c.Added && !c.Dropped),
 			Generated: c.Generated,
 			Dropped:   c.Dropped,
-			Counter:   slices.Contains(h.addBack, c.Name),
+			Counter:   slices.Contains(addBack, c.Name),
+			Stamp:     rowlife.StampOf(c.Name, c.Type),
 		}
 	}
-	h.columns[t] = columns
 	return columns
 }
 

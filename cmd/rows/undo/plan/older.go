@@ -8,7 +8,6 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
-	"everpage/cmd/rows/life/rowlife"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/undo/report"
@@ -23,26 +22,29 @@ import (
 //     were deleted now, the original would be lost. See claims.go.
 //   - X deleted or updated a row, and Y dropped a column. The older undo restored the row without that column. If the column
 //     returned now, it would lack the row's value.
-//   - Y reversed a change of X, and the older undo named both. See overlap.go.
+//   - Y reversed a change of X, so that the older undo had nothing to write in that row. See reliance.go.
 //   - X dropped a column, and Y deleted a row, which the older undo could therefore not fill. See unfilled.go.
 //
-// This file finds these, by reading the net changes of X again.
+// This file finds these, by reading the net changes of X again. Only the tables in the older undo's scope matter (scope.go).
 
-// olderUndo is a standing undo that ran after selected transactions, and names others that precede some of those.
+// olderUndo is a standing undo that ran after selected transactions, and names some of those, or others that precede them.
 type olderUndo struct {
 	*undomark.Mark
-	found   *rowchange.Set     // the selected transactions that committed before it
-	undid   []pg.TransactionID // the unselected transactions that it names, and that precede the last of found
-	expired bool               // some of them are no longer in the history
+	found    *rowchange.Set     // the selected transactions that committed before it
+	undid    []pg.TransactionID // the unselected transactions that it names, and that precede the last of found
+	expired  bool               // some of them are no longer in the history
+	overlaps bool               // it names selected transactions too
+
+	concerned map[tableID]bool // a cache of inScope
+	met       encounters
 }
 
-// readOlderUndos sets planner.claims, planner.overlaps and Restoration.Incomplete.
+// readOlderUndos sets planner.claims, planner.older and Restoration.Incomplete.
 //
 // If the transactions of an older undo matter but are no longer in the history, it fails, unless Options.TrustKeys is
 // set.
 func (p *planner) readOlderUndos(ctx context.Context) error {
 	p.claims = claims{}
-	p.overlaps = overlaps{}
 	var columns []*objects.Object
 	together := p.Outline.XIDs() // the selection that restores those columns completely
 	for _, mark := range p.history.tracer.Undos.All {
@@ -93,7 +95,7 @@ func xidFlag(xids []pg.TransactionID) string {
 func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderUndo, error) {
 	set := p.Outline.Set
 	others := slices.DeleteFunc(slices.Clone(mark.Undoes), set.Contains)
-	if !mark.Standing || len(others) == 0 {
+	if !mark.Standing {
 		return nil, nil
 	}
 	commits, err := p.Outline.Source.Pages.CommitsOf(ctx, pageapi.Position{Branch: p.Outline.Now.Branch, LSN: mark.End}, others)
@@ -101,7 +103,11 @@ func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderU
 		return nil, err
 	}
 	before := slices.DeleteFunc(slices.Clone(set.Transactions), func(t *rowchange.Transaction) bool { return t.End > mark.End })
-	u := &olderUndo{Mark: mark, found: &rowchange.Set{Branch: set.Branch, Transactions: before}}
+	u := &olderUndo{Mark: mark, found: &rowchange.Set{Branch: set.Branch, Transactions: before}, concerned: map[tableID]bool{}}
+	u.overlaps = len(others) < len(mark.Undoes)
+	if len(before) == 0 {
+		return nil, nil
+	}
 	for _, xid := range others {
 		commit, retained := commits[xid]
 		u.expired = u.expired || !retained
@@ -109,64 +115,109 @@ func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderU
 			u.undid = append(u.undid, xid)
 		}
 	}
-	if len(u.undid) == 0 {
+	if len(u.undid) == 0 && !u.overlaps {
 		return nil, nil
 	}
 	return u, nil
 }
 
-// readOlderUndo adds the claims of an older undo, and returns the dropped columns whose values it could not restore.
-//
-// It also adds the overlaps. The changes of X are read only if one of three cases is possible: Y inserted rows, a
-// column was absent, or the undo names selected transactions too.
+// readOlderUndo finds what an older undo relies on, and returns the dropped columns whose values it could not restore.
+// Those may be values of any transaction that it names, selected or not.
 func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*objects.Object, _ error) {
 	absent, err := p.absentColumns(ctx, u)
 	if err != nil {
 		return nil, err
+	}
+	findMissed := func(c rowchange.Change) {
+		for _, column := range absent {
+			if c.Table.DatabaseOID == p.DatabaseOID && lostValue(&c, column) && !slices.Contains(missed, column) {
+				missed = append(missed, column)
+			}
+		}
+	}
+	named := slices.DeleteFunc(slices.Clone(u.found.Transactions), func(t *rowchange.Transaction) bool { return !u.Covers(t.XID) })
+	if len(absent) > 0 && len(named) > 0 {
+		err := p.eachChange(ctx, &rowchange.Set{Branch: u.found.Branch, Transactions: named}, func(c rowchange.Change) error {
+			findMissed(c)
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	if len(u.undid) == 0 {
+		return missed, nil
 	}
 	search, err := p.newClaimSearch(u)
 	if err != nil {
 		return nil, err
 	}
 	defer search.file.Close()
+	shared, err := p.readNewerChanges(ctx, u, search)
+	if err != nil {
+		return nil, err
+	}
+	if shared || len(absent) > 0 {
+		err = p.readOlderChanges(ctx, u, search, findMissed)
+	}
+	return missed, err
+}
+
+// readNewerChanges passes the changes of Y to a search, and notes the columns that its deleted rows lack. It reports
+// whether any of those changes is in the scope of both undos.
+func (p *planner) readNewerChanges(ctx context.Context, u *olderUndo, search *claimSearch) (shared bool, _ error) {
 	var deletedFrom []*rowchange.Table
-	err = p.eachChange(ctx, u.found, func(c rowchange.Change) error {
+	err := p.eachChange(ctx, u.found, func(c rowchange.Change) error {
+		if !p.maySelect(c.Table) {
+			return nil
+		}
 		top := c.Table.Top()
-		returns := c.Kind == rowchange.Delete && !u.Covers(c.XID) && (p.selects(top.OID) || p.Options.Related)
+		returns := c.Kind == rowchange.Delete && !u.Covers(c.XID)
 		if n := len(deletedFrom); returns && (n == 0 || idOf(deletedFrom[n-1]) != idOf(top)) {
 			deletedFrom = append(deletedFrom, top)
 		}
-		return search.addInserted(c)
+		concerned, err := p.inScope(ctx, u, top)
+		if err != nil || !concerned {
+			return err
+		}
+		shared = true
+		return search.addWritten(c)
 	})
 	if err != nil {
-		return nil, err
+		return false, err
 	}
-	if err := p.noteUnfilled(ctx, u, deletedFrom); err != nil {
-		return nil, err
-	}
-	overlapping := slices.ContainsFunc(u.Undoes, p.Outline.Set.Contains)
-	if len(absent) == 0 && len(search.inserted) == 0 && !overlapping {
-		return nil, nil
-	}
+	return shared, p.noteUnfilled(ctx, u, deletedFrom)
+}
+
+// readOlderChanges passes the changes of X to a search and to fn, and traces their rows.
+func (p *planner) readOlderChanges(ctx context.Context, u *olderUndo, search *claimSearch, fn func(rowchange.Change)) error {
 	if u.expired {
-		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the transactions are not retained")
+		return pageapi.Errorf(pageapi.OutOfWindow, "the transactions are not retained")
 	}
 	undone, err := p.Outline.Source.Select(ctx, rowchange.Selection{Branch: p.Outline.Now.Branch, XIDs: u.undid})
 	if err != nil {
-		return nil, err
+		return err
 	}
+	rows, err := p.newEncounterSearch(ctx, u, undone)
+	if err != nil {
+		return err
+	}
+	p.older = append(p.older, u)
 	err = p.eachChange(ctx, undone, func(c rowchange.Change) error {
-		for _, column := range absent {
-			if c.Table.DatabaseOID == p.DatabaseOID && lostValue(&c, column) && !slices.Contains(missed, column) {
-				missed = append(missed, column)
-			}
+		fn(c)
+		concerned, err := p.inScope(ctx, u, c.Table)
+		if err != nil || !concerned || c.Table.Materialized {
+			return err
 		}
-		if overlapping && c.New != nil {
-			p.overlaps[overlapOf(u.Mark, c.Table, c.New)] = true
+		if err := search.addLost(c); err != nil {
+			return err
 		}
-		return search.addLost(c)
+		return rows.add(ctx, c)
 	})
-	return missed, err
+	if err != nil {
+		return err
+	}
+	return rows.flush(ctx)
 }
 
 // eachChange passes on the net changes of any transactions, with the rows of a database that they dropped.
@@ -208,7 +259,7 @@ func (p *planner) absentColumns(ctx context.Context, u *olderUndo) (absent []*ob
 	}
 	for _, column := range dropped {
 		table := relations[column.OID]
-		if table == nil {
+		if table == nil || !u.Concerns(column.OID) {
 			continue
 		}
 		_, wroteTable := u.Inserted[table.File]
@@ -235,21 +286,4 @@ func lostValue(c *rowchange.Change, column *objects.Object) bool {
 	}
 	i = position(c.Table, table, i)
 	return !rowout.Equal(element(c.Old, i), element(c.New, i))
-}
-
-// noteRevived warns if a row returns as an older accident wrote it, because it was absent when that was undone.
-//
-// For example, X updates a row, Y deletes it, and the undo of X skips it. The undo of Y brings it back with the values
-// of X.
-func (s *spooler) noteRevived(r *resolved) {
-	if r.Kind != rowchange.Delete || r.State != rowlife.Pending || len(r.change.Steps) == 0 {
-		return
-	}
-	author := r.change.Steps[0].From.Xmin
-	for _, mark := range s.history.tracer.Undos.All {
-		if mark.Standing && mark.End > r.From && mark.Covers(author) && !s.Outline.Set.Contains(author) {
-			s.note("rows return to table %s that the undo in transaction %d would have reverted if they had existed; run that undo again",
-				s.current.Table, mark.XID)
-		}
-	}
 }

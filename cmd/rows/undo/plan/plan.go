@@ -41,6 +41,8 @@ type Plan struct {
 	RanDDL     bool             // the transactions ran DDL other than TRUNCATE
 	Priors     []*undomark.Mark // the earlier undos of selected transactions, unless they are selected themselves
 	Unreverted bool             // one of those left columns that this undo leaves too
+	Unfilled   bool             // a row that lost a column has been deleted since
+	Scope      []pg.Oid         // the tables in which there are changes to revert, ascending; see scope.go
 
 	// What the report says.
 	Wrote         []rowout.Total // by the transactions, whatever is selected
@@ -56,9 +58,9 @@ type Plan struct {
 	file     *os.File                 // the rows of all batches
 }
 
-// Empty reports whether nothing that is selected remains to be undone.
+// Empty reports whether nothing that is selected remains to be undone, or to be recorded as gone already.
 func (p *Plan) Empty() bool {
-	if p.Restoration.Recovery != nil || len(p.Restoration.Migrations.Renames) > 0 {
+	if p.GoneAlready > 0 || p.Restoration.Recovery != nil || len(p.Restoration.Migrations.Renames) > 0 {
 		return false
 	}
 	return !slices.ContainsFunc(p.Batches, func(b *Batch) bool { return b.Selected > 0 })

@@ -21,7 +21,7 @@ type planner struct {
 	pasts    *Pasts             // a cache of the system catalogs at past positions
 	history  *history           // applies the work of other transactions to rows
 	claims   claims             // the inserted rows on which an earlier undo relies
-	overlaps overlaps           // the rows whose changes an earlier undo covered together with older ones
+	older    []*olderUndo       // the earlier undos whose rows have been traced
 	reloads  map[pg.Oid]*reload // the tables that were dropped and loaded again; nil without Options.EmptyNewTables
 	referred map[pg.Oid]bool    // the OIDs in removed values, which may be those of large objects
 }
@@ -78,6 +78,9 @@ func (p *planner) read(ctx context.Context) (err error) {
 		return err
 	}
 	if err := p.refuseRewrittenClaims(); err != nil {
+		return err
+	}
+	if err := p.findScope(ctx); err != nil {
 		return err
 	}
 	if err := p.findCounting(ctx); err != nil {

@@ -103,6 +103,7 @@ func (r *Row) parseHead(head []byte) {
 
 // RowReader reads the rows of a batch in the order of their numbers, which begin at 1.
 type RowReader struct {
+	batch  *Batch
 	in     *bufio.Reader
 	fields [][]byte
 	row    Row
@@ -110,7 +111,7 @@ type RowReader struct {
 
 // Reader returns a new reader at the first row.
 func (b *Batch) Reader() *RowReader {
-	return &RowReader{in: bufio.NewReaderSize(io.NewSectionReader(b.file, b.start, b.end-b.start), 1<<16)}
+	return &RowReader{batch: b, in: bufio.NewReaderSize(io.NewSectionReader(b.file, b.start, b.end-b.start), 1<<16)}
 }
 
 // Next returns the next row, which is valid until the next call. It can be called Batch.Rows times.
@@ -123,6 +124,7 @@ func (r *RowReader) Next() (*Row, error) {
 	r.row.parseHead(fields[headField])
 	r.row.Marks = fields[marksField]
 	r.row.values = fields[valuesField:]
+	r.batch.applyLostReplacements(&r.row)
 	return &r.row, nil
 }
 

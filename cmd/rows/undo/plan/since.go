@@ -29,6 +29,7 @@ type LaterState struct {
 	Written     []bool           // by column of Batch.Table: a transaction changed it
 
 	action Action
+	marks  []byte // as in Row
 }
 
 // Since follows the rows with some ascending numbers from Outline.Now to a later position, and returns a state for each.
@@ -49,47 +50,69 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 				return nil, err
 			}
 		}
-		states[i] = LaterState{N: n, action: row.Action, Written: make([]bool, len(b.Table.Columns))}
+		states[i] = LaterState{N: n, action: row.Action, marks: slices.Clone(row.Marks), Written: make([]bool, len(b.Table.Columns))}
 		if row.Action == Insert || row.State != rowlife.Pending {
 			continue
 		}
 		leaf := b.Leaves[row.Leaves[0]]
 		leaves[i] = leaf
-		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN, AnyReturn: true}
+		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN, AnyReturn: true, KeylessReturn: row.Action == Delete}
 		traces[i].TID, traces[i].Xmin = row.TID, row.Xmin
 		byLeaf[leaf] = append(byLeaf[leaf], traces[i])
 	}
 	tracer := &rowtrace.Tracer{Pages: p.Outline.Source.Pages, From: p.Outline.Now.LSN, Until: until, TrustKeys: p.Options.TrustKeys}
+	columns := map[*rowchange.Table][]rowlife.Column{}
 	for leaf, list := range byLeaf {
+		columns[leaf] = describeColumns(leaf, nil)
 		if err := tracer.Follow(ctx, leaf, list); err != nil {
 			return nil, fmt.Errorf("could not read the latest changes of table %s: %w", rowout.Escape(leaf.String()), err)
 		}
 	}
 	for i, t := range traces {
 		if t != nil {
-			states[i].set(t, leaves[i], b.Table)
+			states[i].set(t, leaves[i], b.Table, columns[leaves[i]])
 		}
 	}
 	return states, nil
 }
 
-// set fills the state from a finished trace. As in rowlife.Fold, an update that changed no value has written all
-// columns. The row is Restated if it was deleted and has returned, or if it is to be deleted and had such an update.
-func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table) {
+// set fills the state from a finished trace. As in rowlife.Fold, an update that may repeat the accident has written all
+// columns. The row is Restated if it was deleted and has returned, or if it is to be deleted and an update changed nothing.
+func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table, columns []rowlife.Column) {
 	s.Same = t.KeepsKey(leaf)
 	s.Deleted = t.Fate == rowtrace.RowDeleted
 	s.GoneAlready = s.Deleted && s.action == Delete && !rowlife.Doubtful(t.Events, len(leaf.Columns))
 	s.Xmin = t.Xmin
+	selected := func(column int) bool {
+		return element(s.marks, position(top, leaf, column))&(MarkDiffers|MarkStuck) != 0
+	}
 	for _, e := range t.Events {
+		repeats := e.MayRepeat(columns, selected)
 		s.Writer = e.XID
 		if e.Kind == rowlife.Insert || (e.Restates && s.action == Delete) {
 			s.Restated = s.Same
 		}
 		for i, column := range top.Columns {
-			restated := e.Restates && !column.Dropped && !column.Added
+			restated := repeats && !column.Dropped && !column.Added
 			s.Written[i] = s.Written[i] || restated || slices.Contains(e.Changed, position(leaf, top, i))
 		}
 	}
+}
+
+// RefuseOtherUndos fails if other transactions have been undone in the plan's scope between Outline.Now and a later
+// position. Either undo may rely on what the other reverts.
+func (p *Plan) RefuseOtherUndos(ctx context.Context, now pageapi.Position) error {
+	undos, err := undomark.Read(ctx, p.Outline.Source.Pages, now, p.Outline.Now.LSN)
+	if err != nil {
+		return err
+	}
+	unselected := func(xid pg.TransactionID) bool { return !p.Outline.Set.Contains(xid) }
+	for _, m := range undos.All {
+		if slices.ContainsFunc(m.Undoes, unselected) && slices.ContainsFunc(p.Scope, m.Concerns) {
+			return fmt.Errorf("transaction %d has undone other changes of the same tables in the meantime; run the command again", m.XID)
+		}
+	}
+	return nil
 }
 
 // UndosUntil returns the marks up to a later position. It fails if another undo of the transactions has committed since

@@ -18,6 +18,20 @@ import (
 // are collected into portions, history.go finds out what remains to be undone of each, and that is spooled: appended to
 // the plan's temporary file.
 
+// The limits of a portion.
+const (
+	portionRows  = 4096
+	portionBytes = 16 << 20
+)
+
+// endsPortion reports whether a portion with some bytes of values is full, or is of another table than the next change.
+func endsPortion(portion []rowchange.Change, bytes int, next *rowchange.Change) bool {
+	if len(portion) == 0 {
+		return false
+	}
+	return len(portion) == portionRows || bytes > portionBytes || idOf(portion[0].Table.Top()) != idOf(next.Table.Top())
+}
+
 // spooler writes the plan's file.
 type spooler struct {
 	*planner
@@ -28,6 +42,8 @@ type spooler struct {
 	pending []rowchange.Change // the portion that flush plans next
 	bytes   int                // of the values in pending
 	fields  [][]byte           // of the row that is being written; see row.go
+
+	interrupted map[versionID]pg.TransactionID // who inserted a row while it seemed absent; see absence.go
 }
 
 // spool reads the changes to all tables. Those that are not selected are counted, and may be parents of those that are.
@@ -54,11 +70,15 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 		}
 		defer s.held.Close()
 	}
+	absences := s.newAbsenceCheck()
 	report, err := p.Outline.netChanges(ctx, s.filter, func(c rowchange.Change) error {
 		p.claims.confirm(&c)
-		return s.addOrHold(ctx, c)
+		return absences.add(ctx, c)
 	})
 	if err != nil {
+		return nil, err
+	}
+	if err := absences.flush(ctx); err != nil {
 		return nil, err
 	}
 	if err := s.addReloads(ctx); err != nil {
@@ -98,16 +118,15 @@ func (p *planner) mayHaveSuccessor(ctx context.Context, t *rowchange.Table, drop
 
 // add takes the next net change, and counts it in Plan.Wrote. Unless the undo keeps the change, it joins the portion.
 func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
-	const maxRows, maxBytes = 4096, 16 << 20 // of a portion
 	top := c.Table.Top()
 	if s.masksWriter(&c) {
 		s.Masked[top.OID] = true
 	}
-	if !s.filter.Differs(&c) {
+	if !s.filter.Differs(&c) && s.interrupted[lastVersion(&c)] == 0 {
 		return nil
 	}
 	nextTable := s.current == nil || idOf(s.current.Table) != idOf(top)
-	if nextTable || len(s.pending) == maxRows || s.bytes > maxBytes {
+	if nextTable || endsPortion(s.pending, s.bytes, &c) {
 		if err := s.flush(ctx); err != nil {
 			return err
 		}
@@ -127,6 +146,7 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 		total.Deleted++
 	}
 	if !s.keeps(&c) {
+		s.current.inScope = s.current.inScope || s.maySelect(c.Table)
 		s.pending = append(s.pending, c)
 		s.bytes += memoryOf(&c)
 	}
@@ -150,6 +170,8 @@ func (s *spooler) beginBatch(top *rowchange.Table, xid pg.TransactionID) error {
 		formerName: top.String(),
 		file:       s.file,
 		start:      s.size,
+
+		lostReplacements: map[uint64]lostReplacement{},
 	}
 	s.Batches = append(s.Batches, s.current)
 	s.Wrote = append(s.Wrote, rowout.Total{Database: top.Database, Table: top.String()})
@@ -191,8 +213,9 @@ func (s *spooler) flush(ctx context.Context) error {
 	s.current.Accounted = s.history.tracer.Accounted()
 	for i := range rows {
 		r := &rows[i]
+		s.applyInterruption(r)
 		s.applyClaim(r)
-		s.applyOverlaps(r)
+		s.applyReliance(r)
 		if r.State != rowlife.Undone && r.State != rowlife.Void && !r.GoneAlready() {
 			if err := s.write(r); err != nil {
 				return err
@@ -201,6 +224,9 @@ func (s *spooler) flush(ctx context.Context) error {
 		}
 		if r.State == rowlife.Undone && s.SelectsTable(r.change.Table) {
 			s.AlreadyUndone++
+		}
+		if r.GoneAlready() {
+			s.noteLostReplacement(r)
 		}
 		if r.GoneAlready() && s.SelectsTable(r.change.Table) {
 			s.GoneAlready++
@@ -239,7 +265,9 @@ func (s *spooler) write(r *resolved) error {
 	}
 	b.Rows++
 	b.sample.add(r)
-	s.noteRevived(r)
+	if r.State == rowlife.Gone && slices.ContainsFunc(c.Table.Columns, func(c rowchange.Column) bool { return c.Dropped }) {
+		s.Unfilled = true
+	}
 	b.Actions[action]++
 	if action == Update && c.Link.Returned() {
 		b.Returned.Add(b.Rows)

@@ -1,0 +1,81 @@
+package apply
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
+)
+
+// An undo relies on later changes if it leaves something unwritten because of them: a deleted row is back, an inserted
+// one is gone, or a column has been dropped. No row shows that, so an undo of those changes can learn it only from the
+// mark (plan/older.go). This file makes sure that there is a mark, and that none has appeared since the plan was made.
+
+// relianceNote warns of the one reader that cannot see a mark.
+const relianceNote = "this undo relies on later changes; an undo script for those must be written after this undo has run"
+
+// relies returns an SQL condition that holds if the program relies on later changes. It follows findConflicts.
+func (p *Program) relies() string {
+	tests := []string{fmt.Sprint(p.foundGone() || p.plan.Unfilled)}
+	for _, s := range p.steps {
+		if s.role == roleTarget {
+			tests = append(tests, fmt.Sprint(s.omitsColumn()), "EXISTS (SELECT FROM "+s.planned+" WHERE action = 'k' AND selected)")
+		}
+	}
+	return anyOf(tests...)
+}
+
+// foundGone reports whether others have deleted rows that the undo would delete.
+func (p *Program) foundGone() bool { return p.plan.GoneAlready > 0 || p.goneSince }
+
+// omitsColumn reports whether the step has old values for a column that the table no longer has.
+func (s *step) omitsColumn() bool {
+	for i, old := range s.Table.Columns {
+		lost := !old.Added && !old.Generated && (s.Updated[i] || s.Has(plan.Insert))
+		if lost && !slices.ContainsFunc(s.now.columns, func(c column) bool { return c.old == i }) {
+			return true
+		}
+	}
+	return false
+}
+
+// recordsReliance reports whether a run commits its mark although it writes no row. It does if it has found rows back or
+// gone, and no standing mark says as much as its own. Where the history is incomplete, an earlier run may have done that.
+func (p *Program) recordsReliance(r *report.Report) bool {
+	foundBack := r.AlreadyUndone > p.plan.AlreadyUndone
+	if (!foundBack && !p.foundGone()) || p.stale != "" || p.options.Forked {
+		return false
+	}
+	whole := r.ConflictCount == 0 && len(r.LeftOut) == 0 && !p.plan.Unreverted
+	return !slices.ContainsFunc(p.plan.Priors, func(m *undomark.Mark) bool {
+		return m.Standing && (m.Whole || !whole) && m.Includes(p.plan.Outline.XIDs(), p.plan.Scope)
+	})
+}
+
+// excludeOtherUndos returns the statements that wait for other undos of the same tables, and make later ones wait.
+func (p *Program) excludeOtherUndos() (sql string) {
+	for _, table := range p.plan.Scope {
+		sql += fmt.Sprintf("PERFORM pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtext('everpage undo'), '%d'::pg_catalog.oid::int);\n", table)
+	}
+	return sql
+}
+
+// refuseOtherUndos fails if another accident in the same tables has been undone since the plan was made. It runs after
+// excludeOtherUndos and before any table is locked, so the application does not wait for the history.
+func (p *Program) refuseOtherUndos(db database) error {
+	if p.stale != "" || p.options.Forked || len(p.plan.Scope) == 0 {
+		return nil
+	}
+	now, complete, err := p.catchUp(db)
+	if err != nil {
+		return err
+	}
+	if !complete {
+		p.stale = p.notReceived()
+		return nil
+	}
+	return db.whileLocked(p.readingDeadline(), func(ctx context.Context) error { return p.plan.RefuseOtherUndos(ctx, now) })
+}

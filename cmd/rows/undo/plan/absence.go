@@ -1,0 +1,91 @@
+package plan
+
+import (
+	"context"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/trace/rowtrace"
+	"everpage/wal/pg"
+)
+
+// If X deletes a row and Y inserts it again with equal values, the net change of both is none. That assumes that the row
+// was absent in between. If others inserted it and deleted it again, the last word before Y is theirs, and the row is in
+// conflict. This file finds such interrupted absences, by searching for the first return after each deletion.
+
+// absenceCheck passes net changes on, and holds back those with absences until a portion of them has been checked.
+type absenceCheck struct {
+	next    *spooler
+	tracer  *rowtrace.Tracer // up to the last selected transaction, without that
+	pending []rowchange.Change
+	bytes   int // of the values in pending
+}
+
+func (s *spooler) newAbsenceCheck() *absenceCheck {
+	until := s.Outline.Now
+	until.LSN = s.Outline.Set.Last().Start
+	s.interrupted = map[versionID]pg.TransactionID{}
+	return &absenceCheck{next: s, tracer: s.newTracer(s.Outline.Set.First().Start, until, nil)}
+}
+
+// add takes the next change. An inserted row is deleted in any case, and one without a key cannot be known to have returned.
+func (a *absenceCheck) add(ctx context.Context, c rowchange.Change) error {
+	if endsPortion(a.pending, a.bytes, &c) {
+		if err := a.flush(ctx); err != nil {
+			return err
+		}
+	}
+	if len(c.Absences) == 0 || len(c.Table.Key) == 0 || c.Steps[0].Kind == rowchange.Insert {
+		return a.next.addOrHold(ctx, c)
+	}
+	a.pending = append(a.pending, c)
+	a.bytes += memoryOf(&c)
+	return nil
+}
+
+// flush enters the interrupted rows into spooler.interrupted, and passes on all that are pending.
+func (a *absenceCheck) flush(ctx context.Context) error {
+	var deletions []rowchange.Change
+	absent := map[versionID]versionID{} // from a deleted version that has not returned yet to the last version of its row
+	steps := []rowchange.Step{{Event: rowlife.Event{Kind: rowlife.Delete}}}
+	for _, c := range a.pending {
+		for _, absence := range c.Absences {
+			deletion := rowchange.Change{Table: absence.Last.Table, XID: absence.XID, Last: absence.Last, Steps: steps}
+			deletions = append(deletions, deletion)
+			absent[lastVersion(&deletion)] = lastVersion(&c)
+		}
+	}
+	set := a.next.Outline.Set
+	err := a.tracer.Visits(ctx, set, deletions, func(deletion *rowchange.Change, v rowtrace.Visit) {
+		if row, first := absent[lastVersion(deletion)]; first && !set.Contains(v.XID) {
+			a.next.interrupted[row] = v.XID
+		}
+		delete(absent, lastVersion(deletion))
+	})
+	if err != nil {
+		return err
+	}
+	for _, c := range a.pending {
+		if err := a.next.addOrHold(ctx, c); err != nil {
+			return err
+		}
+	}
+	a.pending = a.pending[:0]
+	a.bytes = 0
+	return nil
+}
+
+// applyInterruption makes a conflict of a row whose absence was interrupted. Its key counts as stuck, so that the row is
+// planned even if no value differs.
+func (s *spooler) applyInterruption(r *resolved) {
+	writer := s.interrupted[lastVersion(r.change)]
+	if writer == 0 || (r.State != rowlife.Pending && r.State != rowlife.Void) {
+		return
+	}
+	r.State = rowlife.Restated
+	r.Writer = writer
+	r.Stuck = make([]bool, len(r.change.Table.Columns))
+	for _, i := range r.change.Table.Key {
+		r.Stuck[i] = true
+	}
+}
