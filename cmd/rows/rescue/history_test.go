@@ -22,7 +22,7 @@ func TestLaterHistory_Slow(t *testing.T) {
 	// Without other columns, only the undo's mark shows that a row is the old one.
 	t.Run("returned rows", func(t *testing.T) {
 		accident := r.Commit("delete from undone")
-		mark, _ := undomark.Emit([]pg.TransactionID{accident.XID}, "true")
+		mark, _ := undomark.Emit([]pg.TransactionID{accident.XID}, nil, "true")
 		r.Commit("insert into undone values (1, 10), (2, 20); select " + mark)
 		r.Commit("delete from a")
 		r.Commit("insert into a values (1, 10), (2, 20)")
