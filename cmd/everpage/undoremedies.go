@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,7 +111,7 @@ func spellFlags(flags []string) (text string) {
 
 // describeOffer returns the lines above an offer's command.
 func describeOffer(offer report.Offer) string {
-	subject := strings.TrimSpace(spellFlags(offer.Flags))
+	subject := cmp.Or(strings.TrimSpace(spellFlags(offer.Flags)), "Without --skip-transactions, the command")
 	if offer.Widens {
 		subject = "A wider selection"
 	}

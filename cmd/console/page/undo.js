@@ -95,7 +95,8 @@ export function undo(selection, branch, signal) {
   const offered = (found, way) => {
     const text = [[`This ${found.effect}.`, ...found.premises ?? []].join(' '), found.warning && h('strong', {}, ` Warning: ${found.warning}.`)];
     const kept = way.extras.filter((flag) => flag !== '--skip-transactions');
-    return choice(`Download with ${found.flags.join(' ')}`, text, { ...way, extras: [...kept, ...found.flags] });
+    const label = found.flags ? `Download with ${found.flags.join(' ')}` : 'Download without --skip-transactions';
+    return choice(label, text, { ...way, extras: [...kept, ...found.flags ?? []] });
   };
 
   const blocked = (report, way) => {

@@ -14,4 +14,7 @@ func TestCostOfAllWritesIsLinear(t *testing.T) {
 	t.Run("all rows, stale", costCase{accident: writes, statistics: stale}.testLinear)
 	t.Run("a part, analyzed", costCase{spared: 5, accident: writes, statistics: "analyze {table}"}.testLinear)
 	t.Run("a part, never analyzed", costCase{spared: 5, accident: writes}.testLinear)
+	for name, c := range chainCases {
+		t.Run("a chain of "+name, func(t *testing.T) { testLinear(t, c.rowsRead) })
+	}
 }

@@ -94,10 +94,13 @@ func (c costCase) rowsRead(t *testing.T, rows int) (float64, string) {
 	return total, costliest
 }
 
-func (c costCase) testLinear(t *testing.T) {
+func (c costCase) testLinear(t *testing.T) { testLinear(t, c.rowsRead) }
+
+// testLinear compares the cost of an undo at two sizes.
+func testLinear(t *testing.T, rowsRead func(t *testing.T, rows int) (float64, string)) {
 	const rows = 200
-	few, _ := c.rowsRead(t, rows)
-	many, costliest := c.rowsRead(t, 10*rows)
+	few, _ := rowsRead(t, rows)
+	many, costliest := rowsRead(t, 10*rows)
 	t.Logf("the primary has read %.0f and %.0f rows: %.1f times as many", few, many, many/few)
 	if few < rows || many > 15*few {
 		t.Errorf("ten times the rows cost more than 15 times as much; the costliest plan is:%s", costliest)

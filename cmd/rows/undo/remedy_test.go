@@ -82,7 +82,7 @@ func TestWholeTransactions_Slow(t *testing.T) {
 	r := recording.New(t, "create role app login")
 	for name, test := range map[string]func(stage){
 		"edits": stage.testEdits, "chains": stage.testChains, "script": stage.testSkippingScript, "offers": stage.testOffers,
-		"settings": stage.testOffersOfRoles, "gone": stage.testFinishedJobs,
+		"settings": stage.testOffersOfRoles, "gone": stage.testFinishedJobs, "partly": stage.testPartlyMerged, "order": stage.testOrderOfOffers,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r.Commit("drop schema public cascade; create schema public;" + wiki)
@@ -152,7 +152,7 @@ func (s stage) testChains() {
 	free := s.Commit(edit("a", "1")).XID
 	s.Commit("delete from turn where mine; insert into child select max(id) from parent; delete from slot; insert into slot values (1, -1)")
 	s.Commit("insert into list select -1, max(id) from list")
-	if o := s.skipping(chains).run(); !o.Blocked() || !o.MoreConflicts || o.ConflictCount >= length {
+	if o := s.skipping(chains).run(); !o.Blocked() || o.ConflictCount < length {
 		s.Errorf("the server followed the list to %d conflicts", o.ConflictCount)
 	}
 	u := s.skipping(append(slices.Clone(chains), free))
@@ -204,6 +204,41 @@ func (s stage) testOffers() {
 	}
 }
 
+// A merge could revert only one of the two columns that the first transaction changed.
+func (s stage) testPartlyMerged() {
+	xids := s.commitEach(edit("a", "1")+"; update pages set indexed = false where id = 1", edit("b", "2"))
+	s.Commit("update pages set indexed = true where id in (1, 2)")
+	u := s.skipping(xids)
+	u.Running.Merge = true
+	u.run(xids[0])
+	s.wantRows("pages", "(1,a,t) (2,old,t) (3,old,) (4,old,)")
+	s.wantRows("revisions", "(a)")
+
+	u = s.skipping(xids[:1])
+	u.Running.Merge = true
+	advice, err := u.runner.ForConflicts(s.Context(), u.run())
+	s.must(err)
+	s.wantOffers(advice, "") // only without --skip-transactions
+}
+
+// Page 1 is written within the history, and page 2 after its end.
+func (s stage) testOrderOfOffers() {
+	xids := s.commitEach(edit("a", "1"), edit("b", "2"), edit("c", "3"))
+	s.Commit("update pages set indexed = true where id = 1")
+	u := s.skipping(xids)
+	u.SkipTransactions = false
+	u.Running.Stale = "the history ends"
+	advice, err := u.runner.ForConflicts(s.Context(), u.run())
+	s.must(err)
+	s.wantOffers(advice, "--merge", "--skip-transactions", "--skip-conflicts, with a warning")
+
+	s.Commit("update pages set indexed = true where id = 2")
+	advice, err = u.runner.ForConflicts(s.Context(), u.run())
+	s.must(err)
+	s.wantOffers(advice, "--merge --skip-transactions", "--skip-transactions",
+		"--merge --skip-conflicts, with a warning", "--skip-conflicts, with a warning", "--merge --trust-keys")
+}
+
 func (s stage) testOffersOfRoles() {
 	s.Commit(`alter role app set timezone = 'Asia/Tokyo'; create sequence calls;
 		create function counted(int) returns int immutable language plpgsql as 'begin perform nextval(''calls''); return $1; end';
@@ -245,4 +280,10 @@ func (s stage) testFinishedJobs() {
 	}
 	s.wantRows("jobs", "(-14,0) (-24,0) (12,9) (13,0) (22,9) (23,0)")
 	s.wantRows("queue", "")
+
+	u = s.skipping(s.commitEach("insert into jobs values (40)"))
+	s.Commit("delete from jobs where id = 40")
+	if notes := u.run().Notes; len(notes) != 1 || !strings.HasSuffix(notes[0], "gone already, so in no need of an undo: 1 row") {
+		s.Errorf("the notes are %q", notes)
+	}
 }

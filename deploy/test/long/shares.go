@@ -159,7 +159,7 @@ var shares = []share{
 		tests:    []string{"TestUndoSchemaOfAThousandTables"},
 	},
 	{
-		name: "undo-cost", suite: "rows", minutes: 1, covers: rowCode,
+		name: "undo-cost", suite: "rows", minutes: 2, covers: rowCode,
 		packages: []string{"cmd/rows/undo"},
 		tests:    []string{"TestCostOfAllWritesIsLinear"},
 	},

@@ -28,6 +28,7 @@ func (p *Program) readingDeadline() time.Time {
 //   - Otherwise it waits for the history, fails if that has another undo, and matches the written rows again. If parents
 //     were written, it also reads anew which rows their keys have stood for.
 func (p *Program) account(db database) (bool, error) {
+	p.goneSince = 0
 	if p.stale != "" || p.options.Forked {
 		return false, nil
 	}
@@ -126,7 +127,7 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 	for _, state := range states {
 		if state.GoneAlready {
 			gone.Add(state.N)
-			s.program.goneSince = true
+			s.program.goneSince++
 		}
 		written := s.mask(func(c column) bool { return element(state.Written, c.old) || element(state.Written, c.new) })
 		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.Same, state.Deleted, state.Restated)

@@ -129,7 +129,7 @@ func (l link) rejectAdopted() string {
 	}
 	// Without the constraint, a row may return without a parent that the user has left out.
 	return l.from.reject(adoptedReason(l.name), children(missing)+" JOIN "+l.parent.current()+" t ON "+l.compare("t", "c", l.operators)) +
-		l.from.reject(reason{codeMissingParent, "the row that it referred to by foreign key " + l.name + " is in conflict"}, children(allOf(missing, "selected")))
+		l.from.reject(rejectedParentReason(l.name), children(allOf(missing, "selected")))
 }
 
 // forfeitsKey tests whether staged row s has lost its key, and does not get it back. It gets it back if it is still
@@ -151,12 +151,27 @@ func (all steps) rejectAdopting(s *step) (sql string) {
 		if !s.addsKeys(k.parent) || !s.removesKeys(k.parent) {
 			continue
 		}
-		reused := fmt.Sprintf("%s b JOIN %s a ON %s", s.before(k.parent), s.after(k.parent), allOf(k.compare("a", "b", k.parentEquals), "a.n <> b.n"))
-		query := fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", reused, all.newerChildren(s.program, k), k.compare("b", "c", k.operators))
-		sql += "IF EXISTS (SELECT FROM " + reused + ") THEN\n" +
-			s.reject(reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + k.name}, query) + "END IF;\n"
+		query := fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", s.reused(k), all.newerChildren(s.program, k), k.compare("b", "c", k.operators))
+		sql += s.ifReused(k, s.reject(adoptingReason(k.name), query))
 	}
 	return withoutNestedLoops(sql + s.rejectCoupled() + s.rejectReplacements())
+}
+
+// reused is a FROM clause for the planned parents b that give up a key, each with the one a that takes it.
+func (s *step) reused(k *constraint) string {
+	return fmt.Sprintf("%s b JOIN %s a ON %s", s.before(k.parent), s.after(k.parent), allOf(k.compare("a", "b", k.parentEquals), "a.n <> b.n"))
+}
+
+// ifReused runs statements only if there are such parents, which saves a scan of the children.
+func (s *step) ifReused(k *constraint, statements string) string {
+	return "IF EXISTS (SELECT FROM " + s.reused(k) + ") THEN\n" + statements + "END IF;\n"
+}
+
+// madeReferences is a subquery for the references that the transactions made in those staged rows s that still exist and
+// meet a condition.
+func (s *step) madeReferences(k *constraint, condition string) string {
+	exists := "refusal IS DISTINCT FROM " + s.goneReason().sql()
+	return s.stagedKeys(k.child, newVersion, allOf(exists, anyOf("action = 'd'", s.lostKey(k.child)), condition))
 }
 
 // newerChildren is a subquery for the references that stay, and that may date from after the first selected transaction.
@@ -174,8 +189,8 @@ func (all steps) newerChildren(p *Program, k *constraint) string {
 	if child := all.affecting(k.child); child != nil {
 		reverted := fmt.Sprintf("(SELECT n, rel, tid FROM %s WHERE %s) r", child.planned, anyOf("action = 'd'", child.repoints(k.child)))
 		stays = notExists(reverted, "r.rel = c.rel AND r.tid = c.tid")
-		left := allOf("refusal IS DISTINCT FROM "+child.goneReason().sql(), anyOf("action = 'd'", child.lostKey(k.child)), notExists(reverted, "r.n = s.n"))
-		remaining = fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c", k.child.keyNames("c"), child.stagedKeys(k.child, newVersion, left))
+		left := child.madeReferences(k, notExists(reverted, "r.n = s.n"))
+		remaining = fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c", k.child.keyNames("c"), left)
 	}
 	return fmt.Sprintf("(SELECT writer, %s FROM %s c WHERE %s%s)", k.child.keyNames("c"), k.child.current(), allOf(newer, stays), remaining)
 }

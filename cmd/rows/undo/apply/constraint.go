@@ -17,15 +17,15 @@ import (
 // conflict, so it repeats until none is left.
 //
 // For example, if a customer cannot return because its key is taken, its orders cannot, and then their items cannot. The
-// checks that need no repetition run first (misfit.go). cutShort has statements that may end the search early.
-func (all steps) resolve(cutShort string) string {
+// checks that need no repetition run first (misfit.go). Long chains take a shortcut (chains.go).
+func (all steps) resolve() string {
 	adopted := all.join(roleParent, all.rejectStrangers)
 	for _, l := range all.links() {
 		adopted += l.rejectAdopted()
 	}
 	// The inner loop finds all orphans first, so that they are not reported as having another parent.
-	round := cutShort + countRound + all.join(roleTarget, all.rejectAdopting) + evaluating(all.join(roleTarget, all.rejectViolations))
-	search := searchLabel + untilStable(untilStable(round)+withoutNestedLoops(adopted))
+	round := countRound + all.followChains() + all.join(roleTarget, all.rejectAdopting) + evaluating(all.join(roleTarget, all.rejectViolations))
+	search := untilStable(untilStable(round) + withoutNestedLoops(adopted))
 	return evaluating(all.join(roleTarget, (*step).rejectMisfits)) + "everpage_count := 0;\n" + search
 }
 
@@ -39,21 +39,25 @@ func (all steps) resolve(cutShort string) string {
 func (all steps) rejectViolations(s *step) (sql string) {
 	for _, k := range s.now.constraints {
 		if !k.foreign && s.addsKeys(k.child) {
-			why := reason{codeDuplicate, "another row is in the way in index " + k.name}
+			why := duplicateReason(k.name)
 			sql += s.colliding(k, s.reject(why, "SELECT a.n, t.writer FROM "+k.collisions(s.after(k.child), all.unplanned(k.child))))
 		}
 		if k.foreign && !k.tolerant && s.addsKeys(k.child) {
-			why := reason{codeMissingParent, "the row that it refers to by foreign key " + k.name + " does not exist"}
+			why := missingParentReason(k.name)
 			sql += s.joining(k.parent.current(), s.reject(why, selectUnblamed+all.orphans(s, k)))
 		}
 		if k.foreign && s.removesKeys(k.parent) {
-			why := reason{codeReferenced, "a row refers to it by foreign key " + k.name}
-			vacated := unmatched(s.before(k.parent), s.after(k.parent), k.compare("p", "c", k.parentEquals))
-			query := fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s", vacated, all.unplanned(k.child), k.compare("b", "c", k.operators))
+			why := referencedReason(k.name)
+			query := fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s", s.vacated(k), all.unplanned(k.child), k.compare("b", "c", k.operators))
 			sql += s.joining(k.child.current(), s.reject(why, query))
 		}
 	}
 	return sql
+}
+
+// vacated is a subquery for the referenced keys that planned rows give up, and that none takes.
+func (s *step) vacated(k *constraint) string {
+	return unmatched(s.before(k.parent), s.after(k.parent), k.compare("p", "c", k.parentEquals))
 }
 
 // orphans is a FROM clause for the planned rows c whose parents would be neither among the planned rows nor among the

@@ -39,11 +39,6 @@ func (p *Program) readJudgedRows(db database, r *report.Report) error {
 	if r.ConflictCount == 0 || r.TransactionCount == 1 {
 		return nil
 	}
-	cutShort, err := db.holds(wasCutShort)
-	if err != nil {
-		return err
-	}
-	r.MoreConflicts = cutShort
 	p.judged = map[*step][]judgedRows{}
 	for _, s := range p.steps {
 		err := db.fetch(fmt.Sprintf(judgedRowsQuery, s.planned, s.id), func(rows [][][]byte) error {

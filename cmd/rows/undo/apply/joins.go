@@ -18,6 +18,8 @@ import (
 //
 // The second rule relies on the planner, which therefore must not underestimate the undo's own rows. Temporary tables
 // are analyzed, and conditions on their values are opaque.
+//
+// Nor may a join be repeated for each link of a chain of rows. graph.go follows those.
 
 const (
 	// fewRows is the size of a step below which even a bad plan is cheaper than the precautions.

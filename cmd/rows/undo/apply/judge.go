@@ -54,21 +54,30 @@ func (s *step) rejectCoupled() string {
 // The vacant keys are those of selected deleted rows that no planned row will have. A deletion of such a key is
 // rejected.
 func (s *step) rejectReplacements() string {
-	if s.key == nil || !s.Has(plan.Insert) || !s.Has(plan.Delete) {
+	if !s.mayHaveReplacements() {
 		return ""
 	}
-	key := func(prefix string) string { return commas(each(s.columns(s.key.child.covers), field(prefix))...) }
 	vacant := fmt.Sprintf("SELECT %s FROM %s WHERE action = 'i' AND selected EXCEPT SELECT %s FROM %s WHERE action <> 'd'",
-		key("old"), s.staged, key("after"), s.planned)
-	return s.reject(reason{codeReusedKey, "it took the key of a row that is in conflict"},
-		fmt.Sprintf("%s%s c WHERE action = 'd' AND (%s) IN (%s)", selectUnblamed, s.staged, key("new"), vacant))
+		s.keyFields("old"), s.staged, s.keyFields("after"), s.planned)
+	return s.reject(replacementReason,
+		fmt.Sprintf("%s%s c WHERE action = 'd' AND (%s) IN (%s)", selectUnblamed, s.staged, s.keyFields("new"), vacant))
+}
+
+// mayHaveReplacements reports whether a row that the transactions inserted can have the key of one that they deleted.
+func (s *step) mayHaveReplacements() bool {
+	return s.key != nil && s.Has(plan.Insert) && s.Has(plan.Delete)
+}
+
+// keyFields lists the texts of the step's key in a temporary table, such as "old1, old2".
+func (s *step) keyFields(prefix string) string {
+	return commas(each(s.columns(s.key.child.covers), field(prefix))...)
 }
 
 // findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict. If several checks have
 // listed a row, a conflict replaces a merge, and only one conflict stays.
 func (p *Program) findConflicts(merge bool) string {
 	judge := p.steps.join(roleParent, func(s *step) string { return s.judge(merge) })
-	return stageTenures(p.references) + judge + p.steps.resolve(p.cutShort()) + fmt.Sprintf(`ANALYZE %[1]s;
+	return stageTenures(p.references) + judge + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
 DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
 `, conflictsTable) + p.narrowLargeObjects()
 }

@@ -16,7 +16,7 @@ import (
 // A dropped column is filled whatever was written to the others, even in a row that is in conflict.
 //
 // For example, the transactions changed a and b, and another then wrote b. A merge reverts a, and lists b as unreverted.
-// Without a merge, the row is in conflict.
+// Without a merge, or with Options.WholeRows, the row is in conflict.
 //
 // In the SQL, s is the planned row. untouched says that nobody else wrote it. same is false for a row to delete that no
 // longer has all its new values, and stuck is NULL unless a column is stuck.
@@ -31,6 +31,9 @@ func (s *step) rejectUpdated(merge bool) string {
 	merged := "false"
 	if merge {
 		merged = s.mergeable()
+	}
+	if s.program.options.WholeRows {
+		merged = allOf(merged, "pg_catalog.cardinality(unreverted) = 0")
 	}
 	written := fmt.Sprintf("SELECT *, %s AS unreverted FROM %s s WHERE action <> 'k' AND NOT %s", s.unrevertedNames(), s.planned, s.intact(updated))
 	list := fmt.Sprintf("INSERT INTO %s SELECT %d, n, %s, %s, writer, unreverted\n    FROM (%s) s",

@@ -13,9 +13,8 @@ type Options struct {
 	SkipConflicts bool   // leave rows in conflict alone, instead of failing
 	SettingsOf    string // the role under whose settings values are computed; empty for the connecting one
 
-	// SomeConflicts lets a run that is going to be blocked stop before it has found all conflicts. See cutshort.go.
-	SomeConflicts bool
-	Staying       report.Staying // the selected transactions that --skip-transactions has left out of the plan
+	WholeRows bool           // a row that Merge would revert only in part is a conflict
+	Staying   report.Staying // the selected transactions that --skip-transactions has left out of the plan
 
 	Limit    int // how many conflicts and merged rows a report lists; negative for all
 	Examples int // unless 0, how many of those it lists for one table and reason

@@ -34,7 +34,7 @@ type Program struct {
 	atStart    *snapshot         // tells which xmins are newer than the first transaction; nil unless it is needed
 	atNow      *snapshot         // tells which xmins are newer than Outline.Now
 	stale      string            // Options.Stale, or what a run has found out to that effect
-	goneSince  bool              // a run has found rows gone already that the plan still has
+	goneSince  int64             // adds to plan.GoneAlready the rows that the last attempt found deleted since the plan
 
 	// The rows.
 	batches         []*plan.Batch      // those of the plan, without refilledRecords

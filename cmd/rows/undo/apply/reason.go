@@ -39,11 +39,32 @@ var (
 	reliedOnReason     = reason{codeUpdated, "an undo of older transactions relies on this change; select those too"}
 	replacedReason     = reason{codeGone, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
 	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
+	replacementReason  = reason{codeReusedKey, "it took the key of a row that is in conflict"}
 	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
 )
 
 func misfitReason(detail string) reason {
 	return reason{codeMisfit, "the old row does not fit: " + detail}
+}
+
+func duplicateReason(index string) reason {
+	return reason{codeDuplicate, "another row is in the way in index " + index}
+}
+
+func missingParentReason(foreignKey string) reason {
+	return reason{codeMissingParent, "the row that it refers to by foreign key " + foreignKey + " does not exist"}
+}
+
+func rejectedParentReason(foreignKey string) reason {
+	return reason{codeMissingParent, "the row that it referred to by foreign key " + foreignKey + " is in conflict"}
+}
+
+func referencedReason(foreignKey string) reason {
+	return reason{codeReferenced, "a row refers to it by foreign key " + foreignKey}
+}
+
+func adoptingReason(foreignKey string) reason {
+	return reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + foreignKey}
 }
 
 func adoptedReason(foreignKey string) reason {

@@ -29,7 +29,7 @@ func (p *Program) relies() string {
 }
 
 // foundGone reports whether others have deleted rows that the undo would delete.
-func (p *Program) foundGone() bool { return p.plan.GoneAlready > 0 || p.goneSince }
+func (p *Program) foundGone() bool { return p.plan.GoneAlready > 0 || p.goneSince > 0 }
 
 // omitsColumn reports whether the step has old values for a column that the table no longer has.
 func (s *step) omitsColumn() bool {

@@ -87,6 +87,32 @@ func (p *Program) reportWrites(db database, r *report.Report) error {
 	return err
 }
 
+// noteUnwritten ends a run. It notes the rows that needed no undo, and explains a run with neither writes nor conflicts.
+// Only one that has left nothing out may say that the transactions had no effect.
+func (p *Program) noteUnwritten(r *report.Report) {
+	last := p.plan.Outline.Set.Last()
+	_, undone := p.plan.Outline.Undos.UndoneBy(last.XID, last.End)
+	idle := !r.Writes() && r.ConflictCount == 0
+	gone := p.plan.GoneAlready + p.goneSince
+	switch {
+	case idle && len(r.SkippedXIDs) > 0:
+		r.Notes = append(r.Notes, "there is nothing to undo, apart from the transactions that stay")
+	case idle && (r.AlreadyUndone > 0 || undone):
+		r.Notes = append(r.Notes, report.NoteUndone)
+		r.Kept = []string{} // the restored objects would count as created again
+	case r.AlreadyUndone > 0:
+		r.Notes = append(r.Notes, "undone already, or back with equal values: "+report.CountRows(r.AlreadyUndone))
+	case !idle, r.InNewTables > 0, gone > 0:
+	case len(r.LeftOut)+len(r.Unreadable)+len(r.Kept) > 0:
+		r.Notes = append(r.Notes, "there is nothing to undo, apart from what the undo keeps or leaves out")
+	default:
+		r.Notes = append(r.Notes, "there is nothing to undo: no selected row has a net change")
+	}
+	if gone > 0 {
+		r.Notes = append(r.Notes, "inserted and gone already, so in no need of an undo: "+report.CountRows(gone))
+	}
+}
+
 // addTotal counts a step's rows that are written, that are back already, and that are not selected.
 func (d database) addTotal(r *report.Report, s *step) error {
 	if s.role != roleTarget {

@@ -72,18 +72,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 			return nil, err
 		}
 	}
-	_, undone := p.plan.Outline.Undos.UndoneBy(p.plan.Outline.Set.Last().XID, p.plan.Outline.Set.Last().End)
-	switch idle := !r.Writes() && r.ConflictCount == 0; {
-	case idle && (r.AlreadyUndone > 0 || undone):
-		r.Notes, r.Kept = append(r.Notes, report.NoteUndone), []string{} // the restored objects would count as created again
-	case idle && r.InNewTables == 0 && p.plan.GoneAlready == 0:
-		r.Notes = append(r.Notes, "there is nothing to undo: no selected row was changed")
-	case r.AlreadyUndone > 0:
-		r.Notes = append(r.Notes, "undone already, or back with equal values: "+report.CountRows(r.AlreadyUndone))
-	}
-	if p.plan.GoneAlready > 0 {
-		r.Notes = append(r.Notes, "inserted and gone already, so in no need of an undo: "+report.CountRows(p.plan.GoneAlready))
-	}
+	p.noteUnwritten(r)
 	p.warnings = r.Omissions()
 	r.Convert(func(text string) string { return session.Display(ctx, conn, text) })
 	return r, nil

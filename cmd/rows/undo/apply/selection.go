@@ -7,7 +7,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"everpage/cmd/internal/session"
-	"everpage/cmd/rows/undo/plan"
 )
 
 // This file implements plan.Options.Where and plan.Options.Related. Both set the column selected of the staged rows,
@@ -66,14 +65,29 @@ END;
 
 // selectReplacements selects a deleted row together with the row that took its key. Neither can be undone alone.
 func (s *step) selectReplacements() string {
-	if s.key == nil || !s.Has(plan.Insert) || !s.Has(plan.Delete) {
+	if !s.mayHaveReplacements() {
 		return ""
 	}
-	key := commas(each(s.columns(s.key.child.covers), func(c column) string { return "coalesce(old" + c.slot + ", new" + c.slot + ")" })...)
 	return fmt.Sprintf(`UPDATE %[1]s SET selected = true WHERE n IN (SELECT n FROM (
     SELECT n, selected, pg_catalog.bool_or(selected) OVER (PARTITION BY %[2]s) AS wanted FROM %[1]s WHERE action <> 'u') s
     WHERE wanted AND NOT selected);
-`, s.staged, key)
+`, s.staged, s.wholeRowKey())
+}
+
+// wholeRowKey lists the texts of the key of a staged row that was deleted or inserted.
+func (s *step) wholeRowKey() string {
+	return commas(each(s.columns(s.key.child.covers), func(c column) string { return "coalesce(old" + c.slot + ", new" + c.slot + ")" })...)
+}
+
+// replacementEdges is selectReplacements for a graph. It connects each row with the first that has its key, in both
+// directions.
+func (s *step) replacementEdges() string {
+	if !s.mayHaveReplacements() {
+		return ""
+	}
+	rows := fmt.Sprintf("(SELECT n, pg_catalog.min(n) OVER (PARTITION BY %s) AS head FROM %s WHERE action <> 'u') s WHERE n <> head",
+		s.wholeRowKey(), s.staged)
+	return addEdges(0, s, s, "SELECT n, head FROM "+rows) + addEdges(0, s, s, "SELECT head, n FROM "+rows)
 }
 
 // selectRelated follows foreign keys among the staged rows, in each direction until it finds no more:
@@ -83,29 +97,34 @@ func (s *step) selectReplacements() string {
 //     those parents stay unselected.
 func (all steps) selectRelated() string {
 	const unselected = "NOT selected"
-	selected := "selected AND " + decided
 	var down, up string
 	for _, l := range all.links() {
 		pairs := func(v version, parents, children string) string {
 			return fmt.Sprintf("%s p JOIN %s c ON %s",
 				l.to.stagedKeys(l.parent, v, parents), l.from.stagedKeys(l.child, v, children), l.compare("p", "c", l.operators))
 		}
-		down += l.from.selectMore("SELECT c.n FROM " + pairs(oldVersion, selected, unselected))
-		down += l.from.selectMore("SELECT c.n FROM " + pairs(newVersion, selected, unselected))
+		down += addEdges(0, l.to, l.from, "SELECT p.n, c.n FROM "+pairs(oldVersion, decided, unselected))
+		down += addEdges(0, l.to, l.from, "SELECT p.n, c.n FROM "+pairs(newVersion, decided, unselected))
 
 		lostParents := allOf(unselected, l.to.lostKey(l.parent))
-		returningChildren := allOf(selected, l.from.lostKey(l.child))
-		up += l.to.selectMore("SELECT p.n FROM " + pairs(oldVersion, lostParents, returningChildren))
+		returningChildren := allOf(decided, l.from.lostKey(l.child))
+		up += addEdges(0, l.from, l.to, "SELECT c.n, p.n FROM "+pairs(oldVersion, lostParents, returningChildren))
 	}
-	return withoutNestedLoops(untilStable(down) + untilStable(up))
+	return all.selectAlong(down) + all.selectAlong(up)
 }
 
-// selectMore selects the staged rows whose numbers a query returns. If there are any, untilStable goes on.
-func (s *step) selectMore(query string) string {
-	return fmt.Sprintf(`UPDATE %[1]s SET selected = true WHERE n IN (%[2]s);
-IF FOUND THEN
-    everpage_again := true;
-    %[3]sANALYZE %[1]s (selected);
-END IF;
-`, s.staged, query, s.selectReplacements())
+// selectAlong selects the staged rows that can be reached from the selected ones. It takes the statements that add the
+// edges (graph.go).
+func (all steps) selectAlong(edges string) string {
+	if edges == "" {
+		return ""
+	}
+	edges += all.join(roleParent, (*step).replacementEdges)
+	selected := func(s *step) string { return "SELECT n FROM " + s.staged + " WHERE selected" }
+	update := all.join(roleParent, func(s *step) string {
+		return fmt.Sprintf(`UPDATE %[1]s SET selected = true WHERE NOT selected AND n IN (SELECT n FROM %[2]s WHERE step = %[3]d);
+ANALYZE %[1]s (selected);
+`, s.staged, reachedTable, s.id)
+	})
+	return createEdges + withoutNestedLoops(edges) + indexEdges + all.followEdges(selected, withoutNestedLoops(update)) + dropEdges
 }

@@ -82,6 +82,7 @@ func TestWhoBlocks(t *testing.T) {
 		"another column":          {plain, []testRow{otherColumn}, true},
 		"another column, merged":  {merge, []testRow{otherColumn}, false},
 		"the same column, merged": {merge, []testRow{sameColumn}, true},
+		"one of two columns":      {merge, []testRow{row(written, write(1, "7 0 0", "7 5 1"), write(2, "7 5 1", "7 5 2"))}, true},
 		"a counter":               {addBack, []testRow{sameColumn}, false},
 		"a later equal update":    {merge, []testRow{row(written, first, write(2, "7 0 1", "7 0 1"))}, true},
 		"an earlier equal update": {plain, []testRow{row(written, write(1, "7 0 1", "7 0 1"), write(2, "7 0 1", ""))}, false},

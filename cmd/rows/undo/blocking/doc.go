@@ -10,7 +10,7 @@
 // ordinary later work, so it blocks an earlier one as any other would:
 //
 //	The earlier one            The later one, which stays
-//	changed a row              wrote that row; in a merge: deleted it, or changed all the same columns
+//	changed a row              wrote that row; in a merge: deleted it, or changed one of the same columns
 //	gave up a unique value     took that value
 //	gave up a reference        removed the parent's key
 //	added a parent's key       added a reference to it

@@ -71,12 +71,12 @@ func (w rowWrite) keep() {
 }
 
 // blocked reports whether the later writes that stay keep this one from being reverted. Without a merge, any of them
-// does. A merge needs an update of which at least one column has not been overwritten, in a row that is not sealed.
+// does. A merge needs an update of which no column has been overwritten, in a row that is not sealed.
 func (w rowWrite) blocked(merge bool) bool {
 	r := w.row
 	if !r.written || w.changesNothing() {
 		return false
 	}
-	mergeable := slices.ContainsFunc(w.changed, func(column int) bool { return !slices.Contains(r.overwritten, column) })
-	return !merge || r.sealed || !mergeable
+	overwritten := slices.ContainsFunc(w.changed, func(column int) bool { return slices.Contains(r.overwritten, column) })
+	return !merge || w.kind != rowchange.Update || r.sealed || overwritten
 }

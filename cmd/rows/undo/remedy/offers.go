@@ -1,6 +1,7 @@
 package remedy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,9 +88,6 @@ func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error
 // --skip-transactions, and lastly --skip-conflicts, to the proposals that remain stuck and to the refused request
 // itself.
 func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
-	if o.MoreConflicts { // each trial would take the time that this run has saved
-		return Advice{}, nil
-	}
 	refused := o.request
 	refused.Running.Stale = o.Program.Stale()
 	s, err := r.newSearch(ctx, refused)
@@ -105,7 +103,12 @@ func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 		}
 		proposals = slices.Insert(proposals, 0, wider)
 	}
-	remaining := append(s.resolve(ctx, proposals), stuck{same, o})
+	remaining := s.resolve(ctx, proposals)
+	if refused.SkipTransactions && len(o.Unreverted) > 0 { // without that flag, some of its conflicts may be merged in part
+		remaining = append(remaining, s.resolve(ctx, []proposal{same})...)
+	} else {
+		remaining = append(remaining, stuck{same, o})
+	}
 	for _, p := range remaining {
 		s.skipTransactions(ctx, p)
 	}
@@ -168,9 +171,15 @@ func (s *search) resolve(ctx context.Context, queue []proposal) (remaining []stu
 	return remaining
 }
 
-// skipTransactions tries a proposal with --skip-transactions, continuing from its blocked run.
+// skipTransactions tries a proposal with --skip-transactions. It continues from the blocked run, unless that has merged
+// rows in part and so lacks some conflicts.
 func (s *search) skipTransactions(ctx context.Context, p stuck) {
 	p.SkipTransactions = true
+	if p.outcome.PartlyMerged > 0 {
+		o, err := s.runner.run(ctx, p.Request, s.how)
+		s.conclude(ctx, p.proposal, o, err, "")
+		return
+	}
 	o, err := s.runner.skipTransactions(ctx, p.outcome, s.how)
 	s.conclude(ctx, p.proposal, o, err, "")
 }
@@ -231,5 +240,5 @@ func (s *search) name(p proposal) string {
 	if p.Set != s.refused.Set {
 		words = append(words, "the transactions that deleted the parents")
 	}
-	return strings.Join(words, " and ")
+	return cmp.Or(strings.Join(words, " and "), "no skipping")
 }

@@ -25,7 +25,8 @@ type Request struct {
 	Set      *rowchange.Set // the selected transactions
 	Planning plan.Options   // the flags that affect the plan
 	Running  apply.Options  // the flags that affect only a run of it
-	// SkipTransactions leaves out the transactions that have a conflict, and those that they block.
+	// SkipTransactions leaves out the transactions that have a conflict, and those that they block. A row that can be
+	// merged only in part then counts as a conflict.
 	SkipTransactions bool
 }
 
@@ -108,9 +109,6 @@ func (r *Runner) Run(ctx context.Context, request Request) (*Outcome, error) {
 	if o.Blocked() && request.SkipTransactions {
 		o.Notes = append(o.Notes, "--skip-transactions leaves no transaction to undo")
 	}
-	if o.MoreConflicts {
-		o.Notes = append(o.Notes, "more rows may be in conflict; without that flag, the command finds all, and other ways to continue")
-	}
 
 	// If rows in conflict were skipped and others written, the report names the transactions that are undone in part.
 	if o.Skipped == 0 || !o.Writes() {
@@ -141,7 +139,7 @@ func (r *Runner) runOnce(ctx context.Context, request Request, how mode) (*Outco
 		return nil, err
 	}
 	o := &Outcome{XIDs: p.Outline.XIDs(), request: request}
-	request.Running.SomeConflicts = request.SkipTransactions
+	request.Running.WholeRows = request.SkipTransactions && request.Running.Merge
 	execute := func(conn *pgconn.PgConn) (err error) {
 		if o.Program, err = apply.Prepare(ctx, conn, p, request.Running); err != nil {
 			return err

@@ -18,7 +18,6 @@ type Report struct {
 	// Tables counts the rows that are written. If there are conflicts, it is what SkipConflicts writes.
 	Tables        []rowout.Total `json:"tables"`
 	ConflictCount int64          `json:"conflict_count"`
-	MoreConflicts bool           `json:"-"` // the search was cut short, so that count may be too low
 	MergedCount   int64          `json:"merged_count"`
 	Partial
 	AlreadyUndone int64 `json:"already_undone"` // rows
