@@ -61,8 +61,8 @@ func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error 
 	if err != nil || parent == nil {
 		return err
 	}
-	key := parent.oldNames(rawNames(k.key))
-	if len(key) < len(k.key) {
+	key := parent.oldNames(k.Key)
+	if len(key) < len(k.Key) {
 		return nil
 	}
 	_, columns := parent.common()
@@ -72,7 +72,10 @@ func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error 
 	}
 	a.tables = append(a.tables, k.suspects)
 
-	referenced := fmt.Sprintf("%s p WHERE (%s) IN (SELECT %s FROM %s s)", parent.pastRows(), fields("p", k.key), fields("s", k.columns), child.pastRows())
+	referenced := parent.pastRows() + " p"
+	if k.BuiltIn() { // otherwise the source may lack the operators, and all parents count as referenced
+		referenced += fmt.Sprintf(" WHERE EXISTS (SELECT FROM %s s WHERE %s)", child.pastRows(), k.Elsewhere().Refers("s", "p"))
+	}
 	if err := a.findSuspects(ctx, k, parent, keyQuestion{table: parent.past.oid, key: key, rows: referenced, keep: disturbed}); err != nil {
 		return err
 	}
@@ -170,7 +173,7 @@ func (a *ancestry) stageSuspects(ctx context.Context, k foreignKey, columns []co
 	if err := session.Exec(ctx, a.conn, "TRUNCATE "+k.suspects); err != nil {
 		return 0, err
 	}
-	key, values := fields("p", k.key), fields("p", columns)
+	values := fields("p", columns)
 	err := a.onRows(ctx, func() error {
 		return a.source.reading(ctx, &table{userPath: true}, func() error {
 			_, err := a.sink.copy(ctx, k.suspects, names(slices.Concat(columns, verdictColumns)), "SELECT "+values+", "+selection)
@@ -180,16 +183,16 @@ func (a *ancestry) stageSuspects(ctx context.Context, k foreignKey, columns []co
 	if err != nil {
 		return 0, err
 	}
-	// lacks tests that no row of the parent agrees with suspect p in some expressions.
-	lacks := func(expressions string) string {
-		return fmt.Sprintf("NOT EXISTS (SELECT FROM (SELECT %[1]s FROM %s p) t WHERE ROW(t.*) = ROW(%[1]s))", expressions, k.parent.rows())
+	// lacks tests that no row t of the parent has the key of suspect p and meets a condition.
+	lacks := func(condition string) string {
+		return fmt.Sprintf("NOT EXISTS (SELECT FROM %s t WHERE %s AND %s)", k.parent.rows(), k.SameKey("t", "p"), condition)
 	}
 	if !a.follows(k.job) { // a missing parent may still come; if not, the foreign key fails
-		if _, err := a.count(ctx, "DELETE FROM "+k.suspects+" p WHERE "+lacks(key)); err != nil {
+		if _, err := a.count(ctx, "DELETE FROM "+k.suspects+" p WHERE "+lacks("true")); err != nil {
 			return 0, err
 		}
 	}
-	differs := lacks(key + ", ROW(" + values + ")::pg_catalog.text")
+	differs := lacks(fmt.Sprintf("ROW(%s)::pg_catalog.text = ROW(%s)::pg_catalog.text", fields("t", columns), values))
 	differing, err := a.count(ctx, "UPDATE "+k.suspects+" p SET everpage_conflict = true WHERE NOT everpage_returned AND "+differs)
 	if err != nil {
 		return 0, err

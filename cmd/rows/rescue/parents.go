@@ -8,6 +8,7 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/reference"
 )
 
 // This file keeps --append from giving a row to a parent that has only taken the key of its own. It finds the foreign keys
@@ -16,25 +17,21 @@ import (
 // foreignKey is a foreign key of the destination. Its child is the target, or an ancestor of the target by other foreign
 // keys.
 type foreignKey struct {
-	parent       *storedTable
-	columns, key []column // of the child and of the parent; they have only names
-	suspects     string   // the temporary table of old parent rows that may have lost their keys
-	job          *job     // that fills the parent in this batch, or nil
+	reference.ForeignKey
+	parent   *storedTable
+	suspects string // the temporary table of old parent rows that may have lost their keys
+	job      *job   // that fills the parent in this batch, or nil
 }
 
-// outgoingKeysQuery has a row for each column of each foreign key of table $1 that uses only some columns, whose names it
+// outgoingKeysQuery has a row for each foreign key of table $1 that uses only some columns, whose names it
 // takes. It leaves out the copies that a foreign key has for the partitions of its parent.
 //
-// A row has the constraint's OID, the parent's OID, the names of the two columns, and whether this role can read all rows
-// of the parent.
+// A row has the constraint's OID, the parent's OID, and whether this role can read all rows of the parent.
 const outgoingKeysQuery = `
-	SELECT k.oid, confrelid, child.attname, parent.attname,
+	SELECT k.oid, confrelid,
 	       has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid)
 	FROM pg_constraint k
 	JOIN pg_class c ON c.oid = confrelid
-	CROSS JOIN unnest(conkey, confkey) pair (referring, referenced)
-	JOIN pg_attribute child ON (child.attrelid, child.attnum) = (conrelid, referring)
-	JOIN pg_attribute parent ON (parent.attrelid, parent.attnum) = (confrelid, referenced)
 	WHERE conrelid = $1::oid
 	  AND conkey <@ ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = conrelid AND attname = ANY (ARRAY[%s]::name[]))
 	  AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = k.conparentid AND conrelid = k.conrelid)
@@ -46,13 +43,9 @@ func (a *appender) foreignKeys(ctx context.Context, oid string, columns []column
 	if err != nil {
 		return nil, err
 	}
-	for len(rows) > 0 {
-		constraint, parent, readable := rows[0][0], rows[0][1], rows[0][4] == "t"
+	for _, row := range rows {
+		constraint, parent, readable := row[0], row[1], row[2] == "t"
 		k := foreignKey{suspects: "pg_temp.everpage_parents_" + constraint}
-		for ; len(rows) > 0 && rows[0][0] == constraint; rows = rows[1:] {
-			k.columns = append(k.columns, column{name: rows[0][2]})
-			k.key = append(k.key, column{name: rows[0][3]})
-		}
 		if k.parent, err = tableOf(ctx, a.conn, parent); err != nil {
 			return nil, err
 		}
@@ -66,9 +59,14 @@ func (a *appender) foreignKeys(ctx context.Context, oid string, columns []column
 		if err != nil {
 			return nil, err
 		}
-		if needed {
-			list = append(list, k)
+		if !needed {
+			continue
 		}
+		k.ForeignKey, err = reference.ReadForeignKey(ctx, a.conn, constraint)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, k)
 	}
 	return list, nil
 }
@@ -97,7 +95,7 @@ func (j *job) follows(other *job) bool {
 
 // inConflict returns an SQL condition: the child's row s refers to a suspect p that is in conflict.
 func (k foreignKey) inConflict() string {
-	return fmt.Sprintf("(%s) IN (SELECT %s FROM %s p WHERE everpage_conflict)", fields("s", k.columns), fields("p", k.key), k.suspects)
+	return fmt.Sprintf("EXISTS (SELECT FROM %s p WHERE p.everpage_conflict AND %s)", k.suspects, k.Refers("s", "p"))
 }
 
 // deleteDependents deletes the staged rows s that meet a condition, with their descendants among the staged rows. Its
@@ -117,7 +115,7 @@ func (a *appender) removeDependents(ctx context.Context, keys []foreignKey) erro
 	selfReference := "false"
 	for _, k := range keys {
 		if k.parent.oid == a.today.oid {
-			selfReference += fmt.Sprintf(" OR (%s) = (%s)", fields("s", k.columns), fields("p", k.key))
+			selfReference += " OR " + k.Refers("s", "p")
 		}
 		if err := search.add(ctx, k, a.pairing); err != nil {
 			return fmt.Errorf("could not compare the referenced rows of %s: %w", k.parent.quoted(), err)

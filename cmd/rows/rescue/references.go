@@ -25,23 +25,19 @@ import (
 const referencedRows = "pg_temp.everpage_referenced"
 
 // foreignKeysQuery describes the foreign keys $1 of the source that connect logged tables and lead to none of the tables
-// $2. A row has the constraint's OID; the parent's OID, its name and whether it is partitioned; the last two for the
-// child; and restoredKey's keyArray and refers.
-const foreignKeysQuery = `SELECT k.oid, confrelid, confrelid::regclass, p.relkind = 'p', conrelid::regclass, c.relkind = 'p', x.*
-FROM pg_constraint k JOIN pg_class p ON p.oid = confrelid JOIN pg_class c ON c.oid = conrelid, LATERAL (
-    SELECT array_agg(a.attname),
-        string_agg(format('p.%I OPERATOR(%s.%s) s.%I', a.attname, oprnamespace::regnamespace, oprname, b.attname), ' AND ')
-    FROM unnest(confkey, conkey, conpfeqop) u (pk, fk, op) JOIN pg_operator o ON o.oid = op
-        JOIN pg_attribute a ON (a.attrelid, a.attnum) = (confrelid, pk) JOIN pg_attribute b ON (b.attrelid, b.attnum) = (conrelid, fk)) x
+// $2. A row has the constraint's OID; the parent's OID, its name and whether it is partitioned; and the last two for
+// the child.
+const foreignKeysQuery = `SELECT k.oid, confrelid, confrelid::regclass, p.relkind = 'p', conrelid::regclass, c.relkind = 'p'
+FROM pg_constraint k JOIN pg_class p ON p.oid = confrelid JOIN pg_class c ON c.oid = conrelid
 WHERE k.oid = ANY ($1::oid[]) AND confrelid <> ALL ($2::oid[]) AND p.relpersistence = 'p' AND c.relpersistence = 'p' ORDER BY 1`
 
 // restoredKey is a row of foreignKeysQuery.
 type restoredKey struct {
-	created          string // an SQL condition: the destination has created this foreign key
-	label            string
-	parentOID, name  string // of the parent
-	parents, rows    string // FROM items for the two tables
-	keyArray, refers string // the names of the parent's key; a test whether row s refers to row p
+	reference.ForeignKey
+	created         string // an SQL condition: the destination has created this foreign key
+	label           string
+	parentOID, name string // of the parent
+	parents, rows   string // FROM items for the two tables
 }
 
 // checkReferences fails unless each referenced row of a table that was not rescued is the one that had its key in the
@@ -60,7 +56,11 @@ func (r *restorer) checkReferences(ctx context.Context) error {
 		key := keys[row[0]]
 		k := restoredKey{
 			created: key.Created, label: key.Label, parentOID: row[1], name: row[2],
-			parents: rowsOf(row[2], row[3] == "t"), rows: rowsOf(row[4], row[5] == "t"), keyArray: row[6], refers: row[7],
+			parents: rowsOf(row[2], row[3] == "t"), rows: rowsOf(row[4], row[5] == "t"),
+		}
+		k.ForeignKey, err = reference.ReadForeignKey(ctx, r.source.conn, key.OID)
+		if err != nil {
+			return err
 		}
 		if err := r.checkReference(ctx, k); err != nil {
 			return fmt.Errorf("could not restore %s, so nothing was written: %w", k.label, err)
@@ -76,11 +76,7 @@ func (r *restorer) checkReference(ctx context.Context, k restoredKey) error {
 	if err != nil {
 		return err
 	}
-	keyNames, err := firsts(session.Query(ctx, r.source.conn, "SELECT unnest($1::name[])", k.keyArray))
-	if err != nil {
-		return err
-	}
-	key := slices.DeleteFunc(slices.Clone(columns), func(c column) bool { return !slices.Contains(keyNames, c.name) })
+	key := slices.DeleteFunc(slices.Clone(columns), func(c column) bool { return !slices.Contains(k.Key, c.name) })
 	if err := r.sendReferenced(ctx, k, key, columns); err != nil {
 		return err
 	}
@@ -93,7 +89,7 @@ func (r *restorer) checkReference(ctx context.Context, k restoredKey) error {
 
 // referenced tests whether row p of the parent has children.
 func (k restoredKey) referenced() string {
-	return fmt.Sprintf("EXISTS (SELECT FROM %s s WHERE %s)", k.rows, k.refers)
+	return fmt.Sprintf("EXISTS (SELECT FROM %s s WHERE %s)", k.rows, k.Elsewhere().Refers("s", "p"))
 }
 
 // sendReferenced fills referencedRows. Each row has a digest of the key; one of all values, or NULL if equal values prove

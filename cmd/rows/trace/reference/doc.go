@@ -23,6 +23,8 @@
 //   - Holders are for references from one position, as in a rescue. They go to a clone of that position, and are joined by
 //     the parent's tuple.
 //
+// Both commands join children with their parents as foreignkey.go says.
+//
 // What is true "afterwards" is left to the callers. An undo may itself take the key from Bob and return it to Ann. A
 // rescue never does, but may write to a server that the history does not describe, and then compares the parents' values.
 package reference

@@ -2,6 +2,9 @@ package apply
 
 import (
 	"fmt"
+
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/reference"
 )
 
 // This file has the queries by which describe (definition.go) reads a table from the destination's catalogs. They run
@@ -49,7 +52,7 @@ var columnsQuery = `SELECT attnum, attname, atttypid, attnotnull,
 				SELECT atttypid, 0
 				UNION ALL SELECT typbasetype, depth + 1 FROM t JOIN pg_type ON oid = id AND typtype = 'd')
 			SELECT format_type(id, -1) FROM t ORDER BY depth DESC LIMIT 1) AS base,
-		` + collateClause("attcollation") + ` AS collate_clause,
+		` + sqlscript.CollateClause("attcollation") + ` AS collate_clause,
 		attgenerated <> '' AS generated,
 		attidentity = 'a' AS always,
 		atthasdef OR attidentity <> '' OR typdefault IS NOT NULL AS defaulted,
@@ -75,8 +78,8 @@ var indexesQuery = `SELECT k,
 		pg_get_expr(indpred, indrelid) AS predicate,
 		` + indexedColumns + ` AS numbers,
 		pg_get_indexdef(indexrelid, k, false) AS key,
-		` + operatorName("coalesce(e.conexclop[k], "+indexEquality+")") + ` AS operator,
-		` + collateClause("indcollation[k - 1]") + ` AS collate_clause,
+		` + sqlscript.OperatorName("coalesce(e.conexclop[k], "+indexEquality+")") + ` AS operator,
+		` + sqlscript.CollateClause("indcollation[k - 1]") + ` AS collate_clause,
 		indrelid = $1 AND NOT indisexclusion AND indpred IS NULL AND a.attnotnull AND a.attcollation = indcollation[k - 1]
 			AND NOT EXISTS (SELECT FROM pg_constraint
 				WHERE conrelid = $1 AND contype = 'n' AND conkey[1] = a.attnum AND NOT convalidated) AS identifies,
@@ -111,14 +114,9 @@ var foreignKeysQuery = `SELECT k,
 		to_jsonb(c) ->> 'conperiod' = 'true' AS temporal,
 		` + foreignKeySide("child", "conrelid") + `,
 		` + foreignKeySide("parent", "confrelid") + `,
-		` + operatorName("conpfeqop[k]") + ` AS operator,
-		` + operatorName("conppeqop[k]") + ` AS parent_equals,
-		` + collateClause("parent.attcollation") + ` AS collate_clause,
+		operator, parent_equals, collate_clause,
 		CASE WHEN NOT convalidated THEN conname END AS not_valid
-	FROM pg_constraint c
-		CROSS JOIN generate_subscripts(conkey, 1) k
-		JOIN pg_attribute child ON child.attrelid = conrelid AND child.attnum = conkey[k]
-		JOIN pg_attribute parent ON parent.attrelid = confrelid AND parent.attnum = confkey[k]
+	FROM ` + reference.KeyColumns + `
 	WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN ` + family + ` OR confrelid IN ` + family + `)
 		AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
 	ORDER BY c.oid, k`
@@ -152,14 +150,6 @@ func fromItem(oid string) string {
 }
 
 func rootOf(oid string) string { return "coalesce(pg_partition_root(" + oid + ")::oid, " + oid + ")" }
-
-func collateClause(oid string) string {
-	return "(SELECT format(' COLLATE %s.%I', collnamespace::regnamespace, collname) FROM pg_collation x WHERE x.oid = " + oid + ")"
-}
-
-func operatorName(oid string) string {
-	return "(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator x WHERE x.oid = " + oid + ")"
-}
 
 // partitionBound is the condition that the rows of a partition meet, and NULL for other tables. That of a hash
 // partition has its parent's OID, which is replaced by the name, because a restored table has another OID in each run.

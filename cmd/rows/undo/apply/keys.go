@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"everpage/cmd/rows/trace/reference"
 	"everpage/cmd/rows/undo/plan"
 )
 
@@ -107,7 +108,8 @@ func (s *step) plannedKeys(d side, columns func(column) bool, prefix, condition 
 func (k *constraint) compare(left, right string, operators []string) string {
 	list := make([]string, len(operators))
 	for i, operator := range operators {
-		list[i] = fmt.Sprintf("%s.k%d%s %s %s.k%[2]d", left, i, k.collations[i], operator, right)
+		key := fmt.Sprintf(".k%d", i)
+		list[i] = reference.Compare(left+key, k.collations[i], operator, right+key)
 		if k.nullsCompare && !k.foreign {
 			list[i] = anyOf(list[i], fmt.Sprintf("%s.k%d IS NOT DISTINCT FROM NULL AND %s.k%[2]d IS NOT DISTINCT FROM NULL", left, i, right))
 		}
