@@ -17,7 +17,7 @@ import (
 func TestLaterHistory_Slow(t *testing.T) {
 	r := recording.New(t, `create table a (id int primary key, v int); insert into a values (1, 10), (2, 20);
 		create table undone (like a including all); insert into undone table a;
-		create table retyped (like a including all); insert into retyped table a`, "create database past template postgres")
+		create table retyped (like a including all); insert into retyped values (1, 10), (2, 20), (3, 30)`, "create database past template postgres")
 
 	// Without other columns, only the undo's mark shows that a row is the old one.
 	t.Run("returned rows", func(t *testing.T) {
