@@ -7,9 +7,16 @@ import "slices"
 
 // adopt gives the lives their states after the undo. dropped is Outcome.Dropped.
 func (u *undo) adopt(after []state, dropped [tableCount]bool) {
+	var replacements []bool
+	for i := range u.lives {
+		replacements = append(replacements, u.hasCounterpart(after, i))
+	}
 	for i, l := range u.lives {
 		if l.now.exists() && after[i].exists() && !u.report.names(l) && !u.RowByRow {
 			l.settleReturns(u.selected)
+		}
+		if !after[i].exists() && !u.report.names(l) && !u.RowByRow && !replacements[i] {
+			l.settleRemoval(u.selected)
 		}
 		next := after[i]
 		switch {
@@ -47,6 +54,15 @@ func (l *life) settleReturns(selected selection) {
 	run := top(writes[:last], func(w write) bool { return w.perhapsUndone || selected.has(w.step) })
 	if len(run) > 0 && run[0].before == 1 && selected.has(run[0].step) {
 		l.writes[existence] = writes[:last-len(run)]
+	}
+}
+
+// settleRemoval handles a row that a selected transaction inserted, and that another one deleted. The undo has counted it
+// as gone, so no undo of that deletion may bring it back: both writes are removed.
+func (l *life) settleRemoval(selected selection) {
+	writes := l.writes[existence]
+	if len(writes) == 2 && selected.has(writes[0].step) && !selected.has(writes[1].step) && len(l.renewed) == 0 {
+		l.writes[existence] = nil
 	}
 }
 

@@ -164,6 +164,11 @@ func (a *answer) report(t *trial) (r Report, reasons []string) {
 			admit(c.Table, c.Key.ID, fmt.Sprintf("id=%d: %s", c.Key.ID, c.Reason))
 		}
 		for _, part := range a.LeftOut {
+			if strings.HasPrefix(part.Object, "some values of column") && t.isNamed(table, part.Object) {
+				r.Unfilled[table] = true
+				reasons = append(reasons, part.Object+" are left out: "+part.Reason)
+				continue
+			}
 			admit(part.Table+part.Object, anyKey, "is left out: "+part.Reason)
 		}
 		for _, rescued := range append(a.Tables, a.rescuedTable) {

@@ -30,9 +30,10 @@ func (u *undo) omission(after []state) *life {
 	return nil
 }
 
-// isUndone reports whether nothing is left to undo in a life. There are four cases:
+// isUndone reports whether nothing is left to undo in a life. There are five cases:
 //
 //   - The selected transactions inserted it. Nothing is left once it is gone, whoever deleted it.
+//   - They inserted and deleted it, but another transaction renewed it in between. It returns as that one wrote it.
 //   - It should have returned, or gone, and has not. That is right only if an equal row was written in place of a deleted one.
 //   - Another transaction deleted it. The selected updates are lost with it, which must be reported.
 //   - It exists. Each column must be undone, unless the report admits a partial merge.
@@ -40,6 +41,8 @@ func (u *undo) isUndone(after []state, identity int) bool {
 	l, s := u.lives[identity], after[identity]
 	switch {
 	case !s.exists() && u.inserted(l):
+		return true
+	case !l.now.exists() && s.exists() && !l.without(u.selected).exists() && u.isAsRenewed(identity, s):
 		return true
 	case !slices.Contains(u.undoneValues(l, existence), s[existence]):
 		return u.hasCounterpart(after, identity)
@@ -49,6 +52,9 @@ func (u *undo) isUndone(after []state, identity int) bool {
 		return true
 	}
 	for column := range existence {
+		if column == migratedColumn && u.report.Unfilled[l.table] {
+			continue
+		}
 		matches := func(value int) bool {
 			equalParent := l.table == Child && column == parentColumn && u.lives[value].hasHad(after[s[column]])
 			return value == s[column] || equalParent
@@ -59,6 +65,13 @@ func (u *undo) isUndone(after []state, identity int) bool {
 		}
 	}
 	return true
+}
+
+// isAsRenewed reports whether a transaction that is not selected renewed a life, and left it in a given state.
+func (u *undo) isAsRenewed(identity int, s state) bool {
+	return slices.ContainsFunc(u.lives[identity].renewed, func(step int) bool {
+		return !u.selected.has(step) && u.before[step+1][identity] == s
+	})
 }
 
 // inserted reports whether a life began in a transaction that this undo or an earlier one selected.
@@ -112,6 +125,11 @@ func (u *undo) hasCounterpart(after []state, identity int) bool {
 			return false
 		}
 		lost := u.row(undone, older)
+		// Later migrations have changed the lost row, but not what was written in its place before them.
+		onlyDeleted := Row(undone[older][:existence]) == Row(u.lives[older].now[:existence])
+		if onlyDeleted && newer > older && u.replacedAtOnce(newer, older) {
+			return true
+		}
 		equalAfter := func(step int) bool {
 			states := u.before[step+1]
 			return newer < len(states) && states[newer].exists() && u.row(states, newer) == lost
@@ -125,4 +143,12 @@ func (u *undo) hasCounterpart(after []state, identity int) bool {
 		}
 	}
 	return false
+}
+
+// replacedAtOnce reports whether a life began with the last values of a deleted one, before any migration changed those.
+func (u *undo) replacedAtOnce(newer, older int) bool {
+	born := slices.IndexFunc(u.before, func(states []state) bool { return newer < len(states) })
+	states := u.before[born]
+	unchangedSince := u.row(states, older) == u.lives[older].lastStored()
+	return unchangedSince && !states[older].exists() && u.row(states, older) == u.row(states, newer)
 }

@@ -20,6 +20,7 @@ type Outcome struct {
 type Report struct {
 	Rows         [tableCount][]int // the keys of the rows that it left alone, or anyKey
 	Unreverted   [tableCount]bool  // it merged some rows only in part
+	Unfilled     [tableCount]bool  // some rows lack their values in a column that was dropped
 	Transactions []int             // the selected steps that it left out
 }
 
@@ -81,7 +82,8 @@ func (m *Model) Judge(r Recovery, o Outcome) (v Verdict) {
 func (m *Model) judgeUndo(r Recovery, o Outcome) (fault string, ambiguous bool) {
 	u := &undo{Model: m, observed: o.Tables, report: o.report()}
 	u.selected = slices.DeleteFunc(slices.Clone(r.Selected), func(step int) bool { return slices.Contains(u.report.Transactions, step) })
-	if r.SkipTransactions { // no conflict excuses half of a transaction
+	if r.SkipTransactions { // nothing excuses half of a transaction
+		u.report.Unreverted = [tableCount]bool{}
 		u.report.Rows = [tableCount][]int{}
 	}
 	explanations := u.explanations()

@@ -150,6 +150,19 @@ var otherExamples = map[string]example{
 		history: History{commit(), commit(insert(Parent, Row{1, 0, 0})), commit(updateParents(1, 1)), undoOf(1)},
 		right:   Tables{{{1, 1, 0}}},
 	},
+	"an inserted row that another transaction renewed": {
+		history: History{
+			commit(),
+			commit(insert(Parent, Row{1, 0, 0})),
+			commit(Statement{Kind: Delete}, insert(Parent, Row{1, 0, 0})),
+			undoOf(1),
+		},
+		right: Tables{{{1, 0, 0}}},
+	},
+	"a row that an undo counted as gone": {
+		history: History{commit(), commit(insert(Parent, Row{1, 0, 0})), commit(Statement{Kind: Delete}), undoOf(1), undoOf(2)},
+		wrong:   Tables{{{1, 0, 0}}},
+	},
 	"a parent that returned with equal values": {
 		history: History{
 			commit(insert(Parent, Row{1, 0, 0}), insert(Child, Row{1, 1, 0})),
@@ -198,6 +211,37 @@ func TestExamples(t *testing.T) {
 			if v := e.judge(e.right, true); v.Fault != "" {
 				t.Errorf("%s: %s", name, v.Fault)
 			}
+		}
+	}
+}
+
+// completeExamples have right outcomes about which a report need say nothing.
+var completeExamples = map[string]example{
+	"a renewed row returns": {
+		history: History{
+			commit(),
+			commit(insert(Parent, Row{1, 0, 0})),
+			commit(Statement{Kind: Delete}, insert(Parent, Row{1, 0, 0})),
+			commit(Statement{Kind: Delete}),
+			undoOf(1, 3),
+		},
+		right: Tables{{{1, 0, 0}}},
+	},
+	"a child that was written again stays deleted after a migration": {
+		history: History{
+			commit(insert(Parent, Row{1, 0, 0}), insert(Child, Row{1, 1, 0})),
+			commit(Statement{Kind: Delete}, insert(Parent, Row{1, 2, 0}), insert(Child, Row{1, 1, 0})),
+			commit(Statement{Kind: Renumber, Table: Child}, Statement{Kind: Delete, Table: Child}),
+			undoOf(1),
+		},
+		right: Tables{{{1, 0, 0}}},
+	},
+}
+
+func TestCompleteOutcomesPass(t *testing.T) {
+	for name, e := range completeExamples {
+		if v := e.judge(e.right, false); v.Fault != "" {
+			t.Errorf("%s: %s", name, v.Fault)
 		}
 	}
 }

@@ -26,6 +26,7 @@ type life struct {
 	now     state
 	writes  [len(state{})][]write
 	touched []int // the steps that stored or removed a version of it, even without a change
+	renewed []int // the steps that both deleted it and inserted it again, which is no net write
 	stored  []Row // its committed versions
 	seen    int   // Model.versions when it last existed
 }

@@ -44,7 +44,7 @@ func (c *tally) count(v Verdict, o Outcome, before Tables) {
 	if v.Unobstructed {
 		c.Unobstructed++
 	}
-	if v.Unobstructed && o.Conflict {
+	if v.Unobstructed && (o.Conflict || slices.Contains(o.Report.Unreverted[:], true)) {
 		c.NeedlessConflict++
 	}
 }

@@ -47,18 +47,24 @@ func (l *life) mayHaveState(selected selection, s state) bool {
 }
 
 // mayBeAbsent reports whether a row may be missing after an undo. If it exists, a selected transaction must have inserted
-// it, and no other one may have updated it since.
-func (l *life) mayBeAbsent(selected selection) bool {
+// it, and no other one may have updated or renewed it since.
+func (u *undo) mayBeAbsent(l *life) bool {
 	if !l.now.exists() {
 		return true
 	}
-	writes := l.revertible(selected, existence)
+	writes := l.revertible(u.selected, existence)
 	if len(writes) == 0 {
 		return false
 	}
 	insertion := writes[len(writes)-1]
+	renewedSince := func(step int) bool {
+		return step > insertion.step && !u.selected.has(step) && !slices.Contains(u.attempted, step)
+	}
+	if slices.ContainsFunc(l.renewed, renewedSince) {
+		return false
+	}
 	return !slices.ContainsFunc(slices.Concat(l.writes[:existence]...), func(w write) bool {
-		return w.step > insertion.step && !w.migration && !w.perhapsUndone && !selected.has(w.step)
+		return w.step > insertion.step && !w.migration && !w.perhapsUndone && !u.selected.has(w.step)
 	})
 }
 
@@ -101,7 +107,7 @@ func (s *search) assign(table Table, index int) {
 func (s *search) explain(l *life, r Row) (_ state, ok bool) {
 	next := state{r[0], r[1], r[2], 1}
 	own := next
-	if r[migratedColumn] == null && l.lastStored()[migratedColumn] == null && s.report.names(l) {
+	if r[migratedColumn] == null && l.lastStored()[migratedColumn] == null && s.report.Unfilled[l.table] {
 		own[migratedColumn] = l.now[migratedColumn] // the report admits that the row still lacks a dropped value
 	}
 	if l.table == Parent {
@@ -132,7 +138,7 @@ func (s *search) finish() {
 	for _, l := range s.lives {
 		next, present := s.assigned[l]
 		if !present {
-			if !l.mayBeAbsent(s.selected) {
+			if !s.mayBeAbsent(l) {
 				return
 			}
 			next = l.now

@@ -216,6 +216,9 @@ func (tx *transaction) commitTable(table Table) {
 		if v.life == nil {
 			v.life = tx.identify(table, v.Row, next, present)
 			present[v.life] = true
+			if v.life.now.exists() {
+				v.life.renewed = append(v.life.renewed, tx.step)
+			}
 		} else if v.written && v.Row == v.life.lastStored() {
 			tx.commitUnchanged(v)
 		}
