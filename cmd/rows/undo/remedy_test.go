@@ -283,7 +283,8 @@ func (s stage) testFinishedJobs() {
 
 	u = s.skipping(s.commitEach("insert into jobs values (40)"))
 	s.Commit("delete from jobs where id = 40")
-	if notes := u.run().Notes; len(notes) != 1 || !strings.HasSuffix(notes[0], "gone already, so in no need of an undo: 1 row") {
+	notes := strings.Join(u.run().Notes, "; ")
+	if strings.Contains(notes, "nothing to undo") || !strings.Contains(notes, "gone already, so in no need of an undo: 1 row") {
 		s.Errorf("the notes are %q", notes)
 	}
 }
