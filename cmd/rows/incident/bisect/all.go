@@ -85,10 +85,13 @@ type files map[pg.RelFileLocator]bool
 // everything stands for the files of a record that could not be decoded, which may have changed any relation.
 var everything = pg.RelFileLocator{Rel: math.MaxUint32}
 
+// sharedCatalogs stands in Look.On for the files of all shared catalogs.
+var sharedCatalogs = pg.RelFileLocator{Spc: pg.GlobalTablespace}
+
 // any reports whether the two sets may have a file in common.
 func (f files) any(of map[pg.RelFileLocator]bool) bool {
 	for file := range f {
-		if of[file] || file == everything {
+		if of[file] || file == everything || (of[sharedCatalogs] && file.Spc == pg.GlobalTablespace) {
 			return true
 		}
 	}

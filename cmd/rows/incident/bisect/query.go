@@ -14,7 +14,7 @@ import (
 )
 
 // This file runs the user's query as of an LSN. Query.Ask serves Find. Query.Look serves All, which also needs the
-// files that the answer depends on. Answers are compared as text, so the order of their rows matters.
+// files that the answer depends on. Answers are compared as text; see answer.go.
 
 // Query is a user's query, which runs on temporary clones.
 type Query struct {
@@ -114,6 +114,7 @@ func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, e
 	if err != nil {
 		return "", err
 	}
+	ordered := isOrdered(ctx, conn, query)
 	if err := session.Exec(ctx, conn, "BEGIN"); err != nil {
 		return "", err
 	}
@@ -132,17 +133,7 @@ func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, e
 	if err := session.CheckRecoverable(ctx, conn, true); err != nil {
 		return "", fmt.Errorf("cannot run the query against history: %w", err)
 	}
-	var lines []string
-	for _, row := range rows.Rows {
-		values := make([]string, len(row))
-		for i, v := range row {
-			if values[i] = string(v); v == nil {
-				values[i] = "NULL"
-			}
-		}
-		lines = append(lines, strings.Join(values, " | "))
-	}
-	return strings.Join(lines, "\n"), nil
+	return formatRows(rows.Rows, ordered), nil
 }
 
 // readFiles lists the files of the tables that the transaction has locked, and those of the catalogs, because a view or
@@ -157,7 +148,7 @@ const readFiles = `SELECT CASE WHEN reltablespace = 0 THEN dattablespace ELSE re
 // Look runs the query as of an LSN, and finds out what its answer depends on.
 func (q *Query) Look(ctx context.Context, at pg.LSN) (*Look, error) {
 	look := &Look{On: map[pg.RelFileLocator]bool{}}
-	return look, q.inside(ctx, at, func(conn *pgconn.PgConn) (err error) {
+	err := q.inside(ctx, at, func(conn *pgconn.PgConn) (err error) {
 		if look.Answer, err = answerOf(ctx, conn, q.SQL); err != nil {
 			return err
 		}
@@ -172,4 +163,8 @@ func (q *Query) Look(ctx context.Context, at pg.LSN) (*Look, error) {
 		look.Answer = session.Display(ctx, conn, look.Answer)
 		return rows.Err
 	})
+	if missing, ok := notThere(err); ok { // the database does not exist, until a commit changes pg_database
+		return &Look{Answer: missing, On: files{sharedCatalogs: true}}, nil
+	}
+	return look, err
 }
