@@ -7,9 +7,12 @@ import (
 	"strings"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/read/tabledef"
 	"everpage/cmd/rows/schema/objectplan"
+	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/schema/sequences"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/pageapi/datadir"
 )
 
 // This file runs a rescue with definitions. Package objectplan writes the DDL; here the new tables get their rows.
@@ -55,6 +58,10 @@ func (r *restorer) prepare(ctx context.Context, from *source, encoding string) (
 			return err
 		}
 		request.Schemas = append(request.Schemas, oid)
+	}
+	catalogs := tabledef.Cached(datadir.CatalogSource(r.history.Pages.Past(r.history.target.Branch)), 1024)
+	if request.Objects, err = objects.Read(ctx, catalogs, r.history.target.LSN, r.history.database); err != nil {
+		return err
 	}
 	if r.plan, err = objectplan.PlanRescue(ctx, from.conn, r.Definitions, request); err != nil {
 		return err

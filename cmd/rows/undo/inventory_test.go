@@ -22,7 +22,8 @@ import (
 const everyPart = `create domain d as int constraint positive check (value > 0);
 	create table t (id int primary key, v d not null, w int); create index i on t (v); create policy p on t using (true);
 	create trigger g before update on t for each row execute function suppress_redundant_updates_trigger();
-	create table tree (n int) partition by list (n); create table leaf partition of tree default; create index whole on tree (n)`
+	create table tree (n int) partition by list (n); create table leaf partition of tree default; create index whole on tree (n);
+	alter table leaf alter n set not null; create table base (n int default 1); create table heir () inherits (base)`
 
 // forgetfulPrograms returns a directory whose pg_dump omits indexes, keys, triggers and policies.
 func (s *objectScene) forgetfulPrograms(t *testing.T) string {
@@ -73,10 +74,36 @@ func TestIncompleteDumpRollsBack_Slow(t *testing.T) {
 		then, err := objects.Read(ctx, p.Outline.Catalogs(), p.Outline.Set.First().Start, p.DatabaseOID)
 		succeed(t, err)
 		const damage = `alter table t drop w, alter v drop not null; alter domain d drop constraint positive;
-			drop index whole; create index whole on only tree (n);`
-		_, err = s.Primary.SQL(ctx, "gone", damage+inventory.OfDatabase(then).Check(inventory.NoFailures))
-		wantLack(t, err, "NOT NULL of column v of table public.t, column w of table public.t, constraint positive of type public.d, "+
-			"the validity of index public.whole")
+			alter table t alter id type bigint, disable trigger g; drop index i; create unique index i on t (v);
+			drop policy p on t; create policy p on t as restrictive using (true); alter table heir no inherit base;
+			alter table leaf alter n drop not null; alter table base alter n drop default; drop index whole; create index whole on only tree (n);`
+		_, err = s.Primary.SQL(ctx, "gone", damage+inventory.OfDatabase(then).Check(inventory.None, inventory.None))
+		wantLack(t, err, strings.Join([]string{
+			"NOT NULL of column n of table public.leaf", "NOT NULL of column v of table public.t", "column w of table public.t",
+			"constraint positive of type public.d", "the default of column n of table public.base", "the kind of policy p of table public.t",
+			"the parent of table public.heir", "the state of trigger g of table public.t", "the type of column id of table public.t",
+			"the uniqueness of index public.i", "the validity of index public.whole",
+		}, ", "))
+	})
+
+	t.Run("extension", func(t *testing.T) {
+		s := *s
+		s.options.Bin = s.bin
+		s.run(t, objectCase{
+			name: "member", setup: "create extension tcn; create table t (); create table own (); alter extension tcn add table own",
+			accident: "drop extension tcn", refusal: "table member.own", reports: "its extension does not create it",
+		})
+	})
+
+	t.Run("beside a temporary table", func(t *testing.T) {
+		xids := s.Primary.MustSQL(t, recording.Database, "create domain lost as int; create temp table first ()",
+			"create temp table second (); drop domain lost; select txid_current()::text::xid")
+		var accident recording.Commit
+		_, err := fmt.Sscan(xids[0][0], &accident.XID)
+		succeed(t, err)
+		if !s.plan(t, accident).Outline.Objects.Restores() {
+			t.Error("the domain is not found")
+		}
 	})
 
 	t.Run("database", func(t *testing.T) {

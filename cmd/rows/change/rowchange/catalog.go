@@ -167,19 +167,20 @@ func (d *database) root(p relationPair) *pgcatalog.Relation {
 	return d.old.Root(p.old)
 }
 
-// catalogRow identifies a version of a row of a system catalog by its first column and its xmin, which VACUUM FULL keeps.
+// catalogRow identifies a version of a row of a system catalog by one of its OIDs and its xmin, which VACUUM FULL keeps.
 type catalogRow struct {
 	oid  pg.Oid
 	xmin pg.TransactionID
 }
 
 // rowBalance counts the rows of a system catalog at the later moment, less those at the earlier one, and omits the
-// zeros. An updated row thus appears twice: with -1 under its old xmin, and with 1 under its new one.
-func (c *comparison) rowBalance(ctx context.Context, p relationPair) (map[catalogRow]int, error) {
+// zeros. An updated row thus appears twice: with -1 under its old xmin, and with 1 under its new one. offset is that
+// of the OID in each row.
+func (c *comparison) rowBalance(ctx context.Context, p relationPair, offset int) (map[catalogRow]int, error) {
 	rows := map[catalogRow]int{}
 	count := func(n int) pageread.TupleFunc {
 		return func(_ heap.TID, t heap.Tuple) error {
-			rows[catalogRow{pageread.OidAt(t, 0), t.Xmin()}] += n
+			rows[catalogRow{pageread.OidAt(t, offset), t.Xmin()}] += n
 			return nil
 		}
 	}
@@ -198,7 +199,12 @@ func (c *comparison) rowBalance(ctx context.Context, p relationPair) (map[catalo
 
 // changedRows returns the first columns of the rows of a system catalog that differ, as OIDs.
 func (c *comparison) changedRows(ctx context.Context, p relationPair) (map[pg.Oid]bool, error) {
-	rows, err := c.rowBalance(ctx, p)
+	return c.changedOIDs(ctx, p, 0)
+}
+
+// changedOIDs is changedRows for the column at an offset.
+func (c *comparison) changedOIDs(ctx context.Context, p relationPair, offset int) (map[pg.Oid]bool, error) {
+	rows, err := c.rowBalance(ctx, p, offset)
 	oids := map[pg.Oid]bool{}
 	for r := range rows {
 		oids[r.oid] = true

@@ -100,18 +100,17 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 // otherDDL reports the system catalogs that changed, except as a side effect of the given events or of temporary tables.
 //
 // For example, CREATE FUNCTION yields an event for pg_proc, but CREATE TABLE yields none for pg_class or pg_type. The
-// first switch skips whole catalogs that are explained, and the second skips single rows. A shared catalog is compared
-// only once for all databases. Large objects are data, so changes to them make the answer incomplete.
+// first switch skips whole catalogs that are explained, and unexplainedRows skips single rows. A shared catalog is
+// compared only once for all databases. Large objects are data, so changes to them make the answer incomplete.
 func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) error {
 	truncated := slices.ContainsFunc(events, func(e Event) bool { return e.Kind == Truncated })
 	defined := slices.ContainsFunc(events, func(e Event) bool { return e.Kind != Truncated })
-	temporary := slices.ContainsFunc(d.pairs(func(r *pgcatalog.Relation) bool { return r.Persistence == 't' }),
-		func(p relationPair) bool { return !p.both() })
 	for _, p := range d.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == 'r' }) {
 		r := p.latest()
 		name := d.name()
 		if r.File.Spc == pg.GlobalTablespace {
-			if name = ""; c.sharedSeen[r.Oid] {
+			name = ""
+			if c.sharedSeen[r.Oid] {
 				continue
 			}
 			c.sharedSeen[r.Oid] = true
@@ -119,34 +118,14 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 		switch r.Oid {
 		case pgDepend, pgShdepend, pgStatistic, pgStatisticExtData:
 			continue // not DDL, or never changed alone
-		case pgType, pgAttrdef, pgConstraint, pgInherits:
-			if defined || temporary {
-				continue
-			}
-		case pgClass:
+		case pgType, pgAttrdef, pgConstraint, pgInherits, pgClass:
 			if defined {
 				continue
 			}
 		}
-		oids, err := c.changedRows(ctx, p)
+		oids, err := c.unexplainedRows(ctx, d, p, truncated)
 		if err != nil {
 			return err
-		}
-		switch r.Oid {
-		case pgClass:
-			maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
-				q := d.pair(oid)
-				return q.latest() != nil && q.latest().Persistence == 't' || truncated && q.both() && !q.sameFile()
-			})
-		case pgAttribute, pgIndex: // tables, and relations that came, went or were rebuilt, have other events
-			maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
-				q := d.pair(oid)
-				return !q.sameFile() || q.new.Persistence == 't' || pageread.IsTable(q.new)
-			})
-		case pgNamespace:
-			if err := c.dropTemporarySchemas(ctx, p, oids); err != nil {
-				return err
-			}
 		}
 		switch {
 		case len(oids) == 0:
@@ -159,6 +138,42 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 	return nil
 }
 
+// ownerOffsets locates the schema or relation that a catalog's row belongs to, unless that is in its first column.
+var ownerOffsets = map[pg.Oid]int{pgType: 68, pgConstraint: 68, pgAttrdef: 4}
+
+// unexplainedRows returns an OID for each changed row of a catalog, other than those of temporary objects and those
+// that the events of tables cover.
+func (c *comparison) unexplainedRows(ctx context.Context, d *database, p relationPair, truncated bool) (map[pg.Oid]bool, error) {
+	oids, err := c.changedOIDs(ctx, p, ownerOffsets[p.latest().Oid])
+	if err != nil {
+		return nil, err
+	}
+	switch p.latest().Oid {
+	case pgClass:
+		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
+			q := d.pair(oid)
+			return d.isTemporary(oid) || (truncated && q.both() && !q.sameFile())
+		})
+	case pgAttribute, pgIndex: // tables, and relations that came, went or were rebuilt, have other events
+		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
+			q := d.pair(oid)
+			return !q.sameFile() || q.new.Persistence == 't' || pageread.IsTable(q.new)
+		})
+	case pgAttrdef, pgInherits:
+		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool { return d.isTemporary(oid) })
+	case pgNamespace, pgType, pgConstraint:
+		if err := c.dropTemporarySchemas(ctx, d.pair(pgNamespace), oids); err != nil {
+			return nil, err
+		}
+	}
+	return oids, nil
+}
+
+func (d *database) isTemporary(relation pg.Oid) bool {
+	r := d.pair(relation).latest()
+	return r != nil && r.Persistence == 't'
+}
+
 // noteAlteredTypes adds a note if a type was changed in a way that changes how stored values read.
 func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
 	attributes, err := c.changedRows(ctx, d.pair(pgAttribute))
@@ -169,7 +184,7 @@ func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
 	for oid := range attributes {
 		altered = altered || d.pair(oid).both() && d.pair(oid).new.Kind == 'c'
 	}
-	labels, err := c.rowBalance(ctx, d.pair(pgEnum))
+	labels, err := c.rowBalance(ctx, d.pair(pgEnum), 0)
 	if err != nil {
 		return err
 	}

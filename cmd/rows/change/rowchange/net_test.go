@@ -350,6 +350,10 @@ func TestMigrations_Slow(t *testing.T) {
 		{"", "truncate", "", "[9 10]"}, {"seeded", "truncate", "id = 1", "[9]"}, {"", "drop", "", "[0 8 10]"}, {"seeded", "drop", "", "[10]"},
 	})
 	source := &Source{Pages: r.Pages, Clone: r.Clone}
+	mixed := must(source.Find(t.Context(), r.Start.Branch, r.Commit("create temp table z (n int default 1 check (n > 0)); create domain d as int").XID))
+	if events := must(source.Changes(t.Context(), mixed, Filter{}, nil)).Events; len(events) != 1 || events[0].OID != pgType {
+		t.Errorf("beside a temporary table, the events are %v", events)
+	}
 	_, err := source.Select(t.Context(), Selection{Branch: r.Start.Branch, From: r.Start.LSN, To: commits[5].LSN,
 		Touching: []pgcatalog.RelName{{Relation: "twice"}}, Matching: "id = 1"})
 	if !strings.Contains(fmt.Sprint(err), "between two rewrites") {

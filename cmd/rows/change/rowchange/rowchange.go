@@ -43,6 +43,17 @@ type Transaction struct {
 	files []pg.RelFileLocator // the heap files that it wrote, if it is Plain
 }
 
+// WroteTypesIn returns the database in which a Plain transaction wrote types or constraints, or 0. Those are usually of
+// temporary tables, but beside one of these the nodes cannot recognize DDL on a domain.
+func (t *Transaction) WroteTypesIn() pg.Oid {
+	for _, file := range t.files {
+		if file.Rel == pgType || file.Rel == pgConstraint {
+			return file.DB
+		}
+	}
+	return 0
+}
+
 // Span is two positions of a lineage to compare.
 type Span struct {
 	Branch   uint32

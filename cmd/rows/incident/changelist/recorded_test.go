@@ -34,6 +34,15 @@ func TestRecordedNotable(t *testing.T) {
 		t.Errorf("transaction %d is listed as %+v", update.XID, first)
 	}
 
+	// A temporary table hides no other DDL.
+	start := r.Commit("create type mood as enum ('ok')")
+	hidden := r.Commit("create temp table x (id serial primary key); drop type mood")
+	span = rowout.Span{Branch: drop.Branch, From: start.LSN, To: hidden.LSN}
+	list, err = changelist.Notable(t.Context(), r.Pages, span, changelist.MinRows, func(int, int) {})
+	if err != nil || len(list.Transactions) != 1 || !strings.Contains(fmt.Sprint(list.Transactions[0].Events), "pg_type") {
+		t.Errorf("beside a temporary table, the list is %+v, %v", list, err)
+	}
+
 	// A transaction determines the database of a name.
 	r.Primary.MustSQL(t, "template1", "create table twice ()", "create table elsewhere ()")
 	source := &rowchange.Source{Pages: r.Pages}

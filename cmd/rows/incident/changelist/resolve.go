@@ -15,6 +15,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/read/tabledef"
+	"everpage/cmd/rows/schema/objects"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
@@ -342,17 +343,20 @@ var (
 // databases, such an event names only the catalog. It must follow addRelationEvents: if that found no event for the
 // note's relations, they are taken to be temporary.
 func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *pageapi.NotableTransaction, written []catalogWrite) error {
-	onlyTemporary := len(note.Relations) > 0 && len(t.Events) == 0
-	if !onlyTemporary {
-		t.catalogHarm = harmOf(written, len(note.Relations) > 0)
-	}
-	for _, w := range written {
-		if t.marked && w.Relation == "pg_proc" && w.Inserted == w.Deleted && w.Updated == 0 { // the temporary functions of an undo
-			continue
+	written = slices.DeleteFunc(written, func(w catalogWrite) bool { // the temporary functions of an undo
+		return t.marked && w.Relation == "pg_proc" && w.Inserted == w.Deleted && w.Updated == 0
+	})
+	hasRelations := len(t.Events) > 0
+	if len(note.Relations) > 0 && !hasRelations {
+		var err error
+		if written, err = r.withoutTemporary(ctx, note, written); err != nil {
+			return err
 		}
+	}
+	t.catalogHarm = harmOf(written, hasRelations)
+	for _, w := range written {
 		switch {
-		case len(note.Relations) > 0 && slices.Contains(relationCatalogs, w.Relation):
-		case onlyTemporary && w.Relation == "pg_namespace" && w.Inserted == 2 && w.Updated+w.Deleted == 0: // pg_temp_N and its TOAST schema
+		case hasRelations && slices.Contains(relationCatalogs, w.Relation):
 		case w.Relation == "pg_database" && w.Inserted+w.Deleted > 0:
 			if err := r.addDatabaseEvents(ctx, t); err != nil {
 				return err
@@ -362,6 +366,31 @@ func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *p
 		}
 	}
 	return nil
+}
+
+// withoutTemporary takes the writes of a transaction that changed no permanent relation, and removes those that concern
+// temporary ones. The catalogs that may also have other objects, such as domains, are counted again from their pages.
+func (r *resolver) withoutTemporary(ctx context.Context, note *pageapi.NotableTransaction, written []catalogWrite) (rest []catalogWrite, _ error) {
+	source := r.cached()
+	before, err := objects.Read(ctx, source, note.Start, note.Database)
+	if err != nil {
+		return nil, err
+	}
+	after, err := objects.Read(ctx, source, note.End, note.Database)
+	if err != nil {
+		return nil, err
+	}
+	for _, w := range written {
+		if slices.Contains([]string{"pg_type", "pg_constraint", "pg_namespace", "pg_trigger", "pg_policy"}, w.Relation) {
+			w.Inserted, w.Updated, w.Deleted = before.CountChanges(after, w.Oid)
+		} else if slices.Contains(relationCatalogs, w.Relation) {
+			continue
+		}
+		if w.Inserted+w.Updated+w.Deleted > 0 {
+			rest = append(rest, w)
+		}
+	}
+	return rest, nil
 }
 
 // addDatabaseEvents reports the databases that exist on only one side of the commit.

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/jackc/pgx/v5"
+
 	"everpage/cmd/rows/schema/objects"
 )
 
@@ -16,13 +18,16 @@ type Inventory []Item
 
 // Item is a table, or a part of a relation or of a domain.
 type Item struct {
-	Label      string // as in the undo's report
-	wholeLabel string // empty unless the whole was lost too
+	ID, Whole  objects.ID // before the loss
+	Label      string     // as in the undo's report
+	wholeLabel string     // empty unless the whole was lost too
 
 	kind          string // table, column, index, constraint, domain constraint, trigger or policy
 	schema, whole string // the present names; a table is its own whole
 	name          string
-	notNull       bool
+	facts         []string
+	parents       []string // of a table: their present names, as SQL
+	extension     string   // the name of the one that its whole belongs to, if any
 }
 
 // OfDatabase lists the items of a whole database.
@@ -39,9 +44,19 @@ func Of(lost []*objects.Object, then, now objects.Snapshot) (items Inventory) {
 			renamedSchemas[o.Name] = now[id].Name
 		}
 	}
+	presentName := func(o *objects.Object) (schema, name string) {
+		if survivor := now[o.ID]; survivor != nil {
+			return survivor.Schema, survivor.Name
+		}
+		return cmp.Or(renamedSchemas[o.Schema], o.Schema), o.Name
+	}
 	labels := map[objects.ID]string{}
+	lostDefaults := map[objects.ID]bool{} // by their columns
 	for _, o := range lost {
 		labels[o.ID] = o.Label
+		if o.Kind == "default" && then[o.ID] != nil {
+			lostDefaults[objects.ID{Class: objects.Relations, OID: o.Whole.OID, Column: int16(o.Number("adnum"))}] = true
+		}
 	}
 	for id, label := range labels {
 		o := then[id]
@@ -49,19 +64,27 @@ func Of(lost []*objects.Object, then, now objects.Snapshot) (items Inventory) {
 			continue
 		}
 		whole := cmp.Or(then[o.Whole], o)
-		if !isItem(o, whole) {
+		if !isItem(o, whole, labels) {
 			continue
 		}
-		item := Item{Label: label, wholeLabel: labels[whole.ID], kind: o.Kind, name: o.Name, notNull: o.NotNull}
+		item := Item{ID: id, Whole: whole.ID, Label: label, wholeLabel: labels[whole.ID], kind: o.Kind, name: o.Name}
 		if whole.Kind == "type" {
 			item.kind = "domain constraint"
 		}
-		if survivor := now[whole.ID]; survivor != nil {
-			item.schema = survivor.Schema
-			item.whole = survivor.Name
-		} else {
-			item.schema = cmp.Or(renamedSchemas[whole.Schema], whole.Schema)
-			item.whole = whole.Name
+		item.schema, item.whole = presentName(whole)
+		item.facts = factsOf(item.kind, o)
+		if lostDefaults[id] && !o.Inherited {
+			item.facts = append(item.facts, hasDefault)
+		}
+		for _, parent := range o.Parents {
+			if then[parent] == nil { // it is built in
+				continue
+			}
+			schema, name := presentName(then[parent])
+			item.parents = append(item.parents, pgx.Identifier{schema, name}.Sanitize())
+		}
+		if extension := then[o.Extension]; extension != nil {
+			item.extension = extension.Name
 		}
 		items = append(items, item)
 	}
@@ -69,12 +92,20 @@ func Of(lost []*objects.Object, then, now objects.Snapshot) (items Inventory) {
 	return items
 }
 
-// isItem leaves out what PostgreSQL derives from another object, which may have changed since: the members of an
-// extension, inherited parts, and the columns of a view. A partition's share of an index is checked through the
-// validity of that index. What was invalid itself is not restored.
-func isItem(o, whole *objects.Object) bool {
-	if o.Internal || o.Inherited || o.Invalid {
+// isItem takes the labels of all lost objects. It leaves out:
+//
+//   - What was invalid, and so is not restored.
+//   - Internal objects, other than those of a lost extension. A partition's share of an index is checked through the
+//     validity of that index.
+//   - Inherited parts, which PostgreSQL provides once the table has its parents. The columns of a lost partition do count,
+//     because it is created on its own.
+//   - The columns of a view.
+func isItem(o, whole *objects.Object, lost map[objects.ID]string) bool {
+	if o.Invalid || (o.Internal && lost[o.Extension] == "") {
 		return false
+	}
+	if o.Inherited {
+		return o.Kind == "column" && lost[whole.ID] != "" && whole.Number("relispartition") != 0
 	}
 	switch o.Kind {
 	case "table", "index", "constraint", "trigger", "policy":
@@ -85,11 +116,27 @@ func isItem(o, whole *objects.Object) bool {
 	return false
 }
 
-// Without leaves out the items with some labels, and their parts.
+// Without leaves out the items with some labels, and their parts. If there are any labels, it also leaves out the facts
+// that may need those objects.
 func (items Inventory) Without(labels []string) Inventory {
 	omitted := map[string]bool{}
 	for _, label := range labels {
 		omitted[label] = true
 	}
-	return slices.DeleteFunc(slices.Clone(items), func(item Item) bool { return omitted[item.Label] || omitted[item.wholeLabel] })
+	var rest Inventory
+	for _, item := range items {
+		if omitted[item.Label] || omitted[item.wholeLabel] {
+			continue
+		}
+		if len(labels) > 0 {
+			item.facts = slices.DeleteFunc(slices.Clone(item.facts), needsOtherObject)
+		}
+		rest = append(rest, item)
+	}
+	return rest
+}
+
+// AllowInvalid lets an index be invalid, for a caller that reports that itself.
+func (item *Item) AllowInvalid() {
+	item.facts = slices.DeleteFunc(slices.Clone(item.facts), func(fact string) bool { return fact == isValid })
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/sqlscript"
 )
@@ -17,9 +18,10 @@ import (
 
 // Request says what a rescue brings back.
 type Request struct {
-	Tables, Schemas []string // OIDs
-	Encoding        string   // of the sessions on the source and the destination
-	SkipConflicts   bool     // add violated foreign keys as NOT VALID
+	Tables, Schemas []string         // OIDs
+	Encoding        string           // of the sessions on the source and the destination
+	SkipConflicts   bool             // add violated foreign keys as NOT VALID
+	Objects         objects.Snapshot // of the source, from the history's pages
 }
 
 // Rescue is the plan for a Request. The destination runs Decide and Before, receives the rows of Tables, and runs After.
@@ -83,7 +85,15 @@ func PlanRescue(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper,
 	if err := r.noteInvalidIndexes(ctx, dropped); err != nil {
 		return nil, err
 	}
-	return r.result(), nil
+	check, err := r.checkRescued(ctx)
+	if err != nil {
+		return nil, err
+	}
+	result := r.result()
+	if check != "" {
+		result.After = append(result.After, Step{"all definitions", check})
+	}
+	return result, nil
 }
 
 // result orders the pieces, and divides their steps into those before and after the rows.

@@ -63,7 +63,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	if err != nil {
 		return nil, err
 	}
-	checkInventory := s.expected(lacking).Check("SELECT object FROM " + Failures)
+	checkInventory := checkUndone(s.expected(lacking))
 	describeAccess, checkAccess, refills := r.guardAccess(written)
 	if len(result.Restored) == 0 && !refills && checkInventory == "" {
 		return result, nil

@@ -77,6 +77,9 @@ var relationKinds = map[byte]string{
 	'v': "view", 'm': "materialized view", 'S': "sequence", 'i': "index", 'I': "index", 'f': "foreign table", 'c': "type",
 }
 
-// describing has a further column of some catalogs, from which Object.Inherited is set. It is no part of the definition,
-// so a change in it does not make the object an altered one.
-var describing = map[pg.Oid]string{attributes: "attinhcount", constraints: "coninhcount"}
+// describing has further columns of some catalogs, for Object.Inherited and Object.Number. They are no part of the
+// definition, so a change in one does not make the object an altered one.
+var describing = map[pg.Oid][]string{
+	attributes:  {"attinhcount"},
+	constraints: {"coninhcount", "confupdtype", "confdeltype", "confmatchtype"},
+}

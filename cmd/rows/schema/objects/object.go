@@ -26,7 +26,8 @@ type Object struct {
 	Grants       []Grant
 
 	Inherited bool // a column or a constraint that comes from a parent table, or from the type of a typed table
-	NotNull   bool // of a column
+	Parents   []ID // of a partition or an inheritance child
+	Extension ID   // if it is internal only as a member of an extension, or as a part of one
 	Invalid   bool // of a constraint: its index is invalid
 
 	Irrecoverable string // why an undo cannot restore it or its data, if so
@@ -40,7 +41,14 @@ type Object struct {
 	arguments   string  // the argument types of a function, as stored
 	rowSecurity [2]bool // enabled, forced
 	containers  []ID    // the types and columns whose values can contain its own
+
+	columns []string // of its catalog rows, as far as they were read
+	numbers []int32  // the first four bytes of each of those
 }
+
+// Number returns a boolean, a "char", an integer or an OID from the object's row, or from that in pg_index. It panics for
+// a column that a snapshot does not read.
+func (o *Object) Number(column string) int32 { return o.numbers[slices.Index(o.columns, column)] }
 
 // FamilyMember is the kind of an operator's or function's place in an operator family.
 const FamilyMember = "member of an operator family"

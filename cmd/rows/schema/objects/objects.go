@@ -160,7 +160,7 @@ type comparison struct {
 // transaction may have, unless it is known to be Plain. Databases that were created or dropped in the meantime are left
 // out.
 func (c *comparison) findDDL(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (map[pg.Oid]string, error) {
-	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return !t.Plain }) {
+	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return !t.Plain || t.WroteTypesIn() != 0 }) {
 		return nil, nil
 	}
 	notes, err := pages.Notable(ctx, pageapi.Position{Branch: set.Branch, LSN: set.Last().End}, set.First().Start, 1<<62)
@@ -179,7 +179,10 @@ func (c *comparison) findDDL(ctx context.Context, pages *pageapi.Client, set *ro
 		}
 	}
 	for _, t := range set.Transactions {
-		if db, ok := noted[t.End]; ok || !t.Plain && overlaps(notes.Gaps, t, t) {
+		if db := t.WroteTypesIn(); db != 0 {
+			noted[t.End] = db
+		}
+		if db, ok := noted[t.End]; ok || (!t.Plain && overlaps(notes.Gaps, t, t)) {
 			c.DDL, used[db] = append(c.DDL, t), true
 		}
 	}

@@ -45,6 +45,17 @@ func (r row) number(column string) pg.Oid {
 	return binary.LittleEndian.Uint32(b[:])
 }
 
+// numbers returns the first four bytes of each value.
+func (r row) numbers() []int32 {
+	numbers := make([]int32, len(r.values))
+	for i, value := range r.values {
+		var b [4]byte
+		copy(b[:], value)
+		numbers[i] = int32(binary.LittleEndian.Uint32(b[:]))
+	}
+	return numbers
+}
+
 var seed = maphash.MakeSeed()
 
 func (r row) hash(column string) uint64 {
@@ -79,7 +90,7 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 	}
 	s := Snapshot{}
 	for _, c := range catalogs {
-		columns := strings.Join([]string{c.Name, c.Schema, c.parent, c.owner, c.ACL, c.compare, describing[c.OID]}, " ")
+		columns := strings.Join(append([]string{c.Name, c.Schema, c.parent, c.owner, c.ACL, c.compare}, describing[c.OID]...), " ")
 		if c.OID != attributes && c.kind != "membership" {
 			columns = "oid " + columns
 		}
@@ -90,9 +101,11 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 			}
 		})
 	}
-	const pgDepend, pgIndex, pgSubscriptionRel = 2608, 2610, 6102
+	const pgDepend, pgIndex, pgInherits, pgSubscriptionRel = 2608, 2610, 2611, 6102
 	scan(pgDepend, "classid objid objsubid refclassid refobjid deptype", s.addDependency)
 	scan(pgSubscriptionRel, "srsubid srrelid", s.addSubscription)
+	scan(pgInherits, "inhrelid inhparent", s.addParent)
+	scan(pgIndex, "indexrelid indisunique indnatts indnkeyatts", s.describeIndex)
 	for _, p := range properties {
 		scan(p.catalog, p.columns, func(r row) { r.digest(s[p.object(r)]) })
 	}
@@ -111,11 +124,46 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 		}
 	})
 	for _, o := range s { // the parts of an extension's tables
-		if whole := s[o.Whole]; whole != nil && whole.Internal && o.Kind != "attribute" {
+		if whole := s[o.Whole]; whole != nil && whole.Internal && !o.Internal && o.Kind != "attribute" {
+			o.Extension = whole.Extension
 			o.Internal = true
 		}
 	}
 	return s, err
+}
+
+// addParent takes a row of pg_inherits.
+func (s Snapshot) addParent(r row) {
+	if o := s[ID{Relations, r.number("inhrelid"), 0}]; o != nil {
+		o.Parents = append(o.Parents, ID{Relations, r.number("inhparent"), 0})
+	}
+}
+
+// describeIndex takes a row of pg_index, and keeps its values for Object.Number.
+func (s Snapshot) describeIndex(r row) {
+	if o := s[ID{Relations, r.number("indexrelid"), 0}]; o != nil {
+		o.columns = slices.Concat(o.columns, r.columns)
+		o.numbers = append(o.numbers, r.numbers()...)
+	}
+}
+
+// CountChanges counts the rows of a system catalog that differ in a later snapshot.
+func (s Snapshot) CountChanges(later Snapshot, catalog pg.Oid) (inserted, updated, deleted int64) {
+	for id, o := range s {
+		switch {
+		case o.Catalog.OID != catalog:
+		case later[id] == nil:
+			deleted++
+		case !o.equal(later[id]):
+			updated++
+		}
+	}
+	for id, o := range later {
+		if o.Catalog.OID == catalog && s[id] == nil {
+			inserted++
+		}
+	}
+	return inserted, updated, deleted
 }
 
 // describeBehavior sets the fields by which a redefinition is recognized, from the object's row. The query of a view is
@@ -147,6 +195,9 @@ func (s Snapshot) addDependency(r row) {
 	kind := rune(r.number("deptype"))
 	if kind == 'e' || kind == 'P' || (kind == 'i' && o.Kind != "sequence") {
 		o.Internal = true
+	}
+	if kind == 'e' {
+		o.Extension = on
 	}
 	if o.Kind == "index" && on.Class == constraints {
 		o.constraint = s[on]
@@ -203,12 +254,13 @@ func newObject(id ID, c *Catalog, r row, major pg.Major) *Object {
 		Owner:      r.number(c.owner),
 		Internal:   r.number("contype") == 'n', // NOT NULL belongs to its column
 		Inherited:  r.number("attinhcount") > 0 || r.number("coninhcount") > 0,
-		NotNull:    r.number("attnotnull") != 0,
+		columns:    r.columns,
+		numbers:    r.numbers(),
 		typed:      r.number("reloftype") != 0,
 		nameDigest: r.hash(c.Name),
 	}
 	tabledef.Name(&o.Name)(r.get(c.Name))
-	r.digest(o, c.ACL, describing[c.OID])
+	r.digest(o, append([]string{c.ACL}, describing[c.OID]...)...)
 	o.Grants = grants(o, r.get(c.ACL), major)
 	if c.Shared {
 		o.Irrecoverable = "an undo runs inside one database"

@@ -3,6 +3,7 @@ package apply
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -12,6 +13,7 @@ import (
 	"everpage/cmd/rows/schema/objectplan"
 	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/report"
 	"everpage/pageapi"
 )
 
@@ -65,14 +67,32 @@ func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ er
 	return oid, b.checkCopy(ctx, to)
 }
 
-// checkCopy fails if the copy lacks something that the history lists. The copy still has its interim name.
+// checkCopy fails if the copy lacks something that the history lists. The copy still has its interim name. What
+// only an extension lacks is left out with Options.SkipConflicts.
 func (b *Rebuild) checkCopy(ctx context.Context, config *pgconn.Config) error {
 	db, err := connectForMaintenance(ctx, config)
 	if err != nil {
 		return err
 	}
 	defer db.conn.Close(ctx)
-	return db.exec("SET jit = off;\n" + b.plan.Inventory.Check(inventory.NoFailures))
+	if err := db.exec("SET jit = off;\n" + b.plan.Inventory.Check(inventory.None, inventory.None)); err != nil {
+		return err
+	}
+	query := b.plan.Inventory.MissingFromExtensions()
+	if query == "" {
+		return nil
+	}
+	missing, err := session.Query(ctx, db.conn, query)
+	if err != nil {
+		return err
+	}
+	for _, row := range missing {
+		if !b.options.SkipConflicts {
+			return fmt.Errorf("%s is lost (%s); --skip-conflicts restores the rest", rowout.Escape(row[0]), row[1])
+		}
+		b.report.LeftOut = append(b.report.LeftOut, report.LeftOut{Object: row[0], Reason: row[1]})
+	}
+	return nil
 }
 
 // copiedTables lists the tables of which pg_dump writes all rows: the user's permanent ones, outside of extensions.
