@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -58,8 +59,15 @@ func optionalSteps(again string, v undone) (steps []nextStep) {
 	if v.Blocked() {
 		return nil
 	}
-	if n := len(v.Redefined); n > 0 {
-		steps = append(steps, nextStep{"To also revert " + count(n, "replaced definition") + ":", []string{again + " --revert-definitions"}})
+	var revertible []string
+	if n := len(v.Redefined) - v.Renames; n > 0 {
+		revertible = append(revertible, count(n, "replaced definition"))
+	}
+	if v.Renames > 0 {
+		revertible = append(revertible, count(v.Renames, "rename"))
+	}
+	if len(revertible) > 0 {
+		steps = append(steps, nextStep{"To also revert " + strings.Join(revertible, " and ") + ":", []string{again + " --revert-definitions"}})
 	}
 	if n := int(v.InNewTables); n > 0 {
 		steps = append(steps, nextStep{"To also delete " + count(n, "row") + " from the new tables:", []string{again + " --empty-new-tables"}})

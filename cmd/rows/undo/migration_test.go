@@ -42,10 +42,10 @@ func TestRolledBackMigrations_Slow(t *testing.T) {
 		}
 	}
 
-	const mismatch = "do not match the schema"
-	report, text := applyUndo(t, s.Recording, undoOptions{Bin: s.bin}, xids...)
-	wantRecords("{1,2,5,8}", text)
-	if len(report.Redefined) != 14 || !strings.Contains(text, mismatch) || !strings.Contains(text, "stay deleted") {
+	const mismatch = "not match the schema"
+	report, text := applyUndo(t, s.Recording, undoOptions{Bin: s.bin, SkipConflicts: true}, xids...)
+	wantRecords("{1,8}", text)
+	if len(report.Redefined) != 14 || report.ConflictCount != 2 || !strings.Contains(text, mismatch) || !strings.Contains(text, "stay deleted") {
 		t.Errorf("%q are offered:\n%s", report.Redefined, text)
 	}
 	for _, restored := range []int{14, 0} {
@@ -59,6 +59,63 @@ func TestRolledBackMigrations_Slow(t *testing.T) {
 	if got := s.definitions(t); got != want {
 		t.Errorf("the definitions are:\n%s\nwant:\n%s", got, want)
 	}
+}
+
+func TestRecordsNeedTheirDDL_Slow(t *testing.T) {
+	scene := newObjectScene(t, "select")
+	const history = "create table schema_migrations (version int primary key); insert into schema_migrations values (1), (2)"
+	const unrecord = "delete from schema_migrations where version = 2"
+	run := func(name, setup, want string, test func(s stage)) {
+		t.Run(name, func(t *testing.T) {
+			scene.Commit(`drop schema public cascade; create schema public; create table t (id int primary key, n int);
+				insert into t values (1, 1), (2, 2); create unique index u on t (n);` + setup)
+			test(stage{t, scene.Recording})
+			if got := scene.value(t, "select array(select version from schema_migrations order by 1)"); got != want {
+				t.Errorf("the records are %s, want %s", got, want)
+			}
+		})
+	}
+	undo := func(s stage, xids []pg.TransactionID) *skipping {
+		u := s.skipping(xids)
+		u.Planning.Bin = scene.bin
+		u.SkipTransactions = false
+		return u
+	}
+
+	run("failed statement", history, "{1}", func(s stage) {
+		u := undo(s, s.commitEach("drop index u;"+unrecord, "update t set n = 1")[:1])
+		u.Running.SkipConflicts = true
+		if _, err := u.runner.Run(s.Context(), u.Request); !strings.Contains(fmt.Sprint(err), "would return without index public.u") {
+			s.Errorf("the error is %v", err)
+		}
+	})
+	run("skipped DDL", history, "{1}", func(s stage) {
+		xids := s.commitEach("drop index u; update t set n = 5 where id = 1", unrecord, "delete from t where id = 2", "update t set n = 6")
+		u := undo(s, xids[:3])
+		u.SkipTransactions = true
+		u.run(xids[:2]...)
+	})
+	const numbered = "create table schema_migrations (version bigint primary key, dirty bool); insert into schema_migrations values (10, false)"
+	const set = "truncate schema_migrations; insert into schema_migrations values "
+	run("lower version", numbered, "{10}", func(s stage) {
+		u := undo(s, s.commitEach(set+"(9, true)", "alter table t rename n to m", set+"(9, false)"))
+		refused := u.run()
+		if !refused.Blocked() {
+			s.Fatal("the version is no conflict")
+		}
+		advice, err := u.runner.ForConflicts(s.Context(), refused)
+		s.must(err)
+		s.wantOffers(advice, "--revert-definitions")
+		u.Planning.RevertDefinitions = true
+		u.run()
+	})
+	const alembic = "; create table alembic_version as select '2' version_num"
+	run("higher or unordered version", numbered+alembic, "{11}", func(s stage) {
+		o := undo(s, s.commitEach(set+"(11, false); drop index u; update alembic_version set version_num = '1'")).run()
+		if !strings.Contains(fmt.Sprint(o.Notes), "version in public.alembic_version stays") {
+			s.Errorf("the notes are %q", o.Notes)
+		}
+	})
 }
 
 func TestViewsThatKeptTheDamage_Slow(t *testing.T) {

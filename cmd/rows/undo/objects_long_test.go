@@ -41,7 +41,7 @@ func TestUndoEachKindOfDDL(t *testing.T) {
 			later: "create table log3 partition of log default; revoke all on log3 from reader"},
 		{name: "renamed since", accident: []string{"drop table sales cascade"}, later: `alter table "Users" rename id to key;
 			alter table "Users" rename to people; create table "Users" (id int); alter domain positive rename to count; alter schema s rename to moved`},
-		{name: "harmless", accident: []string{harmless + "update sales set n = 7; insert into migrations values (1); delete from schema_migrations"},
+		{name: "harmless", accident: []string{"delete from schema_migrations", harmless + "update sales set n = 7; insert into migrations values (1)"},
 			stays: harmless, reports: "table s.fresh (created)"},
 		{name: "named records", accident: []string{"update alembic_version set version_num = 'b'"}, table: "alembic_version"},
 		{name: "lossy type", accident: []string{lossy}, script: true},

@@ -22,9 +22,17 @@ type Situation struct {
 
 // Decision is what an undo does about rollbacks.
 type Decision struct {
-	Withheld   []pg.TransactionID // the rollbacks whose records stay deleted
-	Mismatched []*objects.Object  // the objects that stay as a rollback left them, although its records return
-	Renames    Renames
+	Withheld  []pg.TransactionID // the rollbacks whose records stay deleted
+	Returning []Return           // the others
+	Renames   Renames
+}
+
+// Return is a rollback whose records are planned to return. They match the schema only if nothing is Lasting, and all
+// that is Lost comes back.
+type Return struct {
+	Rollback
+	Lasting []*objects.Object // they stay as the rollback left them
+	Lost    []string          // the labels of the objects that it dropped, and of the definitions that it replaced
 }
 
 // decider has the state of Decide. Its maps have only the names that differ from today's.
@@ -44,7 +52,7 @@ type effects struct {
 
 // Decide takes the result of FindRollbacks. A rollback's records are withheld only if the tool can safely run its
 // migrations again: some of its DDL lasts, the undo takes back none, and its transaction did nothing else. Otherwise they
-// return, and whatever lasts is mismatched. The renames of one rollback are reverted together or not at all.
+// are planned to return. The renames of one rollback are reverted together or not at all.
 func Decide(rollbacks []Rollback, s Situation) (decision Decision) {
 	d := &decider{Situation: s, past: map[objects.ID]string{}, names: map[objects.ID]string{}}
 	for _, r := range slices.Backward(rollbacks) {
@@ -55,10 +63,10 @@ func Decide(rollbacks []Rollback, s Situation) (decision Decision) {
 			e.oldNames = nil
 		}
 		if len(e.lasting) > 0 && r.onlyDDL && !e.undone && !d.Named {
-			decision.Withheld = append(decision.Withheld, r.XID)
+			decision.Withheld = append(decision.Withheld, r.Writers...)
 			continue
 		}
-		decision.Mismatched = append(decision.Mismatched, e.lasting...)
+		decision.Returning = append(decision.Returning, Return{Rollback: r, Lasting: e.lasting, Lost: d.lostBy(r.ddl)})
 		maps.Copy(d.names, e.oldNames)
 	}
 	slices.Reverse(decision.Withheld)
@@ -69,6 +77,29 @@ func Decide(rollbacks []Rollback, s Situation) (decision Decision) {
 	}
 	slices.SortFunc(decision.Renames, func(a, b Rename) int { return cmp.Compare(a.Label(), b.Label()) })
 	return decision
+}
+
+// lostBy returns Return.Lost. The labels are those of the whole undo, since another rollback may have renamed an object.
+// An unlogged table is not listed: only its rows cannot be restored.
+func (d *decider) lostBy(ddl *objects.Difference) (labels []string) {
+	lost := map[objects.ID]bool{}
+	for _, o := range ddl.Destroyed {
+		lost[o.ID] = o.Irrecoverable != objects.Unlogged
+	}
+	for _, r := range ddl.Redefined {
+		lost[r.Old.ID] = true
+	}
+	for _, o := range d.Net.Destroyed {
+		if lost[o.ID] {
+			labels = append(labels, o.Label)
+		}
+	}
+	for _, r := range d.Net.Redefined {
+		if lost[r.Old.ID] {
+			labels = append(labels, r.Label())
+		}
+	}
+	return labels
 }
 
 // effectsOf sorts the DDL of one rollback:
@@ -90,8 +121,11 @@ func (d *decider) effectsOf(ddl *objects.Difference) effects {
 			e.lasting = append(e.lasting, r.New)
 		}
 	}
-	created := objects.Labels(ddl.Created)
+	created, dropped := objects.Labels(ddl.Created), objects.Labels(ddl.Destroyed)
 	for _, o := range ddl.Created {
+		if o.Kind == "view" && slices.Contains(dropped, o.Label) { // unless it is redefined, it is as it was
+			continue
+		}
 		if d.Now[o.ID] != nil && !redefined[o.ID] && slices.Contains(created, o.Label) {
 			e.lasting = append(e.lasting, o)
 		}

@@ -8,8 +8,10 @@
 //
 //	the rollback ran         the undo takes back   its record
 //	DROP COLUMN a            all                   returns
-//	RENAME b TO c            nothing               stays deleted, so that the tool runs the migration again
-//	DROP a, RENAME b TO c    a part                returns with a note: running the migration again would fail
+//	RENAME b TO c            nothing               is withheld: it stays deleted, and the tool runs the migration again
+//	DROP a, RENAME b TO c    a part                is a conflict, because the schema matches neither state
 //
 // With --revert-definitions, the undo reverts the rename too, and all three records return.
+//
+// Other tools have one record, with the current version. Their rollbacks lower or delete it (version.go).
 package migration

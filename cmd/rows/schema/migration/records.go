@@ -18,7 +18,8 @@ type RecordKind int
 const (
 	NoRecords      RecordKind = iota
 	RecordsHistory            // a row for each migration
-	RecordsState              // the current version or a lock, which tools replace by deleting and inserting
+	RecordsVersion            // a row with the current version
+	RecordsState              // a lock or a setting, which tools replace by deleting and inserting
 )
 
 const flywayBefore5 = "schema_version checksum description execution_time installed_by installed_on installed_rank script success type version"
@@ -37,8 +38,10 @@ var recordTables = map[RecordKind][]string{
 		"kysely_migration", "pgmigrations", "mikro_orm_migrations", "doctrine_migration_versions", "phinxlog", "gorp_migrations",
 		"seaql_migrations", "refinery_schema_history", "atlas_schema_revisions", "_yoyo_migration", "play_evolutions", "adonis_schema",
 	},
-	RecordsState: {
+	RecordsVersion: {
 		"alembic_version", "schema_migrations dirty version", "schema_info version", "schema_version version", // golang-migrate, Sequel, tern
+	},
+	RecordsState: {
 		"ar_internal_metadata", "knex_migrations_lock", "databasechangeloglock", "kysely_migration_lock",
 	},
 }
@@ -52,8 +55,8 @@ func RecordsIn(t *rowchange.Table) RecordKind {
 	return kindOf(strings.ToLower(t.Name), columns)
 }
 
-// historyTables returns the tables of a snapshot that are of the kind RecordsHistory.
-func historyTables(s objects.Snapshot) (tables []pg.Oid) {
+// tablesOf returns the tables of a snapshot that hold one kind of records.
+func tablesOf(s objects.Snapshot, kind RecordKind) (tables []pg.Oid) {
 	columns := map[*objects.Object][]string{}
 	for _, o := range s {
 		if o.Kind == "column" {
@@ -62,17 +65,18 @@ func historyTables(s objects.Snapshot) (tables []pg.Oid) {
 		}
 	}
 	for table, names := range columns {
-		if table.Kind == "table" && kindOf(strings.ToLower(table.Name), names) == RecordsHistory {
+		if table.Kind == "table" && kindOf(strings.ToLower(table.Name), names) == kind {
 			tables = append(tables, table.OID)
 		}
 	}
+	slices.Sort(tables)
 	return tables
 }
 
 // kindOf takes the names of a table and of its columns, in lower case.
 func kindOf(name string, columns []string) RecordKind {
 	slices.Sort(columns)
-	for _, kind := range []RecordKind{RecordsState, RecordsHistory} { // both have schema_migrations
+	for _, kind := range []RecordKind{RecordsState, RecordsVersion, RecordsHistory} { // the last two have schema_migrations
 		if known := recordTables[kind]; slices.Contains(known, name) || slices.Contains(known, name+" "+strings.Join(columns, " ")) {
 			return kind
 		}
@@ -82,7 +86,7 @@ func kindOf(name string, columns []string) RecordKind {
 
 // IsTable reports whether a migration tool uses an unqualified name.
 func IsTable(name string) bool {
-	return slices.ContainsFunc(slices.Concat(recordTables[RecordsHistory], recordTables[RecordsState]), func(known string) bool {
+	return slices.ContainsFunc(slices.Concat(recordTables[RecordsHistory], recordTables[RecordsVersion], recordTables[RecordsState]), func(known string) bool {
 		return strings.EqualFold(strings.Fields(known)[0], name)
 	})
 }

@@ -14,29 +14,67 @@ import (
 
 // This file finds rollbacks, by the nodes' lists of the files that each transaction wrote.
 
-// Rollback is a transaction that deleted records and inserted none, together with the DDL of their migrations.
+// Rollback is a transaction that deleted records and inserted none, or a lowering of the version, together with the DDL
+// of the migrations.
 type Rollback struct {
-	XID   pg.TransactionID
-	Table pg.Oid // of the records
+	Table   pg.Oid             // of the records
+	Writers []pg.TransactionID // of the records; only a version may have several
 
 	ddl *objects.Difference
 
 	// onlyDDL means that the DDL certainly belongs to the records, because it is in their transaction, and that this wrote
 	// no other rows. Some tools instead delete a record after the DDL has committed. All selected DDL since the last
-	// write of a record then counts as the rollback's, which is enough for a note but not to withhold a record.
+	// write of a record then counts as the rollback's, which is enough for a conflict but not to withhold a record.
 	onlyDDL bool
 }
 
-// FindRollbacks returns those of a set, oldest first. net is the difference of the whole set, and now has today's objects.
+// Transactions returns the writers of the records and of the DDL. One that wrote both is listed twice.
+func (r Rollback) Transactions() []pg.TransactionID {
+	xids := slices.Clone(r.Writers)
+	for _, t := range r.ddl.DDL {
+		xids = append(xids, t.XID)
+	}
+	return xids
+}
+
+// Selection is the transactions of an undo, with what is known of their database.
+type Selection struct {
+	Source *rowchange.Source
+	Set    *rowchange.Set
+	Net    *objects.Difference // of the whole set
+	Now    objects.Snapshot    // today's objects
+	Until  pg.LSN              // the position of Now
+}
+
+// FindRollbacks returns the rollbacks among the transactions. Those of a table are in the order of their commits.
+func (s Selection) FindRollbacks(ctx context.Context) ([]Rollback, error) {
+	rollbacks, err := s.findDeletions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, table := range tablesOf(s.Now, RecordsVersion) {
+		writers, err := s.findLowering(ctx, table)
+		if err != nil {
+			return nil, err
+		}
+		if len(writers) > 0 {
+			rollbacks = append(rollbacks, Rollback{Table: table, Writers: writers, ddl: s.Net})
+		}
+	}
+	return rollbacks, nil
+}
+
+// findDeletions finds the rollbacks of the tools that have a record for each migration.
 //
 // It visits the selected commits in order. One that writes no record only adds its DDL to the unrecorded DDL. One that
 // writes records accounts for its own DDL, or if it has none, for the unrecorded DDL.
-func FindRollbacks(ctx context.Context, source *rowchange.Source, set *rowchange.Set, net *objects.Difference, now objects.Snapshot) ([]Rollback, error) {
-	tables := historyTables(now)
-	if len(tables) == 0 || len(net.Created)+len(net.Altered) == 0 { // the undo keeps no DDL
+func (s Selection) findDeletions(ctx context.Context) ([]Rollback, error) {
+	source, set, net := s.Source, s.Set, s.Net
+	tables := tablesOf(s.Now, RecordsHistory)
+	if len(tables) == 0 {
 		return nil, nil
 	}
-	files, err := filesOf(ctx, source, set, net.DatabaseOID, tables)
+	files, err := s.filesOf(ctx, tables)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +102,7 @@ func FindRollbacks(ctx context.Context, source *rowchange.Source, set *rowchange
 		if w.kinds&pageapi.Deletes == 0 || w.kinds&pageapi.Inserts != 0 || len(ddl) == 0 {
 			return nil
 		}
-		r := Rollback{XID: c.XID, Table: w.table, onlyDDL: hasDDL && !w.otherRows}
+		r := Rollback{Table: w.table, Writers: []pg.TransactionID{c.XID}, onlyDDL: hasDDL && !w.otherRows}
 		if r.ddl, err = objects.Compare(ctx, source, &rowchange.Set{Branch: set.Branch, Transactions: ddl}); err != nil {
 			return err
 		}
@@ -74,18 +112,11 @@ func FindRollbacks(ctx context.Context, source *rowchange.Source, set *rowchange
 	return rollbacks, err
 }
 
-// filesOf maps the files that some tables had before and after a set to those tables.
-func filesOf(ctx context.Context, source *rowchange.Source, set *rowchange.Set, db pg.Oid, tables []pg.Oid) (map[pg.RelFileLocator]pg.Oid, error) {
+// filesOf maps the files that some tables had before and after the transactions to those tables.
+func (s Selection) filesOf(ctx context.Context, tables []pg.Oid) (map[pg.RelFileLocator]pg.Oid, error) {
 	files := map[pg.RelFileLocator]pg.Oid{}
-	for _, at := range []pg.LSN{set.First().Start, set.Last().End} {
-		names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(source.Pages.Past(set.Branch)), at)
-		if err != nil {
-			return nil, err
-		}
-		if names.Databases()[db] == "" {
-			continue
-		}
-		relations, err := names.Relations(ctx, db)
+	for _, at := range []pg.LSN{s.Set.First().Start, s.Set.Last().End} {
+		relations, err := s.relationsAt(ctx, at)
 		if err != nil {
 			return nil, err
 		}
@@ -96,6 +127,18 @@ func filesOf(ctx context.Context, source *rowchange.Source, set *rowchange.Set, 
 		}
 	}
 	return files, nil
+}
+
+// relationsAt returns the relations of the database, or none if that does not exist at the position.
+func (s Selection) relationsAt(ctx context.Context, at pg.LSN) (map[pg.Oid]*pgcatalog.Relation, error) {
+	names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(s.Source.Pages.Past(s.Set.Branch)), at)
+	if err != nil {
+		return nil, err
+	}
+	if names.Databases()[s.Net.DatabaseOID] == "" {
+		return nil, nil
+	}
+	return names.Relations(ctx, s.Net.DatabaseOID)
 }
 
 // recordWrites is how a transaction wrote records.

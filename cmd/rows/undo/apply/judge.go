@@ -77,6 +77,7 @@ func (s *step) keyFields(prefix string) string {
 // listed a row, a conflict replaces a merge, and only one conflict stays.
 func (p *Program) findConflicts(merge bool) string {
 	judge := p.steps.join(roleParent, func(s *step) string { return s.judge(merge) })
+	judge += p.rejectMismatchedRecords()
 	return stageTenures(p.references) + judge + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
 DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
 `, conflictsTable) + p.narrowLargeObjects()

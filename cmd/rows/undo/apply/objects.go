@@ -44,6 +44,12 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 		return "", "", plan.Refusef("cannot undo %s: these cannot be restored: %s; --skip-conflicts restores the rest, and this starts a server as it was: "+
 			"everpage clone create before --xid %d --before", p.plan.Subject(), report.Abridge(list), p.plan.Outline.Set.First().XID)
 	}
+	retype, err := p.restoreTypes(ctx, conn)
+	if err != nil {
+		return "", "", err
+	}
+	recorded := p.requireRecordedObjects()
+	before, after = before+recorded, after+recorded
 	if before != "" && p.options.SkipConflicts {
 		after += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
 	} else if before != "" {
@@ -54,8 +60,7 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 	if p.plan.Restoration.Large.Statements != nil {
 		after += p.plan.Restoration.Large.Statements.Restore + ";\n"
 	}
-	retype, err := p.restoreTypes(ctx, conn)
-	return retype + before, after, err
+	return retype + before, after, nil
 }
 
 // undoneAsAWhole reports whether an earlier undo claims to have left nothing out, and the rows bear that out.

@@ -20,6 +20,7 @@ const (
 	codeMissingParent reasonCode = "missing_parent" // it would refer to no row
 	codeReferenced    reasonCode = "referenced"     // it would leave other rows without their parent
 	codeReusedKey     reasonCode = "reused_key"     // its key or its parent's now stands for another row
+	codeMigration     reasonCode = "migration"      // it is a migration record, and would not match the schema
 )
 
 // reason is a code with a message for people. The temporary tables hold it as an array of those two texts.

@@ -19,7 +19,7 @@ import (
 //
 // The records must agree with the schema. A rollback is a transaction in which the tool reverted a migration and deleted
 // its record. If the undo keeps the rollback's DDL, the plan may withhold the record, which then stays deleted. With
-// plan.Options.RevertDefinitions, it may also revert the rollback's renames.
+// plan.Options.RevertDefinitions, it may also revert the rollback's renames. rollback.go checks the other records.
 
 // keepRefilledRecords takes the deleted records out of the program where a migration tool has replaced them.
 func (p *Program) keepRefilledRecords(ctx context.Context, conn *pgconn.PgConn) error {
@@ -79,6 +79,7 @@ func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 	decision := p.plan.Restoration.Migrations
 	for _, rename := range p.plan.Restoration.Revertible {
 		r.Redefined = append(r.Redefined, rename.Label())
+		r.Renames++
 	}
 	for _, rename := range decision.Renames {
 		r.Restored = append(r.Restored, rename.Label())
@@ -87,7 +88,7 @@ func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 			delete(kept, rename.Object.Label)
 		}
 	}
-	var withheld, mismatched []string
+	var withheld []string
 	for _, xid := range decision.Withheld {
 		withheld = append(withheld, fmt.Sprint("transaction ", xid))
 	}
@@ -95,14 +96,25 @@ func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 		r.Notes = append(r.Notes, "some migration records stay deleted, because the undo keeps the DDL of their rollback: "+
 			report.Abridge(withheld)+"; run those migrations again")
 	}
-	for _, o := range decision.Mismatched {
-		retyped := slices.ContainsFunc(p.retyped, func(t restoredType) bool { return t.ID == o.ID })
-		if label := p.plan.Restoration.Now[o.ID].Label; !retyped && !slices.Contains(mismatched, label) {
-			mismatched = append(mismatched, label)
+	for _, rollback := range p.rollbacks() {
+		if len(rollback.mismatches) == 0 {
+			continue
+		}
+		if p.plan.Narrowed() {
+			r.Notes = append(r.Notes, "the migration records that return do not match the schema while these stay as the rollback left them: "+
+				report.Abridge(rollback.mismatches))
+		} else {
+			r.RecordsMismatch = true
 		}
 	}
-	if len(mismatched) > 0 {
-		r.Notes = append(r.Notes, "the migration records that return do not match the schema while these stay as the rollback left them: "+
-			report.Abridge(mismatched))
+	if r.RecordsMismatch {
+		r.Notes = append(r.Notes, "a migration record returns only with all its DDL; before the migration tool runs again, revert the rest "+
+			"yourself and repeat the undo, or name the table of the records with --table")
+	}
+	for _, table := range p.plan.Restoration.VersionTables() {
+		if p.keepsRecords(table) && len(r.Restored)+len(p.steps) > 0 {
+			r.Notes = append(r.Notes, "the migration version in "+table.String()+" stays, which is right after an upgrade; "+
+				"after a downgrade, which the history may not tell from one, also undo that table with --table")
+		}
 	}
 }

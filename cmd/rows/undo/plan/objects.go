@@ -32,6 +32,7 @@ type Restoration struct {
 
 	Migrations migration.Decision // which records of rolled-back migrations return, and which renames are reverted
 	Revertible migration.Renames  // what Options.RevertDefinitions would add to that
+	RecordRows [][]int64          // for each of Migrations.Returning, the numbers of its records in their batch
 
 	reverted []objects.Redefinition // with Options.RevertDefinitions
 }

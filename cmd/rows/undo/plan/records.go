@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -15,13 +16,27 @@ import (
 // A rollback is a transaction in which the tool reverted a migration and deleted its record. If the undo takes back none
 // of its DDL, the record may be withheld: it stays deleted, so that the tool runs the migration again.
 
-// recordsIn returns the kind of records that a table holds. A table that the user has named has NoRecords, and so is
-// undone like any other.
+// recordsIn returns the kind of records that a table holds. A table that the user has named, or whose version was
+// lowered, has NoRecords, and so is undone like any other.
 func (p *planner) recordsIn(top *rowchange.Table) migration.RecordKind {
 	if p.Narrowed() && p.SelectsTable(top) {
 		return migration.NoRecords
 	}
-	return migration.RecordsIn(top)
+	kind := migration.RecordsIn(top)
+	rolledBack := slices.ContainsFunc(p.Restoration.Migrations.Returning, func(r migration.Return) bool { return r.Table == top.OID })
+	if kind == migration.RecordsVersion && rolledBack {
+		return migration.NoRecords
+	}
+	return kind
+}
+
+// noteRecord follows the spooling of a change, and adds it to Restoration.RecordRows if it is that of a rollback.
+func (p *planner) noteRecord(b *Batch, c *rowchange.Change) {
+	for i, r := range p.Restoration.Migrations.Returning {
+		if r.Table == b.Table.OID && slices.Contains(r.Writers, c.XID) {
+			p.Restoration.RecordRows[i] = append(p.Restoration.RecordRows[i], b.Rows)
+		}
+	}
 }
 
 // keepsRecord reports whether a change of a migration record stays. A deletion stays if it is withheld. An insert or
@@ -40,7 +55,8 @@ func (p *planner) decideMigrations(ctx context.Context) error {
 	if p.Outline.Dropped != nil {
 		return nil
 	}
-	rollbacks, err := migration.FindRollbacks(ctx, p.Outline.Source, p.Outline.Set, net, o.Now)
+	selection := migration.Selection{Source: p.Outline.Source, Set: p.Outline.Set, Net: net, Now: o.Now, Until: p.Outline.Now.LSN}
+	rollbacks, err := selection.FindRollbacks(ctx)
 	if err != nil {
 		return err
 	}
@@ -51,6 +67,7 @@ func (p *planner) decideMigrations(ctx context.Context) error {
 		return migration.Decide(rollbacks, situation)
 	}
 	o.Migrations = decide(p.Options.RevertDefinitions)
+	o.RecordRows = make([][]int64, len(o.Migrations.Returning))
 	if !p.Options.RevertDefinitions {
 		o.Revertible = decide(true).Renames
 	}
@@ -58,4 +75,15 @@ func (p *planner) decideMigrations(ctx context.Context) error {
 		return nil
 	}
 	return p.useDatabase(net.DatabaseOID, net.Database)
+}
+
+// VersionTables returns the changed tables whose migration version the undo does not revert, sorted by OID.
+func (r *Restoration) VersionTables() (tables []*rowchange.Table) {
+	for table, observed := range r.Tables {
+		if observed.Records == migration.RecordsVersion {
+			tables = append(tables, table)
+		}
+	}
+	slices.SortFunc(tables, func(a, b *rowchange.Table) int { return cmp.Compare(a.OID, b.OID) })
+	return tables
 }

@@ -264,6 +264,7 @@ func (s *spooler) write(r *resolved) error {
 		}
 	}
 	b.Rows++
+	s.noteRecord(b, c)
 	b.sample.add(r)
 	if r.State == rowlife.Gone && slices.ContainsFunc(c.Table.Columns, func(c rowchange.Column) bool { return c.Dropped }) {
 		s.Unfilled = true

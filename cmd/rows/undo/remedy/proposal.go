@@ -31,6 +31,7 @@ func (q Request) flags() (flags []string) {
 		}
 	}
 	add("--empty-new-tables", q.Planning.EmptyNewTables)
+	add("--revert-definitions", q.Planning.RevertDefinitions)
 	add("--related", q.Planning.Related)
 	add("--merge", q.Running.Merge && len(q.Planning.AddBack) == 0) // --add-back implies it
 	for _, counter := range q.Planning.AddBack {
@@ -47,6 +48,7 @@ func (q Request) flags() (flags []string) {
 //
 //   - --empty-new-tables, if the undo keeps rows that the transactions loaded into tables that they created.
 //   - Failing that, --trust-keys, if loaded rows have the keys of lost ones but are not proven to be the same rows.
+//   - --revert-definitions, if migration records do not match the schema, and it would revert anything.
 //   - --merge, if that would revert the other columns of some row that was updated since.
 //   - --merge with --trust-keys, if rows were written after the history's end, so that only their keys identify them.
 //   - --add-back, if a merge leaves columns unreverted that the history shows counting.
@@ -60,6 +62,12 @@ func (p proposal) next(r *report.Report) (list []proposal) {
 		trusting := p.assuming("Use it only if the loaded rows are an older copy of this database, in which each key means the same row.")
 		trusting.Planning.TrustKeys = true
 		list = append(list, trusting)
+	}
+
+	if r.RecordsMismatch && len(r.Redefined) > 0 {
+		reverting := p.assuming("It also reverts %s.", report.Abridge(r.Redefined))
+		reverting.Planning.RevertDefinitions = true
+		list = append(list, reverting)
 	}
 
 	merging := p

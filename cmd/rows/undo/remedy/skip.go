@@ -38,6 +38,7 @@ func (r *Runner) skipTransactions(ctx context.Context, first *Outcome, how mode)
 		for _, xid := range withNeighbors(o.XIDs, verdicts.Staying, reach(round)) {
 			stays[xid] = true
 		}
+		o.Program.KeepRollbacksWhole(stays)
 		if len(stays) == len(first.XIDs) {
 			return first, nil
 		}

@@ -40,11 +40,15 @@ type Report struct {
 
 	// What other options or a wider selection would undo:
 	//   - Redefined names the replaced definitions and the renames that RevertDefinitions would revert.
+	//   - Renames counts the renames among those.
+	//   - RecordsMismatch says that migration records are conflicts, because some DDL of their rollback stays.
 	//   - InNewTables counts the rows in tables that the transactions created, which EmptyNewTables would delete.
 	//   - Unproven counts the lost rows of reloaded tables with conflicts that TrustKeys would identify with loaded
 	//     ones.
 	//   - ParentsDeletedBy has the other transactions that deleted rows to which those in conflict refer.
 	Redefined        []string           `json:"redefined,omitempty"`
+	Renames          int                `json:"-"`
+	RecordsMismatch  bool               `json:"-"`
 	InNewTables      int64              `json:"in_new_tables,omitempty"`
 	Unproven         int64              `json:"-"`
 	ParentsDeletedBy []pg.TransactionID `json:"parents_deleted_by,omitempty"`
