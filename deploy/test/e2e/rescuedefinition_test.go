@@ -298,7 +298,7 @@ func (d *definitionScene) testOmittedData(t *testing.T) {
 	d.sql(t, `create schema addon; create extension bloom schema addon; create table addon.jobs as select 1 as a; alter extension bloom add table addon.jobs;
 		update pg_extension set extconfig = array['addon.jobs'::regclass], extcondition = '{where a > 0}' where extname = 'bloom';
 		create type addon.size as enum ('s')`)
-	want := []string{"the rows of the extension's table addon.jobs, which --append brings back"}
+	want := []string{"table addon.jobs, because its extension does not create it", "the rows of the extension's table addon.jobs, which --append brings back"}
 	if d.primary.Major() >= 15 {
 		d.sql(t, "create unlogged sequence addon.numbers")
 		want = append(want, "the value of unlogged sequence addon.numbers, which is not in the WAL")

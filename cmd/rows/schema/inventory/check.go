@@ -32,14 +32,17 @@ func (items Inventory) missing() string {
 }
 
 // MissingFromExtensions returns a query for what the destination's extensions lack, or "" if no item belongs to one. Its
-// columns are object, reason and extension.
+// columns are object, reason and extension. The parts of an absent table are not listed.
 func (items Inventory) MissingFromExtensions() string {
 	items = slices.DeleteFunc(slices.Clone(items), func(item Item) bool { return item.extension == "" })
 	if len(items) == 0 {
 		return ""
 	}
-	return "SELECT lack AS object, 'its extension does not create it' AS reason, extension FROM (" + items.missing() +
-		") m WHERE extension IN (SELECT extname FROM pg_extension) ORDER BY 1"
+	return "WITH missing AS (" + items.missing() + `)
+SELECT lack AS object, 'its extension does not create it' AS reason, extension FROM missing
+WHERE extension IN (SELECT extname FROM pg_extension)
+    AND (label = whole_label OR whole_label NOT IN (SELECT label FROM missing WHERE absent))
+ORDER BY 1`
 }
 
 // Lacking returns the items that a destination does not have before the undo. One that it has keeps its definition.
