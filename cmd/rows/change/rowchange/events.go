@@ -182,7 +182,7 @@ func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
 	}
 	altered := false
 	for oid := range attributes {
-		altered = altered || d.pair(oid).both() && d.pair(oid).new.Kind == 'c'
+		altered = altered || (d.pair(oid).both() && d.pair(oid).new.Kind == 'c')
 	}
 	labels, err := c.rowBalance(ctx, d.pair(pgEnum), 0)
 	if err != nil {

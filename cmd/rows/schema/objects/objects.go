@@ -198,7 +198,7 @@ func (c *comparison) findDDL(ctx context.Context, pages *pageapi.Client, set *ro
 		return nil, err
 	}
 	databases, remaining := before.Databases(), after.Databases()
-	maps.DeleteFunc(databases, func(db pg.Oid, _ string) bool { return !used[0] && !used[db] || remaining[db] == "" })
+	maps.DeleteFunc(databases, func(db pg.Oid, _ string) bool { return (!used[0] && !used[db]) || remaining[db] == "" })
 	return databases, nil
 }
 
