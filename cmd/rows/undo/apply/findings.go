@@ -61,7 +61,7 @@ func conflictOf(code reasonCode) blocking.Conflict {
 		return blocking.None
 	case codeUpdated:
 		return blocking.Updated
-	case codeDuplicate:
+	case codeDuplicate, codeReplaced: // no earlier holder of that key can return either
 		return blocking.Duplicate
 	}
 	return blocking.Other

@@ -13,6 +13,7 @@ type reasonCode string
 const (
 	codeUpdated       reasonCode = "updated"        // another transaction wrote the row
 	codeGone          reasonCode = "gone"           // the row was deleted, or cannot be found under its key
+	codeReplaced      reasonCode = "replaced"       // the row that replaced it has been deleted
 	codeUnseen        reasonCode = "unseen"         // the row was written after the history's end
 	codeUnidentified  reasonCode = "unidentified"   // the history does not show which row it has become
 	codeMisfit        reasonCode = "misfit"         // the old row does not fit today's table
@@ -38,7 +39,7 @@ const (
 var (
 	restatedReason     = reason{codeUpdated, "a later transaction wrote the row again with the same values"}
 	reliedOnReason     = reason{codeUpdated, "an undo of older transactions relies on this change; select those too"}
-	replacedReason     = reason{codeGone, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
+	replacedReason     = reason{codeReplaced, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
 	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
 	replacementReason  = reason{codeReusedKey, "it took the key of a row that is in conflict"}
 	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
