@@ -20,6 +20,29 @@ func (v version) equals(ctx context.Context, next version, from int) (bool, erro
 	return v.equalsIn(ctx, next, from, v.ColumnCount())
 }
 
+// returnsAs is equals for a version that was inserted after this one was deleted. It must also have this one's values in
+// the traced columns that have been dropped since, because those may be all that tells the two rows apart.
+func (v version) returnsAs(ctx context.Context, next version) (bool, error) {
+	olds, err := v.stored(ctx)
+	if err != nil {
+		return false, err
+	}
+	news, err := next.stored(ctx)
+	if err != nil {
+		return false, err
+	}
+	for _, column := range v.table.Columns {
+		i := column.Number - 1
+		if column.Dropped || i < 0 || i >= len(olds) || olds[i] == nil {
+			continue
+		}
+		if b := v.counterpart(&v.definition.Attributes[i], next.epoch); b != nil && b.Hidden && news[b.Number-1] == nil {
+			return false, nil
+		}
+	}
+	return v.equals(ctx, next, 0)
+}
+
 // equalsIn compares the attributes with the indexes in [from, to), whenever they were added.
 func (v version) equalsIn(ctx context.Context, next version, from, to int) (bool, error) {
 	if from >= to {

@@ -306,7 +306,7 @@ func (s *search) tryEqual(ctx context.Context, commit mvcc.Commit) error {
 	if !rowlife.Decide(rowlife.Removed, len(columns) == 0).Continues() {
 		return nil
 	}
-	proven, err := s.last.equals(ctx, s.found, 0)
+	proven, err := s.last.returnsAs(ctx, s.found)
 	if err != nil {
 		return err
 	}

@@ -105,7 +105,7 @@ func hasValuesOf(ctx context.Context, v, old, last version) (bool, error) {
 	if err != nil || len(columns) > 0 || slices.ContainsFunc(old.table.Key, func(i int) bool { return !old.comparable(v.epoch, i) }) {
 		return false, err
 	}
-	equal, err := old.equals(ctx, v, 0)
+	equal, err := old.returnsAs(ctx, v)
 	if err != nil || !equal || last.Tuple == nil {
 		return equal, err
 	}
