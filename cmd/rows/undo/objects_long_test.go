@@ -17,6 +17,8 @@ func TestUndoDDLOfConfiguredExtension(t *testing.T) {
 		{name: "rows and grants", setup: setup, accident: []string{"drop extension units"}},
 		{name: "some rows", setup: "create extension units", accident: []string{"drop extension units"}, table: "units", where: "id = 1",
 			reports: "initial rows of extension units"},
+		{name: "a user's index", setup: "create extension units; create index by_size on units (size)",
+			accident: []string{"drop index by_size; delete from units"}, refusal: "by_size", reports: "by_size"},
 	})
 }
 

@@ -258,6 +258,9 @@ func (c *comparison) compare(ctx context.Context, db pg.Oid, run []*rowchange.Tr
 
 // markLosses records what an undo cannot restore of an object that the run from a transaction on has changed.
 func (c *comparison) markLosses(old *Object, before, after Snapshot, first pg.TransactionID) {
+	if after[old.ID] == nil && after[old.Whole] != nil && after[old.Extension] != nil {
+		old.Internal = false // a part of an extension's table was dropped alone, so CREATE EXTENSION will not bring it back
+	}
 	if old.Kind == "attribute" && after[old.Whole] != nil {
 		old.Irrecoverable = partOfValues
 	} else if c.interfered[old.ID] != nil && !old.Internal {
