@@ -59,18 +59,20 @@ func (a *appender) planAddition(ctx context.Context, c column) error {
 }
 
 // additionQuery takes the text of a witness's value, the witnesses, and tests whether v is the proposed value and the
-// default. It returns whether half of them have the proposed value, and whether most have NULL or the default. Without
-// witnesses it returns no row.
+// default. It returns whether half of them have the proposed value, whether most have NULL or the default, and whether
+// both of those occur. Without witnesses it returns no row.
 const additionQuery = `
 	SELECT 2 * pg_catalog.count(*) FILTER (WHERE %[3]s) >= pg_catalog.count(*),
 	       pg_catalog.count(*) FILTER (WHERE v IS NULL) > pg_catalog.count(*) / 2,
-	       pg_catalog.count(*) FILTER (WHERE %[4]s) > pg_catalog.count(*) / 2
+	       pg_catalog.count(*) FILTER (WHERE %[4]s) > pg_catalog.count(*) / 2,
+	       pg_catalog.bool_or(v IS NULL) AND pg_catalog.bool_or(v IS NOT NULL AND %[4]s)
 	FROM (SELECT %[1]s FROM %[2]s) witnesses (v)
 	HAVING pg_catalog.count(*) > 0`
 
 // checkAddition settles the value of an added column. The application may have updated any witness, so:
 //
 //   - The proposed value holds if at least half still have it.
+//   - If some have NULL and others the default, either may be the older value, and neither holds.
 //   - NULL holds if most have it. The default was set afterwards.
 //   - The default holds if most have it, or if it is volatile, so that no value could be reproduced.
 //   - Otherwise the migration filled the column in a way that is not known.
@@ -92,9 +94,12 @@ func (a *appender) checkAddition(ctx context.Context, c addition) error {
 		return err
 	}
 	halfProposed, mostNull, mostDefault := rows[0][0] == "t", rows[0][1] == "t", rows[0][2] == "t"
+	ambiguous := rows[0][3] == "t"
 	switch {
 	case halfProposed:
 		return nil
+	case ambiguous:
+		return a.cannotConvert(c.column, "some of the remaining rows have NULL, and others its default")
 	case mostNull && c.proposed == "":
 		a.added = append(a.added, transfer{c.column, "NULL"})
 		_, err := a.count(ctx, fmt.Sprintf("ALTER TABLE %s ADD %s %s DEFAULT NULL", staged, c.quoted(), c.typ))

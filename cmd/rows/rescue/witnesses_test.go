@@ -37,6 +37,8 @@ func TestWithoutHistory_Slow(t *testing.T) {
 		{"added", added + reset + "update a set z = 6 where id > 2", "append", "(4,40,5) (5,20,5)"},
 		{"added_to_empty", "delete from a; alter table a add z text[] default '{''}'; alter table a alter z drop default", "append", "(4,40,{'})"},
 		{"added_null", "alter table a add z int;" + reset, "append", "(4,40,) (5,20,)"},
+		{"null_or_default", "alter table a add z int;" + reset + "update a set z = 6 where id > 1", "append", refused},
+		{"default_or_null", added + repack + "update a set z = null where id > 1", "append", refused},
 		{"added_rewritten", added + repack + "update a set z = 0 where id = 1", "append", "(4,40,5) (5,20,5)"},
 		{"added_unrecorded", added + reset + repack, "append", refused},
 		{"added_serial", "alter table a add z serial", "append", "(4,40,4) (5,20,5)"},
