@@ -44,7 +44,8 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 			return &Transaction{XID: c.XID, Branch: now.At.Branch, Start: c.Start, End: c.End, Time: c.Time}, err
 		}
 	}
-	// The user named no lineage, so the search of all lineages decides. If that finds nothing either, keep the error of
+	// The user named no lineage, so the search of all lineages decides, even after a success: a commit from before a
+	// branch was restored belongs to its earlier lineage. If that search finds nothing either, keep the error of
 	// parentCommit, which says why main lacks the transaction.
 	if branch == 0 {
 		if other, failure := s.Pages.Resolve(ctx, pageapi.Target{XID: &xid, Anywhere: true}); err == nil || !missing(failure) {
@@ -59,6 +60,7 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 }
 
 // commitIn picks a transaction's commit from the records around the position that its xid was resolved to.
+// Resolve moves a position within a DROP DATABASE to before it, which is how the transaction's record can be missing there.
 func commitIn(r *pageapi.Resolution, xid pg.TransactionID) (pageapi.Commit, error) {
 	for _, e := range r.Around {
 		switch {
@@ -87,6 +89,7 @@ func (s *Source) parentCommit(ctx context.Context, now *pageread.Moment, xid pg.
 		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d has not committed: it is in progress, prepared or rolled back, or its commit has not been received yet", xid)
 	}
 	// The start of the retained history is unknown, so step back to any LSN at which it had not committed.
+	// The first function accepts any such bounds, so SearchBack does not narrow them; ParentCommits searches between them.
 	before, end, err := pageread.SearchBack(now.LSN, func(_, _ pg.LSN) bool { return true }, func(lsn pg.LSN) (bool, error) {
 		m, err := s.moment(ctx, branch, lsn)
 		if err != nil {

@@ -61,7 +61,7 @@ func (r *valueReader) print(ctx context.Context, d *timeline.Definition, t heap.
 	for i, v := range values {
 		const overhead, compressed, sizeMask = 100, 2, 1<<30 - 1
 		switch a := &d.Attributes[i]; {
-		case v == nil || a.Hidden:
+		case v == nil || a.Hidden: // a hidden column is dropped or virtual
 			values[i] = nil
 		case a.External(v):
 			r.bytes += int(binary.LittleEndian.Uint32(v[2:])) // va_rawsize
@@ -212,7 +212,7 @@ func (r *valueReader) printerFor(ctx context.Context, d *timeline.Definition, a 
 		}
 		d = next
 	}
-	if d.Ended.End == 0 {
+	if d.Ended.End == 0 { // no commit in the window has ended this definition
 		return r.printerAt(ctx, r.After.LSN)
 	}
 	return r.earliestPrinter(ctx, d, a)
@@ -220,6 +220,8 @@ func (r *valueReader) printerFor(ctx context.Context, d *timeline.Definition, a 
 
 // earliestPrinter returns the clone at the start of the window, or else a running one, in which the types of some
 // columns are as at the end of a definition. Failing that, it starts one there.
+//
+// Built-in types never change. Another type will do if the needed shape is Within it: equal, apart from further enum labels.
 func (r *valueReader) earliestPrinter(ctx context.Context, d *timeline.Definition, columns ...tabledef.Attribute) (_ *stored.Printer, err error) {
 	shape := func(at pg.LSN, typ pg.Oid) tabledef.Shape {
 		if r.shapes[at] == nil {

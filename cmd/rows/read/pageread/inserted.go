@@ -14,7 +14,7 @@ import (
 // it, so a page that only saw updates and deletions can be skipped.
 
 // InsertedInto returns those of some heap blocks that may have got new rows in a range, as opposed to new versions of rows.
-// It reads no page.
+// It reads no page. The result is not nil, so that a caller can cache it and tell "none" from "not yet known".
 func (l Lineage) InsertedInto(ctx context.Context, file pg.RelFileLocator, blocks []pg.BlockNumber, r mvcc.Range) ([]pg.BlockNumber, error) {
 	const parallelRequests = 16
 	inserted := make([]bool, len(blocks))
@@ -23,6 +23,7 @@ func (l Lineage) InsertedInto(ctx context.Context, file pg.RelFileLocator, block
 	for i, block := range blocks {
 		group.Go(func() error {
 			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
+			// The versions come newest first, until the function returns false.
 			return l.Versions(ctx, key, r.Until, func(end pg.LSN, record string) bool {
 				if end <= r.After {
 					return false
@@ -45,6 +46,7 @@ func (l Lineage) InsertedInto(ctx context.Context, file pg.RelFileLocator, block
 }
 
 // mayInsert also holds for a version whose record is unknown.
+// A page image that was logged for hint bits changes no row.
 func mayInsert(record string) bool {
 	if strings.HasPrefix(record, "Heap") {
 		return strings.Contains(record, "INSERT")

@@ -63,6 +63,7 @@ func (r row) hash(column string) uint64 {
 }
 
 // digest adds the values of a row, except for some columns, to the definition of an object, which may be nil.
+// The definition is a sum of hashes, so that the order of the rows does not matter.
 func (r row) digest(o *Object, except ...string) {
 	for i := 0; o != nil && i < len(r.columns); i++ {
 		if !slices.Contains(except, r.columns[i]) {
@@ -89,6 +90,8 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 		}
 	}
 	s := Snapshot{}
+	// Schemas, relations and types come before what they contain, so that a part finds its whole. The columns in describing
+	// are read for other uses, and do not count towards a definition.
 	for _, c := range catalogs {
 		columns := strings.Join(append([]string{c.Name, c.Schema, c.parent, c.owner, c.ACL, c.compare}, describing[c.OID]...), " ")
 		if c.OID != attributes && c.kind != "membership" {
@@ -112,7 +115,9 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 	// An invalid index is not restored. Which index is the replica identity or the clustering index counts towards the
 	// definition of its table.
 	scan(pgIndex, "indisvalid indcheckxmin indexrelid indrelid indisreplident indisclustered", func(r row) {
-		marked := stamped && r.number("indcheckxmin") != 0 // it is valid in a private clone: see sortorder.Mark
+		// A clone or branch marks indexes as invalid if its machine may sort text in another order, and is then stamped. Such
+		// an index counts as valid, as it is in the private clone that pg_dump reads; see sortorder.Mark.
+		marked := stamped && r.number("indcheckxmin") != 0
 		if o := s[ID{Relations, r.number("indexrelid"), 0}]; o != nil && r.number("indisvalid") == 0 && !marked {
 			o.Internal = true // pg_dump omits it
 			if o.constraint != nil {

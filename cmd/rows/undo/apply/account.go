@@ -91,6 +91,7 @@ func (p *Program) account(db database) (bool, error) {
 
 // writtenSince returns the numbers of the staged rows that are not where and as the plan left them. Equal rows without a
 // key are paired at will, so there it returns all or none.
+// Rows to insert have no version in the table that others could have written.
 func (s *step) writtenSince(db database) (numbers []int64, _ error) {
 	if s.role != roleTarget || (!s.Has(plan.Update) && !s.Has(plan.Delete)) {
 		return nil, nil

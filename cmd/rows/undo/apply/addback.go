@@ -10,6 +10,7 @@ import (
 // difference: if the transactions took it from 10 to 0 and it is 3 now, it becomes 13. See reversal in match.go.
 
 // addBackName returns the name of a column for plan.Options.AddBack, or "" if a difference cannot be added to it exactly.
+// The row has other values by now, so it must be found by a key that does not include the column.
 func (s *step) addBackName(c column) string {
 	exact := slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, c.base)
 	if !exact || c.old < 0 || c.filled || c.generated || s.key == nil || slices.Contains(s.key.child.columns, c.number) {

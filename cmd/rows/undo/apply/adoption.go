@@ -67,6 +67,7 @@ func (s *step) carries(d side) bool {
 }
 
 // rejectStrangers makes conflicts of the rows that would refer to other rows, or to another table, than they did.
+// A foreign key is contested if some of its keys have had several tenures, and retargeted if it leads elsewhere now.
 func (all steps) rejectStrangers(s *step) (sql string) {
 	for _, k := range s.foreignKeys {
 		if k.contested != nil && s.addsKeys(k.child) {
@@ -148,7 +149,7 @@ func (s *step) forfeitsKey(d side) string {
 // search.
 func (all steps) rejectAdopting(s *step) (sql string) {
 	for _, k := range s.foreignKeys {
-		if !s.addsKeys(k.parent) || !s.removesKeys(k.parent) {
+		if !s.addsKeys(k.parent) || !s.removesKeys(k.parent) { // no key can change hands
 			continue
 		}
 		query := fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", s.reused(k), all.newerChildren(s.program, k), k.compare("b", "c", k.operators))
@@ -182,7 +183,7 @@ func (s *step) madeReferences(k *constraint, condition string) string {
 // r.
 func (all steps) newerChildren(p *Program, k *constraint) string {
 	newer := anyOf(p.atStart.precedes("c.writer"), "c.rel IN ("+rewrittenTables+")")
-	if k.abandoned {
+	if k.abandoned { // some references with the xmins of the transactions themselves are not undone
 		newer = anyOf(newer, "c.writer IN "+p.members())
 	}
 	var stays, remaining string

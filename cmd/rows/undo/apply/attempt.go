@@ -97,7 +97,7 @@ func (d database) attempt(locks tableLocks, work func() error) error {
 		if err != nil {
 			return err
 		}
-		if excluded && slices.Contains(raceStates, e.Code) {
+		if excluded && slices.Contains(raceStates, e.Code) { // no writer can have caused it, so it would happen again
 			return failure
 		}
 		if err := d.exec(block(backOff(session.Literal(e.Message), session.Literal(e.Detail)))); err != nil {

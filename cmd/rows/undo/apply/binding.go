@@ -53,6 +53,7 @@ func (s *step) bind() {
 		if f := element(former, c.new); c.missing == nil && f.Added && f.Type == c.typ { // a rewrite clears attmissingval
 			c.missing = f.Missing
 		}
+		// The history lists added columns by number, which holds only for the table that it saw at its end.
 		if s.now.oid == formatOID(s.Conversion.Today) {
 			c.added = s.Conversion.Added[c.number]
 		}

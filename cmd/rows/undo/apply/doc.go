@@ -35,10 +35,25 @@
 // column.old and column.new are the indexes of the batch's columns that have its old and new values, or -1. A column is
 // touched if an update of the transactions changed it, and carried if planned rows have its value after the undo.
 // column.slot is the suffix of its fields in the temporary tables.
+// A column is restored if the program adds it or gives it its old type back. column.missing is the value that existing
+// rows got when it was added. Batch.Returned lists the updated rows that were deleted and inserted again on the way.
 //
 // A constraint is checked by joining subqueries that return the keys of a side as k0, k1 and so on (keys.go). current
 // has the keys in the table, and before and after have those of the planned rows. A former foreign key is one that
 // existed at the time of the transactions, whether or not the destination has it.
+// A step adds keys to a side if its writes may give it new ones, and removes keys if they may take some away. A constraint
+// is tolerant if old rows may violate it, since it was NOT VALID. table.go defines the other properties of constraints.
+//
+// # Fields of the Program
+//
+//   - schedule has the objects that the destination lacks. before and after are the PL/pgSQL that restores them, ahead of
+//     the rows (tables and columns) and following them. before is empty if no DDL precedes the rows.
+//   - atNow and atStart are snapshots at the history's end and before the first of the transactions. precedes(xmin) tests
+//     whether another transaction wrote a row after that position.
+//   - stale is empty, or says why the history is stale. Options.Forked says that the destination has left the history.
+//   - probe is an empty transaction on the destination. Its arrival shows that the history follows that server.
+//   - revived has the foreign keys that the program restores on tables which were not dropped.
+//   - plan.Narrowed says that the user has named tables. With plan.Options.TrustKeys, a key always means the same row.
 //
 // # The temporary tables
 //
@@ -51,6 +66,19 @@
 //
 // A staged row with a refusal is in conflict whatever the table holds. A planned row is unseen if it was written after
 // the history's end. conflictsTable lists the rows in conflict and the merged ones, by step and n.
+//
+// These columns tell what other transactions have done. The name untouched has one meaning in each table.
+//
+//	untouched, staged    the xmin to expect: that of the row's last version in the history
+//	untouched, planned   true if the row has that xmin, and the history shows no other writer
+//	version, planned     the xmin that the row has
+//	same, planned        false for a row to delete that no longer has all its new values
+//	changed              a bit for each column that is to get its old value back
+//	written, staged      a bit for each column that another transaction wrote afterwards
+//	stuck                a bit for each column with a change that cannot be reverted; NULL if there is none
+//
+// A staged row's old values were in use between the positions valid_from and valid_until. If the program's own DDL
+// rewrites a table, its xmins tell nothing any more; rewrittenTables lists those tables (rewrite.go).
 //
 // # The program
 //

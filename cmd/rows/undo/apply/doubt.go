@@ -60,6 +60,7 @@ func (s *step) refuseRewritten() string {
 	if files == nil {
 		return ""
 	}
+	// A conversion is harmless in a column that gets no old value back, and in a key for which the user vouches.
 	exempt := s.columns(func(c column) bool {
 		trusted := s.program.plan.Options.TrustKeys && s.key != nil && s.key.child.covers(c)
 		return trusted || c.generated || (!c.touched && !s.Has(plan.Insert))

@@ -124,7 +124,7 @@ func (s *step) describeKeys(f *blocking.Findings) {
 		case k.child.root != s.now.oid, k.child.bound != "", k.child.predicate != "":
 		case k.foreign:
 			f.References = append(f.References, blocking.Reference{Child: child, Parent: key(k.parent.root, k.parent.columns...)})
-		case k.sortable:
+		case k.sortable: // a unique index with the default equality
 			f.Unique = append(f.Unique, child)
 		}
 	}

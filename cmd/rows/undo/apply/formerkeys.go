@@ -57,6 +57,8 @@ func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all st
 //   - The child's step gets it if no present foreign key stands for it, if it has tenures, or if it is retargeted.
 //   - The parent's step gets it if no present foreign key stands for it, and both tables have rows in the undo. Only
 //     then does it keep its side parent, which links the two steps.
+//
+// unenforced keeps the parent's side even if that has no rows in the undo, so that the parents are locked and checked.
 func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *plan.Reference, from, to *step) (err error) {
 	key, equals := to.keyColumns(r.Parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.Child.Key))
 	k := &constraint{

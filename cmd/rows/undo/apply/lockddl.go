@@ -23,6 +23,7 @@ func (p *Program) objectLocks() (locks tableLocks) {
 }
 
 // ddlLocks match statements as pg_dump writes them, and capture the tables. The first match counts.
+// CREATE INDEX needs only SHARE, but gets the next stronger mode, since each lockLevel must include the lower ones.
 var ddlLocks = []struct {
 	pattern *regexp.Regexp
 	level   lockLevel
@@ -49,11 +50,12 @@ func ddlPattern(text string) *regexp.Regexp {
 	return regexp.MustCompile(`(?s)^\s*` + strings.NewReplacer("{name}", name, "{table}", `((?:ONLY )?`+name+`\.`+name+`)`).Replace(text))
 }
 
-// locksOfDDL returns the locks that some statements take. One that it misses only makes the attempt fail if it is busy.
+// locksOfDDL returns the locks that the statements for one object take. A lock that it misses is taken when its statement
+// runs; if the table is busy then, the attempt is repeated.
 func locksOfDDL(sql string) (locks tableLocks) {
 	for statement := range strings.SplitSeq(sql, ";\n") {
 		if routinePattern.MatchString(statement) {
-			break // the statements of its body do not run
+			break // the split has cut up its body, whose statements do not run; the rest concerns the same routine
 		}
 		for _, d := range ddlLocks {
 			match := d.pattern.FindStringSubmatch(statement)

@@ -46,7 +46,7 @@ const (
 // left out. They check the permission again, since a script may run under another role than the one that checkMark saw.
 // Without a mark, they fail if the undo relies on later changes (reliance.go).
 func (p *Program) mark(whole string) string {
-	if p.plan.Unreverted {
+	if p.plan.Unreverted { // an earlier merge left columns as they were, and so does this undo
 		whole = "false"
 	}
 	emit, ok := undomark.Emit(p.plan.Outline.XIDs(), p.plan.Scope, whole)

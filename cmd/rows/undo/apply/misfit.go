@@ -57,6 +57,7 @@ func (s *step) rejectByCheck(k *constraint) string {
 
 // rejectRivals makes conflicts of all planned rows that would have the same key in a unique index. That cannot happen
 // to rows that were in that index together, and cannot be foreseen if the key includes a default.
+// The index must be sortable, which means unique by the default equality, since PARTITION BY compares with that.
 func (s *step) rejectRivals(k *constraint) string {
 	p := s.program.plan
 	coexisted := k == s.key && len(s.Table.Key) > 0 && len(p.Outline.Set.Transactions) == 1 && !p.RanDDL

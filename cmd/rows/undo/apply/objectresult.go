@@ -93,7 +93,7 @@ func (p *Program) removableRows() (rows int64) {
 // reportFailures follows the last statement of the program. It moves the objects whose statements failed from Restored
 // to LeftOut.
 func (p *Program) reportFailures(db database, r *report.Report) error {
-	if p.schedule.Before == "" {
+	if p.schedule.Before == "" { // those statements create the table of failures
 		return nil
 	}
 	rows, err := session.Query(db.ctx, db.conn, "TABLE "+objectplan.Failures)

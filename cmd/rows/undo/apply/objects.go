@@ -88,7 +88,7 @@ func (p *Program) irrecoverable() (list []report.LeftOut) {
 
 // restoredAll is a condition that holds after the statements of prepareObjects, unless one of them failed.
 func (p *Program) restoredAll() string {
-	if p.schedule.Before == "" {
+	if p.schedule.Before == "" { // those statements create the table of failures
 		return "true"
 	}
 	return notExists(objectplan.Failures, "true")

@@ -41,7 +41,7 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(p.encoding)); err != nil {
 		return nil, err
 	}
-	if p.plan.DatabaseOID != 0 {
+	if p.plan.DatabaseOID != 0 { // otherwise nothing is selected, and there is no database to check
 		if p.probe, err = p.plan.Guard.SendProbe(ctx, conn, p.begin()); err != nil {
 			return nil, err
 		}
@@ -68,6 +68,7 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 		return nil, err
 	}
 	if p.before != "" {
+		// The trial: inspect has set p.before to the DDL that must precede the rows.
 		restore := block(p.refuseObjectTriggers() + p.before + sqlscript.UseFixedSettings)
 		if err := db.attempt(p.objectLocks(), func() error { return db.exec(restore) }); err != nil {
 			return nil, err
@@ -111,7 +112,7 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 	if p.before, p.after, err = p.prepareObjects(db.ctx, db.conn); err != nil {
 		return nil, err
 	}
-	if err := p.compareTraits(db); err != nil {
+	if err := p.compareTraits(db); err != nil { // notes what differs but is not restored, such as an extension's version
 		return nil, err
 	}
 	if err := p.restoreProperties(db); err != nil {
@@ -124,6 +125,7 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 		}
 		found = append(found, t)
 	}
+	// A materialized view to refresh is locked under its present name, if it still exists.
 	for _, b := range p.plan.Refreshed {
 		names, err := session.Query(db.ctx, db.conn, "SELECT oid::regclass FROM pg_class WHERE oid = $1::oid", formatOID(b.Table.OID))
 		if err != nil {
@@ -187,10 +189,11 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*t
 		if slices.ContainsFunc(p.steps, func(other *step) bool { return other.now.oid == s.now.oid }) {
 			return s.refuse("several tables of the name %s have lost rows", s.now.name)
 		}
-		all.findAbandoned(s)
-		if err := s.noteNamesake(ctx, conn); err != nil {
+		all.findAbandoned(s)                              // which references of the transactions stay depends on the roles
+		if err := s.noteNamesake(ctx, conn); err != nil { // notes if another table has taken this one's name
 			return err
 		}
+		// A part is a type, such as an enum, whose texts would change their meaning with its definition.
 		if slices.ContainsFunc(s.now.columns, func(c column) bool { return len(c.parts) > 0 }) {
 			condition, err := sqlscript.SameResult(ctx, conn, s.now.typesQuery())
 			if err != nil {

@@ -123,11 +123,12 @@ func (p *projection) source(c *column) int {
 // only if its partition still exists, no earlier undo may have restored it, and no migration casts doubt on its values.
 func (p *projection) refusal() []byte {
 	for _, oid := range p.row.Leaves {
-		if p.now.expired[oid] {
+		if p.now.expired[oid] { // the partition is gone, and has no successor
 			return misfitReason(fmt.Sprintf("partition %s has been dropped or detached since", p.Leaves[oid])).text()
 		}
 	}
 	switch state := p.row.State; {
+	// That the row was not found among an earlier undo's inserts proves its absence only if the batch is Accounted.
 	case p.row.Fate == rowtrace.RowNotRestored && !p.Accounted:
 		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
 	case state == rowlife.Pending:

@@ -25,7 +25,7 @@ func (p *Program) checkSuccessorAccess() string {
 
 // restoreProperties adds the grants and settings that a successor lacks to the program.
 func (p *Program) restoreProperties(db database) error {
-	if p.undoneAsAWhole() {
+	if p.undoneAsAWhole() { // an earlier undo restored them, so what is missing has been removed since
 		return nil
 	}
 	for _, lost := range p.plan.Properties.Of(plan.PropertyGrant, plan.PropertySetting) {

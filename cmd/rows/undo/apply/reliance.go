@@ -18,6 +18,7 @@ import (
 const relianceNote = "this undo relies on later changes; an undo script for those must be written after this undo has run"
 
 // relies returns an SQL condition that holds if the program relies on later changes. It follows findConflicts.
+// plan.Unfilled says that a row which lost a column has been deleted since, and so is not filled.
 func (p *Program) relies() string {
 	tests := []string{fmt.Sprint(p.foundGone() || p.plan.Unfilled)}
 	for _, s := range p.steps {

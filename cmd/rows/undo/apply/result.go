@@ -151,6 +151,7 @@ func (d database) addRemedies(r *report.Report, s *step) error {
 	}
 	misfits, conflicts := counts[0], counts[1]
 	if reload := s.program.plan.PairedReload(s.Table.OID); reload != nil && conflicts > 0 {
+		// The transactions dropped the table and loaded it again. These lost rows may live on as loaded ones with their keys.
 		r.Unproven += reload.Unproven
 	}
 	if misfits > 0 {

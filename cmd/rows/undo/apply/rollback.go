@@ -63,7 +63,7 @@ func (p *Program) returnsWithType(o *objects.Object) bool {
 
 // rejectMismatchedRecords makes conflicts of the records that would not match the schema, unless they are back already.
 func (p *Program) rejectMismatchedRecords() (sql string) {
-	if p.plan.Narrowed() {
+	if p.plan.Narrowed() { // the user has named the table of the records
 		return ""
 	}
 	for _, r := range p.rollbacks() {

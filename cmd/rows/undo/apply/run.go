@@ -131,6 +131,7 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 			return db.exec(block(doubts + checkSettings))
 		}
 		if why == toRehearse {
+			// Count the rows that return without a parent under NOT VALID keys. More in a later run suggest a deleted parent.
 			orphans, err := session.Query(db.ctx, db.conn, "SELECT "+p.steps.countOrphans())
 			if err != nil {
 				return err

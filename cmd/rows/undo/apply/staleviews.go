@@ -94,6 +94,7 @@ func (p *Program) noteStaleViews(ctx context.Context, views []readingView) error
 	}
 	for _, v := range views {
 		old := before[v.oid]
+		// A stale history cannot rule out a later refresh.
 		filled := old == nil || old.File.Rel != v.file || p.stale != ""
 		if !filled {
 			err := outline.Source.Pages.ChangedBlocks(ctx, outline.Now, start, []pg.RelFileLocator{old.File}, func(pg.RelFileLocator, []pg.BlockNumber) error {

@@ -117,7 +117,7 @@ var identityPattern = ddlPattern(`.*?ALTER TABLE {table}\s+(?:REPLICA IDENTITY|A
 // filling itself, since the subscriber has kept the column. It would lose other changes, so a step that has both gets no
 // identity.
 func (s *step) lendIdentity() string {
-	if s.found.oid == "" {
+	if s.found.oid == "" { // the program creates the table, which has no rows to update or delete
 		return ""
 	}
 	restored := slices.ContainsFunc(s.program.schedule.Statements, func(sql string) bool {

@@ -12,6 +12,9 @@ import (
 // catalogs.
 
 // table is the current definition of a table or partition tree. Its texts are SQL, except where noted.
+//
+// expired has the partitions that held rows of the batch, and have been dropped or detached since. True means that those
+// rows are conflicts. False means that the partition or the table has a successor, which may take them.
 type table struct {
 	oid         string // empty if the destination has no such table
 	name        string
@@ -23,7 +26,7 @@ type table struct {
 	triggers    []string        // descriptions of the triggers and rules that fire in a replica session
 	checks      []*constraint   // their child is the rows that violate them
 	virtual     []string        // select list items for its virtual generated columns
-	expired     map[pg.Oid]bool // partitions of the batch that it no longer has; false if there is a successor
+	expired     map[pg.Oid]bool // see above
 	partition   bool            // it is a partition itself
 	queries     []string        // that returned this definition
 }
@@ -58,7 +61,7 @@ type column struct {
 
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
 
-// typed converts a text expression to the column's type.
+// typed converts a text expression to the column's base type. A domain might reject the NULL of a value that is not staged.
 func (c column) typed(text string) string { return "(" + text + ")::" + c.base + c.collate }
 
 // constraint compares the keys of two sets of rows, its sides. There are four kinds:
@@ -67,6 +70,16 @@ func (c column) typed(text string) string { return "(" + text + ")::" + c.base +
 //   - A former foreign key is one from the history, which PostgreSQL does not enforce; see formerkeys.go.
 //   - A unique or exclusion index: both sides are the same, and no two rows may match.
 //   - A check has only a child, whose predicate selects the rows that violate it.
+//
+// Four fields keep a child from passing to another parent that has the same key:
+//
+//   - contested says when each key meant which row. An old reference is a conflict if its key would mean another one.
+//   - unenforced is the parent of a former key that no present one stands for, so that the program locks and checks those
+//     parents too. The field parent of a former key is the same side, but is empty unless the undo has rows of that table.
+//   - retargeted makes all old references conflicts, since nothing shows that the new target's keys mean the same rows.
+//   - abandoned widens the search for newer children, which keep a parent from handing its key back. It normally skips rows
+//     with the xmin of an undone transaction. But such a row's reference may stay: if the undo leaves its table out, if the
+//     transactions created that table, or if their update hides another transaction's write.
 type constraint struct {
 	name          string
 	foreign       bool
@@ -88,7 +101,7 @@ type constraint struct {
 	identifies    bool // it is unique on plain columns that are NOT NULL, over the whole table
 }
 
-// side is the rows that one end of a constraint applies to.
+// side is the rows that one end of a constraint applies to. A side without a root is absent.
 type side struct {
 	root      string   // OID of the table or the root of its partition tree
 	from      string   // the FROM item of the table or partition that has the constraint

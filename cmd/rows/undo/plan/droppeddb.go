@@ -135,7 +135,7 @@ func (o *Outline) findSuccessor(ctx context.Context) (err error) {
 			return err
 		}
 		switch {
-		case before != 0, after == 0:
+		case before != 0, after == 0: // this undo did not create the database
 		case after == d.Successor:
 			d.Rebuilt = true
 		default:

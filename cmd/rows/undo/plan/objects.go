@@ -40,7 +40,7 @@ type Restoration struct {
 // readObjects precedes the rows. It reads today's objects, and the definitions of those to restore.
 func (p *planner) readObjects(ctx context.Context) error {
 	o, d := p.Restoration, p.Outline.Objects
-	if d.DatabaseOID == 0 {
+	if d.DatabaseOID == 0 { // no object changed
 		return nil
 	}
 	names, err := p.namesAt(ctx, p.Outline.Now.LSN)

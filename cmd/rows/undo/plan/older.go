@@ -36,7 +36,7 @@ type olderUndo struct {
 	overlaps bool               // it names selected transactions too
 
 	concerned map[tableID]bool // a cache of inScope
-	met       encounters
+	met       encounters       // the rows that both X and Y wrote
 }
 
 // readOlderUndos sets planner.claims, planner.older and Restoration.Incomplete.
@@ -95,7 +95,7 @@ func xidFlag(xids []pg.TransactionID) string {
 func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderUndo, error) {
 	set := p.Outline.Set
 	others := slices.DeleteFunc(slices.Clone(mark.Undoes), set.Contains)
-	if !mark.Standing {
+	if !mark.Standing { // it has been undone, and relies on nothing any more
 		return nil, nil
 	}
 	commits, err := p.Outline.Source.Pages.CommitsOf(ctx, pageapi.Position{Branch: p.Outline.Now.Branch, LSN: mark.End}, others)
@@ -145,7 +145,7 @@ func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*ob
 			return nil, err
 		}
 	}
-	if len(u.undid) == 0 {
+	if len(u.undid) == 0 { // there is no X outside of the selection
 		return missed, nil
 	}
 	search, err := p.newClaimSearch(u)

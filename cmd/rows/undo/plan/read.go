@@ -167,6 +167,7 @@ func (p *planner) review(changes *rowchange.Report) error {
 		}
 	}
 	p.Batches = written
+	// If no table is repaired, a refresh would not bring the view's old rows back.
 	if len(p.Refreshed) > 0 && p.Empty() && p.AlreadyUndone == 0 {
 		return p.Refuse(p.Refreshed[0], "%s is a materialized view, which can only be refreshed", p.Refreshed[0].Table)
 	}

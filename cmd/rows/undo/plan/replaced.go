@@ -43,6 +43,7 @@ func (s *spooler) noteLostReplacement(r *resolved) {
 }
 
 // applyLostReplacements makes a conflict of a row that would return under the key of a later, lost replacement.
+// A row that others have inserted again is not absent, and need not return.
 func (b *Batch) applyLostReplacements(row *Row) {
 	absent := row.Fate == rowtrace.RowDeleted || row.Fate == rowtrace.RowNotRestored
 	if len(b.lostReplacements) == 0 || row.Action != Insert || row.State != rowlife.Pending || !absent {

@@ -46,7 +46,8 @@ type Row struct {
 	Xmin   pg.TransactionID
 	Writer pg.TransactionID // another transaction that wrote it, or 0
 
-	// The positions between which its old values were in use, as Plan.Offset returns them.
+	// The positions between which its old values were in use, counted from the start of the first selected commit.
+	// They tell which parent an old reference meant, and which migrations the values have missed.
 	ValidFrom, ValidUntil int64
 
 	Marks  []byte   // by column of Batch.Table
@@ -124,6 +125,7 @@ func (r *RowReader) Next() (*Row, error) {
 	r.row.parseHead(fields[headField])
 	r.row.Marks = fields[marksField]
 	r.row.values = fields[valuesField:]
+	// A deleted row is in conflict if others deleted the row that took its key. That is known only once all are in the file.
 	r.batch.applyLostReplacements(&r.row)
 	return &r.row, nil
 }

@@ -52,7 +52,7 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(p.Outline.Set.Transactions) > 1 {
+	if len(p.Outline.Set.Transactions) > 1 { // only then can another commit come between them; see masksWriter
 		if p.AtStart, err = p.SnapshotAt(ctx, p.Outline.Set.First().Start); err != nil {
 			return nil, err
 		}
@@ -260,14 +260,14 @@ func (s *spooler) write(r *resolved) error {
 	if selected {
 		b.Selected++
 		if action != Update && !s.SelectsTable(b.Table) {
-			b.alone[c.Table.OID] = c.Table
+			b.alone[c.Table.OID] = c.Table // it may be half of a move between partitions; see review
 		}
 	}
 	b.Rows++
 	s.noteRecord(b, c)
 	b.sample.add(r)
 	if r.State == rowlife.Gone && slices.ContainsFunc(c.Table.Columns, func(c rowchange.Column) bool { return c.Dropped }) {
-		s.Unfilled = true
+		s.Unfilled = true // the deleted row does not get its dropped column back
 	}
 	b.Actions[action]++
 	if action == Update && c.Link.Returned() {

@@ -70,7 +70,7 @@ func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error
 	refused.Running.Limit = 0 // a trial lists no rows
 	s := &search{runner: r, refused: refused}
 	switch {
-	case r.Destination == nil:
+	case r.Destination == nil: // a rehearsal
 	case refused.Running.Stale != "" || refused.Running.Forked:
 		s.how = forecasting
 		s.NeedsDestination = true
@@ -104,7 +104,9 @@ func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 		proposals = slices.Insert(proposals, 0, wider)
 	}
 	remaining := s.resolve(ctx, proposals)
-	if refused.SkipTransactions && len(o.Unreverted) > 0 { // without that flag, some of its conflicts may be merged in part
+	// Unreverted lists the columns that a merge cannot revert. --skip-transactions makes conflicts of their rows, which a
+	// plain merge reverts in part. The outcome then does not hold for same, which lacks that flag, so that is tried too.
+	if refused.SkipTransactions && len(o.Unreverted) > 0 {
 		remaining = append(remaining, s.resolve(ctx, []proposal{same})...)
 	} else {
 		remaining = append(remaining, stuck{same, o})
