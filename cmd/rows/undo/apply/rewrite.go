@@ -10,7 +10,10 @@ import (
 
 // The program tells by the xmin of a row whether another transaction has written it. Restoring a column may rewrite its
 // table, which gives all rows the program's own xmin. This file saves what the xmins told before that: for each table,
-// whether any row was newer than the plan, and for each staged row, whether it was untouched.
+// whether any row was newer than the plan, and for each staged row, whether it had the expected xmin.
+//
+// The staged column untouched is that xmin: the one of the row's last version in the history. A row with any other counts
+// as written by another transaction. atNow.precedes tests whether an xmin is newer than the plan.
 
 // saveFiles locks the tables that get columns back, and enters each table or partition into filesTable: its file, by
 // which a rewrite shows, and whether it has rows that are newer than the plan.
@@ -46,15 +49,18 @@ func hidesNewer(d side) string {
 }
 
 // keepUntouched returns statements to run before and after the table gets its dropped columns back. The first copy the
-// key and xmin of each row. The second give a staged row the new xmin if it was untouched by the old one.
+// key and xmin of each row. The second set untouched to a row's new xmin if its old one was the expected one.
 //
-// Only a generated column or one of a constrained domain causes a rewrite. The rows need a key that the table has before.
+// Only a generated column or one of a constrained domain causes a rewrite. That matters to a step that updates or deletes
+// rows. Their TIDs change too, so only a key that the table has before can connect the two xmins. Without one, the rows
+// count as written by others, which may cause needless conflicts but overwrites nothing.
 func (s *step) keepUntouched() (before, after string) {
 	added := func(c column) bool {
 		return !slices.ContainsFunc(s.found.columns, func(f column) bool { return f.name == c.name && f.typ == c.typ })
 	}
 	rewrites := slices.ContainsFunc(s.columns(added), func(c column) bool { return c.userType || c.generated })
-	if !rewrites || s.role == roleParent || s.key == nil || !s.Has(plan.Update) || slices.ContainsFunc(s.columns(s.key.child.covers), added) {
+	writesExisting := s.role == roleTarget && (s.Has(plan.Update) || s.Has(plan.Delete))
+	if !rewrites || !writesExisting || s.key == nil || slices.ContainsFunc(s.columns(s.key.child.covers), added) {
 		return "", ""
 	}
 	versions := fmt.Sprintf("pg_temp.everpage_versions_%d", s.id)
