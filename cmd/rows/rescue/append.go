@@ -124,7 +124,8 @@ func (a *appender) conflict(rows int64, problem string) error {
 	}
 	text := fmt.Sprintf("%d rescued rows %s", rows, problem)
 	if !a.SkipConflicts {
-		return fmt.Errorf("%s, so nothing was written: --skip-conflicts adds the others; without --append and --as all rows go into a new table", text)
+		return fmt.Errorf("%s, so nothing was written: --skip-conflicts leaves them out; "+
+			"without --append and --as all rows go into a new table", text)
 	}
 	a.note(text + "; they were skipped")
 	return nil

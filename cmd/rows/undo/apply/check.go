@@ -76,7 +76,9 @@ func (s *step) noteNamesake(ctx context.Context, conn *pgconn.PgConn) error {
 	}
 	oid, err := namesake(ctx, conn, s.Table)
 	if oid != "" {
-		s.program.note("table %s has been renamed to %s, which the undo writes; the table that is now named %[1]s is another one, and does not get these changes", s.Table, s.tableName())
+		s.program.note("table %s has been renamed to %s, which the undo writes; "+
+			"the table that is now named %[1]s is another one, and does not get these changes; "+
+			`"everpage rescue" with --append and --as can add deleted rows to it`, s.Table, s.tableName())
 	}
 	return err
 }

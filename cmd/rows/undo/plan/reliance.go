@@ -138,8 +138,8 @@ func (s *spooler) reliesOn(u *olderUndo, step rowchange.Step) bool {
 	case step.Kind != rowchange.Delete:
 		return false
 	case x.updated:
-		s.note("rows return to table %s that the undo in transaction %d would have reverted if they had existed; run that undo again",
-			s.current.Table, u.XID)
+		s.note("rows return to table %s that the undo in transaction %d would have reverted if they had existed; "+
+			"repeat the command that made that undo", s.current.Table, u.XID)
 	}
 	return x.inserted
 }
