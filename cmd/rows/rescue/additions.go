@@ -29,7 +29,8 @@ const recordedQuery = `
 	WHERE (attrelid = $1::oid OR attrelid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass)))
 	  AND attname = $2 AND atthasmissing`
 
-// planAddition adds a column to a.additions, and has the rows get its recorded value if it has one.
+// planAddition adds a column to a.additions, and has the rows get its recorded value if it has one. a.added has the
+// newer columns that get an explicit value. The INSERT omits all others, so they get their defaults.
 func (a *appender) planAddition(ctx context.Context, c column) error {
 	rows, err := session.Query(ctx, a.conn, conversion.DefaultQuery, a.today.oid, fmt.Sprint(c.number))
 	if err != nil {

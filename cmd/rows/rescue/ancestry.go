@@ -62,6 +62,7 @@ func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error 
 		return err
 	}
 	key := parent.oldNames(k.Key)
+	// oldNames leaves out the columns that the source lacks.
 	if len(key) < len(k.Key) {
 		return nil
 	}
@@ -107,6 +108,7 @@ const formerParentQuery = `
 // pairParent finds a parent in the source: the table from which the batch fills it, or itself, or else the one that had its
 // name. It returns nil if there is none.
 func (a *ancestry) pairParent(ctx context.Context, k foreignKey) (*pairing, error) {
+	// k.job is the job of this batch that fills the parent, if any.
 	if k.job != nil {
 		return a.pair(ctx, k.job.table, k.parent)
 	}
@@ -134,6 +136,8 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 	if err != nil {
 		return err
 	}
+	// The kinship is original if the parent is the source's table itself. It is traced if the parent is that table, or
+	// took its name after it was dropped.
 	isCopy := parent.kinship != original && parent.past.quoted() != k.parent.quoted()
 	if isCopy || parent.past.isView() {
 		return nil
@@ -142,7 +146,8 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 	if err != nil {
 		return err
 	}
-	// A clone keeps the files that the primary has replaced since.
+	// A clone keeps the files that the primary has replaced since. later.files has the file numbers at the end of the
+	// history.
 	knownFile := later.files[k.parent.file] || (k.job == nil && parent.past.file == k.parent.file)
 	described := later.complete && knownFile && parent.kinship.traced()
 	if !described && !a.TrustKeys {
@@ -187,6 +192,7 @@ func (a *ancestry) stageSuspects(ctx context.Context, k foreignKey, columns []co
 	lacks := func(condition string) string {
 		return fmt.Sprintf("NOT EXISTS (SELECT FROM %s t WHERE %s AND %s)", k.parent.rows(), k.SameKey("t", "p"), condition)
 	}
+	// Unless an earlier job of the batch has filled the parent, a suspect whose key no row has is no conflict.
 	if !a.follows(k.job) { // a missing parent may still come; if not, the foreign key fails
 		if _, err := a.count(ctx, "DELETE FROM "+k.suspects+" p WHERE "+lacks("true")); err != nil {
 			return 0, err

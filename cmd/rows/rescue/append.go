@@ -51,6 +51,7 @@ func (a *appender) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Misfits are rows that missed a migration which cannot be repeated for them. Only staging can leave them out.
 	copyable := a.waiting == "" && len(a.retyped())+len(a.misfits) == 0
 	hasChildren := len(a.today.children) > 0
 	if copyable && !a.mayCompare && !hasChildren && slices.Contains(a.keys, "true") {
@@ -64,6 +65,8 @@ func (a *appender) run(ctx context.Context) error {
 		return fmt.Errorf("table %s has rows and no unique key among the rescued columns, so rows that it still has would be duplicated: %s", a.target(), duplicatesAdvice)
 	}
 	merge := hasRows && len(a.keys) > 0
+	// A survivor is a rescued row that lives on under another key. Witnesses are the rescued rows whose keys the target
+	// still has; they reveal the migrations that the history does not show.
 	checksRelatives := (hasChildren && !a.AllowDuplicates) || (a.isPartition() && a.guardsSurvivors())
 	hasWitnesses := hasRows && a.mayCompare && a.needsWitnesses()
 	if copyable && !merge && !checksRelatives && !hasWitnesses && len(foreignKeys) == 0 {
@@ -80,6 +83,7 @@ func (a *appender) run(ctx context.Context) error {
 	if err := a.keepMissing(ctx, merge, foreignKeys); err != nil {
 		return err
 	}
+	// The table is in a cycle of foreign keys, whose tables appendTogether fills in one statement.
 	if a.waiting != "" {
 		return session.Exec(ctx, a.conn, "ALTER TABLE "+staged+" RENAME TO "+a.waiting)
 	}
@@ -90,6 +94,9 @@ func (a *appender) run(ctx context.Context) error {
 
 // keepMissing deletes the staged rows that are in conflict, except those that an index will reject. With merge, it first
 // deletes those that are present.
+//
+// Lookalikes are rows whose values the target has under another key, and dependents are rows whose parent has been
+// replaced. presentTraits has digests of the present rows' non-key values, which identify no lookalike.
 func (a *appender) keepMissing(ctx context.Context, merge bool, foreignKeys []foreignKey) error {
 	if err := session.Exec(ctx, a.conn, "CREATE TEMPORARY TABLE "+presentTraits+" (digest bytea)"); err != nil {
 		return err
@@ -143,6 +150,7 @@ func (a *appender) copyBlindly(ctx context.Context) error {
 			return fmt.Errorf("table %s may have some of the rescued rows under other keys: %s", a.target(), advice)
 		}
 	}
+	// The target stands for the rescued table, but the history does not show all writes to it.
 	if a.kinship != unrelated && !a.described {
 		a.note("this role cannot check whether " + a.target() + " has rescued rows under other keys")
 	}
@@ -155,6 +163,7 @@ func (a *appender) copyBlindly(ctx context.Context) error {
 
 // copyDirectly copies all rows into the target, without staging them.
 func (a *appender) copyDirectly(ctx context.Context) error {
+	// A migration may have converted the suspected columns, and without staging no witness can tell.
 	var unconfirmed []column
 	for _, i := range a.suspected() {
 		unconfirmed = append(unconfirmed, a.columns[i])
@@ -299,6 +308,7 @@ func (a *appender) insert(ctx context.Context) error {
 // explain adds advice to the error of an INSERT.
 func (a *appender) explain(err error, target string) error {
 	state := sqlscript.State(err)
+	// PostgreSQL has rejected ON CONFLICT, as it does for a table with a deferrable key.
 	if a.SkipConflicts && (state == notInPrerequisiteState || state == featureNotSupported) {
 		return fmt.Errorf("--skip-conflicts cannot be used with %s: rescue into a new table and merge manually: %w", target, err)
 	}

@@ -44,6 +44,8 @@ type layout struct {
 
 // planColumns sets the layout. It fails if a rescued column has no place in the target.
 func (a *appender) planColumns(ctx context.Context) error {
+	// A namesake has the rescued table's name while that lives on under another, as after a migration that copies and
+	// swaps tables. An unrelated target, such as an archive, has had none of its migrations.
 	a.unseenRewrite = a.kinship == namesake
 	if a.kinship.traced() {
 		if err := a.applyMigrations(ctx); err != nil {
@@ -51,6 +53,7 @@ func (a *appender) planColumns(ctx context.Context) error {
 		}
 	}
 	for _, old := range a.table.columns {
+		// a.renamed has today's name for every old column with a counterpart, even if the name is the same.
 		today, ok := a.today.column(a.renamed[old.name])
 		if !ok {
 			return fmt.Errorf("table %s has no column %s: rescue into a new table instead", a.target(), old.quoted())
@@ -90,6 +93,8 @@ func (a *appender) noteAdded() {
 // history's migrations. They do not apply to columns that it lacks, nor to old values while it has files that a
 // migration has replaced.
 func (a *appender) applyMigrations(ctx context.Context) error {
+	// a.basis is the rescued table or the root of its partition tree. A mapping has a column's Old name, which is empty
+	// if it was added since, and its name Today. Each of its Doubts describes old values that cannot be converted.
 	mappings, later, err := a.readMappings(ctx, a.basis)
 	if err != nil {
 		return err

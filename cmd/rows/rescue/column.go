@@ -57,6 +57,7 @@ func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (e
 	if len(t.children) > 0 {
 		return fmt.Errorf("no key identifies the rows of %s.%s and of the tables that inherit from it: rescue them into new tables and merge manually", t.schema, t.name)
 	}
+	// These lists of the report describe the whole table. addColumn adds what concerns the rescued columns.
 	t.needs, t.lacks, t.usedBy = nil, nil, nil
 	for _, typed := range c.typed {
 		if err := c.addColumn(ctx, typed); err != nil {
@@ -135,6 +136,8 @@ func (c *columnRestorer) stage(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// holders lists the rows that have been without their keys. KeyRegained means that such a row has returned with
+	// equal values. TrustKeys is the user's word that keys are never reused.
 	c.unverified = !later.complete && !c.TrustKeys
 	suspect := "NOT " + reference.Has(rowtrace.KeyKept, rowtrace.KeyRegained)
 	if len(c.others) == 0 { // any row with its key would look as if it had returned

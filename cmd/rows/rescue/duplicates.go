@@ -76,6 +76,7 @@ func (a *appender) removePresent(ctx context.Context) (err error) {
 	if err != nil || a.AllowDuplicates {
 		return err
 	}
+	// a.keys has the conditions from keysQuery.
 	unidentified, err := a.exists(ctx, staged+" WHERE NOT (("+strings.Join(a.keys, ") OR (")+"))")
 	if unidentified {
 		return fmt.Errorf("the unique indexes of %s are partial, or the rescued rows have NULL in them, so rows that were updated since would be duplicated: %s", a.target(), duplicatesAdvice)
@@ -89,7 +90,8 @@ var placeInSource = []transfer{
 	{column{name: "everpage_tid", typ: "tid"}, "ctid"},
 }
 
-// guardsSurvivors reports whether the target may have survivors, and must not get them twice.
+// guardsSurvivors reports whether the target may have survivors, and must not get them twice. The kinship is traced if
+// the target is the rescued table, or took its name after it was dropped.
 func (a *appender) guardsSurvivors() bool { return a.kinship.traced() && !a.AllowDuplicates }
 
 // isPartition reports whether the target is one. Its survivors may then be in its siblings.
@@ -143,6 +145,7 @@ func (a *appender) findSurvivors(ctx context.Context) (*reference.Holders, error
 		return nil, err
 	}
 	isUnique := func(i int) bool { return slices.Contains(unique, a.columns[i].name) }
+	// h.Changed has the indexes of the columns that were updated since.
 	survives := func(h rowtrace.Holder) bool {
 		return h.Outcome == rowtrace.KeyChanged || slices.ContainsFunc(h.Changed, isUnique)
 	}

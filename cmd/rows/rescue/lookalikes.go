@@ -29,9 +29,11 @@ func (a *appender) traits() []column {
 
 // removeLookalikes deletes the staged rows that are lookalikes. It follows removeSurvivors.
 func (a *appender) removeLookalikes(ctx context.Context) error {
+	// An unrelated target, such as an archive, does not stand for the rescued table.
 	if a.kinship == unrelated || a.TrustKeys || a.AllowDuplicates || a.result.Present == a.total {
 		return nil
 	}
+	// Only a row other than the unchanged ones can have got another key.
 	hasOthers, err := a.hasOtherRows(ctx)
 	if err != nil || !hasOthers {
 		return err
@@ -45,6 +47,8 @@ func (a *appender) removeLookalikes(ctx context.Context) error {
 	}
 	lookalikes := fmt.Sprintf("%s s WHERE %s IN (SELECT %s FROM %s t EXCEPT TABLE %s) AND %s",
 		staged, rowDigest("s", traits), rowDigest("t", traits), a.today.rows(), presentTraits, a.isMissing())
+	// The history follows the rows into this target, so it can clear the deleted ones. It is read only if there are
+	// lookalikes.
 	if a.kinship.traced() {
 		found, err := a.count(ctx, "SELECT FROM "+lookalikes+" HAVING pg_catalog.count(*) > 0")
 		if err != nil || found == 0 {

@@ -78,10 +78,12 @@ func (a *appender) needsCheck(ctx context.Context, k foreignKey, readable bool) 
 	if filled && k.job.result.Skipped+k.job.result.Present == 0 {
 		return false, nil
 	}
+	// mayCompare says that the role may read the target and create temporary tables.
 	if !readable || !a.mayCompare {
 		a.note("this role cannot check whether the referenced rows of " + k.parent.quoted() + " are still the same")
 		return false, nil
 	}
+	// Even if the parent is still empty, its job may have skipped rows, whose children are then in conflict.
 	if filled {
 		return true, nil
 	}

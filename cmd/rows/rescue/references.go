@@ -117,6 +117,7 @@ func (r *restorer) sendReferenced(ctx context.Context, k restoredKey, key, colum
 	if err != nil {
 		return err
 	}
+	// Only a row that was written since has a holder. It is Unidentified if it may live on under another key.
 	query := fmt.Sprintf("SELECT %s, CASE WHEN NOT %s THEN %s END, coalesce(holder.latest, p.xmin) FROM %s p %s WHERE %s",
 		digestOf(key), reference.Unidentified, digestOf(columns), k.parents, holders.Join(), k.referenced())
 	err = r.source.reading(ctx, &table{userPath: true}, func() error {

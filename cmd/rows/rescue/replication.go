@@ -34,6 +34,7 @@ func (j *job) copyUnpublished(ctx context.Context, into string) (err error) {
 //   - All: the publication is muted.
 //   - Some: neither would be right for all rows, so the rescue fails.
 func (a *appender) formerPublications(ctx context.Context) ([]string, error) {
+	// Subscribers match tables by name, so they have not kept the rows under the target's.
 	if a.As != a.table.name {
 		return nil, nil
 	}

@@ -197,6 +197,7 @@ END`, session.Literal(j.target()), sqlscript.Literals(j.table.readers), sqlscrip
 	if err := j.sink.exec(ctx, sql); err != nil {
 		return err
 	}
+	// A column is misread if its enum or composite type has changed so that old text would mean another value.
 	if err := j.keepMisreadAsText(ctx); err != nil {
 		return err
 	}

@@ -129,7 +129,8 @@ func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, e
 	if err := session.Exec(ctx, conn, "SET LOCAL search_path = pg_catalog"); err != nil {
 		return "", err
 	}
-	// A foreign server is reached only if the user asked for that, with --allow-network.
+	// A foreign server is reached only if the user asked for that, with --allow-network. So this fails only if the
+	// query has read an unlogged table, whose rows are not in the WAL.
 	if err := session.CheckRecoverable(ctx, conn, true); err != nil {
 		return "", fmt.Errorf("cannot run the query against history: %w", err)
 	}

@@ -138,6 +138,7 @@ func (i *Incident) Suggest(report *rowchange.Report, filtered bool) []string {
 	if len(report.Tables) > 0 || (i.objects != nil && i.objects.Restores()) {
 		commands = append(commands, i.Command)
 	}
+	// An incident that has a command but no outline is Refused, so i.objects is not nil here.
 	if i.State != Refused && len(i.objects.Redefined) > 0 {
 		commands = append(commands, i.Command+" "+revertDefinitions)
 	}
@@ -197,6 +198,7 @@ func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *
 	i.Status = statusOf(outline.Undos, i.members...)
 	i.objects = outline.Objects
 	i.Rebuilds = outline.Rebuilds()
+	// An episode is Doubtful if only the catalogs can tell whether it destroyed anything.
 	switch e := i.episode; {
 	case e == nil:
 	case e.Load: // a loaded dump

@@ -213,6 +213,7 @@ func (l *List) Limit(n int) {
 			continue
 		}
 		latest = append(latest, i)
+		// The verbs from Redefine on drop something other than an index, truncate a table, or retype a column.
 		if slices.ContainsFunc(t.Events, func(e Event) bool { return verbOf(e, episode.Alter) >= episode.Redefine }) {
 			losses = append(losses, i)
 		}

@@ -159,6 +159,7 @@ func codeOf(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (cod
 		}
 		c.count++
 	})
+	// An older node does not know the request.
 	if pageapi.CodeOf(err) == pageapi.Invalid {
 		return code, false, nil
 	}

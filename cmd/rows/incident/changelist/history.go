@@ -47,7 +47,8 @@ type history struct {
 	tables   map[string]string                    // a table of each family
 }
 
-// Previous implements episode.History. No lease protects the history before the span, so that may end at any time.
+// Previous implements episode.History. No lease protects the history before the span, so that may end at any time. Each
+// call returns the next older period, or nil if there is none.
 func (h *history) Previous(ctx context.Context) (*episode.Period, error) {
 	h.periods++
 	if h.periods == 1 {
@@ -102,6 +103,7 @@ func (h *history) latestPeriod(ctx context.Context) (*episode.Period, error) {
 
 // notesBefore moves h.earliest back to a time, and returns the notes in between. It returns nil if it cannot.
 func (h *history) notesBefore(ctx context.Context, since time.Time) (*episode.Period, error) {
+	// Preceding finds the earlier span. Without it, only the searched span shows what is routine.
 	if h.Preceding == nil || h.earlyDDL > maxEarlyDDL || !since.Before(h.earliest.FromTime) {
 		return nil, nil
 	}
@@ -146,6 +148,7 @@ func (h *history) addRates(ctx context.Context, p *episode.Period, from, to pg.L
 	if err != nil {
 		return err
 	}
+	// The list of one table has its small transactions even where the rates have gaps.
 	if n := len(rates.Gaps); n > 0 && rates.Gaps[n-1].At > h.list.From && !h.list.ofTable {
 		const format = "runs of small transactions before %s may be missing: an older release ingested or serves that history"
 		h.list.Notes = append(h.list.Notes, fmt.Sprintf(format, rates.Gaps[n-1].At))
@@ -267,6 +270,7 @@ func (h *history) Commits(ctx context.Context, after, until pg.LSN, fn func(epis
 // effectsOf returns an effect for each table and kind of write of a commit.
 func (h *history) effectsOf(ctx context.Context, c pageapi.CommitWrites) (effects []episode.Effect, _ error) {
 	for _, f := range c.Files {
+		// For a commit with DDL, no further catalogs are opened: its unknown files yield no effect.
 		e, err := h.effectOn(ctx, f.File, c.End, !c.DDL)
 		if err != nil {
 			return nil, err

@@ -87,6 +87,7 @@ func (a *Advisor) Annotate(ctx context.Context, l *List, all bool) error {
 	if err != nil {
 		return err
 	}
+	// The likeliest episodes come first, and the undone ones, which are no longer InEffect, last.
 	for _, e := range f.Episodes {
 		if len(l.Incidents) == maxIncidents || (!all && (len(l.Incidents) == incidentsShown || e.Members[0].Standing != episode.InEffect)) {
 			break
@@ -119,6 +120,9 @@ func (a *Advisor) Annotate(ctx context.Context, l *List, all bool) error {
 }
 
 // kindOf returns the value of Incident.Kind for an episode.
+//
+// e.Worst is its most harmful verb; only DropDatabase exceeds Drop. e.Run is set for a job of small transactions, and
+// e.Load if it created and filled tables, as a dump does.
 func kindOf(e *episode.Episode) string {
 	switch {
 	case e.Worst == episode.Truncate:
@@ -141,6 +145,7 @@ func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Inciden
 	uncounted := map[episode.Activity]int64{}
 	for _, m := range e.Members {
 		t := f.described[m.End]
+		// Plain says that the member ran no DDL, which spares the outline a comparison of the catalogs.
 		i.members = append(i.members, &rowchange.Transaction{
 			XID: m.XID, Branch: f.list.Branch, Start: m.Start, End: m.End, Time: pg.TimestampOf(m.Time),
 			Plain: t == nil || (len(t.Events) == 0 && !t.Partial),
@@ -167,6 +172,7 @@ func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Inciden
 		i.Selection.Episode = code
 	}
 	f.advise(ctx, i)
+	// advise has set i.objects to what the members did to definitions, unless the outline failed.
 	if i.objects != nil {
 		sum.Objects = i.objects.Describe()
 		if i.Kind == "change" && e.Worst != episode.Retype && len(objects.Labels(i.objects.Destroyed)) > 0 {
@@ -174,6 +180,7 @@ func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Inciden
 		}
 	}
 	i.Summary = strings.Join(abridge(slices.Concat(sum.phrases(), describeCounts(uncounted))), "; ")
+	// Neither gets an undo: a Refused incident cannot be reverted, and a settled one is undone or is itself an undo.
 	if i.State != Refused && !i.settled() {
 		i.addNotes(f.caveats(e)...)
 	}
@@ -185,7 +192,8 @@ func (i *Incident) includes(commit pg.LSN) bool {
 	return found
 }
 
-// isHarmless reports whether the outline has cleared DDL that might have replaced a definition, such as a GRANT.
+// isHarmless reports whether the outline has cleared DDL that might have replaced a definition, such as a GRANT. An
+// episode is Doubtful if such DDL is its only sign of harm.
 func (i *Incident) isHarmless() bool {
 	if i.objects == nil || !i.episode.Doubtful() {
 		return false
@@ -253,7 +261,7 @@ func (f *findings) caveats(e *episode.Episode) (notes []string) {
 	switch {
 	case !e.Known:
 		notes = append(notes, "the history is too short to tell routine, so this may be intended, or lack small transactions")
-	case f.Known-f.list.ToTime.Sub(e.First) < day:
+	case f.Known-f.list.ToTime.Sub(e.First) < day: // f.Known is the length of the history that was read
 		notes = append(notes, "less than a day of history precedes it, so it may be a daily job")
 	}
 	return notes

@@ -26,7 +26,7 @@ import (
 // statements, so DDL is inferred by comparing the catalogs at the start and at the end of the commit record. For
 // example, a relation that only the former have was dropped, and a table whose file differs was truncated or rewritten.
 
-// Each note with DDL costs some round trips, so consecutive runs of notes are resolved side by side.
+// Each note with DDL costs some round trips, so batches of consecutive notes are resolved side by side.
 const (
 	workers   = 8
 	ddlPerRun = 64
@@ -41,7 +41,7 @@ func describeAll(ctx context.Context, c *pageapi.Client, branch uint32, notes *p
 	var mu sync.Mutex
 	done := 0
 	for first := 0; first < len(out); {
-		// A run ends after some notes with DDL. The others cost next to nothing.
+		// A batch ends after some notes with DDL. The others cost next to nothing.
 		from, end := first, first
 		for ddl := 0; end < len(out) && ddl < ddlPerRun; end++ {
 			if notes.Transactions[end].DDL {
@@ -116,6 +116,7 @@ func (r *resolver) cached() pgcatalog.Source { return tabledef.Cached(r.source, 
 // redefined a catalog or changed a database or a schema.
 func (r *resolver) after(ctx context.Context, before *catalogs, note *pageapi.NotableTransaction) (*catalogs, error) {
 	r.current = nil
+	// A Partial note has incomplete counts and lists. Relations is in ascending order, so a catalog would be first.
 	if note.Partial || len(note.Relations) == 0 || note.Relations[0] < pg.FirstNormalOid {
 		return r.at(ctx, note.End)
 	}
@@ -212,7 +213,7 @@ func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransactio
 			}
 		case f.File.Rel != named.Oid && transient(note, f.File): // the rows were copied, not changed
 		default:
-			t.remember(named)
+			t.remember(named) // for the shape, which groups partitions by their table
 			t.add(rowout.Total{Database: named.Database, Table: nameOf(named), Inserted: f.Inserted, Updated: f.Updated, Deleted: f.Deleted})
 		}
 	}
@@ -284,7 +285,7 @@ func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.Notab
 		}
 	}
 	for _, c := range changes {
-		// An index goes without saying if it shares the fate of its table.
+		// An index goes without saying if it shares the fate of its table. c.Of is the full name of that table.
 		if table, ok := kinds[c.Of]; ok && strings.HasSuffix(c.Kind, "index") && (table != rowchange.Altered || c.kind == rowchange.Altered) {
 			continue
 		}
@@ -353,6 +354,7 @@ func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *p
 			return err
 		}
 	}
+	// This is the harm that the transaction's shape assumes for events that do not tell what changed.
 	t.catalogHarm = harmOf(written, hasRelations)
 	for _, w := range written {
 		switch {

@@ -24,6 +24,7 @@ const (
 // again after their descriptions have changed.
 func (l *List) FitScreen() {
 	l.fitted = true
+	// The list of one table ("everpage changes TABLE") keeps its routine.
 	if !l.ofTable {
 		l.Transactions = slices.DeleteFunc(l.Transactions, func(t Transaction) bool { return t.Routine })
 	}
@@ -60,6 +61,7 @@ func (l *List) layout(title string) []string {
 		lines = append(lines, l.clip("New, but like normal work: "+rowout.Escape(strings.Join(runs, "; "))))
 	}
 	for n, i := range l.Incidents {
+		// The first incident is in the conclusion. A settled one is undone, or is itself an undo.
 		if n > 0 && n < incidentsShown && !i.settled() {
 			lines = append(lines, l.clip(fmt.Sprintf("Less likely (%s): %s", i.Selection, rowout.Escape(i.Summary))))
 		}
@@ -95,6 +97,7 @@ func (l *List) table() (lines []string) {
 
 // conclusion is the suggestion, or the ways to look further. A command is never shortened.
 func (l *List) conclusion() (lines []string) {
+	// l.Next has the commands for the likeliest accident. l.known is the length of the history that was read.
 	if len(l.Next) == 0 {
 		verdict := "Nothing stands out as an accident."
 		if l.known < time.Hour {

@@ -67,7 +67,8 @@ func (s Status) standing() episode.Standing {
 // shape returns the transaction with an effect for each event, followed by one for each table and kind of write.
 func (t *Transaction) shape() *episode.Transaction {
 	s := &episode.Transaction{XID: t.XID, Standing: t.standing(), First: cmp.Or(t.first, t.Before), Start: t.Before, End: t.Commit, Time: t.Time}
-	// The other changes of the catalogs go without saying beside a dropped relation.
+	// The other changes of the catalogs go without saying beside a dropped relation. catalogHarm is the result of
+	// harmOf, or zero, which is below Alter, if that was not called.
 	implied := t.catalogHarm
 	if slices.ContainsFunc(t.Events, func(e Event) bool { return e.Kind == string(rowchange.Dropped) }) {
 		implied = episode.Alter
@@ -97,6 +98,7 @@ func (t *Transaction) shape() *episode.Transaction {
 }
 
 // verbOf classifies an event. One that does not tell what changed gets the verb that the writes to the catalogs imply.
+// e.Object is the kind of object. It is empty in the list of one table.
 func verbOf(e Event, implied episode.Verb) episode.Verb {
 	has := func(kind rowchange.ColumnEventKind) bool {
 		return slices.ContainsFunc(e.Columns, func(c rowchange.ColumnEvent) bool { return c.Kind == kind })
@@ -128,7 +130,7 @@ func verbOf(e Event, implied episode.Verb) episode.Verb {
 // outline, which is far more expensive, can confirm that.
 //
 // It returns Alter for no harm, DropMinor for a dropped constraint, and otherwise Redefine. hasRelations says whether
-// the transaction's note lists any relations.
+// the transaction has an event for a relation. Temporary relations have none, even if the note lists them.
 func harmOf(written []catalogWrite, hasRelations bool) episode.Verb {
 	harm := episode.Alter
 	for _, w := range written {

@@ -46,6 +46,7 @@ var comparisons = []comparison{
 
 func isNotNull(column *objects.Object) bool { return column.Number("attnotnull") != 0 }
 
+// isLocal reports whether a column comes neither from a parent table nor from the type of a typed table.
 func isLocal(column *objects.Object) bool { return !column.Inherited }
 
 // hasBuiltInType reports whether a column's type has the same OID in every version of PostgreSQL.

@@ -101,6 +101,7 @@ func Of(lost []*objects.Object, then, now objects.Snapshot) (items Inventory) {
 //     because it is created on its own.
 //   - The columns of a view.
 func isItem(o, whole *objects.Object, lost map[objects.ID]string) bool {
+	// An Internal object comes and goes with another, as the index of a constraint or a member of an extension does.
 	if o.Invalid || (o.Internal && lost[o.Extension] == "") {
 		return false
 	}

@@ -16,7 +16,7 @@ import (
 type Situation struct {
 	Net    *objects.Difference // of all selected transactions
 	Now    objects.Snapshot
-	Revert bool // the undo reverts replaced definitions, and renames
+	Revert bool // the undo reverts replaced definitions, and renames (--revert-definitions)
 	Named  bool // the user has named the table of the records, so all of them return
 }
 
@@ -62,6 +62,7 @@ func Decide(rollbacks []Rollback, s Situation) (decision Decision) {
 			e.lasting = append(e.lasting, e.renamed...)
 			e.oldNames = nil
 		}
+		// onlyDDL says that the DDL is in the records' own transaction, which wrote no other rows.
 		if len(e.lasting) > 0 && r.onlyDDL && !e.undone && !d.Named {
 			decision.Withheld = append(decision.Withheld, r.Writers...)
 			continue
@@ -131,6 +132,7 @@ func (d *decider) effectsOf(ddl *objects.Difference) effects {
 		}
 	}
 	for _, o := range ddl.Altered {
+		// o is the object as the rollback left it. old is nil if the rollback dropped it and created it again.
 		old, now := ddl.Former[o.ID], d.Now[o.ID]
 		if o.Internal || o.Inherited { // it follows another object
 			continue
@@ -157,6 +159,7 @@ func (d *decider) effectsOf(ddl *objects.Difference) effects {
 func (d *decider) canRevert(e effects) bool {
 	for _, renamed := range e.renamed {
 		o, to := d.Now[renamed.ID], e.oldNames[renamed.ID]
+		// renameForms lacks the kinds of object that an undo cannot rename.
 		if renameForms[o.Kind] == "" || cmp.Or(d.names[o.ID], o.Name) != renamed.Name {
 			return false
 		}

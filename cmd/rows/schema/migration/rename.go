@@ -100,6 +100,7 @@ func (r Rename) statement(from, to string) string {
 
 // identity returns an expression for the qualified name that an object has when the statement runs.
 func identity(o *objects.Object) string {
+	// A label is a value of an enum, and has no identity of its own.
 	if o == nil || o.Kind == "label" {
 		return "NULL"
 	}

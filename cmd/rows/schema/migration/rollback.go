@@ -150,6 +150,7 @@ type recordWrites struct {
 
 // classify sums up the writes of a commit. files maps the files of records to their tables.
 func classify(c pageapi.CommitWrites, files map[pg.RelFileLocator]pg.Oid) recordWrites {
+	// A Partial commit may have written more files than it lists.
 	w := recordWrites{otherRows: c.Partial}
 	for _, f := range c.Files {
 		if table := files[f.File]; table != 0 {

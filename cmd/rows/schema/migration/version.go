@@ -58,6 +58,7 @@ func (s Selection) mayHaveWritten(ctx context.Context, table pg.Oid) (bool, erro
 	}
 	written := len(files) > 1 // TRUNCATE gives it another file
 	end := pageapi.Position{Branch: s.Set.Branch, LSN: s.Set.Last().End}
+	// The nodes' lists of files are incomplete for a Partial commit, and in a gap.
 	gaps, err := s.Source.Pages.Writes(ctx, end, s.Set.First().Start, func(c pageapi.CommitWrites) error {
 		if s.Set.Contains(c.XID) && (c.Partial || classify(c, files).kinds != 0) {
 			written = true

@@ -35,7 +35,7 @@ func phaseOf(e *entry) phase {
 		return phaseForeignKeys
 	case e.kind == "ACL", e.kind == "DEFAULT ACL", e.kind == "EVENT TRIGGER":
 		return phasePrivileges
-	case e.kind == kindInline:
+	case e.kind == kindInline: // a default or a check that is added to an existing table or domain
 		return phaseDefaults
 	case e.postData:
 		return phaseRest

@@ -20,6 +20,7 @@ func (l Loss) catchUp(user string) string {
 	// These run in this order, because an object is moved to a schema by that schema's present name. catalog.Name and
 	// catalog.Schema below are columns of the object's system catalog, such as relname and relnamespace.
 	var interim, schemas, others string
+	// l.Then has the objects before the loss, and l.Now those of today.
 	for id, then := range l.Then {
 		now, catalog := l.Now[id], then.Catalog
 		if now == nil || (now.Name == then.Name && now.Schema == then.Schema) {
@@ -47,6 +48,7 @@ func (l Loss) catchUp(user string) string {
 	for oid, value := range l.LastValues {
 		others += fmt.Sprintf("PERFORM setval('%d', '%d');\n", oid, value)
 	}
+	// The replica role keeps the database's ordinary event triggers from firing.
 	return "SET session_replication_role = replica;\n" + sqlscript.Do("BEGIN\n"+interim+schemas+others+"END")
 }
 

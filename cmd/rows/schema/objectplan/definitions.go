@@ -52,6 +52,7 @@ func (d *definitions) append(e *entry) {
 		e.id = d.lastID
 	}
 	d.entries = append(d.entries, e)
+	// An entry of noClass is no object of its own, but a comment, a grant or the like.
 	if e.object.class != noClass {
 		d.byObject[e.object] = e
 	}

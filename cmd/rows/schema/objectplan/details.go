@@ -70,6 +70,7 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 	case "properties":
 		r.addDetail(p, "the properties", phaseColumns, a)
 	case "fill": // gives newer rows the default of a restored NOT NULL column
+		// With SomeRows (--where), a NULL may also be an old value that this undo does not bring back.
 		if !r.SomeRows {
 			r.addDetail(p, "the default values", phaseColumns, sqlscript.UnderDatabaseSettings(sqlscript.Do(a)))
 		}
@@ -89,6 +90,7 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 		p.kind = kindIdentity
 		p.present = b
 	case "equivalent":
+		// present is the SQL condition under which the destination has the piece.
 		p.present += " OR " + b
 
 	// Its ties to other objects.

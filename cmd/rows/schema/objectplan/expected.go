@@ -54,6 +54,7 @@ func checkUndone(expected inventory.Inventory) string {
 // checkRescued returns the statements that check the result of a rescue, in the encoding of the source's session. An item
 // is skipped if the destination does not create its unit. What an extension lacks counts as an omission of its unit.
 func (r *rescuer) checkRescued(ctx context.Context) (string, error) {
+	// r.dropped has all that DROP ... CASCADE of the requested tables and schemas would remove.
 	var lost []*objects.Object
 	for _, o := range r.Objects {
 		if r.dropped[idOf(objects.ID{Class: o.Class, OID: o.OID})] { // a column returns only with its table
@@ -81,6 +82,7 @@ func (r *rescuer) checkRescued(ctx context.Context) (string, error) {
 	if query := items.MissingFromExtensions(); query != "" {
 		sql += fmt.Sprintf(omitFromExtensions, query)
 	}
+	// The inventory's names are in the database's encoding. The source converts them by returning the text.
 	converted, err := r.source.texts(ctx, "SELECT convert_from(decode($1, 'hex'), getdatabaseencoding())", hex.EncodeToString([]byte(sql)))
 	if err != nil {
 		return "", err

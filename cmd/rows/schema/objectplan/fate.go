@@ -60,7 +60,8 @@ func (f *fates) fate(p *piece) fate {
 
 // decide creates a piece unless one of its cases applies. A piece without a condition in p.present cannot be looked for,
 // and returns only with its whole. An inline piece is included in its whole's statements. The parent of a partition's
-// piece is the partitioned table or index that it joins.
+// piece is the partitioned table or index that it joins. An irrecoverable piece has fateCreated only to be reported as
+// lost.
 func (f *fates) decide(p *piece) fate {
 	withWhole := f.created(p.whole)
 	switch {

@@ -40,6 +40,8 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 		roles[row[0]] = row[1]
 	}
 	for _, o := range r.Destroyed {
+		// Skip what was created between the transactions, is shared by all databases, or has no piece and does not come
+		// with another object. The Grants of a policy are its roles, and no privileges.
 		if r.Then[o.ID] == nil || o.Catalog.Shared || o.Kind == "policy" || (r.ofID[idOf(o.ID)] == nil && !o.Internal) {
 			continue
 		}
@@ -51,6 +53,8 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 		})
 	}
 	for _, o := range r.Revoked {
+		// Report the grants as lost, as when another transaction has altered the object in between. An unlogged table
+		// lacks only its rows. r.Tables is the user's choice of tables; without one, narrow selects all pieces.
 		if o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
 			r.add(&piece{label: "the grants on " + o.Label, present: "false", irrecoverable: o.Irrecoverable, selected: slices.Contains(r.Tables, o.OID)})
 		}

@@ -8,12 +8,14 @@ import (
 // This file applies an undo's choice of tables to its pieces.
 
 // narrow sets piece.selected. Without a choice it selects all. Otherwise it selects what DROP TABLE ... CASCADE of the
-// chosen tables would take, the parts of that, and what those need, other than further tables and their columns.
+// chosen tables would take, the parts of that, and what those need, other than further tables and their columns. A
+// selected piece that needs one of those is left out and reported, unless the destination has what it needs.
 func (r *Recovery) narrow(ctx context.Context) error {
 	var roots []objectID
 	for _, oid := range r.Tables {
 		roots = append(roots, relationID(fmt.Sprint(oid)))
 	}
+	// r.Tables is the choice, or nil. With --related, it extends along foreign keys.
 	if r.Related {
 		err := r.source.queryObjects(ctx, relatedQuery, roots, func(o objectID, _ []string) { roots = append(roots, o) })
 		if err != nil {

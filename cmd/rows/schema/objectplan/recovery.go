@@ -27,7 +27,7 @@ type Loss struct {
 	LastValues map[pg.Oid]int64       // of the destroyed sequences, when they were dropped
 	Tables     []pg.Oid               // unless nil, only what went with these tables is selected
 	Related    bool                   // and what went with the tables that foreign keys connect them to
-	SomeRows   bool                   // a restored column does not get all of its values back
+	SomeRows   bool                   // a restored column does not get all of its values back (--where)
 }
 
 // Recovery has the definitions of lost objects. Its texts are in the database's encoding.
@@ -114,6 +114,7 @@ func (r *Recovery) addObjects(ctx context.Context) error {
 		}
 		p.whole = r.ofID[idOf(o.Whole)]
 		p.survives = r.Now[o.Whole] != nil
+		// No entry of pg_dump defines it.
 		if p.kind == "" { // unless another statement brings it back, the undo reports it as missing
 			r.add(p)
 		}
@@ -136,8 +137,12 @@ func (r *Recovery) addObjects(ctx context.Context) error {
 //   - It returns incomplete, such as an unlogged table. What it lacks is a further piece, which only reports that.
 func (r *Recovery) makePiece(o *objects.Object) {
 	id := idOf(o.ID)
+	// An object has no naming if it is the label of an enum, or was created after the source's position. An attribute
+	// is a field of a composite type.
 	name, known := r.namings[id]
 	addressable := known && o.Kind != "attribute"
+	// present is the SQL condition under which the destination has the piece. inline says that its whole's statements
+	// include it, which holds unless pg_dump has an entry for it in r.byObject.
 	p := &piece{label: o.Label, phase: phaseRest, inline: true, present: "false"}
 	if addressable {
 		p.present = "pg_temp.everpage_exists(" + name.address + ")"
@@ -154,6 +159,7 @@ func (r *Recovery) makePiece(o *objects.Object) {
 	if known && o.Label == o.Kind { // it has no name of its own, like a cast
 		p.label = name.label
 	}
+	// A gap is lost with the object and does not return with it, such as a table's place in a subscription.
 	for _, gap := range o.Gaps {
 		missing := r.add(&piece{label: gap.Label, present: "false", irrecoverable: gap.Reason, whole: p})
 		if gap.Subscription != "" {
@@ -190,6 +196,7 @@ func (r *Recovery) withoutInitialRows(sql string) (_ string, seeded bool) {
 	var tables []string
 	for _, o := range r.Destroyed {
 		name, known := r.namings[idOf(o.ID)]
+		// An Internal table is a member of an extension.
 		if known && o.Kind == "table" && o.Internal && o.Irrecoverable == "" && !r.SomeRows && (r.Tables == nil || slices.Contains(r.Tables, o.OID)) {
 			tables = append(tables, name.identity)
 		} else if o.Kind == "table" && o.Internal {

@@ -45,6 +45,8 @@ func (r *Recovery) addReversions(ctx context.Context) error {
 	}
 	for _, d := range r.Reverted {
 		v := reversion{address: r.namings[idOf(d.Old.ID)].address}
+		// present is the SQL condition under which the destination does not need the piece. irrecoverable is the reason
+		// why it can only be reported. r.Tables is the user's choice; without one, narrow selects all pieces.
 		v.piece = r.add(&piece{
 			kind: kindDetail, label: d.Label(), phase: phaseRest, present: "false", irrecoverable: d.Obstacle,
 			selected: slices.Contains(r.Tables, d.Old.OID) || slices.Contains(r.Tables, d.Old.Whole.OID),
@@ -109,6 +111,7 @@ const reversionGuard = `BEGIN
 END`
 
 // OnlyReversions returns a copy without the destroyed objects and the revoked privileges.
+// It is for transactions that were undone before: whatever is missing again has been dropped since.
 func (r *Recovery) OnlyReversions() *Recovery {
 	reduced := *r
 	reduced.inventory = nil

@@ -124,6 +124,7 @@ func (r *rescuer) result() *Rescue {
 
 // schedule adds a step that creates a piece if the destination creates its unit.
 func (r *rescuer) schedule(steps *agenda, p *piece) {
+	// A unit has roleTable if the rescue must create it. The rows are written just before phaseKeys.
 	earliest, sql := p.phase, p.sql
 	// The piece needs a table that the rescue does not create, as when a single partition is rescued.
 	joinsExisting := slices.ContainsFunc(p.needs, func(n *piece) bool { return n.kind == "TABLE" && r.unitOf(n).role != roleTable })

@@ -55,6 +55,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 			s.comments[p.whole] += p.sql
 		}
 	}
+	// Checks that were NOT VALID are dropped while old rows return, and are added again here.
 	s.agenda.add(phaseRest, "the suspended constraints", resumeSuspended)
 	for _, p := range r.pieces {
 		s.take(p)
@@ -64,6 +65,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 		return nil, err
 	}
 	checkInventory := checkUndone(s.expected(lacking))
+	// refills says that a lost column gets its values back, which needs the check of access even without any DDL.
 	describeAccess, checkAccess, refills := r.guardAccess(written)
 	if len(result.Restored) == 0 && !refills && checkInventory == "" {
 		return result, nil
@@ -97,6 +99,8 @@ type scheduler struct {
 // take carries out the fate of a piece. The lists name it unless it shares the fate of its whole.
 func (s *scheduler) take(p *piece) {
 	result, fate := s.result, s.fate(p)
+	// p.present is the SQL condition under which the destination has the piece. One without it, such as a comment, only
+	// follows its whole. A piece of kindDetail, such as a grant, is no object and so has no successor.
 	listed := p.present != "" && s.fate(p.whole) != fate
 	switch {
 	case fate == fateCreated && p.irrecoverable != "":
@@ -124,6 +128,10 @@ func (s *scheduler) take(p *piece) {
 
 // earliest returns the first phase in which a piece can be created. A new table is empty, so its parts keep their
 // phases. A table that exists has rows, which may satisfy a key or a check only once the undo has written them.
+//
+// The rows are written just before phaseDefaults, and phaseRest is later still. p.parent is the partitioned table or
+// index that a piece joins. p.validate is empty for a foreign key that cannot be added as NOT VALID. kindInline is a
+// default or a check. p.whole is nil if the table was never lost.
 func (s *scheduler) earliest(p *piece) phase {
 	key := p.phase == phaseKeys
 	switch {
@@ -146,6 +154,9 @@ func (s *scheduler) earliest(p *piece) phase {
 }
 
 // create adds the statements of a piece. In four cases, an existing table needs others than pg_dump's.
+//
+// p.guard, if any, fails when the piece must not run. p.completion gives a column its domain once it has values, since
+// the domain rejects NULL.
 func (s *scheduler) create(p *piece) {
 	in := s.agenda.place(p, s.earliest(p))
 	existing := !s.created(p.whole)

@@ -36,6 +36,7 @@ func (s *source) statements(ctx context.Context, e *entry, identity string) (str
 		}
 	}
 	with("default_tablespace", e.tablespace, "")
+	// e.partitioned is set only from PostgreSQL 17 on, where such a table may have an access method of its own.
 	if !e.partitioned {
 		with("default_table_access_method", e.accessMethod, "heap")
 	} else if e.accessMethod != "" {

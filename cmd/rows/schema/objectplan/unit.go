@@ -90,6 +90,7 @@ func (r *rescuer) roleOf(e *entry) role {
 func (r *rescuer) addLostColumns(ctx context.Context) error {
 	byNumber := func(a, b objectID) int { return cmp.Or(cmp.Compare(a.oid, b.oid), cmp.Compare(a.column, b.column)) }
 	for _, o := range slices.SortedFunc(maps.Keys(r.dropped), byNumber) {
+		// Column "0" stands for a whole object.
 		if o.column == "0" || r.dropped[relationID(o.oid)] {
 			continue
 		}
@@ -97,6 +98,7 @@ func (r *rescuer) addLostColumns(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// Units have the IDs of their entries. A column has no entry, so it takes an unused ID.
 		r.lastID++
 		lost := &unit{id: r.lastID, object: o, role: roleLost}
 		r.use(lost)

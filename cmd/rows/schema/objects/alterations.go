@@ -10,7 +10,7 @@ import (
 // alterations says what changed in each altered object.
 func (c *comparison) alterations() (list []string) {
 	for _, o := range c.Altered {
-		if o.Internal {
+		if o.Internal { // it follows another object, as a row type does
 			continue
 		}
 		if old := c.Former[o.ID]; old != nil {

@@ -160,9 +160,12 @@ type comparison struct {
 // transaction may have, unless it is known to be Plain. Databases that were created or dropped in the meantime are left
 // out.
 func (c *comparison) findDDL(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (map[pg.Oid]string, error) {
+	// Plain means that the notes show no DDL. They miss DDL on a domain beside a temporary table, so WroteTypesIn
+	// returns the database in which a Plain transaction wrote types or constraints, or 0.
 	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return !t.Plain || t.WroteTypesIn() != 0 }) {
 		return nil, nil
 	}
+	// The huge minimum of rows leaves out the transactions that are notable only for their size.
 	notes, err := pages.Notable(ctx, pageapi.Position{Branch: set.Branch, LSN: set.Last().End}, set.First().Start, 1<<62)
 	if err != nil { // without notes the comparison only takes longer
 		notes = &pageapi.Notable{Gaps: []pageapi.LSNRange{{At: set.Last().End}}}
@@ -261,6 +264,7 @@ func (c *comparison) markLosses(old *Object, before, after Snapshot, first pg.Tr
 	if after[old.ID] == nil && after[old.Whole] != nil && after[old.Extension] != nil {
 		old.Internal = false // a part of an extension's table was dropped alone, so CREATE EXTENSION will not bring it back
 	}
+	// An attribute is a field of a composite type. An Internal object comes and goes with another.
 	if old.Kind == "attribute" && after[old.Whole] != nil {
 		old.Irrecoverable = partOfValues
 	} else if c.interfered[old.ID] != nil && !old.Internal {
@@ -308,6 +312,7 @@ func (c *comparison) record(id ID, before, after *Object) {
 			c.altered[id] = after
 			c.Former[id] = cmp.Or(c.Former[id], new(*before))
 		}
+		// The Grants of a policy are its roles.
 		if after.Class == policies && c.altered[id] != nil {
 			return // its roles were replaced, not merely removed
 		}

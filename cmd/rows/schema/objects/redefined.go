@@ -29,7 +29,8 @@ func (r Redefinition) StandsIn(s Snapshot) bool {
 
 var redefinableKinds = []string{"function", "view", "policy", "default", "trigger", "table"}
 
-// sameBehavior compares two versions of an object, apart from their names, owners, comments and privileges.
+// sameBehavior compares two versions of an object, apart from their names, owners, comments and privileges. behavior is
+// a hash of the defining catalog values. The Grants of a policy are its roles, so they do count.
 func sameBehavior(a, b *Object) bool {
 	switch a.Kind {
 	case "table":
@@ -42,7 +43,7 @@ func sameBehavior(a, b *Object) bool {
 
 // Revertible returns the redefinitions that an undo can revert. The successor of a table normally keeps its own defaults,
 // policies and triggers. If the undo empties such tables, those are included, although they may differ from the originals
-// only in the OIDs that they refer to.
+// only in the OIDs that they refer to. The caller sets emptied for --empty-new-tables.
 func (d *Difference) Revertible(emptied bool) []Redefinition {
 	if emptied {
 		return slices.Concat(d.Redefined, d.inSuccessors)

@@ -245,6 +245,7 @@ func (s Snapshot) add(c *Catalog, r row, major pg.Major) {
 	if o.Name != "" {
 		o.Label = o.Kind + " " + pgcatalog.RelName{Schema: o.Schema, Relation: o.Name}.String()
 	}
+	// c.parent is the catalog's column with the OID of the whole, if it has one.
 	if c.parent == "" || s.joinWhole(o, r) {
 		s[id] = o
 	}

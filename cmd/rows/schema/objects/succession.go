@@ -40,6 +40,7 @@ func CompareSuccession(ctx context.Context, source *rowchange.Source, s Successi
 	if c.previous, err = Read(ctx, c.src, now, s.Successor); err != nil {
 		return nil, err
 	}
+	// compare takes what c.previous lacks for the work of unselected transactions, as the successor's own objects are.
 	maps.DeleteFunc(c.previous, func(id ID, _ *Object) bool { return before[id] == nil })
 	for id, o := range before {
 		if !o.Catalog.Shared && !o.equal(c.previous[id]) {
