@@ -40,6 +40,7 @@ type epoch struct {
 	attributes []*tabledef.Attribute // by Table.Columns; nil for those that the relation lacks
 	toast      stored.Toast
 
+	initial    *tabledef.Table          // the definition at the start of span; nil before beganWithout
 	changed    []pg.BlockNumber         // the blocks written since Tracer.From; nil before listChanged
 	listedFrom pg.LSN                   // before the first write of any commit since then; 0 if that is unknown
 	filled     []pg.BlockNumber         // those of changed that may have got new rows; nil before listFilled
@@ -193,27 +194,36 @@ func (e *epoch) open(ctx context.Context) error {
 
 // describe reads the relation's definition once. A column is found by its number, or else by its name.
 func (e *epoch) describe(ctx context.Context) error {
-	const cachedPages = 2048 // of system catalogs
 	if e.definition != nil {
 		return nil
 	}
-	t := e.tracer
-	c, err := t.catalog(ctx, e.table.DatabaseOID, e.Until)
+	described, err := e.definitionAt(ctx, e.Until)
 	if err != nil {
 		return err
+	}
+	e.definition = described.Table
+	e.toast = described.ToastFiles
+	e.bindColumns()
+	return nil
+}
+
+// definitionAt reads the relation's definition at an LSN of the epoch.
+func (e *epoch) definitionAt(ctx context.Context, at pg.LSN) (*timeline.Definition, error) {
+	const cachedPages = 2048 // of system catalogs
+	t := e.tracer
+	c, err := t.catalog(ctx, e.table.DatabaseOID, at)
+	if err != nil {
+		return nil, err
 	}
 	if t.definitions == nil {
 		t.definitions = tabledef.Cached(datadir.CatalogSource(t.lineage()), cachedPages)
 	}
-	s := tabledef.Open(ctx, t.definitions, e.Until, t.database(e.table.DatabaseOID, e.Until))
+	s := tabledef.Open(ctx, t.definitions, at, t.database(e.table.DatabaseOID, at))
 	described, err := timeline.Describe(ctx, s, c, func(oid pg.Oid) bool { return oid == e.relation.Oid })
 	if err != nil {
-		return err
+		return nil, err
 	}
-	e.definition = described[e.relation.Oid].Table
-	e.toast = described[e.relation.Oid].ToastFiles
-	e.bindColumns()
-	return nil
+	return described[e.relation.Oid], nil
 }
 
 // bindColumns sets e.attributes. A match by number counts only in the traced table itself, and overrides one by name.

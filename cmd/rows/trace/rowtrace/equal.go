@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/read/tabledef"
 )
 
@@ -21,7 +22,7 @@ func (v version) equals(ctx context.Context, next version, from int) (bool, erro
 }
 
 // returnsAs is equals for a version that was inserted after this one was deleted. It must also have this one's values in
-// the traced columns that have been dropped since, because those may be all that tells the two rows apart.
+// the columns that other transactions have dropped since Tracer.From: those may be all that tells the two rows apart.
 func (v version) returnsAs(ctx context.Context, next version) (bool, error) {
 	olds, err := v.stored(ctx)
 	if err != nil {
@@ -31,16 +32,33 @@ func (v version) returnsAs(ctx context.Context, next version) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	for _, column := range v.table.Columns {
-		i := column.Number - 1
-		if column.Dropped || i < 0 || i >= len(olds) || olds[i] == nil {
+	for i, was := range olds {
+		b := v.counterpart(&v.definition.Attributes[i], next.epoch)
+		if was == nil || b == nil || !b.Hidden || news[b.Number-1] != nil {
 			continue
 		}
-		if b := v.counterpart(&v.definition.Attributes[i], next.epoch); b != nil && b.Hidden && news[b.Number-1] == nil {
+		droppedBefore, err := v.beganWithout(ctx, i)
+		if err != nil {
+			return false, err
+		}
+		droppedBySelected := slices.ContainsFunc(v.table.Columns, func(c rowchange.Column) bool { return c.Dropped && c.Number == i+1 })
+		if !droppedBefore && !droppedBySelected {
 			return false, nil
 		}
 	}
 	return v.equals(ctx, next, 0)
+}
+
+// beganWithout reports whether the attribute at an index was dropped already when the epoch's span began.
+func (e *epoch) beganWithout(ctx context.Context, index int) (bool, error) {
+	if e.initial == nil {
+		described, err := e.definitionAt(ctx, min(e.span().After, e.Until))
+		if err != nil {
+			return false, err
+		}
+		e.initial = described.Table
+	}
+	return index < len(e.initial.Attributes) && e.initial.Attributes[index].Hidden, nil
 }
 
 // equalsIn compares the attributes with the indexes in [from, to), whenever they were added.
