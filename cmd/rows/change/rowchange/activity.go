@@ -100,7 +100,8 @@ type entry struct {
 	ledgers map[pg.Oid]*ledger // by table
 }
 
-// tally is one call of Transactions.
+// tally is one call of Transactions. Its scope has the window, the timelines of the tables, and named, the OIDs of the
+// tables that had the name.
 type tally struct {
 	*scope
 	tables  map[pg.Oid]*Table // under their latest names
@@ -217,6 +218,7 @@ func (t *tally) countFile(ctx context.Context, file timeline.Definitions) error 
 		return nil
 	}
 	span := covered.Extent()
+	// The table joined or left the tree while it had this file. Widen the span to include that commit's record.
 	if covered[0] != file[0] {
 		span.After = covered[0].Began.Start
 	}
@@ -265,6 +267,7 @@ func (t *tally) open(ctx context.Context, before, after *pageread.Moment) (*data
 		}
 		t.tables[table.OID] = table
 	}
+	// Report the tables whose rows TimescaleDB has compressed into other tables.
 	t.history.Unreadable, err = d.appendExternal(ctx, t.history.Unreadable, before, after)
 	return d, err
 }

@@ -35,6 +35,7 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 	missing := func(err error) bool { return pageapi.CodeOf(err) == pageapi.NotFound }
 	r, err := s.Pages.Resolve(ctx, pageapi.Target{Branch: branch, XID: &xid})
 	if missing(err) {
+		// LSN 0 opens the latest moment.
 		now, failure := s.moment(ctx, branch, 0)
 		if failure != nil {
 			return nil, failure
@@ -97,6 +98,7 @@ func (s *Source) parentCommit(ctx context.Context, now *pageread.Moment, xid pg.
 		}
 		return m.Committed(ctx, xid)
 	})
+	// before is 0 if the xid is committed throughout the retained history.
 	if err != nil || before == 0 {
 		return commit, cmp.Or(err, tooOld)
 	}

@@ -129,7 +129,7 @@ func (d *database) pairs(want func(*pgcatalog.Relation) bool) (pairs []relationP
 	return pairs
 }
 
-// tables returns the selected tables.
+// tables returns the selected tables. Under also selects the partitions and inheritance children of a named table.
 func (d *database) tables() []relationPair {
 	return d.pairs(func(r *pgcatalog.Relation) bool {
 		return pageread.IsTable(r) && (d.named == nil || d.old.Under(r.Oid, d.named) || d.new.Under(r.Oid, d.named))
@@ -152,6 +152,7 @@ func (d *database) contained(p relationPair) relationPair {
 // files returns the files of the selected tables, and those of the catalogs that are compared with them.
 func (d *database) files() (files []pg.RelFileLocator) {
 	for _, p := range append(d.tables(), d.pair(pgAttribute), d.pair(pgEnum)) {
+		// Partitioned and foreign tables have no file.
 		if p.latest().File.Rel != 0 {
 			files = append(files, p.latest().File)
 		}

@@ -53,6 +53,7 @@ func (s *Source) ColumnEvents(ctx context.Context, branch uint32, from, to pg.LS
 		}
 	}
 	events := map[pg.Oid][]ColumnEvent{}
+	// earlier is 0 and later is 1. A dropped relation has no later columns, and so yields no events.
 	for oid, before := range relations[earlier] {
 		if changed := CompareColumns(before, relations[later][oid]); changed != nil {
 			events[oid] = changed

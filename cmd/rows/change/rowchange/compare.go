@@ -25,6 +25,7 @@ import (
 // values.
 func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(Change) error) (*Report, error) {
 	report, err := s.compare(ctx, t.span(), t, f, fn)
+	// The note says that the transaction was found on another lineage than main.
 	if err == nil && t.Note != "" {
 		report.Notes = slices.Insert(report.Notes, 0, t.Note)
 	}
@@ -139,6 +140,7 @@ func openDatabase(ctx context.Context, before, after *pageread.Moment, db pg.Oid
 func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgcatalog.RelName) error {
 	databases := map[pg.Oid]*database{}
 	for _, name := range names {
+		// Convert the name from UTF-8 to its database's encoding.
 		name, err := c.source.spell(ctx, name, c.before, c.after)
 		if err != nil {
 			return err
@@ -163,6 +165,8 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 		// A diff of one name compares what that name shows at each moment, even if it has passed to another table.
 		if len(names) == 1 && !c.oneCommit {
 			for db, d := range databases {
+				// ids has the name's table at the earlier and then at the later moment, or just one if only one moment
+				// has the name.
 				at := func(id tableID) map[pg.Oid]bool { return map[pg.Oid]bool{id.oid: id.db == db} }
 				d.contents = &[2]map[pg.Oid]bool{at(ids[0]), at(ids[len(ids)-1])}
 			}
@@ -195,6 +199,8 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 	if !c.oneCommit {
 		return nil, nil
 	}
+	// A Plain transaction is known to have run no DDL, and already has its files. For any other, fetch the note, which
+	// is of no use if it is Partial (incomplete) or shows DDL.
 	if files = slices.Clone(c.transaction.files); !c.transaction.Plain {
 		notes, err := c.source.Pages.Notable(ctx, c.after.At, c.before.At.LSN, 0)
 		if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
@@ -287,12 +293,15 @@ func unknownNote(tables []Unreadable) string {
 }
 
 // compareDatabase reports the events of a database and its unreadable tables, and emits the changed rows of the others.
+// d.named has the tables that the user named, and is nil if all are compared. Only then is DDL on other objects
+// reported.
 func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 	events, err := c.tableEvents(ctx, d)
 	if err != nil {
 		return err
 	}
 	c.report.Events = append(c.report.Events, events...)
+	// Report the tables whose rows TimescaleDB has compressed into other tables.
 	if c.report.Unreadable, err = d.appendExternal(ctx, c.report.Unreadable, c.before, c.after); err != nil {
 		return err
 	}
@@ -306,6 +315,7 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 	trees := map[pg.Oid][]relationPair{}
 	for _, p := range d.tables() {
 		var root pg.Oid
+		// contained clears each side at which the table is not under the name, which may leave none.
 		if d.contents == nil {
 			root = d.root(p).Oid
 		} else if p = d.contained(p); p.latest() == nil {
@@ -317,6 +327,7 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 			}
 		} else if p.latest().Kind != 'p' && c.fn != nil {
 			if p.sameFile() {
+				// Add the blocks to the total of the progress report.
 				c.advance(0, len(c.candidates[p.new.File]))
 			}
 			trees[root] = append(trees[root], p)

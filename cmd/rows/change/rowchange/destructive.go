@@ -43,6 +43,8 @@ func (r *selector) destructive(ctx context.Context, t *scope) error {
 			return err
 		}
 		for i, d := range list {
+			// d.Ended counts if it truncated the table, or dropped it or a column, and the user asked for that kind. It
+			// is zero for a table that remains, which add ignores.
 			if r.wantsEvent(list, i) {
 				r.add(d.Ended)
 			}

@@ -24,6 +24,10 @@
 //     A commit's label tells which undos reverted it, and what it reverted if it is an undo.
 //   - The nodes' notes list the files that each transaction wrote. They save searching, and may be missing.
 //
+// The planner of undo needs more than the commands show, and sets these fields of the Filter. With Lives, each Change
+// is that of one row and has its steps, so a row that was replaced under its key is a Delete and an Insert. Unchanged
+// adds the rows that were written with equal values, and DroppedColumns those that lost a value to a dropped column.
+//
 // # Questions
 //
 //	Changes, Between   the rows that differ between two moments   compare.go, rows.go, match.go

@@ -15,7 +15,8 @@ import (
 // This file finds the changes between two moments that are not those of rows: tables that were created, dropped, altered,
 // truncated or rewritten, and any other DDL. The history has no statements, so all of that is read from the catalogs.
 
-// tableEvents compares the definitions of the selected tables.
+// tableEvents compares the definitions of the selected tables. In each pair, old is the table at the earlier moment and
+// new at the later one, or nil where it does not exist. Parent is 0 unless it is a partition.
 func (c *comparison) tableEvents(ctx context.Context, d *database) (events []Event, err error) {
 	columnsChanged, err := c.changedRows(ctx, d.pair(pgAttribute))
 	if err != nil {
@@ -71,6 +72,7 @@ func replacement(old, new *pgcatalog.Relation) EventKind {
 
 // replacements says why a table has different files at the two moments.
 func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []EventKind, err error) {
+	// Partitioned and foreign tables have the file number 0.
 	if p.sameFile() || p.new.File.Rel == 0 {
 		return nil, nil
 	}
@@ -151,6 +153,7 @@ func (c *comparison) unexplainedRows(ctx context.Context, d *database, p relatio
 	switch p.latest().Oid {
 	case pgClass:
 		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
+			// TRUNCATE also gives new files to the table's indexes and its TOAST table.
 			q := d.pair(oid)
 			return d.isTemporary(oid) || (truncated && q.both() && !q.sameFile())
 		})
@@ -184,6 +187,7 @@ func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
 	for oid := range attributes {
 		altered = altered || (d.pair(oid).both() && d.pair(oid).new.Kind == 'c')
 	}
+	// rowBalance has an entry for each version of a row that only one of the moments sees.
 	labels, err := c.rowBalance(ctx, d.pair(pgEnum), 0)
 	if err != nil {
 		return err

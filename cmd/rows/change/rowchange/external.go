@@ -37,6 +37,7 @@ func (s *Source) CheckExternalRows(ctx context.Context, branch uint32, from, to 
 func (d *database) appendExternal(ctx context.Context, list []Unreadable, before, after *pageread.Moment) ([]Unreadable, error) {
 	affected := map[pg.Oid]bool{}
 	for _, p := range d.tables() {
+		// If d.named is set, d.tables has only the tables that the user named, and their descendants.
 		if d.named != nil || p.old != nil && !p.sameFile() {
 			for _, parent := range p.latest().Inherits {
 				affected[parent] = true

@@ -31,7 +31,8 @@ import (
 // the other's, and Y's.
 
 // versionGraph has the versions of the rows that a set changed in one partition tree. Each row is a linked list. The
-// tuples themselves are in a temporary file.
+// tuples themselves are in a temporary file. The netting supplies the set, the filter and the report, which all trees
+// share.
 type versionGraph struct {
 	*netting
 	values  *valueReader
@@ -149,6 +150,7 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 			f := &heapFile{Definitions: part, table: table, began: g.commit(part[0].Began), ended: g.commit(part.Last().Ended)}
 			f.blocks = map[pg.BlockNumber]*heapBlock{}
 			for i, d := range part[1:] {
+				// part[i] is the definition before d.
 				if c := g.commit(d.Began); c.selected && n.DroppedColumns && part[i].LosesColumn(d) {
 					f.drops = append(f.drops, c)
 				}
@@ -208,6 +210,7 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 				return err
 			}
 			for i, b := range blocks {
+				// No member wrote this block.
 				if points[i] == nil {
 					continue
 				}
@@ -219,6 +222,7 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 			}
 		}
 		err := g.read(ctx, f, slices.Sorted(maps.Keys(ranges)), ranges, func(v *mvcc.Version) bool {
+			// A multixact may hide a member as the updater, so such a tuple stays relevant.
 			return !whole && !g.set.Contains(v.Xmin()) && !g.set.Contains(v.Xmax()) && v.Infomask()&heap.XmaxIsMulti == 0
 		})
 		if err != nil {
@@ -258,6 +262,7 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 			if v.died == nil && t.Seen == extent.Until {
 				v.died, v.ctid = f.ended, t.TID
 			}
+			// A complete block also keeps what other transactions wrote in the span, through which a chain may lead.
 			wanted := v.born.isSelected() || v.died.isSelected() || v.losesColumn() || (b.complete && v.born != nil)
 			if !wanted || t.Seen < t.Born.End { // a speculative insertion may vanish before its transaction commits
 				continue
@@ -276,6 +281,8 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 		g.advance(done-reported, 0)
 		reported = done
 		g.size += int64(len(data))
+		// The table lasts to the end of the span, so the clone there will print its rows. Start it while reading goes
+		// on.
 		if len(data) > 0 && f.table.Last().Ended.End == 0 {
 			g.clones.Launch(ctx, g.values.After.LSN)
 		}
@@ -297,6 +304,7 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 func (g *versionGraph) readBetween(ctx context.Context) error {
 	var horizon pg.LSN // the last commit of another transaction whose version a member changed
 	for v := range versionsIn(g.files...) {
+		// g.wrote keeps NetChanges from attributing an empty result to unlogged tables.
 		if g.wrote = true; v.born != nil && !v.born.selected && (v.died.isSelected() || v.losesColumn()) {
 			horizon = max(horizon, v.born.End)
 		}
@@ -312,6 +320,8 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 		var open []pageread.TupleID
 		for v := range versionsIn(f) {
 			if v.born.isSelected() && v.born.End < horizon || v.losesColumn() {
+				// The chain is open if another transaction removed the version, or may have done so after it was last
+				// seen.
 				if written = f.table; !v.died.isSelected() && (v.died != nil || v.seen < horizon) {
 					open = append(open, pageread.TupleID{TID: v.tid(), Xmin: v.xmin})
 				}
@@ -392,6 +402,8 @@ func (g *versionGraph) linkUpdates(context.Context) error {
 	for v := range versionsIn(g.files...) {
 		for v.next == nil && v.updated() {
 			next := v.block.file.find(v.ctid, v.updater)
+			// All versions that members wrote have been read. Those of other transactions were read only as far as
+			// needed.
 			if next == nil && v.died.selected {
 				return fmt.Errorf("the update chain of tuple %s is %w at %s", v.tid(), mvcc.ErrDamaged, v.died.End)
 			} else if next == nil {

@@ -66,6 +66,7 @@ func (s *Source) scanCatalog(ctx context.Context, span Span, db, catalog pg.Oid,
 	}
 	t := c.scope()
 	t.Database = db
+	// Narrow the window to the time in which the database exists. It must exist at span.To.
 	if err := t.clampToDatabase(ctx, span.To); err != nil {
 		return err
 	}

@@ -26,6 +26,9 @@ type ledger struct {
 }
 
 // posting is a tuple in a ledger.
+//
+// A digest has two hashes: values, to which a value in the TOAST table contributes only its size, and pointers, of the
+// TOAST pointers. key is 0 if the tuple is not to be paired by key.
 type posting struct {
 	digest
 	key     uint64 // its keyDigest, unless an update wrote or replaced it

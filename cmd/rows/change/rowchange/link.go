@@ -24,6 +24,8 @@ func (c *comparison) examine(ctx context.Context, commit mvcc.Commit, p relation
 // mayLiveOn reports whether a row that has no partner after a rebuild may still be among the new rows. Rows are paired by
 // the text of their keys, which another type may print differently.
 func mayLiveOn(r *pageread.Rebuild, t *Table) bool {
+	// OldType is empty unless the type changed. A passage is Doubtful if the rows cannot be traced or their keys may
+	// have changed.
 	retyped := slices.ContainsFunc(t.Key, func(i int) bool { return t.Columns[i].OldType != "" })
 	return r.Passage.Doubtful() || (r.Passage == rowlife.Copied && retyped)
 }
@@ -40,6 +42,8 @@ func equalThroughout(columns []Column, before, after [][]byte) bool {
 
 // split passes a change on. With Filter.Lives, an update that does not continue a row becomes a deletion and an insertion.
 func (c *comparison) split(change Change, fn func(Change) error) error {
+	// A link Continues if both versions are known to be one row, even one that was deleted and inserted with equal
+	// values.
 	if !c.Lives || change.Kind != Update || change.Link.Continues() {
 		return fn(change)
 	}
@@ -58,6 +62,7 @@ func (c *comparison) setStep(change *Change) {
 		Label: c.Undos.Label(commit), Kind: change.Kind, XID: commit.XID, At: commit.Start, Selected: true, Old: change.Old, New: change.New,
 	}}
 	if change.Kind != Insert {
+		// Moved is the partition that the row left, or nil if it stayed.
 		s.From = Place{Table: cmp.Or(change.Moved, change.Table), TID: change.OldTID, Xmin: change.OldXmin, At: commit.Start}
 		change.Last = s.From
 	}
@@ -79,6 +84,7 @@ func (c *comparison) setStep(change *Change) {
 // column. A column that the selected transactions added has an old value only if another transaction stored one.
 func (f Filter) loses(s *Step, i int, drops bool) bool {
 	if drops {
+		// Even a NULL is lost if the row could get a default in its place.
 		return f.losesValue(s.To.Table, i, s.Old[i])
 	}
 	return !sameValue(s.Old[i], s.New[i]) && (!s.To.Table.Columns[i].Added || s.Old[i] != nil)

@@ -23,17 +23,21 @@ const matchMemory = 32 << 20
 
 // A matcher turns the rows that disappeared and those that appeared into net changes. It sorts both and joins them,
 // so its memory depends neither on their number nor on how many are equal.
+//
+// Rows are first matched within each leaf. What remains is matched across the leaves, to find rows that moved. Keys can
+// repeat there, because each is unique only within its leaf, so that round sets onlyUnique to avoid guessing.
 type matcher struct {
 	key, rest         []int // indexes of the columns that both sides have: those of the key, and the others
 	columns           []Column
 	onlyUnique        bool     // different rows are paired only if no other row has their key
 	shared            [][]byte // a row with the latest key that several rows of one side had
-	unchanged         bool     // as in Filter
+	unchanged         bool     // equal rows yield an Update too, for Filter.Unchanged and DroppedColumns
 	deleted, inserted sorter
 }
 
-// newMatcher returns a matcher for the rows of one partition tree. key has indexes into columns. If it is empty, or
-// one side lacks a part of it, rows only cancel each other. The caller closes the matcher.
+// newMatcher returns a matcher for the rows of one partition tree. key has indexes into columns. If it is empty, or one
+// side lacks a part of it, rows only cancel each other. The caller closes the matcher. The old side lacks the Added
+// columns, and the new side the Dropped ones.
 func newMatcher(key []int, columns []Column) *matcher {
 	m := &matcher{columns: columns}
 	if !slices.ContainsFunc(key, func(i int) bool { return columns[i].Added || columns[i].Dropped }) {
@@ -175,6 +179,7 @@ func sameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equa
 func sameRow(columns []Column, before, after [][]byte) bool {
 	for i, c := range columns {
 		was := before[i]
+		// In an added column, an old value of nil stands for that default, which is Missing.
 		if c.Added && was == nil {
 			was = c.Missing
 		}

@@ -19,6 +19,9 @@ func newTransaction(branch uint32, c pageapi.Commit) *Transaction {
 }
 
 // note copies what the nodes know about the transaction, if that is complete.
+//
+// First is the transaction's since. It is 0 until it has been determined, so it also marks the members that are done.
+// Plain says that the transaction ran no DDL.
 func (t *Transaction) note(c pageapi.CommitWrites) {
 	if c.Partial || t.First != 0 {
 		return
@@ -68,6 +71,7 @@ func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.Transa
 
 // complete sets the first writes and the subtransactions of the members, from the nodes' notes or else from pg_xact.
 func (s *Source) complete(ctx context.Context, set *Set) error {
+	// A window is a group of members that committed close together, and takes one request.
 	unnoted := func() []window {
 		return windows(slices.DeleteFunc(slices.Clone(set.Transactions), func(t *Transaction) bool { return t.First != 0 }))
 	}
@@ -121,6 +125,7 @@ func (s *Source) completeUnnoted(ctx context.Context, branch uint32, members []*
 				all.XID = t.XID
 			}
 		}
+		// xids has all IDs after all.XID that became committed in the range, including top-level ones.
 		xids, err := s.subtransactions(ctx, branch, all)
 		if len(part) == 1 {
 			if part[0].Subtransactions = xids; err != nil {

@@ -76,6 +76,11 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 }
 
 // netting is one call of NetChanges for several transactions.
+//
+// The comparison supplies the filter and the report. Its field wrote says that members wrote tuples, even if no row
+// differs, and unknown lists the tables, such as unlogged ones, of which the history cannot tell that. Each database
+// has a scope, in which ends is its catalogs at both ends of the span, and covers tells whether the user named a table
+// or one of its ancestors.
 type netting struct {
 	*comparison
 	set       *Set
@@ -124,6 +129,8 @@ func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) 
 		if t.Note != "" {
 			n.report.Notes = appendNew(n.report.Notes, t.Note)
 		}
+		// Plain means that the notes show no DDL. Such a member without files may have written unlogged tables in any
+		// database.
 		if !t.Plain {
 			others = append(others, t)
 		} else if len(t.files) == 0 {
@@ -173,6 +180,7 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 			continue
 		}
 		root := list.Last().Root
+		// The root of a dropped partition may since have been attached to another tree.
 		if r := t.ends.new.Relations[root]; r != nil {
 			root = t.ends.new.Root(r).Oid
 		}
@@ -188,6 +196,8 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 	defer values.close(ctx)
 	for _, root := range slices.Sorted(maps.Keys(trees)) {
 		err := n.tree(ctx, values, root, trees[root])
+		// Neither an error of the caller's function nor a clone that failed to start (clones.Err) is the fault of a
+		// table.
 		if theirs, ok := errors.AsType[callbackError](err); ok {
 			return theirs.error
 		}
@@ -201,6 +211,7 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 				return fmt.Errorf("could not read table %s: %w", nameOf(r), err)
 			}
 		}
+		// Discard the tuples that a failed tree left queued for printing.
 		values.pending = nil
 	}
 	return nil
@@ -209,7 +220,8 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 // inexact says why the net changes of a table cannot be told exactly.
 type inexact struct{ error }
 
-// mayAffect reports whether a member may have written or redefined a table.
+// mayAffect reports whether a member may have written or redefined a table. It holds for every table whose rows are not
+// in the history, so that checkReadable sees those.
 func (n *netting) mayAffect(t *scope, table pg.Oid) bool {
 	for _, c := range t.schema.Commits(table) {
 		if n.set.Contains(c.XID) {
@@ -287,6 +299,7 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 		if len(n.Tables) > 0 {
 			report.Events = slices.DeleteFunc(report.Events, func(e Event) bool { return !selected[e.OID] || e.Database != t.ends.name() })
 		} else {
+			// The comparison covers all databases, so it must not be repeated for the next one.
 			n.inspected = append(n.inspected, member)
 			if len(report.Events) > 0 {
 				n.report.Unreadable = appendNew(n.report.Unreadable, report.Unreadable...)
@@ -295,6 +308,7 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 		n.report.Events = append(n.report.Events, report.Events...)
 	}
 	if len(n.Tables) > 0 {
+		// Report the named tables whose rows TimescaleDB has compressed into other tables.
 		t.ends.named = t.named
 		n.report.Unreadable, err = t.ends.appendExternal(ctx, n.report.Unreadable, t.Before, t.After)
 	}

@@ -72,6 +72,8 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 		}
 		table.Columns = append(table.Columns, c)
 	}
+	// The table is a partition. Its columns take the order of the root's (g.top), so that rows of different partitions
+	// line up.
 	if table.OID != g.root {
 		if g.top.Definitions, err = g.values.schema.Table(ctx, g.root); err != nil {
 			return err
@@ -124,6 +126,7 @@ func (g *versionGraph) describeColumn(ctx context.Context, life timeline.Definit
 		if c = (Column{Number: number, Name: a.Name, Type: typ[0][0], Generated: declared.Generated, Identity: declared.Identity}); i > 0 {
 			break
 		}
+		// Printing needs no collation, and the clone may lack it.
 		if old, a.Collation = c, 0; a.Missing != nil {
 			value, err := a.Content(a.Missing, nil)
 			if err != nil {
@@ -180,7 +183,8 @@ func (n *netting) transientColumns(list timeline.Definitions) map[int]pg.Transac
 // checkBetween fails if a Change cannot express what other transactions did to a row, given its first version.
 //
 // That is so if a member added a column, another transaction stored a value in it, and a member dropped it. The column
-// is not among the described ones, so an undo would silently lose that value.
+// is not among the described ones, so an undo would silently lose that value. list is empty if no member changed the
+// row. A version's born is nil if it is older than the span.
 func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error {
 	var previous *rowVersion
 	for v := first; v != nil && len(list) > 0; previous, v = v, v.next {
@@ -194,6 +198,7 @@ func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error 
 			if err != nil {
 				return err
 			}
+			// The row came from another partition, whose tuples have another layout.
 			if previous != nil && previous.block.file.table != table {
 				previous = nil
 			}

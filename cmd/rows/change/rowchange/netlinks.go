@@ -39,6 +39,9 @@ func (e looseEnd) commit() *commitRef {
 
 // looseEnds yields the loose ends that members made, or that other commits made by moving rows or replacing a table's
 // file.
+//
+// A version's next is its successor, and linked says that it has a predecessor. born and died are nil outside the span.
+// A file's began and ended are the commits at which its table got and lost it.
 func (g *versionGraph) looseEnds(yield func(looseEnd) bool) {
 	for v := range versionsIn(g.files...) {
 		f := v.block.file
@@ -98,6 +101,8 @@ func (g *versionGraph) linkKeys(ctx context.Context) error {
 		if e.commit().End < firstRemoved || e.commit().End > lastAdded {
 			continue
 		}
+		// A removed version is visible at the start of its commit, and an added one at the end. print only queues it,
+		// so ends is complete after the flush.
 		err := g.print(ctx, e.version, [...]pg.LSN{e.commit().Start, e.commit().End}[e.side], func(row [][]byte) error {
 			table := e.version.block.file.table
 			sum := sha256.Sum256(encode(row, table.identifying))
@@ -174,6 +179,8 @@ func (g *versionGraph) predecessor(removed []looseEnd, added looseEnd) int {
 	for i := last; i >= 0 && i > last-maxTried; i-- {
 		link := decide(removed[i], added)
 		mayReturn := selected && removed[i].commit().label.Equal(added.commit().label)
+		// Continues means that they are one row, and Returned that it was deleted in between. next is set if linkMove
+		// has already taken the version.
 		if removed[i].version.next == nil && link.Continues() && (!link.Returned() || mayReturn) {
 			return i
 		}
@@ -185,6 +192,10 @@ func (g *versionGraph) predecessor(removed []looseEnd, added looseEnd) int {
 }
 
 // decide links a removed and an added version of one table.
+//
+// The passage says how rows reached the new version's file: they were copied, cannot be traced, or were Removed, which
+// also stands for an ordinary DELETE and INSERT. With Removed, only equal values continue a row. Untraced means that
+// the row may live on under any key.
 func decide(removed, added looseEnd) rowlife.Link {
 	old, next := removed.version, added.version
 	passage := rowlife.Removed
@@ -217,7 +228,8 @@ func (v *rowVersion) linkTo(next *rowVersion, link rowlife.Link) {
 
 func (v *rowVersion) movedAway() bool { return v.ctid.Item == heap.MovedPartitionsItem }
 
-// mayLiveOn reports whether a removed version may have a successor that cannot be recognized.
+// mayLiveOn reports whether a removed version may have a successor that cannot be recognized. That is so if it moved to
+// another partition, or died in a rebuild that cannot be traced or may have changed its key.
 func (v *rowVersion) mayLiveOn() bool {
 	f := v.block.file
 	return v.movedAway() || (v.died == f.ended && mayLiveOn(&f.departure, v.table()))

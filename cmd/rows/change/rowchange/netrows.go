@@ -52,6 +52,9 @@ type transition struct {
 
 // transitions appends those of the row that begins with a version, from the first selected one to the last. Consecutive
 // selected ones with the same label are combined, except for Source.Writes.
+//
+// That caller sets g.written, because it needs each transaction's own write. A file's drops are the members that
+// dropped columns, and a version survives those that left it visible.
 func (g *versionGraph) transitions(list []transition, first *rowVersion) []transition {
 	add := func(t transition) {
 		switch n := len(list); {
@@ -89,6 +92,7 @@ func (g *versionGraph) emitRows(ctx context.Context) error {
 			continue
 		}
 		list = g.transitions(list[:0], first)
+		// Refuse a row in which another transaction wrote a column that members both added and dropped.
 		if err := g.checkBetween(first, list); err != nil {
 			return err
 		}
@@ -176,6 +180,9 @@ func (r *netRow) attachTuples(c *Change) (err error) {
 }
 
 // attachAbsences sets Change.Absences.
+//
+// An absence is the time between one member's deletion of the row and another's insertion of equal values, which the
+// link calls Returned. Within one commit, nobody saw the row absent.
 func (r *netRow) attachAbsences(c *Change) error {
 	for v := r.first; v.next != nil; v = v.next {
 		if !v.link.Returned() || v.died == v.next.born {
@@ -213,6 +220,7 @@ func (r *netRow) step() *Step { return &r.steps[len(r.steps)-1] }
 
 // othersWrote reports whether the value of a column may be another transaction's.
 func (r *netRow) othersWrote(column int) bool {
+	// The column is one that a member added. A value that precedes the row's first selected step is not a member's.
 	if len(r.steps) == 0 || (r.steps[0].Old != nil && r.steps[0].Old[column] != nil) {
 		return true
 	}
@@ -303,12 +311,15 @@ func (r *netRow) passed(t transition, values [][]byte) {
 		}
 	}
 	file := t.new.block.file
+	// file.began is the commit that rebuilt the table, and arrival.Updated has the copies that it may also have
+	// updated.
 	onlyCopied := t.end == file.began && !file.arrival.Updated.Has(t.new.tid())
 	if onlyCopied && len(event.Changed) == 0 {
 		return
 	}
 	event.Restates = len(event.Changed) == 0
 	event.Updates = [][]int{event.Changed}
+	// Absorb merges consecutive updates of other transactions that have the same label.
 	if !r.step().Absorb(event) {
 		r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
 	}
@@ -329,6 +340,7 @@ func (r *netRow) finish(t transition) error {
 		*s = Step{Event: rowlife.Event{Label: s.Label, Kind: Delete, XID: c.XID, At: s.At, Selected: true, Old: s.Old}, From: s.From}
 		c.Table = s.From.Table
 		c.Last = r.last.place(t.end.Start)
+		// A move to another partition or a rewrite may have kept the row under a key that cannot be recognized.
 		if r.last.mayLiveOn() {
 			c.Link = rowlife.Untraced()
 		}
@@ -348,6 +360,7 @@ func (r *netRow) finish(t transition) error {
 		}
 	}
 	if c.Old != nil {
+		// The old row must not predate a column whose values another transaction computed in a rewrite.
 		if err := t.old.block.file.table.checkComplete(r.old); err != nil {
 			return err
 		}

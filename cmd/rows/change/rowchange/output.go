@@ -35,6 +35,7 @@ func (f Filter) wanted(c *Change) bool {
 	if c.Kind != Update || len(c.Steps) > 1 {
 		return true
 	}
+	// Unwritten marks a row that only lost values to dropped columns.
 	if !c.Unwritten && (f.Unchanged || !sameRow(columns, c.Old, c.New)) {
 		return true
 	}
@@ -55,7 +56,8 @@ func (f Filter) Differs(c *Change) bool {
 // losesValue reports whether dropping a column loses anything of a row. NULL counts where the row could get a default
 // instead: from the column's successor, or from its type, which may be a domain unless it is built in.
 //
-// Types are printed under the search path pg_catalog, so a dot in the name marks one that is not built in.
+// Types are printed under the search path pg_catalog, so a dot in the name marks one that is not built in. The planner
+// of undo sets Succeeded, which tells whether a column may have taken the name after the selected transactions.
 func (f Filter) losesValue(t *Table, dropped int, value []byte) bool {
 	c := &t.Columns[dropped]
 	return value != nil || successor(t.Columns, dropped) >= 0 || strings.Contains(c.Type, ".") || (f.Succeeded != nil && f.Succeeded(t, c))

@@ -68,7 +68,7 @@ func (p *printer) close(ctx context.Context) {
 }
 
 // describe sets l.table and l.queries. Both queries return the merged columns, with NULL for those that their side
-// lacks.
+// lacks. l.old and l.new are the table at the earlier and the later moment, or nil where it does not exist.
 func (p *printer) describe(ctx context.Context, l *leaf) error {
 	if l.table != nil {
 		return nil
@@ -141,6 +141,7 @@ func (p *printer) table(ctx context.Context, pair relationPair, root *Table) (t 
 	if pair.both() {
 		t.Columns = mergeColumns(sides[earlier], sides[later])
 	} else {
+		// The table exists on one side only, so none of its columns counts as added or dropped.
 		t.Columns = mergeColumns(sides[last], sides[last])
 	}
 	if root != nil {
@@ -178,7 +179,8 @@ func columnIndex(columns []Column, number int) int {
 	return slices.IndexFunc(columns, func(c Column) bool { return c.Number == number })
 }
 
-// mergeColumns matches the columns of two moments by number.
+// mergeColumns matches the columns of two moments by number. Only an added column keeps Missing, which tells whether a
+// row has more than the default in it.
 func mergeColumns(old, new []Column) (merged []Column) {
 	for _, c := range new {
 		i := columnIndex(old, c.Number)

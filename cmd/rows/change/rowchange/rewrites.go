@@ -36,6 +36,7 @@ func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, 
 		return err
 	}
 	class := catalog.Relations[pgClass].File
+	// files has each file that the table had within the commit, with the rows of pg_class that name it.
 	files := values.schema.Files(d)
 	delete(files, old.File)
 	untested := false // the columns of an intermediate file are not known
@@ -56,6 +57,7 @@ func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, 
 			if pageread.HasSuccessor(v.TID, v.Tuple.Tuple) {
 				removal = "update"
 			}
+			// Only this commit is resolved, so a nonzero Born or Died is this transaction's.
 			if v.Died.End == 0 || !r.wants(removal) {
 				if v.Born.End == 0 || !r.wants("insert") || v.Infomask()&pageread.HeapUpdated != 0 {
 					return nil
@@ -63,6 +65,8 @@ func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, 
 					return err
 				}
 			}
+			// Matching is the user's condition. test adds the commit to r.found if there is none, or if the tuple
+			// satisfies it.
 			if file != d.File && r.Matching != "" {
 				untested = true
 				return nil

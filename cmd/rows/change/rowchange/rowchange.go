@@ -239,7 +239,7 @@ type Filter struct {
 	Lives bool
 	// Undos, unless nil, labels the Steps.
 	Undos *undomark.Marks
-	// TrustKeys is as in pageread.FileChange.
+	// TrustKeys is --trust-keys: where a rewrite leaves doubt, rows with equal keys count as the same.
 	TrustKeys bool
 	// Progress, unless nil, is told how many pages have been read. The total may grow.
 	Progress func(done, total int64)

@@ -29,7 +29,8 @@ import (
 // batchRows are printed by one query.
 const batchRows = 4096
 
-// leaf is a table with storage, and those of its changed tuples that no update chain connects.
+// leaf is a table with storage, and those of its changed tuples that no update chain connects. old and new are the
+// table at the two moments, or nil where it does not exist.
 type leaf struct {
 	relationPair
 	gone, fresh pageread.TIDSet
@@ -46,6 +47,7 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 	for _, pair := range pairs {
 		l := &leaf{relationPair: pair, gone: pageread.TIDSet{}, fresh: pageread.TIDSet{}, moved: pageread.TIDSet{}}
 		err := c.scanLeaf(ctx, p, l)
+		// c.wrote keeps the caller from attributing an empty result to unlogged tables.
 		c.wrote = c.wrote || l.table != nil || len(l.gone)+len(l.fresh) > 0
 		if err == nil && len(l.gone)+len(l.fresh) == 0 {
 			continue
@@ -79,6 +81,8 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 // noteLostDefault explains the rows that differ by a column that was added before a rewrite. The rewrite stores the
 // column's default in every row, and removes it from pg_attribute.
 func (c *comparison) noteLostDefault(l *leaf) {
+	// c.counts has the tables of which a change was emitted. A column's Missing is the default that pg_attribute still
+	// has.
 	if _, listed := c.counts[l.table]; !listed || !l.both() || l.sameFile() {
 		return
 	}
@@ -91,7 +95,9 @@ func (c *comparison) noteLostDefault(l *leaf) {
 // exchangeRows reports whether a row that left one partition is recognized in another.
 //
 // Both must have the same columns and key, and must have stayed in their tree, unless the contents of one name are
-// compared. Rows do not move between inheritance children, so those are excluded unless the user named them.
+// compared. Rows do not move between inheritance children, so those are excluded unless the user named them. d.named
+// has the tables that the user named. d.contents is set for a diff of one name, which may stand for another table at
+// each moment.
 func (d *database) exchangeRows(a, b *leaf) bool {
 	stayed := func(l *leaf) bool { return l.both() && d.old.Root(l.old).Oid == d.new.Root(l.new).Oid }
 	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
@@ -104,7 +110,8 @@ func sameColumns(a, b *Table) bool {
 	})
 }
 
-// failed marks tables as unreadable if err is their fault, and returns any other error.
+// failed marks tables as unreadable if err is their fault, and returns any other error. A damaged page or an SQL error
+// is their fault. An error of the caller's function is not, nor is a clone that failed to start (clones.Err).
 func (c *comparison) failed(ctx context.Context, d *database, err error, leaves ...*leaf) error {
 	if theirs, ok := errors.AsType[callbackError](err); ok {
 		return theirs.error
@@ -124,6 +131,7 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 	into := func(set pageread.TIDSet, s side) pageread.TupleFunc {
 		return func(tid heap.TID, t heap.Tuple) error {
 			c.clones.launch(ctx)
+			// A spooled tuple is sent to the clone as a value, which saves it from reading the page.
 			if set.Add(tid); !c.oneCommit { // the rows of a commit may be written back, so the clones confirm their visibility
 				p.spools[s].Add(&l.spooled[s], tid, t)
 			}
@@ -296,6 +304,8 @@ func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn fun
 	if c.transaction == nil {
 		return c.pairWithin(ctx, p, l, fn)
 	}
+	// A Rebuild tells whether rows were copied to a new file. The zero value says that they were not, so a pair is one
+	// row only if its values are equal. Untraced means that the row may live on under any key.
 	rebuild := &pageread.Rebuild{}
 	if l.both() && !l.sameFile() {
 		var err error
@@ -313,12 +323,14 @@ func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn fun
 		case mayLiveOn(rebuild, l.table):
 			change.Link = rowlife.Untraced()
 		}
+		// With Filter.Lives, split turns a pair that is not known to be one row into a deletion and an insertion.
 		return c.split(change, fn)
 	})
 }
 
 func (c *comparison) matcher(t *Table) *matcher {
 	m := newMatcher(t.Key, t.Columns)
+	// Rows that are otherwise equal may have lost a value to a dropped column. emit decides whether they are wanted.
 	m.unchanged = c.Unchanged || c.DroppedColumns
 	return m
 }

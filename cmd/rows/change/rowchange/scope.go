@@ -112,6 +112,7 @@ func (s *scope) findTable(ctx context.Context, name pgcatalog.RelName) error {
 	}
 	if errors.Is(err, pgcatalog.ErrNoRelation) { // it may have come and gone
 		lives, failure := pgcatalog.Find(ctx, datadir.CatalogHistory(s.source.Pages.Past(m.At.Branch)), s.After.At.LSN, name)
+		// lives has the tables that had the name, most recent first. Last is the last position at which one had it.
 		if failure != nil || len(lives) == 0 || lives[0].Last < s.Before.At.LSN {
 			return cmp.Or(failure, err)
 		}
@@ -165,6 +166,7 @@ func (s *scope) clampToDatabase(ctx context.Context, alive pg.LSN) error {
 		return err
 	}
 	last, _, err := pageread.SearchBack(s.After.At.LSN, pageread.Exactly, func(lsn pg.LSN) (bool, error) {
+		// The search may step back to before the database was created, which must not look like its drop.
 		ok, err := exists(max(lsn, alive))
 		return !ok, err
 	})

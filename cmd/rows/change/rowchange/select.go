@@ -45,6 +45,7 @@ func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) 
 		return nil, err
 	}
 	set := &Set{Branch: c.after.At.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
+	// complete finds the first write and the subtransactions of each member.
 	return set, s.complete(ctx, set)
 }
 
@@ -77,6 +78,9 @@ func (s Selection) writes() (kinds pageapi.WriteKinds) {
 }
 
 // selector is one call of Select for a span.
+//
+// Of the Selection, Touching has the named tables, Kinds the wanted kinds of change (all if empty), and Matching the
+// user's SQL condition, if any. A scope covers a table while that is a named one or descends from one.
 type selector struct {
 	Selection
 	*comparison
@@ -184,6 +188,7 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 			return err
 		}
 	}
+	// If nothing narrows the selection, creating the table counts even without rows.
 	if i == 0 && len(r.Kinds)+len(r.Matching) == 0 {
 		r.add(d.Began)
 	}
@@ -217,6 +222,7 @@ func endingEvent(list timeline.Definitions, i int) EventKind {
 	case nameOf(d.Relation) != nameOf(next.Relation), !slices.Equal(d.Declarations, next.Declarations),
 		!slices.EqualFunc(d.Attributes, next.Attributes, func(a, b tabledef.Attribute) bool { return a.Name == b.Name && a.Type == b.Type }):
 		return Altered
+	// next.Altered names the columns whose rows in pg_attribute the commit wrote.
 	case d.File != next.File && slices.ContainsFunc(d.Attributes, func(a tabledef.Attribute) bool {
 		return a.Missing == nil && slices.Contains(next.Altered, a.Name) // any rewrite clears attmissingval
 	}):
@@ -251,11 +257,13 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 			return values.coversAround(list, mvcc.Commit(c.Commit)) &&
 				(list.At(c.Start).File == f.File || (list.At(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts))
 		})
+		// A Partial note is incomplete, so it cannot rule a commit out.
 		if wrote && r.Matching == "" {
 			r.add(mvcc.Commit(c.Commit))
 			r.found[c.End].note(c)
 		} else if wrote || c.Partial {
 			unclear = append(unclear, &Transaction{Start: c.Start, End: c.End, First: r.since})
+			// The note's first write is a closer bound than r.since, but is used only if it is certain to be retained.
 			if !c.Partial && (r.since != 0 || c.First > r.before.LSN) {
 				unclear[len(unclear)-1].First = c.First
 			}
@@ -266,6 +274,7 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 		return err
 	}
 	scans := windows(unclear)
+	// A gap is a part of the span for which the nodes have no notes.
 	for _, gap := range gaps {
 		scans = append(scans, window{Range: mvcc.Range{After: gap.After, Until: gap.At}, since: r.since})
 	}

@@ -21,7 +21,8 @@ import (
 // This file prints the versions that the transactions of a span wrote. A clone for each commit would be too slow, so the
 // stored values are sent to as few clones as possible: any will do that has their types in the right form.
 
-// valueReader has clones interpret tuples of any time in a window, in batches.
+// valueReader has clones interpret tuples of any time in a window, in batches. Its scope supplies the ends of the
+// window (Before and After) and the definitions of the tables.
 type valueReader struct {
 	*scope
 	clones   *clones
@@ -187,6 +188,7 @@ func (r *valueReader) testGroup(ctx context.Context, d *timeline.Definition, col
 	if err != nil {
 		return err
 	}
+	// The condition may qualify columns with the name that the user gave, even for the rows of a partition.
 	satisfied, err := p.Satisfies(ctx, r.names[0].Relation, columns, project(group, columns), r.condition)
 	if err != nil {
 		return fmt.Errorf("could not evaluate the condition for table %s: %w", nameOf(d.Relation), err)

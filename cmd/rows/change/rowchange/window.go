@@ -27,6 +27,7 @@ type window struct {
 // windows groups transactions, which are in commit order, so that long stretches between them need not be read.
 //
 // A new window begins after a gap of more than 1 MiB of WAL, or of more than 1/256 of the whole span if that is longer.
+// A transaction's First is its own since, so one that is 0 makes that of the whole window 0.
 func windows(transactions []*Transaction) (list []window) {
 	const minGap, maxWindows = 1 << 20, 256
 	for i, t := range transactions {
@@ -86,6 +87,7 @@ func (w window) readPoints(ctx context.Context, pages *pageapi.Client, set *Set,
 						needed[j] = true
 					}
 				}
+				// Preserves holds for the records that are known to remove and freeze no tuple.
 				if v.LSN > w.After && v.LSN <= ends[len(ends)-1] && !mvcc.Preserves(v.Record) {
 					ends = append(ends, v.LSN-1)
 				}

@@ -50,12 +50,17 @@ func (s *Source) Writes(ctx context.Context, set *Set, f Filter, fn func(Written
 	if len(set.Transactions) < 2 {
 		return nil
 	}
+	// This makes NetChanges call emitWrites for each row, in place of its own function.
 	f.written = fn
 	_, err := s.NetChanges(ctx, set, f, func(Change) error { return nil })
 	return err
 }
 
 // emitWrites queues the versions of a row for printing. The row is emitted once the last of them has been printed.
+//
+// A transition leads from the version old, which the commit start removed, to new, which the commit end added. old is
+// nil for an insertion and new for a deletion. They are the same if a column was dropped. A file's began is the commit
+// that gave it to the table.
 func (g *versionGraph) emitWrites(ctx context.Context, list []transition) error {
 	type request struct {
 		version *rowVersion

@@ -32,7 +32,8 @@ const (
 
 var le = binary.LittleEndian
 
-// definition is all that the catalogs say about where a table's rows are and how they are stored.
+// definition is all that the catalogs say about where a table's rows are and how they are stored. A new period begins
+// wherever any field differs. inherits and databases are searched for changes that were taken back.
 type definition struct {
 	columns    []column // without dropped and virtual ones
 	tree       []pg.Oid // the table and all its descendants; empty if it does not exist
@@ -50,7 +51,8 @@ type column struct {
 	shape tabledef.Shape // the enum labels and composite attributes that its text depends on
 }
 
-// printsAs reports whether the values of a column have the same text in a later form of it.
+// printsAs reports whether the values of a column have the same text in a later form of it. Within allows the later
+// type to have gained enum labels, and nothing else.
 func (c column) printsAs(later column) bool {
 	return c.Type == later.Type && c.shape.Within(later.shape)
 }
@@ -254,6 +256,7 @@ func (s catalogScan) indexes(ctx context.Context, classes map[pg.Oid]class, colu
 	indexes := map[pg.Oid][]index{}
 	s.Indexes(ctx, func(row tabledef.Index) {
 		c, table := classes[row.Oid], row.Table
+		// An Unsorted index was built under another order of text than its server has, so a search could miss entries.
 		if c.method != btreeMethod || c.kind != 'i' || !row.Valid || row.Unsorted || row.Partial {
 			return
 		}
@@ -275,6 +278,7 @@ func (s catalogScan) indexes(ctx context.Context, classes map[pg.Oid]class, colu
 		indexes[table] = append(indexes[table], x)
 	})
 	for _, list := range indexes {
+		// Definitions are compared, so they must not depend on the physical order of pg_index.
 		slices.SortFunc(list, func(a, b index) int { return cmp.Compare(a.file.Rel, b.file.Rel) })
 	}
 	return indexes

@@ -148,6 +148,7 @@ func (k *keyPart) equal(ctx context.Context, values [][]byte) ([]int, error) {
 func (k key) filter(ctx context.Context, l *leaf, tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
 	for _, c := range k {
 		var wanted []mvcc.Tuple
+		// l.source maps the table's columns to the leaf's, which a partition may number differently.
 		position, inline, values := l.source[c.position], tuples[:0], make([][]byte, 0, len(tuples))
 		for _, t := range tuples {
 			stored, err := l.Values(t.Tuple, position+1)
@@ -202,6 +203,7 @@ func (k key) bestIndex(l *leaf) *mvcc.Index {
 			}
 			tree.Key = append(tree.Key, mvcc.KeyColumn{Column: k[i].column.Column, Descending: c.descending, NullsFirst: c.nullsFirst, Compare: k[i].compare})
 		}
+		// x.width counts all key columns of the index, and x.columns only the leading ones that can be searched.
 		if x.unique && len(tree.Key) == x.width {
 			return tree
 		}

@@ -33,7 +33,8 @@ func (r *reader) noteLink(ctx context.Context, v *Version, before, after state) 
 //     steps.
 //   - The table got a new file. pageread.FileChange examines whether the commit copied the rows with their keys.
 //
-// A row that was deleted and inserted instead counts as the same only if its values are equal.
+// A row that was deleted and inserted instead counts as the same only if its values are equal. Chained is the link of
+// one row, and Decide with Removed applies the rule for a deletion and an insertion.
 func (r *reader) link(ctx context.Context, commit mvcc.Commit, before, after state) (rowlife.Link, error) {
 	old, next := before.tuple, after.tuple
 	equal := !changed(before, after)
@@ -65,6 +66,7 @@ func (r *reader) link(ctx context.Context, commit mvcc.Commit, before, after sta
 	change := pageread.FileChange{Branch: r.Branch, Commit: commit, New: catalog.Relations[next.leaf.oid]}
 	change.Old = &pgcatalog.Relation{Oid: old.leaf.oid, File: old.leaf.file}
 	for _, position := range r.keyOf(before.period) {
+		// source gives the column's index in the leaf, which is its attnum less one.
 		change.Key = append(change.Key, int16(old.leaf.source[position]+1))
 	}
 	rebuild, err := change.Examine(ctx, r.pages)

@@ -32,6 +32,8 @@ type report struct {
 	Notes    []string       `json:"notes"`
 }
 
+// shownVersion is one version in a report. XID, Time and LSN are zero if no commit made it: at the start of the span,
+// and for a dropped database.
 type shownVersion struct {
 	XID  pg.TransactionID `json:"xid,omitzero"`
 	Time time.Time        `json:"time,omitzero"`
@@ -47,6 +49,7 @@ func (h *History) Print(w io.Writer, span rowout.Span, o rowout.Options, flags s
 	if err != nil {
 		return err
 	}
+	// DefaultLimit means that the user gave no --limit. JSON and CSV then have all versions.
 	if o.Limit == rowout.DefaultLimit && o.Format == rowout.Terminal {
 		o.Limit = terminalLimit
 	}

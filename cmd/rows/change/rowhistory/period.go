@@ -83,6 +83,7 @@ func (r *reader) revisions(ctx context.Context, p *period) ([]pg.LSN, error) {
 	var commits []pg.LSN
 	for _, t := range slices.Concat(children, databases) {
 		for _, at := range []pg.LSN{t.Born.Start, t.Born.End, t.Died.End} {
+			// This also skips Born and Died outside the period, which are zero.
 			if at > p.from {
 				commits = append(commits, at)
 			}

@@ -87,6 +87,7 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 	r := &reader{Request: req, pages: src.Pages, past: pageread.NewLineage(src.Pages, req.Branch), history: History{Key: req.Key}}
 	r.catalogs = tabledef.Cached(datadir.CatalogSource(r.past), math.MaxInt)
 	var err error
+	// Convert the name from UTF-8 to its database's encoding.
 	if r.Table, err = src.Spell(ctx, r.Table, r.at(r.To)); err != nil {
 		return nil, err
 	}
@@ -180,6 +181,7 @@ func (r *reader) findTable(ctx context.Context) (pg.LSN, error) {
 				return 0, fmt.Errorf("%w: it may mean %s or %s", pgcatalog.ErrAmbiguous, lives[0].RelName, other.RelName)
 			}
 		}
+		// lives has the most recent table first. Last is the last position at which it had the name.
 		at = lives[0].Last
 		if names, err = pgcatalog.OpenNames(ctx, r.catalogs, at); err != nil {
 			return 0, err
@@ -261,6 +263,7 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *stored.Printer)
 		if err != nil {
 			return err
 		}
+		// An index on the column can be searched only if the clone sorts its values as the primary did.
 		if part.sortable, err = r.sortsAlike(ctx, p, out, p.columns[position]); err != nil {
 			return err
 		}
@@ -293,6 +296,8 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *stored.Printer)
 			if err != nil {
 				return fmt.Errorf("could not read tuple %s of table %s at %s: %w", t.TID, t.leaf.name, t.Seen, err)
 			}
+			// The search could not test key values in the TOAST table. Seen is the last LSN at which the page had the
+			// tuple, so one that did not die must be seen at the period's end.
 			if ok, err := k.matchesRow(ctx, row); err != nil {
 				return err
 			} else if ok && t.Died.End == 0 && t.Seen != p.to { // only the tuples that have the key are followed to their end

@@ -45,6 +45,7 @@ func (r *reader) sortsAlike(ctx context.Context, p *period, out *stored.Printer,
 		return false, err
 	}
 	collations = slices.DeleteFunc(collations, func(c sortorder.Collation) bool { return c.OID != oid })
+	// Collations may add the database's own, and omits those on which all machines agree, such as "C".
 	if len(collations) == 0 {
 		return true, nil
 	}
@@ -53,6 +54,7 @@ func (r *reader) sortsAlike(ctx context.Context, p *period, out *stored.Printer,
 		if err != nil {
 			return false, err
 		}
+		// The record says how the source server sorted text at that position.
 		record, err := sortorder.ReadRecord(ctx, snapshot, at)
 		if err != nil {
 			return false, err
@@ -61,6 +63,8 @@ func (r *reader) sortsAlike(ctx context.Context, p *period, out *stored.Printer,
 		if err != nil {
 			return false, err
 		}
+		// If the source itself has changed the order, older indexes may still have the former one. Their age is judged
+		// by their file numbers, so the lowest decides.
 		findings[0] = record.OnIndex(findings[0], p.lowestIndexFile())
 		if findings.Verdict() != sortorder.NoDifference {
 			r.note("no index on column %q is used: %s", c.Name, findings.Summary())

@@ -47,6 +47,7 @@ func (r *reader) versions(ctx context.Context, periods []*period) ([]Version, er
 			return steps[c.End]
 		}
 		for _, t := range p.tuples {
+			// Born is zero for a tuple that is older than the period, and Died for one that outlasts it.
 			s := stepOf(t.Born)
 			s.born = append(s.born, t)
 			if t.Died.End != 0 {
@@ -76,6 +77,7 @@ func (r *reader) versions(ctx context.Context, periods []*period) ([]Version, er
 				versions = appendWritten(versions, now, next, s)
 			}
 			if len(versions) > n && now.tuple != nil && next.tuple != nil {
+				// Add a note if another row may have taken the key.
 				if err := r.noteLink(ctx, &versions[n], now, next); err != nil {
 					return nil, err
 				}
@@ -100,6 +102,7 @@ func appendWritten(versions []Version, before, after state, s *step) []Version {
 		}
 		return append(versions, after.version(Insert, s.commit, note))
 	case after.tuple == nil:
+		// Only a DELETE leaves t_ctid pointing to the tuple itself.
 		if !slices.ContainsFunc(s.died, func(t *tuple) bool { return t.Ctid() == t.TID }) {
 			note = "an UPDATE gave the row another key, or moved it out of the table"
 		}
@@ -159,7 +162,8 @@ func sameColumns(a, b *period) bool {
 	return slices.EqualFunc(a.columns, b.columns, func(x, y column) bool { return x.Number == y.Number && x.Type == y.Type && x.Name == y.Name })
 }
 
-// changed reports whether the value differs in a column that both states have with the same type.
+// changed reports whether the value differs in a column that both states have with the same type. It skips a column
+// whose type prints differently afterwards (printsAs), as when an enum label was renamed.
 func changed(before, after state) bool {
 	for i, c := range before.period.columns {
 		j := after.period.position(c.Number)

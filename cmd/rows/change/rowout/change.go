@@ -18,6 +18,7 @@ func (w *Writer) WriteChange(c rowchange.Change) error {
 		}
 		w.described[c.Table] = t
 	}
+	// A link Breaks if the new version is, or may be, another row that took the key.
 	return w.Write(Row{Table: t, Kind: Kind(c.Kind), Old: c.Old, New: c.New, Replaced: c.Kind == rowchange.Update && c.Link.Breaks()})
 }
 
@@ -33,6 +34,7 @@ func (d *Decoder) Event(e rowchange.Event) (event Event, err error) {
 			return event, err
 		}
 	}
+	// The name of a database has no known encoding. With "", valid UTF-8 is kept and other bytes are escaped.
 	event.Database, err = d.Text("", e.Database)
 	return event, err
 }

@@ -49,6 +49,7 @@ func (c *CSVWriter) Write(fields ...[]byte) error {
 			fmt.Fprintln(c.warnings, "warning: a spreadsheet would evaluate some of these values as formulas; use --protect-formulas for a file that people open")
 			c.warnings = nil
 		}
+		// COPY would take an unquoted \. for the end of the data.
 		// Some spreadsheets also split at semicolons and tabs.
 		if f == nil || len(f) > 0 && !bytes.ContainsAny(f, "\",;\t\r\n") && string(f) != `\.` {
 			b = append(b, f...)
@@ -83,6 +84,9 @@ func isFormula(value []byte) bool {
 //	long:  database,table,kind,row,column,old,new
 //	       shop,public.users,update,1,id,1,1
 //	       shop,public.users,update,1,credit,100,0
+//
+// The commands ask for the wide form when the user names a table. Old rows lack the Added columns, and new rows the
+// Dropped ones.
 type csvFormat struct {
 	out      *CSVWriter
 	wide     bool
@@ -176,6 +180,7 @@ func (f *csvFormat) finish(r report) error {
 	if err := f.open(&Table{}); err != nil {
 		return err
 	}
+	// Unreadable tables must keep the file from loading as if it were complete. Writer.Finish returns the error.
 	if err := Incomplete(r.Unreadable); err != nil {
 		f.out.Abort(err)
 	}

@@ -60,7 +60,8 @@ func appendString[T string | []byte](b []byte, text T) []byte {
 	return append(b, '"')
 }
 
-// jsonFormat prints one object, with a line for each row.
+// jsonFormat prints one object, with a line for each row. head is the command's own JSON object, if any. Old rows lack
+// the Added columns, and new rows the Dropped ones.
 type jsonFormat struct {
 	out    *bufio.Writer
 	head   json.RawMessage
@@ -98,6 +99,7 @@ func (f *jsonFormat) row(r Row) error {
 	b = appendString(append(b, "\n    {\"database\": "...), r.Table.Database)
 	b = appendString(append(b, `, "table": `...), r.Table.Name)
 	b = appendString(append(b, `, "kind": `...), string(r.Kind))
+	// The old and the new row are only known to share their key.
 	if r.Replaced {
 		b = append(b, `, "replaced": true`...)
 	}

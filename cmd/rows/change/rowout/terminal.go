@@ -113,6 +113,7 @@ func (f *terminalFormat) row(r Row) error {
 	for i, c := range r.Table.Columns {
 		name := Escape(c.Name)
 		switch {
+		// Old rows lack the Added columns, and new rows the Dropped ones. A drop is reported once, as an event.
 		case c.Added && r.Kind == Delete, c.Dropped && r.Kind != Delete:
 		case r.Kind == Insert:
 			same = append(same, name+"="+Value(r.New[i]))

@@ -58,7 +58,8 @@ func (c Catalog) Under(oid pg.Oid, tables map[pg.Oid]bool) bool {
 		slices.ContainsFunc(r.Inherits, func(parent pg.Oid) bool { return c.Under(parent, tables) }))
 }
 
-// WhyUnreadable is empty if the history has the rows of a table, or if r is nil.
+// WhyUnreadable is empty if the history has the rows of a table, or if r is nil. A partitioned table has no rows of its
+// own, so none are missing.
 func WhyUnreadable(r *pgcatalog.Relation) string {
 	switch {
 	case r == nil || r.Kind == 'p':
@@ -74,6 +75,9 @@ func WhyUnreadable(r *pgcatalog.Relation) string {
 }
 
 // Rewritten reports whether the commit that gave a table a new file copied its rows, unlike TRUNCATE.
+//
+// Copied says that the file was filled as a transient table, as by VACUUM FULL. It is reliable only if new was read at
+// the end of that commit. SET TABLESPACE copies the file without such a table.
 func Rewritten(old, new *pgcatalog.Relation) bool { return new.Copied || new.File.Spc != old.File.Spc }
 
 // Table returns the plain or partitioned table that has a name, or nil.

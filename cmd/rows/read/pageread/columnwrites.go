@@ -31,7 +31,8 @@ type ColumnWrite struct {
 	Missing map[pg.Oid][]byte
 }
 
-// attributeRow is a version of a row of pg_attribute.
+// attributeRow is a version of a row of pg_attribute. Its fields created and removed say which of the two the
+// transaction did to it.
 type attributeRow struct {
 	writtenTuple
 	fields map[string][]byte // the stored values, by the names of the catalog's columns

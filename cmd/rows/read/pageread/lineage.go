@@ -57,7 +57,8 @@ func (l Lineage) CommitAt(ctx context.Context, end pg.LSN) (commit mvcc.Commit, 
 	return commit, err
 }
 
-// CommitCache lists all commits of a range at once, when that has become cheaper than looking up more of them.
+// CommitCache lists all commits of a range at once, when that has become cheaper than looking up more of them. A Window
+// has one, to find the commits that wrote and removed its tuples.
 type CommitCache struct {
 	Lineage
 	mvcc.Range

@@ -78,6 +78,7 @@ func (c FileChange) Examine(ctx context.Context, pages *pageapi.Client) (r *Rebu
 			return nil, err
 		}
 	}
+	// The doubtful passages are Opaque and Renumbered. With --trust-keys, the user vouches that no key was changed.
 	if c.TrustKeys && len(c.Key) > 0 && r.Passage.Doubtful() {
 		r.Passage = rowlife.Copied
 	}
@@ -87,10 +88,12 @@ func (c FileChange) Examine(ctx context.Context, pages *pageapi.Client) (r *Rebu
 // reloads reports whether the commit created the successor only after it had dropped the table, as a dump does. For a copy
 // both must exist at once, so one of them has had another name.
 func (c FileChange) reloads(ctx context.Context, pages *pageapi.Client) (bool, error) {
+	// The XID is 0 if no commit made the change, so there is no transaction to look into.
 	if c.TrustKeys || c.Commit.XID == 0 || c.Old.File.DB != c.New.File.DB {
 		return false, nil
 	}
 	r, err := openCommit(ctx, pages, c.Branch, c.Commit, c.Old.File.DB)
+	// r.catalog is from before the commit, so a successor that is in it has existed beside the table.
 	if err != nil || r.catalog.Relations[c.New.Oid] != nil {
 		return false, err
 	}
@@ -106,6 +109,9 @@ func (c FileChange) reloads(ctx context.Context, pages *pageapi.Client) (bool, e
 
 // examination collects what a transaction did to a table that it rewrote. If it did so more than once, the layouts of
 // the intermediate files are unknown, so only the headers of their tuples can be read.
+//
+// The commitReader supplies the moments before and after the commit, the catalog before it, and first, an LSN that
+// precedes the transaction's writes. Its eachWritten visits the tuples that the transaction created or removed.
 type examination struct {
 	FileChange
 	*commitReader
@@ -179,8 +185,9 @@ func (e *examination) readLayouts(ctx context.Context) (keyed bool, _ error) {
 	return len(e.Key) > 0, nil
 }
 
-// readNew notes the writes to a file after it was filled. TRUNCATE either assigns an empty file, or empties a new one in
-// place, so that other tuples may take the TIDs of the copies.
+// readNew notes the writes to a file after it was filled. TRUNCATE either assigns an empty file, or empties a new one
+// in place, so that other tuples may take the TIDs of the copies. f.filled is the LSN at which pg_class first named the
+// file.
 func (e *examination) readNew(ctx context.Context, f newFile) error {
 	size, err := e.before.Past.Blocks(ctx, pg.RelFork{RelFileLocator: f.RelFileLocator}, f.filled)
 	switch {
@@ -214,6 +221,7 @@ func (e *examination) readNew(ctx context.Context, f newFile) error {
 		if err != nil || !live {
 			return err
 		}
+		// A copy may bear the transaction's xmin, but is no insertion. Only its removal counts.
 		t.created = false
 		return e.note(t, layout)
 	})

@@ -38,6 +38,7 @@ func Since(ctx context.Context, pages *pageapi.Client, from *Moment, to pageapi.
 		}
 		return nil
 	})
+	// If even the oldest xid was assigned within the span, nothing was written before it.
 	if err != nil || !from.Begun(oldest) {
 		return from.LSN, err
 	}

@@ -120,7 +120,8 @@ func (m *Moment) VisibleAt(ctx context.Context, page pg.Page, tid heap.TID) (hea
 	return t, nil
 }
 
-// Diff compares the tuples of two moments.
+// Diff compares the tuples of two moments. Candidates lists the blocks that may differ, in ascending order. A file
+// without an entry is unchanged.
 type Diff struct {
 	Before, After *Moment
 	OneCommit     bool                                   // only a commit record lies between them
@@ -241,7 +242,8 @@ func frozen(t heap.Tuple) bool { return t.Infomask()&heap.XminFrozen == heap.Xmi
 // DataOf returns the columns of a tuple that mvcc.TupleAt has checked.
 func DataOf(t heap.Tuple) []byte { return t[t.Hoff():] }
 
-// HasSuccessor reports whether the updater of a tuple wrote a new version to the same file.
+// HasSuccessor reports whether the updater of a tuple wrote a new version to the same file. The t_ctid of a deleted
+// tuple points to itself. An item beyond MaxItems is a marker, as for a move between partitions.
 func HasSuccessor(tid heap.TID, t heap.Tuple) bool {
 	next := t.Ctid()
 	return next != tid && next.Item <= mvcc.MaxItems

@@ -39,6 +39,7 @@ func (w *Window) Blocks(ctx context.Context, file pg.RelFileLocator, since pg.LS
 	if err != nil {
 		return nil, err
 	}
+	// ChangedBlocks returns nil only if the history no longer reaches back that far.
 	if changed == nil {
 		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the history before %s was removed while it was being read; try a later start", r.After)
 	}
@@ -79,7 +80,8 @@ func (w *Window) Versions(ctx context.Context, file pg.RelFileLocator, since, fr
 	return w.VersionsOf(ctx, file, since, r, r, fn)
 }
 
-// VersionsOf is Versions for the commits of a range, but reads the file only in the part r of it.
+// VersionsOf is Versions for the commits of a range, but reads the file only in the part r of it. If a commit creates
+// or removes the file, r is the one end of its record at which the file exists.
 func (w *Window) VersionsOf(ctx context.Context, file pg.RelFileLocator, since pg.LSN, commits, r mvcc.Range, fn func(*mvcc.Version)) error {
 	blocks, err := w.Blocks(ctx, file, since, r)
 	if err != nil {
@@ -92,6 +94,8 @@ func (w *Window) VersionsOf(ctx context.Context, file pg.RelFileLocator, since p
 			return err
 		}
 		for _, v := range versions {
+			// Born and Died are zero unless they are among the commits. Seen is the last LSN at which the page had the
+			// tuple.
 			if v.Died.End != 0 || (v.Born.End != 0 && v.Seen == r.Until) { // a tuple that vanished undeleted was never visible
 				fn(v)
 			}

@@ -58,6 +58,7 @@ func (r *commitReader) eachWritten(ctx context.Context, file pg.RelFileLocator, 
 		return err
 	}
 	blocks := Below(changed[file], size)
+	// The transaction began before the retained history, so any block may have its tuples.
 	if changed == nil {
 		blocks = BlockRange(0, size)
 	}
@@ -93,6 +94,7 @@ func (r *commitReader) newFiles(ctx context.Context, old *pgcatalog.Relation) (f
 		if !t.created || row.Oid != old.Oid || row.File.Rel == old.File.Rel {
 			return nil
 		}
+		// Tablespace 0 is the database's default, which is where pg_class itself is stored.
 		file := pg.RelFileLocator{Spc: cmp.Or(row.File.Spc, probe.File.Spc), DB: old.File.DB, Rel: row.File.Rel}
 		_, named, err := SearchBack(r.before.LSN, Exactly, func(lsn pg.LSN) (bool, error) {
 			if lsn <= r.first {

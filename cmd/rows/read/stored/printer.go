@@ -26,6 +26,8 @@ import (
 // For a list of columns it creates a temporary composite type, and a function from bytea to that type whose body is
 // byteasend, which returns its argument unchanged. The argument is a tuple in PostgreSQL's in-memory format. The server
 // trusts it, and one of another type could crash it: no other server than a private clone may ever get one.
+//
+// Callers pass each value as its content: detoasted, decompressed and without a length word, or nil for NULL.
 type Printer struct {
 	mu    sync.Mutex
 	Conn  *pgconn.PgConn
@@ -195,6 +197,7 @@ func (p *Printer) Satisfies(ctx context.Context, table string, columns []tablede
 	if err != nil {
 		return nil, err
 	}
+	// Create the type now, because the read-only transaction cannot.
 	if _, err := p.rowType(ctx, columns); err != nil {
 		return nil, err
 	}
@@ -205,6 +208,7 @@ func (p *Printer) Satisfies(ctx context.Context, table string, columns []tablede
 	for i, c := range columns {
 		list = append(list, fmt.Sprintf("(r).c%d AS %s", i, pgx.Identifier{c.Name}.Sanitize()))
 	}
+	// query uses the statement as a format string. The newline below ends any SQL comment in the condition.
 	escape := strings.NewReplacer("%", "%%").Replace
 	answers, err := p.query(ctx, columns, rows, escape("SELECT ("+condition+"\n) IS TRUE FROM (SELECT "+strings.Join(list, ", "))+
 		" FROM (SELECT %[1]s_of(pg_catalog.unnest($1)) AS r OFFSET 0) s) "+escape(pgx.Identifier{table}.Sanitize()), nil)

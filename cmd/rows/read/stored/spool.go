@@ -64,6 +64,8 @@ func (s *Spool) Close() {
 }
 
 // createCasts prepares a session for selectSpooled. See Printer for how the functions work, and for their danger.
+// byteasend returns its argument unchanged, so these functions reinterpret bytes without any check. Event triggers are
+// disabled because they could refuse them.
 const createCasts = `UPDATE pg_event_trigger SET evtenabled = 'D';
 	CREATE FUNCTION pg_temp.row_of(bytea, anyelement) RETURNS anyelement LANGUAGE internal AS 'byteasend';
 	CREATE FUNCTION pg_temp.bytes_of(anyelement) RETURNS bytea LANGUAGE internal STRICT AS 'byteasend'`
@@ -75,6 +77,8 @@ const selectSpooled = `SELECT tid, xmin%s
 // datum turns a heap tuple, in place, into a value of its table's row type, without the length word. The two have the
 // same layout, except that a value has its type where a tuple has its visibility information. So the header comes from
 // r.empty, and only the tuple's number of columns and the flags that describe its data are kept.
+//
+// r.empty is a row of NULLs that the server itself formed for the type.
 func (r rowType) datum(t heap.Tuple) []byte {
 	const infomask2Offset, layoutFlags = 18, 0x000f // HEAP_HASNULL through HEAP_HASOID_OLD
 	copy(t, r.empty[:infomask2Offset])

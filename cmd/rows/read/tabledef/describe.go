@@ -65,6 +65,7 @@ func (s *Scanner) Tables(ctx context.Context, wanted func(pg.Oid) bool) map[pg.O
 			t.ToastIndex = x.Oid
 		}
 		t, b := tables[x.Table], best[x.Table]
+		// Column 0 is an expression. Like a virtual column, which is Hidden, it is not stored in the tuple.
 		nullable := func(n int16) bool { return n < 1 || !t.Declarations[n-1].NotNull || t.Attributes[n-1].Hidden }
 		if t != nil && x.Unique && x.Valid && !x.Partial && !slices.ContainsFunc(x.Columns, nullable) &&
 			(t.Key == nil || cmp.Or(preference(x)-preference(b), len(x.Columns)-len(b.Columns), cmp.Compare(x.Oid, b.Oid)) < 0) {

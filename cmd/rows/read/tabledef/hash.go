@@ -29,7 +29,8 @@ func (a *Attribute) Comparable(b *Attribute) bool {
 	return a.Type == b.Type || (a.IsInteger() && b.IsInteger()) || (a.isText() && b.isText())
 }
 
-// Bitwise reports whether values of the column that compare equal are known to have equal contents.
+// Bitwise reports whether values of the column that compare equal are known to have equal contents. A collation that a
+// user created may be nondeterministic, so it does not qualify.
 func (a *Attribute) Bitwise() bool {
 	types := []pg.Oid{pgtype.ByteaOID, pgtype.DateOID, pgtype.TimestampOID, pgtype.TimestamptzOID}
 	return (a.Printable() || slices.Contains(types, a.Type)) && a.Collation < pg.FirstNormalOid

@@ -106,6 +106,9 @@ func (s *Scanner) Indexes(ctx context.Context, fn func(Index)) {
 }
 
 // hasStamp reports whether an invalid index with indcheckxmin is one that a branch has marked: see sortorder.Mark.
+//
+// A branch is a writable copy of the server. If its machine sorts text differently from the source, it marks the
+// affected indexes in that way. They still tell a table's key.
 func (s *Scanner) hasStamp(ctx context.Context) bool {
 	if s.stamped || s.Err != nil {
 		return s.stamped

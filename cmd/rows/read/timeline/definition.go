@@ -14,7 +14,8 @@ import (
 
 // This file has what the catalogs say about one table at one time, and lists of such definitions.
 
-// Definition is all that is needed to find and decode the tuples of a table.
+// Definition is all that is needed to find and decode the tuples of a table. It holds from Period.After through Until.
+// Began and Ended are the commits at those ends, or zero at the ends of the span.
 type Definition struct {
 	*pgcatalog.Relation
 	*tabledef.Table
@@ -65,7 +66,8 @@ func (d *Definition) Has(column int) bool {
 	return column <= len(d.Attributes) && !d.Attributes[column-1].Hidden
 }
 
-// HasLost reports whether a column has been dropped.
+// HasLost reports whether a column has been dropped. It also holds for a virtual column, but not for one that is yet to
+// be added.
 func (d *Definition) HasLost(column int) bool { return column <= len(d.Attributes) && !d.Has(column) }
 
 // LosesColumn reports whether the next definition lacks a column of this one.

@@ -19,7 +19,8 @@ import (
 // the table's rows in pg_class, pg_attribute, pg_inherits or pg_index. One pass over the versions of those rows finds all
 // such commits, also for tables that came and went. The definitions themselves are read when a table is asked for.
 
-// Schema has the timelines of a database's tables throughout a window.
+// Schema has the timelines of a database's tables throughout a window. A version of a catalog row has the commits that
+// wrote it (Born) and removed it (Died). Each is zero if it lies outside the window.
 type Schema struct {
 	window      *pageread.Window
 	first, last pageread.Catalog // at the ends of the window
@@ -82,6 +83,8 @@ func transient(v *mvcc.Version) bool { return v.Born.End == v.Died.End }
 // noteClass takes a version of a row of pg_class. A change to a TOAST table or its index counts for the owning table.
 func (s *Schema) noteClass(v *mvcc.Version) {
 	r := pageread.ClassRow(v.Tuple.Tuple, s.window.After.Major)
+	// Transient rows count here, because they name the intermediate files of a migration. Only logged files are in the
+	// history.
 	if r.Persistence == 'p' {
 		at := tableAt{r.Oid, v.Born.End}
 		s.classRows[at] = append(s.classRows[at], v)
@@ -262,6 +265,7 @@ func (s *Schema) Files(d *Definition) map[pg.RelFileLocator][]*mvcc.Version {
 	for _, v := range s.classRows[tableAt{d.Oid, d.After}] {
 		file := pageread.ClassRow(v.Tuple.Tuple, s.window.After.Major).File
 		file.DB = s.window.Database
+		// Tablespace 0 is the database's default, which is where pg_class itself is stored.
 		file.Spc = cmp.Or(file.Spc, s.last.Relations[pgClass].File.Spc)
 		files[file] = append(files[file], v)
 	}

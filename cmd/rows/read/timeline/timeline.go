@@ -12,7 +12,8 @@ import (
 // up to which its definition is known to hold. If the definition at the next position of interest differs, bisection
 // finds each change in between.
 
-// Period is a part of a table's timeline: the positions at which it has one definition.
+// Period is a part of a table's timeline: the positions at which it has one definition. It includes both After and
+// Until.
 type Period struct {
 	mvcc.Range
 	// Began and Ended are the commits that changed the definition. They are zero at the ends of the timeline, and where
