@@ -28,6 +28,7 @@ func (p *Program) readingDeadline() time.Time {
 //   - Otherwise it waits for the history, fails if that has another undo, and matches the written rows again. If parents
 //     were written, it also reads anew which rows their keys have stood for.
 func (p *Program) account(db database) (bool, error) {
+	// restage counts the rows to delete that others have deleted since the plan. Each attempt counts anew.
 	p.goneSince = 0
 	if p.stale != "" || p.options.Forked {
 		return false, nil
@@ -83,6 +84,7 @@ func (p *Program) account(db database) (bool, error) {
 			return false, err
 		}
 	}
+	// A tenure is a period in which a key stood for one row. Equal staging SQL means that no tenure has changed.
 	if newerParents && stageTenures(references) != stageTenures(p.references) {
 		return true, p.replaceReferences(db, references)
 	}
@@ -96,6 +98,7 @@ func (s *step) writtenSince(db database) (numbers []int64, _ error) {
 	if s.role != roleTarget || (!s.Has(plan.Update) && !s.Has(plan.Delete)) {
 		return nil, nil
 	}
+	// A row is matchable if it is a selected update or delete without a refusal.
 	wanted := s.staged + " s WHERE " + matchable
 	found := s.planned + " WHERE NOT unseen"
 	all, err := db.holds(fmt.Sprintf("(SELECT pg_catalog.count(*) FROM %s) = (SELECT pg_catalog.count(*) FROM %s)", wanted, found))
@@ -126,6 +129,7 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 	var list strings.Builder
 	var gone sqlscript.Ranges
 	for _, state := range states {
+		// GoneAlready means that the undo would delete the row, and another transaction has done so.
 		if state.GoneAlready {
 			gone.Add(state.N)
 			s.program.goneSince++
@@ -135,6 +139,7 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 	}
 	// A row that has been deleted does not need its dropped columns.
 	unfilled := s.mask(func(c column) bool { return !c.filled })
+	// Same says that the row still exists with its key, and Restated that others have stored all its values again.
 	update := fmt.Sprintf(`UPDATE %[1]s s SET untouched = coalesce(p.version, l.f[2]::xid), writer = coalesce(nullif(l.f[3]::xid, '0'), s.writer),
     written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit),
     refusal = CASE WHEN NOT l.f[5]::boolean THEN %[2]s WHEN l.f[7]::boolean THEN %[7]s END,
@@ -149,7 +154,8 @@ DELETE FROM %[1]s WHERE action = 'u' AND refusal IS NOT NULL AND bit_count(chang
 }
 
 // refuseReplaced makes conflicts of the deleted rows whose keys went to some inserted rows that are gone, as the plan does
-// for those that it knows of (plan/replaced.go).
+// for those that it knows of (plan/replaced.go). An application may update a row by deleting and inserting it, so
+// whoever deleted the new row may have meant the old one too.
 func (s *step) refuseReplaced(gone sqlscript.Ranges) string {
 	if s.key == nil || len(gone) == 0 || !s.Has(plan.Insert) {
 		return ""
@@ -186,6 +192,7 @@ func (p *Program) replaceReferences(db database, references []*plan.Reference) e
 		return err
 	}
 	for _, s := range p.steps {
+		// The new constraints must learn whether references with the transactions' own xmins outlast the undo.
 		p.allSteps.findAbandoned(s)
 	}
 	return db.exec(sqlscript.UseDatabasePath + block(p.steps.join(roleParent, (*step).matchAgain)))

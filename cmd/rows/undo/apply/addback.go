@@ -12,6 +12,7 @@ import (
 // addBackName returns the name of a column for plan.Options.AddBack, or "" if a difference cannot be added to it exactly.
 // The row has other values by now, so it must be found by a key that does not include the column.
 func (s *step) addBackName(c column) string {
+	// base is the column's type without domains and modifiers.
 	exact := slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, c.base)
 	if !exact || c.old < 0 || c.filled || c.generated || s.key == nil || slices.Contains(s.key.child.columns, c.number) {
 		return ""
@@ -23,6 +24,8 @@ func (s *step) addBackName(c column) string {
 // changed table, or whose column does not qualify.
 func (p *Program) resolveAddBack() error {
 	for _, c := range p.plan.Counters {
+		// c.OID is that of the counter's table, or 0 if none was found. SkippedXIDs are the transactions that
+		// --skip-transactions has left out of the plan.
 		if c.OID == 0 && len(p.options.Staying.SkippedXIDs) == 0 { // the transactions that stay may be all that changed it
 			return c.Errorf("the transactions changed no table with such a column; for a partition, name its partitioned table")
 		}

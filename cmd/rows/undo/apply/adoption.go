@@ -52,6 +52,7 @@ func (s *step) dated(rows string) string {
 func (all steps) strangers(k *constraint, children string) string {
 	key := k.contested
 	var returning string
+	// affecting returns the step that changes the parent's keys. Without one, every key stays with its current holder.
 	if parent := all.affecting(key.parent); parent != nil && parent.carries(key.parent) {
 		regainsKey := allOf("action <> 'k'", parent.repoints(key.parent))
 		returning = parent.dated(parent.plannedKeys(key.parent, parent.carried(), "after", regainsKey))
@@ -96,6 +97,8 @@ func (p *Program) withdrawForeignKeys() (sql string) {
 				dated := fmt.Sprintf("(SELECT *, %d AS valid_from, %[1]d AS valid_until FROM %s x)", l.contested.enforcedAt, l.child.current())
 				adopted = append(adopted, "EXISTS (SELECT FROM "+p.steps.strangers(l.constraint, dated)+" OFFSET 0)")
 			}
+			// Only a step with a role has staged rows. root is empty if the parent's table or a column of its key is
+			// gone.
 			if l.to.role != roleNone && l.parent.root != "" {
 				adopted = append(adopted, fmt.Sprintf("%s JOIN %s p ON %s JOIN %s t ON %s OFFSET 0)", children, l.to.stagedKeys(l.parent, oldVersion, l.to.forfeitsKey(l.parent)),
 					l.compare("p", "c", l.operators), l.parent.current(), l.compare("t", "c", l.operators)))
@@ -118,6 +121,7 @@ func (s *step) replaces(d side) bool { return d.foreign && len(s.Returned) > 0 }
 // rejectAdopted makes conflicts of the rows that referred to a row which does not get its key back. Whichever row has
 // the key now is another one. That also disqualifies a row that seemed to have returned.
 func (l link) rejectAdopted() string {
+	// The check applies only if the undo adds keys to both the child and the parent.
 	if !l.restoresParents() {
 		return ""
 	}
@@ -125,6 +129,7 @@ func (l link) rejectAdopted() string {
 	children := func(parents string) string {
 		return fmt.Sprintf("%s%s c JOIN %s p ON %s", selectUnblamed, l.from.repointed(l.child), l.to.stagedKeys(l.parent, oldVersion, parents), l.compare("p", "c", l.operators))
 	}
+	// former is set on a constraint that stands for a foreign key of the history, and that PostgreSQL does not enforce.
 	if !l.former {
 		return l.from.reject(adoptedReason(l.name), children(missing))
 	}
@@ -172,6 +177,7 @@ func (s *step) ifReused(k *constraint, statements string) string {
 // meet a condition.
 func (s *step) madeReferences(k *constraint, condition string) string {
 	exists := "refusal IS DISTINCT FROM " + s.goneReason().sql()
+	// They made a reference by inserting its row, which has the action 'd', or by changing it, which lostKey tests.
 	return s.stagedKeys(k.child, newVersion, allOf(exists, anyOf("action = 'd'", s.lostKey(k.child)), condition))
 }
 

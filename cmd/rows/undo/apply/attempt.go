@@ -32,7 +32,8 @@ const lockHint = "Another transaction holds a lock. Look for it in pg_stat_activ
 
 const (
 	resetFailures = "SET LOCAL everpage.failures = '{}';\n"
-	// writersExcluded tests whether the attempt has locked all tables that it writes against other writers.
+	// writersExcluded tests whether the attempt has locked all tables that it writes against other writers. It has once
+	// the list contains 0, which stands for a failure that named no object (locktables.sql).
 	writersExcluded = "('0'::pg_catalog.oid = ANY (pg_catalog.current_setting('everpage.failures')::pg_catalog.oid[]))"
 )
 

@@ -15,7 +15,7 @@ type binding struct {
 	old, new  int  // the batch's columns with its values before and after the transactions; -1 if there is none
 	touched   bool // an update changed it
 	filled    bool // it succeeds a column that the transactions dropped
-	restored  bool // the program adds it
+	restored  bool // the program adds it, or gives it its old type back
 	retyped   bool // its type is not the one that printed the values, whatever its name
 	converted bool // its staged values may not fit, and are NULL then
 	addBack   bool // plan.Options.AddBack names it
@@ -37,6 +37,8 @@ func (s *step) bind() {
 	for _, c := range s.now.columns {
 		today = append(today, conversion.Column{Number: c.number, Names: []string{c.name}})
 	}
+	// Origins matches columns by number within one table, and otherwise by name. Existing is the batch's column that
+	// the transactions found, and Added one that they added; either may be -1.
 	for i, origin := range s.Origins(today, !s.succeeds()) {
 		c := &s.now.columns[i]
 		c.old, c.new = origin.Existing, origin.Added
@@ -57,6 +59,7 @@ func (s *step) bind() {
 		if s.now.oid == formatOID(s.Conversion.Today) {
 			c.added = s.Conversion.Added[c.number]
 		}
+		// Initial is what the existing rows got by the history's account. Unlike attmissingval, it survives a rewrite.
 		if c.added.Initial.Known {
 			c.missing = c.added.Initial.Value
 		}

@@ -33,11 +33,13 @@ const maxOrphanKeys = 100_000
 func (p *Program) readOrphanKeys(db database) (all []plan.OrphanKeys, _ error) {
 	for _, r := range p.references {
 		s := element(p.steps, slices.IndexFunc(p.steps, func(s *step) bool { return s.Batch == r.Batch }))
+		// The child's table has no step, or has lost a column of the foreign key.
 		if s == nil || s.keyColumns(r.Child) == nil {
 			continue
 		}
 		query := fmt.Sprintf("SELECT DISTINCT %s FROM %s s WHERE n IN (SELECT n FROM %s WHERE step = %d AND %s) LIMIT %d",
 			commas(each(s.keyColumns(r.Child), oldVersion.value)...), s.staged, conflictsTable, s.id, codeMissingParent.listed(), maxOrphanKeys)
+		// Values narrows the search of the history by single columns, and Keys decides.
 		o := plan.OrphanKeys{Reference: r, Keys: map[string]bool{}, Values: map[string]bool{}}
 		err := db.fetch(query, func(rows [][][]byte) error {
 			for _, key := range rows {

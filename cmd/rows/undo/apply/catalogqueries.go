@@ -68,7 +68,8 @@ var columnsQuery = `SELECT attnum, attname, atttypid, attnotnull,
 	ORDER BY attnum`
 
 // indexesQuery has a row for each key column k of the valid unique and exclusion indexes, the primary key first. It omits
-// the index of a partition if one of its parent stands for it. For identifies and sortable, see constraint.
+// the index of a partition if one of its parent stands for it. identifies says that rows can be found by the column,
+// and sortable that it is compared by the default equality.
 var indexesQuery = `SELECT k,
 		quote_ident(c.relname) AS name,
 		to_jsonb(i) ->> 'indnullsnotdistinct' = 'true' AS nulls_compare,

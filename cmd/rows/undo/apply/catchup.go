@@ -39,6 +39,7 @@ func (p *Program) catchUp(db database) (now pageapi.Position, complete bool, _ e
 		var followed bool // the probe has arrived, so the history follows this server
 		var seen *snapshot
 		err := db.whileLocked(began.Add(p.options.Wait+standbyWait), func(ctx context.Context) (err error) {
+			// With a wait of 0, Await looks only once.
 			if followed, err = p.probe.Await(ctx, p.plan.Outline.Source.Pages, p.plan.Outline.Now.Branch, 0); err != nil {
 				return err
 			}
@@ -60,6 +61,7 @@ func (p *Program) catchUp(db database) (now pageapi.Position, complete bool, _ e
 		switch waited := time.Since(began); {
 		case followed && !lacking:
 			return now, true, nil
+		// A node is an Everpage server. Commits that must pass through a standby or an archive may never reach it.
 		case !p.probe.Streamed && waited > min(p.options.Wait, standbyWait): // no node streams from the server itself
 			return now, false, nil
 		case waited > p.options.Wait:

@@ -64,6 +64,7 @@ func (all steps) dependencies() (list []dependency) {
 // The reason depends on whether another row has that key. If none has and the foreign key is a former one, a parent that
 // the user has left out does not count.
 func (l link) dependenciesOnParents() []dependency {
+	// A link is a foreign key from the child's step to the parent's. It restores parents if both steps add keys to it.
 	if !l.restoresParents() {
 		return nil
 	}
@@ -110,6 +111,8 @@ func (all steps) dependenciesOfParents(s *step, k *constraint) (list []dependenc
 	if !s.removesKeys(k.parent) {
 		return nil
 	}
+	// child is nil if the undo changes none of these references. A former key is not enforced, so only the last rule
+	// applies to it.
 	child := all.affecting(k.child)
 	refers := k.compare("b", "c", k.operators)
 	if child != nil && !k.former {

@@ -18,19 +18,25 @@ import (
 
 // check fails if a table cannot be written exactly, and notes what the user should know about it.
 func (s *step) check() error {
+	// oid is empty if the destination has neither the table nor a successor.
 	if s.now.oid == "" {
+		// The flag extends the rescue command that ends the refusal, so that it also restores the table's definition.
 		return plan.Refusef("%w --definition", s.refuse("table %s has been dropped since", s.Table))
 	} else if s.now.partition {
 		return s.refuse("table %s has been attached as a partition since", s.Table)
 	}
 	for _, k := range s.now.constraints {
+		// The undo checks foreign keys and deferrable constraints itself, from the batch's values. Those do not predict
+		// a generated column that was added later, or whose inputs a merge combines in a new way.
 		if s.recomputes(k, s.program.options.Merge) {
 			return s.refuse("constraint %s is on a generated column whose new values cannot be checked", k.name)
 		}
+		// A temporal foreign key has PERIOD. Several parents may cover one child, which a join of keys cannot check.
 		if k.temporal && (s.addsKeys(k.child) || s.removesKeys(k.parent)) {
 			return s.refuse("the temporal foreign key %s cannot be checked", k.name)
 		}
 	}
+	// succeeds reports whether the table is a successor. In that, equal rows count as back already, even without a key.
 	if s.key == nil && s.Has(plan.Insert) && !s.succeeds() {
 		s.program.note("table %s has no key, so a script refuses to insert its rows once it has newer ones", s.now.name)
 	}
@@ -50,6 +56,9 @@ func (s *step) check() error {
 //
 // f is a column of the batch, and j the index of the destination's column for it. A column is ignored if it is
 // generated, or if neither an update nor a returning row has an old value for it.
+//
+// f.Added and f.Dropped refer to the DDL of the transactions, and f.OldType is set if they changed the type. A missing
+// column is a refusal if they dropped it or the table is a successor. Otherwise later work dropped it, which stays.
 func (s *step) checkColumns() error {
 	for i, f := range s.Table.Columns {
 		j := slices.IndexFunc(s.now.columns, func(c column) bool { return c.old == i || (f.Added && c.new == i) })
@@ -89,7 +98,8 @@ func namesake(ctx context.Context, conn *pgconn.PgConn, t *rowchange.Table) (str
 	return element(element(rows, 0), 0), err
 }
 
-// refuse returns the error for a table that cannot be undone exactly.
+// refuse returns the error for a table that cannot be undone exactly. Its text ends with the "everpage rescue" command
+// that recovers the table as it was.
 func (s *step) refuse(format string, args ...any) error {
 	return s.program.plan.Refuse(s.Batch, format, args...)
 }

@@ -19,6 +19,8 @@ import (
 // For example, if a customer cannot return because its key is taken, its orders cannot, and then their items cannot. The
 // checks that need no repetition run first (misfit.go). Long chains take a shortcut (chains.go).
 func (all steps) resolve() string {
+	// adopted rejects the children whose keys would lead to another parent than their own. rejectAdopting, below,
+	// rejects the parents that would pass newer children on with their keys.
 	adopted := all.join(roleParent, all.rejectStrangers)
 	for _, l := range all.links() {
 		adopted += l.rejectAdopted()
@@ -64,13 +66,16 @@ func (s *step) vacated(k *constraint) string {
 // unplanned ones.
 func (all steps) orphans(s *step, k *constraint) string {
 	children, match := s.after(k.child), k.compare("p", "c", k.operators)
+	// affecting returns nil if no step changes the parent's keys.
 	if parent := all.affecting(k.parent); parent != nil {
 		children = unmatched(children, parent.after(k.parent), match)
 	}
+	// refers excludes the children whose NULLs exempt them from the foreign key.
 	return children + " c WHERE " + allOf(k.refers(), notExists(all.unplanned(k.parent)+" p", match))
 }
 
-// countRound ends an attempt whose search does not settle. Other sessions may keep taking the keys of planned rows.
+// countRound ends an attempt whose search does not settle. Other sessions may keep taking the keys of planned rows. The
+// next attempt locks those writers out, and then has no limit.
 const countRound = `everpage_count := everpage_count + 1;
 IF everpage_count > 20 AND NOT ` + writersExcluded + ` THEN RAISE lock_not_available; END IF;
 `

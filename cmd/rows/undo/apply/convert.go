@@ -25,11 +25,13 @@ import (
 // Three values of each column are checked: the old one that it gets back, the initial one that a returning row gets in a
 // newer column, and the new one by which a row without a key is found.
 func (p *projection) doubt() []byte {
+	// Doubts is keyed by the batch's columns. Each has the commit of its migration.
 	if p.role != roleTarget || p.Conversion.Doubts == nil {
 		return nil
 	}
 	for i := range p.now.columns {
 		c := &p.now.columns[i]
+		// source is the batch's column with the old value, or -1. MarkDiffers says that the row gets that value back.
 		source := p.source(c)
 		var found *conversion.Doubt
 		if p.marks[i]&plan.MarkDiffers != 0 {
@@ -88,6 +90,7 @@ type casts struct {
 // --where, it lists the misfits of each row for step.filter: a condition that reads one cannot be decided.
 func (s *step) convert() string {
 	var all casts
+	// A column is sent if any staged row has a value for it. OldType is empty unless the transactions changed its type.
 	for _, c := range s.columns(s.sent) {
 		before, after := element(s.Table.Columns, c.old), element(s.Table.Columns, c.new)
 		known := len(all.misfits)
@@ -115,11 +118,13 @@ func (s *step) convert() string {
 // add casts the old or the new value of a column, if the batch has it in another type. version is "old" or "new", and
 // from is that type, or "" if the batch has no such value.
 func (all *casts) add(s *step, c column, version, from string) {
+	// A retyped column's type has another OID than it had, even if the name is the same.
 	if from == "" || (from == c.typ && !c.retyped) {
 		return
 	}
 	function := fmt.Sprintf("pg_temp.everpage_%s_%d", version, c.number)
 	all.functions += sqlscript.Converter(function, from, c.typ)
+	// The text of a type such as regclass depends on the search path.
 	if c.qualified() || strings.HasPrefix(from, "reg") {
 		all.functions += "ALTER FUNCTION " + function + sqlscript.FixedClauses("search_path") + ";\n"
 	}

@@ -131,6 +131,7 @@ func (t *table) addColumn(r catalogRow) {
 		notNull:   r.is("attnotnull"),
 		defaulted: r.is("defaulted"),
 	}
+	// A virtual column stores nothing to undo. Its expression is kept only so that --where can read it.
 	if expression := r["virtual_expression"]; expression != "" {
 		t.virtual = append(t.virtual, fmt.Sprintf("(%s)::%s%s AS %s", expression, c.typ, c.collate, c.quoted()))
 		return
@@ -143,6 +144,7 @@ func (t *table) addColumn(r catalogRow) {
 
 // addCheck adds a row of checksQuery or routingQuery.
 func (t *table) addCheck(r catalogRow) {
+	// A check compares no keys. The constant lets it use the subqueries of the other constraints.
 	violating := side{root: t.oid, keys: []string{"true"}, predicate: r["violation"], columns: numbers(r["numbers"])}
 	t.checks = append(t.checks, &constraint{name: r["message"], child: violating, notValid: r["not_valid"]})
 }
@@ -164,6 +166,8 @@ func (t *table) addIndexKey(r catalogRow) {
 	k.parent = k.child
 	k.operators = append(k.operators, r["operator"])
 	k.collations = append(k.collations, r["collate_clause"])
+	// An index identifies rows if it covers the whole table with plain NOT NULL columns. It is sortable if it is unique
+	// by the default equality. Both must hold for each key column.
 	k.identifies = k.identifies && r.is("identifies")
 	k.sortable = k.sortable && r.is("sortable")
 }

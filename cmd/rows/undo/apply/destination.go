@@ -12,7 +12,8 @@ import (
 // another way. Package undoguard has the tests. A probe is an empty transaction on the destination, whose arrival in
 // the history proves that.
 
-// indirect reports whether the server's commits can reach the history only through a standby or an archive.
+// indirect reports whether the server's commits can reach the history only through a standby or an archive. Slotless
+// says that Everpage neither streams from the server nor made it as a copy.
 func (p *Program) indirect() bool { return p.probe.Slotless && !p.options.Forked }
 
 // confirmServer fails unless the destination is known to have the transactions. The server may have shown that itself:
@@ -22,10 +23,13 @@ func (p *Program) indirect() bool { return p.probe.Slotless && !p.options.Forked
 //   - If it has, nothing more is needed. But if its commits pass through a standby or an archive, a probe that does not
 //     arrive soon shows that the history is stale.
 func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error {
+	// An idle program has nothing to run.
 	if p.idle() {
 		return nil
 	}
 	shown, wait := p.probe.Conclusive(), p.options.Wait
+	// SameAncestry says that the server has the transactions unless it is a copy or was set back. A page can settle
+	// that.
 	if p.stale != "" && p.probe.SameAncestry() {
 		relations, err := p.plan.RelationsAt(ctx, p.plan.Outline.Now.LSN)
 		if err == nil {
@@ -57,6 +61,7 @@ func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error 
 // those that were deleted since.
 func (p *Program) requireLaterHistory() string {
 	fills := func(s *step) bool { return slices.ContainsFunc(s.now.columns, func(c column) bool { return c.filled }) }
+	// Priors are the earlier undos of these transactions.
 	if len(p.plan.Priors) == 0 && !slices.ContainsFunc(p.steps, fills) {
 		return ""
 	}

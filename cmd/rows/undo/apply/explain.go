@@ -22,6 +22,7 @@ func (p *Program) explain(ctx context.Context, conn *pgconn.PgConn, err error) e
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "53200" && strings.Contains(e.Hint, "max_locks_per_transaction") {
 		e.Hint = p.lockAdvice()
 	}
+	// AskForRole changes only an error about settings in which roles differ. It runs begin again to list those roles.
 	return explain(ctx, conn, sqlscript.AskForRole(ctx, conn, p.begin(), err))
 }
 

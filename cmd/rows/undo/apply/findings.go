@@ -20,7 +20,8 @@ type judgedRows struct {
 }
 
 // judgedRowsQuery lists the ranges of a step's rows that are written, and then those in conflict. A row is in both if it
-// only gets a dropped column back.
+// only gets a dropped column back. The order lets its conflict override the other verdict. A written row has the empty
+// code.
 const judgedRowsQuery = `SELECT pg_catalog.lower(numbers), pg_catalog.upper(numbers), code, writer
 FROM (
     SELECT code, writer, pg_catalog.unnest(pg_catalog.range_agg(pg_catalog.int8range(n, n + 1))) AS numbers
@@ -61,6 +62,7 @@ func conflictOf(code reasonCode) blocking.Conflict {
 		return blocking.None
 	case codeUpdated:
 		return blocking.Updated
+	// codeReplaced is for a deleted row whose key went to an inserted one, which others have deleted since.
 	case codeDuplicate, codeReplaced: // no earlier holder of that key can return either
 		return blocking.Duplicate
 	}
@@ -79,6 +81,8 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 		}
 		return v, nil
 	}
+	// SelectsAll says that neither --table nor --where leaves out rows of a table. Undone has the transactions that an
+	// earlier undo claims to have reverted whole.
 	f := &blocking.Findings{
 		Rows:       map[rowchange.RowID]blocking.Verdict{},
 		SelectsAll: func(t *rowchange.Table) bool { return p.where == "" && p.plan.SelectsTable(t) },
@@ -89,6 +93,7 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 	for _, t := range outline.Set.Transactions {
 		_, f.Undone[t.XID] = outline.Undos.UndoneBy(t.XID, t.End)
 	}
+	// If any object is restored, each transaction that may have run DDL counts as undone at least in part.
 	for _, t := range outline.Objects.DDL {
 		f.Restored[t.XID] = len(r.Restored) > 0
 	}

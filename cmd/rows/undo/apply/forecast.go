@@ -20,6 +20,7 @@ func (p *Program) forecastMerge(db database, r *report.Report) (err error) {
 		return err
 	}
 	if r.WithMerge, err = p.countConflicts(db); err == nil {
+		// Unseen counts the conflicts that Merge with TrustKeys resolves. Without Merge, those are listed as updated.
 		r.Unseen = r.WithMerge.Unseen
 	}
 	return err
@@ -41,6 +42,7 @@ func (p *Program) countConflicts(db database) (*report.Forecast, error) {
 		u := report.Unreverted{Table: s.tableName(), Column: row[1], Rows: int64(integer([]byte(row[2])))}
 		c := s.columns(func(c column) bool { return c.name == u.Column })[0]
 		constrained := slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) })
+		// c.addBack is set if the user has named the column already. addBackName is empty if it does not qualify.
 		counts := slices.Contains(s.Counting, element(s.Table.Columns, c.old).Name)
 		if counts && !c.addBack && !constrained {
 			u.AddBack = s.addBackName(c)

@@ -30,6 +30,7 @@ import (
 func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all steps) error {
 	p.revived = map[string][]link{}
 	for _, r := range p.references {
+		// Either step is nil if its table has no batch. Leaves has the partitions that held a batch's rows.
 		from := element(all, slices.IndexFunc(all, func(o *step) bool { return o.Batch == r.Batch }))
 		to := element(all, slices.IndexFunc(all, func(o *step) bool { return o.Table.OID == r.Parent.OID || o.Leaves[r.Parent.OID] != nil }))
 		enforced := from == nil || from.hasForeignKey(from.formerSide(r.Child, nil), formatOID(r.Parent.OID))
@@ -75,6 +76,7 @@ func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *plan
 			return err
 		}
 	}
+	// If that partition still exists, the key applies only to its rows.
 	if holder != from && holder.now.oid != "" {
 		bound, err := session.Query(ctx, conn, "SELECT "+partitionBound(holder.now.oid))
 		if err != nil {
@@ -125,6 +127,7 @@ func (s *step) keyColumns(end *rowchange.Table) (list []column) {
 // use the equality of their elements under any search path.
 func comparands(values []string, parent []column) (list []string) {
 	for i, v := range values {
+		// parent is nil if it has lost a column of the key. Integers and UUIDs are equal exactly if their texts are.
 		if v += "::pg_catalog.text"; parent == nil || slices.Contains([]string{"smallint", "integer", "bigint", "uuid"}, parent[i].base) {
 			list = append(list, v+` COLLATE "C"`)
 		} else {
@@ -156,6 +159,7 @@ func (s *step) refersElsewhere(r *plan.Reference) bool {
 
 // restores reports whether the program restores a foreign key that the transactions dropped from a surviving table.
 func (p *Program) restores(r *plan.Reference) bool {
+	// r.Dropped is the label of such a foreign key, and empty for any other.
 	return slices.Contains(p.schedule.Restored, r.Dropped)
 }
 
@@ -221,7 +225,8 @@ func (s *step) hasForeignKey(child side, parent string) bool {
 	})
 }
 
-// referenced returns the parent of a foreign key, even if it is a former one whose parent has no step.
+// referenced returns the parent of a foreign key, even if it is a former one whose parent has no step. That side is
+// absent if a present foreign key stands for the former one.
 func (k *constraint) referenced() side {
 	if k.former {
 		return k.unenforced
@@ -239,6 +244,7 @@ func (all steps) findAbandoned(s *step) {
 	for _, k := range s.foreignKeys {
 		child := pg.Oid(integer([]byte(k.child.root)))
 		created := slices.ContainsFunc(s.program.plan.Outline.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && o.OID == child })
+		// PairedReload is nil unless the table was reloaded in that way. Masked has the tables of the third case.
 		k.abandoned = slices.ContainsFunc(all, func(o *step) bool { return o.role != roleTarget && o.removesKeys(k.child) }) ||
 			(created && s.program.plan.PairedReload(child) == nil) || s.program.plan.Masked[child]
 	}

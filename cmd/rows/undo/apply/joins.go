@@ -86,6 +86,7 @@ func unmatched(c, p, match string) string {
 // collisions is a FROM clause for the rows a and t that the index of a constraint does not allow together. t is a
 // subquery on the indexed table. Unless the comparison is a plain equality, only that index can avoid trying all pairs.
 func (k *constraint) collisions(a, t string) string {
+	// sortable means unique by the default equality, and nullsCompare NULLS NOT DISTINCT.
 	match := k.compare("t", "a", k.operators)
 	if k.sortable && !k.nullsCompare {
 		return fmt.Sprintf("%s a JOIN %s t ON %s", a, t, match)

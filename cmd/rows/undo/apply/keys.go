@@ -22,6 +22,7 @@ const (
 
 // updates reports whether the step's updates can change the keys of a side, or which rows belong to it.
 func (s *step) updates(d side) bool {
+	// root is the OID of the side's table or partition root. bound is its partition constraint, if it is a partition.
 	if d.root != s.now.oid {
 		return false
 	}
@@ -29,7 +30,8 @@ func (s *step) updates(d side) bool {
 	return mayMove || slices.ContainsFunc(s.now.columns, func(c column) bool { return c.touched && d.covers(c) })
 }
 
-// addsKeys reports whether the step may give a side keys that it does not have.
+// addsKeys reports whether the step may give a side keys that it does not have. replaces holds for a foreign key if the
+// batch has Returned rows, which count as both removing and adding their keys.
 func (s *step) addsKeys(d side) bool {
 	return d.root == s.now.oid && (s.Has(plan.Insert) || s.replaces(d) || s.updates(d))
 }
@@ -41,13 +43,15 @@ func (s *step) removesKeys(d side) bool {
 
 func (s *step) affects(d side) bool { return s.addsKeys(d) || s.removesKeys(d) }
 
-// needs reports whether the checks of a side need a column's values in the plan.
+// needs reports whether the checks of a side need a column's values in the plan. A partition's bound may read any
+// column.
 func (s *step) needs(d side, c column) bool {
 	return (d.bound != "" || d.covers(c)) && s.affects(d)
 }
 
 // recomputes reports whether updates may change a generated column of a constraint that the undo has to check, although
 // the batch shows no change of it: the column was added later, or a merge gives its inputs a new combination.
+// PostgreSQL itself checks the constraints that are neither foreign keys nor deferrable.
 func (s *step) recomputes(k *constraint, merge bool) bool {
 	return (k.foreign || k.deferrable) && s.Has(plan.Update) && slices.ContainsFunc(s.now.columns, func(c column) bool {
 		covers := func(d side) bool { return d.root == s.now.oid && slices.Contains(d.columns, c.number) }
@@ -86,7 +90,8 @@ func (s *step) after(d side) string {
 	return s.plannedKeys(d, s.carried(), "after", writesVersion)
 }
 
-// before is a subquery for the keys that the planned rows have.
+// before is a subquery for the keys that the planned rows have. It serves only the parent's side, since the plan has
+// present values only of referenced columns.
 func (s *step) before(d side) string {
 	return s.plannedKeys(d, s.referenced, "before", removesVersion)
 }

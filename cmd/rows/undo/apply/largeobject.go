@@ -10,7 +10,8 @@ import (
 // This file stages the deleted large objects that the plan has saved, and keeps those that a row which is written
 // refers to. They are created with the other objects, after the rows.
 
-// stageLargeObjects copies the saved large objects into a temporary table, in pieces.
+// stageLargeObjects copies the saved large objects into a temporary table, in pieces. Statements is nil if there are
+// none.
 func (p *Program) stageLargeObjects(to sink) error {
 	l := &p.plan.Restoration.Large
 	if l.Statements == nil {

@@ -51,6 +51,7 @@ func (p *Program) list(db database, decoder *rowout.Decoder, l *report.List, s *
 	columns, values := s.identity()
 	fields := append([]string{reasonMessageColumn, "coalesce(c.xid, '0')", reasonCodeColumn, "omitted"}, values...)
 	sql := fmt.Sprintf("SELECT %s FROM (%s) c JOIN %s s USING (n) ORDER BY first, n", commas(fields...), p.examples(s, merged), s.staged)
+	// A negative limit lists all rows.
 	if p.options.Limit >= 0 {
 		sql += fmt.Sprintf(" LIMIT %d", p.options.Limit-l.Len())
 	}
@@ -113,7 +114,8 @@ func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, co
 	return nil
 }
 
-// identity returns the columns by which a report names a row, and their values in staged row s.
+// identity returns the columns by which a report names a row, and their values in staged row s. Without a key, those
+// are the stable columns: the ones that the old rows had, and that are neither filled nor generated.
 func (s *step) identity() ([]column, []string) {
 	columns := s.columns(func(c column) bool {
 		if s.key == nil {

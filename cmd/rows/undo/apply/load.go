@@ -33,6 +33,7 @@ type sink interface {
 // begin returns the statements that start the transaction, check that the server has the undone transactions, and turn
 // triggers off.
 func (p *Program) begin() string {
+	// checkSuccessorAccess fails if a database that was created again admits all roles, unlike the dropped one.
 	checks := p.plan.Guard.SQL(p.plan.DatabaseOID, p.plan.Database) + p.checkSuccessorAccess()
 	// The server should notice a client that was killed, and release the locks. Not every platform can.
 	checks += `BEGIN
@@ -40,6 +41,8 @@ func (p *Program) begin() string {
 EXCEPTION WHEN invalid_parameter_value THEN NULL;
 END;
 ` + turnTriggersOff
+	// Role is the one under whose settings values are computed. Pending has the settings of a dropped database, which
+	// are restored only after the rows. All cursors are read to their end, hence cursor_tuple_fraction.
 	return sqlscript.Begin(p.encoding, sqlscript.Settings{Role: p.options.SettingsOf, Pending: p.plan.Properties.Settings()}) + `;
 SET LOCAL jit = off;
 SET LOCAL cursor_tuple_fraction = 1;
@@ -68,6 +71,7 @@ func (p *Program) load(to sink, begin string) error {
 		if err := to.copy("COPY "+s.staged+" FROM stdin", s.stagedRows()); err != nil {
 			return err
 		}
+		// names has the step's rows of namesTable, as COPY text.
 		if len(s.names) > 0 {
 			if err := to.copy("COPY "+namesTable+" FROM stdin", bytes.NewReader(s.names)); err != nil {
 				return err

@@ -55,6 +55,7 @@ func (locks tableLocks) acquire() string {
 	var names, recursing, levels []string
 	for _, l := range locks {
 		name, only := strings.CutPrefix(l.from, "ONLY ")
+		// The name is empty for a table that the program has yet to create, and for an absent side of a foreign key.
 		if name != "" {
 			names = append(names, session.Literal(name))
 			recursing = append(recursing, strconv.FormatBool(!only))
@@ -95,6 +96,7 @@ func (p *Program) tableLocks() tableLocks {
 // session that waited for a replaced row would take it for deleted, and nothing enforces a deferrable constraint.
 func (s *step) excludesWriters() bool {
 	deferred := func(k *constraint) bool { return k.deferrable && s.addsKeys(k.child) }
+	// markReplaced is empty unless an update may have to delete and insert its row.
 	return s.key == nil || s.markReplaced() != "" || slices.ContainsFunc(s.now.constraints, deferred)
 }
 

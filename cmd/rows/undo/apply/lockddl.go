@@ -13,6 +13,8 @@ func (p *Program) objectLocks() (locks tableLocks) {
 	for _, sql := range p.schedule.Statements {
 		locks = append(locks, locksOfDDL(sql)...)
 	}
+	// The program also reverts the renames of rolled-back migrations and lossy changes of type, outside of the
+	// schedule.
 	for _, rename := range p.plan.Restoration.Migrations.Renames {
 		locks = append(locks, tableLock{rename.Relation(), accessExclusive})
 	}

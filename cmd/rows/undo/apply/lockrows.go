@@ -29,6 +29,7 @@ const manyRows = 10_000
 //   - The rows are few. Busy ones are skipped and then named in the error, so that backOff can wait for one of them.
 //   - The rows are many. The first busy one ends the attempt, and the next attempt locks the table.
 func (s *step) lockRows(create string) string {
+	// excludesWriters says that every attempt locks the whole table, as it does for one without a key.
 	if s.role != roleTarget || s.excludesWriters() || (!s.Has(plan.Update) && !s.Has(plan.Delete)) {
 		return create + ";\n"
 	}
@@ -52,6 +53,7 @@ func (s *step) lockRows(create string) string {
 func (all steps) lockParents() (lock, check string) {
 	for _, s := range all {
 		for _, k := range s.foreignKeys {
+			// The root is empty for a former key whose parent is gone, or for which a present foreign key stands.
 			parent := k.referenced()
 			if s.role != roleTarget || parent.root == "" || !s.addsKeys(k.child) {
 				continue

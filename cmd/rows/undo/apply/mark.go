@@ -23,11 +23,13 @@ func (p *Program) checkMark(ctx context.Context, conn *pgconn.PgConn) error {
 		return err
 	}
 	why := markDenied
+	// Emit only builds SQL, and fails if the list is too long. Scope has the tables with changes to revert.
 	if _, ok := undomark.Emit(p.plan.Outline.XIDs(), p.plan.Scope, ""); !ok {
 		why = markTooLong
 	} else if permitted[0][0] == "t" {
 		return nil
 	}
+	// AddBack names the counters: columns that are reverted by their difference, and not to their old value.
 	if len(p.plan.Options.AddBack) > 0 {
 		return p.plan.Counters[0].Errorf("%s%s", why, unmarked)
 	}
@@ -44,7 +46,8 @@ const (
 
 // mark returns the statements that mark the transaction as an undo. whole is an SQL condition that holds if nothing was
 // left out. They check the permission again, since a script may run under another role than the one that checkMark saw.
-// Without a mark, they fail if the undo relies on later changes (reliance.go).
+// Without a mark, they fail if the undo relies on later changes (reliance.go). It does if it leaves something unwritten
+// because of them, such as a deleted row that is back. Only the mark tells that to an undo of those changes.
 func (p *Program) mark(whole string) string {
 	if p.plan.Unreverted { // an earlier merge left columns as they were, and so does this undo
 		whole = "false"

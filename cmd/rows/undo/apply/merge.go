@@ -26,12 +26,14 @@ import (
 func (s *step) rejectUpdated(merge bool) string {
 	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
 		"'a later transaction updated the row')"
+	// A column is reverted if it is touched and not generated.
 	filled := s.columns(func(c column) bool { return c.reverted() && c.filled })
 	updated := s.columns(func(c column) bool { return c.touched && !c.filled })
 	merged := "false"
 	if merge {
 		merged = s.mergeable()
 	}
+	// --skip-transactions sets this, since it undoes each transaction whole or not at all.
 	if s.program.options.WholeRows {
 		merged = allOf(merged, "pg_catalog.cardinality(unreverted) = 0")
 	}

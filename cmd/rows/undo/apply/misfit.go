@@ -29,6 +29,7 @@ func (s *step) rejectNulls() string {
 	var cases []string
 	for _, c := range s.columns(func(c column) bool { return c.notNull && !c.generated && (c.touched || s.Has(plan.Insert)) }) {
 		checked := "action IN ('u', 'i')"
+		// inserted says that a returning row gets a staged value in the column.
 		if !c.inserted() && c.defaulted {
 			checked = "action = 'u'"
 		}
@@ -60,6 +61,8 @@ func (s *step) rejectByCheck(k *constraint) string {
 // The index must be sortable, which means unique by the default equality, since PARTITION BY compares with that.
 func (s *step) rejectRivals(k *constraint) string {
 	p := s.program.plan
+	// The rows were in the index together if the table had a key then, and a single transaction without DDL changed
+	// them.
 	coexisted := k == s.key && len(s.Table.Key) > 0 && len(p.Outline.Set.Transactions) == 1 && !p.RanDDL
 	defaulted := slices.ContainsFunc(s.columns(k.child.covers), func(c column) bool { return c.old < 0 && c.missing == nil })
 	if !k.sortable || !s.addsKeys(k.child) || coexisted || defaulted {
@@ -70,6 +73,7 @@ func (s *step) rejectRivals(k *constraint) string {
 		keys = append(keys, fmt.Sprintf("k%d%s", i, collation))
 	}
 	claims := fmt.Sprintf("SELECT n, pg_catalog.count(*) OVER (PARTITION BY %s) AS claims FROM %s a", commas(keys...), s.after(k.child))
+	// Without NULLS NOT DISTINCT, a key with a NULL collides with none.
 	if !k.nullsCompare {
 		claims += " WHERE pg_catalog.num_nulls(" + k.child.keyNames("a") + ") = 0"
 	}

@@ -36,6 +36,7 @@ func (p *Program) reportObjects(r *report.Report) {
 
 	kept := map[string]string{} // a remark, by the label of what stays
 	for _, a := range altered {
+		// An internal object, such as a row type, comes and goes with another one.
 		if !a.Internal {
 			kept[a.Label] = "altered"
 		}
@@ -49,6 +50,8 @@ func (p *Program) reportObjects(r *report.Report) {
 	// A replaced definition is offered if it could be reverted. If it is reverted, its object no longer counts as altered,
 	// unless more may have changed: its name, its owner, or anything else of a table.
 	for _, d := range p.plan.Outline.Objects.Revertible(p.plan.Options.EmptyNewTables) {
+		// Obstacle says why it cannot be reverted. StandsIn says that the new definition is still there at the
+		// history's end.
 		if !p.plan.Options.RevertDefinitions && d.Obstacle == "" && d.StandsIn(p.plan.Restoration.Now) {
 			r.Redefined = append(r.Redefined, d.Label())
 		} else if slices.Contains(r.Restored, d.Label()) && d.New.Kind != "table" && d.Old.Label == d.New.Label && d.Old.Owner == d.New.Owner {
@@ -57,6 +60,7 @@ func (p *Program) reportObjects(r *report.Report) {
 	}
 	p.reportMigrations(r, kept)
 	r.InNewTables = p.removableRows()
+	// Seeded has the restored extensions whose scripts may fill their own tables.
 	for _, label := range p.schedule.Seeded {
 		kept["any initial rows of "+label] = "even if they had been deleted, unless their whole table is restored with the extension"
 	}
@@ -79,6 +83,7 @@ func (p *Program) reportObjects(r *report.Report) {
 // has been dropped since.
 func (p *Program) removableRows() (rows int64) {
 	for table, t := range p.plan.Restoration.Tables {
+		// That option deletes neither migration records nor the rows of materialized views.
 		if t.Kept == 0 || t.Records != migration.NoRecords || table.Materialized {
 			continue
 		}

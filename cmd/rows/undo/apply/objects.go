@@ -23,11 +23,14 @@ import (
 // irrecoverable, it refuses at once, unless Options.SkipConflicts is set. Lossy changes of column types are reverted
 // first, and large objects are restored last.
 func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (before, after string, err error) {
+	// This comes first because it removes batches: those of migration records that their tool has replaced since.
 	if err := p.keepRefilledRecords(ctx, conn); err != nil {
 		return "", "", err
 	}
+	// Recovery is nil if nothing was destroyed, and no access has to be checked.
 	if recovery := p.plan.Restoration.Recovery; recovery != nil {
 		if p.undoneAsAWhole() { // what is missing again has been dropped since
+			// Leave out the destroyed objects and revoked privileges. Replaced definitions can still be reverted.
 			recovery = recovery.OnlyReversions()
 		}
 		s, err := recovery.Schedule(ctx, conn, p.plan.WrittenTables(p.batches))
@@ -48,6 +51,7 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 	if err != nil {
 		return "", "", err
 	}
+	// These statements fail, even with SkipConflicts, if a migration record would return without one of its objects.
 	recorded := p.requireRecordedObjects()
 	before, after = before+recorded, after+recorded
 	if before != "" && p.options.SkipConflicts {
@@ -66,6 +70,7 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 // undoneAsAWhole reports whether an earlier undo claims to have left nothing out, and the rows bear that out.
 func (p *Program) undoneAsAWhole() bool {
 	_, whole := p.plan.Outline.Undos.UndoneBy(p.plan.Outline.Set.First().XID, p.plan.Outline.Set.First().End)
+	// AlreadyUndone counts the rows that the plan omits because an undo has reverted them.
 	return whole && p.plan.AlreadyUndone > 0 && !slices.ContainsFunc(p.batches, func(b *plan.Batch) bool { return b.Rows > 0 })
 }
 

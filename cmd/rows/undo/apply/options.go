@@ -13,7 +13,7 @@ type Options struct {
 	SkipConflicts bool   // leave rows in conflict alone, instead of failing
 	SettingsOf    string // the role under whose settings values are computed; empty for the connecting one
 
-	WholeRows bool           // a row that Merge would revert only in part is a conflict
+	WholeRows bool           // a row that Merge would revert only in part is a conflict; for --skip-transactions
 	Staying   report.Staying // the selected transactions that --skip-transactions has left out of the plan
 
 	Limit    int // how many conflicts and merged rows a report lists; negative for all

@@ -46,6 +46,7 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 			return nil, err
 		}
 	}
+	// An empty plan may still have rows, of tables that are not selected.
 	if p.plan.Empty() {
 		for _, b := range p.batches {
 			p.omitted = append(p.omitted, b.LeftOut(b.Rows))
@@ -97,6 +98,7 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 		if err := s.findTolerant(ctx); err != nil {
 			return nil, err
 		}
+		// This fails if a changed type would read the staged texts differently than they were printed.
 		if err := s.compareTypes(ctx); err != nil {
 			return nil, err
 		}
@@ -115,6 +117,7 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 	if err := p.compareTraits(db); err != nil { // notes what differs but is not restored, such as an extension's version
 		return nil, err
 	}
+	// The grants and settings of a dropped database are added to p.after.
 	if err := p.restoreProperties(db); err != nil {
 		return nil, err
 	}
@@ -176,6 +179,8 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*t
 	if err := p.addReferences(ctx, conn, all); err != nil {
 		return err
 	}
+	// Roles spread along foreign keys, so the former ones must have been added. Related makes the tables reached
+	// targets.
 	all.assignRoles(p.plan.Options.Related)
 	for _, s := range all {
 		if s.role != roleTarget {
@@ -186,6 +191,7 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*t
 		if s.role == roleNone {
 			continue
 		}
+		// A dropped table is found by its name, so two batches can lead to one table.
 		if slices.ContainsFunc(p.steps, func(other *step) bool { return other.now.oid == s.now.oid }) {
 			return s.refuse("several tables of the name %s have lost rows", s.now.name)
 		}

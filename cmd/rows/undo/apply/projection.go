@@ -73,6 +73,7 @@ func (p *projection) Read(b []byte) (_ int, err error) {
 // that is only a parent needs the rows that may have lost a referenced key.
 func (p *projection) project() (needed bool) {
 	action, marks := p.row.Action, p.row.Marks
+	// Gone says that another transaction has deleted the row since.
 	gone := p.row.State == rowlife.Gone
 	needed = action == plan.Insert || (action == plan.Delete && p.role == roleTarget)
 	for i := range p.now.columns {
@@ -122,6 +123,7 @@ func (p *projection) source(c *column) int {
 // refusal returns why the row is in conflict whatever the table holds, or nil. Only a Pending row can be written, and
 // only if its partition still exists, no earlier undo may have restored it, and no migration casts doubt on its values.
 func (p *projection) refusal() []byte {
+	// Leaves are the partitions that had the row's new and old versions.
 	for _, oid := range p.row.Leaves {
 		if p.now.expired[oid] { // the partition is gone, and has no successor
 			return misfitReason(fmt.Sprintf("partition %s has been dropped or detached since", p.Leaves[oid])).text()
@@ -133,6 +135,7 @@ func (p *projection) refusal() []byte {
 		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
 	case state == rowlife.Pending:
 		return p.doubt()
+	// The row is in conflict in all other states. These cases only choose the reason.
 	case p.row.Fate == rowtrace.RowRenumbered:
 		return misfitReason("a later rewrite has changed the keys of the table").text()
 	case state == rowlife.Unidentified:

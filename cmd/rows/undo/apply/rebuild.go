@@ -35,10 +35,12 @@ type Rebuild struct {
 func NewRebuild(from *plan.Rebuild, options Options) (*Rebuild, error) {
 	d := from.Outline.Dropped
 	b := &Rebuild{plan: from, options: options, report: report.New(d.Name, len(from.Outline.Set.Transactions))}
+	// Rebuilt says that an earlier undo has built the database, so that nothing remains to be done.
 	if d.Rebuilt {
 		b.report.Notes = append(b.report.Notes, report.NoteUndone)
 		return b, nil
 	}
+	// The contents of unlogged relations are not in the history.
 	lost := from.Unlogged
 	if len(lost) > 0 && !b.options.SkipConflicts {
 		return nil, b.plan.Outline.RefuseDatabase(fmt.Sprintf("%s is lost (%s); --skip-conflicts restores the rest", rowout.Escape(lost[0].Object), lost[0].Reason))
@@ -56,6 +58,7 @@ func (b *Rebuild) Rehearse(ctx context.Context) (*report.Report, error) {
 		return b.report, nil
 	}
 	err := b.plan.Outline.Source.Clone(ctx, b.plan.Outline.Now, func(config *pgconn.Config) error { return b.run(ctx, config, false) })
+	// The transaction committed only on the clone.
 	b.report.UndoXID = 0
 	return b.report, err
 }
@@ -109,6 +112,7 @@ func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) e
 		if removeLeftover(db, b.plan.Outline.Dropped) != nil {
 			err = fmt.Errorf("%w; database %s may remain until the undo runs again", err, b.plan.Outline.Dropped.InterimName())
 		}
+		// RoleNeeded asks for --settings-of, because computed values depend on settings in which roles differ.
 		if _, ok := errors.AsType[*sqlscript.RoleNeeded](err); ok { // the caller has a better command to offer
 			return err
 		}
@@ -129,6 +133,7 @@ func (b *Rebuild) begin() string {
 // cannot show that itself and verify is set, the probe, an empty transaction, must arrive in the history.
 func (b *Rebuild) claim(db database, verify bool) error {
 	d := b.plan.Outline.Dropped
+	// With the database 0, the guard's checks may run in any database.
 	checks := failIf("NOT current_setting('is_superuser')::boolean", "only a superuser can restore a dropped database", "Connect as one.") +
 		b.plan.Guard.SQL(0, "") +
 		fmt.Sprintf("BEGIN\nPERFORM pg_advisory_lock(hashtext('%s'));\nEXCEPTION WHEN lock_not_available THEN %s\nEND;\n", d.InterimName(),

@@ -32,6 +32,7 @@ func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ er
 	if err != nil {
 		return "", err
 	}
+	// The clones of OpenSource accept connections even if the database was closed before its drop.
 	err = b.plan.Outline.OpenSource().Clone(ctx, at, func(from *pgconn.Config) error {
 		from = from.Copy()
 		from.Database = old.Database
@@ -75,9 +76,11 @@ func (b *Rebuild) checkCopy(ctx context.Context, config *pgconn.Config) error {
 		return err
 	}
 	defer db.conn.Close(ctx)
+	// The arguments excuse no object as failed or skipped. Check ignores the members of extensions.
 	if err := db.exec("SET jit = off;\n" + b.plan.Inventory.Check(inventory.None, inventory.None)); err != nil {
 		return err
 	}
+	// The query is empty if nothing belongs to an extension. Its rows begin with an object and a reason.
 	query := b.plan.Inventory.MissingFromExtensions()
 	if query == "" {
 		return nil
@@ -109,6 +112,7 @@ func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) e
 		return err
 	}
 	defer conn.Close(ctx)
+	// CheckDatabase fails if computed values depend on a setting in which roles differ. The user must then name a role.
 	if err := session.Exec(ctx, conn, b.begin()+";\n"+sqlscript.CheckDatabase+"ROLLBACK"); err != nil {
 		return sqlscript.AskForRole(ctx, conn, b.begin(), err)
 	}
@@ -145,6 +149,7 @@ func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) e
 		}
 		if counts[0] > 0 {
 			name := session.Display(ctx, conn, t[0])
+			// Tables has what the undo writes, and SelectedTables what the transactions did.
 			r.Tables = append(r.Tables, rowout.Total{Database: r.Database, Table: name, Inserted: counts[0]})
 			r.SelectedTables = append(r.SelectedTables, rowout.Total{Database: r.Database, Table: name, Deleted: counts[0]})
 		}

@@ -50,6 +50,8 @@ func (p *Program) hasRefilledRecords(ctx context.Context, conn *pgconn.PgConn, b
 	if err != nil {
 		return false, err
 	}
+	// oid is empty if the table is missing. RecordsHistory has a row for each migration; the other kinds hold the
+	// current version or a lock.
 	if now.oid == "" || (kind == migration.RecordsHistory && now.oid == formatOID(b.Table.OID)) {
 		return false, nil
 	}
@@ -60,6 +62,7 @@ func (p *Program) hasRefilledRecords(ctx context.Context, conn *pgconn.PgConn, b
 // keepsRecords reports whether the undo leaves changes to the migration records of a table as they are.
 func (p *Program) keepsRecords(table *rowchange.Table) bool {
 	t := p.plan.Restoration.Tables[table]
+	// Kept counts the changes that the plan does not revert.
 	return t.Records != migration.NoRecords && (t.Kept > 0 || slices.Contains(p.refilledRecords, table))
 }
 
@@ -77,6 +80,7 @@ func (p *Program) revertRenames() string {
 // renamed, and get their names back.
 func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 	decision := p.plan.Restoration.Migrations
+	// Revertible has the renames that RevertDefinitions would revert. The report only offers them.
 	for _, rename := range p.plan.Restoration.Revertible {
 		r.Redefined = append(r.Redefined, rename.Label())
 		r.Renames++
@@ -100,6 +104,7 @@ func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 		if len(rollback.mismatches) == 0 {
 			continue
 		}
+		// A user who names the table gets the records despite a mismatch. Otherwise they are conflicts.
 		if p.plan.Narrowed() {
 			r.Notes = append(r.Notes, "the migration records that return do not match the schema while these stay as the rollback left them: "+
 				report.Abridge(rollback.mismatches))

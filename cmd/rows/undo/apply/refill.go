@@ -15,6 +15,7 @@ import (
 // checkSuccessorAccess fails if PUBLIC may connect to the new database, but could not connect to the dropped one. The
 // restored rows could otherwise get more readers than they had.
 func (p *Program) checkSuccessorAccess() string {
+	// The plan has this property only for a dropped database to which PUBLIC could not connect.
 	if len(p.plan.Properties.Of(plan.PropertyPrivate)) == 0 {
 		return ""
 	}
@@ -29,6 +30,7 @@ func (p *Program) restoreProperties(db database) error {
 		return nil
 	}
 	for _, lost := range p.plan.Properties.Of(plan.PropertyGrant, plan.PropertySetting) {
+		// Present is an SQL condition. The program tests it again, since a script may run much later.
 		present, err := db.holds(lost.Present)
 		switch {
 		case err != nil:

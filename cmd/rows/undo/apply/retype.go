@@ -57,6 +57,7 @@ func (p *Program) restoreTypesOf(db database, b *plan.Batch) (string, error) {
 		t := retypings[name]
 		c := element(now.filter(func(c column) bool { return c.number == int(t.ID.Column) }), 0)
 		altered := slices.ContainsFunc(p.plan.Outline.Objects.Altered, func(a *objects.Object) bool { return a.ID == t.ID })
+		// Restoration.Now has the objects at the history's end. Column.Type is the type after the transactions.
 		stands := p.plan.Restoration.Now[t.ID] != nil && c.typ == t.Column.Type
 		if !altered || !stands || c.generated {
 			continue
@@ -89,6 +90,8 @@ END;
 // The result is empty unless the old type exists, the column is not inherited, the condition unwritten holds, and one of
 // the sampled values does not fit the present type.
 func restoringClause(db database, t *plan.Retyping, c column, unwritten string) (string, error) {
+	// t.Values samples the old values that read differently after the change. everpage_fit returns NULL for a value
+	// that the present type cannot hold unchanged.
 	query := fmt.Sprintf(`SELECT attcollation <> '0' AND typcollation <> '0' AS keeps_collation
 FROM pg_type y, pg_attribute
 WHERE y.oid = pg_catalog.to_regtype(%s)::oid

@@ -20,6 +20,7 @@ import (
 func (p *Program) saveFiles() string {
 	var oids []string
 	for _, o := range p.plan.Outline.Objects.Destroyed {
+		// For a column, o.Column is its attnum, and o.OID that of its table.
 		if o.Column != 0 && slices.Contains(p.schedule.Restored, o.Label) {
 			oids = append(oids, formatOID(o.OID))
 		}
@@ -58,6 +59,7 @@ func (s *step) keepUntouched() (before, after string) {
 	added := func(c column) bool {
 		return !slices.ContainsFunc(s.found.columns, func(f column) bool { return f.name == c.name && f.typ == c.typ })
 	}
+	// Any type that is not built in may be such a domain.
 	rewrites := slices.ContainsFunc(s.columns(added), func(c column) bool { return c.userType || c.generated })
 	writesExisting := s.role == roleTarget && (s.Has(plan.Update) || s.Has(plan.Delete))
 	if !rewrites || !writesExisting || s.key == nil || slices.ContainsFunc(s.columns(s.key.child.covers), added) {

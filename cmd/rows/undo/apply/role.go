@@ -29,6 +29,8 @@ type link struct {
 func (all steps) links() (links []link) {
 	for _, s := range all {
 		for _, k := range s.foreignKeys {
+			// Both steps list a foreign key, so it is taken from the child's. A former key has no parent here if that
+			// has no rows in the undo, or if a present key stands for it.
 			if k.parent.root == "" || k.child.root != s.now.oid {
 				continue
 			}

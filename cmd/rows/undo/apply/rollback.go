@@ -36,6 +36,8 @@ func (p *Program) rollbacks() (list []rollback) {
 		if len(r.rows) == 0 {
 			continue
 		}
+		// Lasting has what the plan expects to stay as the rollback left it. Only the program knows which types it
+		// restores.
 		for _, o := range returning.Lasting {
 			if !p.returnsWithType(o) {
 				r.mismatches = append(r.mismatches, restoration.Now[o.ID].Label)
@@ -57,6 +59,7 @@ func (p *Program) rollbacks() (list []rollback) {
 // again under its name, as ALTER COLUMN TYPE does with indexes and constraints.
 func (p *Program) returnsWithType(o *objects.Object) bool {
 	net := p.plan.Outline.Objects
+	// Former lacks the altered objects that were created again. o.Whole is the table of which o is a part.
 	rebuilt := net.Former[o.ID] == nil && slices.ContainsFunc(net.Altered, func(a *objects.Object) bool { return a.ID == o.ID })
 	return slices.ContainsFunc(p.retyped, func(t restoredType) bool { return t.ID == o.ID || (rebuilt && t.ID.OID == o.Whole.OID) })
 }
@@ -91,6 +94,7 @@ func (p *Program) requireRecordedObjects() string {
 			needed = append(needed, r.lost...)
 		}
 	}
+	// Without schedule.Before, there is no table of failures.
 	if len(needed) == 0 || p.schedule.Before == "" || p.plan.Narrowed() {
 		return ""
 	}

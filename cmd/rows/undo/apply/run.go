@@ -64,6 +64,8 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 		if err := p.execute(db, r, why); err != nil {
 			return nil, fmt.Errorf("nothing was written: %w", p.explain(ctx, conn, err))
 		}
+		// advanced says that a sequence was advanced. recordsReliance says that rows were found back or gone already,
+		// which a later undo can learn only from the mark.
 		if why != toCommit || r.Blocked() || (!r.Writes() && !p.advanced && !p.recordsReliance(r)) {
 			if err := db.exec("ROLLBACK"); err != nil {
 				return nil, err
@@ -73,6 +75,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 		}
 	}
 	p.noteUnwritten(r)
+	// A script that is written after this run repeats these.
 	p.warnings = r.Omissions()
 	r.Convert(func(text string) string { return session.Display(ctx, conn, text) })
 	return r, nil
@@ -91,18 +94,20 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 	if err := db.exec(block(unlocked)); err != nil {
 		return err
 	}
+	// An undo of other transactions in these tables since the plan may rely on what this one reverts, or the reverse.
 	if why == toCommit {
 		if err := p.refuseOtherUndos(db); err != nil {
 			return err
 		}
 	}
 	return db.attempt(p.tableLocks(), func() error {
+		// The statements are made anew, since account may have replaced the former foreign keys in an earlier attempt.
 		_, locked := p.setUp()
 		if err := db.exec(block(locked)); err != nil {
 			return err
 		}
 		var doubts string
-		if why != toRehearse { // nothing is written on the clone of a rehearsal
+		if why != toRehearse { // no other session writes on the clone of a rehearsal
 			accounted, err := p.account(db)
 			if err != nil {
 				return err
@@ -111,6 +116,7 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 				doubts = p.refuseDoubts()
 			}
 		}
+		// Forget what earlier attempts found. knownOrphans comes from the rehearsal, and stays.
 		p.outcome = outcome{knownOrphans: p.knownOrphans}
 		r.Close()
 		*r = *p.newReport()
@@ -120,6 +126,7 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 		if err := p.reportPlans(db, r); err != nil {
 			return err
 		}
+		// Blocked says that there are conflicts, and that they are not skipped.
 		if r.Blocked() {
 			var err error
 			if p.orphans, err = p.readOrphanKeys(db); err != nil {

@@ -26,6 +26,8 @@ var decided = "refusal::pg_catalog.text IS DISTINCT FROM " + undecided + "::pg_c
 // user's SQL, and runs through EXECUTE so that it sees no variables.
 func (s *step) filter(condition string) string {
 	var sql string
+	// A converted column may have values that do not fit today's type. The staged column misfits lists those of each
+	// row.
 	for _, c := range s.columns(func(c column) bool { return c.converted }) {
 		sql += s.markUndecided(condition, c)
 	}
@@ -39,6 +41,7 @@ WHERE n IN (SELECT n FROM %[2]s EXCEPT TABLE matching) AND %[3]s`, s.meeting(con
 // meeting is a query for the numbers of those rows of stagedAs that meet the user's condition. That may use the table's
 // name and its virtual columns, and may end with a comment.
 func (s *step) meeting(condition, rows string) string {
+	// A column is known if the batch has it. A condition on a newer column fails.
 	list := slices.Concat(each(s.columns(column.known), column.quoted), s.now.virtual, []string{rowNumber})
 	return fmt.Sprintf("SELECT %s AS n FROM (SELECT %s FROM (%s) x) %s WHERE (%s\n)",
 		rowNumber, commas(list...), rows, pgx.Identifier{s.now.relation}.Sanitize(), condition)
@@ -106,6 +109,7 @@ func (all steps) selectRelated() string {
 		down += addEdges(0, l.to, l.from, "SELECT p.n, c.n FROM "+pairs(oldVersion, decided, unselected))
 		down += addEdges(0, l.to, l.from, "SELECT p.n, c.n FROM "+pairs(newVersion, decided, unselected))
 
+		// lostKey tests whether the transactions deleted a row, or changed its columns on that side of the foreign key.
 		lostParents := allOf(unselected, l.to.lostKey(l.parent))
 		returningChildren := allOf(decided, l.from.lostKey(l.child))
 		up += addEdges(0, l.from, l.to, "SELECT c.n, p.n FROM "+pairs(oldVersion, lostParents, returningChildren))

@@ -114,7 +114,8 @@ func (all steps) createReaders() string {
 }
 
 // cacheIndexes makes the session load the index expressions of the tables under the database's settings. It keeps them
-// with their functions inlined and their constants folded.
+// with their functions inlined and their constants folded. If matching loaded them first, the writes would compute
+// index entries with constants from the fixed settings.
 func (all steps) cacheIndexes() string {
 	return asApplication(all.join(roleTarget, func(s *step) string { return "PERFORM FROM " + s.now.from + " LIMIT 0;\n" }))
 }

@@ -31,6 +31,7 @@ func (p *Program) readSnapshots(ctx context.Context) (err error) {
 	reusesKeys := func(s *step) bool {
 		return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.addsKeys(k.parent) && s.removesKeys(k.parent) })
 	}
+	// The plan supplies atStart unless it has only one transaction.
 	if p.atStart == nil && slices.ContainsFunc(p.steps, reusesKeys) {
 		p.atStart, err = p.snapshotAt(ctx, p.plan.Outline.Set.First().Start)
 	}

@@ -84,7 +84,9 @@ func (s *step) stagingColumns() string {
 	return commas(list...)
 }
 
-// selectsBy reports whether rows are found, filtered or related to others by a column.
+// selectsBy reports whether rows are found, filtered or related to others by a column. Its value is then staged even
+// where an update left it unchanged. A row without a key is found by all columns, and --where and --related may read
+// any.
 func (s *step) selectsBy(c column) bool {
 	if options := &s.program.plan.Options; s.key == nil || options.Where != "" || options.Related {
 		return true

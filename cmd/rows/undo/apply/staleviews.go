@@ -53,6 +53,7 @@ func (p *Program) findReadingViews(db database) (views []readingView, _ error) {
 			written = append(written, s.found.oid)
 		}
 	}
+	// Refreshed has the views that the undo refreshes. Listing them here also keeps them out of the result.
 	for _, b := range p.plan.Refreshed {
 		written = append(written, formatOID(b.Table.OID))
 	}

@@ -54,6 +54,7 @@ func (p *Program) newStep(id int, b *plan.Batch, found, now *table) *step {
 	name := func(kind string) string { return fmt.Sprintf("pg_temp.everpage_%s_%d", kind, id) }
 	s := &step{Batch: b, program: p, id: id, found: found, now: now, staged: name("staged"), planned: name("plan"), written: name("written")}
 	s.bind()
+	// Selected counts the rows that --table selects, or all without it. assignRoles may give other steps a role later.
 	if b.Selected > 0 {
 		s.role = roleTarget
 	}
@@ -67,7 +68,8 @@ func (p *Program) newStep(id int, b *plan.Batch, found, now *table) *step {
 	return s
 }
 
-// inserted reports whether a returning row gets a staged value in the column, and not its default.
+// inserted reports whether a returning row gets a staged value in the column, and not its default. added.Initial.Known
+// says that the history shows what existing rows got in a newer column, even if that was NULL.
 func (c column) inserted() bool {
 	return (c.old >= 0 || c.touched || c.missing != nil || c.added.Initial.Known) && !c.generated
 }
@@ -83,6 +85,8 @@ func (c column) reverted() bool { return c.touched && !c.generated }
 // It has whole rows if some are inserted, if triggers may alter them, or if an update may have to delete and insert its
 // row (markReplaced). Otherwise it has the changed columns, and those that checks and foreign keys need.
 func (s *step) carried() func(column) bool {
+	// UPDATE can neither exchange unique values (maySwap), nor set a column that is GENERATED ALWAYS AS IDENTITY
+	// (always).
 	whole := s.Has(plan.Insert) || len(s.now.triggers) > 0 || slices.ContainsFunc(s.now.constraints, s.maySwap) ||
 		slices.ContainsFunc(s.now.columns, func(c column) bool { return c.always && c.touched })
 	return func(c column) bool {
@@ -110,6 +114,7 @@ func each(columns []column, expression func(column) string) []string {
 // printed is the output of the column's type for row t. A cast to text would differ for some types. Unlike IS NULL, the
 // test is false for a composite value whose fields are NULL.
 func printed(c column) string {
+	// The text of a type such as regclass depends on the search path, which printFunction fixes.
 	if c.qualified() {
 		return printedBy(printFunction, c)
 	}

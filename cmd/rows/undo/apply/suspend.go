@@ -40,9 +40,11 @@ var constraintNames = nameCatalogOf(2606, "pg_constraint", "conname", "conrelid"
 // transactions. A merge must not be able to form new combinations of their values.
 func (s *step) findTolerant(ctx context.Context) error {
 	for _, k := range slices.Concat(s.now.checks, s.now.constraints) {
+		// notValid is the name of a constraint that is NOT VALID. A foreign key is left to the step of its child.
 		if k.notValid == "" || k.child.root != s.now.oid {
 			continue
 		}
+		// AddBack reverts counters by their differences, which yields values that no old row had.
 		combines := len(s.program.plan.Options.AddBack) > 0 || (s.program.options.Merge && len(k.child.columns) > 1)
 		if combines && s.updates(k.child) {
 			continue
@@ -59,6 +61,7 @@ func (s *step) findTolerant(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// Parent is the constraint's table. If that was dropped and loaded again, FormerOID is that of the dropped one.
 		k.tolerant = slices.ContainsFunc(names, func(n plan.FormerName) bool {
 			return n.Name == k.notValid && n.Parent == formatOID(s.program.plan.FormerOID(s.Batch))
 		})
@@ -89,6 +92,7 @@ func (s *step) suspendChecks() (sql string) {
 		if !k.tolerant {
 			continue
 		}
+		// The predicate of a check selects the rows that violate it, so s.after returns only those.
 		violations := []string{findsRows(fmt.Sprintf("SELECT FROM (SELECT tableoid, ctid FROM %s WHERE %s) t JOIN %s p ON (p.rel, p.tid) = (t.tableoid, t.ctid)",
 			s.now.from, k.child.predicate, s.planned))}
 		if s.addsKeys(k.child) {
@@ -96,6 +100,7 @@ func (s *step) suspendChecks() (sql string) {
 		}
 		oid := fmt.Sprintf("(SELECT oid FROM pg_catalog.pg_constraint WHERE conrelid = %s::regclass::oid AND conname = %s)",
 			session.Literal(s.now.name), session.Literal(k.notValid))
+		// Validated would list copies of the constraint in child tables. A tolerant check has none (checksQuery).
 		check := notvalid.Check{Table: s.now.name, Name: pgx.Identifier{k.notValid}.Sanitize(), OID: oid, Validated: "'{}'"}
 		drop := sqlscript.UseFixedSettings + notvalid.Suspend(check, afterWrites) + sqlscript.UseDatabaseOutput
 		sql += fmt.Sprintf(`IF %s THEN BEGIN

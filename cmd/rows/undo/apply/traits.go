@@ -36,6 +36,7 @@ func differingTraits(ctx context.Context, conn *pgconn.PgConn, t plan.Traits, re
 func (p *Program) compareTraits(db database) error {
 	var retyped []string
 	for _, t := range p.retyped {
+		// This must match the label that the query of plan.Traits gives a column's type.
 		retyped = append(retyped, "the type of "+p.plan.Restoration.Now[t.ID].Label)
 	}
 	notes, err := differingTraits(db.ctx, db.conn, p.plan.Restoration.Traits, retyped...)
@@ -55,6 +56,7 @@ func (b *Rebuild) compareExtensions(ctx context.Context, from *pgconn.Config, to
 	if err != nil {
 		return err
 	}
+	// nil asks for the traits of no table, since the copy has their whole definitions.
 	versions, err := plan.ReadTraits(ctx, conn, slices.Concat(names...), nil)
 	if err != nil {
 		return err

@@ -45,14 +45,17 @@ func words(text string) string {
 // checkNames fails if a staged value may contain a name that no longer stands for the same object. It needs the search
 // path pg_catalog.
 func (s *step) checkNames() (sql string) {
+	// source names the history's cluster. hint.For adds it to the hint's command as --source, unless it is empty.
 	source := s.program.plan.Outline.Source.Pages.Source()
 	if source == pageapi.DefaultSource {
 		source = ""
 	}
+	// A column is sent if any staged row has a value for it.
 	for _, c := range s.columns(s.sent) {
 		var stale []string
 		for _, p := range c.parts {
 			for _, catalog := range p.catalogs() {
+				// labels is pg_enum. relabel repairs the values of a plain enum column, so those need no check.
 				if catalog != labels || !p.whole {
 					stale = append(stale, s.staleNames(p, catalog))
 				}

@@ -128,6 +128,7 @@ func sameFields(then *plan.Past, now part) (bool, error) {
 	if now.kind != compositeKind {
 		return true, nil
 	}
+	// then.Columns is keyed by the OID of the relation, so it has nothing for a successor.
 	if fields, _ := describeFields(then.Columns[now.relation]); fields != "" {
 		return fields == now.fields, nil
 	}
@@ -160,6 +161,7 @@ func describeFields(columns []plan.FormerColumn) (fields, names string) {
 func (s *step) compareTypes(ctx context.Context) error {
 	outline := s.program.plan.Outline
 	listed := listedNames{}
+	// A column is sent if any staged row has a value for it. A userType is not built in, and may have been replaced.
 	for _, c := range s.columns(func(c column) bool { return s.sent(c) && (c.userType || len(c.parts) > 0) }) {
 		for _, lsn := range []pg.LSN{outline.Set.First().Start, outline.LastPrinted()} {
 			then, err := s.program.pasts.At(ctx, lsn, s.Table.DatabaseOID)

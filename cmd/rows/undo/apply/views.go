@@ -18,6 +18,7 @@ func (p *Program) refreshViews() string {
 	for _, b := range p.plan.Refreshed {
 		oids = append(oids, session.Literal(formatOID(b.Table.OID)))
 	}
+	// These are the restored views, whose OIDs are not known before the program runs.
 	for _, name := range p.schedule.Refreshed {
 		oids = append(oids, fmt.Sprintf(ifPopulated, equalsOperator, session.Literal(name)))
 	}
