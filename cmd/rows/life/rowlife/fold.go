@@ -10,6 +10,10 @@ import (
 
 // This file reduces a life to what an undo has yet to do to the row. It reads the stacks of stack.go, in which a write
 // stands unless an earlier undo has canceled it. A selected write is buried if another transaction's lies on top of it.
+//
+// An event is Selected if it is to be undone. Its Undo is its mark if it is an undo itself, and UndoneBy has the later
+// undos that name its transaction. An undo is Standing unless it has been undone as a whole. A selected undo is
+// reverted like any other write, and cancels nothing. An event is Doubtful if the row may be another one from there on.
 
 // Column has the properties of a column that matter to Fold.
 type Column struct {
@@ -77,6 +81,8 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 		f.foldColumn(i, inserted)
 	}
 	f.Writer = f.lastWriter()
+	// The only updates in existence are by undos of releases before 0.5, which removed an inserted row by overwriting
+	// it with the deleted one whose key it had taken.
 	f.Overwritten = slices.ContainsFunc(f.existence, func(w *write) bool { return w.Kind == Update && w.Undo.Standing })
 	switch {
 	case inserted && deleted, !inserted && life[0].Kind == Insert, f.From == 0:
@@ -96,7 +102,8 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	return f.Reversal
 }
 
-// folding is one call of Fold.
+// folding is one call of Fold. The ledger has its stacks, oldest write first: existence has the insertions and
+// deletions, doubts has the events after which the row's identity is unknown, and columns has one for each column.
 type folding struct {
 	Reversal
 	*ledger
@@ -155,6 +162,7 @@ func (f *folding) foldColumn(i int, inserted bool) {
 		overwritten = true
 		f.flag(&f.Written, i)
 	}
+	// New is the value below the later writes. If undos have canceled all writes there, it is the column's first value.
 	if len(rest) > 0 {
 		f.New[i] = rest[len(rest)-1].New[i]
 	} else if all[0].Old != nil {
@@ -171,6 +179,7 @@ func (f *folding) foldColumn(i int, inserted bool) {
 	for n > 0 && rest[n-1].Selected {
 		n--
 	}
+	// A later write does not keep a counter or a dropped column from being restored, so those are not settled here.
 	switch top := rest[n:]; {
 	case len(top) == 0:
 	case overwritten && !f.described[i].Counter && !f.described[i].Dropped && f.reported(top):
@@ -183,6 +192,7 @@ func (f *folding) foldColumn(i int, inserted bool) {
 }
 
 // isLater reports whether a write to a column follows the last selected event, or goes to the column's successor.
+// Events have Old and New only up to the last selected one. A successor is a column with the name of a dropped one.
 func (f *folding) isLater(w *write, column int) bool {
 	return w.New == nil || (!w.Selected && f.described[column].Dropped)
 }
@@ -244,7 +254,8 @@ func (f *folding) lastWriter() pg.TransactionID {
 	return 0
 }
 
-// stands reports whether anything remains of an event. An update that changed no value counts until it is undone.
+// stands reports whether anything remains of an event. An update that changed no value counts until it is undone. A
+// write is effective unless an undo has canceled it, and neutral if it is an undo's that only canceled others.
 func (f *folding) stands(e *Event) bool {
 	has := func(s stack) bool {
 		return slices.ContainsFunc(s, func(w *write) bool { return w.Event == e && w.effective() && !w.neutral })
@@ -284,6 +295,7 @@ func (f *folding) state(sameKey bool) State {
 			return Restated
 		}
 	}
+	// restated says that another transaction's update, which changed no value, stands. Its author may want the row.
 	if f.Kind == Insert && f.restated {
 		return Restated
 	}

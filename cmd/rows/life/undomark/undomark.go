@@ -132,6 +132,7 @@ func Read(ctx context.Context, pages *pageapi.Client, now pageapi.Position, afte
 	if after >= now.LSN {
 		return &Marks{}, nil
 	}
+	// The last argument is a minimum number of rows. Transactions with a mark are listed whatever it is.
 	notable, err := pages.Notable(ctx, now, after, math.MaxInt64)
 	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
 		return &Marks{}, nil
@@ -162,6 +163,7 @@ func From(notable *pageapi.Notable) *Marks {
 	return marks
 }
 
+// insertedBy returns Mark.Inserted. A Partial note may lack writes of its transaction.
 func insertedBy(t pageapi.NotableTransaction) map[pg.RelFileLocator]int64 {
 	if t.Partial {
 		return nil

@@ -80,7 +80,8 @@ func (k ForeignKey) compare(parent string, operators []string, other string, col
 	return "(" + strings.Join(tests, " AND ") + ")"
 }
 
-// Elsewhere returns the key for use on the tables of another server, whose columns bring their own collations.
+// Elsewhere returns the key for use on the tables of another server, whose columns bring their own collations. That
+// server may lack the collations of the one on which the key was read.
 func (k ForeignKey) Elsewhere() ForeignKey {
 	k.collations = make([]string, len(k.Key))
 	return k

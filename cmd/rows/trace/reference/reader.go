@@ -40,6 +40,7 @@ func (r *Reader) Read(ctx context.Context, search rowtrace.KeySearch) (*Tenures,
 	}
 	parent := search.Parent
 	r.database = parent.DatabaseOID
+	// All lists share one temporary table, so the id has whatever distinguishes two searches of an undo.
 	list := &Tenures{id: fmt.Sprint(parent.OID, parent.KeyNumbers(), search.Vacated, r.Tracer.From), width: len(parent.Key)}
 	found := false
 	err := r.Tracer.Tenures(ctx, search, func(t rowtrace.Tenure) error {
@@ -64,6 +65,7 @@ func (r *Reader) Read(ctx context.Context, search rowtrace.KeySearch) (*Tenures,
 func (r *Reader) Finish(ctx context.Context) error {
 	for at, tenures := range r.waiting {
 		database := r.database
+		// A database that was dropped and created again had another OID at earlier positions.
 		if r.Tracer.DatabaseAt != nil {
 			database = r.Tracer.DatabaseAt(database, at)
 		}

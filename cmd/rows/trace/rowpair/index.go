@@ -33,12 +33,14 @@ func NewIndex(loaded *Rows, lost *rowchange.Table) (*Index, error) {
 		if j < 0 {
 			j = columnNamed(lost, column.Name)
 		}
+		// A lost row has no value in a column that its transactions Added, nor a loaded row in one that they Dropped.
 		if j < 0 || lost.Columns[j].Added || column.Dropped {
 			continue
 		}
 		old := lost.Columns[j]
 		x.former[i] = old.Name
 		x.shared = append(x.shared, i)
+		// OldType is the type of the lost values if their transactions also changed it, and otherwise "".
 		if cmp.Or(old.OldType, old.Type) != column.Type {
 			x.passage = rowlife.Opaque
 		}
@@ -82,6 +84,7 @@ func (x *Index) Find(lost rowchange.Change, fn func(loaded rowchange.Change, lin
 		if err != nil {
 			return err
 		}
+		// The first step is the insertion, and Last.At is a position at which the lost row still existed.
 		if loaded.Steps[0].At < lost.Last.At {
 			continue
 		}

@@ -10,6 +10,10 @@ import (
 // This file puts the rows of a dropped table and of its successor into one order of columns, so that they can be compared.
 // A lost table (id, name, phone) and a loaded one (name, id, fax) have the joint layout (name, id, fax, phone), in which
 // fax counts as added and phone as dropped. A leaf is a table or partition that stores rows.
+//
+// Each original table has the columns from both before and after the transactions, which may have Added or Dropped
+// some. OldName and OldType are those from before, or "" if they did not change. Number is the attnum, or 0 if there is
+// none.
 
 // jointLayout describes a dropped table and its successor as one table that was altered. Columns correspond by name. The
 // dropped table becomes a leaf of the successor, so that its rows are still traced from its own file.
@@ -91,6 +95,7 @@ func (l *jointLayout) leaf(original *rowchange.Table) *jointLeaf {
 	leaf.table.Root = l.top
 	leaf.table.Key = l.top.Key
 	leaf.table.Columns = slices.Clone(l.top.Columns)
+	// Loaded rows have no values in Dropped columns, but lost rows do.
 	isLoaded := original.Top().OID == l.top.OID
 	for i, joint := range l.top.Columns {
 		source := slices.IndexFunc(original.Columns, func(c rowchange.Column) bool {

@@ -39,6 +39,7 @@ func (all Pairings) SeparateStrangers(keys []ForeignKey, relations map[pg.Oid]*p
 			return err
 		}
 	}
+	// partners has the index of each loaded row's partner. Unproven counts the rows that share a key but are no pair.
 	for queue := g.strangers; len(queue) > 0; queue = queue[1:] {
 		if p := queue[0]; p.of.partners[p.loaded] != noPartner {
 			p.of.partners[p.loaded] = noPartner
@@ -95,6 +96,7 @@ func (g *pairGraph) eachPair(end *rowchange.Table, fn func(pair, keyDigest)) err
 	if p == nil {
 		return nil
 	}
+	// This is nil if the successor lacks a column of the foreign key.
 	columns := p.sharedColumns(end, end.KeyNumbers())
 	if columns == nil {
 		return nil
@@ -108,6 +110,7 @@ func (g *pairGraph) eachPair(end *rowchange.Table, fn func(pair, keyDigest)) err
 			return err
 		}
 		row := p.arrange(lost.Table, lost.Old)
+		// A pairing covers a whole partition tree, but the foreign key may be that of one partition.
 		hasNull := slices.ContainsFunc(columns, func(i int) bool { return row[i] == nil })
 		if !hasNull && slices.Contains(g.ancestry(lost.Table.OID), end.OID) {
 			fn(pair{p, loaded}, digestColumns(row, columns))

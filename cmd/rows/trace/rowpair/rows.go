@@ -61,7 +61,8 @@ type heldRow struct {
 	xmin       pg.TransactionID
 }
 
-// hasOneVersion reports whether a change only inserts or only deletes one tuple.
+// hasOneVersion reports whether a change only inserts or only deletes one tuple. A step is the net effect of
+// consecutive writes, so a deletion may include updates. Its first version, From, then differs from the row's Last.
 func hasOneVersion(c *rowchange.Change) bool {
 	if len(c.Steps) != 1 || c.Kind == rowchange.Update {
 		return false
@@ -86,6 +87,7 @@ func (h *Rows) Add(file *File, c rowchange.Change, by *rowchange.Transaction) er
 	if h.templates[origin] == nil {
 		h.templates[origin] = &c
 	}
+	// An insertion has no Old and a deletion no New, so the record has one set of values.
 	fields := [][]byte{c.Last.Tuple}
 	fields = append(fields, c.Old...)
 	fields = append(fields, c.New...)

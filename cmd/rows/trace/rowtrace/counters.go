@@ -106,6 +106,7 @@ func (s *updateSample) add(ctx context.Context, u counting.Update, old, next ver
 // means less evidence.
 func (e *epoch) observeEarlierUpdates(ctx context.Context, blocks []pg.BlockNumber) error {
 	until := e.tracer.From
+	// The file of an epoch that began later has no earlier updates.
 	if e.After > until {
 		return nil
 	}
@@ -122,7 +123,8 @@ func (e *epoch) observeEarlierUpdates(ctx context.Context, blocks []pg.BlockNumb
 	return nil
 }
 
-// observeUpdates passes the updates within some blocks in a range to Tracer.onUpdate.
+// observeUpdates passes the updates within some blocks in a range to Tracer.onUpdate. A version's Died is the commit
+// that replaced it. withinMemory fails with errWindowFull if the versions are too many.
 func (e *epoch) observeUpdates(ctx context.Context, blocks []pg.BlockNumber, r mvcc.Range) error {
 	scan, err := e.versionScan(ctx, r, withinMemory(r, func(mvcc.Tuple) bool { return false }))
 	if err != nil {

@@ -55,6 +55,8 @@ func (t *Tracer) Holders(ctx context.Context, table *rowchange.Table, only map[p
 	}
 	for i, leaf := range s.leaves {
 		e := s.timelines[i].at(t.From)
+		// A leaf has no epoch here if it did not exist or nothing has happened in it. One that joined became a
+		// partition later.
 		if e == nil || leaf.joined {
 			continue
 		}
@@ -73,6 +75,8 @@ func (s *keySearch) streamHolders(ctx context.Context, e *epoch, wanted func(hea
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var batch []holder
+	// scan skips unchanged blocks, unless the leaf has left its table: DETACH removes all keys without a write.
+	// s.current has the tuple that holds each key at the end.
 	err := s.scan(ctx, e, s.From, s.left[e.table], func(h holder) {
 		untouched := s.current[h.key] == h.tupleAt
 		if untouched || !wanted(h.TID) {
@@ -124,7 +128,9 @@ func (s *keySearch) reportHolders(ctx context.Context, holders []holder, fn func
 }
 
 // outcome sums up the trace of an identified holder. A trace loses its row where that moves to another partition, or
-// passes a rebuild that cannot be followed. An equal row that appears afterwards does not prove where the lost one went.
+// passes a rebuild that cannot be followed. An equal row that appears afterwards does not prove where the lost one
+// went. KeepsKey says that the trace itself leads to the key's current holder. Life 0 is also given to a removed row
+// that merely equals that holder. An event's Undo is nil unless an undo wrote it.
 func (s *keySearch) outcome(h holder, r *Trace, leafDropped bool) Outcome {
 	detached := s.left[h.epoch.table]
 	removed := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete })

@@ -28,6 +28,8 @@ func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
 	if t.insertions != nil {
 		return t.insertions, nil
 	}
+	// WriteRates covers the small transactions, and Notable the large ones and those with DDL. Gaps are ranges without
+	// notes, and a Partial note may lack writes.
 	rates, err := t.Pages.WriteRates(ctx, t.Until, t.From, 1)
 	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
 		t.insertions = &insertions{unknown: true}
@@ -55,6 +57,7 @@ func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
 
 // mayHaveInsertions reports whether any commit after Tracer.From may have inserted rows in the epoch.
 func (e *epoch) mayHaveInsertions(ctx context.Context) (bool, error) {
+	// An epoch that began later may have begun with inserted rows.
 	if e.After > e.tracer.From {
 		return true, nil
 	}
@@ -102,6 +105,7 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	if err != nil {
 		return err
 	}
+	// Born is zero if the tuple did not commit in the span. Seen is the last LSN at which it was found on its page.
 	return scan(e.filled, func(v *mvcc.Version) error {
 		if v.Born.End == 0 || v.Seen < v.Born.End { // a speculative insertion may vanish before its transaction commits
 			return nil
@@ -119,6 +123,8 @@ func (e *epoch) listFilled(ctx context.Context) (err error) {
 	if err := e.listChanged(ctx); err != nil || e.filled != nil {
 		return err
 	}
+	// listedFrom precedes the first write of the commits in question. It is 0 if the history does not reach back that
+	// far.
 	if e.listedFrom == 0 {
 		e.filled = e.changed
 		return nil
@@ -131,9 +137,12 @@ func (e *epoch) listFilled(ctx context.Context) (err error) {
 // one transaction. It leaves out known copies. After a renumbering, equal keys prove nothing, so it leaves out all rows,
 // unless the commit is an undo, which restores old keys.
 func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
+	// Began is zero for the first epoch of a timeline.
 	if e.Began.End <= e.tracer.From {
 		return nil
 	}
+	// The zero Rebuild says that no row is a copy. Passage is that of the whole table, Inserted has the tuples that are
+	// known not to be copies, and To combines the two for one tuple.
 	rebuild := &pageread.Rebuild{}
 	if e.previous != nil {
 		var err error

@@ -42,6 +42,7 @@ func (s *keySearch) findLeaves(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// s.holder returns the relation that stands for a leaf at a position: itself, its successor, or nil.
 		for _, l := range s.leaves {
 			if holder, err := s.holder(ctx, l.Table, at); err != nil {
 				return err
@@ -96,6 +97,7 @@ func (s *keySearch) describeLeaves(ctx context.Context, c pageread.Catalog, at p
 		r := c.Relations[oid]
 		t := &rowchange.Table{DatabaseOID: parent.DatabaseOID, OID: oid, Schema: r.Schema, Name: r.Name, Root: parent, Key: parent.Key}
 		for _, column := range parent.Columns {
+			// A Hidden attribute is dropped or virtual, and the column then keeps the name that it was described with.
 			if own := layouts[parent.OID].Attributes; column.Number <= len(own) && !own[column.Number-1].Hidden {
 				column.Name = own[column.Number-1].Name
 			}

@@ -25,6 +25,8 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 	for i := range changes {
 		c, r := &changes[i], &traces[i]
 		*r = Trace{TID: c.Last.TID, Xmin: c.Last.Xmin, At: t.Selected.Of(c.XID).End}
+		// The undo would delete an inserted row. If others deleted it and inserted an equal one, that is a conflict
+		// even without a key, so its return is searched for.
 		r.KeylessReturn = c.Steps[0].Kind == rowchange.Insert && c.Kind != rowchange.Delete
 		for _, s := range c.Steps {
 			r.Events = append(r.Events, s.Event)
@@ -65,7 +67,8 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 // isBack reports whether a row that the selected transactions deleted needs no undo, because others have inserted it
 // again. It must exist under its key, by a return that is proven and that no selected transaction made. A return equals
 // the version that was deleted, so that must also be the version which the undo would restore, and no column may have
-// been lost with it.
+// been lost with it. Resumed says that a selected transaction may have made the return. A trace with no more events
+// than steps found none.
 func (r *Trace) isBack(c *rowchange.Change) bool {
 	if !r.KeepsKey(c.Table) || len(r.Events) == len(c.Steps) || r.Resumed || r.unproven {
 		return false

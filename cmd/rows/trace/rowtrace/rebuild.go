@@ -17,6 +17,9 @@ import (
 // This file takes rows from one epoch to the next. The commit between them has a rowlife.Passage, which says whether the
 // new file has copies of the old rows, as after CLUSTER, or none, as after TRUNCATE, or whether that is unknown. A trace
 // continues in the copy of its row. Without one it ends: as deleted, or as lost if the passage is doubtful.
+//
+// The passages are Copied, Removed, and two doubtful ones: Opaque, if rows may have been copied by unknown means, so
+// that only equal rows are linked, and Renumbered, if rows may have got each other's keys.
 
 // ending returns the commit that ends the epoch. Files also move without one, with their database.
 func (e *epoch) ending() mvcc.Commit {
@@ -87,7 +90,8 @@ func (e *epoch) mayBeOutlived(ctx context.Context) (bool, error) {
 }
 
 // leave continues traces in their copies, or ends them. A renumbering also concerns the rows that are deleted already,
-// because their keys now mean other rows.
+// because their keys now mean other rows. If a selected transaction renumbered them, they are Resumed: they may live on
+// among the rows that it seems to have inserted.
 func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 	rebuild, err := e.examine(ctx)
 	if err != nil {
@@ -132,6 +136,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 	if err != nil {
 		return err
 	}
+	// With nil for its last argument, identityWith hashes TOASTed values by their sizes, without reading them.
 	identities, wanted := make([]uint64, len(traces)), map[uint64]bool{}
 	for i, r := range traces {
 		if identities[i], err = r.last.identityWith(ctx, key, nil); err != nil {
@@ -165,6 +170,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 	}
 	wholeOld, wholeNext := e.withAllColumns()
 	return next.readTuples(ctx, m, tids, func(i int, found version) error {
+		// To gives the passage of one tuple, since the commit may have inserted new rows beside the copies.
 		r, passage := paired[i], e.rebuild.To(found.TID)
 		written, err := version{wholeOld, r.last.Tuple, r.TID, r.last.at}.differences(ctx, version{wholeNext, found.Tuple, found.TID, found.at})
 		if err != nil {
@@ -183,6 +189,8 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 		if err != nil {
 			return err
 		}
+		// Reloaded says that the table was dropped and created again, so even equal rows were written anew. An event
+		// Restates its row if it stored the same values again.
 		unchanged := len(columns)+len(written) == 0
 		if unchanged && !e.rebuild.Reloaded && !e.rebuild.Updated.Has(found.TID) {
 			return nil

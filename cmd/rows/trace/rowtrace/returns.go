@@ -20,6 +20,9 @@ import (
 //   - Any transaction inserts its key with the values that it last had, as when a table is emptied and loaded again.
 //
 // The candidates of a row are the later insertions with its identity. They are tried in commit order.
+//
+// An event's Undo is its mark if an undo wrote it, and UndoneBy has the later undos that name it. The order of a
+// candidate is the end of the commit that inserted it.
 
 // search looks for the return of one deleted row. Hashes are by column.
 type search struct {
@@ -71,7 +74,8 @@ func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
 
 // acceptsEqual reports whether the row may return in the second way, by any insertion with equal values. Without a key it
 // may only with KeylessReturn, unless an undo deleted it. With one, it may if the caller has set AnyReturn, or if the trace
-// continues a selected change and it was no undo that deleted the row.
+// continues a selected change and it was no undo that deleted the row. KeylessReturn is set for rows that the undo
+// would delete. Among the lives of selected changes, AnyReturn is set only for the rows that those deleted.
 func (r *Trace) acceptsEqual() bool {
 	if len(r.last.table.Key) == 0 {
 		return r.KeylessReturn && r.deletion().Undo == nil
@@ -83,6 +87,7 @@ func (r *Trace) acceptsEqual() bool {
 func (e *epoch) findReturns(ctx context.Context, absent []*Trace) (returned []*Trace, _ error) {
 	byOrigin := map[*epoch][]*Trace{}
 	for _, r := range absent {
+		// The key of a RowRenumbered row has got another meaning since its deletion, so it cannot be looked up.
 		if r.Fate != RowRenumbered && (r.acceptsEqual() || len(e.restorers(r)) > 0) {
 			byOrigin[r.last.epoch] = append(byOrigin[r.last.epoch], r)
 		}
@@ -202,6 +207,8 @@ func (e *epoch) startSearches(ctx context.Context, traces []*Trace) (searches []
 			if undo == deletion.Undo {
 				life = life[:len(life)-1]
 			}
+			// Before has the hashes of the deleted version. The result is nil if the undo also reverts the row's
+			// insertion.
 			if expected := rowlife.Expected(life, deletion.Before, undo); expected != nil {
 				s.expected[undo] = expected
 			}
@@ -258,7 +265,8 @@ func (s *search) takeEqual(index *arrivalIndex, equal []arrival) {
 }
 
 // try continues the trace in the version that was found, if that is its row. What selected transactions inserted has a
-// life of its own, which only the trace of a row that they deleted may join.
+// life of its own, which only the trace of a row that they deleted may join. No trace joins it in a Paired partition
+// tree, where the caller has matched the deleted rows with the inserted ones.
 func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) error {
 	t := s.found.tracer
 	if t.selects(commit.XID) && (!s.AnyReturn || slices.Contains(t.Paired, t.tree)) {
@@ -310,10 +318,13 @@ func (s *search) tryEqual(ctx context.Context, commit mvcc.Commit) error {
 	if err != nil {
 		return err
 	}
+	// An unproven return never counts as RowBack. A restated row is in conflict, so its trace ignores later selected
+	// updates. With TrustKeys, the user vouches that a key always means the same row.
 	s.unproven = s.unproven || !proven
 	s.restated = !s.AnyReturn
 	equal := proven || s.found.tracer.TrustKeys
 	deletion := s.deletion()
+	// departure is how the row disappeared. An equal row clears the doubt about that, unless keys were reassigned.
 	if rowlife.Decide(s.departure, equal).Continues() {
 		deletion.Doubtful = false
 	}
@@ -330,6 +341,7 @@ func (s *search) resume(ctx context.Context, commit mvcc.Commit) error {
 	if _, err := s.move(ctx, s.last, s.found); err != nil {
 		return err
 	}
+	// If an undo inserted the version, it is now accounted for (unrecognized.go), unless the lookup may confuse rows.
 	if s.last.distinguishes(s.found.epoch) {
 		s.found.explain(t.Undos.Label(commit).Undo)
 	}

@@ -88,6 +88,7 @@ func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) 
 		return err
 	}
 	for i, leaf := range s.leaves {
+		// s.current is empty if no row can have taken a key since From.
 		// At a single position each key has one holder.
 		if s.Last == t.From && len(s.current) == 0 && !s.Vacated && !s.doubtful[leaf.Table] {
 			continue

@@ -24,6 +24,7 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, er
 	traces := make([]Trace, len(holders))
 	byTable := map[*rowchange.Table][]*Trace{}
 	for i, h := range holders {
+		// With AnyReturn, a deleted row continues in any later insertion of its key with equal values.
 		traces[i] = Trace{TID: h.TID, Xmin: h.Xmin, At: h.until, AnyReturn: true}
 		byTable[h.epoch.table] = append(byTable[h.epoch.table], &traces[i])
 	}
@@ -54,6 +55,7 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, er
 		if r.Fate == RowDeleted {
 			h.deletedBy = r.deletion().XID
 		}
+		// r.first is zero if the row was never deleted, and r.position() is its last version.
 		if r.first.epoch != nil {
 			lives[r.first] = life
 		}
@@ -74,6 +76,8 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 	var versions []*version
 	for i := range holders {
 		h := &holders[i]
+		// s.current has the tuple that holds each key at the end, and s.left the detached partitions. An epoch begins
+		// without copies if the previous one ended as Removed, as by TRUNCATE.
 		now, held := s.current[h.key]
 		deleted := traces[i].Fate == RowDeleted || s.left[h.epoch.table]
 		if h.life == 0 || !held || !deleted || (now.epoch.previous != nil && now.epoch.previous.rebuild.Passage != rowlife.Removed) {
@@ -100,6 +104,7 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 }
 
 // hasValuesOf compares a version with an old one of a row, and in newer columns with the last one, if that was read.
+// differences skips the columns that are no longer stored alike. returnsAs also compares those, and dropped ones.
 func hasValuesOf(ctx context.Context, v, old, last version) (bool, error) {
 	columns, err := old.differences(ctx, v)
 	if err != nil || len(columns) > 0 || slices.ContainsFunc(old.table.Key, func(i int) bool { return !old.comparable(v.epoch, i) }) {

@@ -39,6 +39,8 @@ func (s *keySearch) readTimelines(ctx context.Context) error {
 			if err := e.listChanged(ctx); err != nil {
 				return err
 			}
+			// e.changed has the blocks written since From. A partition that joined or left the table moves keys without
+			// a write.
 			if e.lasts() && len(e.changed) == 0 && !leaf.joined && !leaf.left {
 				continue
 			}
@@ -130,6 +132,7 @@ func (s *keySearch) scanVersions(ctx context.Context, e *epoch, r mvcc.Range, ke
 		return err
 	}
 	return scan(e.changed, func(v *mvcc.Version) error {
+		// Died is the commit that removed the version, or zero if it outlives the range.
 		if v.Died.End == 0 {
 			return nil
 		}
@@ -150,6 +153,7 @@ func (s *keySearch) scan(ctx context.Context, e *epoch, at pg.LSN, whole bool, f
 	if err != nil {
 		return err
 	}
+	// e.size is the number of blocks at the end of the epoch.
 	truncated := pageread.BlockRange(e.size, size) // by VACUUM
 	blocks := slices.Concat(pageread.Below(e.changed, min(size, e.size)), truncated)
 	if whole || !e.lasts() {
@@ -182,6 +186,8 @@ func (s *keySearch) wants(ctx context.Context, v version) bool {
 		if values[i] == nil {
 			return false
 		}
+		// A nil Wanted wants all. Unless a type is Bitwise, equal values may have different texts. External means
+		// TOASTed.
 		if s.Wanted == nil || !a.Bitwise() || !a.Printable() || a.External(values[i]) {
 			continue
 		}

@@ -117,6 +117,8 @@ func (t *Tracer) Follow(ctx context.Context, table *rowchange.Table, traces []*T
 	if len(traces) == 0 {
 		return nil
 	}
+	// timeline needs a position at which the table exists. For a deleted row that is last.at, since At may follow a
+	// DROP.
 	epochs, err := t.timeline(ctx, table, cmp.Or(traces[0].last.at, traces[0].At))
 	if err != nil {
 		return err
@@ -188,6 +190,7 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 			return err
 		}
 	}
+	// Absorb combines consecutive updates of other transactions. The combined event keeps the first one's Before.
 	if n := len(r.Events); n > 0 && r.Events[n-1].Absorb(e) {
 		return nil
 	}
@@ -200,7 +203,7 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 	return nil
 }
 
-// end records that a commit removed the last version.
+// end records that a commit removed the last version. The departure is Doubtful if the row may live on elsewhere.
 func (r *Trace) end(ctx context.Context, commit mvcc.Commit, departure rowlife.Passage) error {
 	r.departure = departure
 	r.restated = false

@@ -38,7 +38,8 @@ func (t *Tracer) accountOf(undo *undomark.Mark) *account {
 	return t.accounts[undo]
 }
 
-// explain records that an undo inserted a version, or moved it to another partition. undo may be nil.
+// explain records that an undo inserted a version, or moved it to another partition. undo may be nil. Only the tracer
+// of Lives, which has Selected, keeps accounts.
 func (v version) explain(undo *undomark.Mark) {
 	if undo != nil && v.tracer.Selected != nil {
 		id := fileTuple{v.relation.File.Rel, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}}
@@ -67,6 +68,7 @@ func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 		return nil
 	}
 	for _, undo := range r.undosOfDeletion() {
+		// An undo that is not Standing has been undone as a whole.
 		if !undo.Standing {
 			continue
 		}
@@ -100,6 +102,7 @@ func (t *Tracer) countInserted(ctx context.Context, undo *undomark.Mark, top *ro
 		if c.Root(r) != root {
 			continue
 		}
+		// Inserted is nil if the undo's counts are unknown. The history has none for a table such as an unlogged one.
 		if undo.Inserted == nil || pageread.WhyUnreadable(r) != "" {
 			return math.MaxInt64, nil
 		}
@@ -114,6 +117,8 @@ func (e *epoch) distinguishes(later *epoch) bool {
 	if e.sharesKey(later) {
 		return true
 	}
+	// Added and Dropped refer to the selected transactions. The lookup ignores a Dropped column even if it exists
+	// again. An attribute is nil if its epoch lacks the column.
 	for i, c := range e.table.Columns {
 		if later.attributes[i] == nil || c.Added || c.Generated {
 			continue

@@ -122,6 +122,8 @@ func (v version) values(ctx context.Context) ([][]byte, error) {
 		}
 		values[i] = stored[a.Number-1]
 		c := &v.table.Columns[i]
+		// Dropped means by the selected transactions; such a column stands for its successor. Number is the attnum, or
+		// 0 if the traced table itself lacks the column.
 		replaced := !c.Dropped && v.relation.Oid == v.table.OID && 0 < c.Number && c.Number < a.Number
 		if !replaced {
 			continue

@@ -28,6 +28,8 @@ func (t *Tracer) Visits(ctx context.Context, set *rowchange.Set, changes []rowch
 	byTable := map[*rowchange.Table][]*Trace{}
 	for i := range changes {
 		c := &changes[i]
+		// A trace begins at To, the version that the first step left. After a deletion it begins as absent, with the
+		// deleted version, and AnyReturn continues it in any insertion of that key with equal values.
 		first := c.Steps[0]
 		table := first.To.Table
 		r := &Trace{TID: first.To.TID, Xmin: first.To.Xmin, At: first.To.At}

@@ -11,6 +11,10 @@ import (
 // it has a conflict. It then visits the transactions from the newest to the oldest. One that stays leaves its writes in
 // state that it shares with the older ones, which find there whether they are blocked: in a sharedRow for each row
 // (rows.go), and in the keyState for unique and foreign keys (keys.go).
+//
+// Findings.Rows has a verdict for each row that the undo would write (None) or that is in conflict. Undone has the
+// transactions that an earlier undo claims to have reverted whole, and Restored those whose objects this undo restores.
+// A write's Old is nil for an insertion, and its New for a deletion.
 
 // Verdicts are those on the selected transactions. The lists are in commit order.
 type Verdicts struct {

@@ -16,6 +16,7 @@ import (
 
 // TransactionOf returns the transaction of a subtransaction. Any other xid, or one that the history lacks, stays as it is.
 func (p *Plan) TransactionOf(ctx context.Context, xid pg.TransactionID) (pg.TransactionID, error) {
+	// CommitsOf finds only top-level transactions. Find also finds subtransactions.
 	commits, err := p.Outline.Source.Pages.CommitsOf(ctx, p.Outline.Now, []pg.TransactionID{xid})
 	if err != nil || len(commits) > 0 {
 		return xid, err
@@ -47,6 +48,8 @@ func (p *Plan) ParentDeleters(ctx context.Context, orphans []OrphanKeys) ([]pg.T
 	deleters := map[pg.TransactionID]bool{}
 	for _, o := range orphans {
 		wanted := func(value []byte) bool { return o.Values[string(value)] }
+		// Vacated includes the keys that no other row has taken since. DeletedBy is 0 unless the row is known to be
+		// deleted.
 		search := rowtrace.KeySearch{Parent: o.Parent, At: o.At, Last: p.Outline.Set.Last().Start, Wanted: wanted, Vacated: true}
 		err := tracer.Tenures(ctx, search, func(t rowtrace.Tenure) error {
 			key, printed := t.Texts()

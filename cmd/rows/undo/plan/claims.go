@@ -17,6 +17,8 @@ import (
 //
 // A search has two passes: addWritten collects the rows of Y, and addLost looks up those of X. Later, while the plan's
 // own changes are read, confirm and applyClaim see each of them.
+//
+// olderUndo embeds its mark. Its field found has the selected transactions that committed before it, which are Y.
 
 // claim says that an older undo may have counted an inserted row as the return of a deleted one.
 type claim struct {
@@ -132,6 +134,7 @@ func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed
 	if !keyed && idOf(inserted.Table.Top()) == s.lostFrom && !s.undo.Covers(inserted.XID) {
 		return
 	}
+	// XID is the last transaction that wrote the row, and At is the start of the first one's commit.
 	updated := s.undo.found.Of(inserted.XID).Start != inserted.Steps[0].At
 	if link.Breaks() && !link.Unknown() && !updated && !s.undo.Whole {
 		return
@@ -151,7 +154,7 @@ func (all claims) confirm(c *rowchange.Change) {
 }
 
 // applyClaim keeps a claimed row as it is. It counts as undone if it was inserted and the claim is certain, and is in
-// conflict otherwise.
+// conflict otherwise. A claim also overrides Restated, the conflict of a row whose values others have stored again.
 func (s *spooler) applyClaim(r *resolved) {
 	c, claimed := s.claims[lastVersion(r.change)]
 	if !claimed || r.Kind == rowchange.Delete || (r.State != rowlife.Pending && r.State != rowlife.Restated) {

@@ -82,6 +82,7 @@ func (p *planner) checkConversions(ctx context.Context) (err error) {
 		return err
 	}
 	for _, b := range p.Batches {
+		// Selected counts the rows that Options.Tables selects.
 		if b.Selected == 0 && !p.Options.Related {
 			continue
 		}
@@ -106,6 +107,7 @@ func (p *planner) checkConversions(ctx context.Context) (err error) {
 
 // checkNames refuses to fill a successor whose columns have exchanged their names.
 func (p *planner) checkNames(ctx context.Context, reader *conversion.Reader, b *Batch) error {
+	// FormerOID is that of the table which had the old rows. Open returns nil if no DDL has touched its columns.
 	lost, err := reader.Open(ctx, conversion.TableID{Database: b.Table.DatabaseOID, OID: p.FormerOID(b), Schema: b.Table.Schema, Name: b.Table.Name})
 	if err != nil || lost == nil {
 		return err
@@ -125,6 +127,7 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 		return err
 	}
 	b.Conversion = Conversion{Doubts: map[int][]conversion.Doubt{}, Today: table.TodayOID(), Added: map[int]AddedColumn{}}
+	// Succeeded says that the table has been dropped, so that today's columns are those of its successor, if any.
 	today := table.Today()
 	origins := b.Origins(today, !table.Succeeded())
 	for i, c := range b.Table.Columns {

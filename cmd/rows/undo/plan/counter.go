@@ -58,7 +58,8 @@ func (h *history) parseCounters(ctx context.Context) error {
 }
 
 // findCounters looks up the counters in the current table. The user's names are in UTF-8, so those of the table are
-// converted, which may take a clone.
+// converted, which may take a clone. It sets h.addBack to their names. A counter's OID is 0 until some table has
+// matched it.
 func (h *history) findCounters(ctx context.Context) (err error) {
 	h.addBack = nil
 	if len(h.plan.Counters) == 0 {

@@ -75,6 +75,7 @@ func (o *Outline) findDrop(ctx context.Context) error {
 		if names[d.OID] != "" {
 			continue
 		}
+		// SearchBack steps back until the condition fails. It returns 0 if the retained history ends before that.
 		d.Drop = new(*t)
 		d.Drop.Start, _, err = pageread.SearchBack(t.Start, pageread.Exactly, func(at pg.LSN) (bool, error) { return o.beingDropped(ctx, at) })
 		if err != nil || d.Drop.Start != 0 {
@@ -190,6 +191,7 @@ func (o *Outline) checkSuccessor(ctx context.Context) error {
 		return err
 	}
 	remedy := fmt.Sprintf(" (rename that one, and the undo of transaction %d builds the old one)", d.Drop.XID)
+	// System catalogs have the same OIDs in all databases, and a relation whose File.Rel is 0 stores no rows.
 	for oid, r := range old.Relations {
 		if oid >= pg.FirstNormalOid && now.Relations[oid] != nil && r.File.Rel != 0 {
 			d.refusal = "the database that has its name was copied from a template with the same tables" + remedy

@@ -15,6 +15,7 @@ import (
 
 // Flags returns the flags without which "everpage undo" would keep a part of the transactions' work. It starts no clone.
 func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
+	// A dropped database and its successor count as one. Any other outline stays as it is.
 	o = o.asRefill()
 	filled, err := o.fillsNewTables(ctx)
 	if err != nil {
@@ -23,6 +24,7 @@ func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
 	if filled {
 		flags = append(flags, "--empty-new-tables")
 	}
+	// If new tables are emptied, the defaults, policies and triggers of successors can be reverted too.
 	if len(o.Objects.Revertible(filled)) > 0 {
 		flags = append(flags, "--revert-definitions")
 	}

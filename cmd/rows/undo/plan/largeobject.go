@@ -68,6 +68,7 @@ func (p *planner) readLargeObjects(ctx context.Context) error {
 	var oid pg.Oid
 	existing := tabledef.Open(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, p.DatabaseOID)
 	existing.Each(ctx, pgLargeobjectMetadata, tabledef.Fields{"oid": tabledef.Int(&oid)}, func() {
+		// Unless handled is set, review treats changes of large objects like those of any table that cannot be read.
 		l.handled = l.handled || p.referred[oid]
 		delete(p.referred, oid)
 	})
@@ -97,7 +98,8 @@ func (p *planner) readLargeObjects(ctx context.Context) error {
 }
 
 // chooseClones returns as few positions as possible, each with the objects to copy there. It takes the objects in the order
-// of their deletion. One that the latest clone does not have yet gets a new clone, just before its own deletion.
+// of their deletion. One that the latest clone does not have yet gets a new clone, just before its own deletion. An
+// object is intact from After through Until.
 func chooseClones(intact map[pg.Oid]mvcc.Range) (clones map[pg.LSN][]string, lost []report.LeftOut) {
 	const maxClones = 32
 	const tooMany = "it would take too many clones, so undo fewer transactions at a time"

@@ -56,6 +56,7 @@ func (p *planner) readObjects(ctx context.Context) error {
 		return err
 	}
 	if p.Options.RevertDefinitions {
+		// If new tables are emptied, the defaults, policies and triggers of successors are reverted too.
 		o.reverted = d.Revertible(p.Options.EmptyNewTables)
 	}
 	if !p.restores() {
@@ -81,6 +82,7 @@ func (p *planner) recover(ctx context.Context) (err error) {
 	for id := range p.selected {
 		loss.Tables = append(loss.Tables, id.oid)
 	}
+	// This differs from DatabaseOID if the transactions dropped the database.
 	former := p.Outline.databaseAt(d.DatabaseOID, d.DDL[0].Start)
 	if loss.Then, err = objects.Read(ctx, p.Outline.Catalogs(), d.DDL[0].Start, former); err != nil {
 		return err
@@ -155,7 +157,8 @@ func (p *planner) lostContents(table string) bool {
 	})
 }
 
-// mayWrite reports whether the undo may write rows of a batch.
+// mayWrite reports whether the undo may write rows of a batch. Selected counts those that Options.Tables selects; only
+// the destination knows which others are related.
 func (p *Plan) mayWrite(b *Batch) bool {
 	return b.Selected > 0 || (p.Options.Related && b.Rows > 0)
 }

@@ -25,6 +25,7 @@ type Observed struct {
 func (p *planner) keeps(c *rowchange.Change) bool {
 	t := p.observed(c.Table.Top())
 	loaded := t.created && c.Kind == rowchange.Insert && !p.Options.EmptyNewTables
+	// keepsRecord also keeps some deletions of records, so that the tool runs their migrations again.
 	newRecord := t.Records != migration.NoRecords && p.keepsRecord(c)
 	if loaded || newRecord {
 		t.Kept++

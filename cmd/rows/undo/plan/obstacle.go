@@ -25,6 +25,7 @@ func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
 	if o.Dropped != nil {
 		return o.databaseObstacle(ctx)
 	}
+	// Both databaseOf and Objects.DatabaseOID are 0 if they do not know the database, so max takes the one that does.
 	db, err := databaseOf(ctx, o.Source, o.Set.Branch, o.Set.First())
 	if db = max(db, o.Objects.DatabaseOID); err != nil || db == 0 {
 		return nil, err
@@ -71,6 +72,7 @@ func (o *Outline) reversionObstacle(ctx context.Context) (*Obstacle, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Flags adds --empty-new-tables if filled is set, which makes the definitions of successors revertible too.
 	reverted := o.Objects.Revertible(filled)
 	if len(reverted) == 0 {
 		return nil, nil
@@ -97,6 +99,8 @@ func (o *Outline) databaseObstacle(ctx context.Context) (*Obstacle, error) {
 	if d.refusal != "" {
 		return &Obstacle{Reason: "undo cannot restore database " + d.Name + ": " + d.refusal}, nil
 	}
+	// A successor is refilled as if all objects had been dropped in it. Without one, the database is copied from a
+	// clone, which lacks only the contents of unlogged relations.
 	if !o.Rebuilds() {
 		return o.asRefill().objectObstacle(ctx, d.OID)
 	}

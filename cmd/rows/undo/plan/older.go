@@ -228,6 +228,7 @@ func (p *planner) eachChange(ctx context.Context, set *rowchange.Set, fn func(ro
 		if err != nil {
 			return err
 		}
+		// refill is set if a dropped database has a successor that can take its rows.
 		if other.Dropped != nil && other.refill == nil { // it was built again, without regard to any later rows
 			return nil
 		}
@@ -262,6 +263,8 @@ func (p *planner) absentColumns(ctx context.Context, u *olderUndo) (absent []*ob
 		if table == nil || !u.Concerns(column.OID) {
 			continue
 		}
+		// Inserted has an entry for each file that the undo wrote, even if that is 0. It is nil if the files are
+		// unknown.
 		_, wroteTable := u.Inserted[table.File]
 		leftOut := !u.Whole && u.Inserted != nil && !wroteTable && table.Kind != 'p'
 		present := slices.ContainsFunc(then.Columns[formatOID(column.OID)], func(c FormerColumn) bool {
@@ -274,7 +277,8 @@ func (p *planner) absentColumns(ctx context.Context, u *olderUndo) (absent []*ob
 	return absent, nil
 }
 
-// lostValue reports whether a change removed or replaced a value of a column.
+// lostValue reports whether a change removed or replaced a value of a column. The OID of a column object is that of its
+// table, and Column is its attnum. position maps an index of the top to one of the leaf.
 func lostValue(c *rowchange.Change, column *objects.Object) bool {
 	table := c.Table
 	if table.OID != column.OID {

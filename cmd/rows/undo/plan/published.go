@@ -18,6 +18,7 @@ import (
 
 // Publications returns the names of the publications that had the dropped tables of a batch.
 func (p *Plan) Publications(b *Batch) (names []string) {
+	// Recovery is nil if there are no objects to restore. Its Publications are by the OIDs of dropped tables.
 	if p.Restoration.Recovery == nil {
 		return nil
 	}
@@ -82,6 +83,8 @@ func (p *planner) onlyDropped(ctx context.Context) (map[pg.Oid]pg.RelFileLocator
 		maps.DeleteFunc(files, func(oid pg.Oid, file pg.RelFileLocator) bool {
 			return relations[oid] != nil && relations[oid].File != file
 		})
+		// FileVersions also sees uncommitted rows of pg_class, and so a TRUNCATE in the transaction that drops the
+		// table.
 		err = names.FileVersions(ctx, p.Outline.databaseAt(p.DatabaseOID, t.Start), func(oid pg.Oid, file pg.RelFileLocator, xmin pg.TransactionID) {
 			if file != files[oid] && p.Outline.Set.Of(xmin) != nil {
 				delete(files, oid)
@@ -95,6 +98,7 @@ func (p *planner) onlyDropped(ctx context.Context) (map[pg.Oid]pg.RelFileLocator
 	known := 0
 	end := pageapi.Position{Branch: p.Outline.Set.Branch, LSN: p.Outline.Set.Last().End}
 	_, err = p.Outline.Source.Pages.Writes(ctx, end, p.Outline.Set.First().Start, func(c pageapi.CommitWrites) error {
+		// A Partial record may lack writes of its transaction.
 		if p.Outline.Set.Contains(c.XID) && !c.Partial {
 			known++
 			for _, f := range c.Files {

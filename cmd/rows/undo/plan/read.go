@@ -117,6 +117,7 @@ func (p *planner) read(ctx context.Context) (err error) {
 	}
 	first := p.Outline.Set.First()
 	db := p.Outline.databaseAt(p.DatabaseOID, first.Start)
+	// All writes of a transaction follow its First.
 	p.Sequences, err = sequences.Read(ctx, p.Outline.Source.Pages, p.Outline.Now.Branch, db, first.First, first.Start, p.Outline.Set.Last().Start)
 	return err
 }
@@ -136,6 +137,8 @@ func (p *planner) review(changes *rowchange.Report) error {
 	had := func(t *rowchange.Table, kinds ...rowchange.EventKind) bool {
 		return slices.ContainsFunc(changes.Events, func(e rowchange.Event) bool { return e.OID == t.OID && slices.Contains(kinds, e.Kind) })
 	}
+	// handled says that a removed value referred to a large object. lostContents accepts the dropped relations that
+	// were unlogged, foreign or materialized views.
 	for _, u := range changes.Unreadable {
 		switch {
 		case strings.HasPrefix(u.Table, "pg_catalog.pg_largeobject") && p.Restoration.Large.handled:

@@ -37,6 +37,7 @@ func ReadRebuild(ctx context.Context, outline *Outline, options Options) (_ *Reb
 	if r.Unlogged, err = outline.unloggedRelations(ctx); err != nil {
 		return nil, err
 	}
+	// Drop.Start is the last position at which the database was intact.
 	then, err := objects.Read(ctx, outline.Catalogs(), outline.Dropped.Drop.Start, outline.Dropped.OID)
 	if err != nil {
 		return nil, err

@@ -22,6 +22,8 @@ func (p *planner) recordsIn(top *rowchange.Table) migration.RecordKind {
 	if p.Narrowed() && p.SelectsTable(top) {
 		return migration.NoRecords
 	}
+	// RecordsVersion is a single row with the current version. Returning has the rollbacks whose records the undo
+	// restores.
 	kind := migration.RecordsIn(top)
 	rolledBack := slices.ContainsFunc(p.Restoration.Migrations.Returning, func(r migration.Return) bool { return r.Table == top.OID })
 	if kind == migration.RecordsVersion && rolledBack {
@@ -31,6 +33,7 @@ func (p *planner) recordsIn(top *rowchange.Table) migration.RecordKind {
 }
 
 // noteRecord follows the spooling of a change, and adds it to Restoration.RecordRows if it is that of a rollback.
+// b.Rows is then the number of its row.
 func (p *planner) noteRecord(b *Batch, c *rowchange.Change) {
 	for i, r := range p.Restoration.Migrations.Returning {
 		if r.Table == b.Table.OID && slices.Contains(r.Writers, c.XID) {

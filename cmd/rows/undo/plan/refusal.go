@@ -11,7 +11,8 @@ import (
 // This file words the errors for what cannot be undone exactly. Each ends with a command that recovers the data in
 // another way.
 
-// Refusal is an error whose message ends with a command, to which the caller may append flags.
+// Refusal is an error whose message ends with a command, to which the caller may append flags. After Plan.Refuse, that
+// command is "everpage rescue".
 type Refusal struct{ error }
 
 // Refusef formats a Refusal.

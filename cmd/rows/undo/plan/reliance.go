@@ -23,6 +23,9 @@ import (
 //	updated    deleted it                      returns it with a note: the older undo has reported that it left it out
 //
 // If a row of X cannot be traced, every row of its table may be that row.
+//
+// In an olderUndo, found is Y, undid is X, and met has the encounters. A step's From and To are the versions that it
+// removed and added. A visit is Doubtful if the row cannot be told from others from there on.
 
 // encounters are the rows that both X and Y wrote, by the tuples of Y's writes.
 type encounters struct {

@@ -45,10 +45,12 @@ func (s *spooler) noteLostReplacement(r *resolved) {
 // applyLostReplacements makes a conflict of a row that would return under the key of a later, lost replacement.
 // A row that others have inserted again is not absent, and need not return.
 func (b *Batch) applyLostReplacements(row *Row) {
+	// RowNotRestored is a deleted row that was not found among the inserts of an earlier undo.
 	absent := row.Fate == rowtrace.RowDeleted || row.Fate == rowtrace.RowNotRestored
 	if len(b.lostReplacements) == 0 || row.Action != Insert || row.State != rowlife.Pending || !absent {
 		return
 	}
+	// For a deleted row, ValidUntil is the offset of its deletion.
 	if lost, ok := b.lostReplacements[b.hashKey(row.Old)]; ok && lost.inserted >= row.ValidUntil {
 		row.State = rowlife.ReplacementGone
 		row.Writer = lost.deleter

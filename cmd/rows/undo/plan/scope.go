@@ -20,6 +20,7 @@ func (p *planner) findScope(ctx context.Context) error {
 		return nil
 	}
 	scope := map[pg.Oid]bool{}
+	// The OID of a column is that of its table.
 	for _, o := range p.Outline.Objects.Destroyed {
 		if o.Kind == "column" {
 			scope[o.OID] = true
@@ -65,6 +66,7 @@ func (p *Plan) catalogAt(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.C
 // table to a scope, so that of an undo which names selected transactions proves nothing.
 func (p *planner) inScope(ctx context.Context, u *olderUndo, t *rowchange.Table) (bool, error) {
 	top := t.Top()
+	// overlaps says that it names selected transactions. Its mark may list the table under the OID of a namesake.
 	if u.overlaps || u.Concerns(top.OID) {
 		return true, nil
 	}

@@ -86,6 +86,7 @@ func (p *planner) lookUpTable(ctx context.Context, name pgcatalog.RelName, befor
 
 // selectNamed selects the relation that has a name at one position.
 func (p *planner) selectNamed(ctx context.Context, name pgcatalog.RelName, at *namesAtPosition) error {
+	// Spell converts the user's UTF-8 to the encoding of the database.
 	spelled, err := p.Outline.Source.Spell(ctx, name, pageapi.Position{Branch: p.Outline.Now.Branch, LSN: at.lsn})
 	if err != nil {
 		return err

@@ -54,6 +54,8 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 		if row.Action == Insert || row.State != rowlife.Pending {
 			continue
 		}
+		// Leaves[0] has the row's new version. AnyReturn continues a deleted row in an equal one that is inserted under
+		// its key, and KeylessReturn does so in a table without a key.
 		leaf := b.Leaves[row.Leaves[0]]
 		leaves[i] = leaf
 		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN, AnyReturn: true, KeylessReturn: row.Action == Delete}
@@ -83,6 +85,8 @@ func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table, columns 
 	s.Deleted = t.Fate == rowtrace.RowDeleted
 	s.GoneAlready = s.Deleted && s.action == Delete && !rowlife.Doubtful(t.Events, len(leaf.Columns))
 	s.Xmin = t.Xmin
+	// Either mark says that the transactions changed the column. Marks are by column of the top, and events by column
+	// of the leaf; position(a, b, i) is the index in a of column i of b.
 	selected := func(column int) bool {
 		return element(s.marks, position(top, leaf, column))&(MarkDiffers|MarkStuck) != 0
 	}

@@ -29,6 +29,8 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 	columns := map[*Batch][]int{}      // whose old values are references
 	for _, r := range references {
 		b := r.Batch
+		// Dropped is the label of a dropped foreign key; any other has a batch. Returned has the updated rows that were
+		// deleted and inserted again on the way, so even their unchanged references may have got another parent.
 		if r.Dropped == "" {
 			positions := KeyPositions(r.Child, b.Table)
 			if !b.Has(Insert) && len(b.Returned) == 0 && !slices.ContainsFunc(positions, func(i int) bool { return element(b.Updated, i) }) {

@@ -39,7 +39,8 @@ const traitsQuery = `WITH t AS (
 	UNION ALL SELECT format('index %%I%%s', relname, suffix), pg_get_indexdef(i.oid)
 		FROM t JOIN pg_index ON indrelid = t.oid JOIN pg_class i ON i.oid = indexrelid`
 
-// ReadTraits reads the traits of some extensions and tables. conn is a session on a clone from before the loss.
+// ReadTraits reads the traits of some extensions and tables. conn is a session on a clone from before the loss. Either
+// list may be nil.
 func ReadTraits(ctx context.Context, conn *pgconn.PgConn, extensions, tables []string) (_ Traits, err error) {
 	if len(extensions)+len(tables) == 0 {
 		return Traits{}, nil

@@ -52,6 +52,7 @@ func (p *planner) columnsRestoredBy(ctx context.Context, u *olderUndo, t *rowcha
 	if err != nil {
 		return nil, err
 	}
+	// Columns are in the order of their attnums, and a new one gets the highest.
 	existed := func(c FormerColumn) bool { return c.Number <= old[len(old)-1].Number }
 	return slices.DeleteFunc(slices.Clone(after.Columns[formatOID(t.OID)]), existed), nil
 }

@@ -13,6 +13,7 @@ import (
 // dropped database.
 func (p *Plan) Writes(ctx context.Context, fn func(rowchange.WrittenRow)) error {
 	set := p.Outline.Set
+	// Later has the selected transactions that wrote in the database's successor.
 	if d := p.Outline.Dropped; d != nil {
 		set = d.Later
 	}

@@ -89,6 +89,7 @@ func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error
 // itself.
 func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 	refused := o.request
+	// Stale says why the history may lack the destination's latest work, or is "". The run may have found that out.
 	refused.Running.Stale = o.Program.Stale()
 	s, err := r.newSearch(ctx, refused)
 	if err != nil {

@@ -72,6 +72,7 @@ func (p proposal) next(r *report.Report) (list []proposal) {
 
 	merging := p
 	merging.Running.Merge = true
+	// WithMerge forecasts a merge, and is nil if the run merged already. Partial has the columns that a merge leaves.
 	partial := r.Partial
 	if r.WithMerge != nil {
 		partial = r.WithMerge.Partial

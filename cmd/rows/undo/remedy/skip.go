@@ -38,11 +38,14 @@ func (r *Runner) skipTransactions(ctx context.Context, first *Outcome, how mode)
 		for _, xid := range withNeighbors(o.XIDs, verdicts.Staying, reach(round)) {
 			stays[xid] = true
 		}
+		// A tool may roll a migration back in several transactions. If one of those stays, this adds the others.
 		o.Program.KeepRollbacksWhole(stays)
 		if len(stays) == len(first.XIDs) {
 			return first, nil
 		}
 		request := first.request.without(stays)
+		// judge has set first.verdicts in the first round. Only that Tally counts the changes of all selected
+		// transactions.
 		request.Running.Staying.SkippedTables = first.verdicts.Tally.Of(stays)
 		if o, err = r.runOnce(ctx, request, how); err != nil {
 			return nil, fmt.Errorf("without %s: %w", report.Describe(request.Running.Staying.SkippedXIDs), err)

@@ -24,6 +24,7 @@ func (r *Report) PrintCSV(w io.Writer, protectFormulas bool, warnings io.Writer)
 			if err != nil {
 				return err
 			}
+			// XID is the later transaction, or 0 if that is unknown.
 			var xid []byte
 			if c.XID != 0 {
 				xid = strconv.AppendUint(nil, uint64(c.XID), 10)

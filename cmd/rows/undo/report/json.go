@@ -25,6 +25,7 @@ func (r *Report) PrintJSON(w io.Writer, mode string, xids []pg.TransactionID) er
 		return err
 	}
 	b := bufio.NewWriterSize(w, 1<<16) // it keeps its first error
+	// head lacks the two lists, which are tagged json:"-". They go before its closing brace.
 	b.Write(bytes.TrimSuffix(head, []byte("\n}")))
 	write := func(name string, l *List) error {
 		fmt.Fprintf(b, ",\n  %q: [", name)

@@ -74,7 +74,8 @@ func (r *Report) Effect() string {
 }
 
 // Counters returns the unreverted columns for which --add-back may be offered. That flag reverts a number by adding back
-// the difference that the transactions made, so that later increments stay.
+// the difference that the transactions made, so that later increments stay. A column's AddBack is the flag's argument,
+// or "" unless the history shows the column counting.
 func (p Partial) Counters() (names []string) {
 	for _, c := range p.Unreverted {
 		if c.AddBack != "" {

@@ -23,6 +23,7 @@ func (r *Report) Print(w io.Writer) error {
 		}
 		fmt.Fprintf(b, "The %d transactions wrote in %s.\n", r.TransactionCount, rowout.Escape(Abridge(tables)))
 	}
+	// In a Blocked report, Tables and Restored only say what skipping the conflicts would do.
 	if len(r.Tables) > 0 && !r.Blocked() {
 		t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(t, "\nTABLE\tINSERTED\tUPDATED\tDELETED")
@@ -78,6 +79,7 @@ func (l *List) print(w io.Writer, title string, total int64) error {
 	fmt.Fprintf(w, "\n%s: %d\n", title, total)
 	more := total
 	err := l.each(func(c Conflict) error {
+		// Omitted counts the unlisted rows that have the table and the reason of this one.
 		more -= 1 + c.Omitted
 		key := make([]string, len(c.Key.Names))
 		for i, name := range c.Key.Names {

@@ -16,6 +16,7 @@ func (r *Report) leftOut(lost bool) string {
 	var items []string
 	var rows int64
 	for _, l := range r.LeftOut {
+		// Only one of the two is set.
 		item := l.Table + l.Object
 		if l.Rows > 0 {
 			item = CountRows(l.Rows) + " of " + item

@@ -27,7 +27,8 @@ const sharedSetting = "everpage.shared_until"
 //
 // The query lays the two lists of forks side by side. m is a fork of the server, with its LSN in m[2] and its reason in
 // m[3]; lsn and reason are those of the lineage's fork. The shorter list is padded with NULL. The result is the least
-// LSN in any pair that differs. An anonymous fork is compared only by its LSN.
+// LSN in any pair that differs. An anonymous fork is compared only by its LSN. readAncestry sets history to the text of
+// the server's ancestry, or to NULL if the role cannot read it.
 func findFork(lineage []ancestry.Fork, now pg.LSN) string {
 	var lsns, reasons []string
 	for _, f := range lineage {

@@ -15,6 +15,10 @@ import (
 
 // This file sends a probe to a server, and looks for its commit in the history. It also words the error for a server
 // that no check has confirmed.
+//
+// The guard's evidence is inWAL if the server has the commit record, descendant if it forked after the commit at a
+// known fork, and sameAncestry if only its forks agree. Guard.followed is the primary's present timeline, or 0 for a
+// branch.
 
 // Probe is an empty transaction that ran the guard and committed. If the cluster receives that commit on the lineage of
 // the undone transactions, the server's history contains them.
