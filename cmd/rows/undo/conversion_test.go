@@ -89,6 +89,22 @@ func TestMigrationWithoutTransaction_Slow(t *testing.T) {
 	s.wantRows("u", "(1,10) (2,0) (3,) (4,40)")
 }
 
+// The accident's own update of most rows of u, between two of the application, is no conversion.
+func TestMigrationInBatches_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, `create table t (id int primary key, v int, n int); create table u (like t including all);
+		insert into t select g, g from generate_series(1, 4) g; insert into u table t`)}
+	first := s.Commit(deleteFirst)
+	s.Commit("update u set n = 1 where id = 4")
+	second := s.Commit("update u set v = 0 where id < 4")
+	s.Commit("alter table t rename v to cents; alter table u rename v to w")
+	for _, id := range []string{"2", "3", "4"} {
+		s.Commit("update u set n = n + 1 where id = 4; update t set cents = cents * 100 where id = " + id)
+	}
+	applyUndo(t, s.Recording, undoOptions{SkipConflicts: true}, first.XID, second.XID)
+	s.wantRows("t", "(2,200,) (3,300,) (4,400,)")
+	s.wantRows("u", "(1,1,) (2,2,) (3,3,) (4,4,4)")
+}
+
 func TestConversionAfterThePlan_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, threeRows)}
 	accident := s.Commit(deleteFirst)

@@ -33,6 +33,9 @@ func (s Shape) ReusesLabel(later Shape) bool {
 	return slices.ContainsFunc(s.labelsNotIn(later), func(name string) bool { return slices.Contains(taken, name) })
 }
 
+// Labels returns the labels of all enums, in sorted order.
+func (s Shape) Labels() []string { return slices.Sorted(slices.Values(s.labelsNotIn(nil))) }
+
 // labelsNotIn returns the labels of the values that another shape lacks, or has under other names.
 func (s Shape) labelsNotIn(other Shape) (names []string) {
 	for _, entry := range s {

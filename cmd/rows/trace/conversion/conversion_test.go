@@ -51,14 +51,16 @@ const (
 	keyless     = "create table t (id int, v int)" + rows + rows
 	partitioned = empty + ` partition by list (id); create table t0 partition of t for values in (0);
 		create table t1 (v int, id int not null); alter table t attach partition t1 default` + rows
-	zeros   = empty + "; insert into t values (1, 0), (2, 0)"
-	labeled = "create type e as enum ('a', 'b', 'c'); create table t as select unnest('{b,c}'::e[]) v"
-	reuse   = "alter type e rename value 'a' to 'z'; alter type e add value 'a'"
-	detach  = "alter table t detach partition t1;"
-	attach  = "; alter table t attach partition t1 default"
-	cents   = "update t set v = v * 100"
-	rewrite = "; cluster t using t_pkey;"
-	swap    = "; drop table t; alter table n rename to t"
+	zeros    = empty + "; insert into t values (1, 0), (2, 0)"
+	labeled  = "create type e as enum ('a', 'b', 'c'); create table t as select unnest('{b,c}'::e[]) v"
+	repeated = empty + "; insert into t select g, 1 + g % 2 from generate_series(1, 6) g"
+	renamed  = "alter table t rename v to w"
+	reuse    = "alter type e rename value 'a' to 'z'; alter type e add value 'a'"
+	detach   = "alter table t detach partition t1;"
+	attach   = "; alter table t attach partition t1 default"
+	cents    = "update t set v = v * 100"
+	rewrite  = "; cluster t using t_pkey;"
+	swap     = "; drop table t; alter table n rename to t"
 )
 
 // migration is up to three transactions on table t, in a schema of its own.
@@ -66,6 +68,7 @@ type migration struct {
 	setup, first, second, third string // by default, t has a key and three rows
 	want                        string // as summarize prints it
 	note                        string // a part of the note that it must cause
+	silent                      bool   // it must cause no note
 }
 
 // summarize lists the columns that need more than a cast: renames, initial values, and the verb of each doubt.
@@ -136,7 +139,7 @@ var withClones = map[string]migration{
 	},
 	"new_enum": {
 		setup: "create type e as enum ('10', '20'); create table t as select unnest('{10,20}'::e[]) v",
-		first: "create type f as enum ('20', '10'); alter table t alter v type f using v::text::f; drop type e",
+		first: "create type f as enum ('20', '10'); alter table t alter v type f using v::text::f; drop type e", want: "rewrote v, not 10",
 	},
 	"keyless":       {setup: keyless, first: "alter table t alter v type bigint, alter id type text"},
 	"keyless_using": {setup: keyless, first: "alter table t alter v type int using 30 - v", want: "converted v"},
@@ -167,7 +170,7 @@ var withClones = map[string]migration{
 	"table_copy":   {first: "create table n as select v::bigint, id, null::int w from t" + swap, want: "w=NULL"},
 	"table_cents":  {first: "create table n as select id, v * 100 v, v w from t", second: swap, want: "replaced v, added w"},
 
-	"confirmed":       {first: "alter table t alter v type bigint", note: "only cast"},
+	"confirmed":       {first: "alter table t alter v type bigint", note: `column "v" of table "confirmed"."t"`},
 	"needless":        {first: "alter table t alter v type int using abs(v)", want: "rewrote v, not NULL"},
 	"zeros_renamed":   {setup: zeros, first: cents + "; alter table t rename v to w", want: "rewrote w, not 0"},
 	"zeros_copied":    {setup: zeros, first: "create table n as select id, v * 100 v from t" + swap, want: "rewrote v, not NULL, not 0"},
@@ -200,6 +203,18 @@ var withClones = map[string]migration{
 	"flagged":      {first: "alter table t add w bool default false", second: "update t set w = id = 1", want: "updated w"},
 	"batches":      {first: "alter table t add w int", second: "update t set w = v where id = 1", third: "update t set w = v where id = 2", want: "added w"},
 	"in_use":       {first: "alter table t add w int, alter v type bigint", second: "update t set w = 1, v = 1 where id = 1", want: "w=NULL", note: "repeat them"},
+
+	"batched":        {setup: repeated, first: cents + " where id < 3", second: cents + " where id > 4", third: renamed, want: "ended w"},
+	"batched_sparse": {setup: zeros + ", (3, null), (4, 4), (5, 5)", first: cents + " where id > 3", second: renamed, want: "ended w"},
+	"busy_key":       {setup: repeated, first: "alter table t alter id type bigint", second: cents + " where id < 4", third: cents + " where id > 3"},
+
+	"enum_case":   {setup: labeled, first: "alter table t alter v type text using replace(v::text, 'a', 'z')", want: "rewrote v, not b"},
+	"enum_copied": {setup: labeled + ", generate_series(1, 2) id", first: "create table n as select v::text, id from t" + swap, want: "rewrote v, not NULL, not b"},
+	"to_boolean":  {setup: zeros + ", (3, 1)", first: "alter table t alter v type bool using v = 1", want: "rewrote v, not 0"},
+	"few_codes":   {setup: repeated, first: "alter table t alter v type text", want: "rewrote v, not 1"},
+	"few_prices":  {setup: repeated, first: "alter table t alter v type numeric(9, 2)"},
+	"dump":        {first: "drop table t;" + empty + rows, silent: true},
+	"dump_enum":   {setup: labeled, first: "drop table t; drop type e;" + labeled, silent: true},
 
 	"stable": {
 		first: "set local my.x = 'then'; create domain d text check (value > ''); alter table t add w d default current_setting('my.x')", want: "w=then",
@@ -239,7 +254,7 @@ func checkMigrations(t *testing.T, major int) {
 		for name, m := range migrations {
 			reader.Notes = nil
 			mappings, err := reader.Map(t.Context(), oids[recording.Database], oids[name])
-			if !strings.Contains(fmt.Sprint(reader.Notes), m.note) {
+			if !strings.Contains(fmt.Sprint(reader.Notes), m.note) || (m.silent && len(reader.Notes) > 0) {
 				t.Errorf("%s: got the notes %q", name, reader.Notes)
 			}
 			if got := summarize(mappings); err != nil || got != m.want {

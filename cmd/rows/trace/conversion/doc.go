@@ -18,14 +18,15 @@
 //	ALTER price TYPE bigint USING price * 100   40 became 4000, so 25 is in doubt
 //	the same two, on an empty table             nothing tells them apart, so 25 is in doubt
 //	the same two, if all prices were 0          the same; only an old 0 would return
+//	ALTER price TYPE some_enum USING ...        a category confirms only itself, so only an old 40 or 60 would return
 //	ADD plan text DEFAULT 'legacy'              the row gets 'legacy', whatever the default is today
 //	ADD token uuid DEFAULT gen_random_uuid()    no value could be reproduced, so the row gets the default
 //	ADD net int; UPDATE ... SET net = price     the witness has 40 and not NULL, so the row is in doubt
 //
 // Only the columns that were added, renamed, replaced or given a type are compared. That is done across the whole
 // transaction of the DDL, and across each sweep: another transaction that updated more than half of the rows. Smaller
-// updates are the application's work, which a returning row misses like any other, unless together they have filled an
-// added column. Reader.Notes tells the user of them.
+// updates are the application's work, which a returning row misses like any other, unless together they have changed
+// most values of the column. Reader.Notes tells the user of them.
 //
 // # Cost
 //

@@ -18,7 +18,7 @@ type Doubt struct {
 	Commit     mvcc.Commit
 	Reason     string // a clause for people, in the database's encoding
 	SparesNull bool
-	Spares     []string // the texts of a spared value, before and after its cast
+	Spares     []string // the texts of the spared values, before and after their cast
 }
 
 // Concerns reports whether a value is in doubt, given its text, or nil for NULL.
@@ -46,6 +46,7 @@ const (
 	replaced    = "transaction %d replaced column %s, and the other rows got different values"
 	backfilled  = "transaction %d added column %s, and the other rows did not get or keep its default"
 	swept       = "transaction %d updated most rows, and may have filled or converted column %s for a migration"
+	batched     = "transaction %d ended a series of updates that changed most values of column %s, perhaps for a migration"
 	reassigned  = "transaction %d altered the new table, in which the name %s has passed to another column"
 	diverged    = "transaction %d altered a partition, whose column %s has another history than the table's"
 	reshaped    = "transaction %d gave column %s its type, and labels or attributes that its values use have changed"
@@ -60,20 +61,21 @@ func doubtAll(commit mvcc.Commit, c column, format string) []Doubt {
 func doubtOthers(commit mvcc.Commit, c column, found finding) []Doubt {
 	doubts := doubtAll(commit, c, unwitnessed)
 	doubts[0].SparesNull = found.nullAgrees
-	doubts[0].Spares = found.onlyValue
+	doubts[0].Spares = found.kept
 	return doubts
 }
 
 // The formats of notes.
 const (
-	onlyCast = "a migration has rewritten or replaced columns of table %s; old values are only cast, which no other row contradicts, " +
+	onlyCast = "transaction %d rewrote or replaced column %s of table %s; old values are only cast, " +
 		"so check whether it would have treated them differently"
-	onlyDDL = "table %s has been altered, and some of its rows updated; if those updates belong to the migration, repeat them for the restored rows"
+	onlyDDL = "transaction %d added or altered column %s of table %s, and some rows have been updated; " +
+		"if those updates belong to the migration, repeat them for the restored rows"
 )
 
-// note adds a note about the table of a column, once.
-func (r *Reader) note(format string, c column) {
-	text := fmt.Sprintf(format, quote(c.table.Schema, c.table.Name))
+// note adds a note about what a commit did to a column, once.
+func (r *Reader) note(format string, commit mvcc.Commit, c column) {
+	text := fmt.Sprintf(format, commit.XID, quote(c.Name), quote(c.table.Schema, c.table.Name))
 	if !slices.Contains(r.Notes, text) {
 		r.Notes = append(r.Notes, text)
 	}

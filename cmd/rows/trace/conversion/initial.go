@@ -153,6 +153,9 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 	if found.differing > found.agreeing || (found.refuted() && added.table.LosesColumn(final.table)) {
 		doubts = append(doubts, doubtAll(added.Began, final, backfilled)...)
 	}
+	if u.exist && len(doubts) == 0 {
+		r.note(onlyDDL, added.Began, final)
+	}
 	return c, doubts, err
 }
 

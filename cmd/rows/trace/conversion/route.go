@@ -1,10 +1,12 @@
 package conversion
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
-	"strings"
+
+	"everpage/pageapi/mvcc"
 )
 
 // This file checks the route of an old value to today's column: through each change of type, and into each successor.
@@ -27,7 +29,7 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 		return nil, err
 	}
 	for i, life := range route {
-		migrated := false
+		var replacedBy *mvcc.Commit
 		if i > 0 {
 			dropped := last(route[i-1])
 			found, err := t.checkReplacement(ctx, dropped, life[0], final)
@@ -35,18 +37,20 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 				return nil, err
 			}
 			doubts = append(doubts, found...)
-			migrated = singledOut(dropped, life[0]) && !t.reader.reverted(dropped.Ended)
+			if singledOut(dropped, life[0]) && !t.reader.reverted(dropped.Ended) {
+				replacedBy = &life[0].Began
+			}
 		}
 		// An application rebuilds a lost table by running all its migrations again, without rows. If those end with the
 		// old type, they need no witness.
 		replayed := i > 0 && final.sameType(last(route[0]))
-		found, altered, err := t.checkAlterations(ctx, life, final, !replayed)
+		found, alteredBy, err := t.checkAlterations(ctx, life, final, !replayed)
 		if err != nil {
 			return nil, err
 		}
 		doubts = append(doubts, found...)
-		if migrated || altered {
-			if found, err = t.reader.checkSweeps(ctx, life, final, false); err != nil {
+		if ddl := cmp.Or(alteredBy, replacedBy); ddl != nil {
+			if found, err = t.reader.checkUpdates(ctx, life, final, *ddl); err != nil {
 				return nil, err
 			}
 			doubts = append(doubts, found...)
@@ -54,6 +58,27 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 	}
 	found, err := t.checkPartitions(ctx, route[0], final)
 	return append(doubts, found...), err
+}
+
+// checkUpdates checks whether updates have converted a column that the commit ddl has altered or replaced.
+func (r *Reader) checkUpdates(ctx context.Context, life []column, final column, ddl mvcc.Commit) ([]Doubt, error) {
+	u, err := r.updatesDuring(ctx, life, false)
+	if err != nil || !u.exist {
+		return nil, err
+	}
+	sweeps, err := r.checkSweeps(ctx, life, final, false)
+	if err != nil {
+		return nil, err
+	}
+	batches, err := r.checkBatches(ctx, life, final)
+	if err != nil {
+		return nil, err
+	}
+	doubts := slices.Concat(sweeps, batches)
+	if len(doubts) == 0 {
+		r.note(onlyDDL, ddl, final)
+	}
+	return doubts, nil
 }
 
 // route returns the lives of an old column and of its successors, none of them empty. A successor takes over once the
@@ -86,8 +111,8 @@ func (t *Table) route(old, today int) [][]column {
 // checkAlterations checks each ALTER COLUMN TYPE in a column's life, and each rename whose transaction updated rows, as from
 // price to cents. If the transaction wrote no rows, PostgreSQL kept the stored values, as for a longer varchar.
 //
-// altered reports whether the column was given a type or a name at all, or its table was detached or attached.
-func (t *Table) checkAlterations(ctx context.Context, life []column, final column, needsWitness bool) (doubts []Doubt, altered bool, _ error) {
+// by is the last commit that gave the column a type or a name at all, or detached or attached its table, or else nil.
+func (t *Table) checkAlterations(ctx context.Context, life []column, final column, needsWitness bool) (doubts []Doubt, by *mvcc.Commit, _ error) {
 	r := t.reader
 	for i, after := range life[1:] {
 		before := life[i]
@@ -98,43 +123,49 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 		}
 		m, err := r.migration(ctx, before.period, after.period)
 		if err != nil {
-			return nil, false, err
+			return nil, nil, err
 		}
 		retyped, renamed := m.retyped(after.Name), before.Name != after.Name
-		altered = altered || retyped || renamed || moved
+		if retyped || renamed || moved {
+			by = &m.commit
+		}
 		mayConvert := (retyped && r.mayWrite(m)) || (renamed && r.mayUpdate(m))
 		if !mayConvert || r.selected(m.commit) {
 			continue
 		}
 		found, err := r.examine(ctx, question{migration: m, old: &before, column: after, final: final})
 		if err != nil {
-			return nil, false, err
+			return nil, nil, err
 		}
 		rewritten := retyped && m.mayRewrite()
 		switch {
 		case found.refuted():
 			doubts = append(doubts, doubtAll(m.commit, final, converted)...)
 		case needsWitness && rewritten:
-			doubts = append(doubts, r.judgeRewrite(m, final, found)...)
-		case needsWitness && r.mayUpdate(m) && found.onlyValue != nil:
+			categorical, err := r.categorical(ctx, before, after, found)
+			if err != nil {
+				return nil, nil, err
+			}
+			doubts = append(doubts, r.judgeRewrite(m, final, found, categorical)...)
+		case needsWitness && r.mayUpdate(m) && found.distinct == 1:
 			doubts = append(doubts, doubtOthers(m.commit, final, found)...)
 		}
 	}
-	return doubts, altered, nil
+	return doubts, by, nil
 }
 
 // judgeRewrite decides on a rewrite that no witness refutes. It may still have had a USING clause.
 //
 //   - Different values that all stayed the same confirm the cast, unless no cast needed the rewrite.
-//   - A single value confirms only itself: zeros agree with any change of unit.
-//   - It does not even do that if the transaction also updated rows, because it may have stored the value itself.
-func (r *Reader) judgeRewrite(m *migration, final column, found finding) []Doubt {
-	if found.varied && m.changesTypes() {
-		r.note(onlyCast, final)
+//   - In a categorical column they confirm only themselves. So does a single value: zeros agree with any change of unit.
+//   - They do not even do that if the transaction also updated rows, because it may have stored the values itself.
+func (r *Reader) judgeRewrite(m *migration, final column, found finding, categorical bool) []Doubt {
+	if found.varied() && m.changesTypes() && !categorical {
+		r.note(onlyCast, m.commit, final)
 		return nil
 	}
-	if r.mayUpdate(m) {
-		found.onlyValue = nil
+	if r.mayUpdate(m) || (found.varied() && !categorical) {
+		found.kept = nil
 	}
 	return doubtOthers(m.commit, final, found)
 }
@@ -145,6 +176,8 @@ func (r *Reader) judgeRewrite(m *migration, final column, found finding) []Doubt
 //     had changed its type first. That needs witnesses like any change of type.
 //   - A single value confirms only itself. But most tables have some column with a single value, so in the copy of a
 //     whole table that matters only if the type changed or the value is zero.
+//   - The values of a categorical column confirm only themselves, unless it was merely reloaded.
+//   - A reloaded column gets a note only if other rows have taken the place of all witnesses.
 func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final column) ([]Doubt, error) {
 	r := t.reader
 	if dropped.database != successor.database || r.reverted(dropped.Ended) {
@@ -162,17 +195,25 @@ func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final 
 	if err != nil {
 		return nil, err
 	}
-	suspect := singledOut(dropped, successor)
+	reloaded, err := r.reloaded(ctx, dropped, successor)
+	if err != nil {
+		return nil, err
+	}
+	categorical, err := r.categorical(ctx, dropped, successor, found)
+	if err != nil {
+		return nil, err
+	}
 	switch {
 	case found.refuted():
 		return doubtAll(m.commit, final, replaced), nil
-	case writes[dropped.id()].Retyped && !found.varied:
+	case writes[dropped.id()].Retyped && !found.varied():
 		return doubtOthers(dropped.Ended, final, found), nil
-	case found.onlyValue != nil && (suspect || isZero(found.onlyValue[0])):
+	case found.onlyZero(), found.distinct == 1 && singledOut(dropped, successor), found.varied() && categorical && !reloaded:
 		found.nullAgrees = true // rows with NULL were not compared
 		return doubtOthers(m.commit, final, found), nil
+	case reloaded && (found.agreeing > 0 || found.unpaired == 0):
 	case found.sample != nil || !dropped.sameType(successor):
-		r.note(onlyCast, final)
+		r.note(onlyCast, m.commit, final)
 	}
 	return nil, nil
 }
@@ -181,9 +222,6 @@ func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final 
 func singledOut(dropped, successor column) bool {
 	return dropped.table.Oid == successor.table.Oid || !dropped.sameType(successor)
 }
-
-// isZero recognizes the text of a number, an amount of money or an interval that no factor changes.
-func isZero(text string) bool { return text != "" && strings.Trim(text, "0.:$") == "" }
 
 // NameDoubt returns nil unless names cannot tell which column of a successor table is which. That is so if the successor
 // once had all names of the original, and one of those has since passed from a column that still exists to another.

@@ -16,44 +16,34 @@ import (
 //	UPDATE item SET price = price * 100;
 //	ALTER TABLE item ALTER price TYPE bigint;
 //
-// So a sweep that changes a column counts as part of any migration of that column. The life of a column is its definition
-// in each period between two commits with DDL, and the final column has the type in which values are compared.
+// So a sweep that changes a column counts as part of any migration of that column, even if it changes only one value, which
+// batches.go would take for the application's work. The life of a column is its definition in each period between two
+// commits with DDL, and the final column has the type in which values are compared.
 
 // checkSweeps returns the doubts that sweeps cast on a column which a migration has touched. withSelected says that the
 // caller keeps what the selected transactions wrote to the column, so that their sweeps count too.
 //
 // Each comparison needs two clones, so the last one that is allowed spans all remaining sweeps.
 func (r *Reader) checkSweeps(ctx context.Context, life []column, final column, withSelected bool) (doubts []Doubt, _ error) {
-	const maxComparisons = 4
 	u, err := r.updatesDuring(ctx, life, withSelected)
 	if err != nil {
 		return nil, err
 	}
 	for i, first := range u.sweeps[:min(len(u.sweeps), maxComparisons)] {
-		m := &migration{commit: first}
+		span := run{first, first}
 		if i == maxComparisons-1 {
-			m.commit = last(u.sweeps)
+			span.last = last(u.sweeps)
 		}
-		before, after := columnAt(life, first.Start), columnAt(life, m.commit.End)
-		if m.before, err = r.state(ctx, before.period, first.Start); err != nil {
-			return nil, err
-		}
-		if m.after, err = r.state(ctx, after.period, m.commit.End); err != nil {
-			return nil, err
-		}
-		found, err := r.examine(ctx, question{migration: m, old: &before, column: after, final: final})
+		found, err := r.examineRun(ctx, life, final, span)
 		if err != nil {
 			return nil, err
 		}
 		switch {
 		case found.refuted():
-			doubts = append(doubts, doubtAll(m.commit, final, swept)...)
-		case found.onlyValue != nil && isZero(found.onlyValue[0]):
-			doubts = append(doubts, doubtOthers(m.commit, final, found)...)
+			doubts = append(doubts, doubtAll(span.last, final, swept)...)
+		case found.onlyZero():
+			doubts = append(doubts, doubtOthers(span.last, final, found)...)
 		}
-	}
-	if u.exist && len(doubts) == 0 {
-		r.note(onlyDDL, final)
 	}
 	return doubts, nil
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // This file compares one column of all witnesses before and after a migration. The earlier clone streams its values into
-// a temporary table of the later one, where a single query compares them. No row is kept in this process.
+// a temporary table of the later one, where a single query compares them. Only a few values reach this process.
 
 // question asks whether the witnesses have the expected values in a column after a migration.
 type question struct {
@@ -34,14 +34,26 @@ type question struct {
 
 // finding is the answer to a question. It is zero if either side has no rows.
 type finding struct {
-	agreeing, differing int64    // the numbers of witnesses with the expected value, and with another
-	nullAgrees          bool     // one has NULL as expected
-	varied              bool     // those that agree have several values, apart from NULL
-	onlyValue           []string // if they have just one: its texts before and after the cast
-	sample              []byte   // a value of some row after the migration; nil if all are NULL
+	agreeing, differing int64  // the numbers of witnesses with the expected value, and with another
+	nullAgrees          bool   // one has NULL as expected
+	sample              []byte // a value of some row after the migration; nil if all are NULL
+
+	nonNullAgreeing, distinct int64    // the numbers of agreeing witnesses without NULL, and of their values
+	kept                      []string // the texts of up to maxKept of those values, each before and after the cast
+
+	nonzeroAgreeing, nonzeroDiffering int64 // among the witnesses that had neither NULL nor zero
+	unpaired                          int64 // rows that gave way to rows of another identity, and do not count as differing
 }
 
+const maxKept = 256
+
 func (f finding) refuted() bool { return f.differing > 0 }
+
+// varied reports whether the agreeing witnesses have several values, apart from NULL.
+func (f finding) varied() bool { return f.distinct > 1 }
+
+// onlyZero reports whether their only value is a number, an amount of money or an interval that no factor changes.
+func (f finding) onlyZero() bool { return f.distinct == 1 && f.nonzeroAgreeing == 0 }
 
 // strays counts the rows whose identity exists on only one side of a migration.
 type strays struct {
@@ -50,7 +62,7 @@ type strays struct {
 }
 
 // findingQuery returns the parts of a finding and the strays. Its arguments are the cast of an expected value, the cast of
-// an actual one, and a query for the actual rows.
+// an actual one, a query for the actual rows, and maxKept. Each row has one kept value, if any, and repeats all else.
 //
 // Rows with the same identity form a group, which is a single row if the table has a key. A witness differs if its group
 // has both lost a value and gained another. If it has only lost or only gained, the migration deleted or inserted rows. An
@@ -69,23 +81,31 @@ const findingQuery = `
 	    FROM sides
 	    WINDOW same AS (PARTITION BY identity)
 	), counts AS (
-	    SELECT identity, is_null, value, min(original) AS original,
+	    SELECT identity, is_null, value, min(original) AS original, min(original) !~ '^[0.:$]+$' AS nonzero,
 	           count(*) FILTER (WHERE expected) AS expected, count(*) FILTER (WHERE NOT expected) AS actual
 	    FROM pooled
 	    WHERE is_null OR value IS NOT NULL OR NOT expected
 	    GROUP BY identity, is_null, value
 	), groups AS (
 	    SELECT identity, sum(expected) AS expected, sum(actual) AS actual, sum(least(expected, actual)) AS agreeing,
-	           least(sum(expected), sum(actual)) - sum(least(expected, actual)) AS differing
+	           least(sum(expected), sum(actual)) - sum(least(expected, actual)) AS differing,
+	           sum(least(expected, actual)) FILTER (WHERE nonzero) AS nonzero_agreeing,
+	           coalesce(sum(greatest(expected - actual, 0)) FILTER (WHERE nonzero), 0) AS nonzero_lost
 	    FROM counts
 	    GROUP BY identity
+	), agreed AS (
+	    SELECT is_null, value, min(original) AS original, sum(least(expected, actual)) AS witnesses
+	    FROM counts
+	    WHERE identity IS NOT NULL AND expected > 0 AND actual > 0
+	    GROUP BY is_null, value
 	)
 	SELECT * FROM
-	    (SELECT sum(agreeing), sum(differing) FROM groups WHERE identity IS NOT NULL) witnesses,
+	    (SELECT sum(agreeing), sum(differing), sum(nonzero_agreeing), sum(least(differing, nonzero_lost))
+	     FROM groups WHERE identity IS NOT NULL) witnesses,
 	    (SELECT sum(expected), sum(actual), sum(differing) FROM groups WHERE identity IS NULL) strays,
-	    (SELECT bool_or(is_null), min(value) < max(value), min(original), min(value) FROM counts
-	     WHERE identity IS NOT NULL AND expected > 0 AND actual > 0) agreed,
-	    (SELECT count(value) > 0, min(value) FROM counts WHERE actual > 0) sample`
+	    (SELECT sum(witnesses) FILTER (WHERE NOT is_null), count(value), bool_or(is_null) FROM agreed) agreement,
+	    (SELECT count(value) > 0, min(value) FROM counts WHERE actual > 0) sample
+	    LEFT JOIN (SELECT original, value FROM agreed WHERE NOT is_null ORDER BY value LIMIT %d) kept ON true`
 
 // examine answers a question. It builds a query for the rows on each side of the migration, and connects to the two
 // clones only if both sides have pages.
@@ -193,27 +213,33 @@ func (q question) compare(ctx context.Context, conn *pgconn.PgConn, actualRows s
 	if err != nil {
 		return finding{}, err
 	}
-	rows, err := session.Query(ctx, conn, fmt.Sprintf(findingQuery, castExpected("value"), castActual("value"), actualRows))
+	rows, err := session.Query(ctx, conn, fmt.Sprintf(findingQuery, castExpected("value"), castActual("value"), actualRows, maxKept))
 	if err != nil {
 		return finding{}, err
 	}
-	return q.parseFinding(rows[0])
+	return q.parseFinding(rows)
 }
 
 // parseFinding reads the result of findingQuery, in which NULL is empty.
-func (q question) parseFinding(row []string) (f finding, err error) {
+func (q question) parseFinding(rows [][]string) (f finding, err error) {
 	var s strays
-	for i, count := range []*int64{&f.agreeing, &f.differing, &s.lost, &s.gained, &s.differing} {
+	row := rows[0]
+	counts := []*int64{
+		&f.agreeing, &f.differing, &f.nonzeroAgreeing, &f.nonzeroDiffering,
+		&s.lost, &s.gained, &s.differing,
+		&f.nonNullAgreeing, &f.distinct,
+	}
+	for i, count := range counts {
 		if *count, err = strconv.ParseInt(cmp.Or(row[i], "0"), 10, 64); err != nil {
 			return finding{}, err
 		}
 	}
 	f.differing += q.differingStrays(s)
-	nullAgrees, varied, texts, hasSample, sample := row[5], row[6], row[7:9], row[9], row[10]
+	f.unpaired = min(s.lost, s.gained) - q.differingStrays(s)
+	nullAgrees, hasSample, sample := row[9], row[10], row[11]
 	f.nullAgrees = nullAgrees == "t"
-	f.varied = varied == "t"
-	if varied == "f" {
-		f.onlyValue = texts
+	for _, kept := range rows[:min(f.distinct, maxKept)] {
+		f.kept = append(f.kept, kept[12:]...)
 	}
 	if hasSample == "t" {
 		f.sample = []byte(sample)
