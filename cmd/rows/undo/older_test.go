@@ -104,3 +104,18 @@ func TestIntendedUpdateWithStamp_Slow(t *testing.T) {
 	s.must(s.apply(planned, s.connect("")))
 	s.wantRows("(select id from t where banned) banned", "(1) (2) (6)")
 }
+
+func TestInterruptedAbsenceInReload_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, tablesLikeT())}
+	drop := s.Commit("drop table t; create table t (id int primary key, v int)")
+	s.Commit("insert into t values (1, 10)")
+	s.Commit("delete from t")
+	load := s.Commit("insert into t values (1, 10), (2, 20)")
+	options := s.withDump()
+	options.EmptyNewTables = true
+	options.SkipConflicts = true
+	if report, text := applyUndo(t, s.Recording, options, drop.XID, load.XID); report.ConflictCount != 1 {
+		t.Errorf("want a conflict for row 1:\n%s", text)
+	}
+	s.wantRows("t", "(1,10) (2,20) (3,)")
+}

@@ -110,6 +110,16 @@ func (p *Pairing) match() error {
 // Each passes on the net changes, in the joint layout, which has the columns of both tables. Partners become one update,
 // or nothing if no value differs or was lost with its column. A row without a partner keeps its own change.
 func (p *Pairing) Each(emit func(rowchange.Change) error) error {
+	return p.EachRow(func(c rowchange.Change) error {
+		if IsEqualPair(&c) {
+			return nil
+		}
+		return emit(c)
+	})
+}
+
+// EachRow is like Each, but passes on an update for equal partners too.
+func (p *Pairing) EachRow(emit func(rowchange.Change) error) error {
 	paired := make([]bool, p.lost.len())
 	err := p.loaded.Each(func(n int, c rowchange.Change) error {
 		loaded := p.convert(c)
@@ -121,10 +131,11 @@ func (p *Pairing) Each(emit func(rowchange.Change) error) error {
 			return err
 		}
 		paired[p.partners[n]] = true
-		if update := p.asUpdate(p.convert(lost), loaded); len(update.Steps[0].Changed) > 0 {
-			return emit(update)
+		update := p.asUpdate(p.convert(lost), loaded)
+		if lost.XID != loaded.XID {
+			update.Absences = []rowchange.Absence{{XID: lost.XID, Last: lost.Last}}
 		}
-		return nil
+		return emit(update)
 	})
 	if err != nil {
 		return err
@@ -135,6 +146,11 @@ func (p *Pairing) Each(emit func(rowchange.Change) error) error {
 		}
 		return emit(p.convert(c))
 	})
+}
+
+// IsEqualPair reports whether a change of EachRow is that of partners in which no value differs or was lost.
+func IsEqualPair(c *rowchange.Change) bool {
+	return c.Kind == rowchange.Update && len(c.Steps) == 1 && len(c.Steps[0].Changed) == 0
 }
 
 // asUpdate combines the deletion and the insertion of one row.

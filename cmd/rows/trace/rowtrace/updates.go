@@ -162,6 +162,10 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 		event.Restates = len(columns) == 0
 		event.Updates = [][]int{columns}
 	}
+	// An undo renews a row that is back by such an update. If that undo is selected, it has nothing to revert in the row.
+	if event.Restates && r.AnyReturn && old.tracer.selects(commit.XID) {
+		return nil
+	}
 	if observe := old.tracer.onUpdate; observe != nil {
 		if err := observe(commit, old, next); err != nil {
 			return err

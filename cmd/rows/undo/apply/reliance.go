@@ -5,16 +5,19 @@ import (
 	"fmt"
 	"slices"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/undo/plan"
 	"everpage/cmd/rows/undo/report"
 )
 
 // An undo relies on later changes if it leaves something unwritten because of them: a deleted row is back, an inserted
-// one is gone, or a column has been dropped. No row shows that, so an undo of those changes can learn it only from the
+// one is gone, or a column has been dropped. No value shows that, so an undo of those changes can learn it only from the
 // mark (plan/older.go). This file makes sure that there is a mark, and that none has appeared since the plan was made.
+//
+// A script cannot read marks. It goes by the versions of rows instead: see renewal.go and refuseUnfilled.
 
-// relianceNote warns of the one reader that cannot see a mark.
+// relianceNote is for an undo whose reliance a script may not notice.
 const relianceNote = "this undo relies on later changes; an undo script for those must be written after this undo has run"
 
 // relies returns an SQL condition that holds if the program relies on later changes. It follows findConflicts.
@@ -27,6 +30,37 @@ func (p *Program) relies() string {
 		}
 	}
 	return anyOf(tests...)
+}
+
+// reliesInvisibly is like relies, but only for what may leave no new version of a row. It follows the writes.
+func (p *Program) reliesInvisibly() string {
+	omitsUpdates := slices.ContainsFunc(p.steps, func(s *step) bool {
+		return s.role == roleTarget && s.Has(plan.Update) && s.omitsColumn()
+	})
+	return anyOf(fmt.Sprint(p.foundGone() || omitsUpdates), skippedRenewal)
+}
+
+// refuseUnfilled fails if a script restores a column of a table that has rows newer than the plan. Another undo may have
+// restored those without the column, and nothing tells them from the application's. saveFiles has looked for them. A
+// generated column loses no values. With SkipConflicts or TrustKeys, it only warns.
+func (p *Program) refuseUnfilled() (sql string) {
+	level := "EXCEPTION"
+	if p.options.SkipConflicts || p.plan.Options.TrustKeys {
+		level = "WARNING"
+	}
+	const hint = `Run "everpage undo" again, with --apply if the table is busy. If no other undo has run, --trust-keys accepts such rows.`
+	for _, o := range p.plan.Outline.Objects.Destroyed {
+		if o.Kind != "column" || !slices.Contains(p.schedule.Restored, o.Label) {
+			continue
+		}
+		table := fmt.Sprintf("'%d'::pg_catalog.oid", o.OID)
+		newer := fmt.Sprintf("EXISTS (SELECT FROM %s WHERE newer AND %s IN (rel, pg_catalog.pg_partition_root(rel)::pg_catalog.oid))", filesTable, table)
+		stored := notExists("pg_catalog.pg_attribute", fmt.Sprintf("attrelid = %s AND attname = %s AND attgenerated <> ''", table, session.Literal(o.Name)))
+		message := "some rows are newer than this script; if another undo has restored them, it lacks their values of " + o.Label
+		sql += fmt.Sprintf("IF %s THEN\n    RAISE %s USING MESSAGE = %s, HINT = %s;\nEND IF;\n",
+			allOf(newer, stored), level, session.Literal(message), session.Literal(hint))
+	}
+	return sql
 }
 
 // foundGone reports whether others have deleted rows that the undo would delete.
@@ -44,10 +78,12 @@ func (s *step) omitsColumn() bool {
 }
 
 // recordsReliance reports whether a run commits its mark although it writes no row. It does if it has found rows back or
-// gone, and no standing mark says as much as its own. Where the history is incomplete, an earlier run may have done that.
+// gone, and no standing mark says as much as its own. Where the history is incomplete, an earlier run may have done that,
+// unless this one is the first to renew some rows.
 func (p *Program) recordsReliance(r *report.Report) bool {
 	foundBack := r.AlreadyUndone > p.plan.AlreadyUndone
-	if (!foundBack && !p.foundGone()) || p.stale != "" || p.options.Forked {
+	mayRepeat := (p.stale != "" || p.options.Forked) && !p.renewedKnown
+	if (!foundBack && !p.foundGone()) || mayRepeat {
 		return false
 	}
 	whole := r.ConflictCount == 0 && len(r.LeftOut) == 0 && !p.plan.Unreverted

@@ -73,7 +73,10 @@ func (p *Program) reportWrites(db database, r *report.Report) error {
 	}
 	r.Notes = append(r.Notes, slices.Concat(notes...)...)
 	p.advanced = len(notes) > 0
-	relies, err := db.holds(p.relies())
+	if p.renewedKnown, err = db.holds(p.renewsKnownRows()); err != nil {
+		return err
+	}
+	relies, err := db.holds(p.reliesInvisibly())
 	if err != nil {
 		return err
 	}

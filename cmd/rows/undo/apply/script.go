@@ -61,7 +61,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 		locked += p.announce("EXCEPTION", false, "nothing was written; rows in conflict with later changes",
 			details+" Only --apply can merge or fill the rows that are newer than a script.")
 	}
-	write := unlocked + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.write())
+	write := unlocked + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.refuseUnfilled()+p.write())
 	if p.options.SkipConflicts {
 		write += p.announce("WARNING", false, "rows in conflict that are left alone",
 			"Their transactions may be undone only in part, so "+report.SplitRisk+". "+details)
@@ -73,7 +73,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
 	}
 	write += "FOR everpage_name IN " + sequences.Notes + " LOOP\n    RAISE NOTICE USING MESSAGE = everpage_name;\nEND LOOP;\n"
-	write += "IF " + p.relies() + " THEN\n    RAISE NOTICE USING MESSAGE = " + session.Literal(relianceNote) + ";\nEND IF;\n"
+	write += "IF " + p.reliesInvisibly() + " THEN\n    RAISE NOTICE USING MESSAGE = " + session.Literal(relianceNote) + ";\nEND IF;\n"
 	for _, warning := range p.warnings {
 		write += "RAISE WARNING USING MESSAGE = " + session.Literal(warning) + ";\n"
 	}

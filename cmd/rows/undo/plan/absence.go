@@ -6,7 +6,6 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
 	"everpage/cmd/rows/trace/rowtrace"
-	"everpage/wal/pg"
 )
 
 // If X deletes a row and Y inserts it again with equal values, the net change of both is none. That assumes that the row
@@ -15,17 +14,18 @@ import (
 
 // absenceCheck passes net changes on, and holds back those with absences until a portion of them has been checked.
 type absenceCheck struct {
-	next    *spooler
-	tracer  *rowtrace.Tracer // up to the last selected transaction, without that
+	spooler *spooler
+	next    func(context.Context, rowchange.Change) error
+	tracer  *rowtrace.Tracer
 	pending []rowchange.Change
 	bytes   int // of the values in pending
 }
 
-func (s *spooler) newAbsenceCheck() *absenceCheck {
+// newAbsenceCheck returns a check of the absences that end no later than with the transaction last.
+func (s *spooler) newAbsenceCheck(last *rowchange.Transaction, next func(context.Context, rowchange.Change) error) *absenceCheck {
 	until := s.Outline.Now
-	until.LSN = s.Outline.Set.Last().Start
-	s.interrupted = map[versionID]pg.TransactionID{}
-	return &absenceCheck{next: s, tracer: s.newTracer(s.Outline.Set.First().Start, until, nil)}
+	until.LSN = last.Start
+	return &absenceCheck{spooler: s, next: next, tracer: s.newTracer(s.Outline.Set.First().Start, until, nil)}
 }
 
 // add takes the next change. An inserted row is deleted in any case, and one without a key cannot be known to have returned.
@@ -36,7 +36,7 @@ func (a *absenceCheck) add(ctx context.Context, c rowchange.Change) error {
 		}
 	}
 	if len(c.Absences) == 0 || len(c.Table.Key) == 0 || c.Steps[0].Kind == rowchange.Insert {
-		return a.next.addOrHold(ctx, c)
+		return a.next(ctx, c)
 	}
 	a.pending = append(a.pending, c)
 	a.bytes += memoryOf(&c)
@@ -55,10 +55,10 @@ func (a *absenceCheck) flush(ctx context.Context) error {
 			absent[lastVersion(&deletion)] = lastVersion(&c)
 		}
 	}
-	set := a.next.Outline.Set
+	set := a.spooler.Outline.Set
 	err := a.tracer.Visits(ctx, set, deletions, func(deletion *rowchange.Change, v rowtrace.Visit) {
 		if row, first := absent[lastVersion(deletion)]; first && !set.Contains(v.XID) {
-			a.next.interrupted[row] = v.XID
+			a.spooler.interrupted[row] = v.XID
 		}
 		delete(absent, lastVersion(deletion))
 	})
@@ -66,7 +66,7 @@ func (a *absenceCheck) flush(ctx context.Context) error {
 		return err
 	}
 	for _, c := range a.pending {
-		if err := a.next.addOrHold(ctx, c); err != nil {
+		if err := a.next(ctx, c); err != nil {
 			return err
 		}
 	}

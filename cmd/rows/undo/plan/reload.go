@@ -126,7 +126,20 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 	s.paired[r.loadedOID] = paired
 	s.note("columns, constraints and indexes that the load created keep its definitions; missing ones return")
 	s.history.tracer.Paired = append(s.history.tracer.Paired, r.loadedOID)
-	return p.Each(func(c rowchange.Change) error { return s.add(ctx, c) })
+	absences := s.newAbsenceCheck(r.loaded.Last, s.addUnlessEqual)
+	if err := p.EachRow(func(c rowchange.Change) error { return absences.add(ctx, c) }); err != nil {
+		return err
+	}
+	return absences.flush(ctx)
+}
+
+// addUnlessEqual plans a change of a pairing. An equal pair needs no undo, unless others had the row between the drop and
+// the load (absence.go).
+func (s *spooler) addUnlessEqual(ctx context.Context, c rowchange.Change) error {
+	if rowpair.IsEqualPair(&c) && s.interrupted[lastVersion(&c)] == 0 {
+		return nil
+	}
+	return s.add(ctx, c)
 }
 
 // addUnpaired plans the lost and the loaded rows as they came, as changes of two tables.

@@ -70,7 +70,8 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 		}
 		defer s.held.Close()
 	}
-	absences := s.newAbsenceCheck()
+	s.interrupted = map[versionID]pg.TransactionID{}
+	absences := s.newAbsenceCheck(p.Outline.Set.Last(), s.addOrHold)
 	report, err := p.Outline.netChanges(ctx, s.filter, func(c rowchange.Change) error {
 		p.claims.confirm(&c)
 		return absences.add(ctx, c)
