@@ -12,6 +12,7 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/wal/pg"
 )
 
 // This file finds tables in the source, describes them, and makes sure that the history has all their rows.
@@ -91,6 +92,8 @@ type column struct {
 	name, typ string
 	number    int  // its attnum
 	builtin   bool // every database has its type
+	typeOID   pg.Oid
+	labeled   bool // its type is an enum or a boolean, or a domain over one
 	generated bool
 	version   string // the xmin of its row in pg_attribute, which any DDL on it changes
 }
@@ -205,7 +208,8 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 }
 
 const columnsQuery = `
-	SELECT attname, format_type(atttypid, atttypmod), typnamespace = 'pg_catalog'::regnamespace, attgenerated <> '', attnum, pg_attribute.xmin
+	SELECT attname, format_type(atttypid, atttypmod), typnamespace = 'pg_catalog'::regnamespace, attgenerated <> '', attnum, pg_attribute.xmin,
+	       atttypid, typcategory IN ('E', 'B')
 	FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
 	WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped
 	ORDER BY attnum`
@@ -218,7 +222,10 @@ func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, 
 	}
 	columns := make([]column, len(rows))
 	for i, r := range rows {
-		columns[i] = column{name: r[0], typ: r[1], builtin: r[2] == "t", generated: r[3] == "t", version: r[5]}
+		columns[i] = column{name: r[0], typ: r[1], builtin: r[2] == "t", generated: r[3] == "t", version: r[5], labeled: r[7] == "t"}
+		if _, err := fmt.Sscan(r[6], &columns[i].typeOID); err != nil {
+			return nil, err
+		}
 		if columns[i].number, err = strconv.Atoi(r[4]); err != nil {
 			return nil, err
 		}

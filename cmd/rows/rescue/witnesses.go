@@ -8,6 +8,7 @@ import (
 
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/trace/conversion"
 )
 
 // This file looks for conversions that the history does not show, for --append: it has expired, or the target is on another
@@ -79,8 +80,11 @@ func (a *appender) sameKey() string {
 }
 
 // isMissing tests whether staged row s is missing.
-func (a *appender) isMissing() string {
-	return "NOT EXISTS (SELECT FROM " + a.today.rows() + " t WHERE " + a.sameKey() + ")"
+func (a *appender) isMissing() string { return "NOT " + a.isWitness() }
+
+// isWitness tests whether the target has the key of staged row s.
+func (a *appender) isWitness() string {
+	return "EXISTS (SELECT FROM " + a.today.rows() + " t WHERE " + a.sameKey() + ")"
 }
 
 // suspected returns the indexes of the source's columns that are not cleared.
@@ -174,8 +178,42 @@ func (a *appender) checkConversions(ctx context.Context) error {
 		case said != agreeing:
 			unconfirmed = append(unconfirmed, today)
 		}
+		if a.suspicionOf(i) == likely {
+			if err := a.checkCategories(ctx, a.table.columns[i], today); err != nil {
+				return err
+			}
+		}
 	}
 	a.noteUnconfirmed(unconfirmed)
+	return nil
+}
+
+// categoriesQuery takes the text of a staged row's value, the table of staged rows, and the test for a witness. It
+// counts the witnesses that have a value, their distinct values, and the distinct values of all staged rows.
+const categoriesQuery = `
+	SELECT pg_catalog.count(%[1]s), pg_catalog.count(DISTINCT %[1]s), (SELECT pg_catalog.count(DISTINCT %[1]s) FROM %[2]s s)
+	FROM %[2]s s WHERE %[3]s`
+
+// checkCategories fails if a column such as a status has another type, and a missing row has a value that no witness
+// had. A migration converts such a column value by value, so each witness confirms only its own.
+func (a *appender) checkCategories(ctx context.Context, old, today column) error {
+	if old.typ == today.typ || conversion.Widens(old.typeOID, today.typeOID) {
+		return nil
+	}
+	found, err := a.query(ctx, fmt.Sprintf(categoriesQuery, printed("s."+today.quoted()), staged, a.isWitness()))
+	if err != nil {
+		return err
+	}
+	var witnesses, confirmed, all int64
+	if _, err := fmt.Sscan(strings.Join(found[0], " "), &witnesses, &confirmed, &all); err != nil {
+		return err
+	}
+	if witnesses == 0 || confirmed == all { // checkConversions judges a table without witnesses
+		return nil
+	}
+	if old.labeled || today.labeled || conversion.FewValues(confirmed, witnesses) {
+		return a.cannotConvert(today, "some of their values occur in no remaining row")
+	}
 	return nil
 }
 

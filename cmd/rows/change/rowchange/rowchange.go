@@ -37,7 +37,7 @@ type Transaction struct {
 	Start, End      pg.LSN // of its commit record: it is invisible at Start and visible at End
 	Time            pg.Timestamp
 	Note            string // says so if it was found on another lineage than main
-	// Plain says that the nodes' notes show it to have run no DDL. Only Select sets it.
+	// Plain says that the nodes' notes show it to have run no DDL. Find does not set it.
 	Plain bool
 
 	files []pg.RelFileLocator // the heap files that it wrote, if it is Plain

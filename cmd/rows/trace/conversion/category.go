@@ -25,10 +25,21 @@ const (
 // numberTypes are ordered by their ranges.
 var numberTypes = []pg.Oid{pgtype.Int2OID, pgtype.Int4OID, pgtype.Int8OID, pgtype.Float4OID, pgtype.Float8OID, pgtype.NumericOID}
 
-// categorical reports whether a column is an enum or a boolean on either side of a migration, or has few values. A number
-// that keeps or widens its range is exempt, because a table may well have few prices or refer to few customers.
+// Widens reports whether a change of type keeps or widens the range of a number. Such a column is never categorical,
+// because a table may well have few prices or refer to few customers.
+func Widens(before, after pg.Oid) bool {
+	i := slices.Index(numberTypes, before)
+	return i >= 0 && slices.Contains(numberTypes[i:], after)
+}
+
+// FewValues reports whether some rows with so many distinct values make a column categorical. NULL counts for neither.
+func FewValues(distinct, rows int64) bool {
+	return distinct <= maxCategories && rows >= minRowsPerCategory*distinct
+}
+
+// categorical reports whether a column is an enum or a boolean on either side of a migration, or has few values.
 func (r *Reader) categorical(ctx context.Context, before, after column, found finding) (bool, error) {
-	if i := slices.Index(numberTypes, before.Type); i >= 0 && slices.Contains(numberTypes[i:], after.Type) {
+	if Widens(before.Type, after.Type) {
 		return false, nil
 	}
 	for _, c := range []column{before, after} {
@@ -40,7 +51,7 @@ func (r *Reader) categorical(ctx context.Context, before, after column, found fi
 			return true, nil
 		}
 	}
-	return found.distinct <= maxCategories && found.nonNullAgreeing >= minRowsPerCategory*found.distinct, nil
+	return FewValues(found.distinct, found.nonNullAgreeing), nil
 }
 
 // labels returns those of the enums in a column's type.
