@@ -33,7 +33,7 @@ func TestWithoutHistory_Slow(t *testing.T) {
 		{"widened", "alter table a alter id type bigint; update a set v = 1 where id = 2", "skip", returned},
 		{"converted", "alter table a alter v type bigint using least(v, 25)", "skip", refused},
 		{"converted_in_type", "alter table a alter v type int using v * 100", "skip", refused},
-		{"category", "create type e as enum ('0', '20', '30', '40'); alter table a alter v type e using least(v, 30)::text::e", "append", refused},
+		{"category", "alter table a alter v type text using replace(v::text, '40', 'done')", "append", refused},
 		{"replaced", "alter table a add w int; update a set w = v * 100; alter table a drop v; alter table a rename w to v", "skip", refused},
 		{"added", added + reset + "update a set z = 6 where id > 2", "append", "(4,40,5) (5,20,5)"},
 		{"added_to_empty", "delete from a; alter table a add z text[] default '{''}'; alter table a alter z drop default", "append", "(4,40,{'})"},
@@ -52,6 +52,7 @@ func TestWithoutHistory_Slow(t *testing.T) {
 	for _, c := range cases {
 		setup = append(setup, fmt.Sprintf("create schema %s; set search_path = %[1]s; %s", c.name, schema))
 	}
+	setup = append(setup, "create type level as enum ('0', '20', '30', '40'); alter table category.a alter v type level using v::text::level")
 	other := pgtest.New(t, pgtest.Config{})
 	other.MustSQL(t, recording.Database, setup...)
 	r := recording.New(t, append(setup, "create database past template postgres")...)
