@@ -12,6 +12,7 @@ func TestOutdatedScripts_Slow(t *testing.T) {
 	r := recording.New(t)
 	for name, test := range map[string]func(stage){
 		"returned": stage.testScriptForReturnedRows,
+		"both":     stage.testScriptAfterUndoOfBoth,
 		"stale":    stage.testScriptAfterStaleUndo,
 		"fixed":    stage.testRowsThatCannotBeRenewed,
 		"column":   stage.testScriptForDroppedColumn,
@@ -53,6 +54,29 @@ func (s stage) testScriptForReturnedRows() {
 	s.wantRows("(select * from g, p, k) joined", "(1,2,1,1) (1,2,1,1)")
 }
 
+// The undo of both accidents does not write row 1, in which they cancel each other.
+func (s stage) testScriptAfterUndoOfBoth() {
+	for _, c := range []struct{ older, newer string }{
+		{"truncate t", "insert into t values (1, 10)"},
+		{"delete from t where id = 1", "insert into t values (1, 10), (4, 4)"},
+	} {
+		start := s.Commit("update t set v = v").LSN
+		older := s.Commit(c.older)
+		newer := s.Commit(c.newer)
+		script := s.script(s.plan(undoOptions{HistoryStart: start, SkipConflicts: true}, newer))
+		applyUndo(s.T, s.Recording, undoOptions{}, older.XID, newer.XID)
+		s.wantError(script(), "may have counted the rows")
+		s.wantRows("t", "(1,10) (2,20) (3,)")
+	}
+
+	// In a table that has lost no rows, later work stops no script.
+	start := s.Commit("update t set v = v").LSN
+	script := s.script(s.plan(undoOptions{HistoryStart: start}, s.Commit("insert into t values (5, 5)")))
+	s.Commit("insert into t values (6, 6)")
+	s.must(script())
+	s.wantRows("t", "(1,10) (2,20) (3,) (6,6)")
+}
+
 func (s stage) testScriptAfterStaleUndo() {
 	older := s.Commit("delete from t where id = 1")
 	script := s.script(s.plan(undoOptions{}, s.Commit("insert into t values (1, 10)")))
@@ -80,6 +104,12 @@ func (s stage) testRowsThatCannotBeRenewed() {
 		s.wantText(text, "must be written after this undo has run")
 		s.wantRows("t", "(1,10) (2,20) (3,)")
 	}
+
+	// This undo would leave no row that a script could notice.
+	older := s.Commit("delete from t where id = 1")
+	s.Commit("insert into t values (1, 10)")
+	s.wantError(s.apply(s.plan(undoOptions{}, older), s.connect("")), "back already but cannot be updated")
+	s.must(s.apply(s.plan(undoOptions{TrustKeys: true}, older), s.connect("")))
 }
 
 func (s stage) testScriptForDroppedColumn() {

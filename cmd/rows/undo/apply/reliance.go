@@ -15,10 +15,13 @@ import (
 // one is gone, or a column has been dropped. No value shows that, so an undo of those changes can learn it only from the
 // mark (plan/older.go). This file makes sure that there is a mark, and that none has appeared since the plan was made.
 //
-// A script cannot read marks. It goes by the versions of rows instead: see renewal.go and refuseUnfilled.
+// A script cannot read marks. It goes by the versions of rows instead: see renewal.go, refuseUnfilled and
+// refuseDeletingReturns.
 
 // relianceNote is for an undo whose reliance a script may not notice.
 const relianceNote = "this undo relies on later changes; an undo script for those must be written after this undo has run"
+
+const otherUndoHint = `Run "everpage undo" again, with --apply if the table is busy. If no other undo has run, --trust-keys accepts such rows.`
 
 // relies returns an SQL condition that holds if the program relies on later changes. It follows findConflicts.
 // plan.Unfilled says that a row which lost a column has been deleted since, and so is not filled.
@@ -48,7 +51,6 @@ func (p *Program) refuseUnfilled() (sql string) {
 	if p.options.SkipConflicts || p.plan.Options.TrustKeys {
 		level = "WARNING"
 	}
-	const hint = `Run "everpage undo" again, with --apply if the table is busy. If no other undo has run, --trust-keys accepts such rows.`
 	for _, o := range p.plan.Outline.Objects.Destroyed {
 		if o.Kind != "column" || !slices.Contains(p.schedule.Restored, o.Label) {
 			continue
@@ -58,9 +60,33 @@ func (p *Program) refuseUnfilled() (sql string) {
 		stored := notExists("pg_catalog.pg_attribute", fmt.Sprintf("attrelid = %s AND attname = %s AND attgenerated <> ''", table, session.Literal(o.Name)))
 		message := "some rows are newer than this script; if another undo has restored them, it lacks their values of " + o.Label
 		sql += fmt.Sprintf("IF %s THEN\n    RAISE %s USING MESSAGE = %s, HINT = %s;\nEND IF;\n",
-			allOf(newer, stored), level, session.Literal(message), session.Literal(hint))
+			allOf(newer, stored), level, session.Literal(message), session.Literal(otherUndoHint))
 	}
 	return sql
+}
+
+// refuseDeletingReturns fails if a script would delete rows that another undo may have counted as back. That takes a table
+// that lost rows before (plan/losses.go), and a sign of that undo in the script's tables: a row that is newer than the plan,
+// or a planned one that is gone. Nothing tells those from the application's work, so TrustKeys accepts them.
+func (p *Program) refuseDeletingReturns() string {
+	var deletions []string
+	signs := []string{"EXISTS (SELECT FROM " + filesTable + " WHERE newer)"}
+	for _, s := range p.steps {
+		if s.role != roleTarget || !s.Has(plan.Delete) || !s.LostRowsBefore {
+			continue
+		}
+		deletions = append(deletions, "EXISTS (SELECT FROM "+s.planned+" WHERE action = 'd')")
+		newer := fmt.Sprintf("EXISTS (SELECT FROM %s t WHERE %s)", s.now.from, p.atNow.precedes("t.xmin"))
+		// A row that the plan knows to be in conflict has a refusal or a writer.
+		gone := fmt.Sprintf("EXISTS (SELECT n FROM %s WHERE step = %d AND %s INTERSECT SELECT n FROM %s WHERE refusal IS NULL AND writer = '0')",
+			conflictsTable, s.id, codeGone.listed(), s.staged)
+		signs = append(signs, newer, gone)
+	}
+	if len(deletions) == 0 || p.plan.Options.TrustKeys {
+		return ""
+	}
+	return failIf(allOf(anyOf(deletions...), anyOf(signs...)),
+		"a table has been written since this script was, and another undo may have counted the rows to delete as restored", otherUndoHint)
 }
 
 // foundGone reports whether others have deleted rows that the undo would delete.

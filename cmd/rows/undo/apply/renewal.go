@@ -12,8 +12,8 @@ import (
 // the row a new version, by an UPDATE that changes no value. The script finds another xmin, which is a conflict. To the
 // history, a renewal is no write (package rowlife), and the report does not count it.
 //
-// A renewal must have no other effect, and is no reason to refuse an undo. Where it is impossible, the report has
-// relianceNote instead.
+// A renewal must have no other effect. Where it is impossible, a script still notices the rows that the undo inserts into
+// that table (refuseDeletingReturns). If there are none, the undo fails unless it has TrustKeys.
 
 // Tests of a planned row p that hold under any search path. markReturned has set the place of the row that is back.
 const (
@@ -37,9 +37,15 @@ func (s *step) renew() string {
 	if !s.Has(plan.Insert) {
 		return ""
 	}
+	skip := skipRenewal
+	if !s.program.plan.Options.TrustKeys {
+		skip += failIf(notExists(s.planned+" p", "p.action = 'i'"),
+			"the rows of table "+s.now.name+" are back already but cannot be updated, so an older undo script could delete them unnoticed",
+			"Discard any such script, and add --trust-keys.")
+	}
 	assignment := s.neutralAssignment()
 	if assignment == "" || len(s.now.triggers) > 0 {
-		return s.ifAny(toRenew, skipRenewal)
+		return s.ifAny(toRenew, skip)
 	}
 	update := fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE %s AND %s;\n", s.now.from, assignment, s.planned, toRenew, atBackPlace)
 	update = asApplication(s.allowExtension(s.now.byTID(update))) + sqlscript.UseFixedSettings
@@ -50,7 +56,7 @@ BEGIN
     OR integrity_constraint_violation THEN
 %[2]sEND;
 END IF;
-`, firedBy(s.now.name, fmt.Sprint(onUpdate)), skipRenewal, update))
+`, firedBy(s.now.name, fmt.Sprint(onUpdate)), skip, update))
 }
 
 // neutralAssignment returns a SET clause that changes no value of row t. It is empty if the table has only identity

@@ -61,7 +61,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 		locked += p.announce("EXCEPTION", false, "nothing was written; rows in conflict with later changes",
 			details+" Only --apply can merge or fill the rows that are newer than a script.")
 	}
-	write := unlocked + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.refuseUnfilled()+p.write())
+	write := unlocked + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.refuseUnfilled()+p.refuseDeletingReturns()+p.write())
 	if p.options.SkipConflicts {
 		write += p.announce("WARNING", false, "rows in conflict that are left alone",
 			"Their transactions may be undone only in part, so "+report.SplitRisk+". "+details)
