@@ -62,6 +62,7 @@ func (r *Reader) byDefault(ctx context.Context, m *migration, c column) (candida
 	case volatility == "v":
 		return candidate{}, nil
 	case volatility == "s":
+		// This pass only counts the witnesses and takes a sample. The one below checks that all have that value.
 		found, err := r.examine(ctx, q)
 		if err != nil || found.agreeing+found.differing == 0 {
 			return candidate{}, err

@@ -12,7 +12,8 @@ import (
 // neither: a rewrite clears the record, and the default may have changed.
 //
 // A period is a span in which no DDL touched the table's columns, and the life of a column is its definition in each
-// period, from the one in which it was added to the final one.
+// period, from the one in which it was added to the final one. A selected transaction is one that is being undone. To
+// examine is to count the witnesses that agree with a constant and those that differ, of which one refutes it.
 
 // Initial is the value of an added column in the rows that are older than the column.
 type Initial struct {
@@ -120,6 +121,7 @@ func (r *Reader) whenAdded(ctx context.Context, previous *period, life []column)
 //   - Otherwise the updates count as the application's work.
 func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column, c candidate) (candidate, []Doubt, error) {
 	added, final := life[0], last(life)
+	// Selected updates count only if the column was added by a selected transaction, since the undo then keeps its values.
 	u, err := r.updatesDuring(ctx, life, r.selected(added.Began))
 	if err != nil {
 		return c, nil, err
@@ -223,7 +225,7 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 	if err != nil {
 		return Initial{}, nil, err
 	}
-	if value == nil {
+	if value == nil { // the cast has failed
 		retyped := life[slices.IndexFunc(life, final.sameType)]
 		doubts = append(doubts, doubtAll(retyped.Began, final, converted)...)
 	}

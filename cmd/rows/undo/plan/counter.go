@@ -49,7 +49,9 @@ func (h *history) parseCounters(ctx context.Context) error {
 		return nil
 	}
 
-	// Only the gaps matter here: the ranges of WAL that an older release ingested, whose marks may be missing.
+	// Only the gaps matter here: the ranges of WAL that an older release ingested, whose marks may be missing. A gap
+	// ends at At. If one reaches Now, this undo's mark would be lost. An earlier gap hides no --add-back, since this check
+	// refused it at the time. The rates are unused, so one interval suffices.
 	rates, err := p.Outline.Source.Pages.WriteRates(ctx, p.Outline.Now, p.Outline.Set.Last().Start, 1)
 	if err == nil && slices.ContainsFunc(rates.Gaps, func(gap pageapi.LSNRange) bool { return gap.At >= p.Outline.Now.LSN }) {
 		return h.plan.Counters[0].Errorf("an older release ingested the latest WAL and does not record undos, so a difference could be added twice; upgrade all nodes")

@@ -14,6 +14,8 @@ import (
 // refreshSuccessors adds to Plan.Refreshed the materialized views that have the names of dropped ones. A load or a new
 // database has created them again, from the rows that the undo replaces. Their batches have only an OID.
 func (p *planner) refreshSuccessors() {
+	// The loaded rows are replaced only with EmptyNewTables, which deletes the rows of the tables that the transactions
+	// created, or after a dropped database.
 	if !p.Options.EmptyNewTables && p.Outline.Dropped == nil {
 		return
 	}
@@ -23,6 +25,7 @@ func (p *planner) refreshSuccessors() {
 			views = append(views, v)
 		}
 	}
+	// This order is for a stable report. Package apply orders the refreshes by their dependencies.
 	slices.SortFunc(views, func(a, b *objects.Object) int { return cmp.Compare(a.OID, b.OID) })
 	for _, v := range views {
 		if !p.selects(v.OID) {
