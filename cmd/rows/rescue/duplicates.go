@@ -97,18 +97,14 @@ func (a *appender) guardsSurvivors() bool { return a.kinship.traced() && !a.Allo
 // isPartition reports whether the target is one. Its survivors may then be in its siblings.
 func (a *appender) isPartition() bool { return a.today.root != a.today.oid }
 
-// removeSurvivors deletes the staged rows that are survivors, which are conflicts. It follows removePresent. If the
-// target has nothing but present rows, none of them is a survivor, and the history is not needed.
+// removeSurvivors deletes the staged rows that are survivors, which are conflicts. It follows removePresent.
 func (a *appender) removeSurvivors(ctx context.Context) error {
 	if !a.guardsSurvivors() || a.result.Present == a.total {
 		return nil
 	}
-	hasOthers, err := a.hasOtherRows(ctx)
-	if err != nil {
+	possible, err := a.mayHaveSurvivors(ctx)
+	if err != nil || !possible {
 		return err
-	}
-	if !hasOthers && !a.isPartition() {
-		return nil
 	}
 	survivors, err := a.findSurvivors(ctx)
 	if err != nil {
@@ -119,6 +115,33 @@ func (a *appender) removeSurvivors(ctx context.Context) error {
 		return err
 	}
 	return a.conflict(rows, "may live on in "+a.target()+" under other keys, or in other partitions")
+}
+
+// mayHaveSurvivors reports whether any row of today may be a survivor. Even one that counts as present may be: if
+// (4, 'Ann') is deleted, and (1, 'Ann') gets the key 4, it looks as if only row 1 had been deleted. So there is no survivor
+// only if the target has nothing but present rows, and the history shows none of those losing its key.
+func (a *appender) mayHaveSurvivors(ctx context.Context) (bool, error) {
+	if a.isPartition() {
+		return true, nil
+	}
+	hasOthers, err := a.hasOtherRows(ctx)
+	if err != nil {
+		return false, err
+	}
+	if hasOthers || a.result.Present == 0 {
+		return hasOthers, nil
+	}
+	// The list of disturbed rows has all deleted ones, so it is made only if a row got another key.
+	rekeyed, _, err := a.followRekeyed(ctx)
+	if err != nil || rekeyed.Len() == 0 {
+		return false, err
+	}
+	displaced, _, err := a.followRows(ctx, disturbed)
+	if err != nil {
+		return false, err
+	}
+	// The present rows are no longer staged.
+	return a.exists(ctx, fmt.Sprintf("(SELECT leaf, tid FROM %s EXCEPT SELECT everpage_leaf, everpage_tid FROM %s) present", displaced.FromItem(), staged))
 }
 
 // hasOtherRows reports whether the target has more than the present rows.
@@ -135,21 +158,26 @@ func (a *appender) followRows(ctx context.Context, keep func(rowtrace.Holder) bo
 	return a.findHolders(ctx, keyQuestion{table: a.table.oid, key: key, keep: keep})
 }
 
-// findSurvivors lists the rows that got another key: the one that the source had, or one that the target has.
-//
-// Without the later history, only the keys can decide. That needs TrustKeys in a partitioned table, where each key must
-// include the partition's columns, and so changes with a date or a status.
-func (a *appender) findSurvivors(ctx context.Context) (*reference.Holders, error) {
+// followRekeyed lists the rows that got another key: the one that the source had, or one that the target has.
+func (a *appender) followRekeyed(ctx context.Context) (*reference.Holders, reach, error) {
 	unique, err := firsts(session.Query(ctx, a.conn, uniqueColumnsQuery, a.today.oid))
 	if err != nil {
-		return nil, err
+		return nil, reach{}, err
 	}
 	isUnique := func(i int) bool { return slices.Contains(unique, a.columns[i].name) }
 	// h.Changed has the indexes of the columns that were updated since.
 	survives := func(h rowtrace.Holder) bool {
 		return h.Outcome == rowtrace.KeyChanged || slices.ContainsFunc(h.Changed, isUnique)
 	}
-	survivors, later, err := a.followRows(ctx, survives)
+	return a.followRows(ctx, survives)
+}
+
+// findSurvivors lists the rows that may be survivors.
+//
+// Without the later history, only the keys can decide. That needs TrustKeys in a partitioned table, where each key must
+// include the partition's columns, and so changes with a date or a status.
+func (a *appender) findSurvivors(ctx context.Context) (*reference.Holders, error) {
+	survivors, later, err := a.followRekeyed(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -40,6 +40,8 @@ func TestLaterChanges_Slow(t *testing.T) {
 		{"moved_deleted", partitioned, move + "delete from a2", "append", "a", intact, ""},
 		{"moved_dropped", partitioned, move + "drop table a1", "skip", "a", "(1,2,10) (2,1,20) (3,1,30)", ""},
 		{"rekeyed", plain, loss + "update a set id = 9 where id = 1", "append", "a", "", livesOn},
+		{"rekeyed_as_lost", plain, loss + "update a set id = 3, y = 30 where id = 1", "append", "a", "", livesOn},
+		{"moved_as_lost", partitioned + "insert into a values (1, 2, 10)", "delete from a2;" + loss + move, "skip", "a", "(1,2,10) (2,1,20) (3,1,30)", ""},
 		{"new_key", plain, "alter table a drop constraint a_pkey, add primary key (y); update a set y = 0 where id = 1", "append", "a", "", livesOn},
 		{"recreated", plain, "drop table a; create table a (id int primary key, x int, y int); insert into a values (4)", "append", "a", intact + " (4,,)", ""},
 		{"kept_moved", partitioned, loss + move, "skip", "a", "", "--trust-keys"},

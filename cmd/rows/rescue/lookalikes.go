@@ -33,7 +33,7 @@ func (a *appender) removeLookalikes(ctx context.Context) error {
 	if a.kinship == unrelated || a.TrustKeys || a.AllowDuplicates || a.result.Present == a.total {
 		return nil
 	}
-	// Only a row other than the unchanged ones can have got another key.
+	// The traits of unchanged rows make no lookalike, so there must be other rows.
 	hasOthers, err := a.hasOtherRows(ctx)
 	if err != nil || !hasOthers {
 		return err
