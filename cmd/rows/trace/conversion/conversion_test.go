@@ -111,6 +111,10 @@ var withoutClones = map[string]migration{
 	"vacant_kept": {setup: empty + "; alter table t add w int default 1", first: "alter table t alter v set not null" + rewrite},
 	"truncated":   {setup: "create table t (id int, v varchar(2))" + rows, first: "truncate t; alter table t alter v type text"},
 	"replayed":    {first: "drop table t; create table t (id int, v smallint)", second: "alter table t alter v type int"},
+	"after_replay": {
+		first: "drop table t; create table t (id int, v smallint)", second: "alter table t alter v type int",
+		third: "alter table t alter id type int using 5 - id, alter v type int using v * 100", want: "rewrote id, rewrote v",
+	},
 	"exchanged": {
 		first: "drop table t;" + empty, second: "alter table t rename v to w; alter table t rename id to v; alter table t rename w to id", want: "altered v, altered id",
 	},

@@ -197,7 +197,11 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 	}
 	final := last(life)
 	start := slices.IndexFunc(life, func(other column) bool { return other.period == c.column.period })
-	doubts, _, err := t.checkAlterations(ctx, life[start:], final, c.Value != nil)
+	exempt := 0
+	if c.Value == nil { // NULL needs no witness
+		exempt = len(life)
+	}
+	doubts, _, err := t.checkAlterations(ctx, life[start:], final, exempt)
 	if err != nil || c.Value == nil {
 		return c.Initial, doubts, err
 	}

@@ -42,9 +42,12 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 			}
 		}
 		// An application rebuilds a lost table by running all its migrations again, without rows. If those end with the
-		// old type, they need no witness.
-		replayed := i > 0 && final.sameType(last(route[0]))
-		found, alteredBy, err := t.checkAlterations(ctx, life, final, !replayed)
+		// old type, they need no witness. But once the successor has that type, any further migration may be a new one.
+		replayed := 0
+		if i > 0 && final.sameType(last(route[0])) {
+			replayed = max(0, slices.IndexFunc(life, final.sameType))
+		}
+		found, alteredBy, err := t.checkAlterations(ctx, life, final, replayed)
 		if err != nil {
 			return nil, err
 		}
@@ -111,8 +114,9 @@ func (t *Table) route(old, today int) [][]column {
 // checkAlterations checks each ALTER COLUMN TYPE in a column's life, and each rename whose transaction updated rows, as from
 // price to cents. If the transaction wrote no rows, PostgreSQL kept the stored values, as for a longer varchar.
 //
+// exempt is the number of steps at the start of the life that need no witness.
 // by is the last commit that gave the column a type or a name at all, or detached or attached its table, or else nil.
-func (t *Table) checkAlterations(ctx context.Context, life []column, final column, needsWitness bool) (doubts []Doubt, by *mvcc.Commit, _ error) {
+func (t *Table) checkAlterations(ctx context.Context, life []column, final column, exempt int) (doubts []Doubt, by *mvcc.Commit, _ error) {
 	r := t.reader
 	for i, after := range life[1:] {
 		before := life[i]
@@ -137,6 +141,7 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 		if err != nil {
 			return nil, nil, err
 		}
+		needsWitness := i >= exempt
 		rewritten := retyped && m.mayRewrite()
 		switch {
 		case found.refuted():
