@@ -96,8 +96,11 @@ func (u *undo) undoneValues(l *life, element int) []int {
 }
 
 // changes reports whether the selected updates among some writes have a net effect, of which no earlier undo has told.
-// They have none in a column that was dropped afterwards.
+// They have none in a column that was dropped afterwards, or if they only canceled a selected conversion.
 func (u *undo) changes(writes []write) bool {
+	if u.cancelEachOther(writes) {
+		return false
+	}
 	difference := 0
 	told := false
 	for _, w := range writes {
@@ -112,6 +115,18 @@ func (u *undo) changes(writes []write) bool {
 	return difference != 0 && !told
 }
 
+// cancelEachOther reports whether the selected ones among some writes are consecutive, and end with the value that they found.
+func (u *undo) cancelEachOther(writes []write) bool {
+	isSelected := func(w write) bool { return u.selected.has(w.step) }
+	later := top(writes, func(w write) bool { return !isSelected(w) })
+	writes = writes[:len(writes)-len(later)]
+	run := top(writes, isSelected)
+	if len(run) == 0 || slices.ContainsFunc(writes[:len(writes)-len(run)], isSelected) {
+		return false
+	}
+	return run[0].before == run[len(run)-1].after
+}
+
 // hasCounterpart reports whether a missing life has been written again as another one, or whether a life that stays
 // replaces a missing one. Equal rows are two lives if their parents differ, or if a selected update or a migration lies
 // between them. Even so, there is no need to exchange one for the other.
@@ -123,6 +138,9 @@ func (u *undo) hasCounterpart(after []state, identity int) bool {
 	replaces := func(newer, older int) bool {
 		if u.lives[newer].table != u.lives[older].table || after[older].exists() || !undone[older].exists() {
 			return false
+		}
+		if !undone[newer].exists() && !u.lives[newer].now.exists() && u.renewedWithoutColumn(newer, older) {
+			return true
 		}
 		lost := u.row(undone, older)
 		// Later migrations have changed the lost row, but not what was written in its place before them.
@@ -151,4 +169,23 @@ func (u *undo) replacedAtOnce(newer, older int) bool {
 	states := u.before[born]
 	unchangedSince := u.row(states, older) == u.lives[older].lastStored()
 	return unchangedSince && !states[older].exists() && u.row(states, older) == u.row(states, newer)
+}
+
+// renewedWithoutColumn reports whether one selected transaction dropped a column, and replaced a life with one that is equal
+// in all other columns. No committed value tells the two apart, so whoever deleted the newer one has deleted the older one.
+// Neither may have a selected update, whose loss would have to be reported.
+func (u *undo) renewedWithoutColumn(newer, older int) bool {
+	step := slices.IndexFunc(u.before, func(states []state) bool { return newer < len(states) }) - 1
+	before, after := u.before[step], u.before[step+1]
+	if !u.selected.has(step) || older >= len(before) || !before[older].exists() || before[older][migratedColumn] == null {
+		return false
+	}
+	for _, identity := range []int{older, newer} {
+		if slices.ContainsFunc(u.lives[identity].writes[:existence], u.changes) {
+			return false
+		}
+	}
+	remaining := u.row(before, older)
+	remaining[migratedColumn] = null
+	return !after[older].exists() && u.row(after, newer) == remaining
 }

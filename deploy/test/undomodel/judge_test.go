@@ -125,6 +125,14 @@ var faultsOf05 = map[string]example{
 }
 
 var otherExamples = map[string]example{
+	"an update that did not cancel a conversion": {
+		history: convertedAndUpdated(2),
+		wrong:   Tables{{{1, 0, 1}}},
+		right:   Tables{{{1, 0, 1}}},
+	},
+	"a row that a stranger replaced before its column was dropped": {
+		history: reloadedAndDropped(Row{1, 2, 0}),
+	},
 	"half of a transaction": {
 		history: History{
 			commit(insert(Parent, Row{1, 0, 0})),
@@ -215,8 +223,36 @@ func TestExamples(t *testing.T) {
 	}
 }
 
+// convertedAndUpdated undoes a conversion from 0 to 1 and an update to a value, which another transaction has overwritten.
+func convertedAndUpdated(value int) History {
+	return History{
+		commit(insert(Parent, Row{1, 0, 0})),
+		commit(Statement{Kind: Convert}),
+		commit(updateParents(migratedColumn, value)),
+		commit(updateParents(migratedColumn, 1)),
+		undoOf(1, 2),
+	}
+}
+
+// reloadedAndDropped undoes a transaction that replaced (1, 0, 0) and dropped a column. Another one has deleted the loaded row.
+func reloadedAndDropped(loaded Row) History {
+	return History{
+		commit(insert(Parent, Row{1, 0, 0})),
+		commit(Statement{Kind: Truncate}, insert(Parent, loaded), Statement{Kind: DropColumn}),
+		commit(Statement{Kind: Delete}),
+		undoOf(1),
+	}
+}
+
 // completeExamples have right outcomes about which a report need say nothing.
 var completeExamples = map[string]example{
+	"an update that canceled a conversion": {
+		history: convertedAndUpdated(0),
+		right:   Tables{{{1, 0, 1}}},
+	},
+	"a row that was renewed before its column was dropped stays deleted": {
+		history: reloadedAndDropped(Row{1, 0, 0}),
+	},
 	"a renewed row returns": {
 		history: History{
 			commit(),
@@ -262,8 +298,12 @@ func TestSafeOutcomesPass(t *testing.T) {
 			if want, ok := m.unobstructed(*step.Recovery); ok {
 				outcome = Outcome{Tables: want}
 			}
-			if v := m.Judge(*step.Recovery, outcome); v.Fault != "" {
+			v := m.Judge(*step.Recovery, outcome)
+			if v.Fault != "" {
 				t.Fatalf("step %d of %+v: %s", i, h, v.Fault)
+			}
+			if v.Ambiguous {
+				break
 			}
 		}
 	}
