@@ -119,3 +119,17 @@ func TestInterruptedAbsenceInReload_Slow(t *testing.T) {
 	}
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }
+
+func TestParentReplacedDuringReload_Slow(t *testing.T) {
+	const create = `create table p (id int primary key, name text); create table c (id int primary key, up int references p);
+		insert into p values (1, 'Ann'), (2, 'Cy');`
+	s := stage{t, recording.New(t, create+"insert into p values (3, 'Di'); insert into c values (1, 1), (2, 2), (3, 3)")}
+	first := s.Commit("drop table c, p;" + create)
+	s.Commit("delete from p where id = 1; insert into p values (1, 'Bob')")
+	last := s.Commit("insert into p values (3, 'Di')")
+	options := s.withDump()
+	options.EmptyNewTables = true
+	options.SkipConflicts = true
+	applyUndo(t, s.Recording, options, first.XID, last.XID)
+	s.wantRows("c", "(2,2) (3,3)")
+}

@@ -37,7 +37,8 @@ func (f *File) Close() error { return f.file.Close() }
 // template, and the rest of them is in a file.
 type Rows struct {
 	Table *rowchange.Table       // nil if there are no changes
-	Last  *rowchange.Transaction // the newest one that made a change
+	First *rowchange.Transaction // the oldest one that made a change
+	Last  *rowchange.Transaction // the newest one
 
 	file      *File
 	rows      []heldRow
@@ -74,7 +75,10 @@ func hasOneVersion(c *rowchange.Change) bool {
 // Add appends a change that a transaction made. It must have been read with rowchange.Filter.Lives.
 func (h *Rows) Add(file *File, c rowchange.Change, by *rowchange.Transaction) error {
 	if h.Table == nil {
-		*h = Rows{Table: c.Table.Top(), Last: by, file: file, templates: map[heldOrigin]*rowchange.Change{}}
+		*h = Rows{Table: c.Table.Top(), First: by, Last: by, file: file, templates: map[heldOrigin]*rowchange.Change{}}
+	}
+	if by.End < h.First.End {
+		h.First = by
 	}
 	if by.End > h.Last.End {
 		h.Last = by

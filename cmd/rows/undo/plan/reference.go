@@ -68,7 +68,8 @@ func (p *Plan) ReadReferences(ctx context.Context, pasts *Pasts, until pageapi.P
 
 // tenurePeriods returns the periods in which the keys of a parent are traced. Usually that is one, from the first
 // transaction on. A paired reload is left out, from the drop to the end of the load: there the pairing has decided which
-// rows are the same.
+// rows are the same. But if the load took several transactions, others may have replaced a paired row before it ended. So
+// the keys are also traced from the first of them on.
 func (p *Plan) tenurePeriods(r *Reference, until pg.LSN) []mvcc.Range {
 	start := p.Outline.Set.First().Start
 	reload := p.PairedReload(r.Parent.OID)
@@ -77,6 +78,9 @@ func (p *Plan) tenurePeriods(r *Reference, until pg.LSN) []mvcc.Range {
 	}
 	dropped := reload.dropped
 	periods := []mvcc.Range{{After: max(dropped.End, reload.loaded.End), Until: until}}
+	if begun := max(dropped.End, reload.firstLoaded.End); begun < periods[0].After {
+		periods = append(periods, mvcc.Range{After: begun, Until: until})
+	}
 	if r.Parent.OID == reload.lostOID && start < dropped.Start {
 		periods = append(periods, mvcc.Range{After: start, Until: dropped.Start})
 	}

@@ -50,6 +50,7 @@ type PairedReload struct {
 
 	lostOID         pg.Oid                 // of the dropped table
 	dropped, loaded *rowchange.Transaction // the last ones that changed the dropped table and its successor
+	firstLoaded     *rowchange.Transaction // the first one that changed the successor
 }
 
 // PairedReload returns the reload of which a table is either side, or nil.
@@ -121,7 +122,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 	if p == nil {
 		return s.addUnpaired(ctx, r)
 	}
-	paired := &PairedReload{Unproven: p.Unproven, lostOID: r.lostOID, dropped: r.lost.Last, loaded: r.loaded.Last}
+	paired := &PairedReload{Unproven: p.Unproven, lostOID: r.lostOID, dropped: r.lost.Last, loaded: r.loaded.Last, firstLoaded: r.loaded.First}
 	s.paired[r.lostOID] = paired
 	s.paired[r.loadedOID] = paired
 	s.note("columns, constraints and indexes that the load created keep its definitions; missing ones return")
