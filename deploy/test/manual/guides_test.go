@@ -35,6 +35,8 @@ var separateGuides = [][]string{{"sources"}, {"branches", "masking", "developers
 
 // otherPages are the remaining pages of docs/, with what tests their commands instead.
 var otherPages = map[string]string{
+	"rescue-without-history": "TestWithoutHistory_Slow in cmd/rows/rescue",
+
 	"sort-order":   "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
 	"tutorial":     "TestTutorial_Slow",
 	"install":      "make package-test and the tests of deploy/test/package",
