@@ -12,11 +12,21 @@
 //   - A small transaction is any other. It first appears only in the rates, which tell how many commits had an activity
 //     in each interval of time. Single commits are read only where those rates look unusual.
 //
+// An effect is what a transaction did to one object. Its verb is one of Insert, Update and Delete, or DDL, which
+// follows in ascending order of harm: Create, Alter, DropMinor, Redefine, Retype, Truncate, Drop and DropDatabase. All
+// but Insert, Create and Alter harm. A transaction's Standing is InEffect, Undone, or Undo if it is an undo itself.
+//
+// A Bucket summarizes commits: their Count, their LSNs from Start to End, and their times from First to Last. A family
+// is damaged if the user has named it as the place of the damage. isRecord tests for the table of a migration tool.
+//
 // # Routine
 //
 // The commits of one activity form a series in time. Its level is the number of commits in an interval of its busy
 // hours, and a burst is successive intervals well above the level. The level is routine, and so is a burst that recurs
 // (routine.go). The norm is all series of the history (norm.go).
+//
+// An activity is steady if it has a level; otherwise levels has 0. width is the length of an interval, and load the
+// factor by which all traffic of a database was raised in one.
 //
 // A database is known once it has had enough traffic for the absence of a shape to mean something. In an unknown
 // database even good work looks unusual, so most rules are stricter there.

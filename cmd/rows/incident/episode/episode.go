@@ -83,6 +83,8 @@ func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
 		if d.run == nil {
 			continue
 		}
+		// normal is the share of routine commits in the step's run, and edges says that they blur its ends. A run with
+		// a loop is no burst by itself, and only accompanies a job.
 		e.Normal += d.run.normal
 		e.Estimated = e.Estimated || d.run.edges
 		if d.job && d.run.loop == nil && (e.Run == nil || d.run.Count > e.Run.Count) {

@@ -195,6 +195,8 @@ func (f *finder) episodes(wanted func(*Transaction) bool) (found []*Episode) {
 		if c.known {
 			// A dump's leading steps are additive, and its harm is that it adds rows.
 			whole := f.newEpisode(c, c.steps)
+			// A weight of 0 means no accident. Doubtful means that only the catalogs can tell whether its DDL destroyed
+			// anything.
 			if (e.Weight == 0 || e.Doubtful()) && whole.Load {
 				e = whole
 			}

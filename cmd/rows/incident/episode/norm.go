@@ -83,6 +83,7 @@ func newNorm(s *Search, periods []*Period) *norm {
 		n.traffic[database] = n.series(buckets)
 	}
 	for a, intervals := range n.small {
+		// Deletes that shrink a table get no level merely by taking up most of a short history.
 		n.levels[a] = n.level(intervals, n.shrinks(a))
 	}
 	n.measureLoad()

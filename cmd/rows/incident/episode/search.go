@@ -174,6 +174,7 @@ func (f *finder) findBeginnings(ctx context.Context) error {
 	const long = 1 << 20 // bytes of WAL
 	for i := 1; i < len(f.departed); i++ {
 		d := &f.departed[i]
+		// First is the LSN of the transaction's first write, and Start that of its commit record.
 		if d.First < f.departed[i-1].End || d.Start-d.First < long || d.Time.Sub(f.departed[i-1].Time) <= shortPause {
 			continue
 		}

@@ -72,6 +72,8 @@ func (f *finder) separate(p *runPart) []*Transaction {
 // the rush. If the job has no counted transactions with the activity, they must also keep step with it: they must
 // number half of its deletes, and extend over half of its time.
 func (p *runPart) alternating(rate, rush float64) []*Transaction {
+	// The job's pace is three of its average gaps, and at least a second. p.commits reach about readMargin beyond each
+	// end.
 	job := p.loop
 	var during []*Transaction
 	var extent Bucket

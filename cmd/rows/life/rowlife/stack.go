@@ -12,6 +12,10 @@ import (
 //	X: credit = 0, U: undo of X             X is canceled, U is neutral, and no write stands
 //	X: credit = 0, U: undo of X, undo of U  U is canceled, so X stands again
 //
+// An event's Undo is nil unless an undo wrote it. Changed lists the columns whose values differ, and Before and After
+// have hashes of all values, or are nil if they were not needed. Doubtful says that its link is unknown, and Restates
+// that it has an update which changed no value.
+//
 // An undo names the transactions that it was to revert. It is whole if it left nothing out, and otherwise partial.
 
 // write is what an event did to one element of a row.
@@ -103,6 +107,8 @@ func newLedger(life []Event, columns []Column) *ledger {
 		} else {
 			l.addWrite(e)
 		}
+		// An update may repeat a selected statement if it changed nothing, or a stamp and otherwise only generated
+		// columns and those that selected events had changed. It is withdrawn if a standing undo has taken it back.
 		if e.Undo == nil && e.MayRepeat(columns, l.hasSelected) && !e.withdrawnIn(life) {
 			l.addRestatement(e, columns)
 		}

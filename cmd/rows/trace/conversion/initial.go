@@ -72,6 +72,7 @@ func (t *Table) periodBefore(p *period) *period {
 	if i := slices.Index(t.today, p); i > 0 {
 		return t.today[i-1]
 	}
+	// A successor only stands in if the whole database was replaced, or if the drop is being undone or has been undone.
 	dropped := last(t.original)
 	if !t.Succeeded() || dropped.database != p.database || t.reader.reverted(dropped.Ended) {
 		return nil
@@ -148,6 +149,7 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 				return other, nil, err
 			}
 		case forbidden:
+			// There is no witness, and NULL is no longer allowed, so the row gets today's default.
 			c = candidate{}
 		}
 	}
@@ -205,6 +207,8 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 	if err != nil || c.Value == nil {
 		return c.Initial, doubts, err
 	}
+	// ALTER TYPE may have changed what the value's text means, in its first type (outdated) or a later one
+	// (checkShapes).
 	outdated, err := t.reader.outdated(ctx, c)
 	if err != nil {
 		return Initial{}, nil, err

@@ -48,6 +48,7 @@ func (t *Table) openPartitions(ctx context.Context) error {
 }
 
 // hasOwnDDL reports whether a commit altered or replaced a partition, and did not do the same to its root.
+// t.line has an entry for each period, with the OID of the table or its successor, or 0 while there is neither.
 func (t *Table) hasOwnDDL() bool {
 	for i, v := range t.line.Definitions[1:] {
 		alone := !t.root.alteredBy(t.line.Periods[i+1].Began)
@@ -110,6 +111,8 @@ func (t *Table) checkPartitions(ctx context.Context, life []column, final column
 func (t *Table) checkInitialOfPartitions(ctx context.Context, final column, initial Initial) ([]Doubt, error) {
 	for _, p := range t.partitions {
 		number := p.finalCounterpart(final)
+		// Only a column that was added to the original partition, which is still attached, has an initial value to
+		// compare.
 		if number == 0 || p.Succeeded() || p.today[0].table.Has(number) {
 			continue
 		}

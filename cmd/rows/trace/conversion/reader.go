@@ -103,6 +103,7 @@ func (r *Reader) reverted(c mvcc.Commit) bool {
 	if r.history.Undos == nil {
 		return false
 	}
+	// An undo's mark in the WAL names the transactions that it Covers. It is whole if it left nothing out.
 	if _, whole := r.history.Undos.UndoneBy(c.XID, c.End); whole {
 		return true
 	}
@@ -126,6 +127,7 @@ func (r *Reader) readNotes(ctx context.Context) (err error) {
 		r.notes = &pageapi.Notable{}
 		return nil
 	}
+	// No transaction reaches this minimum of rows, so only those with DDL and undos are listed.
 	r.notes, err = h.Pages.Notable(ctx, h.Until, h.From, math.MaxInt64)
 	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
 		r.notes = &pageapi.Notable{Gaps: []pageapi.LSNRange{{After: h.From, At: h.Until.LSN}}}

@@ -96,6 +96,7 @@ func (t *Table) route(old, today int) [][]column {
 		return route
 	}
 	var lives [][]column
+	// The interim tables had the name between the original and today's, and are gone too.
 	for _, periods := range t.interim {
 		lives = append(lives, lifeOf(periods, last(periods).number(last(successor).Name)))
 	}
@@ -121,6 +122,7 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 	for i, after := range life[1:] {
 		before := life[i]
 		moved := before.table.Root != after.table.Root
+		// t.root is set only for a partition that is checked separately, because it had DDL of its own.
 		checkedByRoot := t.root != nil && !moved && after.table.Root == t.root.id.OID && t.root.alteredBy(after.Began)
 		if checkedByRoot || (r.reverted(after.Began) && !r.selected(after.Began)) {
 			continue
@@ -165,6 +167,7 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 //   - In a categorical column they confirm only themselves. So does a single value: zeros agree with any change of unit.
 //   - They do not even do that if the transaction also updated rows, because it may have stored the values itself.
 func (r *Reader) judgeRewrite(m *migration, final column, found finding, categorical bool) []Doubt {
+	// Unless some column is new or has another type, only a USING clause explains the rewrite.
 	if found.varied() && m.changesTypes() && !categorical {
 		r.note(onlyCast, m.commit, final)
 		return nil
@@ -236,6 +239,7 @@ func (t *Table) NameDoubt() *Doubt {
 	}
 	old, final := last(t.original).columns(), last(t.today)
 	today := final.columns()
+	// now and then give for each old column the index of the one with its name, today and in period p, or -1.
 	now := Match(today, old, false)
 	for _, p := range slices.Backward(t.today) {
 		columns := p.columns()

@@ -80,6 +80,7 @@ func (t *Table) checkShapes(ctx context.Context, columns []column) (doubts []Dou
 		}
 		first = next
 	}
+	// The type never changed, so the caller compares its shape.
 	if first.period == columns[0].period {
 		return nil, nil
 	}

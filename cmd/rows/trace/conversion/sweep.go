@@ -57,6 +57,7 @@ func columnAt(life []column, lsn pg.LSN) column {
 // first counts the rows that are visible before the commit, and have given way to a new version after it.
 func (r *Reader) isSweep(ctx context.Context, life []column, u updater) (bool, error) {
 	p := columnAt(life, u.Start).period
+	// rows is 0 without a note. Such a transaction wrote under 100 rows, so it can only have swept a small table.
 	if u.rows == 0 {
 		after, err := pageread.Open(ctx, r.history.Pages, r.history.Until.Branch, u.End)
 		if err != nil {

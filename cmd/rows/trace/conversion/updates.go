@@ -82,6 +82,7 @@ func (r *Reader) wanted(search updateSearch, c mvcc.Commit) bool {
 	if r.selected(c) {
 		return search.withSelected
 	}
+	// The label's Undo is set if the commit is itself an undo.
 	return !r.reverted(c) && r.history.Undos.Label(c).Undo == nil
 }
 
@@ -117,6 +118,7 @@ func (r *Reader) smallUpdaters(ctx context.Context, search updateSearch, files f
 		if c.After >= c.Until {
 			continue
 		}
+		// A summary in a single interval tells cheaply whether any small transaction updated the table.
 		rates, err := r.history.Pages.WriteRates(ctx, r.at(c.Until), c.After, 1)
 		if err != nil {
 			return nil, false, err

@@ -110,6 +110,7 @@ const findingQuery = `
 // examine answers a question. It builds a query for the rows on each side of the migration, and connects to the two
 // clones only if both sides have pages.
 func (r *Reader) examine(ctx context.Context, q question) (finding, error) {
+	// A row's identity is its key, or without a usable one, the other columns that kept their types.
 	oldNames, newNames := q.identifying(q.column)
 	expected := literal(q.constant)
 	if q.old != nil {

@@ -51,6 +51,7 @@ func (p *Pairing) link(lost, loaded [][]byte) rowlife.Link {
 type keyDigest [16]byte
 
 // identify digests the key of a row, or without one, all values that both tables have.
+// The row must be arranged in the joint layout. p.top is the successor in that layout.
 func (p *Pairing) identify(row [][]byte) keyDigest {
 	columns := p.top.Key
 	if len(columns) == 0 {
@@ -132,6 +133,7 @@ func (p *Pairing) EachRow(emit func(rowchange.Change) error) error {
 		}
 		paired[p.partners[n]] = true
 		update := p.asUpdate(p.convert(lost), loaded)
+		// The row was absent between two commits. The caller checks whether others inserted it in that time.
 		if lost.XID != loaded.XID {
 			update.Absences = []rowchange.Absence{{XID: lost.XID, Last: lost.Last}}
 		}
@@ -168,6 +170,7 @@ func (p *Pairing) asUpdate(lost, loaded rowchange.Change) rowchange.Change {
 	c := loaded
 	c.Kind = rowchange.Update
 	c.Link = p.link(lost.Old, loaded.New)
+	// Moved is the table or partition that had the old values.
 	c.Moved = lost.Table
 	c.Old = lost.Old
 	c.Steps = []rowchange.Step{step}

@@ -273,6 +273,7 @@ func (e *epoch) listChanged(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// e.changed must not be nil once it is listed. The map is nil if the history does not reach back far enough.
 	e.changed = append([]pg.BlockNumber{}, changed[e.relation.File]...)
 	if changed == nil {
 		e.changed = pageread.BlockRange(0, e.size)

@@ -34,6 +34,7 @@ func (v version) returnsAs(ctx context.Context, next version) (bool, error) {
 	}
 	for i, was := range olds {
 		b := v.counterpart(&v.definition.Attributes[i], next.epoch)
+		// Only a value whose column has been dropped, and which the later version lacks, needs a decision here.
 		if was == nil || b == nil || !b.Hidden || news[b.Number-1] != nil {
 			continue
 		}
@@ -95,6 +96,7 @@ func (v version) equalsIn(ctx context.Context, next version, from, to int) (bool
 }
 
 // firstAdded returns the index of the first attribute after those that the traced table has.
+// e.attributes has the attribute for each of that table's columns, or nil if this epoch lacks it.
 func (e *epoch) firstAdded() (index int) {
 	for _, a := range e.attributes {
 		if a != nil {

@@ -61,6 +61,7 @@ func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace,
 		}
 	}
 	final := e.Until == e.tracer.Until.LSN
+	// e.changed is nil until it has been listed. Until then, any block may have changed.
 	var doubtful []*Trace
 	var tids []heap.TID
 	for _, r := range traces {
@@ -142,10 +143,12 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 // update advances a trace by one UPDATE. If that changed no value, not even in a column that was added after the trace
 // began, its event Restates the row.
 func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next version) error {
+	// columns are the changed ones among those that the traced table has.
 	columns, err := r.move(ctx, old, next)
 	if err != nil {
 		return err
 	}
+	// restated says that others have deleted a selected version of the row and inserted it again.
 	if r.restated && old.tracer.selects(commit.XID) { // that begins another life, and this one is in conflict already
 		return nil
 	}
@@ -163,6 +166,7 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 		event.Updates = [][]int{columns}
 	}
 	// An undo renews a row that is back by such an update. If that undo is selected, it has nothing to revert in the row.
+	// AnyReturn is set by callers that follow a deleted row into any insertion with its key and equal values.
 	if event.Restates && r.AnyReturn && old.tracer.selects(commit.XID) {
 		return nil
 	}
@@ -187,6 +191,7 @@ func (e *epoch) readChains(ctx context.Context, r mvcc.Range, traces []*Trace) (
 		missing[t.TID.Block] = true
 		heads[i] = pageread.TupleID{TID: t.TID, Xmin: t.Xmin}
 	}
+	// A chain has only its first tuple and tuples that an UPDATE wrote.
 	unrelated := func(t mvcc.Tuple) bool { return t.Infomask()&pageread.HeapUpdated == 0 && !starts.Has(t.TID) }
 	scan, err := e.versionScan(ctx, r, withinMemory(r, unrelated))
 	if err != nil {

@@ -26,6 +26,19 @@
 //     dropped one. To fill a column is to give it the values of the dropped one.
 //   - A child refers to a parent by a foreign key. Each is a side of that constraint.
 //
+// # Options
+//
+//   - Merge merges the rows that were updated since, which are otherwise conflicts.
+//   - SkipConflicts leaves the rows in conflict alone, and writes the others.
+//   - SettingsOf is the role under whose settings values are computed, or empty for the connecting one.
+//   - WholeRows makes a conflict of a row that Merge would revert only in part. It is for --skip-transactions.
+//   - Staying has the selected transactions that --skip-transactions has left out of the plan.
+//   - Limit is how many conflicts and merged rows a report lists, or negative for all.
+//   - Examples, unless 0, is how many of those it lists for one table and reason.
+//   - Forked says that the destination is a copy that shares the history only up to plan.Outline.Now.
+//   - Stale says why the history may lack the destination's later work, or is empty if it is current.
+//   - Wait is how long Apply waits for the history to receive a commit of the destination.
+//
 // # Steps and columns
 //
 // step.found is the definition of the table as the destination has it, and step.now the one after objects are restored.

@@ -74,6 +74,7 @@ func (s *step) refuseRewritten() string {
 
 // refuseWrittenCounters fails for a write of a counter's row, which cannot be told from an earlier run of the program.
 func (s *step) refuseWrittenCounters() string {
+	// A counter is a column named by --add-back. It gets a difference added, which must not happen twice.
 	counters := s.columns(func(c column) bool { return c.addBack && c.touched })
 	if len(counters) == 0 {
 		return ""
@@ -95,6 +96,7 @@ func (p *Program) refuseReturned() string {
 		if s.role != roleTarget || !s.Has(plan.Insert) {
 			continue
 		}
+		// The stable columns have old values, and are neither filled nor generated.
 		columns := s.columns(column.stable)
 		same := textArray(each(columns, printed)) + "::pg_catalog.text = " + textArray(each(columns, field("s.old"))) + "::pg_catalog.text"
 		if s.key != nil {
@@ -125,9 +127,11 @@ func (p *Program) newerParents() string {
 	}
 	for _, s := range p.steps {
 		for _, k := range s.foreignKeys {
+			// A side without a root is absent, as when a present foreign key stands for this former one.
 			if s.role != roleTarget || k.referenced().root == "" || !s.addsKeys(k.child) {
 				continue
 			}
+			// These are the keys that planned rows get back. Those that a planned parent gets back too are left out.
 			children := s.repointed(k.child)
 			if parent := p.steps.affecting(k.parent); parent != nil { // match compares the planned ones
 				children = unmatched(children, parent.repointed(k.parent), k.compare("p", "c", k.operators))

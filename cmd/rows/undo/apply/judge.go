@@ -24,6 +24,7 @@ func (s *step) markReturned() (sql string) {
 	if s.key != nil {
 		known := s.columns(func(c column) bool { return (c.old >= 0 || c.touched) && !c.generated })
 		equal := each(known, func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
+		// untouched tests whether t has the xmin that the history last saw in the row.
 		back := anyOf(allOf(equal...), s.untouched())
 		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), opaque(back)))
 	} else if s.succeeds() {
@@ -44,6 +45,7 @@ func (s *step) markReturned() (sql string) {
 // rejectCoupled makes conflicts of all inserts and deletes of a coupled batch, unless the plan has all of them. In such
 // a batch any deleted row may live on as any inserted one, so undoing only some could lose or duplicate rows.
 func (s *step) rejectCoupled() string {
+	// Vanished counts the rows that are not staged, and that others wrote. Any such row leaves the plan incomplete.
 	if !s.Coupled || s.Actions[plan.Delete]+s.Vanished == 0 {
 		return ""
 	}

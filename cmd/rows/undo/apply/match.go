@@ -71,6 +71,7 @@ func (s *step) matches() string {
 }
 
 // lost tests whether a column of row t has yet to get its old value back.
+// A filled column is the successor of a dropped one, and may have that value already.
 func lost(c column) string {
 	if c.filled {
 		return allOf(changed(c), printed(c)+" IS DISTINCT FROM s.old"+c.slot)
@@ -111,6 +112,7 @@ func (s *step) match() string {
 		s.planned, s.program.atNow.precedes("version"), rewrittenTables)
 
 	if s.Has(plan.Insert) {
+		// pack lists fields and their values; it may group columns into arrays. A staged writer of '0' means none.
 		names, values := s.now.pack("after", s.carried(), field("old"))
 		sql += fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE action = 'i' AND refusal IS NULL;\n", s.planned,
 			commas(append(names, "n, action, selected, stuck, same, untouched, writer")...),

@@ -79,6 +79,7 @@ func (p *Program) note(format string, args ...any) {
 }
 
 // idle reports whether there is nothing to run.
+// If others have deleted rows that the undo would delete (foundGone), it may still have to record that in a mark.
 func (p *Program) idle() bool {
 	return len(p.steps) == 0 && p.before+p.after+p.revertRenames() == "" && !p.foundGone()
 }
@@ -131,6 +132,7 @@ var checkSettings = sqlscript.UseFixedSettings + sqlscript.CheckWritten + sqlscr
 // the present names. The mark calls the undo whole if nothing is left out, no object failed, no row is in conflict or
 // merged only in part, and all staged rows are selected.
 func (p *Program) write() string {
+	// setUp has locked the parent rows that were free. This check ends the attempt if a needed one was busy, or is new.
 	_, checkParents := p.steps.lockParents()
 	sql := checkSettings + checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +
 		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews()) +

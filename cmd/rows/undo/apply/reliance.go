@@ -107,11 +107,15 @@ func (s *step) omitsColumn() bool {
 // gone, and no standing mark says as much as its own. Where the history is incomplete, an earlier run may have done that,
 // unless this one is the first to renew some rows.
 func (p *Program) recordsReliance(r *report.Report) bool {
+	// The report adds the rows that this run found back to those that the plan knew to be undone.
 	foundBack := r.AlreadyUndone > p.plan.AlreadyUndone
 	mayRepeat := (p.stale != "" || p.options.Forked) && !p.renewedKnown
 	if (!foundBack && !p.foundGone()) || mayRepeat {
 		return false
 	}
+	// Priors are the marks of earlier undos of the transactions, which are Standing unless undone themselves.
+	// Unreverted says that this undo leaves columns that one of them left too. Scope lists the tables with changes to
+	// revert.
 	whole := r.ConflictCount == 0 && len(r.LeftOut) == 0 && !p.plan.Unreverted
 	return !slices.ContainsFunc(p.plan.Priors, func(m *undomark.Mark) bool {
 		return m.Standing && (m.Whole || !whole) && m.Includes(p.plan.Outline.XIDs(), p.plan.Scope)
@@ -132,6 +136,7 @@ func (p *Program) refuseOtherUndos(db database) error {
 	if p.stale != "" || p.options.Forked || len(p.plan.Scope) == 0 {
 		return nil
 	}
+	// catchUp waits for the history to receive the destination's commits. complete says that it has.
 	now, complete, err := p.catchUp(db)
 	if err != nil {
 		return err

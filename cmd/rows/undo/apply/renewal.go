@@ -44,6 +44,7 @@ func (s *step) renew() string {
 			"Discard any such script, and add --trust-keys.")
 	}
 	assignment := s.neutralAssignment()
+	// triggers has those that fire in a replica session. For any other session, firedBy looks them up at run time.
 	if assignment == "" || len(s.now.triggers) > 0 {
 		return s.ifAny(toRenew, skip)
 	}

@@ -106,6 +106,8 @@ func (p *Program) noteUnwritten(r *report.Report) {
 	case r.AlreadyUndone > 0:
 		r.Notes = append(r.Notes, "undone already, or back with equal values: "+report.CountRows(r.AlreadyUndone))
 	case !idle, r.InNewTables > 0, gone > 0:
+		// These need no further explanation. InNewTables counts the rows that stay in tables which the transactions
+		// created.
 	case len(r.LeftOut)+len(r.Unreadable)+len(r.Kept) > 0:
 		r.Notes = append(r.Notes, "there is nothing to undo, apart from what the undo keeps or leaves out")
 	default:

@@ -48,6 +48,8 @@ func (p *Program) WriteScript(w io.Writer) error {
 	if p.idle() {
 		return s.w.Flush()
 	}
+	// The script fails on a server that shows no sign of this history, or that forked before work which the plan counts
+	// on.
 	if err := p.load(s, p.begin()+";\n"+block(p.plan.Guard.RequireEvidence()+p.requireLaterHistory())); err != nil {
 		return err
 	}

@@ -13,6 +13,8 @@ import (
 // a digest of what the table has stored, and verifyValues compares that with the planned values.
 
 // writeRows writes the planned rows, and verifies their values and the constraints.
+// evaluating and asApplication switch settings for statements that run the user's expressions. A table's triggers, here
+// and below, are only the triggers and rules that fire even in a replica session.
 func (all steps) writeRows() string {
 	return all.createReaders() +
 		evaluating(all.join(roleTarget, (*step).markReplaced)) +
@@ -180,6 +182,7 @@ func (s *step) restoredValues() string {
 // unpublished encloses the statements that write a step's rows. Subscribers have kept the rows of a dropped table, so
 // those are not published again.
 func (p *Program) unpublished(s *step, write string) string {
+	// names is nil unless the transactions dropped the table, and a publication had it.
 	names := p.plan.Publications(s.Batch)
 	if names == nil {
 		return write

@@ -56,6 +56,7 @@ func (a *absenceCheck) flush(ctx context.Context) error {
 		}
 	}
 	set := a.spooler.Outline.Set
+	// Visits passes on each later write of a deleted row. The first one is its return.
 	err := a.tracer.Visits(ctx, set, deletions, func(deletion *rowchange.Change, v rowtrace.Visit) {
 		if row, first := absent[lastVersion(deletion)]; first && !set.Contains(v.XID) {
 			a.spooler.interrupted[row] = v.XID
@@ -82,6 +83,7 @@ func (s *spooler) applyInterruption(r *resolved) {
 	if writer == 0 || (r.State != rowlife.Pending && r.State != rowlife.Void) {
 		return
 	}
+	// Restated is the conflict of a row whose values others have stored again.
 	r.State = rowlife.Restated
 	r.Writer = writer
 	r.Stuck = make([]bool, len(r.change.Table.Columns))

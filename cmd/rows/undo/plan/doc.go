@@ -38,6 +38,19 @@
 //   - A plan is Narrowed if the user has named tables. Options.Related extends those along foreign keys. With
 //     Options.TrustKeys, the user vouches that a key always means the same row. Plan.DatabaseOID is 0 if nothing is selected.
 //
+// # Options
+//
+//   - Tables names the tables to undo, or is empty for all.
+//   - Where selects the rows that meet an SQL condition before or after the transactions.
+//   - Related adds the rows that depend on the selected ones, and the parents that they need.
+//   - AddBack names counters, as TABLE.COLUMN, to which a merge adds the difference back.
+//   - TrustKeys takes a row for the one that had its key, where the history cannot tell.
+//   - RevertDefinitions also reverts the definitions that the transactions replaced, such as those of functions.
+//   - EmptyNewTables also deletes the rows that they inserted into tables that they created, as in loading a dump.
+//   - HistoryStart is the oldest position of the history if the plan is for a script, and otherwise 0.
+//   - Bin is the directory in which pg_dump is looked for first.
+//   - Progress, unless nil, is told how many of the pages have been read.
+//
 // # Stages
 //
 // An Outline has what catalog pages and marks tell without a clone: the objects that were dropped and created, and the

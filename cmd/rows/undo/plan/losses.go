@@ -53,6 +53,8 @@ func (p *planner) findEarlierLosses(ctx context.Context) error {
 func (p *planner) readLosses(ctx context.Context, from, until pg.LSN) (*losses, error) {
 	pages := p.Outline.Source.Pages
 	end := pageapi.Position{Branch: p.Outline.Now.Branch, LSN: until}
+	// One interval suffices, and no minimum of rows applies. Gaps are ranges without records; a Partial note may omit
+	// tables.
 	rates, err := pages.WriteRates(ctx, end, from, 1)
 	if err != nil {
 		return nil, err

@@ -126,6 +126,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 	s.paired[r.lostOID] = paired
 	s.paired[r.loadedOID] = paired
 	s.note("columns, constraints and indexes that the load created keep its definitions; missing ones return")
+	// This tells the tracer that all rows which the transactions inserted again into this table have been found.
 	s.history.tracer.Paired = append(s.history.tracer.Paired, r.loadedOID)
 	absences := s.newAbsenceCheck(r.loaded.Last, s.addUnlessEqual)
 	if err := p.EachRow(func(c rowchange.Change) error { return absences.add(ctx, c) }); err != nil {

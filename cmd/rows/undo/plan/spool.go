@@ -73,6 +73,7 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	s.interrupted = map[versionID]pg.TransactionID{}
 	absences := s.newAbsenceCheck(p.Outline.Set.Last(), s.addOrHold)
 	report, err := p.Outline.netChanges(ctx, s.filter, func(c rowchange.Change) error {
+		// A claim says that the undo of an older accident relies on a version of a row, which must then stay as it is.
 		p.claims.confirm(&c)
 		return absences.add(ctx, c)
 	})
@@ -211,9 +212,12 @@ func (s *spooler) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Accounted says that the rows which an earlier undo did not restore are known to be absent.
 	s.current.Accounted = s.history.tracer.Accounted()
 	for i := range rows {
 		r := &rows[i]
+		// These may overrule the state: others had the row while it seemed absent, or an older accident's undo relies
+		// on it.
 		s.applyInterruption(r)
 		s.applyClaim(r)
 		s.applyReliance(r)
@@ -274,8 +278,11 @@ func (s *spooler) write(r *resolved) error {
 	if action == Update && c.Link.Returned() {
 		b.Returned.Add(b.Rows)
 	}
+	// A batch is coupled if a deleted row may live on as an inserted one. Those are then undone all together or not at
+	// all.
 	b.Coupled = b.Coupled || (action == Insert && r.mayLiveOn())
 
+	// Moved is nil unless another partition or table had the old values.
 	former := cmp.Or(c.Moved, c.Table)
 	b.Leaves[c.Table.OID] = c.Table
 	b.Leaves[former.OID] = former
@@ -304,6 +311,8 @@ func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
 	fields, marks := s.fields[:valuesField], s.fields[marksField][:0]
 	lost = action != Update
 	for i, c := range b.Table.Columns {
+		// j is the column's index in the leaf, or negative if that lacks it. Missing is what ADD COLUMN gave existing
+		// rows.
 		j := position(leaf, b.Table, i)
 		if j < 0 && !c.Added && action != Delete {
 			return false, s.Refuse(b, "%s lacks column %s of its table", rowout.Escape(leaf.String()), rowout.Escape(c.Name))
