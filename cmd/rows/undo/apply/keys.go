@@ -178,7 +178,8 @@ func (s *step) lostKey(d side) string {
 	return anyOf(append(each(s.columns(d.covers), changed), s.Returned.Has("s.n"))...)
 }
 
-// repoints tests whether a row of the plan gets its old key back.
+// repoints tests whether a row of the plan gets its old key back: a column of the key is reverted, the row was deleted
+// (returnsWhole), or it was deleted and inserted again on the way (Returned).
 func (s *step) repoints(d side) string {
 	reverts := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), field("revert"))
 	return anyOf(append(reverts, returnsWhole, s.Returned.Has("n"))...)

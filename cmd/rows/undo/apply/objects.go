@@ -16,6 +16,8 @@ import (
 // This file generates the statements that restore the objects which the destination lacks. Some precede the rows, such
 // as tables and columns; the others follow them. A statement that fails is recorded in a temporary table, and ends the
 // undo unless Options.SkipConflicts is set.
+//
+// A migration record is a row in which a tool such as Rails lists an applied migration.
 
 // prepareObjects returns the PL/pgSQL statements that run before and after the rows are written.
 //
@@ -54,6 +56,7 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 	// These statements fail, even with SkipConflicts, if a migration record would return without one of its objects.
 	recorded := p.requireRecordedObjects()
 	before, after = before+recorded, after+recorded
+	// before creates the table of failures, and is empty only if after is too.
 	if before != "" && p.options.SkipConflicts {
 		after += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
 	} else if before != "" {

@@ -53,6 +53,7 @@ type resolved struct {
 }
 
 // mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
+// A rewrite or a move between partitions hid its next version (Unknown), or one of them may have inserted it again (Resumed).
 func (r *resolved) mayLiveOn() bool { return r.change.Link.Unknown() || r.trace.Resumed }
 
 // resolve returns what remains to be undone of each change. The changes are of one partition tree, and there is at least
@@ -80,7 +81,8 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 	}
 	for i := range changes {
 		c, trace := &changes[i], &traces[i]
-		rows[i] = resolved{rowlife.Fold(trace.Events, h.describe(c.Table), trace.Fate != rowtrace.RowRekeyed), c, trace}
+		sameKey := trace.Fate != rowtrace.RowRekeyed // a row whose key others have changed is a conflict
+		rows[i] = resolved{rowlife.Fold(trace.Events, h.describe(c.Table), sameKey), c, trace}
 		for _, column := range rows[i].Settled {
 			h.plan.Unreverted = true
 			h.plan.note("an earlier undo could not revert column %s in some rows of table %s", c.Table.Columns[column].Name, h.table)
