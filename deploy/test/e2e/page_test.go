@@ -39,7 +39,14 @@ func TestPageGetShowsWhatPageinspectShows(t *testing.T) {
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "create extension pageinspect", "create table shown (id int primary key, v text) with (fillfactor = 60, autovacuum_enabled = off)",
 		"insert into shown select i, repeat('v', i) from generate_series(1, 60) i", "delete from shown where id % 5 = 0",
-		"update shown set v = v || 'x' where id % 3 = 0", "vacuum (freeze off) shown", "insert into shown select i, 'again' from generate_series(100, 110) i")
+		"update shown set v = v || 'x' where id % 3 = 0")
+	// The node reads the configuration just after it has attached, and its snapshot keeps VACUUM from pruning.
+	eventually(t, "VACUUM has pruned the page", func() (bool, string) {
+		dead := s.MustSQL(t, "postgres", "vacuum (freeze off) shown",
+			"select count(*) from heap_page_items(get_raw_page('shown', 0)) where t_xmax <> 0")[0][0]
+		return dead == "0", dead + " dead tuples"
+	})
+	s.MustSQL(t, "postgres", "insert into shown select i, 'again' from generate_series(100, 110) i")
 	at := caughtUp(t, n, s)
 	rel := s.MustSQL(t, "postgres", "select pg_relation_filepath('shown')")[0][0]
 
