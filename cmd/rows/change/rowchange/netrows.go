@@ -317,8 +317,8 @@ func (r *netRow) passed(t transition, values [][]byte) {
 	if onlyCopied && len(event.Changed) == 0 {
 		return
 	}
-	event.Restates = len(event.Changed) == 0
-	event.Updates = [][]int{event.Changed}
+	event.HasNoOpUpdate = len(event.Changed) == 0
+	event.ChangedPerUpdate = [][]int{event.Changed}
 	// Absorb merges consecutive updates of other transactions that have the same label.
 	if !r.step().Absorb(event) {
 		r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})

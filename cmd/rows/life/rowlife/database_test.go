@@ -127,9 +127,9 @@ func (i image) values() (texts [][]byte, hashes []uint64) {
 
 func (db *database) event(x entry) Event {
 	c := commitOf(x.step)
-	e := Event{Label: db.marks.Label(c), Kind: Update, XID: c.XID, At: c.Start, Doubtful: x.doubtful}
-	e.Old, e.Before = x.old.values()
-	e.New, e.After = x.next.values()
+	e := Event{Label: db.marks.Label(c), Kind: Update, XID: c.XID, At: c.Start, IdentityUnknown: x.doubtful}
+	e.Old, e.OldHashes = x.old.values()
+	e.New, e.NewHashes = x.next.values()
 	if x.old.exists != x.next.exists {
 		e.Kind = map[bool]Kind{true: Insert, false: Delete}[x.next.exists]
 	}
@@ -138,7 +138,7 @@ func (db *database) event(x entry) Event {
 			e.Changed = append(e.Changed, i)
 		}
 	}
-	e.Restates = x.old.exists && x.next.exists && len(e.Changed) == 0
+	e.HasNoOpUpdate = x.old.exists && x.next.exists && len(e.Changed) == 0
 	return e
 }
 
@@ -166,8 +166,8 @@ func (db *database) read(log []entry, selected []int) (events []Event, span int)
 		e, member := db.event(x), slices.Contains(selected, x.step)
 		if i < span {
 			e.Selected = member
-			e.Restates = e.Restates && !member
-			e.Doubtful = false
+			e.HasNoOpUpdate = e.HasNoOpUpdate && !member
+			e.IdentityUnknown = false
 			events = append(events, e)
 			continue
 		}
@@ -179,13 +179,13 @@ func (db *database) read(log []entry, selected []int) (events []Event, span int)
 			continue
 		}
 		e.Old, e.New = nil, nil
-		e.Doubtful = e.Doubtful || (member && e.Kind == Update)
+		e.IdentityUnknown = e.IdentityUnknown || (member && e.Kind == Update)
 		events = append(events, e)
 	}
 	if last := events[len(events)-1]; last.Selected && last.Kind == Delete {
 		for _, undo := range last.UndoneBy { // it may have restored the row under an older key
 			if slices.ContainsFunc(undo.Undoes, func(xid pg.TransactionID) bool { return !slices.Contains(selected, int(xid)) }) {
-				events = append(events, Event{Kind: Update, XID: undo.XID, At: undo.Start, Doubtful: true})
+				events = append(events, Event{Kind: Update, XID: undo.XID, At: undo.Start, IdentityUnknown: true})
 			}
 		}
 	}
@@ -227,7 +227,7 @@ func (db *database) plans(r undomodel.Recovery) (plans []*plan) {
 }
 
 func (p *plan) vanished() bool {
-	return (p.State == Void || p.State == Undone) && p.From != 0 && p.Writer != 0
+	return (p.State == CanceledOut || p.State == Undone) && p.ValidFrom != 0 && p.Writer != 0
 }
 
 // judge sets next, and reports whether the row can be written.
@@ -236,20 +236,20 @@ func (p *plan) judge(merge bool) bool {
 	p.next.exists = p.Kind != Insert
 	for i := range p.Row {
 		switch {
-		case p.Kind == Insert && (int(p.New[i][0]) != p.Row[i] || p.Stuck != nil):
+		case p.Kind == Insert && (int(p.New[i][0]) != p.Row[i] || p.Unrevertible != nil):
 			return false
-		case p.Kind == Delete, p.Kind == Update && (p.Written == nil || !p.Written[i]):
+		case p.Kind == Delete, p.Kind == Update && (p.WrittenByOthers == nil || !p.WrittenByOthers[i]):
 			p.next.Row[i] = int(p.Old[i][0])
 		}
 	}
 	for _, x := range p.log {
 		at := commitOf(x.step).Start
 		repointed := p.Kind == Delete || p.next.Row[1] != p.Row[1]
-		if repointed && p.From <= at && at <= p.Until && x.old.Row[1] == p.next.Row[1] {
+		if repointed && p.ValidFrom <= at && at <= p.ValidUntil && x.old.Row[1] == p.next.Row[1] {
 			p.next.parent = x.old.parent
 		}
 	}
-	return merge || (p.Writer == 0 && p.Stuck == nil)
+	return merge || (p.Writer == 0 && p.Unrevertible == nil)
 }
 
 // violates reports whether a plan breaks a constraint, given the others that are not rejected.
@@ -301,9 +301,11 @@ func (db *database) undo(step int, r undomodel.Recovery) (o undomodel.Outcome) {
 			}
 		}
 	}
-	o.Conflict = slices.ContainsFunc(plans, func(p *plan) bool { return p.rejected && p.State != Undone && p.State != Void })
+	o.Conflict = slices.ContainsFunc(plans, func(p *plan) bool { return p.rejected && p.State != Undone && p.State != CanceledOut })
 	if !o.Conflict || r.SkipConflicts {
-		partial := slices.ContainsFunc(plans, func(p *plan) bool { return p.Written != nil || p.Stuck != nil || p.Settled != nil })
+		partial := slices.ContainsFunc(plans, func(p *plan) bool {
+			return p.WrittenByOthers != nil || p.Unrevertible != nil || p.ReportedEarlier != nil
+		})
 		db.write(step, r.Selected, plans, !o.Conflict && !partial)
 	}
 	for _, l := range db.lives {

@@ -8,7 +8,7 @@
 //   - an UPDATE, whose old tuple points to the new one;
 //   - a rebuild of the table that kept the keys, such as CLUSTER or most forms of ALTER TABLE;
 //   - a return: the row was deleted, and was inserted again with equal values. An undo returns it with the values that
-//     Expected predicts.
+//     RestoredHashes predicts.
 //
 // Decide links versions that no UPDATE connects. It does not know which transactions are selected. If it cannot tell,
 // the row is in conflict. Only this package can make a Link.

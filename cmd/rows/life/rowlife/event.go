@@ -29,33 +29,33 @@ type Event struct {
 	At       pg.LSN           // the start of the first commit record
 	Selected bool             // its transactions are to be undone
 	Changed  []int            // the indexes of the columns whose values it changed
-	// Restates says that an update of another transaction changed no value, not even in a column that was added later.
-	Restates bool
-	// Updates has the distinct sets of columns that single updates of other transactions changed. It omits the updates that
+	// HasNoOpUpdate says that an update of another transaction changed no value, not even in a column that was added later.
+	HasNoOpUpdate bool
+	// ChangedPerUpdate has the distinct sets of columns that single updates of other transactions changed. It omits the updates that
 	// also changed a column which was added later.
-	Updates [][]int
-	// Doubtful says that the link is unknown: a deleted row may live on, and any other may be another row from here on.
-	Doubtful bool
+	ChangedPerUpdate [][]int
+	// IdentityUnknown says that the link is unknown: a deleted row may live on, and any other may be another row from here on.
+	IdentityUnknown bool
 
 	// Old and New are the row as text, by column. They are known up to the last selected event.
 	Old, New [][]byte
-	// Before and After are hashes of the values. An event that an undo names needs Before, and an undo needs After.
-	Before, After []uint64
+	// OldHashes and After are hashes of the values. An event that an undo names needs Before, and an undo needs After.
+	OldHashes, NewHashes []uint64
 }
 
 // Absorb combines the event with the next one if both are updates of other transactions and have the same label. A row
 // that is often written thus takes little memory.
 func (e *Event) Absorb(next Event) bool {
-	if e.Kind != Update || next.Kind != Update || e.Selected || next.Selected || e.Doubtful != next.Doubtful || !e.Label.Equal(next.Label) {
+	if e.Kind != Update || next.Kind != Update || e.Selected || next.Selected || e.IdentityUnknown != next.IdentityUnknown || !e.Label.Equal(next.Label) {
 		return false
 	}
 	e.XID = next.XID
 	e.New = next.New
-	e.After = next.After
-	e.Restates = e.Restates || next.Restates
-	for _, changed := range next.Updates {
-		if !slices.ContainsFunc(e.Updates, func(known []int) bool { return slices.Equal(known, changed) }) {
-			e.Updates = append(e.Updates, changed)
+	e.NewHashes = next.NewHashes
+	e.HasNoOpUpdate = e.HasNoOpUpdate || next.HasNoOpUpdate
+	for _, changed := range next.ChangedPerUpdate {
+		if !slices.ContainsFunc(e.ChangedPerUpdate, func(known []int) bool { return slices.Equal(known, changed) }) {
+			e.ChangedPerUpdate = append(e.ChangedPerUpdate, changed)
 		}
 	}
 	for _, column := range next.Changed {
@@ -68,9 +68,9 @@ func (e *Event) Absorb(next Event) bool {
 
 func (e *Event) namedBy(undo *undomark.Mark) bool { return slices.Contains(e.UndoneBy, undo) }
 
-// withdrawnIn reports whether a standing undo has taken back an update that changed no value. The row cannot show that,
+// isUndoneIn reports whether a standing undo has taken back an update that changed no value. The row cannot show that,
 // so it is enough that the undo names the update, and either left nothing out or wrote the row.
-func (e *Event) withdrawnIn(life []Event) bool {
+func (e *Event) isUndoneIn(life []Event) bool {
 	return slices.ContainsFunc(e.UndoneBy, func(undo *undomark.Mark) bool {
 		wroteRow := slices.ContainsFunc(life, func(other Event) bool { return other.Undo == undo })
 		return undo.Standing && (undo.Whole || wroteRow)

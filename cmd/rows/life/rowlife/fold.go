@@ -31,11 +31,11 @@ type State byte
 const (
 	Pending      State = iota // they can be undone
 	Undone                    // by an undo that still stands
-	Void                      // they cancel each other
+	CanceledOut               // they cancel each other
 	Gone                      // the row has been deleted since
 	Rekeyed                   // it has got another key
 	Unidentified              // it may exist, but nothing shows which row it is
-	Restated                  // others have stored all its values again, and so may want them as they are
+	StoredAgain               // others have stored all its values again, and so may want them as they are
 
 	// These depend on other rows or on older transactions, so it is not Fold that finds them.
 	ReliedOn        // an undo of older transactions may have left the row alone because of these changes
@@ -44,18 +44,18 @@ const (
 
 // Reversal is what remains to be undone in a row.
 type Reversal struct {
-	State    State
-	Kind     Kind     // of the remaining change
-	Old, New [][]byte // the values to restore, and those that they replace
-	Written  []bool   // by column, or nil: another transaction has changed it from New
-	Stuck    []bool   // by column, or nil: it has a change that Old does not revert
-	Settled  []int    // the columns with such a change that an earlier undo has reported
-	// Overwritten says that an undo has updated this inserted row into a deleted one, whose life does not show that.
-	Overwritten bool
+	State           State
+	Kind            Kind     // of the remaining change
+	Old, New        [][]byte // the values to restore, and those that they replace
+	WrittenByOthers []bool   // by column, or nil: another transaction has changed it from New
+	Unrevertible    []bool   // by column, or nil: it has a change that Old does not revert
+	ReportedEarlier []int    // the columns with such a change that an earlier undo has reported
+	// OverwrittenByUndo says that an undo has updated this inserted row into a deleted one, whose life does not show that.
+	OverwrittenByUndo bool
 	// Writer is the last other transaction that wrote the row after a remaining change, or 0.
 	Writer pg.TransactionID
 	// The values in Old were those of the row at positions from From through Until.
-	From, Until pg.LSN
+	ValidFrom, ValidUntil pg.LSN
 }
 
 // GoneAlready reports whether the undo would delete a row that another transaction has deleted. It needs no undo.
@@ -68,13 +68,13 @@ func (r *Reversal) GoneAlready() bool { return r.Kind == Insert && r.State == Go
 // and deleted the row, if its insertion has been canceled, or if no selected write remains, which leaves From at 0.
 // Otherwise the remaining change is an insertion, a deletion or an update, and state looks for a conflict.
 func Fold(life []Event, columns []Column, sameKey bool) Reversal {
-	f := &folding{ledger: newLedger(life, columns), life: life, described: columns}
+	f := &folding{ledger: newLedger(life, columns), life: life, properties: columns}
 	f.start()
 	inserted := slices.ContainsFunc(f.existence.standing(), func(w *write) bool { return w.Selected && w.Kind == Insert })
 	deleted := slices.ContainsFunc(f.existence.standing(), func(w *write) bool { return w.Selected && w.Kind == Delete })
 	for _, w := range f.existence.standing() {
 		if w.Selected {
-			f.remains(w.Event)
+			f.noteRemaining(w.Event)
 		}
 	}
 	for i := range columns {
@@ -83,10 +83,10 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	f.Writer = f.lastWriter()
 	// The only updates in existence are by undos of releases before 0.5, which removed an inserted row by overwriting
 	// it with the deleted one whose key it had taken.
-	f.Overwritten = slices.ContainsFunc(f.existence, func(w *write) bool { return w.Kind == Update && w.Undo.Standing })
+	f.OverwrittenByUndo = slices.ContainsFunc(f.existence, func(w *write) bool { return w.Kind == Update && w.Undo.Standing })
 	switch {
-	case inserted && deleted, !inserted && life[0].Kind == Insert, f.From == 0:
-		f.State = Void
+	case inserted && deleted, !inserted && life[0].Kind == Insert, f.ValidFrom == 0:
+		f.State = CanceledOut
 		if slices.ContainsFunc(life, func(e Event) bool { return e.Undo != nil && !e.Selected }) {
 			f.State = Undone
 		}
@@ -107,8 +107,8 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 type folding struct {
 	Reversal
 	*ledger
-	life      []Event
-	described []Column
+	life       []Event
+	properties []Column
 }
 
 // start sets Old and New to the row at the last selected event.
@@ -130,12 +130,12 @@ func (f *folding) start() {
 	}
 }
 
-// remains records that something of a selected event has yet to be undone.
-func (f *folding) remains(e *Event) {
-	if f.From == 0 || e.At < f.From {
-		f.From = e.At
+// noteRemaining records that something of a selected event has yet to be undone.
+func (f *folding) noteRemaining(e *Event) {
+	if f.ValidFrom == 0 || e.At < f.ValidFrom {
+		f.ValidFrom = e.At
 	}
-	f.Until = max(f.Until, e.At)
+	f.ValidUntil = max(f.ValidUntil, e.At)
 }
 
 // foldColumn divides the standing writes of a column into three parts. From the top, they are the writes after the last
@@ -160,7 +160,7 @@ func (f *folding) foldColumn(i int, inserted bool) {
 	for len(rest) > 0 && f.isLater(rest[len(rest)-1], i) {
 		rest = rest[:len(rest)-1]
 		overwritten = true
-		f.flag(&f.Written, i)
+		f.flag(&f.WrittenByOthers, i)
 	}
 	// New is the value below the later writes. If undos have canceled all writes there, it is the column's first value.
 	if len(rest) > 0 {
@@ -171,7 +171,7 @@ func (f *folding) foldColumn(i int, inserted bool) {
 	f.Old[i] = f.New[i]
 	if inserted { // deleting the row would lose what others wrote
 		if overwritten || slices.ContainsFunc(rest, func(w *write) bool { return !w.Selected }) {
-			f.flag(&f.Stuck, i)
+			f.flag(&f.Unrevertible, i)
 		}
 		return
 	}
@@ -182,11 +182,11 @@ func (f *folding) foldColumn(i int, inserted bool) {
 	// A later write does not keep a counter or a dropped column from being restored, so those are not settled here.
 	switch top := rest[n:]; {
 	case len(top) == 0:
-	case overwritten && !f.described[i].Counter && !f.described[i].Dropped && f.reported(top):
-		f.Settled = append(f.Settled, i)
-	case f.described[i].Dropped || !equal(top[0].Old[i], f.New[i]):
+	case overwritten && !f.properties[i].Counter && !f.properties[i].Dropped && f.mergedWithout(top):
+		f.ReportedEarlier = append(f.ReportedEarlier, i)
+	case f.properties[i].Dropped || !equal(top[0].Old[i], f.New[i]):
 		f.Old[i] = top[0].Old[i]
-		f.remains(top[0].Event)
+		f.noteRemaining(top[0].Event)
 	}
 	f.foldBuried(i, rest[:n])
 }
@@ -194,19 +194,19 @@ func (f *folding) foldColumn(i int, inserted bool) {
 // isLater reports whether a write to a column follows the last selected event, or goes to the column's successor.
 // Events have Old and New only up to the last selected one. A successor is a column with the name of a dropped one.
 func (f *folding) isLater(w *write, column int) bool {
-	return w.New == nil || (!w.Selected && f.described[column].Dropped)
+	return w.New == nil || (!w.Selected && f.properties[column].Dropped)
 }
 
 // foldBuried accounts for the selected writes in a stack whose top is another transaction's write. There are three cases:
 //
 //   - The column is a counter, and their differences are added back to Old.
-//   - An earlier undo has merged the row without them, and the column is Settled.
-//   - Otherwise it is Stuck.
+//   - An earlier undo has merged the row without them, and the column is ReportedEarlier.
+//   - Otherwise it is Unrevertible.
 //
 // A generated column needs nothing, because it follows the others.
 func (f *folding) foldBuried(i int, writes stack) {
 	buried := slices.DeleteFunc(slices.Clone(writes), func(w *write) bool { return !w.Selected })
-	if len(buried) == 0 || f.described[i].Generated {
+	if len(buried) == 0 || f.properties[i].Generated {
 		return
 	}
 	var sum difference
@@ -214,31 +214,31 @@ func (f *folding) foldBuried(i int, writes stack) {
 		sum.add(w.Old[i], w.New[i])
 	}
 	switch {
-	case f.described[i].Counter && sum.addTo(&f.Old[i]):
-	case f.reported(buried):
-		f.Settled = append(f.Settled, i)
+	case f.properties[i].Counter && sum.addTo(&f.Old[i]):
+	case f.mergedWithout(buried):
+		f.ReportedEarlier = append(f.ReportedEarlier, i)
 		return
 	default:
-		f.flag(&f.Stuck, i)
+		f.flag(&f.Unrevertible, i)
 	}
-	f.remains(buried[0].Event)
+	f.noteRemaining(buried[0].Event)
 }
 
-// reported reports whether a standing undo that names some writes has merged the row without them. An undo fills a
+// mergedWithout reports whether a standing undo that names some writes has merged the row without them. An undo fills a
 // dropped column even if it skips the rest of the row, so that does not count.
-func (f *folding) reported(writes stack) bool {
+func (f *folding) mergedWithout(writes stack) bool {
 	return slices.ContainsFunc(f.life, func(e Event) bool {
-		if e.Undo == nil || e.Selected || e.Doubtful || !e.Undo.Standing {
+		if e.Undo == nil || e.Selected || e.IdentityUnknown || !e.Undo.Standing {
 			return false
 		}
-		merged := e.Kind == Insert || slices.ContainsFunc(e.Changed, func(i int) bool { return !f.described[i].Dropped })
+		merged := e.Kind == Insert || slices.ContainsFunc(e.Changed, func(i int) bool { return !f.properties[i].Dropped })
 		return merged && !slices.ContainsFunc(writes, func(w *write) bool { return !w.namedBy(e.Undo) })
 	})
 }
 
 func (f *folding) flag(columns *[]bool, i int) {
 	if *columns == nil {
-		*columns = make([]bool, len(f.described))
+		*columns = make([]bool, len(f.properties))
 	}
 	(*columns)[i] = true
 }
@@ -246,7 +246,7 @@ func (f *folding) flag(columns *[]bool, i int) {
 // lastWriter returns the newest transaction that is not selected, came after the first remaining change, and still has an
 // effect on the row. It returns 0 if there is none.
 func (f *folding) lastWriter() pg.TransactionID {
-	for i := len(f.life) - 1; i > 0 && f.life[i].At > f.From; i-- {
+	for i := len(f.life) - 1; i > 0 && f.life[i].At > f.ValidFrom; i-- {
 		if e := &f.life[i]; !e.Selected && f.stands(e) {
 			return e.XID
 		}
@@ -258,12 +258,12 @@ func (f *folding) lastWriter() pg.TransactionID {
 // write is effective unless an undo has canceled it, and neutral if it is an undo's that only canceled others.
 func (f *folding) stands(e *Event) bool {
 	has := func(s stack) bool {
-		return slices.ContainsFunc(s, func(w *write) bool { return w.Event == e && w.effective() && !w.neutral })
+		return slices.ContainsFunc(s, func(w *write) bool { return w.Event == e && w.inEffect() && !w.onlyCancels })
 	}
-	if e.Kind != Update || len(e.Changed) > 0 || e.Doubtful {
-		return has(f.existence) || has(f.doubts) || slices.ContainsFunc(e.Changed, func(i int) bool { return has(f.columns[i]) })
+	if e.Kind != Update || len(e.Changed) > 0 || e.IdentityUnknown {
+		return has(f.existence) || has(f.unknownLinks) || slices.ContainsFunc(e.Changed, func(i int) bool { return has(f.columns[i]) })
 	}
-	return e.Undo == nil && !e.withdrawnIn(f.life)
+	return e.Undo == nil && !e.isUndoneIn(f.life)
 }
 
 // state judges a row that has a remaining change. If another transaction has deleted it, there are three cases:
@@ -271,9 +271,9 @@ func (f *folding) stands(e *Event) bool {
 //   - The selected transactions inserted it, and an undo names both but no return. That had nothing to write, and it is Undone.
 //   - It is absent now, and Gone.
 //   - It has returned. If the selected transactions deleted it too, it is back as they found it. Otherwise the return has
-//     Restated what they wrote.
+//     StoredAgain what they wrote.
 func (f *folding) state(sameKey bool) State {
-	if len(f.doubts.standing()) > 0 {
+	if len(f.unknownLinks.standing()) > 0 {
 		return Unidentified
 	}
 	if f.Kind == Insert && slices.ContainsFunc(f.life, f.restoresEqualRow) {
@@ -292,17 +292,17 @@ func (f *folding) state(sameKey bool) State {
 		case isOthersDeletion(writes[len(writes)-1]):
 			return Gone
 		case f.Kind != Delete:
-			return Restated
+			return StoredAgain
 		}
 	}
 	// restated says that another transaction's update, which changed no value, stands. Its author may want the row.
-	if f.Kind == Insert && f.restated {
-		return Restated
+	if f.Kind == Insert && f.hasNoOpUpdate {
+		return StoredAgain
 	}
-	for i, written := range f.Written {
+	for i, written := range f.WrittenByOthers {
 		// Once an undo has written the key, New need not be the key that sameKey refers to.
 		undone := slices.ContainsFunc(f.columns[i], func(w *write) bool { return w.Undo != nil })
-		if written && f.described[i].Key && (!sameKey || undone) {
+		if written && f.properties[i].Key && (!sameKey || undone) {
 			return Rekeyed
 		}
 	}

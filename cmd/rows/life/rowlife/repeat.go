@@ -42,15 +42,15 @@ func StampOf(name, typ string) Stamp {
 	return NoStamp
 }
 
-// MayRepeat reports whether one of the event's updates may repeat a selected statement. It may if it changed no value, or
+// MayRepeatSelected reports whether one of the event's updates may repeat a selected statement. It may if it changed no value, or
 // if it changed a stamp, and otherwise only generated columns and those that selected reports as changed before it. An
-// event may combine several updates: Restates says that one changed no value, and Updates has the columns of each.
-func (e *Event) MayRepeat(columns []Column, selected func(column int) bool) bool {
+// event may combine several updates: HasNoOpUpdate says that one changed no value, and Updates has the columns of each.
+func (e *Event) MayRepeatSelected(columns []Column, selected func(column int) bool) bool {
 	isStamp := func(i int) bool {
 		return columns[i].Stamp == AlwaysStamp || (columns[i].Stamp == StampIfSelected && selected(i))
 	}
 	isOwnWork := func(i int) bool { return !isStamp(i) && !selected(i) && !columns[i].Generated }
-	return e.Restates || slices.ContainsFunc(e.Updates, func(changed []int) bool {
+	return e.HasNoOpUpdate || slices.ContainsFunc(e.ChangedPerUpdate, func(changed []int) bool {
 		return slices.ContainsFunc(changed, isStamp) && !slices.ContainsFunc(changed, isOwnWork)
 	})
 }

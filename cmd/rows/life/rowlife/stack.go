@@ -13,7 +13,7 @@ import (
 //	X: credit = 0, U: undo of X, undo of U  U is canceled, so X stands again
 //
 // An event's Undo is nil unless an undo wrote it. Changed lists the columns whose values differ, and Before and After
-// have hashes of all values, or are nil if they were not needed. Doubtful says that its link is unknown, and Restates
+// have hashes of all values, or are nil if they were not needed. Doubtful says that its link is unknown, and HasNoOpUpdate
 // that it has an update which changed no value.
 //
 // An undo names the transactions that it was to revert. It is whole if it left nothing out, and otherwise partial.
@@ -21,12 +21,12 @@ import (
 // write is what an event did to one element of a row.
 type write struct {
 	*Event
-	canceledBy *write // the write of the undo that took it back, or nil
-	neutral    bool   // an undo only canceled other writes with it
+	canceledBy  *write // the write of the undo that took it back, or nil
+	onlyCancels bool   // an undo only canceled other writes with it
 }
 
-// effective reports whether no undo has canceled the write. An undo that is canceled itself cancels nothing.
-func (w *write) effective() bool { return w.canceledBy == nil || !w.canceledBy.effective() }
+// inEffect reports whether no undo has canceled the write. An undo that is canceled itself cancels nothing.
+func (w *write) inEffect() bool { return w.canceledBy == nil || !w.canceledBy.inEffect() }
 
 // stack is the writes to one element of a row, oldest first.
 type stack []*write
@@ -34,25 +34,25 @@ type stack []*write
 // standing returns the writes that make up the present value.
 func (s stack) standing() (list stack) {
 	for _, w := range s {
-		if w.effective() && !w.neutral {
+		if w.inEffect() && !w.onlyCancels {
 			list = append(list, w)
 		}
 	}
 	return list
 }
 
-// top returns the writes that an undo can revert, newest first: those that it names, down to one that it does not.
+// revertibleBy returns the writes that an undo can revert, newest first: those that it names, down to one that it does not.
 //
 // It looks past canceled writes, and past neutral ones that the undo does not name. But if the undo reverts an earlier
 // undo, the writes which that had canceled are revived, and count like any other.
-func (s stack) top(undo *undomark.Mark) (list stack) {
+func (s stack) revertibleBy(undo *undomark.Mark) (list stack) {
 	for _, w := range slices.Backward(s) {
 		revived := w.canceledBy != nil && slices.Contains(list, w.canceledBy)
 		switch {
-		case !w.effective() && !revived:
+		case !w.inEffect() && !revived:
 		case w.namedBy(undo):
 			list = append(list, w)
-		case !w.neutral:
+		case !w.onlyCancels:
 			return list
 		}
 	}
@@ -65,15 +65,15 @@ func (s stack) top(undo *undomark.Mark) (list stack) {
 // event. The selected writes that it names then count as undone, but its own stands like any other transaction's.
 func (s stack) revert(e *Event, restores func(*Event) bool) stack {
 	own := &write{Event: e}
-	top := s.top(e.Undo)
+	top := s.revertibleBy(e.Undo)
 	for len(top) > 0 && !restores(top[len(top)-1].Event) {
 		top = top[:len(top)-1]
 	}
 	for _, w := range top {
 		w.canceledBy = own
 	}
-	own.neutral = len(top) > 0
-	if !own.neutral {
+	own.onlyCancels = len(top) > 0
+	if !own.onlyCancels {
 		s.cancelSelected(own)
 	}
 	return append(s, own)
@@ -82,7 +82,7 @@ func (s stack) revert(e *Event, restores func(*Event) bool) stack {
 // cancelSelected cancels the selected writes that an undo names, wherever they are.
 func (s stack) cancelSelected(undo *write) {
 	for _, w := range s {
-		if w.Selected && w.effective() && w.namedBy(undo.Undo) {
+		if w.Selected && w.inEffect() && w.namedBy(undo.Undo) {
 			w.canceledBy = undo
 		}
 	}
@@ -90,10 +90,10 @@ func (s stack) cancelSelected(undo *write) {
 
 // ledger has the stacks of a row.
 type ledger struct {
-	existence stack
-	doubts    stack // the events whose links are unknown
-	columns   []stack
-	restated  bool // an update that changed no value stands
+	existence     stack
+	unknownLinks  stack // the events whose links are unknown
+	columns       []stack
+	hasNoOpUpdate bool // an update that changed no value stands
 }
 
 // newLedger enters the events of a life in order. An undo that is selected itself counts as an ordinary write.
@@ -102,15 +102,15 @@ func newLedger(life []Event, columns []Column) *ledger {
 	for i := range life {
 		e := &life[i]
 		// A partial undo that may have written another row proves nothing about this one.
-		if e.Undo != nil && !e.Selected && (e.Undo.Whole || !e.Doubtful) {
+		if e.Undo != nil && !e.Selected && (e.Undo.Whole || !e.IdentityUnknown) {
 			l.addUndo(e, columns)
 		} else {
 			l.addWrite(e)
 		}
 		// An update may repeat a selected statement if it changed nothing, or a stamp and otherwise only generated
 		// columns and those that selected events had changed. It is withdrawn if a standing undo has taken it back.
-		if e.Undo == nil && e.MayRepeat(columns, l.hasSelected) && !e.withdrawnIn(life) {
-			l.addRestatement(e, columns)
+		if e.Undo == nil && e.MayRepeatSelected(columns, l.hasSelected) && !e.isUndoneIn(life) {
+			l.addRepetition(e, columns)
 		}
 	}
 	return l
@@ -125,19 +125,19 @@ func (l *ledger) addWrite(e *Event) {
 	if e.Kind != Update {
 		l.existence = append(l.existence, &write{Event: e})
 	}
-	if e.Doubtful {
-		l.doubts = append(l.doubts, &write{Event: e})
+	if e.IdentityUnknown {
+		l.unknownLinks = append(l.unknownLinks, &write{Event: e})
 	}
 	for _, i := range e.Changed {
 		l.columns[i] = append(l.columns[i], &write{Event: e})
 	}
 }
 
-// addRestatement enters an update that MayRepeat. Its author may have wanted some column to have the value that it had
+// addRepetition enters an update that MayRepeatSelected. Its author may have wanted some column to have the value that it had
 // already, and nothing shows which, so it counts as a write on top of all standing ones. It cannot have meant a value that
 // was lost with its column.
-func (l *ledger) addRestatement(e *Event, columns []Column) {
-	l.restated = l.restated || e.Restates
+func (l *ledger) addRepetition(e *Event, columns []Column) {
+	l.hasNoOpUpdate = l.hasNoOpUpdate || e.HasNoOpUpdate
 	for i, s := range l.columns {
 		if len(s.standing()) > 0 && !columns[i].Dropped && !slices.Contains(e.Changed, i) {
 			l.columns[i] = append(s, &write{Event: e})
@@ -152,7 +152,7 @@ func (l *ledger) addUndo(e *Event, columns []Column) {
 	always := func(*Event) bool { return true }
 	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken. An update that changed
 	// no value is not that: by it, an undo only shows scripts that it counts the row as back.
-	overwrites := e.Kind == Update && !e.Restates && l.removedBy(e.Undo) && !l.revertsUpdates(e)
+	overwrites := e.Kind == Update && !e.HasNoOpUpdate && l.removedBy(e.Undo) && !l.revertsUpdates(e)
 	if e.Kind != Update || overwrites {
 		l.existence = l.existence.revert(e, func(other *Event) bool { return other.Kind != e.Kind })
 	}
@@ -161,17 +161,17 @@ func (l *ledger) addUndo(e *Event, columns []Column) {
 	wider := e.Kind == Delete && slices.ContainsFunc(l.existence.standing(), func(w *write) bool {
 		return w.Selected && w.Kind == Delete && w.namedBy(e.Undo)
 	})
-	if e.Doubtful || overwrites || wider {
-		l.doubts = append(l.doubts, &write{Event: e})
-	} else if len(l.doubts.top(e.Undo)) > 0 {
-		l.doubts = l.doubts.revert(e, always)
+	if e.IdentityUnknown || overwrites || wider {
+		l.unknownLinks = append(l.unknownLinks, &write{Event: e})
+	} else if len(l.unknownLinks.revertibleBy(e.Undo)) > 0 {
+		l.unknownLinks = l.unknownLinks.revert(e, always)
 	}
 	for i, s := range l.columns {
 		switch {
-		case columns[i].Dropped && len(s.top(e.Undo)) > 0: // the lost value may equal the successor's default
+		case columns[i].Dropped && len(s.revertibleBy(e.Undo)) > 0: // the lost value may equal the successor's default
 			l.columns[i] = s.revert(e, always)
 		case slices.Contains(e.Changed, i):
-			l.columns[i] = s.revert(e, func(other *Event) bool { return other.Before != nil && other.Before[i] == e.After[i] })
+			l.columns[i] = s.revert(e, func(other *Event) bool { return other.OldHashes != nil && other.OldHashes[i] == e.NewHashes[i] })
 		}
 		if e.Kind == Delete {
 			s.cancelSelected(l.existence[len(l.existence)-1])
@@ -185,8 +185,8 @@ func (l *ledger) addUndo(e *Event, columns []Column) {
 // inserted row if another transaction deleted the row and wrote it again before those updates.
 func (l *ledger) revertsUpdates(e *Event) bool {
 	for _, i := range e.Changed {
-		restored := func(w *write) bool { return w.Before != nil && w.Before[i] == e.After[i] }
-		if !slices.ContainsFunc(l.columns[i].top(e.Undo), restored) {
+		restored := func(w *write) bool { return w.OldHashes != nil && w.OldHashes[i] == e.NewHashes[i] }
+		if !slices.ContainsFunc(l.columns[i].revertibleBy(e.Undo), restored) {
 			return false
 		}
 	}
@@ -195,27 +195,27 @@ func (l *ledger) revertsUpdates(e *Event) bool {
 
 // removedBy reports whether the row did not exist before the events that an undo can revert.
 func (l *ledger) removedBy(undo *undomark.Mark) bool {
-	top := l.existence.top(undo)
+	top := l.existence.revertibleBy(undo)
 	return len(top) > 0 && top[len(top)-1].Kind == Insert
 }
 
-// Expected returns the hashes of the values with which an undo inserts a row, or nil if it does not. current are the
+// RestoredHashes returns the hashes of the values with which an undo inserts a row, or nil if it does not. current are the
 // hashes after the events, or before the deletion with which they end.
-func Expected(life []Event, current []uint64, undo *undomark.Mark) []uint64 {
+func RestoredHashes(life []Event, current []uint64, undo *undomark.Mark) []uint64 {
 	l := newLedger(life, make([]Column, len(current)))
 	if l.removedBy(undo) {
 		return nil
 	}
 	hashes := slices.Clone(current)
 	for i, s := range l.columns {
-		if top := s.top(undo); len(top) > 0 && top[len(top)-1].Before != nil {
-			hashes[i] = top[len(top)-1].Before[i]
+		if top := s.revertibleBy(undo); len(top) > 0 && top[len(top)-1].OldHashes != nil {
+			hashes[i] = top[len(top)-1].OldHashes[i]
 		}
 	}
 	return hashes
 }
 
-// Doubtful reports whether a life has an unknown link that no undo has taken back. width is the number of columns.
-func Doubtful(life []Event, width int) bool {
-	return len(newLedger(life, make([]Column, width)).doubts.standing()) > 0
+// HasUnknownLink reports whether a life has an unknown link that no undo has taken back. width is the number of columns.
+func HasUnknownLink(life []Event, width int) bool {
+	return len(newLedger(life, make([]Column, width)).unknownLinks.standing()) > 0
 }

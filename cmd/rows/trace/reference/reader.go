@@ -41,7 +41,7 @@ func (r *Reader) Read(ctx context.Context, search rowtrace.KeySearch) (*Tenures,
 	parent := search.Parent
 	r.database = parent.DatabaseOID
 	// All lists share one temporary table, so the id has whatever distinguishes two searches of an undo.
-	list := &Tenures{id: fmt.Sprint(parent.OID, parent.KeyNumbers(), search.Vacated, r.Tracer.From), width: len(parent.Key)}
+	list := &Tenures{id: fmt.Sprint(parent.OID, parent.KeyNumbers(), search.IncludeVacated, r.Tracer.From), width: len(parent.Key)}
 	found := false
 	err := r.Tracer.Tenures(ctx, search, func(t rowtrace.Tenure) error {
 		found = true

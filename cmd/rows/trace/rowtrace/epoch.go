@@ -32,22 +32,22 @@ type epoch struct {
 	previous, next *epoch              // nil unless they adjoin
 
 	// open sets these.
-	end  *pageread.Moment
-	size pg.BlockNumber // at the end
+	end             *pageread.Moment
+	finalBlockCount pg.BlockNumber // at the end
 
 	// describe sets these.
 	definition *tabledef.Table
 	attributes []*tabledef.Attribute // by Table.Columns; nil for those that the relation lacks
 	toast      stored.Toast
 
-	initial    *tabledef.Table          // the definition at the start of span; nil before beganWithout
-	changed    []pg.BlockNumber         // the blocks written since Tracer.From; nil before listChanged
-	listedFrom pg.LSN                   // before the first write of any commit since then; 0 if that is unknown
-	filled     []pg.BlockNumber         // those of changed that may have got new rows; nil before listFilled
-	traced     int                      // how many rows have been followed in it
-	rebuild    *pageread.Rebuild        // how its rows passed into next; nil before examine
-	copies     *arrivalIndex            // the tuples at the start
-	inserted   map[string]*arrivalIndex // the inserted tuples, for each list of identifying columns
+	initial           *tabledef.Table          // the definition at the start of span; nil before beganWithout
+	changedBlocks     []pg.BlockNumber         // the blocks written since Tracer.From; nil before listChangedBlocks
+	listedFrom        pg.LSN                   // before the first write of any commit since then; 0 if that is unknown
+	blocksWithInserts []pg.BlockNumber         // those of changed that may have got new rows; nil before listBlocksWithInserts
+	tracedRows        int                      // how many rows have been followed in it
+	rebuild           *pageread.Rebuild        // how its rows passed into next; nil before examine
+	copies            *arrivalIndex            // the tuples at the start
+	inserted          map[string]*arrivalIndex // the inserted tuples, for each list of identifying columns
 }
 
 // epochs are those of a table, in order. They have gaps where no readable table has its OID or its name.
@@ -100,7 +100,9 @@ func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg
 	}
 	periods := timeline.Timeline[*pgcatalog.Relation]{
 		Lineage: t.lineage(),
-		Define:  func(ctx context.Context, at pg.LSN) (*pgcatalog.Relation, error) { return t.holder(ctx, table, at) },
+		Define: func(ctx context.Context, at pg.LSN) (*pgcatalog.Relation, error) {
+			return t.tableOrSuccessor(ctx, table, at)
+		},
 		Equal: func(a, b *pgcatalog.Relation) bool {
 			return a == b || (a != nil && b != nil && a.Oid == b.Oid && a.File == b.File)
 		},
@@ -146,8 +148,8 @@ func (t *Tracer) probes(ctx context.Context, table *rowchange.Table, exists pg.L
 	return probes, err
 }
 
-// holder returns the readable relation that has the table's OID or else its name at an LSN, or nil.
-func (t *Tracer) holder(ctx context.Context, table *rowchange.Table, at pg.LSN) (*pgcatalog.Relation, error) {
+// tableOrSuccessor returns the readable relation that has the table's OID or else its name at an LSN, or nil.
+func (t *Tracer) tableOrSuccessor(ctx context.Context, table *rowchange.Table, at pg.LSN) (*pgcatalog.Relation, error) {
 	c, err := t.catalog(ctx, table.DatabaseOID, at)
 	if err != nil {
 		return nil, err
@@ -185,7 +187,7 @@ func (e *epoch) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if e.size, err = end.Past.Blocks(ctx, pg.RelFork{RelFileLocator: e.relation.File}, e.Until); err != nil {
+	if e.finalBlockCount, err = end.Past.Blocks(ctx, pg.RelFork{RelFileLocator: e.relation.File}, e.Until); err != nil {
 		return err
 	}
 	e.end = end
@@ -246,18 +248,18 @@ func (e *epoch) span() mvcc.Range {
 	return mvcc.Range{After: max(e.After, e.tracer.From), Until: e.Until}
 }
 
-// listChanged sets e.changed, once. Its cost grows with the table or with the range's WAL, whichever is smaller.
+// listChangedBlocks sets e.changedBlocks, once. Its cost grows with the table or with the range's WAL, whichever is smaller.
 //
 // A transaction that commits after Tracer.From may have written its rows earlier, so the list begins at the first write
 // of the oldest such transaction. If the history does not reach back that far, all blocks count as changed.
-func (e *epoch) listChanged(ctx context.Context) error {
-	if err := e.open(ctx); err != nil || e.changed != nil {
+func (e *epoch) listChangedBlocks(ctx context.Context) error {
+	if err := e.open(ctx); err != nil || e.changedBlocks != nil {
 		return err
 	}
 	t := e.tracer
 	since := e.After // a later epoch begins with an exclusive lock, so no other writer is open then
 	if since <= t.From {
-		if t.since == nil {
+		if t.firstWrite == nil {
 			from, err := t.moment(ctx, t.From)
 			if err != nil {
 				return err
@@ -265,18 +267,18 @@ func (e *epoch) listChanged(ctx context.Context) error {
 			if since, err = pageread.Since(ctx, t.Pages, from, t.Until); err != nil {
 				return err
 			}
-			t.since = new(since)
+			t.firstWrite = new(since)
 		}
-		since = *t.since
+		since = *t.firstWrite
 	}
 	changed, err := pageread.ChangedBlocks(ctx, t.Pages, e.end.At, since, []pg.RelFileLocator{e.relation.File})
 	if err != nil {
 		return err
 	}
-	// e.changed must not be nil once it is listed. The map is nil if the history does not reach back far enough.
-	e.changed = append([]pg.BlockNumber{}, changed[e.relation.File]...)
+	// e.changedBlocks must not be nil once it is listed. The map is nil if the history does not reach back far enough.
+	e.changedBlocks = append([]pg.BlockNumber{}, changed[e.relation.File]...)
 	if changed == nil {
-		e.changed = pageread.BlockRange(0, e.size)
+		e.changedBlocks = pageread.BlockRange(0, e.finalBlockCount)
 	} else {
 		e.listedFrom = since
 	}

@@ -21,9 +21,9 @@ func (v version) equals(ctx context.Context, next version, from int) (bool, erro
 	return v.equalsIn(ctx, next, from, v.ColumnCount())
 }
 
-// returnsAs is equals for a version that was inserted after this one was deleted. It must also have this one's values in
+// equalsReinserted is equals for a version that was inserted after this one was deleted. It must also have this one's values in
 // the columns that other transactions have dropped since Tracer.From: those may be all that tells the two rows apart.
-func (v version) returnsAs(ctx context.Context, next version) (bool, error) {
+func (v version) equalsReinserted(ctx context.Context, next version) (bool, error) {
 	olds, err := v.stored(ctx)
 	if err != nil {
 		return false, err

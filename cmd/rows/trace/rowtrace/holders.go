@@ -43,7 +43,7 @@ type Holder struct {
 // keep their keys. The table is described as of From. Unless only is nil, it has the rows of interest, by their leaves.
 func (t *Tracer) Holders(ctx context.Context, table *rowchange.Table, only map[pg.Oid]pageread.TIDSet, fn func(Holder)) error {
 	search := KeySearch{Parent: table, At: t.From, Last: t.From}
-	s := &keySearch{KeySearch: search, Tracer: t, current: map[uint64]tupleAt{}}
+	s := &keySearch{KeySearch: search, Tracer: t, finalHolders: map[uint64]tupleAt{}}
 	if err := s.findLeaves(ctx); err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (t *Tracer) Holders(ctx context.Context, table *rowchange.Table, only map[p
 		e := s.timelines[i].at(t.From)
 		// A leaf has no epoch here if it did not exist or nothing has happened in it. One that joined became a
 		// partition later.
-		if e == nil || leaf.joined {
+		if e == nil || leaf.attachedLater {
 			continue
 		}
 		wanted := func(tid heap.TID) bool { return only == nil || only[leaf.OID].Has(tid) }
@@ -76,9 +76,9 @@ func (s *keySearch) streamHolders(ctx context.Context, e *epoch, wanted func(hea
 	defer fail(nil)
 	var batch []holder
 	// scan skips unchanged blocks, unless the leaf has left its table: DETACH removes all keys without a write.
-	// s.current has the tuple that holds each key at the end.
-	err := s.scan(ctx, e, s.From, s.left[e.table], func(h holder) {
-		untouched := s.current[h.key] == h.tupleAt
+	// s.finalHolders has the tuple that holds each key at the end.
+	err := s.scan(ctx, e, s.From, s.detached[e.table], func(h holder) {
+		untouched := s.finalHolders[h.key] == h.tupleAt
 		if untouched || !wanted(h.TID) {
 			return
 		}
@@ -106,7 +106,7 @@ func (s *keySearch) reportHolders(ctx context.Context, holders []holder, fn func
 	if err != nil {
 		return err
 	}
-	traces, err := s.identify(ctx, holders)
+	traces, err := s.assignLives(ctx, holders)
 	if err != nil {
 		return err
 	}
@@ -132,9 +132,9 @@ func (s *keySearch) reportHolders(ctx context.Context, holders []holder, fn func
 // went. KeepsKey says that the trace itself leads to the key's current holder. Life 0 is also given to a removed row
 // that merely equals that holder. An event's Undo is nil unless an undo wrote it.
 func (s *keySearch) outcome(h holder, r *Trace, leafDropped bool) Outcome {
-	detached := s.left[h.epoch.table]
+	detached := s.detached[h.epoch.table]
 	removed := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete })
-	lost := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete && e.Doubtful })
+	lost := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete && e.IdentityUnknown })
 	moved := r.Fate == RowLost && r.last.Tuple != nil && pageread.MovedAway(r.last.Tuple)
 	reinserted := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Insert && e.Undo == nil })
 	switch {

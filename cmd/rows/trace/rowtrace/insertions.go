@@ -85,7 +85,7 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	if err != nil || (!notes.unknown && !notes.files[e.relation.File]) {
 		return err
 	}
-	if err := e.listFilled(ctx); err != nil {
+	if err := e.listBlocksWithInserts(ctx); err != nil {
 		return err
 	}
 	// The filter drops the tuples that an UPDATE wrote, and those with unwanted identities. It keeps a tuple whose
@@ -106,7 +106,7 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 		return err
 	}
 	// Born is zero if the tuple did not commit in the span. Seen is the last LSN at which it was found on its page.
-	return scan(e.filled, func(v *mvcc.Version) error {
+	return scan(e.blocksWithInserts, func(v *mvcc.Version) error {
 		if v.Born.End == 0 || v.Seen < v.Born.End { // a speculative insertion may vanish before its transaction commits
 			return nil
 		}
@@ -118,18 +118,18 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	})
 }
 
-// listFilled sets e.filled to the changed blocks that may have got new rows, once.
-func (e *epoch) listFilled(ctx context.Context) (err error) {
-	if err := e.listChanged(ctx); err != nil || e.filled != nil {
+// listBlocksWithInserts sets e.blocksWithInserts to the changed blocks that may have got new rows, once.
+func (e *epoch) listBlocksWithInserts(ctx context.Context) (err error) {
+	if err := e.listChangedBlocks(ctx); err != nil || e.blocksWithInserts != nil {
 		return err
 	}
 	// listedFrom precedes the first write of the commits in question. It is 0 if the history does not reach back that
 	// far.
 	if e.listedFrom == 0 {
-		e.filled = e.changed
+		e.blocksWithInserts = e.changedBlocks
 		return nil
 	}
-	e.filled, err = e.tracer.lineage().InsertedInto(ctx, e.relation.File, e.changed, mvcc.Range{After: e.listedFrom, Until: e.Until})
+	e.blocksWithInserts, err = e.tracer.lineage().InsertedInto(ctx, e.relation.File, e.changedBlocks, mvcc.Range{After: e.listedFrom, Until: e.Until})
 	return err
 }
 
@@ -146,7 +146,7 @@ func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
 	rebuild := &pageread.Rebuild{}
 	if e.previous != nil {
 		var err error
-		if rebuild, err = e.previous.examine(ctx); err != nil {
+		if rebuild, err = e.previous.examineRebuild(ctx); err != nil {
 			return err
 		}
 	}

@@ -20,8 +20,8 @@ import (
 // leaf is a table or partition that stores rows of the referenced table, with the columns of that table.
 type leaf struct {
 	*rowchange.Table
-	exists       pg.LSN // a position at which it exists
-	joined, left bool   // it was no leaf at From; it exists at Until, but is no longer one
+	existsAt                pg.LSN // a position at which it exists
+	attachedLater, detached bool   // it was no leaf at From; it exists at Until, but is no longer one
 }
 
 // findLeaves sets s.leaves from the catalogs at four positions: where the referenced table is described, both ends of the
@@ -44,7 +44,7 @@ func (s *keySearch) findLeaves(ctx context.Context) error {
 		}
 		// s.holder returns the relation that stands for a leaf at a position: itself, its successor, or nil.
 		for _, l := range s.leaves {
-			if holder, err := s.holder(ctx, l.Table, at); err != nil {
+			if holder, err := s.tableOrSuccessor(ctx, l.Table, at); err != nil {
 				return err
 			} else if holder != nil {
 				seen[holder.Oid] = true
@@ -57,7 +57,7 @@ func (s *keySearch) findLeaves(ctx context.Context) error {
 			return err
 		}
 		for _, t := range tables {
-			s.leaves = append(s.leaves, leaf{Table: t, exists: at, joined: !first[t.OID], left: final.Relations[t.OID] != nil && !last[t.OID]})
+			s.leaves = append(s.leaves, leaf{Table: t, existsAt: at, attachedLater: !first[t.OID], detached: final.Relations[t.OID] != nil && !last[t.OID]})
 		}
 	}
 	return nil

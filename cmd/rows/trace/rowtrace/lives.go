@@ -27,7 +27,7 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 		*r = Trace{TID: c.Last.TID, Xmin: c.Last.Xmin, At: t.Selected.Of(c.XID).End}
 		// The undo would delete an inserted row. If others deleted it and inserted an equal one, that is a conflict
 		// even without a key, so its return is searched for.
-		r.KeylessReturn = c.Steps[0].Kind == rowchange.Insert && c.Kind != rowchange.Delete
+		r.FollowKeylessReinsert = c.Steps[0].Kind == rowchange.Insert && c.Kind != rowchange.Delete
 		for _, s := range c.Steps {
 			r.Events = append(r.Events, s.Event)
 		}
@@ -38,7 +38,7 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 			}
 			r.last = *last
 			r.Fate = RowDeleted
-			r.AnyReturn = true
+			r.FollowReinsert = true
 		}
 		byTable[c.Table] = append(byTable[c.Table], r)
 	}
@@ -67,10 +67,10 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 // isBack reports whether a row that the selected transactions deleted needs no undo, because others have inserted it
 // again. It must exist under its key, by a return that is proven and that no selected transaction made. A return equals
 // the version that was deleted, so that must also be the version which the undo would restore, and no column may have
-// been lost with it. Resumed says that a selected transaction may have made the return. A trace with no more events
+// been lost with it. MayContinueAsInsert says that a selected transaction may have made the return. A trace with no more events
 // than steps found none.
 func (r *Trace) isBack(c *rowchange.Change) bool {
-	if !r.KeepsKey(c.Table) || len(r.Events) == len(c.Steps) || r.Resumed || r.unproven {
+	if !r.KeepsKey(c.Table) || len(r.Events) == len(c.Steps) || r.MayContinueAsInsert || r.returnUnproven {
 		return false
 	}
 	first := c.Steps[0].From
@@ -81,12 +81,12 @@ func (r *Trace) isBack(c *rowchange.Change) bool {
 
 // findWiderUndos notes, once, which undos also name transactions that are not selected.
 func (t *Tracer) findWiderUndos() {
-	if t.wider != nil {
+	if t.namesUnselected != nil {
 		return
 	}
-	t.wider = map[*undomark.Mark]bool{}
+	t.namesUnselected = map[*undomark.Mark]bool{}
 	for _, m := range t.Undos.All {
-		t.wider[m] = slices.ContainsFunc(m.Undoes, func(xid pg.TransactionID) bool { return !t.selects(xid) })
+		t.namesUnselected[m] = slices.ContainsFunc(m.Undoes, func(xid pg.TransactionID) bool { return !t.selects(xid) })
 	}
 }
 
@@ -112,11 +112,11 @@ func (t *Tracer) hashSteps(ctx context.Context, changes []rowchange.Change, trac
 		for j, s := range changes[i].Steps {
 			if len(s.UndoneBy) > 0 && s.Kind != rowchange.Insert {
 				places = append(places, s.From)
-				results = append(results, &traces[i].Events[j].Before)
+				results = append(results, &traces[i].Events[j].OldHashes)
 			}
 			if s.Undo != nil {
 				places = append(places, s.To)
-				results = append(results, &traces[i].Events[j].After)
+				results = append(results, &traces[i].Events[j].NewHashes)
 			}
 		}
 	}

@@ -26,12 +26,12 @@ func (e *epoch) ending() mvcc.Commit {
 	return cmp.Or(e.Ended, mvcc.Commit{Start: e.Until, End: e.Until + 1})
 }
 
-// examine returns the evidence of what became of the rows at the end of the epoch.
+// examineRebuild returns the evidence of what became of the rows at the end of the epoch.
 //
 // If the relation itself ends there, and no table can have its rows today, they were Removed. If one can, but no epoch
 // adjoins, the passage is Opaque. In all other cases, pageread examines the commit that led from the one file to the
 // other.
-func (e *epoch) examine(ctx context.Context) (_ *pageread.Rebuild, err error) {
+func (e *epoch) examineRebuild(ctx context.Context) (_ *pageread.Rebuild, err error) {
 	if e.rebuild != nil {
 		return e.rebuild, nil
 	}
@@ -90,10 +90,10 @@ func (e *epoch) mayBeOutlived(ctx context.Context) (bool, error) {
 }
 
 // leave continues traces in their copies, or ends them. A renumbering also concerns the rows that are deleted already,
-// because their keys now mean other rows. If a selected transaction renumbered them, they are Resumed: they may live on
+// because their keys now mean other rows. If a selected transaction renumbered them, they are MayContinueAsInsert: they may live on
 // among the rows that it seems to have inserted.
 func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
-	rebuild, err := e.examine(ctx)
+	rebuild, err := e.examineRebuild(ctx)
 	if err != nil {
 		return err
 	}
@@ -105,10 +105,10 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 		case r.exists():
 			present = append(present, r)
 		case renumbered && e.tracer.selects(commit.XID):
-			r.Resumed = true
+			r.MayContinueAsInsert = true
 		case renumbered && r.Fate == RowDeleted:
 			r.Fate = RowRenumbered
-			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: commit.XID, At: commit.Start, Doubtful: true})
+			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: commit.XID, At: commit.Start, IdentityUnknown: true})
 		}
 	}
 	if len(present) > 0 && e.next != nil && (rebuild.Passage == rowlife.Copied || rebuild.Passage == rowlife.Opaque) {
@@ -120,7 +120,7 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 		if r.At > e.Until { // it has moved to its copy
 			continue
 		}
-		if err := r.end(ctx, commit, rebuild.Passage); err != nil {
+		if err := r.recordRemoval(ctx, commit, rebuild.Passage); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 // with its identity, preferably one that also has its xmin, and compares the two. A copy that differs counts as an update,
 // and so does one that the same transaction updated.
 func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
-	next, key := e.next, e.identifying(e.next)
+	next, key := e.next, e.identifyingColumns(e.next)
 	m, err := e.tracer.moment(ctx, next.After)
 	if err != nil {
 		return err
@@ -195,7 +195,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 		if unchanged && !e.rebuild.Reloaded && !e.rebuild.Updated.Has(found.TID) {
 			return nil
 		}
-		event := rowlife.Event{Kind: rowlife.Update, Changed: columns, Restates: unchanged, Updates: [][]int{columns}}
+		event := rowlife.Event{Kind: rowlife.Update, Changed: columns, HasNoOpUpdate: unchanged, ChangedPerUpdate: [][]int{columns}}
 		return r.record(ctx, e.ending(), event, r.last, found)
 	})
 }

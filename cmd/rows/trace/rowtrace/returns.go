@@ -16,7 +16,7 @@ import (
 
 // This file continues the traces of deleted rows where they were inserted again. A row returns in one of two ways:
 //
-//   - An undo of its deletion restores it. That undo may also revert updates, so rowlife.Expected predicts the values.
+//   - An undo of its deletion restores it. That undo may also revert updates, so rowlife.RestoredHashes predicts the values.
 //   - Any transaction inserts its key with the values that it last had, as when a table is emptied and loaded again.
 //
 // The candidates of a row are the later insertions with its identity. They are tried in commit order.
@@ -73,14 +73,14 @@ func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
 }
 
 // acceptsEqual reports whether the row may return in the second way, by any insertion with equal values. Without a key it
-// may only with KeylessReturn, unless an undo deleted it. With one, it may if the caller has set AnyReturn, or if the trace
-// continues a selected change and it was no undo that deleted the row. KeylessReturn is set for rows that the undo
-// would delete. Among the lives of selected changes, AnyReturn is set only for the rows that those deleted.
+// may only with FollowKeylessReinsert, unless an undo deleted it. With one, it may if the caller has set FollowReinsert, or if the trace
+// continues a selected change and it was no undo that deleted the row. FollowKeylessReinsert is set for rows that the undo
+// would delete. Among the lives of selected changes, FollowReinsert is set only for the rows that those deleted.
 func (r *Trace) acceptsEqual() bool {
 	if len(r.last.table.Key) == 0 {
-		return r.KeylessReturn && r.deletion().Undo == nil
+		return r.FollowKeylessReinsert && r.deletion().Undo == nil
 	}
-	return r.AnyReturn || (r.last.tracer.Selected != nil && r.deletion().Undo == nil)
+	return r.FollowReinsert || (r.last.tracer.Selected != nil && r.deletion().Undo == nil)
 }
 
 // findReturns moves the traces of the deleted rows that return in the epoch, and returns those.
@@ -117,7 +117,7 @@ func (e *epoch) searchReturns(ctx context.Context, origin *epoch, traces []*Trac
 	if err := errors.Join(origin.describe(ctx), e.describe(ctx)); err != nil {
 		return err
 	}
-	key := origin.identifying(e)
+	key := origin.identifyingColumns(e)
 	searches, err := e.startSearches(ctx, traces)
 	if err != nil {
 		return err
@@ -137,7 +137,7 @@ func (e *epoch) searchReturns(ctx context.Context, origin *epoch, traces []*Trac
 	for _, s := range searches {
 		s.listCandidates(index, key, origin.sharesKey(e))
 	}
-	return e.tryCandidates(ctx, searches, index, origin.common(e))
+	return e.tryCandidates(ctx, searches, index, origin.commonColumns(e))
 }
 
 // tryCandidates reads the next candidate of each search, until all have ended. A key that is reused often gives many
@@ -209,7 +209,7 @@ func (e *epoch) startSearches(ctx context.Context, traces []*Trace) (searches []
 			}
 			// Before has the hashes of the deleted version. The result is nil if the undo also reverts the row's
 			// insertion.
-			if expected := rowlife.Expected(life, deletion.Before, undo); expected != nil {
+			if expected := rowlife.RestoredHashes(life, deletion.OldHashes, undo); expected != nil {
 				s.expected[undo] = expected
 			}
 		}
@@ -235,7 +235,7 @@ func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 	}
 	later := index.from(combine(s.hashes, key), uint64(s.At))
 	if !keyed {
-		if s.KeylessReturn && len(s.candidates) == 0 {
+		if s.FollowKeylessReinsert && len(s.candidates) == 0 {
 			s.takeEqual(index, later)
 		}
 		return
@@ -269,7 +269,7 @@ func (s *search) takeEqual(index *arrivalIndex, equal []arrival) {
 // tree, where the caller has matched the deleted rows with the inserted ones.
 func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) error {
 	t := s.found.tracer
-	if t.selects(commit.XID) && (!s.AnyReturn || slices.Contains(t.Paired, t.tree)) {
+	if t.selects(commit.XID) && (!s.FollowReinsert || slices.Contains(t.PairedTrees, t.tree)) {
 		return nil
 	}
 	if undo := t.Undos.Label(commit).Undo; s.expected[undo] != nil {
@@ -282,12 +282,12 @@ func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) e
 // may have added differences back or reverted earlier transactions too, and the trace continues in doubt.
 func (s *search) acceptRestored(ctx context.Context, commit mvcc.Commit, undo *undomark.Mark, hashes []uint64) error {
 	differing := func(other []uint64) []int {
-		return slices.DeleteFunc(s.last.common(s.found.epoch), func(i int) bool { return hashes[i] == other[i] })
+		return slices.DeleteFunc(s.last.commonColumns(s.found.epoch), func(i int) bool { return hashes[i] == other[i] })
 	}
 	deletion := s.deletion()
 	unexpected := slices.DeleteFunc(differing(s.expected[undo]), s.last.generated)
 	link := rowlife.Decide(rowlife.Removed, len(unexpected) == 0)
-	event := rowlife.Event{Kind: rowlife.Insert, Changed: differing(deletion.Before), Doubtful: !link.Continues()}
+	event := rowlife.Event{Kind: rowlife.Insert, Changed: differing(deletion.OldHashes), IdentityUnknown: !link.Continues()}
 	if err := s.resume(ctx, commit); err != nil {
 		return err
 	}
@@ -314,21 +314,21 @@ func (s *search) tryEqual(ctx context.Context, commit mvcc.Commit) error {
 	if !rowlife.Decide(rowlife.Removed, len(columns) == 0).Continues() {
 		return nil
 	}
-	proven, err := s.last.returnsAs(ctx, s.found)
+	proven, err := s.last.equalsReinserted(ctx, s.found)
 	if err != nil {
 		return err
 	}
 	// An unproven return never counts as RowBack. A restated row is in conflict, so its trace ignores later selected
 	// updates. With TrustKeys, the user vouches that a key always means the same row.
-	s.unproven = s.unproven || !proven
-	s.restated = !s.AnyReturn
+	s.returnUnproven = s.returnUnproven || !proven
+	s.reinsertedByOthers = !s.FollowReinsert
 	equal := proven || s.found.tracer.TrustKeys
 	deletion := s.deletion()
 	// departure is how the row disappeared. An equal row clears the doubt about that, unless keys were reassigned.
 	if rowlife.Decide(s.departure, equal).Continues() {
-		deletion.Doubtful = false
+		deletion.IdentityUnknown = false
 	}
-	event := rowlife.Event{Kind: rowlife.Insert, Doubtful: !equal && !deletion.Selected}
+	event := rowlife.Event{Kind: rowlife.Insert, IdentityUnknown: !equal && !deletion.Selected}
 	if err := s.resume(ctx, commit); err != nil {
 		return err
 	}
@@ -343,8 +343,8 @@ func (s *search) resume(ctx context.Context, commit mvcc.Commit) error {
 	}
 	// If an undo inserted the version, it is now accounted for (unrecognized.go), unless the lookup may confuse rows.
 	if s.last.distinguishes(s.found.epoch) {
-		s.found.explain(t.Undos.Label(commit).Undo)
+		s.found.countAsInsertedBy(t.Undos.Label(commit).Undo)
 	}
-	s.Resumed = s.Resumed || t.selects(commit.XID)
+	s.MayContinueAsInsert = s.MayContinueAsInsert || t.selects(commit.XID)
 	return nil
 }

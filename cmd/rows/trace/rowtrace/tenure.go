@@ -45,8 +45,8 @@ type KeySearch struct {
 	At     pg.LSN
 	Last   pg.LSN
 	Wanted func(text []byte) bool // unless nil, a key with an unwanted value may be ignored
-	// Vacated includes the keys that only one row has held. Otherwise no reference to them can pass to another row.
-	Vacated bool
+	// IncludeVacated includes the keys that only one row has held. Otherwise no reference to them can pass to another row.
+	IncludeVacated bool
 }
 
 // holder is a version that had a key through an LSN.
@@ -62,13 +62,13 @@ type holder struct {
 type keySearch struct {
 	KeySearch
 	*Tracer
-	leaves    []leaf             // the table or its partitions
-	timelines []epochs           // by leaf
-	bitwise   []int              // the columns of the key whose equal values have equal bytes in all epochs
-	current   map[uint64]tupleAt // by holder.key: the rows at Until that may have taken their keys since From
-	holders   []holder
-	doubtful  map[*rowchange.Table]bool // the leaves whose rows may live on under other keys
-	left      map[*rowchange.Table]bool // the leaves that have been detached
+	leaves         []leaf             // the table or its partitions
+	timelines      []epochs           // by leaf
+	bitwiseColumns []int              // the columns of the key whose equal values have equal bytes in all epochs
+	finalHolders   map[uint64]tupleAt // by holder.key: the rows at Until that may have taken their keys since From
+	holders        []holder
+	untraceable    map[*rowchange.Table]bool // the leaves whose rows may live on under other keys
+	detached       map[*rowchange.Table]bool // the leaves that have been detached
 }
 
 // Tenures calls fn for the tenures of the keys that more than one row may have held. Any other key means the same row at
@@ -77,7 +77,7 @@ type keySearch struct {
 // The rows that held keys are those at the two ends of the search, and those that gave up their keys in between. Each is
 // traced to find out whether it holds the key at Until, and which of them are one row.
 func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) error) error {
-	s := &keySearch{KeySearch: search, Tracer: t, current: map[uint64]tupleAt{}}
+	s := &keySearch{KeySearch: search, Tracer: t, finalHolders: map[uint64]tupleAt{}}
 	if err := s.findLeaves(ctx); err != nil {
 		return err
 	}
@@ -88,9 +88,9 @@ func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) 
 		return err
 	}
 	for i, leaf := range s.leaves {
-		// s.current is empty if no row can have taken a key since From.
+		// s.finalHolders is empty if no row can have taken a key since From.
 		// At a single position each key has one holder.
-		if s.Last == t.From && len(s.current) == 0 && !s.Vacated && !s.doubtful[leaf.Table] {
+		if s.Last == t.From && len(s.finalHolders) == 0 && !s.IncludeVacated && !s.untraceable[leaf.Table] {
 			continue
 		}
 		for _, e := range s.timelines[i] {
@@ -106,7 +106,7 @@ func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) 
 		for n < len(rest) && rest[n].key == rest[n-1].key { // the holders of one key stay in one batch
 			n++
 		}
-		if _, err := s.identify(ctx, rest[:n]); err != nil {
+		if _, err := s.assignLives(ctx, rest[:n]); err != nil {
 			return err
 		}
 		if err := report(ctx, rest[:n], fn); err != nil {
@@ -132,7 +132,7 @@ func byKey(holders []holder) iter.Seq[[]holder] {
 	}
 }
 
-// keepContested removes the keys that only one tuple has held, unless that has given up its key and either Vacated is set
+// keepContested removes the keys that only one tuple has held, unless that has given up its key and either IncludeVacated is set
 // or its leaf is doubtful. A tuple that several scans found is kept once, with its last position. The holders of each key
 // end up together and oldest first, and the keys in the physical order of their first holders.
 func (s *keySearch) keepContested() {
@@ -146,11 +146,11 @@ func (s *keySearch) keepContested() {
 	s.holders = slices.CompactFunc(s.holders, func(a, b holder) bool { return physical(a, b) == 0 })
 	var groups [][]holder
 	for group := range byKey(s.holders) {
-		now, held := s.current[group[0].key]
+		now, held := s.finalHolders[group[0].key]
 		if len(group) == 1 && now == group[0].tupleAt {
 			continue
 		}
-		if held || len(group) > 1 || s.Vacated || s.doubtful[group[0].epoch.table] {
+		if held || len(group) > 1 || s.IncludeVacated || s.untraceable[group[0].epoch.table] {
 			slices.SortStableFunc(group, func(a, b holder) int { return cmp.Compare(a.until, b.until) })
 			groups = append(groups, group)
 		}

@@ -13,19 +13,19 @@ import (
 // to the end of the history, and gets the number of its life: 0 if its row holds the key there. Two holders get the same
 // number if their traces meet, at the version that was first deleted or at the last one.
 
-// identify sets the lives of holders, and returns their traces. The holders of a key must be adjacent, oldest first. Each
+// assignLives sets the lives of holders, and returns their traces. The holders of a key must be adjacent, oldest first. Each
 // gets the first of these that applies:
 //
 //   - 0, if its row holds the key at the end, and its partition has not been detached.
 //   - The life of an earlier holder whose trace reached the version with which this row was first deleted.
 //   - The life of one whose trace reached this row's last version, if no link on the way there is in doubt.
 //   - A new number.
-func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, error) {
+func (s *keySearch) assignLives(ctx context.Context, holders []holder) ([]Trace, error) {
 	traces := make([]Trace, len(holders))
 	byTable := map[*rowchange.Table][]*Trace{}
 	for i, h := range holders {
-		// With AnyReturn, a deleted row continues in any later insertion of its key with equal values.
-		traces[i] = Trace{TID: h.TID, Xmin: h.Xmin, At: h.until, AnyReturn: true}
+		// With FollowReinsert, a deleted row continues in any later insertion of its key with equal values.
+		traces[i] = Trace{TID: h.TID, Xmin: h.Xmin, At: h.until, FollowReinsert: true}
 		byTable[h.epoch.table] = append(byTable[h.epoch.table], &traces[i])
 	}
 	for table, list := range byTable {
@@ -40,12 +40,12 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, er
 			clear(lives)
 		}
 		// The earliest trace of a row knows best which values an undo would return it with.
-		life, known := lives[r.first]
-		certain := !rowlife.Doubtful(r.Events, len(h.epoch.table.Columns))
+		life, known := lives[r.firstDeleted]
+		certain := !rowlife.HasUnknownLink(r.Events, len(h.epoch.table.Columns))
 		if !known && certain {
-			life, known = lives[r.position()]
+			life, known = lives[r.lastTuple()]
 		}
-		if keeps := r.KeepsKey(h.epoch.table) && !s.left[h.epoch.table]; keeps || !known {
+		if keeps := r.KeepsKey(h.epoch.table) && !s.detached[h.epoch.table]; keeps || !known {
 			life = 0
 			if !keeps {
 				life = i + 1
@@ -56,11 +56,11 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) ([]Trace, er
 			h.deletedBy = r.deletion().XID
 		}
 		// r.first is zero if the row was never deleted, and r.position() is its last version.
-		if r.first.epoch != nil {
-			lives[r.first] = life
+		if r.firstDeleted.epoch != nil {
+			lives[r.firstDeleted] = life
 		}
 		if certain {
-			lives[r.position()] = life
+			lives[r.lastTuple()] = life
 		}
 	}
 	return traces, s.acceptEqual(ctx, holders, traces)
@@ -76,10 +76,10 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 	var versions []*version
 	for i := range holders {
 		h := &holders[i]
-		// s.current has the tuple that holds each key at the end, and s.left the detached partitions. An epoch begins
+		// s.finalHolders has the tuple that holds each key at the end, and s.detached the detached partitions. An epoch begins
 		// without copies if the previous one ended as Removed, as by TRUNCATE.
-		now, held := s.current[h.key]
-		deleted := traces[i].Fate == RowDeleted || s.left[h.epoch.table]
+		now, held := s.finalHolders[h.key]
+		deleted := traces[i].Fate == RowDeleted || s.detached[h.epoch.table]
 		if h.life == 0 || !held || !deleted || (now.epoch.previous != nil && now.epoch.previous.rebuild.Passage != rowlife.Removed) {
 			continue
 		}
@@ -104,13 +104,13 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 }
 
 // hasValuesOf compares a version with an old one of a row, and in newer columns with the last one, if that was read.
-// differences skips the columns that are no longer stored alike. returnsAs also compares those, and dropped ones.
+// differences skips the columns that are no longer stored alike. equalsReinserted also compares those, and dropped ones.
 func hasValuesOf(ctx context.Context, v, old, last version) (bool, error) {
 	columns, err := old.differences(ctx, v)
 	if err != nil || len(columns) > 0 || slices.ContainsFunc(old.table.Key, func(i int) bool { return !old.comparable(v.epoch, i) }) {
 		return false, err
 	}
-	equal, err := old.returnsAs(ctx, v)
+	equal, err := old.equalsReinserted(ctx, v)
 	if err != nil || !equal || last.Tuple == nil {
 		return equal, err
 	}

@@ -20,28 +20,28 @@ import (
 
 // readTimelines reads the epochs of each leaf, and leaves out the leaves in which nothing has happened. It also sets:
 //
-//   - s.bitwise, the columns of the key that can be compared by their bytes in all epochs. A holder's key is a hash of
+//   - s.bitwiseColumns, the columns of the key that can be compared by their bytes in all epochs. A holder's key is a hash of
 //     these.
-//   - s.doubtful, the leaves with a rebuild through which rows cannot be followed.
-//   - s.left, the leaves that have been detached.
+//   - s.untraceable, the leaves with a rebuild through which rows cannot be followed.
+//   - s.detached, the leaves that have been detached.
 func (s *keySearch) readTimelines(ctx context.Context) error {
-	s.doubtful = map[*rowchange.Table]bool{}
-	s.left = map[*rowchange.Table]bool{}
+	s.untraceable = map[*rowchange.Table]bool{}
+	s.detached = map[*rowchange.Table]bool{}
 	s.timelines = make([]epochs, len(s.leaves))
 	var first *epoch
 	for i, leaf := range s.leaves {
-		epochs, err := s.timeline(ctx, leaf.Table, leaf.exists)
+		epochs, err := s.timeline(ctx, leaf.Table, leaf.existsAt)
 		if err != nil {
 			return err
 		}
-		s.left[leaf.Table] = leaf.left
+		s.detached[leaf.Table] = leaf.detached
 		for _, e := range epochs {
-			if err := e.listChanged(ctx); err != nil {
+			if err := e.listChangedBlocks(ctx); err != nil {
 				return err
 			}
-			// e.changed has the blocks written since From. A partition that joined or left the table moves keys without
+			// e.changedBlocks has the blocks written since From. A partition that joined or left the table moves keys without
 			// a write.
-			if e.lasts() && len(e.changed) == 0 && !leaf.joined && !leaf.left {
+			if e.spansTimeline() && len(e.changedBlocks) == 0 && !leaf.attachedLater && !leaf.detached {
 				continue
 			}
 			if err := e.describe(ctx); err != nil {
@@ -49,34 +49,36 @@ func (s *keySearch) readTimelines(ctx context.Context) error {
 			}
 			if first == nil {
 				first = e
-				s.bitwise = slices.Clone(leaf.Key)
+				s.bitwiseColumns = slices.Clone(leaf.Key)
 			}
-			s.bitwise = slices.DeleteFunc(s.bitwise, func(i int) bool { return !first.comparable(e, i) || !e.attributes[i].Bitwise() })
+			s.bitwiseColumns = slices.DeleteFunc(s.bitwiseColumns, func(i int) bool { return !first.comparable(e, i) || !e.attributes[i].Bitwise() })
 			s.timelines[i] = append(s.timelines[i], e)
 			if e.Until == s.Until.LSN {
 				continue
 			}
-			rebuild, err := e.examine(ctx)
+			rebuild, err := e.examineRebuild(ctx)
 			if err != nil {
 				return err
 			}
-			s.doubtful[leaf.Table] = s.doubtful[leaf.Table] || rebuild.Passage.Doubtful()
+			s.untraceable[leaf.Table] = s.untraceable[leaf.Table] || rebuild.Passage.Doubtful()
 		}
 	}
 	return nil
 }
 
-// lasts reports whether the epoch is the whole timeline.
-func (e *epoch) lasts() bool { return e.After <= e.tracer.From && e.Until == e.tracer.Until.LSN }
+// spansTimeline reports whether the epoch is the whole timeline.
+func (e *epoch) spansTimeline() bool {
+	return e.After <= e.tracer.From && e.Until == e.tracer.Until.LSN
+}
 
 // readCurrent finds the rows at Until that may have taken their keys since From.
 func (s *keySearch) readCurrent(ctx context.Context) error {
 	for i, leaf := range s.leaves {
 		e := s.timelines[i].at(s.Until.LSN)
-		if e == nil || leaf.left {
+		if e == nil || leaf.detached {
 			continue
 		}
-		if err := s.scan(ctx, e, e.Until, leaf.joined, func(h holder) { s.current[h.key] = h.tupleAt }); err != nil {
+		if err := s.scan(ctx, e, e.Until, leaf.attachedLater, func(h holder) { s.finalHolders[h.key] = h.tupleAt }); err != nil {
 			return err
 		}
 	}
@@ -91,11 +93,11 @@ func (s *keySearch) readHolders(ctx context.Context, e *epoch) error {
 		return nil
 	}
 	add := func(h holder) { s.holders = append(s.holders, h) }
-	if err := s.scan(ctx, e, window.Until, s.left[e.table], add); err != nil || window.After == window.Until {
+	if err := s.scan(ctx, e, window.Until, s.detached[e.table], add); err != nil || window.After == window.Until {
 		return err
 	}
 	if window.After == s.From {
-		if err := s.scan(ctx, e, s.From, s.left[e.table], add); err != nil {
+		if err := s.scan(ctx, e, s.From, s.detached[e.table], add); err != nil {
 			return err
 		}
 	}
@@ -131,7 +133,7 @@ func (s *keySearch) scanVersions(ctx context.Context, e *epoch, r mvcc.Range, ke
 	if err != nil {
 		return err
 	}
-	return scan(e.changed, func(v *mvcc.Version) error {
+	return scan(e.changedBlocks, func(v *mvcc.Version) error {
 		// Died is the commit that removed the version, or zero if it outlives the range.
 		if v.Died.End == 0 {
 			return nil
@@ -153,10 +155,10 @@ func (s *keySearch) scan(ctx context.Context, e *epoch, at pg.LSN, whole bool, f
 	if err != nil {
 		return err
 	}
-	// e.size is the number of blocks at the end of the epoch.
-	truncated := pageread.BlockRange(e.size, size) // by VACUUM
-	blocks := slices.Concat(pageread.Below(e.changed, min(size, e.size)), truncated)
-	if whole || !e.lasts() {
+	// e.finalBlockCount is the number of blocks at the end of the epoch.
+	truncated := pageread.BlockRange(e.finalBlockCount, size) // by VACUUM
+	blocks := slices.Concat(pageread.Below(e.changedBlocks, min(size, e.finalBlockCount)), truncated)
+	if whole || !e.spansTimeline() {
 		blocks = pageread.BlockRange(0, size)
 	}
 	return m.EachTuple(ctx, e.relation.File, blocks, func(tid heap.TID, t heap.Tuple) error {
@@ -171,7 +173,7 @@ func (s *keySearch) scan(ctx context.Context, e *epoch, at pg.LSN, whole bool, f
 }
 
 func (s *keySearch) holderOf(ctx context.Context, v version) (holder, error) {
-	key, err := v.identity(ctx, s.bitwise)
+	key, err := v.identity(ctx, s.bitwiseColumns)
 	return holder{key: key, until: v.at, tupleAt: tupleAt{v.epoch, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}}}, err
 }
 

@@ -29,7 +29,7 @@ const (
 	RowDeleted          // also by TRUNCATE or DROP
 	RowLost             // it moved to another partition, or its table was rebuilt in a way that cannot be followed
 	RowRenumbered       // it was deleted, and a later rewrite has given the keys of its table another meaning
-	RowNotRestored      // it was deleted, and has not been found among the rows that an undo inserted; see Tracer.Accounted
+	RowNotRestored      // it was deleted, and has not been found among the rows that an undo inserted; see Tracer.UndoInsertsExplained
 )
 
 // Trace is a tuple, which Tracer.Follow advances to the last version of its row.
@@ -37,29 +37,29 @@ type Trace struct {
 	TID  heap.TID
 	Xmin pg.TransactionID
 	At   pg.LSN // the end of the commit that wrote the tuple, or a later LSN at which it is visible
-	// AnyReturn continues the trace of a deleted row in any later insertion with its key and equal values. Without it,
+	// FollowReinsert continues the trace of a deleted row in any later insertion with its key and equal values. Without it,
 	// that holds only for the lives of selected changes, and other rows return only through an undo. See acceptsEqual.
-	AnyReturn bool
-	// KeylessReturn does the same in a table without a key. An equal row may only be a duplicate there, so this is for rows
+	FollowReinsert bool
+	// FollowKeylessReinsert does the same in a table without a key. An equal row may only be a duplicate there, so this is for rows
 	// whose return is a conflict, and whose absence is none.
-	KeylessReturn bool
+	FollowKeylessReinsert bool
 
 	Fate Fate
-	// Resumed says that after the row was deleted, a selected transaction inserted it again, or renumbered its table and
+	// MayContinueAsInsert says that after the row was deleted, a selected transaction inserted it again, or renumbered its table and
 	// so may have. What follows is then among the selected changes, as the life of an inserted row.
-	Resumed bool
+	MayContinueAsInsert bool
 	// Events are appended to. Their columns are those of the traced table, where a dropped one stands for its successor.
 	Events []rowlife.Event
 
 	onVisit func(Visit) // unless nil, it sees each write
 
-	key   uint64  // the row's identity before its key first changed; 0 until then
-	last  version // the tuple at which t_ctid ended
-	first tupleAt // the version with which the row was first deleted
+	originalKey  uint64  // the row's identity before its key first changed; 0 until then
+	last         version // the tuple at which t_ctid ended
+	firstDeleted tupleAt // the version with which the row was first deleted
 
-	departure rowlife.Passage // by which the row last disappeared
-	unproven  bool            // it has returned with stored values that are not known to be equal
-	restated  bool            // others have deleted a selected version and inserted it again, and the row still exists
+	departure          rowlife.Passage // by which the row last disappeared
+	returnUnproven     bool            // it has returned with stored values that are not known to be equal
+	reinsertedByOthers bool            // others have deleted a selected version and inserted it again, and the row still exists
 }
 
 // tupleAt names a tuple in a table's timeline.
@@ -77,21 +77,21 @@ type Tracer struct {
 	// Selected, unless nil, are the transactions whose changes the traces continue. See Lives.
 	Selected  *rowchange.Set
 	TrustKeys bool // the user vouches that a key means the same row before and after a rebuild
-	// Paired are the partition trees in which the caller has found all rows that the selected transactions inserted again.
-	Paired []pg.Oid
+	// PairedTrees are the partition trees in which the caller has found all rows that the selected transactions inserted again.
+	PairedTrees []pg.Oid
 	// DatabaseAt, unless nil, returns the database that stands for another at an LSN.
 	DatabaseAt func(pg.Oid, pg.LSN) pg.Oid
 
 	onUpdate func(commit mvcc.Commit, old, next version) error // unless nil, it sees each update of a traced row
 
-	since       *pg.LSN                 // the first write of any transaction that commits after From; nil until it is needed
-	insertions  *insertions             // the files into which rows were inserted; nil until it is needed
-	wider       map[*undomark.Mark]bool // whether an undo names transactions that are not selected
-	definitions pgcatalog.Source
-	catalogs    map[catalogAt]pageread.Catalog
-	tree        pg.Oid // the partition tree that timelines and accounts are of
-	timelines   map[*rowchange.Table]epochs
-	accounts    map[*undomark.Mark]*account
+	firstWrite      *pg.LSN                 // the first write of any transaction that commits after From; nil until it is needed
+	insertions      *insertions             // the files into which rows were inserted; nil until it is needed
+	namesUnselected map[*undomark.Mark]bool // whether an undo names transactions that are not selected
+	definitions     pgcatalog.Source
+	catalogs        map[catalogAt]pageread.Catalog
+	tree            pg.Oid // the partition tree that timelines and accounts are of
+	timelines       map[*rowchange.Table]epochs
+	accounts        map[*undomark.Mark]*account
 }
 
 func (t *Tracer) selects(xid pg.TransactionID) bool {
@@ -182,11 +182,11 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 	e.XID = commit.XID
 	e.At = commit.Start
 	// The selected changes from here on are those of another trace, and only one of the two can write the row.
-	e.Doubtful = e.Doubtful || (e.Kind == rowlife.Update && tracer.selects(commit.XID))
+	e.IdentityUnknown = e.IdentityUnknown || (e.Kind == rowlife.Update && tracer.selects(commit.XID))
 	r.visit(e, old)
 	r.visit(e, next)
 	if e.Undo != nil && next.epoch != nil {
-		if e.After, err = next.hashes(ctx); err != nil {
+		if e.NewHashes, err = next.hashes(ctx); err != nil {
 			return err
 		}
 	}
@@ -195,7 +195,7 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 		return nil
 	}
 	if (e.Undo != nil || len(e.UndoneBy) > 0) && old.epoch != nil {
-		if e.Before, err = old.hashes(ctx); err != nil {
+		if e.OldHashes, err = old.hashes(ctx); err != nil {
 			return err
 		}
 	}
@@ -203,21 +203,21 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 	return nil
 }
 
-// end records that a commit removed the last version. The departure is Doubtful if the row may live on elsewhere.
-func (r *Trace) end(ctx context.Context, commit mvcc.Commit, departure rowlife.Passage) error {
+// recordRemoval records that a commit removed the last version. The departure is Doubtful if the row may live on elsewhere.
+func (r *Trace) recordRemoval(ctx context.Context, commit mvcc.Commit, departure rowlife.Passage) error {
 	r.departure = departure
-	r.restated = false
+	r.reinsertedByOthers = false
 	r.Fate = RowDeleted
 	if departure.Doubtful() {
 		r.Fate = RowLost
 	}
 	r.At = commit.End
 	r.last.at = commit.Start
-	r.first = cmp.Or(r.first, r.position())
-	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, Doubtful: departure.Doubtful()}, r.last, version{})
+	r.firstDeleted = cmp.Or(r.firstDeleted, r.lastTuple())
+	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, IdentityUnknown: departure.Doubtful()}, r.last, version{})
 }
 
-func (r *Trace) position() tupleAt {
+func (r *Trace) lastTuple() tupleAt {
 	return tupleAt{r.last.epoch, pageread.TupleID{TID: r.TID, Xmin: r.Xmin}}
 }
 
@@ -230,17 +230,17 @@ func (r *Trace) move(ctx context.Context, old, next version) ([]int, error) {
 	}
 	r.TID, r.Xmin, r.At = next.TID, next.Xmin(), next.at
 	r.Fate = RowExists
-	key := old.identifying(next.epoch)
-	if r.key == 0 && slices.ContainsFunc(columns, func(i int) bool { return slices.Contains(key, i) }) {
-		if r.key, err = old.identity(ctx, key); err != nil {
+	key := old.identifyingColumns(next.epoch)
+	if r.originalKey == 0 && slices.ContainsFunc(columns, func(i int) bool { return slices.Contains(key, i) }) {
+		if r.originalKey, err = old.identity(ctx, key); err != nil {
 			return nil, err
 		}
 	}
-	if r.key == 0 {
+	if r.originalKey == 0 {
 		return columns, nil
 	}
 	now, err := next.identity(ctx, key)
-	if now != r.key {
+	if now != r.originalKey {
 		r.Fate = RowRekeyed
 	}
 	return columns, err
@@ -248,5 +248,5 @@ func (r *Trace) move(ctx context.Context, old, next version) ([]int, error) {
 
 // KeepsKey reports whether the row is known to exist under the key with which its trace began.
 func (r *Trace) KeepsKey(table *rowchange.Table) bool {
-	return r.Fate == RowExists && (len(r.Events) == 0 || !rowlife.Doubtful(r.Events, len(table.Columns)))
+	return r.Fate == RowExists && (len(r.Events) == 0 || !rowlife.HasUnknownLink(r.Events, len(table.Columns)))
 }

@@ -38,18 +38,18 @@ func (t *Tracer) accountOf(undo *undomark.Mark) *account {
 	return t.accounts[undo]
 }
 
-// explain records that an undo inserted a version, or moved it to another partition. undo may be nil. Only the tracer
+// countAsInsertedBy records that an undo inserted a version, or moved it to another partition. undo may be nil. Only the tracer
 // of Lives, which has Selected, keeps accounts.
-func (v version) explain(undo *undomark.Mark) {
+func (v version) countAsInsertedBy(undo *undomark.Mark) {
 	if undo != nil && v.tracer.Selected != nil {
 		id := fileTuple{v.relation.File.Rel, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}}
 		v.tracer.accountOf(undo).explained[id] = struct{}{}
 	}
 }
 
-// Accounted follows the last call of Lives for a partition tree. It reports whether the rows with the fate RowNotRestored
+// UndoInsertsExplained follows the last call of Lives for a partition tree. It reports whether the rows with the fate RowNotRestored
 // are known to be absent.
-func (t *Tracer) Accounted() bool {
+func (t *Tracer) UndoInsertsExplained() bool {
 	for _, a := range t.accounts {
 		if a.inserted != nil && *a.inserted > int64(len(a.explained)) {
 			return false
@@ -59,7 +59,7 @@ func (t *Tracer) Accounted() bool {
 }
 
 // doubtAbsence takes the finished trace of a row that the selected transactions deleted. If the row has not been found,
-// although an undo of its deletion inserted rows, it becomes RowNotRestored, and Accounted decides later.
+// although an undo of its deletion inserted rows, it becomes RowNotRestored, and UndoInsertsExplained decides later.
 //
 // A wider undo, which also names other transactions, inserts rows that have no trace, and may restore this one under an
 // earlier key. The row then also gets a doubtful event.
@@ -84,8 +84,8 @@ func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 			continue
 		}
 		r.Fate = RowNotRestored
-		if t.wider[undo] {
-			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: undo.XID, At: undo.Start, Doubtful: true})
+		if t.namesUnselected[undo] {
+			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: undo.XID, At: undo.Start, IdentityUnknown: true})
 		}
 	}
 	return nil

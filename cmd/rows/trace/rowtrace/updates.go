@@ -54,22 +54,22 @@ func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace,
 		return nil, err
 	}
 	// Reading the blocks of a few rows is cheaper than listing those that a long history changed.
-	e.traced += len(traces)
-	if e.traced > min(int(e.size), int((e.Until-e.After)/pg.BlockSize)) {
-		if err := e.listChanged(ctx); err != nil {
+	e.tracedRows += len(traces)
+	if e.tracedRows > min(int(e.finalBlockCount), int((e.Until-e.After)/pg.BlockSize)) {
+		if err := e.listChangedBlocks(ctx); err != nil {
 			return nil, err
 		}
 	}
 	final := e.Until == e.tracer.Until.LSN
-	// e.changed is nil until it has been listed. Until then, any block may have changed.
+	// e.changedBlocks is nil until it has been listed. Until then, any block may have changed.
 	var doubtful []*Trace
 	var tids []heap.TID
 	for _, r := range traces {
 		r.last = version{epoch: e}
-		_, changed := slices.BinarySearch(e.changed, r.TID.Block)
-		if r.TID.Block >= e.size {
+		_, changed := slices.BinarySearch(e.changedBlocks, r.TID.Block)
+		if r.TID.Block >= e.finalBlockCount {
 			open = append(open, r)
-		} else if changed || e.changed == nil || !final {
+		} else if changed || e.changedBlocks == nil || !final {
 			doubtful = append(doubtful, r)
 			tids = append(tids, r.TID)
 		}
@@ -131,9 +131,9 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 		departure := rowlife.Removed
 		if pageread.MovedAway(v.Tuple.Tuple) {
 			departure = rowlife.Renumbered // it lives on in another partition, under any key
-			t.last.explain(e.tracer.Undos.Label(v.Died).Undo)
+			t.last.countAsInsertedBy(e.tracer.Undos.Label(v.Died).Undo)
 		}
-		if err := t.end(ctx, v.Died, departure); err != nil {
+		if err := t.recordRemoval(ctx, v.Died, departure); err != nil {
 			return err
 		}
 	}
@@ -149,7 +149,7 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 		return err
 	}
 	// restated says that others have deleted a selected version of the row and inserted it again.
-	if r.restated && old.tracer.selects(commit.XID) { // that begins another life, and this one is in conflict already
+	if r.reinsertedByOthers && old.tracer.selects(commit.XID) { // that begins another life, and this one is in conflict already
 		return nil
 	}
 	event := rowlife.Event{Kind: rowlife.Update, Changed: columns}
@@ -162,12 +162,12 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 		return err
 	}
 	if restIsEqual {
-		event.Restates = len(columns) == 0
-		event.Updates = [][]int{columns}
+		event.HasNoOpUpdate = len(columns) == 0
+		event.ChangedPerUpdate = [][]int{columns}
 	}
 	// An undo renews a row that is back by such an update. If that undo is selected, it has nothing to revert in the row.
-	// AnyReturn is set by callers that follow a deleted row into any insertion with its key and equal values.
-	if event.Restates && r.AnyReturn && old.tracer.selects(commit.XID) {
+	// FollowReinsert is set by callers that follow a deleted row into any insertion with its key and equal values.
+	if event.HasNoOpUpdate && r.FollowReinsert && old.tracer.selects(commit.XID) {
 		return nil
 	}
 	if observe := old.tracer.onUpdate; observe != nil {

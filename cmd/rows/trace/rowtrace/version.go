@@ -71,8 +71,8 @@ func (e *epoch) comparable(other *epoch, column int) bool {
 	return a != nil && b != nil && a.Comparable(b)
 }
 
-// common returns the comparable columns that the selected transactions neither added nor dropped.
-func (e *epoch) common(other *epoch) (columns []int) {
+// commonColumns returns the comparable columns that the selected transactions neither added nor dropped.
+func (e *epoch) commonColumns(other *epoch) (columns []int) {
 	for i, c := range e.table.Columns {
 		if e.comparable(other, i) && !c.Added && !c.Dropped {
 			columns = append(columns, i)
@@ -87,12 +87,12 @@ func (e *epoch) sharesKey(other *epoch) bool {
 	return len(e.table.Key) > 0 && !slices.ContainsFunc(e.table.Key, missing)
 }
 
-// identifying returns the columns by which a row of one epoch is looked up in another.
-func (e *epoch) identifying(other *epoch) []int {
+// identifyingColumns returns the columns by which a row of one epoch is looked up in another.
+func (e *epoch) identifyingColumns(other *epoch) []int {
 	if e.sharesKey(other) {
 		return e.table.Key
 	}
-	return slices.DeleteFunc(e.common(other), e.generated)
+	return slices.DeleteFunc(e.commonColumns(other), e.generated)
 }
 
 func (e *epoch) generated(column int) bool { return e.table.Columns[column].Generated }

@@ -14,9 +14,9 @@ import (
 
 // Visit is one write of a traced row.
 type Visit struct {
-	XID      pg.TransactionID
-	Doubtful bool   // from here on, the row cannot be told from others
-	Table    pg.Oid // the table or partition that has Tuple
+	XID             pg.TransactionID
+	IdentityUnknown bool   // from here on, the row cannot be told from others
+	Table           pg.Oid // the table or partition that has Tuple
 	// Tuple is a version that the write removed or added. An update makes a visit for each.
 	Tuple pageread.TupleID
 }
@@ -29,7 +29,7 @@ func (t *Tracer) Visits(ctx context.Context, set *rowchange.Set, changes []rowch
 	for i := range changes {
 		c := &changes[i]
 		// A trace begins at To, the version that the first step left. After a deletion it begins as absent, with the
-		// deleted version, and AnyReturn continues it in any insertion of that key with equal values.
+		// deleted version, and FollowReinsert continues it in any insertion of that key with equal values.
 		first := c.Steps[0]
 		table := first.To.Table
 		r := &Trace{TID: first.To.TID, Xmin: first.To.Xmin, At: first.To.At}
@@ -41,7 +41,7 @@ func (t *Tracer) Visits(ctx context.Context, set *rowchange.Set, changes []rowch
 			table = c.Last.Table
 			r = &Trace{At: set.Of(c.XID).End, Fate: RowDeleted, Events: []rowlife.Event{{Kind: rowlife.Delete}}, last: *last}
 		}
-		r.AnyReturn = true
+		r.FollowReinsert = true
 		r.onVisit = func(v Visit) { fn(c, v) }
 		byTable[table] = append(byTable[table], r)
 	}
@@ -56,6 +56,6 @@ func (t *Tracer) Visits(ctx context.Context, set *rowchange.Set, changes []rowch
 // visit passes on one side of an event, unless the row was absent on that side.
 func (r *Trace) visit(e rowlife.Event, v version) {
 	if r.onVisit != nil && v.epoch != nil {
-		r.onVisit(Visit{e.XID, e.Doubtful, v.relation.Oid, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}})
+		r.onVisit(Visit{e.XID, e.IdentityUnknown, v.relation.Oid, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}})
 	}
 }

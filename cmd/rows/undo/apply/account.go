@@ -135,7 +135,7 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 			s.program.goneSince++
 		}
 		written := s.mask(func(c column) bool { return element(state.Written, c.old) || element(state.Written, c.new) })
-		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.Same, state.Deleted, state.Restated)
+		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.KeepsKey, state.Deleted, state.StoredAgain)
 	}
 	// A row that has been deleted does not need its dropped columns.
 	unfilled := s.mask(func(c column) bool { return !c.filled })

@@ -116,7 +116,7 @@ func (p *Program) withdrawForeignKeys() (sql string) {
 }
 
 // replaces reports whether the step's updates at one end of a foreign key include rows that were absent for a time.
-func (s *step) replaces(d side) bool { return d.foreign && len(s.Returned) > 0 }
+func (s *step) replaces(d side) bool { return d.foreign && len(s.ReinsertedRows) > 0 }
 
 // rejectAdopted makes conflicts of the rows that referred to a row which does not get its key back. Whichever row has
 // the key now is another one. That also disqualifies a row that seemed to have returned.

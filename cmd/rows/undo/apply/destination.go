@@ -61,8 +61,8 @@ func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error 
 // those that were deleted since.
 func (p *Program) requireLaterHistory() string {
 	fills := func(s *step) bool { return slices.ContainsFunc(s.now.columns, func(c column) bool { return c.filled }) }
-	// Priors are the earlier undos of these transactions.
-	if len(p.plan.Priors) == 0 && !slices.ContainsFunc(p.steps, fills) {
+	// EarlierUndos are the earlier undos of these transactions.
+	if len(p.plan.EarlierUndos) == 0 && !slices.ContainsFunc(p.steps, fills) {
 		return ""
 	}
 	return p.plan.Guard.RequireHistoryUntil(p.plan.Outline.Now.LSN)

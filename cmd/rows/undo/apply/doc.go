@@ -49,7 +49,7 @@
 // touched if an update of the transactions changed it, and carried if planned rows have its value after the undo.
 // column.slot is the suffix of its fields in the temporary tables.
 // A column is restored if the program adds it or gives it its old type back. column.missing is the value that existing
-// rows got when it was added. Batch.Returned lists the updated rows that were deleted and inserted again on the way.
+// rows got when it was added. Batch.ReinsertedRows lists the updated rows that were deleted and inserted again on the way.
 //
 // A constraint is checked by joining subqueries that return the keys of a side as k0, k1 and so on (keys.go). current
 // has the keys in the table, and before and after have those of the planned rows. A former foreign key is one that

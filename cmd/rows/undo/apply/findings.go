@@ -59,7 +59,7 @@ func (p *Program) readJudgedRows(db database, r *report.Report) error {
 func conflictOf(code reasonCode) blocking.Conflict {
 	switch code {
 	case "":
-		return blocking.None
+		return blocking.NoConflict
 	case codeUpdated:
 		return blocking.Updated
 	// codeReplaced is for a deleted row whose key went to an inserted one, which others have deleted since.
@@ -84,18 +84,18 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 	// SelectsAll says that neither --table nor --where leaves out rows of a table. Undone has the transactions that an
 	// earlier undo claims to have reverted whole.
 	f := &blocking.Findings{
-		Rows:       map[rowchange.RowID]blocking.Verdict{},
-		SelectsAll: func(t *rowchange.Table) bool { return p.where == "" && p.plan.SelectsTable(t) },
-		Undone:     map[pg.TransactionID]bool{},
-		Restored:   map[pg.TransactionID]bool{},
-		Merge:      p.options.Merge,
+		Rows:               map[rowchange.RowID]blocking.Verdict{},
+		SelectsAll:         func(t *rowchange.Table) bool { return p.where == "" && p.plan.SelectsTable(t) },
+		AlreadyUndone:      map[pg.TransactionID]bool{},
+		HasRestoredObjects: map[pg.TransactionID]bool{},
+		Merge:              p.options.Merge,
 	}
 	for _, t := range outline.Set.Transactions {
-		_, f.Undone[t.XID] = outline.Undos.UndoneBy(t.XID, t.End)
+		_, f.AlreadyUndone[t.XID] = outline.Undos.UndoneBy(t.XID, t.End)
 	}
 	// If any object is restored, each transaction that may have run DDL counts as undone at least in part.
 	for _, t := range outline.Objects.DDL {
-		f.Restored[t.XID] = len(r.Restored) > 0
+		f.HasRestoredObjects[t.XID] = len(r.Restored) > 0
 	}
 	for _, s := range p.steps {
 		ids, err := s.RowIDs()

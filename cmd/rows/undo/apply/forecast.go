@@ -43,7 +43,7 @@ func (p *Program) countConflicts(db database) (*report.Forecast, error) {
 		c := s.columns(func(c column) bool { return c.name == u.Column })[0]
 		constrained := slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) })
 		// c.addBack is set if the user has named the column already. addBackName is empty if it does not qualify.
-		counts := slices.Contains(s.Counting, element(s.Table.Columns, c.old).Name)
+		counts := slices.Contains(s.LikelyCounters, element(s.Table.Columns, c.old).Name)
 		if counts && !c.addBack && !constrained {
 			u.AddBack = s.addBackName(c)
 		}

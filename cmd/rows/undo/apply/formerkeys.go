@@ -94,7 +94,7 @@ func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *plan
 	if p.restores(r) {
 		revived := *k
 		revived.name = r.Name
-		p.revived[r.Dropped] = append(p.revived[r.Dropped], link{&revived, holder, to})
+		p.revived[r.DroppedLabel] = append(p.revived[r.DroppedLabel], link{&revived, holder, to})
 	}
 	if from.Rows > 0 && !from.hasForeignKey(k.child, to.now.oid) {
 		k.unenforced = k.parent
@@ -160,7 +160,7 @@ func (s *step) refersElsewhere(r *plan.Reference) bool {
 // restores reports whether the program restores a foreign key that the transactions dropped from a surviving table.
 func (p *Program) restores(r *plan.Reference) bool {
 	// r.Dropped is the label of such a foreign key, and empty for any other.
-	return slices.Contains(p.schedule.Restored, r.Dropped)
+	return slices.Contains(p.schedule.Restored, r.DroppedLabel)
 }
 
 // stepOrEmpty returns s, or if that is nil, a step without rows that describes a table.
@@ -246,6 +246,6 @@ func (all steps) findAbandoned(s *step) {
 		created := slices.ContainsFunc(s.program.plan.Outline.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && o.OID == child })
 		// PairedReload is nil unless the table was reloaded in that way. Masked has the tables of the third case.
 		k.abandoned = slices.ContainsFunc(all, func(o *step) bool { return o.role != roleTarget && o.removesKeys(k.child) }) ||
-			(created && s.program.plan.PairedReload(child) == nil) || s.program.plan.Masked[child]
+			(created && s.program.plan.PairedReload(child) == nil) || s.program.plan.XminHidesWriters[child]
 	}
 }

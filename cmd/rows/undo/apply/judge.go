@@ -29,7 +29,7 @@ func (s *step) markReturned() (sql string) {
 		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), opaque(back)))
 	} else if s.succeeds() {
 		pairs = s.pairEqual(wanted, column.stable, field("s.old"))
-	} else if s.program.plan.Narrowed() && len(s.columns(s.referenced)) > 0 {
+	} else if s.program.plan.HasTableFilter() && len(s.columns(s.referenced)) > 0 {
 		pairs = s.pairEqual(wanted+" AND NOT s.selected", column.stable, field("s.old"))
 	}
 	if pairs != "" {
@@ -46,11 +46,11 @@ func (s *step) markReturned() (sql string) {
 // a batch any deleted row may live on as any inserted one, so undoing only some could lose or duplicate rows.
 func (s *step) rejectCoupled() string {
 	// Vanished counts the rows that are not staged, and that others wrote. Any such row leaves the plan incomplete.
-	if !s.Coupled || s.Actions[plan.Delete]+s.Vanished == 0 {
+	if !s.HasUntracedKeyChanges || s.Actions[plan.Delete]+s.VanishedInserts == 0 {
 		return ""
 	}
 	return fmt.Sprintf("IF (SELECT pg_catalog.count(*) FROM %s WHERE action IN ('i', 'd')) < %d THEN\n%sEND IF;\n",
-		s.planned, s.Actions[plan.Insert]+s.Actions[plan.Delete]+s.Vanished, s.reject(coupledReason, selectUnblamed+s.planned+" c WHERE action IN ('i', 'd', 'k')"))
+		s.planned, s.Actions[plan.Insert]+s.Actions[plan.Delete]+s.VanishedInserts, s.reject(coupledReason, selectUnblamed+s.planned+" c WHERE action IN ('i', 'd', 'k')"))
 }
 
 // rejectReplacements keeps a row that took the key of one which cannot return. Applications also update rows by deleting

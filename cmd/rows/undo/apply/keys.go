@@ -173,16 +173,16 @@ func (s *step) stagedKeys(d side, v version, condition string) string {
 }
 
 // lostKey tests whether the transactions deleted staged row s or changed its key. All columns of a deleted row count as
-// changed. Batch.Returned adds the updates whose rows were deleted and inserted again on the way.
+// changed. Batch.ReinsertedRows adds the updates whose rows were deleted and inserted again on the way.
 func (s *step) lostKey(d side) string {
-	return anyOf(append(each(s.columns(d.covers), changed), s.Returned.Has("s.n"))...)
+	return anyOf(append(each(s.columns(d.covers), changed), s.ReinsertedRows.Has("s.n"))...)
 }
 
 // repoints tests whether a row of the plan gets its old key back: a column of the key is reverted, the row was deleted
 // (returnsWhole), or it was deleted and inserted again on the way (Returned).
 func (s *step) repoints(d side) string {
 	reverts := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), field("revert"))
-	return anyOf(append(reverts, returnsWhole, s.Returned.Has("n"))...)
+	return anyOf(append(reverts, returnsWhole, s.ReinsertedRows.Has("n"))...)
 }
 
 // repointed is a subquery for the keys that planned rows get back.

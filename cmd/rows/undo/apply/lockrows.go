@@ -34,7 +34,7 @@ func (s *step) lockRows(create string) string {
 		return create + ";\n"
 	}
 	mode := "FOR NO KEY UPDATE"
-	if s.Has(plan.Delete) || len(s.Returned) > 0 {
+	if s.Has(plan.Delete) || len(s.ReinsertedRows) > 0 {
 		mode = "FOR UPDATE" // keeps new children out
 	}
 	locking := create + " " + mode + " OF t NOWAIT;\n"

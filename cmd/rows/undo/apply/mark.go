@@ -49,7 +49,7 @@ const (
 // Without a mark, they fail if the undo relies on later changes (reliance.go). It does if it leaves something unwritten
 // because of them, such as a deleted row that is back. Only the mark tells that to an undo of those changes.
 func (p *Program) mark(whole string) string {
-	if p.plan.Unreverted { // an earlier merge left columns as they were, and so does this undo
+	if p.plan.LeavesColumnsUnreverted { // an earlier merge left columns as they were, and so does this undo
 		whole = "false"
 	}
 	emit, ok := undomark.Emit(p.plan.Outline.XIDs(), p.plan.Scope, whole)

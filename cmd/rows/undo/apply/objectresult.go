@@ -30,7 +30,7 @@ func (p *Program) reportObjects(r *report.Report) {
 	r.Notes = append(r.Notes, p.schedule.Notes...)
 	altered := slices.Clone(p.plan.Outline.Objects.Altered)
 	for _, t := range p.retyped {
-		r.Restored = append(r.Restored, fmt.Sprintf("type %s of %s", t.Column.OldType, p.plan.Restoration.Now[t.ID].Label))
+		r.Restored = append(r.Restored, fmt.Sprintf("type %s of %s", t.Column.OldType, p.plan.Restoration.CurrentObjects[t.ID].Label))
 		altered = slices.DeleteFunc(altered, func(a *objects.Object) bool { return a.ID == t.ID })
 	}
 
@@ -52,7 +52,7 @@ func (p *Program) reportObjects(r *report.Report) {
 	for _, d := range p.plan.Outline.Objects.Revertible(p.plan.Options.EmptyNewTables) {
 		// Obstacle says why it cannot be reverted. StandsIn says that the new definition is still there at the
 		// history's end.
-		if !p.plan.Options.RevertDefinitions && d.Obstacle == "" && d.StandsIn(p.plan.Restoration.Now) {
+		if !p.plan.Options.RevertDefinitions && d.Obstacle == "" && d.StandsIn(p.plan.Restoration.CurrentObjects) {
 			r.Redefined = append(r.Redefined, d.Label())
 		} else if slices.Contains(r.Restored, d.Label()) && d.New.Kind != "table" && d.Old.Label == d.New.Label && d.Old.Owner == d.New.Owner {
 			delete(kept, d.New.Label)
@@ -87,7 +87,7 @@ func (p *Program) removableRows() (rows int64) {
 		if t.Kept == 0 || t.Records != migration.NoRecords || table.Materialized {
 			continue
 		}
-		if p.plan.Restoration.Now[objects.ID{Class: objects.Relations, OID: table.OID}] == nil {
+		if p.plan.Restoration.CurrentObjects[objects.ID{Class: objects.Relations, OID: table.OID}] == nil {
 			return 0
 		}
 		rows += t.Kept

@@ -91,7 +91,7 @@ func (p *Program) irrecoverable() (list []report.LeftOut) {
 	for _, object := range slices.Sorted(maps.Keys(p.schedule.Irrecoverable)) {
 		list = append(list, report.LeftOut{Object: object, Reason: p.schedule.Irrecoverable[object]})
 	}
-	return slices.Concat(list, p.plan.Restoration.Large.Lost, p.plan.Restoration.Diverged, p.plan.Restoration.Incomplete)
+	return slices.Concat(list, p.plan.Restoration.Large.Lost, p.plan.Restoration.DivergedOnSubscribers, p.plan.Restoration.IncompleteColumns)
 }
 
 // restoredAll is a condition that holds after the statements of prepareObjects, unless one of them failed.

@@ -32,7 +32,7 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 		encoding:   conn.ParameterStatus("server_encoding"),
 		pasts:      plan.NewPasts(from.Outline),
 		references: from.References,
-		atStart:    (*snapshot)(from.AtStart),
+		atStart:    (*snapshot)(from.StartSnapshot),
 		stale:      options.Stale,
 		batches:    slices.Clone(from.Batches),
 		notes:      slices.Clone(from.Notes),
@@ -129,7 +129,7 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 		found = append(found, t)
 	}
 	// A materialized view to refresh is locked under its present name, if it still exists.
-	for _, b := range p.plan.Refreshed {
+	for _, b := range p.plan.ViewsToRefresh {
 		names, err := session.Query(db.ctx, db.conn, "SELECT oid::regclass FROM pg_class WHERE oid = $1::oid", formatOID(b.Table.OID))
 		if err != nil {
 			return nil, err

@@ -98,7 +98,7 @@ func (p *Program) setUp() (unlocked, locked string) {
 	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, (*step).relabel) + sqlscript.UseDatabasePath
 	rows += p.steps.join(roleParent, func(s *step) string {
 		sql := s.adoptRewrite() + s.convert()
-		if p.where != "" && s.Selected > 0 {
+		if p.where != "" && s.SelectedRows > 0 {
 			sql += s.filter(p.where)
 		}
 		return s.index(s.staged, "n") + sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
@@ -143,7 +143,7 @@ func (p *Program) write() string {
 		if s.role == roleTarget {
 			tables = append(tables, sequences.Table{Name: s.now.name, Rows: s.restoredValues()})
 		}
-		if p.plan.Narrowed() {
+		if p.plan.HasTableFilter() {
 			whole = append(whole, notExists(s.staged, "NOT selected"))
 		}
 	}

@@ -19,7 +19,7 @@ import (
 // today's columns, and leaves out the values and rows that no statement needs.
 //
 // Each column of a row has marks. MarkDiffers says that it has an old value to get back, MarkWritten that another
-// transaction wrote it, and MarkStuck that a change of it cannot be reverted. column.missing is a column's initial
+// transaction wrote it, and MarkUnrevertible that a change of it cannot be reverted. column.missing is a column's initial
 // value: the one that existing rows got when it was added.
 
 // stagedRows returns the batch as COPY text, arranged by the destination's columns. Of an update it has only the columns
@@ -87,7 +87,7 @@ func (p *projection) project() (needed bool) {
 			}
 			mark |= plan.MarkDiffers
 			if mark&plan.MarkWritten != 0 {
-				mark |= plan.MarkStuck
+				mark |= plan.MarkUnrevertible
 			}
 		case action == plan.Update && c.filled:
 			if c.new < 0 {
@@ -104,8 +104,8 @@ func (p *projection) project() (needed bool) {
 		if action == plan.Update && mark&plan.MarkDiffers == 0 && !p.always[i] {
 			after = nil
 		}
-		if mark&(plan.MarkDiffers|plan.MarkStuck) != 0 {
-			needed = needed || (p.role == roleTarget && !c.generated) || (p.role == roleParent && (p.parentKey[i] || len(p.Returned) > 0))
+		if mark&(plan.MarkDiffers|plan.MarkUnrevertible) != 0 {
+			needed = needed || (p.role == roleTarget && !c.generated) || (p.role == roleParent && (p.parentKey[i] || len(p.ReinsertedRows) > 0))
 		}
 		p.olds[i], p.news[i], p.marks[i] = before, after, mark
 	}
@@ -131,7 +131,7 @@ func (p *projection) refusal() []byte {
 	}
 	switch state := p.row.State; {
 	// That the row was not found among an earlier undo's inserts proves its absence only if the batch is Accounted.
-	case p.row.Fate == rowtrace.RowNotRestored && !p.Accounted:
+	case p.row.Fate == rowtrace.RowNotRestored && !p.UndoInsertsExplained:
 		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
 	case state == rowlife.Pending:
 		return p.doubt()
@@ -140,7 +140,7 @@ func (p *projection) refusal() []byte {
 		return misfitReason("a later rewrite has changed the keys of the table").text()
 	case state == rowlife.Unidentified:
 		return unidentifiedReason.text()
-	case state == rowlife.Restated:
+	case state == rowlife.StoredAgain:
 		return restatedReason.text()
 	case state == rowlife.ReliedOn:
 		return reliedOnReason.text()
@@ -168,7 +168,7 @@ func (p *projection) appendLine(line []byte) []byte {
 		place = fmt.Appendf(nil, "(%d,%d)", p.row.TID.Block, p.row.TID.Item)
 	}
 	line = appendField(appendField(line, place), p.refusal())
-	for _, bit := range [...]byte{plan.MarkDiffers, plan.MarkWritten, plan.MarkStuck} {
+	for _, bit := range [...]byte{plan.MarkDiffers, plan.MarkWritten, plan.MarkUnrevertible} {
 		line = append(line, '\t')
 		if bit != plan.MarkDiffers && !slices.ContainsFunc(p.marks, func(mark byte) bool { return mark&bit != 0 }) {
 			line = append(line, `\N`...)

@@ -33,7 +33,7 @@ type Rebuild struct {
 
 // NewRebuild refuses a plan that loses contents, unless Options.SkipConflicts is set.
 func NewRebuild(from *plan.Rebuild, options Options) (*Rebuild, error) {
-	d := from.Outline.Dropped
+	d := from.Outline.DroppedDatabase
 	b := &Rebuild{plan: from, options: options, report: report.New(d.Name, len(from.Outline.Set.Transactions))}
 	// Rebuilt says that an earlier undo has built the database, so that nothing remains to be done.
 	if d.Rebuilt {
@@ -54,7 +54,7 @@ func NewRebuild(from *plan.Rebuild, options Options) (*Rebuild, error) {
 
 // Rehearse builds the database on a clone of the latest position.
 func (b *Rebuild) Rehearse(ctx context.Context) (*report.Report, error) {
-	if b.plan.Outline.Dropped.Rebuilt {
+	if b.plan.Outline.DroppedDatabase.Rebuilt {
 		return b.report, nil
 	}
 	err := b.plan.Outline.Source.Clone(ctx, b.plan.Outline.Now, func(config *pgconn.Config) error { return b.run(ctx, config, false) })
@@ -65,7 +65,7 @@ func (b *Rebuild) Rehearse(ctx context.Context) (*report.Report, error) {
 
 // Apply builds the database on a server. config is that of a superuser in any other database.
 func (b *Rebuild) Apply(ctx context.Context, config *pgconn.Config) (*report.Report, error) {
-	if b.plan.Outline.Dropped.Rebuilt {
+	if b.plan.Outline.DroppedDatabase.Rebuilt {
 		return b.report, nil
 	}
 	return b.report, b.run(ctx, config, true)
@@ -109,8 +109,8 @@ func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) e
 		if db.conn.TxStatus() != 'I' {
 			_ = db.exec("ROLLBACK") // if the session is lost, the next step fails too
 		}
-		if removeLeftover(db, b.plan.Outline.Dropped) != nil {
-			err = fmt.Errorf("%w; database %s may remain until the undo runs again", err, b.plan.Outline.Dropped.InterimName())
+		if removeLeftover(db, b.plan.Outline.DroppedDatabase) != nil {
+			err = fmt.Errorf("%w; database %s may remain until the undo runs again", err, b.plan.Outline.DroppedDatabase.InterimName())
 		}
 		// RoleNeeded asks for --settings-of, because computed values depend on settings in which roles differ.
 		if _, ok := errors.AsType[*sqlscript.RoleNeeded](err); ok { // the caller has a better command to offer
@@ -118,7 +118,7 @@ func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) e
 		}
 		return errors.Join(ctx.Err(), b.plan.Outline.RefuseDatabase(err.Error()))
 	}
-	b.report.Restored = append(b.report.Restored, "database "+b.plan.Outline.Dropped.Name)
+	b.report.Restored = append(b.report.Restored, "database "+b.plan.Outline.DroppedDatabase.Name)
 	b.report.UndoXID, err = db.commit()
 	return err
 }
@@ -132,7 +132,7 @@ func (b *Rebuild) begin() string {
 // The role must be a superuser, the name must be free, and the drop must have committed on this server. If the server
 // cannot show that itself and verify is set, the probe, an empty transaction, must arrive in the history.
 func (b *Rebuild) claim(db database, verify bool) error {
-	d := b.plan.Outline.Dropped
+	d := b.plan.Outline.DroppedDatabase
 	// With the database 0, the guard's checks may run in any database.
 	checks := failIf("NOT current_setting('is_superuser')::boolean", "only a superuser can restore a dropped database", "Connect as one.") +
 		b.plan.Guard.SQL(0, "") +
@@ -155,7 +155,7 @@ func (b *Rebuild) claim(db database, verify bool) error {
 // of 0 keeps all but superusers out. The last transaction restores its attributes, grants and name, and is left open for
 // the caller to commit.
 func (b *Rebuild) build(db database, config *pgconn.Config) error {
-	d := b.plan.Outline.Dropped
+	d := b.plan.Outline.DroppedDatabase
 	interim := d.InterimName()
 	if err := removeLeftover(db, d); err != nil {
 		return err

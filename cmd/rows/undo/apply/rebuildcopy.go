@@ -23,12 +23,12 @@ import (
 // fill copies the dropped database from a clone of the last position at which it was intact, and returns the OID of the
 // copy. The copying transaction is marked as a partial undo, so that it is not taken for an accident.
 func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ error) {
-	at := pageapi.Position{Branch: b.plan.Outline.Now.Branch, LSN: b.plan.Outline.Dropped.Drop.Start}
+	at := pageapi.Position{Branch: b.plan.Outline.Now.Branch, LSN: b.plan.Outline.DroppedDatabase.Drop.Start}
 	cluster, err := b.plan.Outline.Catalogs().Cluster(ctx, at.LSN)
 	if err != nil {
 		return "", err
 	}
-	old, err := b.plan.Outline.CatalogOf(ctx, b.plan.Outline.Dropped.OID, at.LSN)
+	old, err := b.plan.Outline.CatalogOf(ctx, b.plan.Outline.DroppedDatabase.OID, at.LSN)
 	if err != nil {
 		return "", err
 	}

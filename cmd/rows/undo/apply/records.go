@@ -105,7 +105,7 @@ func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 			continue
 		}
 		// A user who names the table gets the records despite a mismatch. Otherwise they are conflicts.
-		if p.plan.Narrowed() {
+		if p.plan.HasTableFilter() {
 			r.Notes = append(r.Notes, "the migration records that return do not match the schema while these stay as the rollback left them: "+
 				report.Abridge(rollback.mismatches))
 		} else {

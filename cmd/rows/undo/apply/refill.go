@@ -36,7 +36,7 @@ func (p *Program) restoreProperties(db database) error {
 		case err != nil:
 			return err
 		case present:
-		case p.plan.Narrowed():
+		case p.plan.HasTableFilter():
 			p.omitted = append(p.omitted, report.LeftOut{Object: lost.Label, Reason: report.NotSelected})
 		default:
 			p.after += "IF (" + lost.Present + ") IS NOT TRUE THEN\n" + lost.Statement(p.plan.Database) + ";\nEND IF;\n"

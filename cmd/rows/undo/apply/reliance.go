@@ -26,7 +26,7 @@ const otherUndoHint = `Run "everpage undo" again, with --apply if the table is b
 // relies returns an SQL condition that holds if the program relies on later changes. It follows findConflicts.
 // plan.Unfilled says that a row which lost a column has been deleted since, and so is not filled.
 func (p *Program) relies() string {
-	tests := []string{fmt.Sprint(p.foundGone() || p.plan.Unfilled)}
+	tests := []string{fmt.Sprint(p.foundGone() || p.plan.LeavesColumnsUnfilled)}
 	for _, s := range p.steps {
 		if s.role == roleTarget {
 			tests = append(tests, fmt.Sprint(s.omitsColumn()), "EXISTS (SELECT FROM "+s.planned+" WHERE action = 'k' AND selected)")
@@ -113,11 +113,11 @@ func (p *Program) recordsReliance(r *report.Report) bool {
 	if (!foundBack && !p.foundGone()) || mayRepeat {
 		return false
 	}
-	// Priors are the marks of earlier undos of the transactions, which are Standing unless undone themselves.
+	// EarlierUndos are the marks of earlier undos of the transactions, which are Standing unless undone themselves.
 	// Unreverted says that this undo leaves columns that one of them left too. Scope lists the tables with changes to
 	// revert.
-	whole := r.ConflictCount == 0 && len(r.LeftOut) == 0 && !p.plan.Unreverted
-	return !slices.ContainsFunc(p.plan.Priors, func(m *undomark.Mark) bool {
+	whole := r.ConflictCount == 0 && len(r.LeftOut) == 0 && !p.plan.LeavesColumnsUnreverted
+	return !slices.ContainsFunc(p.plan.EarlierUndos, func(m *undomark.Mark) bool {
 		return m.Standing && (m.Whole || !whole) && m.Includes(p.plan.Outline.XIDs(), p.plan.Scope)
 	})
 }

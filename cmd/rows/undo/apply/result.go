@@ -132,7 +132,7 @@ func (d database) addTotal(r *report.Report, s *step) error {
 		r.Tables = append(r.Tables, total)
 	}
 	r.AlreadyUndone += counts[3]
-	if s.program.plan.Narrowed() {
+	if s.program.plan.HasTableFilter() {
 		unselected, err := d.count(s.staged, "NOT selected")
 		if err != nil {
 			return err

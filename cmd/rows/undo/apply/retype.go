@@ -57,8 +57,8 @@ func (p *Program) restoreTypesOf(db database, b *plan.Batch) (string, error) {
 		t := retypings[name]
 		c := element(now.filter(func(c column) bool { return c.number == int(t.ID.Column) }), 0)
 		altered := slices.ContainsFunc(p.plan.Outline.Objects.Altered, func(a *objects.Object) bool { return a.ID == t.ID })
-		// Restoration.Now has the objects at the history's end. Column.Type is the type after the transactions.
-		stands := p.plan.Restoration.Now[t.ID] != nil && c.typ == t.Column.Type
+		// Restoration.CurrentObjects has the objects at the history's end. Column.Type is the type after the transactions.
+		stands := p.plan.Restoration.CurrentObjects[t.ID] != nil && c.typ == t.Column.Type
 		if !altered || !stands || c.generated {
 			continue
 		}

@@ -40,7 +40,7 @@ func (p *Program) rollbacks() (list []rollback) {
 		// restores.
 		for _, o := range returning.Lasting {
 			if !p.returnsWithType(o) {
-				r.mismatches = append(r.mismatches, restoration.Now[o.ID].Label)
+				r.mismatches = append(r.mismatches, restoration.CurrentObjects[o.ID].Label)
 			}
 		}
 		for _, label := range r.lost {
@@ -66,7 +66,7 @@ func (p *Program) returnsWithType(o *objects.Object) bool {
 
 // rejectMismatchedRecords makes conflicts of the records that would not match the schema, unless they are back already.
 func (p *Program) rejectMismatchedRecords() (sql string) {
-	if p.plan.Narrowed() { // the user has named the table of the records
+	if p.plan.HasTableFilter() { // the user has named the table of the records
 		return ""
 	}
 	for _, r := range p.rollbacks() {
@@ -95,7 +95,7 @@ func (p *Program) requireRecordedObjects() string {
 		}
 	}
 	// Without schedule.Before, there is no table of failures.
-	if len(needed) == 0 || p.schedule.Before == "" || p.plan.Narrowed() {
+	if len(needed) == 0 || p.schedule.Before == "" || p.plan.HasTableFilter() {
 		return ""
 	}
 	return fmt.Sprintf(`FOR everpage_name IN SELECT object || ': ' || reason FROM %s, unnest(ARRAY[%s]) label

@@ -42,8 +42,8 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*report.Repor
 	}
 
 	// An interrupted Rebuild may have left its unfinished database behind.
-	if p.plan.Outline.Dropped != nil {
-		if err := removeLeftover(database{ctx, conn}, p.plan.Outline.Dropped); err != nil {
+	if p.plan.Outline.DroppedDatabase != nil {
+		if err := removeLeftover(database{ctx, conn}, p.plan.Outline.DroppedDatabase); err != nil {
 			return nil, err
 		}
 	}

@@ -54,7 +54,7 @@ func (p *Program) findReadingViews(db database) (views []readingView, _ error) {
 		}
 	}
 	// Refreshed has the views that the undo refreshes. Listing them here also keeps them out of the result.
-	for _, b := range p.plan.Refreshed {
+	for _, b := range p.plan.ViewsToRefresh {
 		written = append(written, formatOID(b.Table.OID))
 	}
 	for _, d := range p.plan.Outline.Objects.Redefined {

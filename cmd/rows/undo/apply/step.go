@@ -55,7 +55,7 @@ func (p *Program) newStep(id int, b *plan.Batch, found, now *table) *step {
 	s := &step{Batch: b, program: p, id: id, found: found, now: now, staged: name("staged"), planned: name("plan"), written: name("written")}
 	s.bind()
 	// Selected counts the rows that --table selects, or all without it. assignRoles may give other steps a role later.
-	if b.Selected > 0 {
+	if b.SelectedRows > 0 {
 		s.role = roleTarget
 	}
 	for _, k := range now.constraints {

@@ -37,7 +37,7 @@ func (p *Program) compareTraits(db database) error {
 	var retyped []string
 	for _, t := range p.retyped {
 		// This must match the label that the query of plan.Traits gives a column's type.
-		retyped = append(retyped, "the type of "+p.plan.Restoration.Now[t.ID].Label)
+		retyped = append(retyped, "the type of "+p.plan.Restoration.CurrentObjects[t.ID].Label)
 	}
 	notes, err := differingTraits(db.ctx, db.conn, p.plan.Restoration.Traits, retyped...)
 	p.schedule.Notes = append(p.schedule.Notes, notes...)

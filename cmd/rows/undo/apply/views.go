@@ -11,11 +11,11 @@ import (
 // refreshViews refreshes the materialized views that the transactions filled. The views that the program has restored
 // may read those, so they are refreshed once more.
 func (p *Program) refreshViews() string {
-	if len(p.plan.Refreshed) == 0 {
+	if len(p.plan.ViewsToRefresh) == 0 {
 		return ""
 	}
 	var oids []string
-	for _, b := range p.plan.Refreshed {
+	for _, b := range p.plan.ViewsToRefresh {
 		oids = append(oids, session.Literal(formatOID(b.Table.OID)))
 	}
 	// These are the restored views, whose OIDs are not known before the program runs.

@@ -14,10 +14,10 @@ type Findings struct {
 	// SelectsAll reports whether the undo covers all rows of a table, so that neither --table nor --where leaves any
 	// out.
 	SelectsAll func(*rowchange.Table) bool
-	// Undone has the transactions that an earlier undo claims to have reverted as a whole.
-	Undone map[pg.TransactionID]bool
-	// Restored has the transactions whose objects, such as dropped tables, the undo restores.
-	Restored map[pg.TransactionID]bool
+	// AlreadyUndone has the transactions that an earlier undo claims to have reverted as a whole.
+	AlreadyUndone map[pg.TransactionID]bool
+	// HasRestoredObjects has the transactions whose objects, such as dropped tables, the undo restores.
+	HasRestoredObjects map[pg.TransactionID]bool
 
 	Merge      bool  // the undo merges rows
 	Counters   []Key // each is one column that a merge reverts by its difference, whatever was written to it since
@@ -36,10 +36,10 @@ type Conflict byte
 
 // The values of Conflict.
 const (
-	None      Conflict = iota // the row is written
-	Updated                   // by another transaction; the selected changes after that one can still be reverted
-	Duplicate                 // another row has its unique value, so no row that gave that up can have it back
-	Other                     // any other conflict; it is charged to every selected transaction that changed the row
+	NoConflict Conflict = iota // the row is written
+	Updated                    // by another transaction; the selected changes after that one can still be reverted
+	Duplicate                  // another row has its unique value, so no row that gave that up can have it back
+	Other                      // any other conflict; it is charged to every selected transaction that changed the row
 )
 
 // Key is some columns of a table, or of the root of a partition tree.

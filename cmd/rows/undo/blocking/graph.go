@@ -12,7 +12,7 @@ import (
 // state that it shares with the older ones, which find there whether they are blocked: in a sharedRow for each row
 // (rows.go), and in the keyState for unique and foreign keys (keys.go).
 //
-// Findings.Rows has a verdict for each row that the undo would write (None) or that is in conflict. Undone has the
+// Findings.Rows has a verdict for each row that the undo would write (NoConflict) or that is in conflict. Undone has the
 // transactions that an earlier undo claims to have reverted whole, and Restored those whose objects this undo restores.
 // A write's Old is nil for an insertion, and its New for a deletion.
 
@@ -47,11 +47,11 @@ func Judge(xids []pg.TransactionID, f *Findings, read func(func(rowchange.Writte
 
 	v := Verdicts{Tally: g.tally}
 	for _, xid := range slices.Backward(xids) {
-		if f.Undone[xid] {
+		if f.AlreadyUndone[xid] {
 			continue
 		}
 		t := g.transaction(xid)
-		if t.hasSkippedRow && (t.hasWrittenRow || f.Restored[xid]) {
+		if t.hasSkippedRow && (t.hasWrittenRow || f.HasRestoredObjects[xid]) {
 			v.Split = append(v.Split, xid)
 		}
 		if t.hasConflict || g.blocked(t) {
@@ -72,7 +72,7 @@ func Judge(xids []pg.TransactionID, f *Findings, read func(func(rowchange.Writte
 func lastWriters(xids []pg.TransactionID, f *Findings) []pg.TransactionID {
 	last := map[pg.TransactionID]bool{}
 	for id, verdict := range f.Rows {
-		if verdict.Conflict != None {
+		if verdict.Conflict != NoConflict {
 			last[id.XID] = true
 		}
 	}
@@ -107,7 +107,7 @@ func (g *graph) transaction(xid pg.TransactionID) *transaction {
 
 // charge records that the transaction changed a row. affected says that a conflict of the row concerns this change.
 func (t *transaction) charge(v Verdict, affected bool) {
-	if v.Conflict == None {
+	if v.Conflict == NoConflict {
 		t.hasWrittenRow = true
 		return
 	}

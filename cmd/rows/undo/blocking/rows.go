@@ -16,7 +16,7 @@ import (
 type sharedRow struct {
 	counters    []int // the columns that a merge reverts whatever was written to them
 	written     bool  // a write of the row stays
-	sealed      bool  // not even a merge can revert an earlier write
+	unmergeable bool  // not even a merge can revert an earlier write
 	overwritten []int // the columns that such writes changed, apart from counters
 }
 
@@ -62,7 +62,7 @@ func (w rowWrite) changesNothing() bool { return w.kind == rowchange.Update && l
 func (w rowWrite) keep() {
 	r := w.row
 	r.written = true
-	r.sealed = r.sealed || w.kind == rowchange.Delete || w.changesNothing()
+	r.unmergeable = r.unmergeable || w.kind == rowchange.Delete || w.changesNothing()
 	for _, column := range w.changed {
 		if !slices.Contains(r.overwritten, column) && !slices.Contains(r.counters, column) {
 			r.overwritten = append(r.overwritten, column)
@@ -78,5 +78,5 @@ func (w rowWrite) blocked(merge bool) bool {
 		return false
 	}
 	overwritten := slices.ContainsFunc(w.changed, func(column int) bool { return slices.Contains(r.overwritten, column) })
-	return !merge || w.kind != rowchange.Update || r.sealed || overwritten
+	return !merge || w.kind != rowchange.Update || r.unmergeable || overwritten
 }

@@ -43,7 +43,7 @@ func (a *absenceCheck) add(ctx context.Context, c rowchange.Change) error {
 	return nil
 }
 
-// flush enters the interrupted rows into spooler.interrupted, and passes on all that are pending.
+// flush enters the interrupted rows into spooler.absenceInterruptedBy, and passes on all that are pending.
 func (a *absenceCheck) flush(ctx context.Context) error {
 	var deletions []rowchange.Change
 	absent := map[versionID]versionID{} // from a deleted version that has not returned yet to the last version of its row
@@ -59,7 +59,7 @@ func (a *absenceCheck) flush(ctx context.Context) error {
 	// Visits passes on each later write of a deleted row. The first one is its return.
 	err := a.tracer.Visits(ctx, set, deletions, func(deletion *rowchange.Change, v rowtrace.Visit) {
 		if row, first := absent[lastVersion(deletion)]; first && !set.Contains(v.XID) {
-			a.spooler.interrupted[row] = v.XID
+			a.spooler.absenceInterruptedBy[row] = v.XID
 		}
 		delete(absent, lastVersion(deletion))
 	})
@@ -79,15 +79,15 @@ func (a *absenceCheck) flush(ctx context.Context) error {
 // applyInterruption makes a conflict of a row whose absence was interrupted. Its key counts as stuck, so that the row is
 // planned even if no value differs.
 func (s *spooler) applyInterruption(r *resolved) {
-	writer := s.interrupted[lastVersion(r.change)]
-	if writer == 0 || (r.State != rowlife.Pending && r.State != rowlife.Void) {
+	writer := s.absenceInterruptedBy[lastVersion(r.change)]
+	if writer == 0 || (r.State != rowlife.Pending && r.State != rowlife.CanceledOut) {
 		return
 	}
-	// Restated is the conflict of a row whose values others have stored again.
-	r.State = rowlife.Restated
+	// StoredAgain is the conflict of a row whose values others have stored again.
+	r.State = rowlife.StoredAgain
 	r.Writer = writer
-	r.Stuck = make([]bool, len(r.change.Table.Columns))
+	r.Unrevertible = make([]bool, len(r.change.Table.Columns))
 	for _, i := range r.change.Table.Key {
-		r.Stuck[i] = true
+		r.Unrevertible[i] = true
 	}
 }

@@ -15,30 +15,30 @@ import (
 
 // Batch is the planned rows of one table or partition tree. They are in the plan's temporary file, numbered from 1.
 type Batch struct {
-	Table  *rowchange.Table            // the top, with the columns from before and after the transactions
-	Leaves map[pg.Oid]*rowchange.Table // the tables that held the rows
-	alone  map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
+	Table                   *rowchange.Table            // the top, with the columns from before and after the transactions
+	Leaves                  map[pg.Oid]*rowchange.Table // the tables that held the rows
+	partitionsSelectedAlone map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
 
 	inScope          bool                       // the undo has changes to revert in it, even if they need no write
 	lostReplacements map[uint64]lostReplacement // by hashKey
 
-	Returned sqlscript.Ranges // the numbers of the updates whose rows were deleted and inserted again on the way
+	ReinsertedRows sqlscript.Ranges // the numbers of the updates whose rows were deleted and inserted again on the way
 
-	// Coupled says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any
+	// HasUntracedKeyChanges says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any
 	// inserted one. Undoing only some of those could lose or duplicate rows.
-	Coupled bool
-	// Vanished counts the rows that the transactions inserted, that others wrote or deleted, and that are gone; also
+	HasUntracedKeyChanges bool
+	// VanishedInserts counts the rows that the transactions inserted, that others wrote or deleted, and that are gone; also
 	// those that an earlier undo has updated into deleted ones. They are not in the batch, so if it is Coupled, its
 	// inserts and deletes can no longer all be undone.
-	Vanished int64
-	// Accounted says that the deleted rows which were not found among the inserts of an earlier undo are known to be
+	VanishedInserts int64
+	// UndoInsertsExplained says that the deleted rows which were not found among the inserts of an earlier undo are known to be
 	// absent. Otherwise they may be back already, and are conflicts.
-	Accounted bool
+	UndoInsertsExplained bool
 
-	// Counting has the names of the columns that the history shows counting. It is read only if a merge would leave a number
+	// LikelyCounters has the names of the columns that the history shows counting. It is read only if a merge would leave a number
 	// unreverted.
-	Counting []string
-	sample   updateSample // the rows in whose history that is looked for
+	LikelyCounters []string
+	sample         updateSample // the rows in whose history that is looked for
 
 	LostRowsBefore bool // the inserted rows may be ones that an older accident removed; see losses.go
 
@@ -48,17 +48,17 @@ type Batch struct {
 	rescueXID  pg.TransactionID
 	formerName string
 
-	Actions        map[Action]int64 // the number of rows with each action
-	Updated        []bool           // by column: an update changed it
-	Rows, Selected int64            // the number of all rows, and of those that Options.Tables selects
+	Actions            map[Action]int64 // the number of rows with each action
+	Updated            []bool           // by column: an update changed it
+	Rows, SelectedRows int64            // the number of all rows, and of those that Options.Tables selects
 
 	file       io.ReaderAt
 	start, end int64 // in the file
 }
 
-// position returns the index in a leaf of column i of its partition tree, or -1. A partition that the transactions
+// matchingColumn returns the index in a leaf of column i of its partition tree, or -1. A partition that the transactions
 // dropped or created has missed some of their DDL.
-func position(leaf, top *rowchange.Table, i int) int {
+func matchingColumn(leaf, top *rowchange.Table, i int) int {
 	c, own := &top.Columns[i], leaf.Columns
 	if leaf == top || (len(own) == len(top.Columns) && own[i].Name == c.Name) {
 		return i

@@ -79,7 +79,7 @@ func (s *claimSearch) addWritten(c rowchange.Change) error {
 	if n := len(s.inserted); n == 0 || idOf(s.inserted[n-1].Table) != idOf(top) {
 		s.inserted = append(s.inserted, &rowpair.Rows{})
 	}
-	return s.inserted[len(s.inserted)-1].Add(s.file, c, s.undo.found.Of(c.XID))
+	return s.inserted[len(s.inserted)-1].Add(s.file, c, s.undo.selectedBefore.Of(c.XID))
 }
 
 // addLost takes a change that the older undo reverted. If that is a deletion, it judges the inserted rows that match it.
@@ -135,7 +135,7 @@ func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed
 		return
 	}
 	// XID is the last transaction that wrote the row, and At is the start of the first one's commit.
-	updated := s.undo.found.Of(inserted.XID).Start != inserted.Steps[0].At
+	updated := s.undo.selectedBefore.Of(inserted.XID).Start != inserted.Steps[0].At
 	if link.Breaks() && !link.Unknown() && !updated && !s.undo.Whole {
 		return
 	}
@@ -154,10 +154,10 @@ func (all claims) confirm(c *rowchange.Change) {
 }
 
 // applyClaim keeps a claimed row as it is. It counts as undone if it was inserted and the claim is certain, and is in
-// conflict otherwise. A claim also overrides Restated, the conflict of a row whose values others have stored again.
+// conflict otherwise. A claim also overrides StoredAgain, the conflict of a row whose values others have stored again.
 func (s *spooler) applyClaim(r *resolved) {
 	c, claimed := s.claims[lastVersion(r.change)]
-	if !claimed || r.Kind == rowchange.Delete || (r.State != rowlife.Pending && r.State != rowlife.Restated) {
+	if !claimed || r.Kind == rowchange.Delete || (r.State != rowlife.Pending && r.State != rowlife.StoredAgain) {
 		return
 	}
 	r.Writer = c.undo.XID

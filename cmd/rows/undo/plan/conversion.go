@@ -83,7 +83,7 @@ func (p *planner) checkConversions(ctx context.Context) (err error) {
 	}
 	for _, b := range p.Batches {
 		// Selected counts the rows that Options.Tables selects.
-		if b.Selected == 0 && !p.Options.Related {
+		if b.SelectedRows == 0 && !p.Options.Related {
 			continue
 		}
 		if err := p.checkNames(ctx, reader, b); err != nil {
@@ -136,7 +136,7 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 		if obsolete || !p.dependsOn(b, i) {
 			continue
 		}
-		if b.Conversion.Doubts[i], err = table.Doubts(ctx, c.Number, element(today, j).Number); err != nil {
+		if b.Conversion.Doubts[i], err = table.Doubts(ctx, c.Number, elementOrZero(today, j).Number); err != nil {
 			return err
 		}
 	}

@@ -57,8 +57,8 @@ func (s *updateSample) add(r *resolved) {
 // contested reports whether the row has a number that another transaction wrote after a selected change of it.
 func (r *resolved) contested() bool {
 	for i, old := range r.Old {
-		overwritten := element(r.Written, i) && !rowout.Equal(old, r.New[i])
-		if !overwritten && !element(r.Stuck, i) {
+		overwritten := elementOrZero(r.WrittenByOthers, i) && !rowout.Equal(old, r.New[i])
+		if !overwritten && !elementOrZero(r.Unrevertible, i) {
 			continue
 		}
 		if _, err := strconv.ParseFloat(string(old), 64); err == nil {
@@ -68,7 +68,7 @@ func (r *resolved) contested() bool {
 	return false
 }
 
-// findCounting sets Batch.Counting.
+// findCounting sets Batch.LikelyCounters.
 func (p *planner) findCounting(ctx context.Context) error {
 	for _, b := range p.Batches {
 		if len(b.sample.contested) == 0 {
@@ -78,7 +78,7 @@ func (p *planner) findCounting(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("could not read the updates of table %s: %w", rowout.Escape(b.Table.String()), err)
 		}
-		b.Counting = names
+		b.LikelyCounters = names
 	}
 	return nil
 }

@@ -34,10 +34,10 @@ type DroppedDatabase struct {
 
 // Rebuilds reports whether the undo is a Rebuild, and not a Plan.
 func (o *Outline) Rebuilds() bool {
-	return o.Dropped != nil && (o.Dropped.Successor == 0 || o.Dropped.Rebuilt)
+	return o.DroppedDatabase != nil && (o.DroppedDatabase.Successor == 0 || o.DroppedDatabase.Rebuilt)
 }
 
-// findDroppedDatabase sets Outline.Dropped if the transactions dropped a database.
+// findDroppedDatabase sets Outline.DroppedDatabase if the transactions dropped a database.
 func (o *Outline) findDroppedDatabase(ctx context.Context) error {
 	d := &DroppedDatabase{}
 	for _, lost := range o.Objects.Destroyed {
@@ -54,7 +54,7 @@ func (o *Outline) findDroppedDatabase(ctx context.Context) error {
 	if d.OID == 0 {
 		return nil
 	}
-	o.Dropped = d
+	o.DroppedDatabase = d
 	for _, stage := range []func(context.Context) error{o.findDrop, o.findSuccessor, o.findLater, o.checkSuccessor} {
 		if err := stage(ctx); err != nil {
 			return fmt.Errorf("could not read the history of database %q: %w", d.Name, err)
@@ -66,7 +66,7 @@ func (o *Outline) findDroppedDatabase(ctx context.Context) error {
 // findDrop sets Drop to the transaction after which the database is gone. DROP DATABASE marks the database as invalid
 // and removes its files before it commits, so Drop.Start is moved back to the last position at which it was intact.
 func (o *Outline) findDrop(ctx context.Context) error {
-	d := o.Dropped
+	d := o.DroppedDatabase
 	for _, t := range o.Objects.DDL {
 		names, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), t.End)
 		if err != nil {
@@ -98,7 +98,7 @@ func (o *Outline) beingDropped(ctx context.Context, at pg.LSN) (damaged bool, _ 
 	var oid, limit pg.Oid
 	shared := tabledef.Open(ctx, o.Catalogs(), at, 0)
 	shared.Each(ctx, pgDatabase, tabledef.Fields{"oid": tabledef.Int(&oid), "datconnlimit": tabledef.Int(&limit)}, func() {
-		if oid == o.Dropped.OID {
+		if oid == o.DroppedDatabase.OID {
 			damaged = limit == invalidLimit || names[oid] == ""
 		}
 	})
@@ -109,7 +109,7 @@ func (o *Outline) beingDropped(ctx context.Context, at pg.LSN) (damaged bool, _ 
 func (o *Outline) namesakeAt(ctx context.Context, at pg.LSN) (pg.Oid, error) {
 	names, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), at)
 	for oid, name := range names {
-		if name == o.Dropped.Name {
+		if name == o.DroppedDatabase.Name {
 			return oid, nil
 		}
 	}
@@ -119,7 +119,7 @@ func (o *Outline) namesakeAt(ctx context.Context, at pg.LSN) (pg.Oid, error) {
 // findSuccessor sets Successor and Rebuilt. The mark of an undo alone proves nothing: the name must have been free
 // before its transaction, and taken after it.
 func (o *Outline) findSuccessor(ctx context.Context) (err error) {
-	d := o.Dropped
+	d := o.DroppedDatabase
 	if d.Successor, err = o.namesakeAt(ctx, o.Now.LSN); err != nil {
 		return err
 	}
@@ -149,7 +149,7 @@ func (o *Outline) findSuccessor(ctx context.Context) (err error) {
 // findLater sets Later to the selected transactions that wrote in the successor. The others may have changed only
 // shared objects, such as by CREATE DATABASE, and must not have committed during the drop.
 func (o *Outline) findLater(ctx context.Context) error {
-	d := o.Dropped
+	d := o.DroppedDatabase
 
 	// The database that each transaction wrote, by the end of its commit; 0 if it wrote only shared catalogs.
 	written := map[pg.LSN]pg.Oid{d.Drop.End: 0}
@@ -178,7 +178,7 @@ func (o *Outline) findLater(ctx context.Context) error {
 // databases. The plan treats the two as one, so no OID may stand for a table in both, as it does after a common
 // template.
 func (o *Outline) checkSuccessor(ctx context.Context) error {
-	d := o.Dropped
+	d := o.DroppedDatabase
 	if o.Rebuilds() || d.refusal != "" {
 		return nil
 	}
@@ -203,14 +203,14 @@ func (o *Outline) checkSuccessor(ctx context.Context) error {
 	case old.Database != now.Database:
 		d.refusal = "it was renamed before it was dropped"
 	case d.refusal == "":
-		o.refill, err = objects.CompareSuccession(ctx, o.Source, d.Succession, o.Now.LSN)
+		o.refillObjects, err = objects.CompareSuccession(ctx, o.Source, d.Succession, o.Now.LSN)
 	}
 	return err
 }
 
 // unloggedRelations lists the unlogged relations of the dropped database, whose contents the history lacks.
 func (o *Outline) unloggedRelations(ctx context.Context) (lost []report.LeftOut, _ error) {
-	all, err := objects.Read(ctx, o.Catalogs(), o.Dropped.Drop.Start, o.Dropped.OID)
+	all, err := objects.Read(ctx, o.Catalogs(), o.DroppedDatabase.Drop.Start, o.DroppedDatabase.OID)
 	var labels []string
 	for _, object := range all {
 		if object.Irrecoverable == objects.Unlogged {
@@ -225,12 +225,12 @@ func (o *Outline) unloggedRelations(ctx context.Context) (lost []report.LeftOut,
 }
 
 // beforeDrop is a position before all selected transactions, at which the dropped database is intact.
-func (o *Outline) beforeDrop() pg.LSN { return min(o.Set.First().Start, o.Dropped.Drop.Start) }
+func (o *Outline) beforeDrop() pg.LSN { return min(o.Set.First().Start, o.DroppedDatabase.Drop.Start) }
 
 // RefuseDatabase returns the error for a dropped database that the undo does not restore.
 func (o *Outline) RefuseDatabase(reason string) error {
 	return Refusef("cannot restore database %q: %s; this starts a server that has it: everpage clone create before --lsn %s",
-		o.Dropped.Name, reason, o.beforeDrop())
+		o.DroppedDatabase.Name, reason, o.beforeDrop())
 }
 
 // OpenSource returns a source whose clones accept connections to the dropped database, which is often closed first.
@@ -241,11 +241,11 @@ func (o *Outline) OpenSource() *rowchange.Source {
 			return err
 		}
 		defer conn.Close(ctx)
-		return session.Exec(ctx, conn, fmt.Sprintf("UPDATE pg_database SET datallowconn = true WHERE oid = '%d'", o.Dropped.OID))
+		return session.Exec(ctx, conn, fmt.Sprintf("UPDATE pg_database SET datallowconn = true WHERE oid = '%d'", o.DroppedDatabase.OID))
 	}
 	source := *o.Source
 	source.Clone = func(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error {
-		if at.LSN > o.Dropped.Drop.Start {
+		if at.LSN > o.DroppedDatabase.Drop.Start {
 			return o.Source.Clone(ctx, at, fn)
 		}
 		return o.Source.Clone(ctx, at, func(config *pgconn.Config) error {

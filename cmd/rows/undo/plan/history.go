@@ -30,7 +30,7 @@ type history struct {
 	columns map[*rowchange.Table][]rowlife.Column // the results of describe, by leaf
 }
 
-// newHistory prepares the tracing of rows from the first commit on. It also sets Plan.Priors and Plan.Counters.
+// newHistory prepares the tracing of rows from the first commit on. It also sets Plan.EarlierUndos and Plan.Counters.
 func newHistory(ctx context.Context, p *planner) (*history, error) {
 	h := &history{plan: p}
 	undos := p.Outline.Undos.Without(p.Outline.Set.Contains) // a selected undo is reverted like any other transaction, and cancels nothing
@@ -39,7 +39,7 @@ func newHistory(ctx context.Context, p *planner) (*history, error) {
 	h.lives = h.tracer.Lives
 	for _, m := range undos.All {
 		if slices.ContainsFunc(m.Undoes, p.Outline.Set.Contains) {
-			p.Priors = append(p.Priors, m)
+			p.EarlierUndos = append(p.EarlierUndos, m)
 		}
 	}
 	return h, h.parseCounters(ctx)
@@ -54,7 +54,7 @@ type resolved struct {
 
 // mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
 // A rewrite or a move between partitions hid its next version (Unknown), or one of them may have inserted it again (Resumed).
-func (r *resolved) mayLiveOn() bool { return r.change.Link.Unknown() || r.trace.Resumed }
+func (r *resolved) mayLiveOn() bool { return r.change.Link.Unknown() || r.trace.MayContinueAsInsert }
 
 // resolve returns what remains to be undone of each change. The changes are of one partition tree, and there is at least
 // one. A column is settled if an earlier undo has merged the row without it. That is no conflict again, but keeps this
@@ -83,8 +83,8 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 		c, trace := &changes[i], &traces[i]
 		sameKey := trace.Fate != rowtrace.RowRekeyed // a row whose key others have changed is a conflict
 		rows[i] = resolved{rowlife.Fold(trace.Events, h.describe(c.Table), sameKey), c, trace}
-		for _, column := range rows[i].Settled {
-			h.plan.Unreverted = true
+		for _, column := range rows[i].ReportedEarlier {
+			h.plan.LeavesColumnsUnreverted = true
 			h.plan.note("an earlier undo could not revert column %s in some rows of table %s", c.Table.Columns[column].Name, h.table)
 		}
 	}

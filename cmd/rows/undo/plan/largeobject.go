@@ -30,10 +30,10 @@ const pgLargeobjectMetadata = 2995
 
 // LargeObjects are the deleted large objects that returning values refer to.
 type LargeObjects struct {
-	handled    bool                    // a removed value referred to a large object
-	Lost       []report.LeftOut        // those that are not restored
-	Statements *largeobject.Statements // that stage and create the others; nil if there are none
-	file       *os.File                // their contents
+	anyReferenced bool                    // a removed value referred to a large object
+	Lost          []report.LeftOut        // those that are not restored
+	Statements    *largeobject.Statements // that stage and create the others; nil if there are none
+	file          *os.File                // their contents
 }
 
 // MayHoldOIDs reports whether a column may refer to large objects. That includes all types that are not built in, whose
@@ -43,14 +43,14 @@ func MayHoldOIDs(c *rowchange.Column) bool {
 	return typ == "oid" || typ == "oid[]" || strings.Contains(typ, ".")
 }
 
-// refer records the candidates in a removed value: an OID, or an array such as {7,NULL} or [0:1]={7,8}.
-func (p *planner) refer(value []byte) {
+// addLargeObjectCandidates records the candidates in a removed value: an OID, or an array such as {7,NULL} or [0:1]={7,8}.
+func (p *planner) addLargeObjectCandidates(value []byte) {
 	for field := range strings.SplitSeq(string(value), ",") {
 		withoutBounds := field[strings.IndexByte(field, '=')+1:]
 		oid, err := strconv.ParseUint(strings.Trim(withoutBounds, "{}"), 10, 32)
 		switch {
 		case err == nil:
-			p.referred[pg.Oid(oid)] = true
+			p.largeObjectCandidates[pg.Oid(oid)] = true
 		case !strings.Contains(field, "NULL"):
 			return // the value is of another type
 		}
@@ -60,7 +60,7 @@ func (p *planner) refer(value []byte) {
 // readLargeObjects copies the deleted objects among the candidates into a temporary file.
 func (p *planner) readLargeObjects(ctx context.Context) error {
 	l := &p.Restoration.Large
-	if len(p.referred) == 0 || p.DatabaseOID == 0 {
+	if len(p.largeObjectCandidates) == 0 || p.DatabaseOID == 0 {
 		return nil
 	}
 
@@ -69,17 +69,17 @@ func (p *planner) readLargeObjects(ctx context.Context) error {
 	existing := tabledef.Open(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, p.DatabaseOID)
 	existing.Each(ctx, pgLargeobjectMetadata, tabledef.Fields{"oid": tabledef.Int(&oid)}, func() {
 		// Unless handled is set, review treats changes of large objects like those of any table that cannot be read.
-		l.handled = l.handled || p.referred[oid]
-		delete(p.referred, oid)
+		l.anyReferenced = l.anyReferenced || p.largeObjectCandidates[oid]
+		delete(p.largeObjectCandidates, oid)
 	})
-	if existing.Err != nil || len(p.referred) == 0 {
+	if existing.Err != nil || len(p.largeObjectCandidates) == 0 {
 		return existing.Err
 	}
 	intact, err := p.findDeleted(ctx)
 	if err != nil || len(intact) == 0 {
 		return err
 	}
-	l.handled = true
+	l.anyReferenced = true
 	if l.file, err = spoolfile.Create(); err != nil {
 		return err
 	}
@@ -121,11 +121,11 @@ func chooseClones(intact map[pg.Oid]mvcc.Range) (clones map[pg.LSN][]string, los
 
 // findDeleted returns the positions at which the referred objects were intact.
 func (p *planner) findDeleted(ctx context.Context) (map[pg.Oid]mvcc.Range, error) {
-	if p.Outline.Dropped == nil {
-		return p.Outline.Source.DeletedLargeObjects(ctx, p.Outline.Set, p.Outline.Now.LSN, p.DatabaseOID, p.referred)
+	if p.Outline.DroppedDatabase == nil {
+		return p.Outline.Source.DeletedLargeObjects(ctx, p.Outline.Set, p.Outline.Now.LSN, p.DatabaseOID, p.largeObjectCandidates)
 	}
 	intact, err := p.droppedLargeObjects(ctx)
-	maps.DeleteFunc(intact, func(oid pg.Oid, _ mvcc.Range) bool { return !p.referred[oid] })
+	maps.DeleteFunc(intact, func(oid pg.Oid, _ mvcc.Range) bool { return !p.largeObjectCandidates[oid] })
 	return intact, err
 }
 

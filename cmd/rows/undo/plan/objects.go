@@ -22,13 +22,13 @@ import (
 
 // Restoration is the part of a plan that concerns objects. See docs/internals/objects.md.
 type Restoration struct {
-	Now        objects.Snapshot               // the objects at Outline.Now; nil without DDL
-	Recovery   *objectplan.Recovery           // nil if nothing was destroyed, and no access has to be checked
-	Tables     map[*rowchange.Table]*Observed // by Batch.Table
-	Traits     Traits                         // what is not restored, but reported if it differs
-	Large      LargeObjects
-	Incomplete []report.LeftOut // the dropped columns without which an older undo has restored rows
-	Diverged   []report.LeftOut // the published tables that the undo cannot repair on subscribers
+	CurrentObjects        objects.Snapshot               // the objects at Outline.Now; nil without DDL
+	Recovery              *objectplan.Recovery           // nil if nothing was destroyed, and no access has to be checked
+	Tables                map[*rowchange.Table]*Observed // by Batch.Table
+	Traits                Traits                         // what is not restored, but reported if it differs
+	Large                 LargeObjects
+	IncompleteColumns     []report.LeftOut // the dropped columns without which an older undo has restored rows
+	DivergedOnSubscribers []report.LeftOut // the published tables that the undo cannot repair on subscribers
 
 	Migrations migration.Decision // which records of rolled-back migrations return, and which renames are reverted
 	Revertible migration.Renames  // what Options.RevertDefinitions would add to that
@@ -48,7 +48,7 @@ func (p *planner) readObjects(ctx context.Context) error {
 		return err
 	}
 	if names.Databases()[d.DatabaseOID] != "" { // or else OnClone refuses
-		if o.Now, err = objects.Read(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, d.DatabaseOID); err != nil {
+		if o.CurrentObjects, err = objects.Read(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, d.DatabaseOID); err != nil {
 			return err
 		}
 	}
@@ -59,26 +59,26 @@ func (p *planner) readObjects(ctx context.Context) error {
 		// If new tables are emptied, the defaults, policies and triggers of successors are reverted too.
 		o.reverted = d.Revertible(p.Options.EmptyNewTables)
 	}
-	if !p.restores() {
+	if !p.restoresObjects() {
 		return nil
 	}
 	if err := p.useDatabase(d.DatabaseOID, d.Database); err != nil {
 		return err
 	}
-	return p.recover(ctx)
+	return p.readDefinitions(ctx)
 }
 
-// restores reports whether there are dropped objects to restore, or replaced definitions to revert.
-func (p *planner) restores() bool {
+// restoresObjects reports whether there are dropped objects to restore, or replaced definitions to revert.
+func (p *planner) restoresObjects() bool {
 	return p.Outline.Objects.Restores() || len(p.Restoration.reverted) > 0
 }
 
-// recover sets Restoration.Recovery, which has the definitions as pg_dump prints them on the clone. If no object is to
+// readDefinitions sets Restoration.Recovery, which has the definitions as pg_dump prints them on the clone. If no object is to
 // be restored, it only has the checks of who can read the returning rows. To revert definitions takes a second clone, of
 // Now: each reversion fails unless the destination still has the definition that this one shows.
-func (p *planner) recover(ctx context.Context) (err error) {
+func (p *planner) readDefinitions(ctx context.Context) (err error) {
 	o, d := p.Restoration, p.Outline.Objects
-	loss := objectplan.Loss{Difference: d, Now: o.Now, Reverted: o.reverted, Related: p.Options.Related, SomeRows: p.Options.Where != ""}
+	loss := objectplan.Loss{Difference: d, Now: o.CurrentObjects, Reverted: o.reverted, Related: p.Options.Related, SomeRows: p.Options.Where != ""}
 	for id := range p.selected {
 		loss.Tables = append(loss.Tables, id.oid)
 	}
@@ -91,7 +91,7 @@ func (p *planner) recover(ctx context.Context) (err error) {
 		return err
 	}
 	err = p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
-		if !p.restores() {
+		if !p.restoresObjects() {
 			o.Recovery, err = objectplan.RecoverAccess(ctx, conn, config.User, loss)
 			return err
 		}
@@ -123,13 +123,13 @@ func (p *planner) completeObjects(ctx context.Context) error {
 	if o.Recovery != nil { // a dropped table returns under its first name to its first schema, whatever that is called now
 		renamed := map[string]string{}
 		for id, then := range o.Recovery.Then {
-			if then.Kind == "schema" && o.Now[id] != nil {
-				renamed[then.Name] = o.Now[id].Name
+			if then.Kind == "schema" && o.CurrentObjects[id] != nil {
+				renamed[then.Name] = o.CurrentObjects[id].Name
 			}
 		}
 		for _, b := range p.Batches {
 			for _, t := range append(slices.Collect(maps.Values(b.Leaves)), b.Table) {
-				if id := (objects.ID{Class: objects.Relations, OID: t.OID}); o.Now[id] == nil && o.Recovery.Then[id] != nil {
+				if id := (objects.ID{Class: objects.Relations, OID: t.OID}); o.CurrentObjects[id] == nil && o.Recovery.Then[id] != nil {
 					then := o.Recovery.Then[id]
 					t.Schema, t.Name = cmp.Or(renamed[then.Schema], then.Schema), then.Name
 				}
@@ -138,7 +138,7 @@ func (p *planner) completeObjects(ctx context.Context) error {
 	}
 	opened := slices.ContainsFunc(p.WrittenTables(p.Batches), func(oid pg.Oid) bool { return p.Outline.Objects.Opened[oid] })
 	if opened && o.Recovery == nil && p.DatabaseOID == p.Outline.Objects.DatabaseOID {
-		if err := p.recover(ctx); err != nil {
+		if err := p.readDefinitions(ctx); err != nil {
 			return err
 		}
 	}
@@ -148,9 +148,9 @@ func (p *planner) completeObjects(ctx context.Context) error {
 	return p.readLargeObjects(ctx)
 }
 
-// lostContents reports whether a table is one that the transactions dropped, and whose rows are reported as lost
+// needsNoRowsOfDropped reports whether a table is one that the transactions dropped, and whose rows are reported as lost
 // or need not be read.
-func (p *planner) lostContents(table string) bool {
+func (p *planner) needsNoRowsOfDropped(table string) bool {
 	return slices.ContainsFunc(p.Outline.Objects.Destroyed, func(d *objects.Object) bool {
 		return (d.Label == "table "+table && d.Irrecoverable == objects.Unlogged) || d.Label == "foreign table "+table ||
 			d.Label == "materialized view "+table
@@ -160,7 +160,7 @@ func (p *planner) lostContents(table string) bool {
 // mayWrite reports whether the undo may write rows of a batch. Selected counts those that Options.Tables selects; only
 // the destination knows which others are related.
 func (p *Plan) mayWrite(b *Batch) bool {
-	return b.Selected > 0 || (p.Options.Related && b.Rows > 0)
+	return b.SelectedRows > 0 || (p.Options.Related && b.Rows > 0)
 }
 
 // WrittenTables returns the tables and partitions whose rows may return, by their OIDs at the time.

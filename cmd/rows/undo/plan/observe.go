@@ -21,8 +21,8 @@ type Observed struct {
 	Retypings map[string]*Retyping // by the name of the column
 }
 
-// keeps sees every change, and reports whether it stays.
-func (p *planner) keeps(c *rowchange.Change) bool {
+// observeAndKeep sees every change, and reports whether it stays.
+func (p *planner) observeAndKeep(c *rowchange.Change) bool {
 	t := p.observed(c.Table.Top())
 	loaded := t.created && c.Kind == rowchange.Insert && !p.Options.EmptyNewTables
 	// keepsRecord also keeps some deletions of records, so that the tool runs their migrations again.
@@ -56,7 +56,7 @@ func (p *planner) observed(top *rowchange.Table) *Observed {
 func (p *planner) observeOldValues(t *Observed, c *rowchange.Change) {
 	for i := range c.Table.Columns {
 		column := &c.Table.Columns[i]
-		removed := func(old []byte) bool { return old != nil && !rowout.Equal(old, element(c.New, i)) }
+		removed := func(old []byte) bool { return old != nil && !rowout.Equal(old, elementOrZero(c.New, i)) }
 		if column.OldType != "" && removed(c.Old[i]) {
 			t.sample(c.Table.Top(), column, c.Old[i])
 		}
@@ -64,8 +64,8 @@ func (p *planner) observeOldValues(t *Observed, c *rowchange.Change) {
 			continue
 		}
 		for _, step := range c.Steps { // a merge may restore the value from before any of them
-			if old := element(step.Old, i); step.Selected && removed(old) {
-				p.refer(old)
+			if old := elementOrZero(step.Old, i); step.Selected && removed(old) {
+				p.addLargeObjectCandidates(old)
 			}
 		}
 	}

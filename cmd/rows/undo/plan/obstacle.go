@@ -22,7 +22,7 @@ type Obstacle struct {
 // Obstacle returns the first obstacle that the catalogs show, or nil if only the rows can tell whether the undo
 // succeeds.
 func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
-	if o.Dropped != nil {
+	if o.DroppedDatabase != nil {
 		return o.databaseObstacle(ctx)
 	}
 	// Both databaseOf and Objects.DatabaseOID are 0 if they do not know the database, so max takes the one that does.
@@ -95,7 +95,7 @@ func (o *Outline) reversionObstacle(ctx context.Context) (*Obstacle, error) {
 
 // databaseObstacle is Obstacle for a dropped database.
 func (o *Outline) databaseObstacle(ctx context.Context) (*Obstacle, error) {
-	d := o.Dropped
+	d := o.DroppedDatabase
 	if d.refusal != "" {
 		return &Obstacle{Reason: "undo cannot restore database " + d.Name + ": " + d.refusal}, nil
 	}

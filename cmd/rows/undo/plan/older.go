@@ -30,16 +30,16 @@ import (
 // olderUndo is a standing undo that ran after selected transactions, and names some of those, or others that precede them.
 type olderUndo struct {
 	*undomark.Mark
-	found    *rowchange.Set     // the selected transactions that committed before it
-	undid    []pg.TransactionID // the unselected transactions that it names, and that precede the last of found
-	expired  bool               // some of them are no longer in the history
-	overlaps bool               // it names selected transactions too
+	selectedBefore *rowchange.Set     // the selected transactions that committed before it
+	olderXIDs      []pg.TransactionID // the unselected transactions that it names, and that precede the last of found
+	expired        bool               // some of them are no longer in the history
+	namesSelected  bool               // it names selected transactions too
 
-	concerned map[tableID]bool // a cache of inScope
-	met       encounters       // the rows that both X and Y wrote
+	scopeCache map[tableID]bool // a cache of inScope
+	sharedRows sharedRows       // the rows that both X and Y wrote
 }
 
-// readOlderUndos sets planner.claims, planner.older and Restoration.Incomplete.
+// readOlderUndos sets planner.claims, planner.olderUndos and Restoration.IncompleteColumns.
 //
 // If the transactions of an older undo matter but are no longer in the history, it fails, unless Options.TrustKeys is
 // set.
@@ -73,7 +73,7 @@ func (p *planner) readOlderUndos(ctx context.Context) error {
 	}
 	for _, column := range p.Outline.Objects.Destroyed {
 		if slices.Contains(columns, column) {
-			p.Restoration.Incomplete = append(p.Restoration.Incomplete, report.LeftOut{
+			p.Restoration.IncompleteColumns = append(p.Restoration.IncompleteColumns, report.LeftOut{
 				Object: "some values of " + column.Label,
 				Reason: "an earlier undo restored rows while it was missing; to get all values back, select " + xidFlag(together),
 			})
@@ -103,19 +103,19 @@ func (p *planner) asOlderUndo(ctx context.Context, mark *undomark.Mark) (*olderU
 		return nil, err
 	}
 	before := slices.DeleteFunc(slices.Clone(set.Transactions), func(t *rowchange.Transaction) bool { return t.End > mark.End })
-	u := &olderUndo{Mark: mark, found: &rowchange.Set{Branch: set.Branch, Transactions: before}, concerned: map[tableID]bool{}}
-	u.overlaps = len(others) < len(mark.Undoes)
+	u := &olderUndo{Mark: mark, selectedBefore: &rowchange.Set{Branch: set.Branch, Transactions: before}, scopeCache: map[tableID]bool{}}
+	u.namesSelected = len(others) < len(mark.Undoes)
 	if len(before) == 0 {
 		return nil, nil
 	}
 	for _, xid := range others {
 		commit, retained := commits[xid]
 		u.expired = u.expired || !retained
-		if commit.End < u.found.Last().End {
-			u.undid = append(u.undid, xid)
+		if commit.End < u.selectedBefore.Last().End {
+			u.olderXIDs = append(u.olderXIDs, xid)
 		}
 	}
-	if len(u.undid) == 0 && !u.overlaps {
+	if len(u.olderXIDs) == 0 && !u.namesSelected {
 		return nil, nil
 	}
 	return u, nil
@@ -135,9 +135,9 @@ func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*ob
 			}
 		}
 	}
-	named := slices.DeleteFunc(slices.Clone(u.found.Transactions), func(t *rowchange.Transaction) bool { return !u.Covers(t.XID) })
+	named := slices.DeleteFunc(slices.Clone(u.selectedBefore.Transactions), func(t *rowchange.Transaction) bool { return !u.Covers(t.XID) })
 	if len(absent) > 0 && len(named) > 0 {
-		err := p.eachChange(ctx, &rowchange.Set{Branch: u.found.Branch, Transactions: named}, func(c rowchange.Change) error {
+		err := p.eachChange(ctx, &rowchange.Set{Branch: u.selectedBefore.Branch, Transactions: named}, func(c rowchange.Change) error {
 			findMissed(c)
 			return nil
 		})
@@ -145,7 +145,7 @@ func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*ob
 			return nil, err
 		}
 	}
-	if len(u.undid) == 0 { // there is no X outside of the selection
+	if len(u.olderXIDs) == 0 { // there is no X outside of the selection
 		return missed, nil
 	}
 	search, err := p.newClaimSearch(u)
@@ -167,7 +167,7 @@ func (p *planner) readOlderUndo(ctx context.Context, u *olderUndo) (missed []*ob
 // whether any of those changes is in the scope of both undos.
 func (p *planner) readNewerChanges(ctx context.Context, u *olderUndo, search *claimSearch) (shared bool, _ error) {
 	var deletedFrom []*rowchange.Table
-	err := p.eachChange(ctx, u.found, func(c rowchange.Change) error {
+	err := p.eachChange(ctx, u.selectedBefore, func(c rowchange.Change) error {
 		if !p.maySelect(c.Table) {
 			return nil
 		}
@@ -194,15 +194,15 @@ func (p *planner) readOlderChanges(ctx context.Context, u *olderUndo, search *cl
 	if u.expired {
 		return pageapi.Errorf(pageapi.OutOfWindow, "the transactions are not retained")
 	}
-	undone, err := p.Outline.Source.Select(ctx, rowchange.Selection{Branch: p.Outline.Now.Branch, XIDs: u.undid})
+	undone, err := p.Outline.Source.Select(ctx, rowchange.Selection{Branch: p.Outline.Now.Branch, XIDs: u.olderXIDs})
 	if err != nil {
 		return err
 	}
-	rows, err := p.newEncounterSearch(ctx, u, undone)
+	rows, err := p.newSharedRowSearch(ctx, u, undone)
 	if err != nil {
 		return err
 	}
-	p.older = append(p.older, u)
+	p.olderUndos = append(p.olderUndos, u)
 	err = p.eachChange(ctx, undone, func(c rowchange.Change) error {
 		fn(c)
 		concerned, err := p.inScope(ctx, u, c.Table)
@@ -229,7 +229,7 @@ func (p *planner) eachChange(ctx context.Context, set *rowchange.Set, fn func(ro
 			return err
 		}
 		// refill is set if a dropped database has a successor that can take its rows.
-		if other.Dropped != nil && other.refill == nil { // it was built again, without regard to any later rows
+		if other.DroppedDatabase != nil && other.refillObjects == nil { // it was built again, without regard to any later rows
 			return nil
 		}
 		o = other.asRefill()
@@ -288,6 +288,6 @@ func lostValue(c *rowchange.Change, column *objects.Object) bool {
 	if c.Kind == rowchange.Insert || table.OID != column.OID || i < 0 || table.Columns[i].Generated || table.Columns[i].Added {
 		return false
 	}
-	i = position(c.Table, table, i)
-	return !rowout.Equal(element(c.Old, i), element(c.New, i))
+	i = matchingColumn(c.Table, table, i)
+	return !rowout.Equal(elementOrZero(c.Old, i), elementOrZero(c.New, i))
 }

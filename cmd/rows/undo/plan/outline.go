@@ -21,8 +21,8 @@ type Outline struct {
 	Objects *objects.Difference // what the transactions dropped, created and altered
 	Undos   *undomark.Marks     // the marks of all undos from the first transaction until Now
 
-	Dropped *DroppedDatabase    // nil unless the transactions dropped a database
-	refill  *objects.Difference // replaces Objects if that has a successor; see asRefill
+	DroppedDatabase *DroppedDatabase    // nil unless the transactions dropped a database
+	refillObjects   *objects.Difference // replaces Objects if that has a successor; see asRefill
 }
 
 // NewOutline outlines the undo of a set, which must not be empty.

@@ -27,22 +27,22 @@ type Plan struct {
 	Guard       *undoguard.Guard // recognizes the servers on which the transactions ran
 
 	// What it writes.
-	Batches     []*Batch          // the rows, by table
-	Counters    []*Counter        // the columns of Options.AddBack
-	Restoration *Restoration      // the objects
-	Properties  Properties        // of a dropped database
-	Refreshed   []*Batch          // the materialized views to refresh
-	Sequences   []sequences.State // as they were before the transactions
+	Batches        []*Batch          // the rows, by table
+	Counters       []*Counter        // the columns of Options.AddBack
+	Restoration    *Restoration      // the objects
+	Properties     Properties        // of a dropped database
+	ViewsToRefresh []*Batch          // the materialized views to refresh
+	Sequences      []sequences.State // as they were before the transactions
 
 	// What the checks at the destination need to know.
-	References []*Reference     // the foreign keys at the time of the transactions
-	Masked     map[pg.Oid]bool  // the tables in which a selected transaction's xmin may hide a write of another since the first
-	AtStart    *Snapshot        // tells which xmins are newer than the first transaction; nil if that is the only one
-	RanDDL     bool             // the transactions ran DDL other than TRUNCATE
-	Priors     []*undomark.Mark // the earlier undos of selected transactions, unless they are selected themselves
-	Unreverted bool             // one of those left columns that this undo leaves too
-	Unfilled   bool             // a row that lost a column has been deleted since
-	Scope      []pg.Oid         // the tables in which there are changes to revert, ascending; see scope.go
+	References              []*Reference     // the foreign keys at the time of the transactions
+	XminHidesWriters        map[pg.Oid]bool  // the tables in which a selected transaction's xmin may hide a write of another since the first
+	StartSnapshot           *Snapshot        // tells which xmins are newer than the first transaction; nil if that is the only one
+	RanDDL                  bool             // the transactions ran DDL other than TRUNCATE
+	EarlierUndos            []*undomark.Mark // the earlier undos of selected transactions, unless they are selected themselves
+	LeavesColumnsUnreverted bool             // one of those left columns that this undo leaves too
+	LeavesColumnsUnfilled   bool             // a row that lost a column has been deleted since
+	Scope                   []pg.Oid         // the tables in which there are changes to revert, ascending; see scope.go
 
 	// What the report says.
 	Wrote         []rowout.Total // by the transactions, whatever is selected
@@ -63,7 +63,7 @@ func (p *Plan) Empty() bool {
 	if p.GoneAlready > 0 || p.Restoration.Recovery != nil || len(p.Restoration.Migrations.Renames) > 0 {
 		return false
 	}
-	return !slices.ContainsFunc(p.Batches, func(b *Batch) bool { return b.Selected > 0 })
+	return !slices.ContainsFunc(p.Batches, func(b *Batch) bool { return b.SelectedRows > 0 })
 }
 
 // Close removes the temporary files.

@@ -79,7 +79,7 @@ func (o *Outline) readProperties(ctx context.Context) (all Properties, _ error) 
 			return err
 		}
 		defer conn.Close(ctx)
-		rows, err := session.Query(ctx, conn, propertiesQuery, formatOID(o.Dropped.OID))
+		rows, err := session.Query(ctx, conn, propertiesQuery, formatOID(o.DroppedDatabase.OID))
 		for _, r := range rows {
 			setting := sqlscript.PendingSetting{Role: r[5], Name: r[6], Value: r[7]}
 			all = append(all, Property{PropertyKind(r[0]), r[1], r[2], r[3], r[4], setting})

@@ -29,7 +29,7 @@ func (p *Plan) Publications(b *Batch) (names []string) {
 	return slices.Compact(names)
 }
 
-// findDiverged lists in Restoration.Diverged the published leaves that the undo writes, and that were not merely
+// findDiverged lists in Restoration.DivergedOnSubscribers the published leaves that the undo writes, and that were not merely
 // dropped.
 func (p *planner) findDiverged(ctx context.Context) error {
 	if p.Restoration.Recovery == nil || len(p.Restoration.Recovery.Publications) == 0 {
@@ -49,7 +49,7 @@ func (p *planner) findDiverged(ctx context.Context) error {
 			if _, ok := untouched[oid]; ok || (!p.Options.Related && !p.SelectsTable(leaf)) {
 				continue
 			}
-			p.Restoration.Diverged = append(p.Restoration.Diverged, report.LeftOut{
+			p.Restoration.DivergedOnSubscribers = append(p.Restoration.DivergedOnSubscribers, report.LeftOut{
 				Object: "the subscribers' rows of table " + leaf.String(),
 				Reason: "they have received the writes, but not the drop; after the undo, " + replication.CopyToSubscriber(leaf.Quoted()),
 			})

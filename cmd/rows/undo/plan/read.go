@@ -18,23 +18,23 @@ import (
 // planner builds a Plan. Only its methods write to the plan, and it holds the state that the finished plan does not need.
 type planner struct {
 	*Plan
-	pasts    *Pasts             // a cache of the system catalogs at past positions
-	history  *history           // applies the work of other transactions to rows
-	claims   claims             // the inserted rows on which an earlier undo relies
-	older    []*olderUndo       // the earlier undos whose rows have been traced
-	reloads  map[pg.Oid]*reload // the tables that were dropped and loaded again; nil without Options.EmptyNewTables
-	referred map[pg.Oid]bool    // the OIDs in removed values, which may be those of large objects
+	pasts                 *Pasts             // a cache of the system catalogs at past positions
+	history               *history           // applies the work of other transactions to rows
+	claims                claims             // the inserted rows on which an earlier undo relies
+	olderUndos            []*olderUndo       // the earlier undos whose rows have been traced
+	reloads               map[pg.Oid]*reload // the tables that were dropped and loaded again; nil without Options.EmptyNewTables
+	largeObjectCandidates map[pg.Oid]bool    // the OIDs in removed values, which may be those of large objects
 }
 
 func newPlanner(outline *Outline, options Options) *planner {
 	plan := &Plan{
-		Outline:     outline,
-		Options:     options,
-		Restoration: &Restoration{Tables: map[*rowchange.Table]*Observed{}},
-		Masked:      map[pg.Oid]bool{},
-		paired:      map[pg.Oid]*PairedReload{},
+		Outline:          outline,
+		Options:          options,
+		Restoration:      &Restoration{Tables: map[*rowchange.Table]*Observed{}},
+		XminHidesWriters: map[pg.Oid]bool{},
+		paired:           map[pg.Oid]*PairedReload{},
 	}
-	return &planner{Plan: plan, pasts: NewPasts(outline), referred: map[pg.Oid]bool{}}
+	return &planner{Plan: plan, pasts: NewPasts(outline), largeObjectCandidates: map[pg.Oid]bool{}}
 }
 
 // Read completes an outline to a plan. It fails if the selected changes are not known exactly. For an outline that
@@ -52,7 +52,7 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if p.Guard, err = p.Outline.newGuard(ctx); err != nil {
 		return err
 	}
-	if p.Outline.Dropped != nil {
+	if p.Outline.DroppedDatabase != nil {
 		if err := p.beginRefill(ctx); err != nil {
 			return err
 		}
@@ -140,13 +140,13 @@ func (p *planner) review(changes *rowchange.Report) error {
 	had := func(t *rowchange.Table, kinds ...rowchange.EventKind) bool {
 		return slices.ContainsFunc(changes.Events, func(e rowchange.Event) bool { return e.OID == t.OID && slices.Contains(kinds, e.Kind) })
 	}
-	// handled says that a removed value referred to a large object. lostContents accepts the dropped relations that
+	// handled says that a removed value referred to a large object. needsNoRowsOfDropped accepts the dropped relations that
 	// were unlogged, foreign or materialized views.
 	for _, u := range changes.Unreadable {
 		switch {
-		case strings.HasPrefix(u.Table, "pg_catalog.pg_largeobject") && p.Restoration.Large.handled:
+		case strings.HasPrefix(u.Table, "pg_catalog.pg_largeobject") && p.Restoration.Large.anyReferenced:
 			p.note("deleted large objects are restored if a restored row refers to them; other changes to large objects stay")
-		case p.lostContents(u.Table):
+		case p.needsNoRowsOfDropped(u.Table):
 		case p.selectsName(u.Table):
 			return p.refuseUnreadable(u.Table, u.Reason)
 		default:
@@ -155,7 +155,7 @@ func (p *planner) review(changes *rowchange.Report) error {
 	}
 	var written []*Batch
 	for _, b := range p.Batches {
-		for _, leaf := range b.alone {
+		for _, leaf := range b.partitionsSelectedAlone {
 			if !had(leaf, rowchange.Dropped) {
 				return fmt.Errorf("cannot undo %s in partition %s alone: rows may have moved between partitions, and would be lost or duplicated; "+
 					"give --table the partitioned table %s", p.Subject(), rowout.Escape(leaf.String()), rowout.Escape(b.Table.String()))
@@ -163,10 +163,10 @@ func (p *planner) review(changes *rowchange.Report) error {
 		}
 		switch {
 		case b.Rows == 0, b.Table.Materialized && had(b.Table, rowchange.Dropped, rowchange.Created):
-		case b.Table.DatabaseOID != p.DatabaseOID, b.Table.Materialized && b.Selected == 0:
+		case b.Table.DatabaseOID != p.DatabaseOID, b.Table.Materialized && b.SelectedRows == 0:
 			p.LeftOut = append(p.LeftOut, b.LeftOut(b.Rows))
 		case b.Table.Materialized:
-			p.Refreshed = append(p.Refreshed, b)
+			p.ViewsToRefresh = append(p.ViewsToRefresh, b)
 			p.note("materialized view %s is refreshed after the rows are written", b.Table)
 		default:
 			written = append(written, b)
@@ -174,8 +174,8 @@ func (p *planner) review(changes *rowchange.Report) error {
 	}
 	p.Batches = written
 	// If no table is repaired, a refresh would not bring the view's old rows back.
-	if len(p.Refreshed) > 0 && p.Empty() && p.AlreadyUndone == 0 {
-		return p.Refuse(p.Refreshed[0], "%s is a materialized view, which can only be refreshed", p.Refreshed[0].Table)
+	if len(p.ViewsToRefresh) > 0 && p.Empty() && p.AlreadyUndone == 0 {
+		return p.Refuse(p.ViewsToRefresh[0], "%s is a materialized view, which can only be refreshed", p.ViewsToRefresh[0].Table)
 	}
 	return nil
 }
@@ -183,7 +183,7 @@ func (p *planner) review(changes *rowchange.Report) error {
 // useDatabase sets the database in which the undo runs, and fails if that is a second one. A dropped database is
 // ignored, since its successor stands for it.
 func (p *planner) useDatabase(oid pg.Oid, name string) error {
-	if p.Outline.Dropped != nil && oid == p.Outline.Dropped.OID {
+	if p.Outline.DroppedDatabase != nil && oid == p.Outline.DroppedDatabase.OID {
 		return nil
 	}
 	if p.DatabaseOID != 0 && p.DatabaseOID != oid {

@@ -26,7 +26,7 @@ type Rebuild struct {
 // ReadRebuild completes an outline that Rebuilds.
 func ReadRebuild(ctx context.Context, outline *Outline, options Options) (_ *Rebuild, err error) {
 	r := &Rebuild{Outline: outline, Options: options}
-	switch d := outline.Dropped; {
+	switch d := outline.DroppedDatabase; {
 	case d.refusal != "":
 		return nil, outline.RefuseDatabase(d.refusal)
 	case d.Rebuilt:
@@ -38,7 +38,7 @@ func ReadRebuild(ctx context.Context, outline *Outline, options Options) (_ *Reb
 		return nil, err
 	}
 	// Drop.Start is the last position at which the database was intact.
-	then, err := objects.Read(ctx, outline.Catalogs(), outline.Dropped.Drop.Start, outline.Dropped.OID)
+	then, err := objects.Read(ctx, outline.Catalogs(), outline.DroppedDatabase.Drop.Start, outline.DroppedDatabase.OID)
 	if err != nil {
 		return nil, err
 	}

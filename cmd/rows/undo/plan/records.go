@@ -19,7 +19,7 @@ import (
 // recordsIn returns the kind of records that a table holds. A table that the user has named, or whose version was
 // lowered, has NoRecords, and so is undone like any other.
 func (p *planner) recordsIn(top *rowchange.Table) migration.RecordKind {
-	if p.Narrowed() && p.SelectsTable(top) {
+	if p.HasTableFilter() && p.SelectsTable(top) {
 		return migration.NoRecords
 	}
 	// RecordsVersion is a single row with the current version. Returning has the rollbacks whose records the undo
@@ -55,10 +55,10 @@ func (p *planner) keepsRecord(c *rowchange.Change) bool {
 // Options.RevertDefinitions, it also sets Restoration.Revertible, so that the report can say what that option would do.
 func (p *planner) decideMigrations(ctx context.Context) error {
 	o, net := p.Restoration, p.Outline.Objects
-	if p.Outline.Dropped != nil {
+	if p.Outline.DroppedDatabase != nil {
 		return nil
 	}
-	selection := migration.Selection{Source: p.Outline.Source, Set: p.Outline.Set, Net: net, Now: o.Now, Until: p.Outline.Now.LSN}
+	selection := migration.Selection{Source: p.Outline.Source, Set: p.Outline.Set, Net: net, Now: o.CurrentObjects, Until: p.Outline.Now.LSN}
 	rollbacks, err := selection.FindRollbacks(ctx)
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func (p *planner) decideMigrations(ctx context.Context) error {
 	rollbacks = slices.DeleteFunc(rollbacks, func(r migration.Rollback) bool { return !p.selects(r.Table) })
 	decide := func(revert bool) migration.Decision {
 		// Only the destination knows which records match a condition, so no rename is reverted for them.
-		situation := migration.Situation{Net: net, Now: o.Now, Revert: revert && p.Options.Where == "", Named: p.Narrowed()}
+		situation := migration.Situation{Net: net, Now: o.CurrentObjects, Revert: revert && p.Options.Where == "", Named: p.HasTableFilter()}
 		return migration.Decide(rollbacks, situation)
 	}
 	o.Migrations = decide(p.Options.RevertDefinitions)

@@ -27,7 +27,7 @@ type Reference struct {
 	Child, Parent *rowchange.Table   // the Key of each is its columns in the foreign key
 	ParentColumns []FormerColumn     // parallel to Parent.Columns
 	Batch         *Batch             // of the child or its partition tree; may be nil
-	Dropped       string             // its label, if the transactions dropped it and not its table
+	DroppedLabel  string             // its label, if the transactions dropped it and not its table
 	NotValid      bool               // it was NOT VALID, so some children may never have had a parent
 	At            pg.LSN             // at which it existed
 	Tenures       *reference.Tenures // of the parent's key; nil if each value has always meant one row
@@ -47,7 +47,7 @@ func (p *Plan) ReadReferences(ctx context.Context, pasts *Pasts, until pageapi.P
 		}
 		found = append(found, list...)
 	}
-	found = slices.DeleteFunc(found, func(r *Reference) bool { return r.Batch == nil && r.Dropped == "" })
+	found = slices.DeleteFunc(found, func(r *Reference) bool { return r.Batch == nil && r.DroppedLabel == "" })
 	byPeriod := map[mvcc.Range][]*Reference{}
 	for _, r := range found {
 		for _, period := range p.tenurePeriods(r, until.LSN) {
@@ -134,11 +134,11 @@ func (p *Plan) referencesBefore(ctx context.Context, pasts *Pasts, t *rowchange.
 			return
 		}
 		r := &Reference{Name: name, NotValid: !valid, At: t.Start, ParentColumns: then.Columns[formatOID(parent)]}
-		r.Batch = element(p.Batches, slices.IndexFunc(p.Batches, func(b *Batch) bool {
+		r.Batch = elementOrZero(p.Batches, slices.IndexFunc(p.Batches, func(b *Batch) bool {
 			return within(relations, child, b.Table.OID) || within(relations, child, p.FormerOID(b))
 		}))
 		if destroyed[objects.ID{Class: objects.Relations, OID: child}] == "" {
-			r.Dropped = destroyed[objects.ID{Class: pgConstraint, OID: oid}]
+			r.DroppedLabel = destroyed[objects.ID{Class: pgConstraint, OID: oid}]
 		}
 		r.Child = table(child, columns)
 		r.Parent = table(parent, key)

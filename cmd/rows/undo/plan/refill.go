@@ -20,20 +20,20 @@ import (
 // asRefill returns a copy of the outline in which the two databases are one. Without a successor to refill, it returns
 // o.
 func (o *Outline) asRefill() *Outline {
-	if o.refill == nil {
+	if o.refillObjects == nil {
 		return o
 	}
 	view := *o
 	view.Source = o.OpenSource()
-	view.Objects = o.refill
+	view.Objects = o.refillObjects
 	view.Set = &rowchange.Set{Branch: o.Set.Branch, Notes: o.Set.Notes, Transactions: slices.Clone(o.Set.Transactions)}
-	view.Set.Transactions[slices.Index(o.Set.Transactions, o.Set.Of(o.Dropped.Drop.XID))] = o.Dropped.Drop
+	view.Set.Transactions[slices.Index(o.Set.Transactions, o.Set.Of(o.DroppedDatabase.Drop.XID))] = o.DroppedDatabase.Drop
 	return &view
 }
 
 // databaseAt returns the OID that a database had at a position.
 func (o *Outline) databaseAt(db pg.Oid, at pg.LSN) pg.Oid {
-	if d := o.Dropped; d != nil && db == d.Successor && at <= d.Drop.Start {
+	if d := o.DroppedDatabase; d != nil && db == d.Successor && at <= d.Drop.Start {
 		return d.OID
 	}
 	return db
@@ -41,7 +41,7 @@ func (o *Outline) databaseAt(db pg.Oid, at pg.LSN) pg.Oid {
 
 // LastPrinted returns the last position of which the plan has values.
 func (o *Outline) LastPrinted() pg.LSN {
-	switch d := o.Dropped; {
+	switch d := o.DroppedDatabase; {
 	case d == nil:
 		return o.Set.Last().End
 	case len(d.Later.Transactions) == 0:
@@ -53,8 +53,8 @@ func (o *Outline) LastPrinted() pg.LSN {
 
 // beginRefill turns the plan of a dropped database into that of its successor.
 func (p *planner) beginRefill(ctx context.Context) (err error) {
-	d := p.Outline.Dropped
-	if p.Outline.refill == nil {
+	d := p.Outline.DroppedDatabase
+	if p.Outline.refillObjects == nil {
 		return p.Outline.RefuseDatabase(d.refusal)
 	}
 	if p.Properties, err = p.Outline.readProperties(ctx); err != nil {
@@ -75,10 +75,10 @@ func (p *planner) beginRefill(ctx context.Context) (err error) {
 
 // droppedLargeObjects returns the large objects of the dropped database, each with the positions at which it is intact.
 func (p *Plan) droppedLargeObjects(ctx context.Context) (map[pg.Oid]mvcc.Range, error) {
-	at := p.Outline.Dropped.Drop.Start
+	at := p.Outline.DroppedDatabase.Drop.Start
 	intact := map[pg.Oid]mvcc.Range{}
 	var oid pg.Oid
-	s := tabledef.Open(ctx, p.Outline.Catalogs(), at, p.Outline.Dropped.OID)
+	s := tabledef.Open(ctx, p.Outline.Catalogs(), at, p.Outline.DroppedDatabase.OID)
 	s.Each(ctx, pgLargeobjectMetadata, tabledef.Fields{"oid": tabledef.Int(&oid)}, func() { intact[oid] = mvcc.Range{After: at, Until: at} })
 	return intact, s.Err
 }
@@ -86,7 +86,7 @@ func (p *Plan) droppedLargeObjects(ctx context.Context) (map[pg.Oid]mvcc.Range, 
 // netChanges calls fn for each net change of the transactions. For a dropped database, it first passes on all its rows
 // as if they had been deleted from the successor, and then the changes that were made there.
 func (o *Outline) netChanges(ctx context.Context, f rowchange.Filter, fn func(rowchange.Change) error) (*rowchange.Report, error) {
-	d := o.Dropped
+	d := o.DroppedDatabase
 	if d == nil {
 		return o.Source.NetChanges(ctx, o.Set, f, fn)
 	}

@@ -27,8 +27,8 @@ import (
 // In an olderUndo, found is Y, undid is X, and met has the encounters. A step's From and To are the versions that it
 // removed and added. A visit is Doubtful if the row cannot be told from others from there on.
 
-// encounters are the rows that both X and Y wrote, by the tuples of Y's writes.
-type encounters struct {
+// sharedRows are the rows that both X and Y wrote, by the tuples of Y's writes.
+type sharedRows struct {
 	byTuple  map[tableTuple]origins
 	untraced map[string]origins // by the name of a table in which the trace of a row was lost
 }
@@ -49,15 +49,15 @@ func (o origins) with(kind rowchange.Kind) origins {
 }
 
 // at returns the origins of the row that has a version.
-func (e *encounters) at(p rowchange.Place) origins {
+func (e *sharedRows) at(p rowchange.Place) origins {
 	if found, ok := e.byTuple[tableTuple{p.Table.OID, pageread.TupleID{TID: p.TID, Xmin: p.Xmin}}]; ok {
 		return found
 	}
 	return e.untraced[p.Table.Top().String()]
 }
 
-// encounterSearch fills olderUndo.met. It takes the changes of X, and traces them in portions.
-type encounterSearch struct {
+// sharedRowSearch fills olderUndo.sharedRows. It takes the changes of X, and traces them in portions.
+type sharedRowSearch struct {
 	undo    *olderUndo
 	undone  *rowchange.Set // X
 	tracer  *rowtrace.Tracer
@@ -65,20 +65,20 @@ type encounterSearch struct {
 	bytes   int // of the values in pending
 }
 
-func (p *planner) newEncounterSearch(ctx context.Context, u *olderUndo, undone *rowchange.Set) (*encounterSearch, error) {
+func (p *planner) newSharedRowSearch(ctx context.Context, u *olderUndo, undone *rowchange.Set) (*sharedRowSearch, error) {
 	until := p.Outline.Now
-	until.LSN = u.found.Last().End
+	until.LSN = u.selectedBefore.Last().End
 	undos, err := undomark.Read(ctx, p.Outline.Source.Pages, until, undone.First().Start)
 	if err != nil {
 		return nil, err
 	}
-	u.met = encounters{byTuple: map[tableTuple]origins{}, untraced: map[string]origins{}}
+	u.sharedRows = sharedRows{byTuple: map[tableTuple]origins{}, untraced: map[string]origins{}}
 	tracer := p.newTracer(undone.First().Start, until, undos)
-	return &encounterSearch{undo: u, undone: undone, tracer: tracer}, nil
+	return &sharedRowSearch{undo: u, undone: undone, tracer: tracer}, nil
 }
 
 // add takes a change of X. The rows of a database that X dropped precede the tracer's period, and are left to claims.go.
-func (s *encounterSearch) add(ctx context.Context, c rowchange.Change) error {
+func (s *sharedRowSearch) add(ctx context.Context, c rowchange.Change) error {
 	if c.Last.At < s.tracer.From {
 		return nil
 	}
@@ -92,14 +92,14 @@ func (s *encounterSearch) add(ctx context.Context, c rowchange.Change) error {
 	return nil
 }
 
-func (s *encounterSearch) flush(ctx context.Context) error {
-	met := &s.undo.met
+func (s *sharedRowSearch) flush(ctx context.Context) error {
+	met := &s.undo.sharedRows
 	err := s.tracer.Visits(ctx, s.undone, s.pending, func(c *rowchange.Change, v rowtrace.Visit) {
 		origin := c.Steps[0].Kind
-		if s.undo.found.Contains(v.XID) {
+		if s.undo.selectedBefore.Contains(v.XID) {
 			id := tableTuple{v.Table, v.Tuple}
 			met.byTuple[id] = met.byTuple[id].with(origin)
-		} else if v.Doubtful {
+		} else if v.IdentityUnknown {
 			name := c.Table.Top().String()
 			met.untraced[name] = met.untraced[name].with(origin)
 		}
@@ -114,9 +114,9 @@ func (s *spooler) applyReliance(r *resolved) {
 	if r.State != rowlife.Pending {
 		return
 	}
-	for _, u := range s.older {
+	for _, u := range s.olderUndos {
 		for _, step := range r.change.Steps {
-			remains := step.Selected && r.From <= step.At && step.At <= r.Until
+			remains := step.Selected && r.ValidFrom <= step.At && step.At <= r.ValidUntil
 			if remains && step.At < u.End && s.reliesOn(u, step) {
 				r.State = rowlife.ReliedOn
 				r.Writer = u.XID
@@ -128,13 +128,13 @@ func (s *spooler) applyReliance(r *resolved) {
 // reliesOn reports whether an older undo may rely on a step of Y, by the table at the top of this file. If Y is another
 // undo of X, to bring X back is why it was selected.
 func (s *spooler) reliesOn(u *olderUndo, step rowchange.Step) bool {
-	if own := s.Outline.Undos.Of(step.XID); own != nil && slices.ContainsFunc(u.undid, own.Covers) {
+	if own := s.Outline.Undos.Of(step.XID); own != nil && slices.ContainsFunc(u.olderXIDs, own.Covers) {
 		return false
 	}
 	if step.Kind == rowchange.Insert {
-		return u.met.at(step.To).deleted
+		return u.sharedRows.at(step.To).deleted
 	}
-	x := u.met.at(step.From)
+	x := u.sharedRows.at(step.From)
 	switch {
 	case u.Covers(step.XID):
 		return x.inserted || x.updated

@@ -64,9 +64,9 @@ func (s *spooler) addOrHold(ctx context.Context, c rowchange.Change) error {
 	case r == nil:
 		return s.add(ctx, c)
 	case oid == r.lostOID:
-		return r.lost.Add(s.held, c, s.Outline.Set.Of(c.XID))
+		return r.lost.Add(s.reloadedRows, c, s.Outline.Set.Of(c.XID))
 	}
-	return r.loaded.Add(s.held, c, s.Outline.Set.Of(c.XID))
+	return r.loaded.Add(s.reloadedRows, c, s.Outline.Set.Of(c.XID))
 }
 
 // addReloads plans the rows that addOrHold has held back. It pairs all tables first, since a pair of children may depend
@@ -127,7 +127,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 	s.paired[r.loadedOID] = paired
 	s.note("columns, constraints and indexes that the load created keep its definitions; missing ones return")
 	// This tells the tracer that all rows which the transactions inserted again into this table have been found.
-	s.history.tracer.Paired = append(s.history.tracer.Paired, r.loadedOID)
+	s.history.tracer.PairedTrees = append(s.history.tracer.PairedTrees, r.loadedOID)
 	absences := s.newAbsenceCheck(r.loaded.Last, s.addUnlessEqual)
 	if err := p.EachRow(func(c rowchange.Change) error { return absences.add(ctx, c) }); err != nil {
 		return err
@@ -138,7 +138,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 // addUnlessEqual plans a change of a pairing. An equal pair needs no undo, unless others had the row between the drop and
 // the load (absence.go).
 func (s *spooler) addUnlessEqual(ctx context.Context, c rowchange.Change) error {
-	if rowpair.IsEqualPair(&c) && s.interrupted[lastVersion(&c)] == 0 {
+	if rowpair.IsEqualPair(&c) && s.absenceInterruptedBy[lastVersion(&c)] == 0 {
 		return nil
 	}
 	return s.add(ctx, c)

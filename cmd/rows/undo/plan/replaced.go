@@ -36,8 +36,8 @@ func (s *spooler) noteLostReplacement(r *resolved) {
 	if len(b.Table.Key) == 0 {
 		return
 	}
-	key := b.hashKey(func(i int) []byte { return element(r.New, position(r.change.Table, b.Table, i)) })
-	if inserted := s.Offset(r.Until); inserted >= b.lostReplacements[key].inserted {
+	key := b.hashKey(func(i int) []byte { return elementOrZero(r.New, matchingColumn(r.change.Table, b.Table, i)) })
+	if inserted := s.Offset(r.ValidUntil); inserted >= b.lostReplacements[key].inserted {
 		b.lostReplacements[key] = lostReplacement{inserted, r.Writer}
 	}
 }

@@ -26,7 +26,7 @@ func (t *Observed) sample(top *rowchange.Table, c *rowchange.Column, old []byte)
 	const maxBytes = 1 << 20
 	r := t.Retypings[c.Name]
 	if r == nil {
-		own := element(top.Columns, slices.IndexFunc(top.Columns, func(k rowchange.Column) bool { return k.Name == c.Name && !k.Dropped }))
+		own := elementOrZero(top.Columns, slices.IndexFunc(top.Columns, func(k rowchange.Column) bool { return k.Name == c.Name && !k.Dropped }))
 		r = &Retyping{ID: objects.ID{Class: objects.Relations, OID: top.OID, Column: int16(own.Number)}, Column: *c}
 		t.Retypings[c.Name] = r
 	}

@@ -27,9 +27,9 @@ const (
 
 // The bits of Row.Marks.
 const (
-	MarkDiffers = 1 << iota // the column has an old value to get back
-	MarkWritten             // another transaction wrote the column; see rowlife.Reversal.Written
-	MarkStuck               // a selected write of the column cannot be reverted; see rowlife.Reversal.Stuck
+	MarkDiffers      = 1 << iota // the column has an old value to get back
+	MarkWritten                  // another transaction wrote the column; see rowlife.Reversal.WrittenByOthers
+	MarkUnrevertible             // a selected write of the column cannot be reverted; see rowlife.Reversal.Unrevertible
 )
 
 // Row is one row of a batch.
@@ -55,10 +55,10 @@ type Row struct {
 }
 
 // Old returns the text that a column gets back. It is nil for NULL, for column -1, and without MarkDiffers.
-func (r *Row) Old(column int) []byte { return element(r.values, 2*column) }
+func (r *Row) Old(column int) []byte { return elementOrZero(r.values, 2*column) }
 
 // New returns the text that the transactions left in a column. It is nil for NULL, and for column -1.
-func (r *Row) New(column int) []byte { return element(r.values, 2*column+1) }
+func (r *Row) New(column int) []byte { return elementOrZero(r.values, 2*column+1) }
 
 // The fields of a row in the file.
 const (
@@ -143,8 +143,8 @@ func parsePlace(field []byte) (heap.TID, pg.TransactionID) {
 	return heap.TID{Block: word(field), Item: pg.OffsetNumber(word(field[4:]))}, word(field[8:])
 }
 
-// element returns list[i], or the zero value if there is none.
-func element[T any](list []T, i int) (value T) {
+// elementOrZero returns list[i], or the zero value if there is none.
+func elementOrZero[T any](list []T, i int) (value T) {
 	if i >= 0 && i < len(list) {
 		value = list[i]
 	}

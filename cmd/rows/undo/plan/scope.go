@@ -67,16 +67,16 @@ func (p *Plan) catalogAt(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.C
 func (p *planner) inScope(ctx context.Context, u *olderUndo, t *rowchange.Table) (bool, error) {
 	top := t.Top()
 	// overlaps says that it names selected transactions. Its mark may list the table under the OID of a namesake.
-	if u.overlaps || u.Concerns(top.OID) {
+	if u.namesSelected || u.Concerns(top.OID) {
 		return true, nil
 	}
-	if found, known := u.concerned[idOf(top)]; known {
+	if found, known := u.scopeCache[idOf(top)]; known {
 		return found, nil
 	}
 	then, err := p.catalogAt(ctx, top.DatabaseOID, u.Start)
 	if err != nil {
 		return false, err
 	}
-	u.concerned[idOf(top)] = slices.ContainsFunc(aliases(then, top), u.Concerns)
-	return u.concerned[idOf(top)], nil
+	u.scopeCache[idOf(top)] = slices.ContainsFunc(aliases(then, top), u.Concerns)
+	return u.scopeCache[idOf(top)], nil
 }

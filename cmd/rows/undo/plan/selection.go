@@ -135,5 +135,5 @@ func (p *planner) selectDescendants(ctx context.Context, lsn pg.LSN) error {
 	return nil
 }
 
-// Narrowed reports whether Options.Tables selects only some tables.
-func (p *Plan) Narrowed() bool { return p.selected != nil }
+// HasTableFilter reports whether Options.Tables selects only some tables.
+func (p *Plan) HasTableFilter() bool { return p.selected != nil }

@@ -20,10 +20,10 @@ import (
 // LaterState is what has become of a row of a batch after the plan was made.
 type LaterState struct {
 	N           int64 // its number in the batch
-	Same        bool  // it still exists, with the same key
+	KeepsKey    bool  // it still exists, with the same key
 	Deleted     bool
 	GoneAlready bool             // the undo would delete it, and another transaction has done so
-	Restated    bool             // others have stored all its values again, which is a conflict
+	StoredAgain bool             // others have stored all its values again, which is a conflict
 	Xmin        pg.TransactionID // of its latest version
 	Writer      pg.TransactionID // the last transaction that wrote it, or 0
 	Written     []bool           // by column of Batch.Table: a transaction changed it
@@ -54,11 +54,11 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 		if row.Action == Insert || row.State != rowlife.Pending {
 			continue
 		}
-		// Leaves[0] has the row's new version. AnyReturn continues a deleted row in an equal one that is inserted under
-		// its key, and KeylessReturn does so in a table without a key.
+		// Leaves[0] has the row's new version. FollowReinsert continues a deleted row in an equal one that is inserted under
+		// its key, and FollowKeylessReinsert does so in a table without a key.
 		leaf := b.Leaves[row.Leaves[0]]
 		leaves[i] = leaf
-		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN, AnyReturn: true, KeylessReturn: row.Action == Delete}
+		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN, FollowReinsert: true, FollowKeylessReinsert: row.Action == Delete}
 		traces[i].TID, traces[i].Xmin = row.TID, row.Xmin
 		byLeaf[leaf] = append(byLeaf[leaf], traces[i])
 	}
@@ -79,26 +79,26 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 }
 
 // set fills the state from a finished trace. As in rowlife.Fold, an update that may repeat the accident has written all
-// columns. The row is Restated if it was deleted and has returned, or if it is to be deleted and an update changed nothing.
+// columns. The row is StoredAgain if it was deleted and has returned, or if it is to be deleted and an update changed nothing.
 func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table, columns []rowlife.Column) {
-	s.Same = t.KeepsKey(leaf)
+	s.KeepsKey = t.KeepsKey(leaf)
 	s.Deleted = t.Fate == rowtrace.RowDeleted
-	s.GoneAlready = s.Deleted && s.action == Delete && !rowlife.Doubtful(t.Events, len(leaf.Columns))
+	s.GoneAlready = s.Deleted && s.action == Delete && !rowlife.HasUnknownLink(t.Events, len(leaf.Columns))
 	s.Xmin = t.Xmin
 	// Either mark says that the transactions changed the column. Marks are by column of the top, and events by column
 	// of the leaf; position(a, b, i) is the index in a of column i of b.
 	selected := func(column int) bool {
-		return element(s.marks, position(top, leaf, column))&(MarkDiffers|MarkStuck) != 0
+		return elementOrZero(s.marks, matchingColumn(top, leaf, column))&(MarkDiffers|MarkUnrevertible) != 0
 	}
 	for _, e := range t.Events {
-		repeats := e.MayRepeat(columns, selected)
+		repeats := e.MayRepeatSelected(columns, selected)
 		s.Writer = e.XID
-		if e.Kind == rowlife.Insert || (e.Restates && s.action == Delete) {
-			s.Restated = s.Same
+		if e.Kind == rowlife.Insert || (e.HasNoOpUpdate && s.action == Delete) {
+			s.StoredAgain = s.KeepsKey
 		}
 		for i, column := range top.Columns {
 			restated := repeats && !column.Dropped && !column.Added
-			s.Written[i] = s.Written[i] || restated || slices.Contains(e.Changed, position(leaf, top, i))
+			s.Written[i] = s.Written[i] || restated || slices.Contains(e.Changed, matchingColumn(leaf, top, i))
 		}
 	}
 }

@@ -35,15 +35,15 @@ func endsPortion(portion []rowchange.Change, bytes int, next *rowchange.Change) 
 // spooler writes the plan's file.
 type spooler struct {
 	*planner
-	w       *bufio.Writer
-	size    int64         // the bytes written so far
-	held    *rowpair.File // the rows of reloaded tables, until they are paired; see reload.go
-	current *Batch
-	pending []rowchange.Change // the portion that flush plans next
-	bytes   int                // of the values in pending
-	fields  [][]byte           // of the row that is being written; see row.go
+	w            *bufio.Writer
+	size         int64         // the bytes written so far
+	reloadedRows *rowpair.File // the rows of reloaded tables, until they are paired; see reload.go
+	current      *Batch
+	pending      []rowchange.Change // the portion that flush plans next
+	bytes        int                // of the values in pending
+	fields       [][]byte           // of the row that is being written; see row.go
 
-	interrupted map[versionID]pg.TransactionID // who inserted a row while it seemed absent; see absence.go
+	absenceInterruptedBy map[versionID]pg.TransactionID // who inserted a row while it seemed absent; see absence.go
 }
 
 // spool reads the changes to all tables. Those that are not selected are counted, and may be parents of those that are.
@@ -53,7 +53,7 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 		return nil, err
 	}
 	if len(p.Outline.Set.Transactions) > 1 { // only then can another commit come between them; see masksWriter
-		if p.AtStart, err = p.SnapshotAt(ctx, p.Outline.Set.First().Start); err != nil {
+		if p.StartSnapshot, err = p.SnapshotAt(ctx, p.Outline.Set.First().Start); err != nil {
 			return nil, err
 		}
 	}
@@ -65,12 +65,12 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	}
 	if p.Options.EmptyNewTables {
 		p.reloads = findReloads(p.Outline.Objects)
-		if s.held, err = rowpair.NewFile(); err != nil {
+		if s.reloadedRows, err = rowpair.NewFile(); err != nil {
 			return nil, err
 		}
-		defer s.held.Close()
+		defer s.reloadedRows.Close()
 	}
-	s.interrupted = map[versionID]pg.TransactionID{}
+	s.absenceInterruptedBy = map[versionID]pg.TransactionID{}
 	absences := s.newAbsenceCheck(p.Outline.Set.Last(), s.addOrHold)
 	report, err := p.Outline.netChanges(ctx, s.filter, func(c rowchange.Change) error {
 		// A claim says that the undo of an older accident relies on a version of a row, which must then stay as it is.
@@ -122,9 +122,9 @@ func (p *planner) mayHaveSuccessor(ctx context.Context, t *rowchange.Table, drop
 func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	top := c.Table.Top()
 	if s.masksWriter(&c) {
-		s.Masked[top.OID] = true
+		s.XminHidesWriters[top.OID] = true
 	}
-	if !s.filter.Differs(&c) && s.interrupted[lastVersion(&c)] == 0 {
+	if !s.filter.Differs(&c) && s.absenceInterruptedBy[lastVersion(&c)] == 0 {
 		return nil
 	}
 	nextTable := s.current == nil || idOf(s.current.Table) != idOf(top)
@@ -147,7 +147,7 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	case rowchange.Delete:
 		total.Deleted++
 	}
-	if !s.keeps(&c) {
+	if !s.observeAndKeep(&c) {
 		s.current.inScope = s.current.inScope || s.maySelect(c.Table)
 		s.pending = append(s.pending, c)
 		s.bytes += memoryOf(&c)
@@ -157,21 +157,21 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 
 // beginBatch makes a new current batch for a table. xid is the transaction of its first change.
 func (s *spooler) beginBatch(top *rowchange.Table, xid pg.TransactionID) error {
-	if !s.Narrowed() { // or else the named tables have decided
+	if !s.HasTableFilter() { // or else the named tables have decided
 		if err := s.useDatabase(top.DatabaseOID, top.Database); err != nil {
 			return err
 		}
 	}
 	s.current = &Batch{
-		Table:      top,
-		Leaves:     map[pg.Oid]*rowchange.Table{},
-		Actions:    map[Action]int64{},
-		Updated:    make([]bool, len(top.Columns)),
-		alone:      map[pg.Oid]*rowchange.Table{},
-		rescueXID:  xid,
-		formerName: top.String(),
-		file:       s.file,
-		start:      s.size,
+		Table:                   top,
+		Leaves:                  map[pg.Oid]*rowchange.Table{},
+		Actions:                 map[Action]int64{},
+		Updated:                 make([]bool, len(top.Columns)),
+		partitionsSelectedAlone: map[pg.Oid]*rowchange.Table{},
+		rescueXID:               xid,
+		formerName:              top.String(),
+		file:                    s.file,
+		start:                   s.size,
 
 		lostReplacements: map[uint64]lostReplacement{},
 	}
@@ -197,8 +197,8 @@ func memoryOf(c *rowchange.Change) (bytes int) {
 //
 // The row's xmin then no longer shows the other's write, although package apply finds newer references by their xmins.
 func (s *spooler) masksWriter(c *rowchange.Change) bool {
-	return s.AtStart != nil && c.Kind != rowchange.Delete && slices.ContainsFunc(c.Steps, func(step rowchange.Step) bool {
-		return step.Kind == rowchange.Update && s.AtStart.lacks(step.From.Xmin)
+	return s.StartSnapshot != nil && c.Kind != rowchange.Delete && slices.ContainsFunc(c.Steps, func(step rowchange.Step) bool {
+		return step.Kind == rowchange.Update && s.StartSnapshot.lacks(step.From.Xmin)
 	})
 }
 
@@ -212,8 +212,8 @@ func (s *spooler) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Accounted says that the rows which an earlier undo did not restore are known to be absent.
-	s.current.Accounted = s.history.tracer.Accounted()
+	// UndoInsertsExplained says that the rows which an earlier undo did not restore are known to be absent.
+	s.current.UndoInsertsExplained = s.history.tracer.UndoInsertsExplained()
 	for i := range rows {
 		r := &rows[i]
 		// These may overrule the state: others had the row while it seemed absent, or an older accident's undo relies
@@ -221,7 +221,7 @@ func (s *spooler) flush(ctx context.Context) error {
 		s.applyInterruption(r)
 		s.applyClaim(r)
 		s.applyReliance(r)
-		if r.State != rowlife.Undone && r.State != rowlife.Void && !r.GoneAlready() {
+		if r.State != rowlife.Undone && r.State != rowlife.CanceledOut && !r.GoneAlready() {
 			if err := s.write(r); err != nil {
 				return err
 			}
@@ -237,10 +237,10 @@ func (s *spooler) flush(ctx context.Context) error {
 			s.GoneAlready++
 		}
 		// Others have had a hand in this row. If it may be a deleted row under another key, to restore that could
-		// duplicate it or revert their work; see Batch.Coupled.
-		if r.Overwritten || (r.From != 0 && r.Writer != 0) {
-			s.current.Vanished++
-			s.current.Coupled = s.current.Coupled || r.Overwritten || r.mayLiveOn()
+		// duplicate it or revert their work; see Batch.HasUntracedKeyChanges.
+		if r.OverwrittenByUndo || (r.ValidFrom != 0 && r.Writer != 0) {
+			s.current.VanishedInserts++
+			s.current.HasUntracedKeyChanges = s.current.HasUntracedKeyChanges || r.OverwrittenByUndo || r.mayLiveOn()
 		}
 	}
 	s.pending = s.pending[:0]
@@ -263,24 +263,24 @@ func (s *spooler) write(r *resolved) error {
 	}
 	selected := s.SelectsTable(c.Table) || s.SelectsTable(b.Table)
 	if selected {
-		b.Selected++
+		b.SelectedRows++
 		if action != Update && !s.SelectsTable(b.Table) {
-			b.alone[c.Table.OID] = c.Table // it may be half of a move between partitions; see review
+			b.partitionsSelectedAlone[c.Table.OID] = c.Table // it may be half of a move between partitions; see review
 		}
 	}
 	b.Rows++
 	s.noteRecord(b, c)
 	b.sample.add(r)
 	if r.State == rowlife.Gone && slices.ContainsFunc(c.Table.Columns, func(c rowchange.Column) bool { return c.Dropped }) {
-		s.Unfilled = true // the deleted row does not get its dropped column back
+		s.LeavesColumnsUnfilled = true // the deleted row does not get its dropped column back
 	}
 	b.Actions[action]++
 	if action == Update && c.Link.Returned() {
-		b.Returned.Add(b.Rows)
+		b.ReinsertedRows.Add(b.Rows)
 	}
 	// A batch is coupled if a deleted row may live on as an inserted one. Those are then undone all together or not at
 	// all.
-	b.Coupled = b.Coupled || (action == Insert && r.mayLiveOn())
+	b.HasUntracedKeyChanges = b.HasUntracedKeyChanges || (action == Insert && r.mayLiveOn())
 
 	// Moved is nil unless another partition or table had the old values.
 	former := cmp.Or(c.Moved, c.Table)
@@ -291,7 +291,7 @@ func (s *spooler) write(r *resolved) error {
 		Action: action, Selected: selected, State: r.State, Fate: r.trace.Fate,
 		Leaves: [2]pg.Oid{c.Table.OID, former.OID},
 		TID:    r.trace.TID, Xmin: r.trace.Xmin, Writer: r.Writer,
-		ValidFrom: s.Offset(r.From), ValidUntil: s.Offset(r.Until),
+		ValidFrom: s.Offset(r.ValidFrom), ValidUntil: s.Offset(r.ValidUntil),
 	}
 	s.fields[headField] = row.appendHead(s.fields[headField][:0])
 	n, err := s.w.Write(spoolfile.AppendRecord(s.w.AvailableBuffer(), s.fields))
@@ -313,13 +313,13 @@ func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
 	for i, c := range b.Table.Columns {
 		// j is the column's index in the leaf, or negative if that lacks it. Missing is what ADD COLUMN gave existing
 		// rows.
-		j := position(leaf, b.Table, i)
+		j := matchingColumn(leaf, b.Table, i)
 		if j < 0 && !c.Added && action != Delete {
 			return false, s.Refuse(b, "%s lacks column %s of its table", rowout.Escape(leaf.String()), rowout.Escape(c.Name))
 		}
-		before, after, mark := element(r.Old, j), element(r.New, j), byte(0)
+		before, after, mark := elementOrZero(r.Old, j), elementOrZero(r.New, j), byte(0)
 		if c.Added && r.change.Unwritten { // any other value is another transaction's
-			after = element(leaf.Columns, j).Missing
+			after = elementOrZero(leaf.Columns, j).Missing
 		}
 		existed := !c.Added || before != nil // another transaction may have stored a value in a new column
 		updated := action == Update && (c.Dropped || !rowout.Equal(before, after))
@@ -329,11 +329,11 @@ func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
 		} else {
 			before = nil
 		}
-		if element(r.Stuck, j) {
-			mark |= MarkStuck
+		if elementOrZero(r.Unrevertible, j) {
+			mark |= MarkUnrevertible
 		}
 		lost = lost || mark != 0
-		if element(r.Written, j) {
+		if elementOrZero(r.WrittenByOthers, j) {
 			mark |= MarkWritten
 		}
 		fields = append(fields, before, after)

@@ -143,7 +143,7 @@ func describeRow(t *rowchange.Table, r *Row) string {
 		if r.Marks[i]&MarkWritten != 0 {
 			text += " written:" + c.Name
 		}
-		if r.Marks[i]&MarkStuck != 0 {
+		if r.Marks[i]&MarkUnrevertible != 0 {
 			text += " stuck:" + c.Name
 		}
 	}

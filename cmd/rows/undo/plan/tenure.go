@@ -31,9 +31,9 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 		b := r.Batch
 		// Dropped is the label of a dropped foreign key; any other has a batch. Returned has the updated rows that were
 		// deleted and inserted again on the way, so even their unchanged references may have got another parent.
-		if r.Dropped == "" {
+		if r.DroppedLabel == "" {
 			positions := KeyPositions(r.Child, b.Table)
-			if !b.Has(Insert) && len(b.Returned) == 0 && !slices.ContainsFunc(positions, func(i int) bool { return element(b.Updated, i) }) {
+			if !b.Has(Insert) && len(b.ReinsertedRows) == 0 && !slices.ContainsFunc(positions, func(i int) bool { return elementOrZero(b.Updated, i) }) {
 				continue
 			}
 			columns[b] = append(columns[b], positions...)
@@ -52,8 +52,8 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 	for _, group := range byKey {
 		first := group[0]
 		clamp := func(at pg.LSN) pg.LSN { return min(max(at, tracer.From), tracer.Until.LSN) }
-		search := rowtrace.KeySearch{Parent: first.Parent, At: clamp(first.At), Last: clamp(p.Outline.Set.Last().Start), Wanted: wanted, Vacated: first.NotValid}
-		if slices.ContainsFunc(group, func(r *Reference) bool { return r.Dropped != "" }) {
+		search := rowtrace.KeySearch{Parent: first.Parent, At: clamp(first.At), Last: clamp(p.Outline.Set.Last().Start), Wanted: wanted, IncludeVacated: first.NotValid}
+		if slices.ContainsFunc(group, func(r *Reference) bool { return r.DroppedLabel != "" }) {
 			search.Wanted = nil
 		}
 		tenures, err := reader.Read(ctx, search)

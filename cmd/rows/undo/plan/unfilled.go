@@ -15,7 +15,7 @@ import (
 // rows only without that column, so they would return without their values. This file finds such columns: those that an
 // older undo (see older.go) added to a table, and that the deleted rows did not have.
 
-// noteUnfilled adds them to Restoration.Incomplete. tables are those from which selected transactions deleted rows.
+// noteUnfilled adds them to Restoration.IncompleteColumns. tables are those from which selected transactions deleted rows.
 func (p *planner) noteUnfilled(ctx context.Context, u *olderUndo, tables []*rowchange.Table) error {
 	for _, t := range tables {
 		restored, err := p.columnsRestoredBy(ctx, u, t)
@@ -29,7 +29,7 @@ func (p *planner) noteUnfilled(ctx context.Context, u *olderUndo, tables []*rowc
 				continue
 			}
 			together := slices.Concat(p.Outline.XIDs(), u.Undoes, []pg.TransactionID{u.XID})
-			p.Restoration.Incomplete = append(p.Restoration.Incomplete, report.LeftOut{
+			p.Restoration.IncompleteColumns = append(p.Restoration.IncompleteColumns, report.LeftOut{
 				Object: fmt.Sprintf("some values of column %s.%s", t, column.Name),
 				Reason: "an earlier undo restored it while rows were missing; to get all values back, select " + xidFlag(together),
 			})

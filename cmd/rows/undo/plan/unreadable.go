@@ -44,9 +44,9 @@ func (p *planner) findUnreadable(ctx context.Context) error {
 		default:
 			continue
 		}
-		if p.Narrowed() && p.selects(oid) {
+		if p.HasTableFilter() && p.selects(oid) {
 			return p.refuseUnreadable(u.Table, u.Reason)
-		} else if p.Narrowed() && !p.Options.Related {
+		} else if p.HasTableFilter() && !p.Options.Related {
 			continue
 		}
 		// A row that moved to or from an unreadable partition looks like a delete or an insert in the batch of its root.

@@ -11,16 +11,16 @@ import (
 
 // This file finds the materialized views that have to be refreshed although the transactions did not refresh them.
 
-// refreshSuccessors adds to Plan.Refreshed the materialized views that have the names of dropped ones. A load or a new
+// refreshSuccessors adds to Plan.ViewsToRefresh the materialized views that have the names of dropped ones. A load or a new
 // database has created them again, from the rows that the undo replaces. Their batches have only an OID.
 func (p *planner) refreshSuccessors() {
 	// The loaded rows are replaced only with EmptyNewTables, which deletes the rows of the tables that the transactions
 	// created, or after a dropped database.
-	if !p.Options.EmptyNewTables && p.Outline.Dropped == nil {
+	if !p.Options.EmptyNewTables && p.Outline.DroppedDatabase == nil {
 		return
 	}
 	var views []*objects.Object
-	for _, v := range p.Restoration.Now {
+	for _, v := range p.Restoration.CurrentObjects {
 		if v.Kind == "materialized view" && slices.ContainsFunc(p.Outline.Objects.Destroyed, func(d *objects.Object) bool { return d.Label == v.Label }) {
 			views = append(views, v)
 		}
@@ -32,7 +32,7 @@ func (p *planner) refreshSuccessors() {
 			p.LeftOut = append(p.LeftOut, report.LeftOut{Object: "the rows of " + v.Label, Reason: report.NotSelected})
 			continue
 		}
-		p.Refreshed = append(p.Refreshed, &Batch{Table: &rowchange.Table{OID: v.OID}})
+		p.ViewsToRefresh = append(p.ViewsToRefresh, &Batch{Table: &rowchange.Table{OID: v.OID}})
 		p.note("%s is refreshed after the rows are written", v.Label)
 	}
 }

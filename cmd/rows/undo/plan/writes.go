@@ -14,7 +14,7 @@ import (
 func (p *Plan) Writes(ctx context.Context, fn func(rowchange.WrittenRow)) error {
 	set := p.Outline.Set
 	// Later has the selected transactions that wrote in the database's successor.
-	if d := p.Outline.Dropped; d != nil {
+	if d := p.Outline.DroppedDatabase; d != nil {
 		set = d.Later
 	}
 	return p.Outline.Source.Writes(ctx, set, p.filter, fn)
