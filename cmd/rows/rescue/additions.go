@@ -23,20 +23,24 @@ type addition struct {
 	byDefault string
 }
 
+func (c addition) hasProposal() bool { return c.proposed != "" }
+
+func (c addition) hasVolatileDefault() bool { return c.byDefault == "" }
+
 // recordedQuery lists the values that ADD COLUMN recorded for column $2 of table $1 and its partitions.
 const recordedQuery = `
 	SELECT DISTINCT array_to_string(attmissingval, '') FROM pg_attribute
 	WHERE (attrelid = $1::oid OR attrelid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass)))
 	  AND attname = $2 AND atthasmissing`
 
-// planAddition adds a column to a.additions, and has the rows get its recorded value if it has one. a.added has the
-// newer columns that get an explicit value. The INSERT omits all others, so they get their defaults.
+// planAddition adds a column to a.additions, and has the rows get its recorded value if it has one. A newer
+// column that is not in a.added gets its default.
 func (a *appender) planAddition(ctx context.Context, c column) error {
 	rows, err := session.Query(ctx, a.conn, conversion.DefaultQuery, a.today.oid, fmt.Sprint(c.number))
 	if err != nil {
 		return err
 	}
-	expression, hasDefault, volatile := rows[0][0], rows[0][1] == "t", rows[0][2] == "v"
+	expression, hasDefault, volatile := rows[0][0], rows[0][1] == "t", rows[0][2] == conversion.Volatile
 	recorded, err := firsts(session.Query(ctx, a.conn, recordedQuery, a.today.oid, c.name))
 	if err != nil {
 		return err
@@ -101,11 +105,11 @@ func (a *appender) checkAddition(ctx context.Context, c addition) error {
 		return nil
 	case ambiguous:
 		return a.cannotConvert(c.column, "some of the remaining rows have NULL, and others its default")
-	case mostNull && c.proposed == "":
+	case mostNull && !c.hasProposal():
 		a.added = append(a.added, transfer{c.column, "NULL"})
 		_, err := a.count(ctx, fmt.Sprintf("ALTER TABLE %s ADD %s %s DEFAULT NULL", staged, c.quoted(), c.typ))
 		return err
-	case mostDefault, c.byDefault == "":
+	case mostDefault, c.hasVolatileDefault():
 		a.added = slices.DeleteFunc(a.added, func(t transfer) bool { return t.column == c.column })
 		return nil
 	}

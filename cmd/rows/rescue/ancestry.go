@@ -77,7 +77,8 @@ func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error 
 	if k.BuiltIn() { // otherwise the source may lack the operators, and all parents count as referenced
 		referenced += fmt.Sprintf(" WHERE EXISTS (SELECT FROM %s s WHERE %s)", child.pastRows(), k.Elsewhere().Refers("s", "p"))
 	}
-	if err := a.findSuspects(ctx, k, parent, keyQuestion{table: parent.past.oid, key: key, rows: referenced, keep: disturbed}); err != nil {
+	question := keyQuestion{table: parent.past.oid, key: key, rows: referenced, keep: disturbed}
+	if err := a.findSuspects(ctx, k, parent, question); err != nil {
 		return err
 	}
 	undecided, err := a.exists(ctx, k.suspects+" WHERE NOT everpage_conflict")
@@ -108,11 +109,10 @@ const formerParentQuery = `
 // pairParent finds a parent in the source: the table from which the batch fills it, or itself, or else the one that had its
 // name. It returns nil if there is none.
 func (a *ancestry) pairParent(ctx context.Context, k foreignKey) (*pairing, error) {
-	// k.job is the job of this batch that fills the parent, if any.
-	if k.job != nil {
+	if k.batchFillsParent() {
 		return a.pair(ctx, k.job.table, k.parent)
 	}
-	oid := "0"
+	oid := "0" // of no table
 	if a.origin.sameCluster {
 		oid = k.parent.oid
 	}
@@ -136,8 +136,6 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 	if err != nil {
 		return err
 	}
-	// The kinship is original if the parent is the source's table itself. It is traced if the parent is that table, or
-	// took its name after it was dropped.
 	isCopy := parent.kinship != original && parent.past.quoted() != k.parent.quoted()
 	if isCopy || parent.past.isView() {
 		return nil
@@ -146,9 +144,8 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 	if err != nil {
 		return err
 	}
-	// A clone keeps the files that the primary has replaced since. later.files has the file numbers at the end of the
-	// history.
-	knownFile := later.files[k.parent.file] || (k.job == nil && parent.past.file == k.parent.file)
+	// A clone keeps the files that the primary has replaced since.
+	knownFile := later.files[k.parent.file] || (!k.batchFillsParent() && parent.past.file == k.parent.file)
 	described := later.complete && knownFile && parent.kinship.traced()
 	if !described && !a.TrustKeys {
 		if differing > 0 {
@@ -160,7 +157,7 @@ func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairi
 		a.note("referenced rows of " + k.parent.quoted() + " that differ count as updated, unless the history shows that other rows took their keys")
 	}
 	displaced := reference.Has(rowtrace.KeyChanged)
-	if k.job != nil { // the batch may add such a row again
+	if k.batchFillsParent() { // the batch may add such a row again
 		displaced = "false"
 	}
 	_, err = a.stageSuspects(ctx, k, columns, fmt.Sprintf("%s, %s FROM %s p %s WHERE NOT %s",
@@ -180,7 +177,7 @@ func (a *ancestry) stageSuspects(ctx context.Context, k foreignKey, columns []co
 	}
 	values := fields("p", columns)
 	err := a.onRows(ctx, func() error {
-		return a.source.reading(ctx, &table{userPath: true}, func() error {
+		return a.source.underUserPath(ctx, func() error {
 			_, err := a.sink.copy(ctx, k.suspects, names(slices.Concat(columns, verdictColumns)), "SELECT "+values+", "+selection)
 			return err
 		})

@@ -34,6 +34,12 @@ type appender struct {
 	total int64 // the number of rows that were staged
 }
 
+// defersInsert reports whether the table is in a cycle of foreign keys, whose tables appendTogether fills at once.
+func (a *appender) defersInsert() bool { return a.waiting != "" }
+
+// allPresent reports whether the target has every rescued row unchanged.
+func (a *appender) allPresent() bool { return a.result.Present == a.total }
+
 // staged holds the source's rows while they are compared with the target's.
 const staged = "pg_temp.everpage_rows"
 
@@ -51,10 +57,11 @@ func (a *appender) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Misfits are rows that missed a migration which cannot be repeated for them. Only staging can leave them out.
-	copyable := a.waiting == "" && len(a.retyped())+len(a.misfits) == 0
+	needsConversion := len(a.retyped())+len(a.misfits) > 0
+	copyable := !a.defersInsert() && !needsConversion
+	indexCoversAllRows := slices.Contains(a.keys, "true")
 	hasChildren := len(a.today.children) > 0
-	if copyable && !a.mayCompare && !hasChildren && slices.Contains(a.keys, "true") {
+	if copyable && !a.mayCompare && !hasChildren && indexCoversAllRows {
 		return a.copyBlindly(ctx)
 	}
 	hasRows, err := a.exists(ctx, a.today.rows())
@@ -69,7 +76,8 @@ func (a *appender) run(ctx context.Context) error {
 	// still has; they reveal the migrations that the history does not show.
 	checksRelatives := (hasChildren && !a.AllowDuplicates) || (a.isPartition() && a.guardsSurvivors())
 	hasWitnesses := hasRows && a.mayCompare && a.needsWitnesses()
-	if copyable && !merge && !checksRelatives && !hasWitnesses && len(foreignKeys) == 0 {
+	needsComparison := merge || checksRelatives || hasWitnesses || len(foreignKeys) > 0
+	if copyable && !needsComparison {
 		return a.copyDirectly(ctx)
 	}
 
@@ -83,8 +91,7 @@ func (a *appender) run(ctx context.Context) error {
 	if err := a.keepMissing(ctx, merge, foreignKeys); err != nil {
 		return err
 	}
-	// The table is in a cycle of foreign keys, whose tables appendTogether fills in one statement.
-	if a.waiting != "" {
+	if a.defersInsert() {
 		return session.Exec(ctx, a.conn, "ALTER TABLE "+staged+" RENAME TO "+a.waiting)
 	}
 	return a.muting(ctx, func() error {
@@ -95,8 +102,7 @@ func (a *appender) run(ctx context.Context) error {
 // keepMissing deletes the staged rows that are in conflict, except those that an index will reject. With merge, it first
 // deletes those that are present.
 //
-// Lookalikes are rows whose values the target has under another key, and dependents are rows whose parent has been
-// replaced. presentTraits has digests of the present rows' non-key values, which identify no lookalike.
+// Lookalikes are rows whose values the target has under another key.
 func (a *appender) keepMissing(ctx context.Context, merge bool, foreignKeys []foreignKey) error {
 	if err := session.Exec(ctx, a.conn, "CREATE TEMPORARY TABLE "+presentTraits+" (digest bytea)"); err != nil {
 		return err
@@ -150,7 +156,6 @@ func (a *appender) copyBlindly(ctx context.Context) error {
 			return fmt.Errorf("table %s may have some of the rescued rows under other keys: %s", a.target(), advice)
 		}
 	}
-	// The target stands for the rescued table, but the history does not show all writes to it.
 	if a.kinship != unrelated && !a.described {
 		a.note("this role cannot check whether " + a.target() + " has rescued rows under other keys")
 	}
@@ -174,7 +179,7 @@ func (a *appender) copyDirectly(ctx context.Context) error {
 		if a.result.Rows, err = a.copyInto(ctx, a.target(), a.written()); err != nil {
 			return err
 		}
-		return a.advanceSequences(ctx, "")
+		return a.advanceSequences(ctx, allTargetRows)
 	}
 	return a.muting(ctx, func() error { return a.disabling(ctx, triggersQuery, write) })
 }
@@ -237,14 +242,15 @@ func (a *appender) lockTarget(ctx context.Context) (*storedTable, error) {
 		return nil, fmt.Errorf("table %s does not exist: --append adds rows to the table that --as names (default: NAME%s)", a.target(), suffix)
 	}
 	oid, kind, rowSecurity := found[0][0], found[0][1], found[0][2] == "t"
-	if kind != "r" && kind != "p" {
+	ordinary, partitioned := kind == "r", kind == "p"
+	if !ordinary && !partitioned {
 		return nil, fmt.Errorf("%s is not an ordinary or partitioned table, so rows cannot be appended to it", a.target())
 	}
 	if a.table.rowSecurity && !rowSecurity {
 		a.note("the original had row security, and the target table has none")
 	}
 	a.mayCompare = found[0][3] == "t"
-	if err := session.Exec(ctx, a.conn, fmt.Sprintf(lockForAppend, session.Literal(oid), rowsOf(a.target(), kind == "p"))); err != nil {
+	if err := session.Exec(ctx, a.conn, fmt.Sprintf(lockForAppend, session.Literal(oid), rowsOf(a.target(), partitioned))); err != nil {
 		return nil, err
 	}
 	today, err := tableOf(ctx, a.conn, oid)

@@ -15,7 +15,7 @@ import (
 // This file fits appended rows to the columns that their target has today. Package conversion has the rules, and checks
 // them against the witnesses: the rows that lived through each migration.
 //
-// The history follows the rescued table into the target only if their kinship is traced: the target is that table, or its
+// The history follows the rescued table into the target only if the target is that table, or its
 // successor, which took its name after it was dropped. Otherwise columns correspond by name. What the history leaves open
 // is decided from the target's rows, in witnesses.go and additions.go.
 
@@ -44,8 +44,7 @@ type layout struct {
 
 // planColumns sets the layout. It fails if a rescued column has no place in the target.
 func (a *appender) planColumns(ctx context.Context) error {
-	// A namesake has the rescued table's name while that lives on under another, as after a migration that copies and
-	// swaps tables. An unrelated target, such as an archive, has had none of its migrations.
+	// A migration that copies and swaps tables leaves the original under another name.
 	a.unseenRewrite = a.kinship == namesake
 	if a.kinship.traced() {
 		if err := a.applyMigrations(ctx); err != nil {
@@ -53,7 +52,6 @@ func (a *appender) planColumns(ctx context.Context) error {
 		}
 	}
 	for _, old := range a.table.columns {
-		// a.renamed has today's name for every old column with a counterpart, even if the name is the same.
 		today, ok := a.today.column(a.renamed[old.name])
 		if !ok {
 			return fmt.Errorf("table %s has no column %s: rescue into a new table instead", a.target(), old.quoted())
@@ -93,8 +91,6 @@ func (a *appender) noteAdded() {
 // history's migrations. They do not apply to columns that it lacks, nor to old values while it has files that a
 // migration has replaced.
 func (a *appender) applyMigrations(ctx context.Context) error {
-	// a.basis is the rescued table or the root of its partition tree. A mapping has a column's Old name, which is empty
-	// if it was added since, and its name Today. Each of its Doubts describes old values that cannot be converted.
 	mappings, later, err := a.readMappings(ctx, a.basis)
 	if err != nil {
 		return err
@@ -106,12 +102,12 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 	a.followed = map[string]bool{}
 	for _, m := range mappings {
 		a.followed[m.Today] = a.described
-		if a.kinship == successor && seen && m.Old != "" { // only the history knows of renames in two tables
+		if a.kinship == successor && seen && !m.AddedSince() { // only the history knows of renames in two tables
 			a.renamed[m.Old] = m.Today
 		}
 	}
 	for _, m := range mappings {
-		if m.Old == "" {
+		if m.AddedSince() {
 			a.applyAddition(m)
 			continue
 		}
@@ -189,8 +185,8 @@ func (a *appender) copyInto(ctx context.Context, table string, transfers []trans
 
 // stage copies all rows into a temporary table with the target's column names and types, and returns their number.
 //
-// A column whose type has changed arrives as text, and is cast afterwards. If the kinship is traced, each row also
-// carries its table and TID in the source, by which the history names it.
+// A column whose type has changed arrives as text, and is cast afterwards. If the history follows the rows, each
+// also carries its table and TID in the source, by which the history names it.
 func (a *appender) stage(ctx context.Context) (int64, error) {
 	transfers := a.transfers()
 	for _, i := range a.retyped() {

@@ -102,7 +102,8 @@ func (c *columnRestorer) addColumn(ctx context.Context, typed string) error {
 	if !found.builtin {
 		t.needs = append(t.needs, "type "+found.typ)
 	}
-	if found.typ += rows[0][2]; !slices.Contains(c.dropped, found) {
+	found.typ += rows[0][2]
+	if !slices.Contains(c.dropped, found) {
 		c.dropped = append(c.dropped, found)
 	}
 	lacks, err := firsts(session.Query(ctx, c.source.conn, columnLacksQuery, t.oid, rows[0][1]))
@@ -136,8 +137,7 @@ func (c *columnRestorer) stage(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// holders lists the rows that have been without their keys. KeyRegained means that such a row has returned with
-	// equal values. TrustKeys is the user's word that keys are never reused.
+	// KeyRegained means that a row has returned with equal values.
 	c.unverified = !later.complete && !c.TrustKeys
 	suspect := "NOT " + reference.Has(rowtrace.KeyKept, rowtrace.KeyRegained)
 	if len(c.others) == 0 { // any row with its key would look as if it had returned

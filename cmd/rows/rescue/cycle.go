@@ -68,13 +68,13 @@ func (d *database) appendTogether(ctx context.Context, group []*job) error {
 		first := slices.Index(j.batch, group[0])
 		j.batch[first], j.batch[first+i] = j, group[0]
 
-		// With waiting set, run inserts nothing, and leaves the missing rows in a temporary table of that name.
+		// With a waiting table, run inserts nothing, and leaves the missing rows there.
 		a := &appender{job: j, conn: d.to, waiting: fmt.Sprint("everpage_waiting_", i)}
 		if err := j.load(ctx, func() error { return a.run(ctx) }); err != nil {
 			return err
 		}
 		appenders = append(appenders, a)
-		// muted has the publications that must not send the rows. They are muted for the whole statement.
+		// Publications are muted for the whole statement.
 		if !slices.Equal(a.muted, appenders[0].muted) {
 			return fmt.Errorf("tables %s and %s refer to each other, and subscribers have kept the rows of only one: drop a foreign key for the rescue",
 				group[0].target(), j.target())

@@ -59,7 +59,8 @@ func (r *restorer) prepare(ctx context.Context, from *source, encoding string) (
 		}
 		request.Schemas = append(request.Schemas, oid)
 	}
-	catalogs := tabledef.Cached(datadir.CatalogSource(r.history.Pages.Past(r.history.target.Branch)), 1024)
+	const cachedPages = 1024
+	catalogs := tabledef.Cached(datadir.CatalogSource(r.history.Pages.Past(r.history.target.Branch)), cachedPages)
 	if request.Objects, err = objects.Read(ctx, catalogs, r.history.target.LSN, r.history.database); err != nil {
 		return err
 	}

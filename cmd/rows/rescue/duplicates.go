@@ -90,8 +90,7 @@ var placeInSource = []transfer{
 	{column{name: "everpage_tid", typ: "tid"}, "ctid"},
 }
 
-// guardsSurvivors reports whether the target may have survivors, and must not get them twice. The kinship is traced if
-// the target is the rescued table, or took its name after it was dropped.
+// guardsSurvivors reports whether the target may have survivors, and must not get them twice.
 func (a *appender) guardsSurvivors() bool { return a.kinship.traced() && !a.AllowDuplicates }
 
 // isPartition reports whether the target is one. Its survivors may then be in its siblings.
@@ -99,7 +98,7 @@ func (a *appender) isPartition() bool { return a.today.root != a.today.oid }
 
 // removeSurvivors deletes the staged rows that are survivors, which are conflicts. It follows removePresent.
 func (a *appender) removeSurvivors(ctx context.Context) error {
-	if !a.guardsSurvivors() || a.result.Present == a.total {
+	if !a.guardsSurvivors() || a.allPresent() {
 		return nil
 	}
 	possible, err := a.mayHaveSurvivors(ctx)
@@ -131,7 +130,7 @@ func (a *appender) mayHaveSurvivors(ctx context.Context) (bool, error) {
 	if hasOthers || a.result.Present == 0 {
 		return hasOthers, nil
 	}
-	// The list of disturbed rows has all deleted ones, so it is made only if a row got another key.
+	// The list of rows that ever lost their keys has all deleted ones, so it is made only if a row got another key.
 	rekeyed, _, err := a.followRekeyed(ctx)
 	if err != nil || rekeyed.Len() == 0 {
 		return false, err
@@ -151,7 +150,8 @@ func (a *appender) hasOtherRows(ctx context.Context) (bool, error) {
 
 // followRows is findHolders for all rescued rows, and the key that they had in the source.
 func (a *appender) followRows(ctx context.Context, keep func(rowtrace.Holder) bool) (*reference.Holders, reach, error) {
-	key, err := firsts(session.Query(ctx, a.source.conn, fmt.Sprintf(keyQuery, ""), a.table.oid))
+	const excludedColumns = ""
+	key, err := firsts(session.Query(ctx, a.source.conn, fmt.Sprintf(keyQuery, excludedColumns), a.table.oid))
 	if err != nil {
 		return nil, reach{}, err
 	}

@@ -30,7 +30,7 @@ func (s *source) checkStored(ctx context.Context, t *table) error {
 	if err != nil {
 		return err
 	}
-	return withUserPath(func(sql string) error { return session.Exec(ctx, s.conn, sql) }, func() error {
+	return s.underUserPath(ctx, func() error {
 	next:
 		for _, leaf := range leaves {
 			for _, query := range []string{"EXPLAIN (COSTS OFF) SELECT FROM ", "SELECT pg_catalog.count(*) FROM "} {

@@ -70,9 +70,8 @@ func (j *job) consult(ctx context.Context, read func(reach) error) (reach, error
 		err = read(later)
 	}
 	e, fromNode := errors.AsType[*pageapi.Error](err)
-	// These codes are transient or mean damage, so they fail the rescue.
-	unreadable := []pageapi.Code{pageapi.Unavailable, pageapi.Exhausted, pageapi.Corrupt, pageapi.Internal}
-	if fromNode && !slices.Contains(unreadable, e.Code) && ctx.Err() == nil {
+	transientOrDamage := []pageapi.Code{pageapi.Unavailable, pageapi.Exhausted, pageapi.Corrupt, pageapi.Internal}
+	if fromNode && !slices.Contains(transientOrDamage, e.Code) && ctx.Err() == nil {
 		j.note("keys that were changed or reused since, and migrations, are not known, because the later history cannot be read: " + err.Error())
 		return reach{}, nil
 	}
@@ -86,13 +85,13 @@ func (j *job) findEnd(ctx context.Context) (reach, error) {
 	if err != nil {
 		return reach{}, err
 	}
-	// Stale says why the history may lack the primary's latest commits.
-	if end.Stale != "" {
+	upToDate := end.Stale == ""
+	if !upToDate {
 		j.note(fmt.Sprintf("a key that another row has taken after %s cannot be told from an update: %s", end.LSN, end.Stale))
 	}
 	later := reach{
 		end:      pageapi.Position{Branch: h.target.Branch, LSN: max(end.LSN, h.target.LSN)},
-		complete: end.Stale == "",
+		complete: upToDate,
 		files:    map[string]bool{},
 	}
 	moment, err := pageread.Open(ctx, h.Pages, later.end.Branch, later.end.LSN)
@@ -191,8 +190,7 @@ func (s *source) keyedTable(ctx context.Context, database pg.Oid, q keyQuestion)
 // locate returns the TIDs of the rows p of a FROM clause, by the table or partition that stores them.
 func (s *source) locate(ctx context.Context, from string) (map[pg.Oid]pageread.TIDSet, error) {
 	located := map[pg.Oid]pageread.TIDSet{}
-	// The placeholder table only selects the database's search path, which the tables' functions may need.
-	err := s.reading(ctx, &table{userPath: true}, func() error {
+	err := s.underUserPath(ctx, func() error {
 		rows := s.conn.ExecParams(ctx, "SELECT pg_catalog.concat(p.tableoid, p.ctid) FROM "+from, nil, nil, nil, nil)
 		defer rows.Close()
 		for rows.NextRow() {

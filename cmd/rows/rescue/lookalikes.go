@@ -29,8 +29,7 @@ func (a *appender) traits() []column {
 
 // removeLookalikes deletes the staged rows that are lookalikes. It follows removeSurvivors.
 func (a *appender) removeLookalikes(ctx context.Context) error {
-	// An unrelated target, such as an archive, does not stand for the rescued table.
-	if a.kinship == unrelated || a.TrustKeys || a.AllowDuplicates || a.result.Present == a.total {
+	if a.kinship == unrelated || a.TrustKeys || a.AllowDuplicates || a.allPresent() {
 		return nil
 	}
 	// The traits of unchanged rows make no lookalike, so there must be other rows.

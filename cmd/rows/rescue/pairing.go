@@ -133,7 +133,7 @@ func (a *appender) pair(ctx context.Context, source *table, today *storedTable) 
 	p.renamed = map[string]string{}
 	p.fates = map[string]columnFate{}
 	for i, match := range conversion.Match(numbered(old), numbered(current), p.kinship == original) {
-		if match < 0 {
+		if match == conversion.NoMatch {
 			continue
 		}
 		was, now := old[match], current[i]

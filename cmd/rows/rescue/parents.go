@@ -23,6 +23,8 @@ type foreignKey struct {
 	job      *job   // that fills the parent in this batch, or nil
 }
 
+func (k foreignKey) batchFillsParent() bool { return k.job != nil }
+
 // outgoingKeysQuery has a row for each foreign key of table $1 that uses only some columns, whose names it
 // takes. It leaves out the copies that a foreign key has for the partitions of its parent.
 //
@@ -78,7 +80,6 @@ func (a *appender) needsCheck(ctx context.Context, k foreignKey, readable bool) 
 	if filled && k.job.result.Skipped+k.job.result.Present == 0 {
 		return false, nil
 	}
-	// mayCompare says that the role may read the target and create temporary tables.
 	if !readable || !a.mayCompare {
 		a.note("this role cannot check whether the referenced rows of " + k.parent.quoted() + " are still the same")
 		return false, nil

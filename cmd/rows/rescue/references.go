@@ -120,7 +120,7 @@ func (r *restorer) sendReferenced(ctx context.Context, k restoredKey, key, colum
 	// Only a row that was written since has a holder. It is Unidentified if it may live on under another key.
 	query := fmt.Sprintf("SELECT %s, CASE WHEN NOT %s THEN %s END, coalesce(holder.latest, p.xmin) FROM %s p %s WHERE %s",
 		digestOf(key), reference.Unidentified, digestOf(columns), k.parents, holders.Join(), k.referenced())
-	err = r.source.reading(ctx, &table{userPath: true}, func() error {
+	err = r.source.underUserPath(ctx, func() error {
 		_, err := r.sink.copy(ctx, referencedRows, []string{"key", "digest", "latest"}, query)
 		return err
 	})

@@ -15,7 +15,8 @@ import (
 
 // copyUnpublished copies the rows into a table that this transaction has created, with all its publications muted.
 func (j *job) copyUnpublished(ctx context.Context, into string) (err error) {
-	if err := j.sink.exec(ctx, replication.Mute(into, nil)); err != nil {
+	var allPublications []string
+	if err := j.sink.exec(ctx, replication.Mute(into, allPublications)); err != nil {
 		return err
 	}
 	if j.result.Rows, err = j.copyRows(ctx, into, j.table.columns); err != nil {

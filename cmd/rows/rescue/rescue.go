@@ -130,8 +130,10 @@ func (j *job) load(ctx context.Context, copyRows func() error) error {
 	})
 }
 
-// advanceSequences advances the target's sequences past the rescued values. rows is a query for those, or empty for all
-// rows of the target.
+// allTargetRows takes the place of a query for the rescued rows.
+const allTargetRows = ""
+
+// advanceSequences advances the target's sequences past the rescued values. rows is a query for those, or allTargetRows.
 func (j *job) advanceSequences(ctx context.Context, rows string) error {
 	return j.result.advanceSequences(ctx, j.sink, j.history.sequences, sequences.Table{Name: j.target(), Rows: rows})
 }
@@ -144,17 +146,6 @@ func (r *Result) advanceSequences(ctx context.Context, to sink, earlier []sequen
 	notes, err := firsts(to.query(ctx, sequences.Notes))
 	r.Notes = append(r.Notes, notes...)
 	return err
-}
-
-// withUserPath runs fn under the session's own search path. Functions in constraints, indexes and views may need it.
-func withUserPath(exec func(sql string) error, fn func() error) error {
-	if err := exec("SET LOCAL search_path TO DEFAULT"); err != nil {
-		return err
-	}
-	if err := fn(); err != nil {
-		return err
-	}
-	return exec("SET LOCAL search_path = pg_catalog")
 }
 
 // onRows runs fn, whose statements read rows of the target. The database's search path follows pg_catalog, so they must

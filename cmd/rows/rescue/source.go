@@ -138,7 +138,8 @@ func (s *source) describe(ctx context.Context, typed string) (*table, error) {
 			t.needs = append(t.needs, "type "+c.typ)
 		}
 	}
-	for list, sql := range map[*[]string]string{&t.lacks: lacksQuery, &t.usedBy: usedByQuery, &t.readers: readersQuery, &t.children: childrenQuery} {
+	queries := map[*[]string]string{&t.lacks: lacksQuery, &t.usedBy: usedByQuery, &t.readers: readersQuery, &t.children: childrenQuery}
+	for list, sql := range queries {
 		if *list, err = firsts(session.Query(ctx, s.conn, sql, t.oid)); err != nil {
 			return nil, err
 		}
@@ -170,7 +171,18 @@ func (s *source) reading(ctx context.Context, t *table, fn func() error) error {
 	if !t.userPath {
 		return fn()
 	}
-	return withUserPath(func(sql string) error { return session.Exec(ctx, s.conn, sql) }, fn)
+	return s.underUserPath(ctx, fn)
+}
+
+// underUserPath runs fn under the session's own search path. Functions in constraints, indexes and views may need it.
+func (s *source) underUserPath(ctx context.Context, fn func() error) error {
+	if err := session.Exec(ctx, s.conn, "SET LOCAL search_path TO DEFAULT"); err != nil {
+		return err
+	}
+	if err := fn(); err != nil {
+		return err
+	}
+	return session.Exec(ctx, s.conn, "SET LOCAL search_path = pg_catalog")
 }
 
 // find resolves a name by the search path. A table outside the search path is meant if no other table has its name.
@@ -235,7 +247,8 @@ func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, 
 
 // checkRecoverable fails if reading t has touched a table whose rows the history does not have.
 func (s *source) checkRecoverable(ctx context.Context, t *table) error {
-	switch err := session.CheckRecoverable(ctx, s.conn, false); {
+	const allowForeign = false
+	switch err := session.CheckRecoverable(ctx, s.conn, allowForeign); {
 	case err == nil:
 		return nil
 	case t.partitioned:

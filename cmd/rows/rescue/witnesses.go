@@ -33,10 +33,6 @@ const (
 )
 
 // suspicionOf judges the source's column with an index.
-//
-// Its fate is altered if DDL has touched it, and copied if today's column is another one or in another table. It is
-// followed if the history shows its migrations. unseenRewrite says that the table has new files that the history does
-// not explain. An unrelated target, such as an archive, has had none of the table's migrations.
 func (a *appender) suspicionOf(i int) suspicion {
 	old, today := a.table.columns[i], a.columns[i]
 	fate := a.fates[old.name]
@@ -97,8 +93,7 @@ func (a *appender) suspected() (list []int) {
 	return list
 }
 
-// needsWitnesses reports whether the history leaves a question about the target's columns open. a.additions has the
-// newer columns for which it does not show what the existing rows got.
+// needsWitnesses reports whether the history leaves a question about the target's columns open.
 func (a *appender) needsWitnesses() bool { return len(a.suspected())+len(a.additions) > 0 }
 
 // askWitnesses fails unless the missing rows fit among the witnesses. It precedes the removal of any staged row.

@@ -25,7 +25,7 @@ import (
 // inheritance children. It follows the table through renames, and includes other tables that had its name. Most counts need
 // no clone.
 func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (*TableHistory, error) {
-	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, false)
+	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, anyCommits)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 
 // countOnClones adds the counts of some tables to an Activity by comparing their rows as Changes does.
 func (t *tally) countOnClones(ctx context.Context, a *Activity, tables map[pg.Oid]bool) (err error) {
-	c, err := t.source.newComparison(ctx, Span{Branch: t.After.At.Branch, From: a.Start, To: a.End}, true)
+	c, err := t.source.newComparison(ctx, Span{Branch: t.After.At.Branch, From: a.Start, To: a.End}, oneCommitRecord)
 	if err != nil {
 		return err
 	}
@@ -100,8 +100,7 @@ type entry struct {
 	ledgers map[pg.Oid]*ledger // by table
 }
 
-// tally is one call of Transactions. Its scope has the window, the timelines of the tables, and named, the OIDs of the
-// tables that had the name.
+// tally is one call of Transactions.
 type tally struct {
 	*scope
 	tables  map[pg.Oid]*Table // under their latest names
@@ -143,7 +142,7 @@ func (t *tally) run(ctx context.Context) error {
 
 // addEvents records what a commit did to the definitions of the covered tables.
 func (t *tally) addEvents(ctx context.Context, commit mvcc.Commit) error {
-	c, err := t.source.newComparison(ctx, Span{Branch: t.After.At.Branch, From: commit.Start, To: commit.End}, true)
+	c, err := t.source.newComparison(ctx, Span{Branch: t.After.At.Branch, From: commit.Start, To: commit.End}, oneCommitRecord)
 	if err != nil {
 		return err
 	}
@@ -178,10 +177,10 @@ func (t *tally) countTable(ctx context.Context, list timeline.Definitions) error
 }
 
 // countReplacement enters the whole contents of the files on both sides of a commit. A side is nil if the table does not
-// exist there. The commit is zero at the ends of the window.
+// exist there.
 func (t *tally) countReplacement(ctx context.Context, commit mvcc.Commit, sides [2]*timeline.Definition) error {
 	existing := slices.DeleteFunc(slices.Clone(sides[:]), func(d *timeline.Definition) bool { return d == nil })
-	if commit.End == 0 || !slices.ContainsFunc(existing, t.covers) {
+	if !inSpan(commit) || !slices.ContainsFunc(existing, t.covers) {
 		return nil
 	}
 	for _, d := range existing {
@@ -227,7 +226,7 @@ func (t *tally) countFile(ctx context.Context, file timeline.Definitions) error 
 	}
 	since := cmp.Or(file[0].Began.End, t.Since) // countReplacement has what was written before the table got the file
 	oid := file[0].Oid
-	counts := func(c mvcc.Commit) bool { return c.End != 0 && t.coversAround(file, c) }
+	counts := func(c mvcc.Commit) bool { return inSpan(c) && t.coversAround(file, c) }
 	return t.Versions(ctx, file[0].File, since, span.After, span.Until, func(v *mvcc.Version) {
 		tuple := v.Tuple.Tuple
 		// A version that one transaction both wrote and removed is no change by itself, but is part of a chain.
@@ -250,7 +249,7 @@ func (t *tally) checkReadable(d *timeline.Definition) bool {
 		t.unreadable(d.Relation, reason)
 		return false
 	}
-	return d.Kind != 'p'
+	return d.Kind != pageread.PartitionedTable
 }
 
 // open reads the catalogs of two moments, and notes the names that the covered tables have there.
@@ -267,7 +266,6 @@ func (t *tally) open(ctx context.Context, before, after *pageread.Moment) (*data
 		}
 		t.tables[table.OID] = table
 	}
-	// Report the tables whose rows TimescaleDB has compressed into other tables.
 	t.history.Unreadable, err = d.appendExternal(ctx, t.history.Unreadable, before, after)
 	return d, err
 }

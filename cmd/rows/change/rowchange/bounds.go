@@ -13,6 +13,9 @@ import (
 // This file finds a transaction by its ID: its commit record, its subtransactions and its first write. The ID may be that
 // of a subtransaction, which has no commit record of its own.
 
+// unnamedLineage is the branch if the user named none.
+const unnamedLineage = 0
+
 // Find returns the newest committed transaction of a lineage that has an xid, or a subtransaction with it. Branch 0 is
 // main, or else the only other lineage that has the transaction.
 func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) (*Transaction, error) {
@@ -35,8 +38,7 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 	missing := func(err error) bool { return pageapi.CodeOf(err) == pageapi.NotFound }
 	r, err := s.Pages.Resolve(ctx, pageapi.Target{Branch: branch, XID: &xid})
 	if missing(err) {
-		// LSN 0 opens the latest moment.
-		now, failure := s.moment(ctx, branch, 0)
+		now, failure := s.moment(ctx, branch, latestLSN)
 		if failure != nil {
 			return nil, failure
 		}
@@ -48,9 +50,11 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 	// The user named no lineage, so the search of all lineages decides, even after a success: a commit from before a
 	// branch was restored belongs to its earlier lineage. If that search finds nothing either, keep the error of
 	// parentCommit, which says why main lacks the transaction.
-	if branch == 0 {
-		if other, failure := s.Pages.Resolve(ctx, pageapi.Target{XID: &xid, Anywhere: true}); err == nil || !missing(failure) {
-			r, err = other, failure
+	if branch == unnamedLineage {
+		foundOnMain := err == nil
+		anywhere, failure := s.Pages.Resolve(ctx, pageapi.Target{XID: &xid, Anywhere: true})
+		if foundOnMain || !missing(failure) {
+			r, err = anywhere, failure
 		}
 	}
 	if err != nil {
@@ -90,16 +94,16 @@ func (s *Source) parentCommit(ctx context.Context, now *pageread.Moment, xid pg.
 		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d has not committed: it is in progress, prepared or rolled back, or its commit has not been received yet", xid)
 	}
 	// The start of the retained history is unknown, so step back to any LSN at which it had not committed.
-	// The first function accepts any such bounds, so SearchBack does not narrow them; ParentCommits searches between them.
-	before, end, err := pageread.SearchBack(now.LSN, func(_, _ pg.LSN) bool { return true }, func(lsn pg.LSN) (bool, error) {
+	stopAtFirstBounds := func(_, _ pg.LSN) bool { return true }
+	before, end, err := pageread.SearchBack(now.LSN, stopAtFirstBounds, func(lsn pg.LSN) (bool, error) {
 		m, err := s.moment(ctx, branch, lsn)
 		if err != nil {
 			return false, err
 		}
 		return m.Committed(ctx, xid)
 	})
-	// before is 0 if the xid is committed throughout the retained history.
-	if err != nil || before == 0 {
+	committedThroughout := before == 0
+	if err != nil || committedThroughout {
 		return commit, cmp.Or(err, tooOld)
 	}
 	commits, err := mvcc.ParentCommits(ctx, pageread.NewLineage(s.Pages, branch), mvcc.Range{After: before, Until: end}, []pg.TransactionID{xid})

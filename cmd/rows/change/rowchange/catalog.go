@@ -39,6 +39,12 @@ const (
 	pgEnum                pg.Oid = 3501
 )
 
+// firstColumn is the offset of a catalog row's first column, which is usually the OID of what the row describes.
+const firstColumn = 0
+
+// hasFile is false for partitioned and foreign tables.
+func hasFile(r *pgcatalog.Relation) bool { return r.File.Rel != 0 }
+
 func nameOf(r *pgcatalog.Relation) string {
 	return pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}.String()
 }
@@ -100,6 +106,12 @@ type database struct {
 	contents *[2]map[pg.Oid]bool
 }
 
+// hasNamedTables is false if all tables are compared.
+func (d *database) hasNamedTables() bool { return d.named != nil }
+
+// comparesByName reports whether the rows under one name are compared, even if that has passed to another table.
+func (d *database) comparesByName() bool { return d.contents != nil }
+
 func (d *database) name() string { return cmp.Or(d.new.Database, d.old.Database) }
 
 func (d *database) encoding() string { return cmp.Or(d.new.Encoding, d.old.Encoding) }
@@ -110,7 +122,10 @@ func (d *database) unreadable(r *pgcatalog.Relation, reason string) Unreadable {
 
 // table returns the names of a table.
 func (d *database) table(r *pgcatalog.Relation) *Table {
-	return &Table{Database: d.name(), Schema: r.Schema, Name: r.Name, DatabaseOID: d.oid, OID: r.Oid, Encoding: d.encoding(), Materialized: r.Kind == 'm'}
+	return &Table{
+		Database: d.name(), Schema: r.Schema, Name: r.Name, DatabaseOID: d.oid, OID: r.Oid,
+		Encoding: d.encoding(), Materialized: r.Kind == pageread.MaterializedView,
+	}
 }
 
 func (d *database) pair(oid pg.Oid) relationPair {
@@ -132,7 +147,7 @@ func (d *database) pairs(want func(*pgcatalog.Relation) bool) (pairs []relationP
 // tables returns the selected tables. Under also selects the partitions and inheritance children of a named table.
 func (d *database) tables() []relationPair {
 	return d.pairs(func(r *pgcatalog.Relation) bool {
-		return pageread.IsTable(r) && (d.named == nil || d.old.Under(r.Oid, d.named) || d.new.Under(r.Oid, d.named))
+		return pageread.IsTable(r) && (!d.hasNamedTables() || d.old.Under(r.Oid, d.named) || d.new.Under(r.Oid, d.named))
 	})
 }
 
@@ -152,8 +167,7 @@ func (d *database) contained(p relationPair) relationPair {
 // files returns the files of the selected tables, and those of the catalogs that are compared with them.
 func (d *database) files() (files []pg.RelFileLocator) {
 	for _, p := range append(d.tables(), d.pair(pgAttribute), d.pair(pgEnum)) {
-		// Partitioned and foreign tables have no file.
-		if p.latest().File.Rel != 0 {
+		if hasFile(p.latest()) {
 			files = append(files, p.latest().File)
 		}
 	}
@@ -200,7 +214,7 @@ func (c *comparison) rowBalance(ctx context.Context, p relationPair, offset int)
 
 // changedRows returns the first columns of the rows of a system catalog that differ, as OIDs.
 func (c *comparison) changedRows(ctx context.Context, p relationPair) (map[pg.Oid]bool, error) {
-	return c.changedOIDs(ctx, p, 0)
+	return c.changedOIDs(ctx, p, firstColumn)
 }
 
 // changedOIDs is changedRows for the column at an offset.

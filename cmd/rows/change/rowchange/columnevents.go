@@ -36,7 +36,7 @@ type ColumnEvent struct {
 // the database's encoding.
 func (s *Source) ColumnEvents(ctx context.Context, branch uint32, from, to pg.LSN, db pg.Oid) (map[pg.Oid][]ColumnEvent, error) {
 	relations := [2]map[pg.Oid]map[int16]pgcatalog.Attribute{{}, {}}
-	for i, lsn := range []pg.LSN{from, to} {
+	for i, lsn := range []pg.LSN{earlier: from, later: to} {
 		var a pgcatalog.Attribute
 		var oid pg.Oid
 		var number int16
@@ -53,7 +53,7 @@ func (s *Source) ColumnEvents(ctx context.Context, branch uint32, from, to pg.LS
 		}
 	}
 	events := map[pg.Oid][]ColumnEvent{}
-	// earlier is 0 and later is 1. A dropped relation has no later columns, and so yields no events.
+	// A dropped relation has no later columns, and so yields no events.
 	for oid, before := range relations[earlier] {
 		if changed := CompareColumns(before, relations[later][oid]); changed != nil {
 			events[oid] = changed
@@ -66,14 +66,15 @@ func (s *Source) ColumnEvents(ctx context.Context, branch uint32, from, to pg.LS
 func CompareColumns(before, after map[int16]pgcatalog.Attribute) (events []ColumnEvent) {
 	for _, number := range slices.Sorted(maps.Keys(after)) {
 		old, now := before[number], after[number]
-		if old.Type != 0 && now.Type != 0 && old.Name != now.Name {
+		existed, exists := old.Type != 0, now.Type != 0
+		if existed && exists && old.Name != now.Name {
 			events = append(events, ColumnEvent{Name: now.Name, Kind: ColumnRenamed, OldName: old.Name})
 		}
 		switch {
-		case old.Type == now.Type && (old.Type == 0 || old.Modifier == now.Modifier):
-		case old.Type == 0:
+		case old.Type == now.Type && (!existed || old.Modifier == now.Modifier):
+		case !existed:
 			events = append(events, ColumnEvent{Name: now.Name, Kind: ColumnAdded})
-		case now.Type == 0:
+		case !exists:
 			events = append(events, ColumnEvent{Name: old.Name, Kind: ColumnDropped})
 		default:
 			events = append(events, ColumnEvent{Name: now.Name, Kind: ColumnRetyped})

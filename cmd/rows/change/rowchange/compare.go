@@ -25,8 +25,7 @@ import (
 // values.
 func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(Change) error) (*Report, error) {
 	report, err := s.compare(ctx, t.span(), t, f, fn)
-	// The note says that the transaction was found on another lineage than main.
-	if err == nil && t.Note != "" {
+	if err == nil && t.foundOffMain() {
 		report.Notes = slices.Insert(report.Notes, 0, t.Note)
 	}
 	return report, err
@@ -79,9 +78,20 @@ type comparison struct {
 	unknown    []Unreadable    // tables that were not asked for by name, and of which the history shows nothing
 }
 
+// spanKind says what lies between the moments of a comparison.
+type spanKind int
+
+const (
+	anyCommits spanKind = iota
+	oneCommitRecord
+)
+
+// knowsChangedBlocks is false if all blocks of all files are candidates.
+func (c *comparison) knowsChangedBlocks() bool { return c.candidates != nil }
+
 // newComparison opens the moments at both ends of a span.
-func (s *Source) newComparison(ctx context.Context, span Span, oneCommit bool) (c *comparison, err error) {
-	c = &comparison{source: s, oneCommit: oneCommit, sharedSeen: map[pg.Oid]bool{}}
+func (s *Source) newComparison(ctx context.Context, span Span, kind spanKind) (c *comparison, err error) {
+	c = &comparison{source: s, oneCommit: kind == oneCommitRecord, sharedSeen: map[pg.Oid]bool{}}
 	if c.after, err = s.moment(ctx, span.Branch, span.To); err != nil {
 		return nil, err
 	}
@@ -99,7 +109,11 @@ func (c *comparison) diff() pageread.Diff {
 // compare implements Changes and Between. t is nil unless the span is that transaction's commit record. If fn is nil,
 // no rows are read, which leaves the events and the tables that are known to be unreadable.
 func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filter, fn func(Change) error) (_ *Report, err error) {
-	c, err := s.newComparison(ctx, span, t != nil)
+	kind := anyCommits
+	if t != nil {
+		kind = oneCommitRecord
+	}
+	c, err := s.newComparison(ctx, span, kind)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +135,7 @@ func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filte
 // findCandidates lists the blocks of the given files, or of all, that may have tuples of the compared transactions.
 func (c *comparison) findCandidates(ctx context.Context, since pg.LSN, files []pg.RelFileLocator) (err error) {
 	c.candidates, err = pageread.ChangedBlocks(ctx, c.source.Pages, c.after.At, since, files)
-	if c.candidates == nil && err == nil {
+	if !c.knowsChangedBlocks() && err == nil {
 		c.report.Notes = append(c.report.Notes, "a transaction began before the retained history, so whole tables were read")
 	}
 	return err
@@ -140,7 +154,6 @@ func openDatabase(ctx context.Context, before, after *pageread.Moment, db pg.Oid
 func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgcatalog.RelName) error {
 	databases := map[pg.Oid]*database{}
 	for _, name := range names {
-		// Convert the name from UTF-8 to its database's encoding.
 		name, err := c.source.spell(ctx, name, c.before, c.after)
 		if err != nil {
 			return err
@@ -199,10 +212,10 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 	if !c.oneCommit {
 		return nil, nil
 	}
-	// A Plain transaction is known to have run no DDL, and already has its files. For any other, fetch the note, which
-	// is of no use if it is Partial (incomplete) or shows DDL.
-	if files = slices.Clone(c.transaction.files); !c.transaction.Plain {
-		notes, err := c.source.Pages.Notable(ctx, c.after.At, c.before.At.LSN, 0)
+	files = slices.Clone(c.transaction.files)
+	if !c.transaction.Plain { // its note has not been read, or is incomplete or shows DDL
+		const minRows = 0
+		notes, err := c.source.Pages.Notable(ctx, c.after.At, c.before.At.LSN, minRows)
 		if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
 			return nil, ctx.Err()
 		}
@@ -222,7 +235,7 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 	}
 	catalog, err := c.after.Catalog(ctx, db)
 	for _, r := range catalog.Relations { // notes count only the records of heap
-		if pageread.IsTable(r) && r.File.Rel != 0 && r.Method != pageread.HeapMethod && !slices.Contains(files, r.File) {
+		if pageread.IsTable(r) && hasFile(r) && r.Method != pageread.HeapMethod && !slices.Contains(files, r.File) {
 			files = append(files, r.File)
 		}
 	}
@@ -252,9 +265,10 @@ func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 	databases := slices.Sorted(maps.Keys(names.Databases()))
 	empty := func() bool { return !c.wrote && len(c.report.Events)+len(c.report.Unreadable) == 0 }
 	// The other databases matter for the shared catalogs, and for unlogged tables if nothing else explains the commit.
-	for _, wanted := range []bool{true, false} {
+	othersMatter := func() bool { return !c.knowsChangedBlocks() || len(c.sharedSeen) == 0 || empty() }
+	for _, withChangedBlocks := range []bool{true, false} {
 		for _, db := range databases {
-			if written[db] != wanted || !wanted && c.candidates != nil && len(c.sharedSeen) > 0 && !empty() {
+			if written[db] != withChangedBlocks || (!withChangedBlocks && !othersMatter()) {
 				continue
 			}
 			d, err := openDatabase(ctx, c.before, c.after, db)
@@ -293,42 +307,38 @@ func unknownNote(tables []Unreadable) string {
 }
 
 // compareDatabase reports the events of a database and its unreadable tables, and emits the changed rows of the others.
-// d.named has the tables that the user named, and is nil if all are compared. Only then is DDL on other objects
-// reported.
+// DDL on other objects is reported only if the user named no tables.
 func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 	events, err := c.tableEvents(ctx, d)
 	if err != nil {
 		return err
 	}
 	c.report.Events = append(c.report.Events, events...)
-	// Report the tables whose rows TimescaleDB has compressed into other tables.
 	if c.report.Unreadable, err = d.appendExternal(ctx, c.report.Unreadable, c.before, c.after); err != nil {
 		return err
 	}
-	if d.named == nil {
+	if !d.hasNamedTables() {
 		if err := c.otherDDL(ctx, d, events); err != nil {
 			return err
 		}
 	}
-	// Group the leaves by their roots. With d.contents, all are in one group, so that the rows of a table can be paired
+	// Group the leaves by their roots. A comparison by name has one group, so that the rows of a table can be paired
 	// with those of the table that took its name.
 	trees := map[pg.Oid][]relationPair{}
 	for _, p := range d.tables() {
 		var root pg.Oid
-		// contained clears each side at which the table is not under the name, which may leave none.
-		if d.contents == nil {
+		if !d.comparesByName() {
 			root = d.root(p).Oid
-		} else if p = d.contained(p); p.latest() == nil {
+		} else if p = d.contained(p); p.latest() == nil { // at neither moment
 			continue
 		}
 		if reason := cmp.Or(pageread.WhyUnreadable(p.new), pageread.WhyUnreadable(p.old)); reason != "" {
 			if err := c.skip(ctx, d, p, reason); err != nil {
 				return err
 			}
-		} else if p.latest().Kind != 'p' && c.fn != nil {
+		} else if p.latest().Kind != pageread.PartitionedTable && c.fn != nil {
 			if p.sameFile() {
-				// Add the blocks to the total of the progress report.
-				c.advance(0, len(c.candidates[p.new.File]))
+				c.expectPages(len(c.candidates[p.new.File]))
 			}
 			trees[root] = append(trees[root], p)
 		}
@@ -349,11 +359,11 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 // goes to c.unknown, unless it is a foreign table.
 func (c *comparison) skip(ctx context.Context, d *database, p relationPair, reason string) error {
 	r := p.latest()
-	if d.named != nil {
+	if d.hasNamedTables() {
 		c.unreadable(d, r, reason)
 		return nil
 	}
-	if r.Kind == 'f' {
+	if r.Kind == pageread.ForeignTable {
 		return nil
 	}
 	written, err := c.mayBeWritten(ctx, d, p)
@@ -373,12 +383,12 @@ func (c *comparison) mayBeWritten(ctx context.Context, d *database, p relationPa
 		return true, nil
 	}
 	listed := len(c.candidates[p.new.File]) > 0
-	if p.new.Persistence == 'u' || !listed && c.candidates != nil {
+	if p.new.Persistence == pageread.Unlogged || (!listed && c.knowsChangedBlocks()) {
 		return false, nil
 	}
 	likeHeap := false
 	err = c.after.EachVisible(ctx, d.new.Relations[pgAm].File, func(_ heap.TID, t heap.Tuple) error {
-		likeHeap = likeHeap || pageread.OidAt(t, 0) == p.new.Method && pageread.OidAt(t, handlerOffset) == heapHandler
+		likeHeap = likeHeap || (pageread.OidAt(t, firstColumn) == p.new.Method && pageread.OidAt(t, handlerOffset) == heapHandler)
 		return nil
 	})
 	if err != nil || !likeHeap {

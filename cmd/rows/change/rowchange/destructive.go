@@ -43,8 +43,7 @@ func (r *selector) destructive(ctx context.Context, t *scope) error {
 			return err
 		}
 		for i, d := range list {
-			// d.Ended counts if it truncated the table, or dropped it or a column, and the user asked for that kind. It
-			// is zero for a table that remains, which add ignores.
+			// add ignores the end of a table that outlasts the span.
 			if r.wantsEvent(list, i) {
 				r.add(d.Ended)
 			}
@@ -90,20 +89,21 @@ func (d *dropCount) add(v *mvcc.Version) {
 	if d.catalog == "pg_trigger" && strings.Contains(string(data[12:72]), "_ConstraintTrigger_") { // in tgname
 		return // its constraint counts
 	}
-	oid, name := pageread.OidAt(row, 0), pageread.SecondName(row)
+	oid, name := pageread.OidAt(row, firstColumn), pageread.SecondName(row)
 	written, removed := objectAt{v.Born, oid}, objectAt{v.Died, oid}
 	container := objectAt{v.Died, pageread.OidAt(row, containerOffsets[d.catalog])}
 	class := &pgcatalog.Relation{}
 	if d.catalog == "pg_class" {
 		class = pageread.ClassRow(row, d.major)
 	}
-	if d.catalog == "pg_constraint" || d.catalog == "pg_statistic_ext" || class.Kind == 'i' || class.Kind == 'I' {
+	isIndex := class.Kind == pageread.OrdinaryIndex || class.Kind == pageread.PartitionedIndex
+	if d.catalog == "pg_constraint" || d.catalog == "pg_statistic_ext" || isIndex {
 		nameAndContainer := string(data[4:72])
 		d.names[written] = nameAndContainer
 		d.names[removed] = nameAndContainer
 	}
 	replaced := strings.HasPrefix(name, "pg_toast") || strings.Contains(name, "_ccold")
-	if class.Persistence == 't' {
+	if class.Persistence == pageread.Temporary {
 		d.temporary[removed] = true
 		d.temporary[container] = true
 	} else if !d.temporary[container] && !replaced {

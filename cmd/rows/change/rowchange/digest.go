@@ -26,17 +26,20 @@ var digestSeed = maphash.MakeSeed()
 // layout says how a table's tuples are stored, and which columns are its key.
 type layout struct{ *tabledef.Table }
 
-// keyDigest is a hash of the stored values of a tuple's key, or 0 if it has none.
+// noKey is the keyDigest of a tuple that cannot be paired by key.
+const noKey = 0
+
+// keyDigest is a hash of the stored values of a tuple's key, or noKey.
 func (l layout) keyDigest(t heap.Tuple) uint64 {
 	if len(l.Key) == 0 {
-		return 0
+		return noKey
 	}
 	values, err := l.Values(t, len(l.Attributes))
 	var h maphash.Hash
 	h.SetSeed(digestSeed)
 	for _, number := range l.Key {
 		if err != nil || number < 1 || int(number) > len(values) || values[number-1] == nil {
-			return 0
+			return noKey
 		}
 		h.Write(values[number-1]) // a value has a fixed length, or begins with its length
 	}

@@ -11,12 +11,11 @@
 //   - A tuple, or version, is one state of a row on a heap page. An UPDATE writes a new one, and the old one's t_ctid
 //     points to it; those pointers form a chain.
 //   - A commit is a record in the WAL. Its transaction is invisible at its Start and visible at its End. A version is
-//     born at the commit that wrote it, and dies at the one that removed it. A commit outside the span is the zero
-//     value.
+//     born at the commit that wrote it, and dies at the one that removed it. Only commits in the span are known.
 //   - A moment is the history at one position. Between two moments, a tuple is gone if only the earlier one sees it,
 //     and fresh if only the later one does.
 //   - An LSN named since precedes all writes of the transactions in question, so only the blocks that changed after it
-//     are read. If it is 0, all blocks are.
+//     are read.
 //   - A tree is a table with all its partitions. A leaf is a table or partition that stores rows.
 //   - A definition is a table's columns and file during one period, between two commits with DDL (package timeline).
 //   - A set is the selected transactions, which are its members. Other transactions may commit between them.
@@ -24,9 +23,8 @@
 //     A commit's label tells which undos reverted it, and what it reverted if it is an undo.
 //   - The nodes' notes list the files that each transaction wrote. They save searching, and may be missing.
 //
-// The planner of undo needs more than the commands show, and sets these fields of the Filter. With Lives, each Change
-// is that of one row and has its steps, so a row that was replaced under its key is a Delete and an Insert. Unchanged
-// adds the rows that were written with equal values, and DroppedColumns those that lost a value to a dropped column.
+// The planner of undo needs more than the commands show, and sets Filter.Lives. Each Change is then that of one
+// row and has its steps, so a row that was replaced under its key is a Delete and an Insert.
 //
 // # Questions
 //

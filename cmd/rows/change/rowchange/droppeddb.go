@@ -16,7 +16,7 @@ import (
 // DroppedRows is Changes for a DROP DATABASE: each row of the database is a deletion. The database must be intact at
 // drop.Start, which therefore lies before the commit record.
 func (s *Source) DroppedRows(ctx context.Context, drop *Transaction, db pg.Oid, f Filter, fn func(Change) error) (_ *Report, err error) {
-	c, err := s.newComparison(ctx, Span{Branch: drop.Branch, From: drop.Start, To: drop.End}, true)
+	c, err := s.newComparison(ctx, Span{Branch: drop.Branch, From: drop.Start, To: drop.End}, oneCommitRecord)
 	if err != nil {
 		return nil, err
 	}

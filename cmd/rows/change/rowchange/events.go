@@ -72,8 +72,7 @@ func replacement(old, new *pgcatalog.Relation) EventKind {
 
 // replacements says why a table has different files at the two moments.
 func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []EventKind, err error) {
-	// Partitioned and foreign tables have the file number 0.
-	if p.sameFile() || p.new.File.Rel == 0 {
+	if p.sameFile() || !hasFile(p.new) {
 		return nil, nil
 	}
 	if c.oneCommit {
@@ -107,7 +106,7 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) error {
 	truncated := slices.ContainsFunc(events, func(e Event) bool { return e.Kind == Truncated })
 	defined := slices.ContainsFunc(events, func(e Event) bool { return e.Kind != Truncated })
-	for _, p := range d.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == 'r' }) {
+	for _, p := range d.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == pageread.OrdinaryTable }) {
 		r := p.latest()
 		name := d.name()
 		if r.File.Spc == pg.GlobalTablespace {
@@ -160,7 +159,7 @@ func (c *comparison) unexplainedRows(ctx context.Context, d *database, p relatio
 	case pgAttribute, pgIndex: // tables, and relations that came, went or were rebuilt, have other events
 		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
 			q := d.pair(oid)
-			return !q.sameFile() || q.new.Persistence == 't' || pageread.IsTable(q.new)
+			return !q.sameFile() || q.new.Persistence == pageread.Temporary || pageread.IsTable(q.new)
 		})
 	case pgAttrdef, pgInherits:
 		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool { return d.isTemporary(oid) })
@@ -174,7 +173,7 @@ func (c *comparison) unexplainedRows(ctx context.Context, d *database, p relatio
 
 func (d *database) isTemporary(relation pg.Oid) bool {
 	r := d.pair(relation).latest()
-	return r != nil && r.Persistence == 't'
+	return r != nil && r.Persistence == pageread.Temporary
 }
 
 // noteAlteredTypes adds a note if a type was changed in a way that changes how stored values read.
@@ -185,10 +184,10 @@ func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
 	}
 	altered := false
 	for oid := range attributes {
-		altered = altered || (d.pair(oid).both() && d.pair(oid).new.Kind == 'c')
+		altered = altered || (d.pair(oid).both() && d.pair(oid).new.Kind == pageread.CompositeType)
 	}
 	// rowBalance has an entry for each version of a row that only one of the moments sees.
-	labels, err := c.rowBalance(ctx, d.pair(pgEnum), 0)
+	labels, err := c.rowBalance(ctx, d.pair(pgEnum), firstColumn)
 	if err != nil {
 		return err
 	}
@@ -210,7 +209,7 @@ func (c *comparison) dropTemporarySchemas(ctx context.Context, p relationPair, o
 	}
 	return c.after.EachVisible(ctx, p.new.File, func(_ heap.TID, t heap.Tuple) error {
 		if name := pageread.SecondName(t); strings.HasPrefix(name, "pg_temp_") || strings.HasPrefix(name, "pg_toast_temp_") {
-			delete(oids, pageread.OidAt(t, 0))
+			delete(oids, pageread.OidAt(t, firstColumn))
 		}
 		return nil
 	})

@@ -19,7 +19,7 @@ import (
 // CheckExternalRows returns the tables that were dropped or truncated between two LSNs, wholly or in part, and whose rows
 // an extension stored outside them. It needs no clone.
 func (s *Source) CheckExternalRows(ctx context.Context, branch uint32, from, to pg.LSN, db pg.Oid) ([]Unreadable, error) {
-	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, false)
+	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, anyCommits)
 	if err != nil {
 		return nil, err
 	}
@@ -37,8 +37,8 @@ func (s *Source) CheckExternalRows(ctx context.Context, branch uint32, from, to 
 func (d *database) appendExternal(ctx context.Context, list []Unreadable, before, after *pageread.Moment) ([]Unreadable, error) {
 	affected := map[pg.Oid]bool{}
 	for _, p := range d.tables() {
-		// If d.named is set, d.tables has only the tables that the user named, and their descendants.
-		if d.named != nil || p.old != nil && !p.sameFile() {
+		lostFile := p.old != nil && !p.sameFile()
+		if d.hasNamedTables() || lostFile {
 			for _, parent := range p.latest().Inherits {
 				affected[parent] = true
 			}

@@ -96,12 +96,19 @@ func (v *rowVersion) updated() bool {
 	return v.died != nil && v.ctid != v.tid() && v.ctid.Item <= mvcc.MaxItems
 }
 
+// mayHaveDiedUnseen reports whether it was alive when it was last seen, which was before an LSN.
+func (v *rowVersion) mayHaveDiedUnseen(by pg.LSN) bool { return v.died == nil && v.seen < by }
+
 // transient reports whether one transaction wrote and removed it.
 func (v *rowVersion) transient() bool { return v.born != nil && v.born == v.died }
 
 // survives reports whether it is visible both before and after a commit at which its block was read.
 func (v *rowVersion) survives(c *commitRef) bool {
-	return (v.born == nil || v.born.End < c.End) && (v.died == nil && v.seen >= c.End || v.died != nil && v.died.End > c.End)
+	bornBefore := v.born == nil || v.born.End < c.End
+	if v.died == nil {
+		return bornBefore && v.seen >= c.End
+	}
+	return bornBefore && v.died.End > c.End
 }
 
 // losesColumn reports whether a member dropped a column while this version was the current one.
@@ -155,7 +162,7 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 					f.drops = append(f.drops, c)
 				}
 			}
-			if part[0].Kind != 'p' && pageread.WhyUnreadable(part[0].Relation) == "" {
+			if part[0].Kind != pageread.PartitionedTable && pageread.WhyUnreadable(part[0].Relation) == "" {
 				g.files = append(g.files, f)
 			}
 		}
@@ -171,7 +178,7 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 // commit returns the graph's reference to a commit, or nil for the zero commit. A member's commit extends g.changed.
 func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 	ref := g.commits[c.End]
-	if ref == nil && c.End != 0 {
+	if ref == nil && inSpan(c) {
 		ref = &commitRef{Commit: c, label: g.Undos.Label(c), selected: g.set.Contains(c.XID)}
 		g.commits[c.End] = ref
 		if ref.selected {
@@ -191,9 +198,10 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 		file, extent, whole := f.Last().File, f.Extent(), false
 		members := g.writersOf(file.DB, file.Rel)
 		for _, c := range append([]*commitRef{f.began, f.ended}, f.drops...) {
-			if c.isSelected() { // without a first write, all blocks are read
+			if c.isSelected() {
 				members = slices.DeleteFunc(members, func(t *Transaction) bool { return t.End == c.End })
-				members, whole = append(members, &Transaction{Start: c.Start, End: c.End}), true
+				members = append(members, &Transaction{First: allBlocks, Start: c.Start, End: c.End})
+				whole = true
 			}
 		}
 		ranges := map[pg.BlockNumber][]mvcc.Range{}
@@ -240,7 +248,7 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 	for _, number := range blocks {
 		f.blocks[number] = &heapBlock{file: f, number: number, complete: ranges == nil}
 	}
-	g.advance(0, len(blocks))
+	g.expectPages(len(blocks))
 	return mvcc.ScanVersions(ctx, g.values.Lineage, f.Last().File, blocks, func(b pg.BlockNumber) []mvcc.Range {
 		if ranges == nil {
 			return []mvcc.Range{extent}
@@ -278,12 +286,12 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 			b.versions = slices.Clone(b.versions) // without spare capacity
 			slices.SortFunc(b.versions, compareVersions)
 		}
-		g.advance(done-reported, 0)
+		g.finishPages(done - reported)
 		reported = done
 		g.size += int64(len(data))
 		// The table lasts to the end of the span, so the clone there will print its rows. Start it while reading goes
 		// on.
-		if len(data) > 0 && f.table.Last().Ended.End == 0 {
+		if len(data) > 0 && !inSpan(f.table.Last().Ended) {
 			g.clones.Launch(ctx, g.values.After.LSN)
 		}
 		if _, err := g.spool.Write(data); err != nil {
@@ -304,8 +312,9 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 func (g *versionGraph) readBetween(ctx context.Context) error {
 	var horizon pg.LSN // the last commit of another transaction whose version a member changed
 	for v := range versionsIn(g.files...) {
-		// g.wrote keeps NetChanges from attributing an empty result to unlogged tables.
-		if g.wrote = true; v.born != nil && !v.born.selected && (v.died.isSelected() || v.losesColumn()) {
+		g.wrote = true
+		writtenByOther := v.born != nil && !v.born.selected
+		if writtenByOther && (v.died.isSelected() || v.losesColumn()) {
 			horizon = max(horizon, v.born.End)
 		}
 	}
@@ -319,10 +328,10 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 		}
 		var open []pageread.TupleID
 		for v := range versionsIn(f) {
-			if v.born.isSelected() && v.born.End < horizon || v.losesColumn() {
-				// The chain is open if another transaction removed the version, or may have done so after it was last
-				// seen.
-				if written = f.table; !v.died.isSelected() && (v.died != nil || v.seen < horizon) {
+			if (v.born.isSelected() && v.born.End < horizon) || v.losesColumn() {
+				written = f.table
+				removedByOther := v.died != nil && !v.died.selected
+				if removedByOther || v.mayHaveDiedUnseen(horizon) {
 					open = append(open, pageread.TupleID{TID: v.tid(), Xmin: v.xmin})
 				}
 			}
@@ -347,8 +356,10 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 // which cannot be recognized in another partition.
 func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
 	for v := range versionsIn(g.files...) {
-		if c := v.died; c != nil && !c.selected && c.End <= horizon && v.ctid.Item == heap.MovedPartitionsItem && v.block.file.Last().Key != nil {
-			c.moves, found = true, true
+		removedByOther := v.died != nil && !v.died.selected && v.died.End <= horizon
+		if removedByOther && v.movedAway() && v.block.file.Last().Key != nil {
+			v.died.moves = true
+			found = true
 		}
 	}
 	return found
@@ -360,7 +371,7 @@ func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN
 	if f.began == nil {
 		since, err = pageread.Since(ctx, g.source.Pages, g.values.Before, g.values.After.At)
 	} else if f.ended != nil && f.ended.End <= horizon {
-		since = 0
+		since = allBlocks
 	}
 	if err != nil {
 		return err
@@ -369,6 +380,11 @@ func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN
 	if err != nil {
 		return err
 	}
+	return g.readCompletely(ctx, f, blocks)
+}
+
+// readCompletely reads all versions that some blocks had while the table had the file.
+func (g *versionGraph) readCompletely(ctx context.Context, f *heapFile, blocks []pg.BlockNumber) error {
 	return g.read(ctx, f, blocks, nil, nil)
 }
 
@@ -385,11 +401,14 @@ func (g *versionGraph) follow(ctx context.Context, f *heapFile, open []pageread.
 				id = pageread.TupleID{TID: v.ctid, Xmin: v.updater}
 				v = f.find(id.TID, id.Xmin)
 			}
-			if b := f.blocks[id.TID.Block]; (v == nil || v.died == nil && v.seen < horizon) && (b == nil || !b.complete) {
-				missing[id.TID.Block], rest = true, append(rest, id)
+			b := f.blocks[id.TID.Block]
+			completelyRead := b != nil && b.complete
+			if !completelyRead && (v == nil || v.mayHaveDiedUnseen(horizon)) {
+				missing[id.TID.Block] = true
+				rest = append(rest, id)
 			}
 		}
-		if err := g.read(ctx, f, slices.Sorted(maps.Keys(missing)), nil, nil); err != nil {
+		if err := g.readCompletely(ctx, f, slices.Sorted(maps.Keys(missing))); err != nil {
 			return err
 		}
 		open = rest

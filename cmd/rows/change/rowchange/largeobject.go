@@ -28,7 +28,7 @@ func (s *Source) DeletedLargeObjects(ctx context.Context, set *Set, until pg.LSN
 	for _, catalog := range []pg.Oid{pgLargeobjectMetadata, pgLargeobject} {
 		last := from
 		err := s.scanCatalog(ctx, Span{Branch: set.Branch, From: from, To: until}, db, catalog, func(v *mvcc.Version) {
-			oid, weight := pageread.OidAt(v.Tuple.Tuple, 0), 0
+			oid, weight := pageread.OidAt(v.Tuple.Tuple, firstColumn), 0
 			if !wanted[oid] || v.Born == v.Died {
 				return
 			} else if catalog == pgLargeobjectMetadata {
@@ -60,7 +60,7 @@ func (s *Source) DeletedLargeObjects(ctx context.Context, set *Set, until pg.LSN
 
 // scanCatalog calls fn for the tuples of a system catalog that the commits of a span inserted or deleted.
 func (s *Source) scanCatalog(ctx context.Context, span Span, db, catalog pg.Oid, fn func(*mvcc.Version)) error {
-	c, err := s.newComparison(ctx, span, false)
+	c, err := s.newComparison(ctx, span, anyCommits)
 	if err != nil {
 		return err
 	}

@@ -28,12 +28,14 @@ type ledger struct {
 // posting is a tuple in a ledger.
 //
 // A digest has two hashes: values, to which a value in the TOAST table contributes only its size, and pointers, of the
-// TOAST pointers. key is 0 if the tuple is not to be paired by key.
+// TOAST pointers. key is noKey if the tuple is not to be paired by key.
 type posting struct {
 	digest
 	key     uint64 // its keyDigest, unless an update wrote or replaced it
 	updated bool   // an UPDATE wrote or replaced it
 }
+
+func writtenByUpdate(t heap.Tuple) bool { return t.Infomask()&pageread.HeapUpdated != 0 }
 
 func newPosting(l layout, t heap.Tuple, updated bool) posting {
 	p := posting{digest: l.digest(t), updated: updated}
@@ -54,7 +56,7 @@ func (c *contents) add(d digest) {
 }
 
 func (l *ledger) add(layout layout, t heap.Tuple) {
-	l.added = append(l.added, newPosting(layout, t, t.Infomask()&pageread.HeapUpdated != 0))
+	l.added = append(l.added, newPosting(layout, t, writtenByUpdate(t)))
 }
 
 func (l *ledger) remove(layout layout, t heap.Tuple, updated bool) {
@@ -67,7 +69,9 @@ func (l *ledger) pass(v *mvcc.Version) {
 		l.interim = map[pageread.TupleID]interim{}
 	}
 	l.interim[pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}] = interim{
-		next: pageread.TupleID{TID: v.Ctid(), Xmin: v.Updater}, inserted: v.Infomask()&pageread.HeapUpdated == 0, deleted: !pageread.HasSuccessor(v.TID, v.Tuple.Tuple),
+		next:     pageread.TupleID{TID: v.Ctid(), Xmin: v.Updater},
+		inserted: !writtenByUpdate(v.Tuple.Tuple),
+		deleted:  !pageread.HasSuccessor(v.TID, v.Tuple.Tuple),
 	}
 }
 
@@ -116,14 +120,14 @@ func (l *ledger) count(table *Table) (_ Count, ok bool) {
 		}
 		switch {
 		case len(rest) > 0 && rest[0].digest == r.digest:
-			rest[0].key = 0 // so that it is not paired again by its key
+			rest[0].key = noKey // so that it is not paired again by its key
 			added, rest = added-1, rest[1:]
 		case len(rest) > 0 && rest[0].values == r.values:
 			return Count{}, false
 		case r.updated:
 			removed, updated = removed+1, updated+1
 		default:
-			removed, deletedKeys[r.key] = removed+1, r.key != 0
+			removed, deletedKeys[r.key] = removed+1, r.key != noKey
 		}
 	}
 	updated = max(0, updated-l.updatedThenDeleted())

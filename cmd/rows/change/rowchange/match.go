@@ -25,7 +25,7 @@ const matchMemory = 32 << 20
 // so its memory depends neither on their number nor on how many are equal.
 //
 // Rows are first matched within each leaf. What remains is matched across the leaves, to find rows that moved. Keys can
-// repeat there, because each is unique only within its leaf, so that round sets onlyUnique to avoid guessing.
+// repeat there, because each is unique only within its leaf, so that round must not guess.
 type matcher struct {
 	key, rest         []int // indexes of the columns that both sides have: those of the key, and the others
 	columns           []Column
@@ -98,8 +98,8 @@ func (m *matcher) flush(fn func(Change) error) error {
 // are a pair. Among rows with one key, equal ones are paired first.
 //
 // If the keys are equal and the other values are not, the two rows are normally an update. But the smaller one is left
-// without a partner if the row after it has that key too, since that row may be an exact match. Without a key, or with
-// onlyUnique and a shared key, only equal rows are pairs.
+// without a partner if the row after it has that key too, since that row may be an exact match. Without a key, or across
+// partitions with a shared key, only equal rows are pairs.
 func (m *matcher) order(before, after *cursor) int {
 	switch {
 	case after.row == nil:
@@ -117,7 +117,8 @@ func (m *matcher) order(before, after *cursor) int {
 	if m.onlyUnique && m.keyIsShared(before, after) {
 		return order
 	}
-	if len(m.key) == 0 || smaller.next != nil && compareColumns(m.key, smaller.row.values, smaller.next.values) == 0 {
+	keyRepeats := smaller.next != nil && compareColumns(m.key, smaller.row.values, smaller.next.values) == 0
+	if len(m.key) == 0 || keyRepeats {
 		return order
 	}
 	return 0

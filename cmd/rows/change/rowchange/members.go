@@ -18,15 +18,18 @@ func newTransaction(branch uint32, c pageapi.Commit) *Transaction {
 	return &Transaction{XID: c.XID, Branch: branch, Start: c.Start, End: c.End, Time: c.Time}
 }
 
+// firstWriteKnown is false for a member that has not been completed, or began before the retained history.
+func (t *Transaction) firstWriteKnown() bool { return t.First != allBlocks }
+
 // note copies what the nodes know about the transaction, if that is complete.
-//
-// First is the transaction's since. It is 0 until it has been determined, so it also marks the members that are done.
-// Plain says that the transaction ran no DDL.
 func (t *Transaction) note(c pageapi.CommitWrites) {
-	if c.Partial || t.First != 0 {
+	if c.Partial || t.firstWriteKnown() {
 		return
 	}
-	if t.First, t.Subtransactions, t.Plain = c.First, c.Subtransactions, !c.DDL; t.Plain {
+	t.First = c.First
+	t.Subtransactions = c.Subtransactions
+	t.Plain = !c.DDL
+	if t.Plain {
 		for _, f := range c.Files {
 			t.files = append(t.files, f.File)
 		}
@@ -44,10 +47,10 @@ func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.Transa
 	set := &Set{Branch: first.Branch, Transactions: []*Transaction{first}}
 	var commits map[pg.TransactionID]pageapi.Commit
 	if len(xids) > 1 {
-		if first.Note != "" { // it was not found on main
+		if first.foundOffMain() {
 			branch = first.Branch
 		}
-		now, err := s.moment(ctx, branch, 0)
+		now, err := s.moment(ctx, branch, latestLSN)
 		if err != nil {
 			return nil, err
 		}
@@ -58,7 +61,7 @@ func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.Transa
 	}
 	for _, xid := range xids[1:] {
 		t := newTransaction(set.Branch, commits[xid])
-		if t.End == 0 {
+		if hasCommitRecord := t.End != 0; !hasCommitRecord {
 			if t, err = s.findCommit(ctx, set.Branch, xid); err != nil {
 				return nil, err
 			}
@@ -73,7 +76,7 @@ func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.Transa
 func (s *Source) complete(ctx context.Context, set *Set) error {
 	// A window is a group of members that committed close together, and takes one request.
 	unnoted := func() []window {
-		return windows(slices.DeleteFunc(slices.Clone(set.Transactions), func(t *Transaction) bool { return t.First != 0 }))
+		return windows(slices.DeleteFunc(slices.Clone(set.Transactions), func(t *Transaction) bool { return t.firstWriteKnown() }))
 	}
 	for _, w := range unnoted() {
 		_, err := s.Pages.Writes(ctx, pageapi.Position{Branch: set.Branch, LSN: w.Until}, w.After, func(c pageapi.CommitWrites) error {
@@ -93,11 +96,11 @@ func (s *Source) complete(ctx context.Context, set *Set) error {
 			return err
 		}
 	}
-	// A first write from before the retained history cannot bound a search, so it becomes 0.
+	// A first write from before the retained history cannot bound a search.
 	for _, t := range set.Transactions {
-		if t.First != 0 && t.First < set.First().Start {
+		if t.firstWriteKnown() && t.First < set.First().Start {
 			if _, err := s.moment(ctx, set.Branch, t.First); pageapi.CodeOf(err) == pageapi.OutOfWindow {
-				t.First = 0
+				t.First = allBlocks
 			} else if err != nil {
 				return err
 			}
@@ -121,16 +124,18 @@ func (s *Source) completeUnnoted(ctx context.Context, branch uint32, members []*
 		part := todo[0]
 		all := pageapi.Commit{XID: part[0].XID, Start: part[0].Start, End: part[len(part)-1].End}
 		for _, t := range part {
-			if t.First = first; mvcc.Precedes(t.XID, all.XID) {
+			t.First = first
+			if mvcc.Precedes(t.XID, all.XID) {
 				all.XID = t.XID
 			}
 		}
 		// xids has all IDs after all.XID that became committed in the range, including top-level ones.
 		xids, err := s.subtransactions(ctx, branch, all)
 		if len(part) == 1 {
-			if part[0].Subtransactions = xids; err != nil {
+			if err != nil {
 				return err
 			}
+			part[0].Subtransactions = xids
 			continue
 		}
 		topLevel := 0

@@ -30,7 +30,7 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 	case 1:
 		return s.Changes(ctx, set.First(), f, fn)
 	}
-	c, err := s.newComparison(ctx, Span{Branch: set.Branch, From: set.First().Start, To: set.Last().End}, false)
+	c, err := s.newComparison(ctx, Span{Branch: set.Branch, From: set.First().Start, To: set.Last().End}, anyCommits)
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 	// Another transaction may have run DDL before the first member began, and commit between the members. Beyond
 	// maxListed transactions, reading whole catalogs is cheaper than finding the oldest.
 	const maxListed = 2 << 20
-	var since pg.LSN
+	since := allBlocks
 	if c.after.Counters.NextXID <= c.before.Counters.NextXID+maxListed {
 		if since, err = pageread.Since(ctx, s.Pages, c.before, c.after.At); err != nil {
 			return nil, err
@@ -60,7 +60,9 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 		return nil, err
 	}
 	for _, db := range slices.Sorted(maps.Keys(databases)) {
-		if t := databases[db]; len(t.named) > 0 || (len(f.Tables) == 0 && (written[db] || written[0])) {
+		t := databases[db]
+		mayBeWritten := written[db] || written[anyDatabase]
+		if len(t.named) > 0 || (len(f.Tables) == 0 && mayBeWritten) {
 			if err := n.database(ctx, t); err != nil {
 				return nil, err
 			}
@@ -77,10 +79,7 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 
 // netting is one call of NetChanges for several transactions.
 //
-// The comparison supplies the filter and the report. Its field wrote says that members wrote tuples, even if no row
-// differs, and unknown lists the tables, such as unlogged ones, of which the history cannot tell that. Each database
-// has a scope, in which ends is its catalogs at both ends of the span, and covers tells whether the user named a table
-// or one of its ancestors.
+// The comparison supplies the filter and the report.
 type netting struct {
 	*comparison
 	set       *Set
@@ -114,9 +113,12 @@ func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*scope)
 	return nil
 }
 
-// findWriters sets n.writers, and returns the databases that the members may have written. 0 stands for any.
+// anyDatabase stands for all databases, as for a write to a shared catalog or to unknown files.
+const anyDatabase pg.Oid = 0
+
+// findWriters sets n.writers, and returns the databases that the members may have written.
 //
-// The files of a Plain member are known from the nodes' notes. Any other member counts as a writer of every file that
+// The files of a member without DDL are known from the nodes' notes. Any other member counts as a writer of every file that
 // changed around its time, or of all files if the history does not reach back to its first write.
 func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) (map[pg.Oid]bool, error) {
 	written := map[pg.Oid]bool{}
@@ -126,15 +128,13 @@ func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) 
 	}
 	var others []*Transaction
 	for _, t := range n.set.Transactions {
-		if t.Note != "" {
+		if t.foundOffMain() {
 			n.report.Notes = appendNew(n.report.Notes, t.Note)
 		}
-		// Plain means that the notes show no DDL. Such a member without files may have written unlogged tables in any
-		// database.
 		if !t.Plain {
 			others = append(others, t)
-		} else if len(t.files) == 0 {
-			written[0] = true
+		} else if len(t.files) == 0 { // it may have written unlogged tables
+			written[anyDatabase] = true
 		}
 		for _, file := range t.files {
 			add(file, t)
@@ -152,7 +152,7 @@ func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) 
 		}
 	}
 	for db := range written {
-		if db != 0 && databases[db] == nil {
+		if db != anyDatabase && databases[db] == nil {
 			return nil, pageapi.Errorf(pageapi.Invalid, "database %d was both created and dropped between the transactions; select a shorter span", db)
 		}
 	}
@@ -240,11 +240,12 @@ func (n *netting) mayAffect(t *scope, table pg.Oid) bool {
 func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Definitions) error {
 	for _, d := range list {
 		reason, written := pageread.WhyUnreadable(d.Relation), t.covers(d)
-		if reason == "" || (d.Kind == 'f' && !t.covers(d)) {
+		if reason == "" || (d.Kind == pageread.ForeignTable && !t.covers(d)) {
 			continue
 		}
 		for _, w := range windows(n.set.Transactions) {
-			if r := (mvcc.Range{After: max(w.After, d.After), Until: min(w.Until, d.Until)}); !written && d.Persistence != 'u' && r.After < r.Until {
+			r := mvcc.Range{After: max(w.After, d.After), Until: min(w.Until, d.Until)}
+			if !written && d.Persistence != pageread.Unlogged && r.After < r.Until {
 				blocks, err := t.Blocks(ctx, d.File, w.since, r)
 				if err != nil {
 					return err
@@ -268,7 +269,7 @@ func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Def
 // rows. If the filter names tables, only the events of the selected ones are kept.
 func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool) (err error) {
 	members := map[*Transaction]bool{}
-	for _, p := range t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == 'r' }) {
+	for _, p := range t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == pageread.OrdinaryTable }) {
 		r := p.new
 		if r.Oid == pgStatistic || r.Oid == pgStatisticExtData || (p.sameFile() && len(n.writersOf(r.File.DB, r.File.Rel)) == 0) {
 			continue
@@ -292,7 +293,7 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 		if !members[member] || member.Plain || slices.Contains(n.inspected, member) {
 			continue
 		}
-		report, err := n.source.compare(ctx, member.span(), member, Filter{}, nil)
+		report, err := n.source.compareWithoutRows(ctx, member)
 		if err != nil {
 			return err
 		}
@@ -308,9 +309,13 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 		n.report.Events = append(n.report.Events, report.Events...)
 	}
 	if len(n.Tables) > 0 {
-		// Report the named tables whose rows TimescaleDB has compressed into other tables.
 		t.ends.named = t.named
 		n.report.Unreadable, err = t.ends.appendExternal(ctx, n.report.Unreadable, t.Before, t.After)
 	}
 	return err
+}
+
+// compareWithoutRows reports the events of a transaction, and the tables that are known to be unreadable.
+func (s *Source) compareWithoutRows(ctx context.Context, t *Transaction) (*Report, error) {
+	return s.compare(ctx, t.span(), t, Filter{}, nil)
 }

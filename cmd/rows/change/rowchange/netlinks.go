@@ -29,9 +29,11 @@ type looseEnd struct {
 	version *rowVersion
 }
 
+func (e looseEnd) isRemoval() bool { return side(e.side) == earlier }
+
 // commit returns the commit that removed or added the version.
 func (e looseEnd) commit() *commitRef {
-	if side(e.side) == earlier {
+	if e.isRemoval() {
 		return e.version.died
 	}
 	return e.version.born
@@ -39,14 +41,16 @@ func (e looseEnd) commit() *commitRef {
 
 // looseEnds yields the loose ends that members made, or that other commits made by moving rows or replacing a table's
 // file.
-//
-// A version's next is its successor, and linked says that it has a predecessor. born and died are nil outside the span.
-// A file's began and ended are the commits at which its table got and lost it.
 func (g *versionGraph) looseEnds(yield func(looseEnd) bool) {
+	breaksChains := func(c, fileChange *commitRef) bool { return c != nil && (c.selected || c.moves || c == fileChange) }
 	for v := range versionsIn(g.files...) {
 		f := v.block.file
-		if v.next == nil && v.died != nil && (v.died.selected || v.died.moves || v.died == f.ended) && !yield(looseEnd{side: int8(earlier), version: v}) ||
-			!v.linked && v.born != nil && (v.born.selected || v.born.moves || v.born == f.began) && !yield(looseEnd{side: int8(later), version: v}) {
+		endsChain := v.next == nil && breaksChains(v.died, f.ended)
+		if endsChain && !yield(looseEnd{side: int8(earlier), version: v}) {
+			return
+		}
+		beginsChain := !v.linked && breaksChains(v.born, f.began)
+		if beginsChain && !yield(looseEnd{side: int8(later), version: v}) {
 			return
 		}
 	}
@@ -82,7 +86,7 @@ func (g *versionGraph) linkKeys(ctx context.Context) error {
 	// saves printing them, so a set that only deletes prints nothing here.
 	firstRemoved, lastAdded := g.after.LSN+1, pg.LSN(0)
 	for e := range g.looseEnds {
-		if side(e.side) == earlier {
+		if e.isRemoval() {
 			firstRemoved = min(firstRemoved, e.commit().End)
 		} else {
 			lastAdded = max(lastAdded, e.commit().End)
@@ -101,8 +105,8 @@ func (g *versionGraph) linkKeys(ctx context.Context) error {
 		if e.commit().End < firstRemoved || e.commit().End > lastAdded {
 			continue
 		}
-		// A removed version is visible at the start of its commit, and an added one at the end. print only queues it,
-		// so ends is complete after the flush.
+		// A removed version is visible at the start of its commit, and an added one at the end. ends is
+		// complete after the flush.
 		err := g.print(ctx, e.version, [...]pg.LSN{e.commit().Start, e.commit().End}[e.side], func(row [][]byte) error {
 			table := e.version.block.file.table
 			sum := sha256.Sum256(encode(row, table.identifying))
@@ -149,7 +153,7 @@ func (g *versionGraph) linkEqual(ends []looseEnd) {
 		if !e.commit().selected {
 			s.commit = e.commit()
 		}
-		if side(e.side) == earlier {
+		if e.isRemoval() {
 			removed[s] = append(removed[s], e)
 			if v.movedAway() {
 				moved = append(moved, v)

@@ -50,16 +50,19 @@ type transition struct {
 	start, end *commitRef  // that removed old and added new
 }
 
+func (t transition) inserts() bool { return t.old == nil }
+
+func (t transition) deletes() bool { return t.new == nil }
+
+func (t transition) onlyDropsColumn() bool { return t.old == t.new }
+
 // transitions appends those of the row that begins with a version, from the first selected one to the last. Consecutive
 // selected ones with the same label are combined, except for Source.Writes.
-//
-// That caller sets g.written, because it needs each transaction's own write. A file's drops are the members that
-// dropped columns, and a version survives those that left it visible.
 func (g *versionGraph) transitions(list []transition, first *rowVersion) []transition {
 	add := func(t transition) {
 		switch n := len(list); {
 		case t.end == nil, n == 0 && !t.end.selected: // outside the span, or before the first member
-		case g.written == nil && n > 0 && t.end.selected && list[n-1].end.selected && list[n-1].end.label.Equal(t.end.label):
+		case !g.wantsEachWrite() && n > 0 && t.end.selected && list[n-1].end.selected && list[n-1].end.label.Equal(t.end.label):
 			list[n-1].new, list[n-1].end = t.new, t.end
 		default:
 			list = append(list, t)
@@ -105,7 +108,7 @@ func (g *versionGraph) emitRows(ctx context.Context) error {
 
 // emitRow queues the versions of a row. Its change is emitted once the last has been printed.
 func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []transition) error {
-	if g.written != nil {
+	if g.wantsEachWrite() {
 		return g.emitWrites(ctx, list)
 	}
 	row := &netRow{output: &g.output, tuple: g.tuple, first: first}
@@ -114,10 +117,10 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 		row.last = v
 	}
 	for i, t := range list {
-		if t.old != nil && t.end.selected {
+		if !t.inserts() && t.end.selected {
 			err := g.print(ctx, t.old, t.start.Start, func(values [][]byte) error {
 				row.removed(t, values)
-				if t.new == nil {
+				if t.deletes() {
 					return row.finish(t)
 				}
 				return nil
@@ -126,7 +129,7 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 				return err
 			}
 		}
-		if t.new == nil {
+		if t.deletes() {
 			break
 		}
 		final := i == len(list)-1
@@ -236,7 +239,7 @@ func (r *netRow) othersWrote(column int) bool {
 //     the value. A NULL that another transaction stored cannot be expressed, so it is recorded for finish to check.
 func (r *netRow) removed(t transition, values [][]byte) {
 	if len(r.steps) > 0 && r.step().Selected && r.step().Label.Equal(t.end.label) { // the row was only copied in between
-		r.unwritten = r.unwritten && t.old == t.new
+		r.unwritten = r.unwritten && t.onlyDropsColumn()
 		return
 	}
 	columns := t.old.table().Columns
@@ -267,13 +270,13 @@ func (r *netRow) removed(t transition, values [][]byte) {
 	r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
 	r.old = d
 	r.oldValues = values
-	r.unwritten = t.old == t.new
+	r.unwritten = t.onlyDropsColumn()
 }
 
 // added takes the version that a selected transition ends with, and completes the step. For an update, it lists the
 // columns whose values the step lost.
 func (r *netRow) added(t transition, values [][]byte) {
-	if t.old == nil {
+	if t.inserts() {
 		r.steps = []Step{{Event: rowlife.Event{Label: t.end.label, Kind: Insert, At: t.start.Start, Selected: true}}}
 	}
 	s := r.step()
@@ -311,8 +314,7 @@ func (r *netRow) passed(t transition, values [][]byte) {
 		}
 	}
 	file := t.new.block.file
-	// file.began is the commit that rebuilt the table, and arrival.Updated has the copies that it may also have
-	// updated.
+	// Updated has the copies that the rebuild's transaction may also have updated.
 	onlyCopied := t.end == file.began && !file.arrival.Updated.Has(t.new.tid())
 	if onlyCopied && len(event.Changed) == 0 {
 		return
@@ -334,9 +336,9 @@ func (r *netRow) finish(t transition) error {
 	s := r.step()
 	c := Change{Table: s.To.Table, XID: t.end.XID, Steps: r.steps, Last: s.To}
 	switch {
-	case t.new == nil && s.Kind == Insert:
+	case t.deletes() && s.Kind == Insert:
 		return nil
-	case t.new == nil:
+	case t.deletes():
 		*s = Step{Event: rowlife.Event{Label: s.Label, Kind: Delete, XID: c.XID, At: s.At, Selected: true, Old: s.Old}, From: s.From}
 		c.Table = s.From.Table
 		c.Last = r.last.place(t.end.Start)

@@ -21,15 +21,21 @@ type callbackError struct{ error }
 
 // advance adds to the pages that have been read, and to all that are to be read.
 func (o *output) advance(done, total int) {
-	if o.done, o.total = o.done+int64(done), o.total+int64(total); o.Progress != nil && done > 0 {
+	o.done += int64(done)
+	o.total += int64(total)
+	if o.Progress != nil && done > 0 {
 		o.Progress(o.done, o.total)
 	}
 }
 
+func (o *output) expectPages(n int) { o.advance(0, n) }
+
+func (o *output) finishPages(n int) { o.advance(n, 0) }
+
 // wanted is false for an update that changed no value that the filter asks for.
 //
 // Insertions, deletions and rows with several steps are always wanted. A single update is wanted if it changed a value,
-// if it wrote the row and Unchanged is set, or if it lost a value to a dropped column and DroppedColumns is set.
+// or if the filter asks for its kind: a write of equal values, or the loss of a value to a dropped column.
 func (f Filter) wanted(c *Change) bool {
 	columns := c.Table.Columns
 	if c.Kind != Update || len(c.Steps) > 1 {
@@ -47,7 +53,7 @@ func (f Filter) wanted(c *Change) bool {
 	return false
 }
 
-// Differs reports whether a change would be listed without Unchanged.
+// Differs reports whether a change would be listed without IncludeUnchanged.
 func (f Filter) Differs(c *Change) bool {
 	f.Unchanged = false
 	return f.wanted(c)
@@ -55,12 +61,13 @@ func (f Filter) Differs(c *Change) bool {
 
 // losesValue reports whether dropping a column loses anything of a row. NULL counts where the row could get a default
 // instead: from the column's successor, or from its type, which may be a domain unless it is built in.
-//
-// Types are printed under the search path pg_catalog, so a dot in the name marks one that is not built in. The planner
-// of undo sets Succeeded, which tells whether a column may have taken the name after the selected transactions.
 func (f Filter) losesValue(t *Table, dropped int, value []byte) bool {
 	c := &t.Columns[dropped]
-	return value != nil || successor(t.Columns, dropped) >= 0 || strings.Contains(c.Type, ".") || (f.Succeeded != nil && f.Succeeded(t, c))
+	if value != nil || successor(t.Columns, dropped) >= 0 {
+		return true
+	}
+	userDefinedType := strings.Contains(c.Type, ".") // types are printed under the search path pg_catalog
+	return userDefinedType || (f.Succeeded != nil && f.Succeeded(t, c))
 }
 
 // successor returns the index of the column that took the name of a dropped one, or -1.

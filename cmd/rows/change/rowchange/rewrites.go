@@ -57,17 +57,15 @@ func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, 
 			if pageread.HasSuccessor(v.TID, v.Tuple.Tuple) {
 				removal = "update"
 			}
-			// Only this commit is resolved, so a nonzero Born or Died is this transaction's.
-			if v.Died.End == 0 || !r.wants(removal) {
-				if v.Born.End == 0 || !r.wants("insert") || v.Infomask()&pageread.HeapUpdated != 0 {
+			// Only this commit is resolved, so the span has no other.
+			if !inSpan(v.Died) || !r.wants(removal) {
+				if !inSpan(v.Born) || !r.wants("insert") || writtenByUpdate(v.Tuple.Tuple) {
 					return nil
 				} else if copied, err := probe.Exists(ctx, v, filled); copied || err != nil {
 					return err
 				}
 			}
-			// Matching is the user's condition. test adds the commit to r.found if there is none, or if the tuple
-			// satisfies it.
-			if file != d.File && r.Matching != "" {
+			if file != d.File && r.hasCondition() {
 				untested = true
 				return nil
 			}
@@ -84,7 +82,7 @@ func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, 
 			return err
 		}
 	}
-	if untested && r.found[commit.End] == nil {
+	if untested && !r.hasFound(commit) {
 		return pageapi.Errorf(pageapi.Invalid, "cannot evaluate the condition for the rows that transaction %d wrote between two rewrites of table %s; "+
 			"select the spans before and after it separately, or omit --matching", commit.XID, nameOf(d.Relation))
 	}

@@ -10,6 +10,7 @@ import (
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -24,6 +25,15 @@ type Source struct {
 	Clone func(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error
 }
 
+// LSNs with a special meaning.
+const (
+	latestLSN pg.LSN = 0 // as a position: the end of the lineage
+	allBlocks pg.LSN = 0 // as a since: no earlier LSN is known, so every block is read
+)
+
+// inSpan is false for the zero commit, which stands for one before or after the span.
+func inSpan(c mvcc.Commit) bool { return c.End != 0 }
+
 func (s *Source) moment(ctx context.Context, branch uint32, lsn pg.LSN) (*pageread.Moment, error) {
 	return pageread.Open(ctx, s.Pages, branch, lsn)
 }
@@ -37,14 +47,16 @@ type Transaction struct {
 	Start, End      pg.LSN // of its commit record: it is invisible at Start and visible at End
 	Time            pg.Timestamp
 	Note            string // says so if it was found on another lineage than main
-	// Plain says that the nodes' notes show it to have run no DDL. Find does not set it.
+	// Plain is set if the nodes' notes show it to have run no DDL. Find does not set it.
 	Plain bool
 
-	files []pg.RelFileLocator // the heap files that it wrote, if it is Plain
+	files []pg.RelFileLocator // the heap files that it wrote, if it is KnownWithoutDDL
 }
 
-// WroteTypesIn returns the database in which a Plain transaction wrote types or constraints, or 0. Those are usually of
-// temporary tables, but beside one of these the nodes cannot recognize DDL on a domain.
+func (t *Transaction) foundOffMain() bool { return t.Note != "" }
+
+// WroteTypesIn returns the database in which a transaction without DDL wrote types or constraints, or 0. Those are usually
+// of temporary tables, but beside one of these the nodes cannot recognize DDL on a domain.
 func (t *Transaction) WroteTypesIn() pg.Oid {
 	for _, file := range t.files {
 		if file.Rel == pgType || file.Rel == pgConstraint {
@@ -232,7 +244,7 @@ type Filter struct {
 	// DroppedColumns adds the rows that lost a value to a dropped column, as Updates that have the value in Old. NULL
 	// counts as a value if another column took the name.
 	DroppedColumns bool
-	// Succeeded, unless nil, reports whether another column may have taken the name of a dropped one after the changes.
+	// MayHaveSuccessor, unless nil, reports whether another column may have taken a dropped one's name after the changes.
 	Succeeded func(*Table, *Column) bool
 	// Lives makes every Change that of one row. A row that was replaced under its key then comes as a Delete and an
 	// Insert.

@@ -47,7 +47,6 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 	for _, pair := range pairs {
 		l := &leaf{relationPair: pair, gone: pageread.TIDSet{}, fresh: pageread.TIDSet{}, moved: pageread.TIDSet{}}
 		err := c.scanLeaf(ctx, p, l)
-		// c.wrote keeps the caller from attributing an empty result to unlogged tables.
 		c.wrote = c.wrote || l.table != nil || len(l.gone)+len(l.fresh) > 0
 		if err == nil && len(l.gone)+len(l.fresh) == 0 {
 			continue
@@ -95,13 +94,11 @@ func (c *comparison) noteLostDefault(l *leaf) {
 // exchangeRows reports whether a row that left one partition is recognized in another.
 //
 // Both must have the same columns and key, and must have stayed in their tree, unless the contents of one name are
-// compared. Rows do not move between inheritance children, so those are excluded unless the user named them. d.named
-// has the tables that the user named. d.contents is set for a diff of one name, which may stand for another table at
-// each moment.
+// compared. Rows do not move between inheritance children, so those are excluded unless the user named them.
 func (d *database) exchangeRows(a, b *leaf) bool {
 	stayed := func(l *leaf) bool { return l.both() && d.old.Root(l.old).Oid == d.new.Root(l.new).Oid }
 	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
-	return !child(a) && !child(b) && (d.contents != nil || stayed(a) && stayed(b)) && sameColumns(a.table, b.table)
+	return !child(a) && !child(b) && (d.comparesByName() || (stayed(a) && stayed(b))) && sameColumns(a.table, b.table)
 }
 
 func sameColumns(a, b *Table) bool {
@@ -117,7 +114,8 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 		return theirs.error
 	}
 	_, refused := errors.AsType[*pgconn.PgError](err)
-	if err == nil || ctx.Err() != nil || c.clones.Err != nil || !refused && !isDamage(err) {
+	faultOfTable := refused || isDamage(err)
+	if err == nil || ctx.Err() != nil || c.clones.Err != nil || !faultOfTable {
 		return err
 	}
 	for _, l := range leaves {
@@ -131,8 +129,9 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 	into := func(set pageread.TIDSet, s side) pageread.TupleFunc {
 		return func(tid heap.TID, t heap.Tuple) error {
 			c.clones.launch(ctx)
+			set.Add(tid)
 			// A spooled tuple is sent to the clone as a value, which saves it from reading the page.
-			if set.Add(tid); !c.oneCommit { // the rows of a commit may be written back, so the clones confirm their visibility
+			if !c.oneCommit { // the rows of a commit may be written back, so the clones confirm their visibility
 				p.spools[s].Add(&l.spooled[s], tid, t)
 			}
 			return nil
@@ -142,7 +141,7 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 	// was and is say at which moments the leaf's rows count. In a span with named tables, those are the moments at
 	// which it belongs to one of them. Unless both count and the file is the same, all its rows are gone or fresh.
 	was, is := l.old != nil, l.new != nil
-	if d := p.database; d.named != nil && d.contents == nil && !c.oneCommit {
+	if d := p.database; d.hasNamedTables() && !d.comparesByName() && !c.oneCommit {
 		was, is = d.old.Under(l.latest().Oid, d.named), d.new.Under(l.latest().Oid, d.named)
 	}
 	if was && is && l.sameFile() {
@@ -212,7 +211,8 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 	err := c.diff().Scan(ctx, l.new.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
 		c.clones.launch(ctx)
 		if !pageread.HasSuccessor(tid, t) {
-			if l.gone.Add(tid); pageread.MovedAway(t) {
+			l.gone.Add(tid)
+			if pageread.MovedAway(t) {
 				l.moved.Add(tid)
 			}
 			return nil
@@ -323,7 +323,6 @@ func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn fun
 		case mayLiveOn(rebuild, l.table):
 			change.Link = rowlife.Untraced()
 		}
-		// With Filter.Lives, split turns a pair that is not known to be one row into a deletion and an insertion.
 		return c.split(change, fn)
 	})
 }

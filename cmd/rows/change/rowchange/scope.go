@@ -188,7 +188,7 @@ func (s *scope) refuseMovedDatabase(ctx context.Context, d *database) error {
 	}
 	positions := []pg.LSN{s.Before.At.LSN} // it may have moved back
 	err := s.catalogVersions(ctx, d.pair(pgDatabase), func(v *mvcc.Version) {
-		if v.Born.End != 0 && pageread.OidAt(v.Tuple.Tuple, 0) == s.Database {
+		if inSpan(v.Born) && pageread.OidAt(v.Tuple.Tuple, firstColumn) == s.Database {
 			positions = append(positions, v.Born.End)
 		}
 	})
@@ -197,7 +197,8 @@ func (s *scope) refuseMovedDatabase(ctx context.Context, d *database) error {
 	}
 	tablespaces := map[pg.Oid]bool{}
 	for _, lsn := range positions {
-		scanner := tabledef.Open(ctx, datadir.CatalogSource(s.Lineage), lsn, 0)
+		const sharedCatalogs = 0 // in place of a database
+		scanner := tabledef.Open(ctx, datadir.CatalogSource(s.Lineage), lsn, sharedCatalogs)
 		oid := scanner.Tablespace(ctx, s.Database)
 		if scanner.Err != nil {
 			return scanner.Err

@@ -32,7 +32,7 @@ func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) 
 	if len(selection.XIDs) > 0 {
 		return s.selectXIDs(ctx, selection.Branch, selection.XIDs)
 	}
-	c, err := s.newComparison(ctx, Span{Branch: selection.Branch, From: selection.From, To: selection.To}, false)
+	c, err := s.newComparison(ctx, Span{Branch: selection.Branch, From: selection.From, To: selection.To}, anyCommits)
 	if err != nil {
 		return nil, err
 	}
@@ -45,7 +45,6 @@ func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) 
 		return nil, err
 	}
 	set := &Set{Branch: c.after.At.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
-	// complete finds the first write and the subtransactions of each member.
 	return set, s.complete(ctx, set)
 }
 
@@ -58,11 +57,13 @@ func (s Selection) check() error {
 	switch {
 	case len(s.XIDs) > 0 && (s.From != 0 || len(s.Touching)+len(s.Kinds)+len(s.Matching) > 0):
 		return pageapi.Errorf(pageapi.Invalid, "transactions are selected either by their IDs or by a span")
-	case len(s.XIDs)+len(s.Touching) == 0 && (s.writes() != 0 || s.Matching != ""):
+	case len(s.XIDs)+len(s.Touching) == 0 && (s.writes() != 0 || s.hasCondition()):
 		return pageapi.Errorf(pageapi.Invalid, "a selection by changed rows needs a table; use --touching")
 	}
 	return nil
 }
+
+func (s Selection) hasCondition() bool { return s.Matching != "" }
 
 func (s Selection) wants(kind string) bool {
 	return len(s.Kinds) == 0 || slices.Contains(s.Kinds, kind)
@@ -80,7 +81,7 @@ func (s Selection) writes() (kinds pageapi.WriteKinds) {
 // selector is one call of Select for a span.
 //
 // Of the Selection, Touching has the named tables, Kinds the wanted kinds of change (all if empty), and Matching the
-// user's SQL condition, if any. A scope covers a table while that is a named one or descends from one.
+// user's SQL condition, if any.
 type selector struct {
 	Selection
 	*comparison
@@ -88,8 +89,10 @@ type selector struct {
 	found map[pg.LSN]*Transaction // by the ends of their commit records
 }
 
+func (r *selector) hasFound(c mvcc.Commit) bool { return r.found[c.End] != nil }
+
 func (r *selector) add(c mvcc.Commit) {
-	if c.End != 0 && r.found[c.End] == nil {
+	if inSpan(c) && !r.hasFound(c) {
 		r.found[c.End] = newTransaction(r.after.At.Branch, pageapi.Commit(c))
 	}
 }
@@ -148,7 +151,7 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 			if err := r.redefinitions(ctx, values, list, i); err != nil {
 				return err
 			}
-			if d.Kind != 'p' && r.writes() != 0 {
+			if d.Kind != pageread.PartitionedTable && r.writes() != 0 {
 				files[d.File] = list
 			}
 		}
@@ -158,7 +161,8 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 	}
 	for file, list := range files {
 		i := slices.IndexFunc(list, func(d *timeline.Definition) bool { return d.File == file })
-		if c := list[i].Began; i > 0 && endingEvent(list, i-1) != Truncated && values.coversAround(list, c) && r.found[c.End] == nil {
+		rewritten := i > 0 && endingEvent(list, i-1) != Truncated
+		if c := list[i].Began; rewritten && values.coversAround(list, c) && !r.hasFound(c) {
 			if err := r.afterRewrites(ctx, values, list[i-1], list[i]); err != nil {
 				return err
 			}
@@ -174,7 +178,7 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 func (r *selector) redefinitions(ctx context.Context, values *valueReader, list timeline.Definitions, i int) error {
 	d := list[i]
 	byRows := func(commit mvcc.Commit, at pg.LSN) error { // adds the commit if one of the table's rows matches
-		if commit.End == 0 || d.Kind == 'p' {
+		if !inSpan(commit) || d.Kind == pageread.PartitionedTable {
 			return nil
 		}
 		m, err := r.source.moment(ctx, r.after.At.Branch, at)
@@ -193,8 +197,8 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 		r.add(d.Began)
 	}
 	switch event := endingEvent(list, i); {
-	case event == "" || !r.wantsEvent(list, i):
-	case r.Matching == "":
+	case event == maintenance || !r.wantsEvent(list, i):
+	case !r.hasCondition():
 		r.add(d.Ended)
 	case event != Altered:
 		return byRows(d.Ended, d.Until)
@@ -207,8 +211,10 @@ func (s Selection) wantsEvent(list timeline.Definitions, i int) bool {
 	return s.wants(string(endingEvent(list, i))) || (s.wants("drop") && i+1 < len(list) && list[i].LosesColumn(list[i+1]))
 }
 
-// endingEvent says what ended the i-th definition: Dropped for the table or a column, Truncated, or Altered. It is empty for
-// maintenance.
+// maintenance ends a definition without changing rows or columns, as VACUUM FULL does.
+const maintenance EventKind = ""
+
+// endingEvent says what ended the i-th definition: Dropped for the table or a column, Truncated, Altered or maintenance.
 func endingEvent(list timeline.Definitions, i int) EventKind {
 	d := list[i]
 	if i == len(list)-1 {
@@ -228,12 +234,12 @@ func endingEvent(list timeline.Definitions, i int) EventKind {
 	}):
 		return Altered // ALTER COLUMN TYPE ... USING may keep the type
 	}
-	return ""
+	return maintenance
 }
 
 // test adds a commit if a tuple that it wrote or removed satisfies the condition, possibly not until values is flushed.
 func (r *selector) test(ctx context.Context, values *valueReader, d *timeline.Definition, t heap.Tuple, at pg.LSN, commit mvcc.Commit) error {
-	if r.Matching == "" || r.found[commit.End] != nil {
+	if !r.hasCondition() || r.hasFound(commit) {
 		r.add(commit)
 		return nil
 	}
@@ -258,13 +264,13 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 				(list.At(c.Start).File == f.File || (list.At(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts))
 		})
 		// A Partial note is incomplete, so it cannot rule a commit out.
-		if wrote && r.Matching == "" {
+		if wrote && !r.hasCondition() {
 			r.add(mvcc.Commit(c.Commit))
 			r.found[c.End].note(c)
 		} else if wrote || c.Partial {
 			unclear = append(unclear, &Transaction{Start: c.Start, End: c.End, First: r.since})
 			// The note's first write is a closer bound than r.since, but is used only if it is certain to be retained.
-			if !c.Partial && (r.since != 0 || c.First > r.before.LSN) {
+			if !c.Partial && (r.since != allBlocks || c.First > r.before.LSN) {
 				unclear[len(unclear)-1].First = c.First
 			}
 		}
@@ -305,18 +311,18 @@ func (r *selector) scan(ctx context.Context, values *valueReader, list timeline.
 			}
 			at = min(max(at, extent.After), extent.Until)
 			filled := c == list[0].Began && kind == pageapi.Inserts // left to redefinitions and afterRewrites
-			if failure == nil && c.End != 0 && kinds&kind != 0 && !filled && values.coversAround(list, c) {
+			if failure == nil && inSpan(c) && kinds&kind != 0 && !filled && values.coversAround(list, c) {
 				failure = r.test(ctx, values, list.At(at), v.Tuple.Tuple, at, c)
 			}
 		}
-		test(v.Born, pageapi.Inserts, v.Infomask()&pageread.HeapUpdated != 0, v.Born.End)
+		test(v.Born, pageapi.Inserts, writtenByUpdate(v.Tuple.Tuple), v.Born.End)
 		test(v.Died, pageapi.Deletes, pageread.HasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
 	}
 	err := values.Versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), visit)
 	// The transactions that created and removed the file may have written rows too, as a migration does.
 	for _, c := range []mvcc.Commit{list[0].Began, list.Last().Ended} {
 		at := min(c.End, extent.Until)
-		if err == nil && w.After < c.End && c.End <= w.Until && r.found[c.End] == nil {
+		if err == nil && w.After < c.End && c.End <= w.Until && !r.hasFound(c) {
 			err = values.VersionsOf(ctx, file, w.since, mvcc.Range{After: c.Start, Until: c.End}, mvcc.Range{After: at, Until: at}, visit)
 		}
 	}

@@ -214,7 +214,7 @@ func (r *valueReader) printerFor(ctx context.Context, d *timeline.Definition, a 
 		}
 		d = next
 	}
-	if d.Ended.End == 0 { // no commit in the window has ended this definition
+	if !inSpan(d.Ended) {
 		return r.printerAt(ctx, r.After.LSN)
 	}
 	return r.earliestPrinter(ctx, d, a)

@@ -27,7 +27,7 @@ type window struct {
 // windows groups transactions, which are in commit order, so that long stretches between them need not be read.
 //
 // A new window begins after a gap of more than 1 MiB of WAL, or of more than 1/256 of the whole span if that is longer.
-// A transaction's First is its own since, so one that is 0 makes that of the whole window 0.
+// A window's since is the earliest of its members'.
 func windows(transactions []*Transaction) (list []window) {
 	const minGap, maxWindows = 1 << 20, 256
 	for i, t := range transactions {
@@ -61,7 +61,7 @@ func (w window) readPoints(ctx context.Context, pages *pageapi.Client, set *Set,
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(16)
 	for i, block := range blocks {
-		if w.since == 0 {
+		if w.since == allBlocks {
 			points[i] = []mvcc.Range{w.Range}
 			continue
 		} else if len(w.members) == 1 { // a commit record changes no page of a table
@@ -75,7 +75,8 @@ func (w window) readPoints(ctx context.Context, pages *pageapi.Client, set *Set,
 				return n - 1
 			}
 			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
-			_, err := pages.History(ctx, pageapi.Position{Branch: set.Branch, LSN: w.Until}, key, 0, func(v pageapi.Version) error {
+			const noLimit = 0
+			_, err := pages.History(ctx, pageapi.Position{Branch: set.Branch, LSN: w.Until}, key, noLimit, func(v pageapi.Version) error {
 				if v.LSN <= w.since {
 					return enough
 				}

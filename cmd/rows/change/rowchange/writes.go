@@ -44,6 +44,8 @@ type WrittenRow struct {
 	Writes []Write
 }
 
+func (f Filter) wantsEachWrite() bool { return f.written != nil }
+
 // Writes calls fn for each row that a set of transactions wrote. Under the same filter, the rows have the IDs of their
 // net changes. It leaves out the tables that NetChanges reports as unreadable, and reads nothing for a single transaction.
 func (s *Source) Writes(ctx context.Context, set *Set, f Filter, fn func(WrittenRow)) error {
@@ -57,10 +59,6 @@ func (s *Source) Writes(ctx context.Context, set *Set, f Filter, fn func(Written
 }
 
 // emitWrites queues the versions of a row for printing. The row is emitted once the last of them has been printed.
-//
-// A transition leads from the version old, which the commit start removed, to new, which the commit end added. old is
-// nil for an insertion and new for a deletion. They are the same if a column was dropped. A file's began is the commit
-// that gave it to the table.
 func (g *versionGraph) emitWrites(ctx context.Context, list []transition) error {
 	type request struct {
 		version *rowVersion
@@ -72,11 +70,11 @@ func (g *versionGraph) emitWrites(ctx context.Context, list []transition) error 
 	for i, t := range list {
 		w := &writes[i]
 		*w = Write{XID: t.end.XID, Selected: t.end.selected}
-		w.ByDDL = t.old != nil && t.new != nil && (t.old == t.new || t.end == t.new.block.file.began)
-		if w.Selected && t.old != nil {
+		w.ByDDL = !t.inserts() && !t.deletes() && (t.onlyDropsColumn() || t.end == t.new.block.file.began)
+		if w.Selected && !t.inserts() {
 			requests = append(requests, request{t.old, t.start.Start, &w.Old})
 		}
-		if w.Selected && t.new != nil {
+		if w.Selected && !t.deletes() {
 			requests = append(requests, request{t.new, t.end.End, &w.New})
 		}
 	}

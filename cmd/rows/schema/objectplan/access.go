@@ -45,9 +45,8 @@ func (r *Recovery) describeAccess(ctx context.Context) error {
 			affected[idOf(o.Whole)] = true
 		} else if o.Class == objects.Relations {
 			id := idOf(o.ID)
-			// The object exists today, so it has lost only a grant and no values. Column "0" stands for the relation.
-			if r.Now[o.ID] != nil {
-				id.column = "0"
+			if r.existsNow(o.ID) { // it has lost only a grant, and no values
+				id.column = wholeObject
 			}
 			affected[id] = true
 		}

@@ -7,8 +7,7 @@ import (
 
 // This file orders the statements of the chosen pieces.
 
-// phase is a stage of a restoration. A rescue writes its rows before phaseKeys, which is fastest. An undo writes them
-// before phaseDefaults, because it finds its conflicts by the keys. No restored trigger exists by then.
+// phase is a stage of a restoration. No restored trigger exists while rows are written.
 type phase int
 
 const (
@@ -24,6 +23,12 @@ const (
 	phases          // the number of phases
 )
 
+// The first phases after the rows are written.
+const (
+	afterRescuedRows = phaseKeys     // which is fastest
+	afterUndoneRows  = phaseDefaults // since an undo finds its conflicts by the keys
+)
+
 // phaseOf returns the earliest phase of an entry.
 func phaseOf(e *entry) phase {
 	switch {
@@ -35,7 +40,7 @@ func phaseOf(e *entry) phase {
 		return phaseForeignKeys
 	case e.kind == "ACL", e.kind == "DEFAULT ACL", e.kind == "EVENT TRIGGER":
 		return phasePrivileges
-	case e.kind == kindInline: // a default or a check that is added to an existing table or domain
+	case e.kind == kindInline:
 		return phaseDefaults
 	case e.postData:
 		return phaseRest

@@ -11,7 +11,7 @@ import (
 // entry is an item in the table of contents of a pg_dump archive.
 type entry struct {
 	id           int
-	object       objectID // class is "0" for what is not an object of its own, such as a comment or a grant
+	object       objectID // of noClass unless isObject
 	kind         string   // such as TABLE or FK CONSTRAINT
 	tag          string   // its name, as pg_restore lists it
 	sql          string
@@ -23,8 +23,11 @@ type entry struct {
 	postData     bool  // it runs after the rows are loaded
 	dependencies []int // the IDs of other entries
 
-	privileges string // statements that run once it has its owner; pg_dump has separate entries for these
+	privileges string // they run once it has its owner; other objects' grants are entries of their own
 }
+
+// isObject is false for a comment, a grant and the like.
+func (e *entry) isObject() bool { return e.object.class != noClass }
 
 // Minor versions of the archive format, whose major version is 1.
 const (
@@ -49,7 +52,9 @@ func parseArchive(data []byte) ([]*entry, error) {
 	}
 	head := r.bytes(6) // the major, minor and revision numbers; the sizes of an integer and an offset; the format
 	major, minor, offsetSize := head[0], head[1], int(head[4])
-	if r.intSize = int(head[3]); major != 1 || minor < archive14 || minor > archive17 || r.intSize != 4 || head[5] != customFormat {
+	r.intSize = int(head[3])
+	knownVersion := major == 1 && minor >= archive14 && minor <= archive17
+	if !knownVersion || r.intSize != 4 || head[5] != customFormat {
 		return nil, fmt.Errorf("pg_dump wrote an archive of version %d.%d, which this release of Everpage cannot read", major, minor)
 	}
 	if minor >= archive16 { // the compression method
@@ -67,7 +72,7 @@ func parseArchive(data []byte) ([]*entry, error) {
 	for count := r.int(); len(entries) < count && !r.damaged; {
 		e := &entry{id: r.int()}
 		r.int() // whether it has data
-		e.object = objectID{r.text(), r.text(), "0"}
+		e.object = objectID{r.text(), r.text(), wholeObject}
 		e.tag, e.kind = r.text(), r.text()
 		if section := r.int(); section != sectionNone {
 			postData = section == sectionPostData

@@ -55,7 +55,7 @@ func (l Loss) catchUp(user string) string {
 // updateCatalog returns a PL/pgSQL block that sets a column in an object's catalog row, unless that duplicates a name.
 func updateCatalog(o *objects.Object, column, value string) string {
 	where := fmt.Sprintf("oid = '%d'", o.OID)
-	if o.Column != 0 {
+	if isColumn(o) {
 		where = fmt.Sprintf("attrelid = '%d' AND attnum = %d", o.OID, o.Column)
 	}
 	return fmt.Sprintf("BEGIN EXECUTE concat('UPDATE ', %d::regclass, %s); EXCEPTION WHEN unique_violation THEN NULL; END;\n",

@@ -37,7 +37,7 @@ func readDefinitions(ctx context.Context, from *source, dumper *pgdump.Dumper, e
 		return nil, err
 	}
 	err = from.queryObjects(ctx, inlineQuery, slices.Collect(maps.Keys(separate)), func(o objectID, row []string) {
-		whole := d.byObject[objectID{row[0], row[1], "0"}]
+		whole := d.byObject[objectID{row[0], row[1], wholeObject}]
 		if whole != nil && !separate[whole.object] && d.byObject[o] == nil {
 			d.append(&entry{object: o, kind: kindInline, sql: row[2], dependencies: []int{whole.id}})
 		}
@@ -52,8 +52,7 @@ func (d *definitions) append(e *entry) {
 		e.id = d.lastID
 	}
 	d.entries = append(d.entries, e)
-	// An entry of noClass is no object of its own, but a comment, a grant or the like.
-	if e.object.class != noClass {
+	if e.isObject() {
 		d.byObject[e.object] = e
 	}
 }
@@ -74,7 +73,8 @@ func (d *definitions) addDumped(ctx context.Context, entries []*entry) error {
 		d.append(public)
 	}
 	for _, e := range entries {
-		if public != nil && (e.object == public.object || (e.object.class == noClass && e.schema == "" && e.tag == "SCHEMA public")) {
+		describesPublic := !e.isObject() && e.schema == "" && e.tag == "SCHEMA public"
+		if public != nil && (e.object == public.object || describesPublic) {
 			continue
 		}
 		if public != nil && e.schema == "public" {
@@ -119,7 +119,7 @@ func (s *source) identifyUserMappings(ctx context.Context, entries []*entry) err
 			return err
 		}
 		if len(rows) == 1 {
-			e.object = objectID{rows[0][0], rows[0][1], "0"}
+			e.object = objectID{rows[0][0], rows[0][1], wholeObject}
 			e.dependencies = append(e.dependencies, server.id)
 		}
 	}
@@ -138,5 +138,5 @@ func (s *source) publicSchema(ctx context.Context) (*entry, error) {
 		return nil, err
 	}
 	r := rows[0]
-	return &entry{object: objectID{namespaceClass, r[0], "0"}, kind: "SCHEMA", owner: r[1], sql: "CREATE SCHEMA public;\n" + r[2], privileges: r[3]}, nil
+	return &entry{object: objectID{namespaceClass, r[0], wholeObject}, kind: "SCHEMA", owner: r[1], sql: "CREATE SCHEMA public;\n" + r[2], privileges: r[3]}, nil
 }

@@ -90,7 +90,6 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 		p.kind = kindIdentity
 		p.present = b
 	case "equivalent":
-		// present is the SQL condition under which the destination has the piece.
 		p.present += " OR " + b
 
 	// Its ties to other objects.
@@ -99,9 +98,9 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 	case "partitioned":
 		p.partitioned = true
 	case "parent":
-		p.parent = r.ofID[objectID{o.class, a, "0"}]
+		p.parent = r.ofID[objectID{o.class, a, wholeObject}]
 	case "user":
-		if user := r.ofID[objectID{a, b, "0"}]; user != nil && user != p.whole {
+		if user := r.ofID[objectID{a, b, wholeObject}]; user != nil && user != p.whole {
 			user.needs = append(user.needs, p)
 		}
 	}

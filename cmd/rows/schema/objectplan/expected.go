@@ -54,7 +54,6 @@ func checkUndone(expected inventory.Inventory) string {
 // checkRescued returns the statements that check the result of a rescue, in the encoding of the source's session. An item
 // is skipped if the destination does not create its unit. What an extension lacks counts as an omission of its unit.
 func (r *rescuer) checkRescued(ctx context.Context) (string, error) {
-	// r.dropped has all that DROP ... CASCADE of the requested tables and schemas would remove.
 	var lost []*objects.Object
 	for _, o := range r.Objects {
 		if r.dropped[idOf(objects.ID{Class: o.Class, OID: o.OID})] { // a column returns only with its table

@@ -29,7 +29,7 @@ type fates struct {
 // askDestination evaluates for each piece the SQL condition under which the destination has it, in one round trip. The
 // first results are those of creating the functions that the conditions call.
 func askDestination(ctx context.Context, conn *pgconn.PgConn, pieces []*piece) (*fates, error) {
-	tested := slices.DeleteFunc(slices.Clone(pieces), func(p *piece) bool { return p.present == "" })
+	tested := slices.DeleteFunc(slices.Clone(pieces), func(p *piece) bool { return !p.canBeLookedUp() })
 	var tests strings.Builder
 	for _, p := range tested {
 		tests.WriteString("SELECT " + p.present + ";\n")
@@ -58,10 +58,8 @@ func (f *fates) fate(p *piece) fate {
 	return f.decided[p]
 }
 
-// decide creates a piece unless one of its cases applies. A piece without a condition in p.present cannot be looked for,
-// and returns only with its whole. An inline piece is included in its whole's statements. The parent of a partition's
-// piece is the partitioned table or index that it joins. An irrecoverable piece has fateCreated only to be reported as
-// lost.
+// decide creates a piece unless one of its cases applies. An irrecoverable piece has fateCreated only to be reported
+// as lost.
 func (f *fates) decide(p *piece) fate {
 	withWhole := f.created(p.whole)
 	switch {
@@ -72,11 +70,11 @@ func (f *fates) decide(p *piece) fate {
 		if !slices.ContainsFunc(p.needs, joinsNewTable) {
 			return fateNone
 		}
-	case p.present == "" && !withWhole: // such as the comment of a table that has a successor
+	case !p.canBeLookedUp() && !withWhole: // such as the comment of a table that has a successor
 		return fateNone
 	case p.inline && withWhole: // such as a column in CREATE TABLE
 		return fateNone
-	case f.present[p] && (!withWhole || p.irrecoverable != ""): // no existing object can stand for a part of a new one
+	case f.present[p] && (!withWhole || p.isIrrecoverable()): // no existing object can stand for a part of a new one
 		return fatePresent
 	case !p.selected, f.omitted(p.whole), slices.ContainsFunc(p.needs, f.omitted):
 		return fateOmitted

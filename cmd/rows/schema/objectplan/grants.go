@@ -17,7 +17,10 @@ import (
 // one that still exists, or has a successor, must keep its newer grants and get just those that it lacks.
 //
 // r.Then has the objects before the loss, and r.Now those of today. In an object of r.Revoked, Grants has only the lost
-// privileges. Grantee 0 is PUBLIC, and a membership counts as a grant on the role.
+// privileges. A membership counts as a grant on the role.
+
+// publicRole is the OID that stands for PUBLIC in a grant.
+const publicRole = 0
 
 // grantKinds maps the kinds of object whose keyword in GRANT differs.
 var grantKinds = map[string]string{
@@ -40,13 +43,13 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 		roles[row[0]] = row[1]
 	}
 	for _, o := range r.Destroyed {
-		// Skip what was created between the transactions, is shared by all databases, or has no piece and does not come
-		// with another object. The Grants of a policy are its roles, and no privileges.
-		if r.Then[o.ID] == nil || o.Catalog.Shared || o.Kind == "policy" || (r.ofID[idOf(o.ID)] == nil && !o.Internal) {
+		comesBack := r.ofID[idOf(o.ID)] != nil || o.Internal // by its own piece, or with another object
+		grantsAreRoles := o.Kind == "policy"
+		if !r.existsInSource(o.ID) || o.Catalog.Shared || grantsAreRoles || !comesBack {
 			continue
 		}
 		r.addGrantsOf(o, roles, func(g objects.Grant) bool { // other than those of a new object
-			if g.Grantee == 0 {
+			if g.Grantee == publicRole {
 				return o.Kind != "function" && o.Kind != "type" && o.Kind != "language"
 			}
 			return g.Grantee != o.Owner
@@ -54,12 +57,14 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 	}
 	for _, o := range r.Revoked {
 		// Report the grants as lost, as when another transaction has altered the object in between. An unlogged table
-		// lacks only its rows. r.Tables is the user's choice of tables; without one, narrow selects all pieces.
+		// lacks only its rows.
 		if o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
-			r.add(&piece{label: "the grants on " + o.Label, present: "false", irrecoverable: o.Irrecoverable, selected: slices.Contains(r.Tables, o.OID)})
+			r.add(&piece{
+				label: "the grants on " + o.Label, present: neverPresent, irrecoverable: o.Irrecoverable, selected: r.userNamedTable(o.OID),
+			})
 		}
 		switch {
-		case r.Then[o.ID] == nil, r.Now[o.ID] == nil:
+		case !r.existsInSource(o.ID), !r.existsNow(o.ID):
 		case o.Kind == "policy":
 			r.addPolicyRoles(o, roles)
 		default:
@@ -71,13 +76,13 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 
 // addGrantsOf adds those of an object's original grants that are lost. roles has the names by OID.
 //
-// Each piece has a GRANT, and a condition that finds the privilege in the destination's ACL. It is inline, so it does not
+// Each piece has a GRANT, and a condition that finds the privilege in the destination's ACL. It does not
 // run if the object is created again. A membership is not restored; its piece only reports it if it is still missing.
 func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost func(objects.Grant) bool) {
 	name := r.namings[idOf(o.ID)]
 	whole := r.ofID[idOf(o.ID)]
 	column := ""
-	if o.Column != 0 {
+	if isColumn(o) {
 		table := cmp.Or(r.Now[o.Whole], r.Then[o.Whole])
 		column = " (" + pgx.Identifier{cmp.Or(r.Now[o.ID], r.Then[o.ID]).Name}.Sanitize() + ")"
 		name.identity = pgx.Identifier{table.Schema, table.Name}.Sanitize()
@@ -93,10 +98,11 @@ func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost 
 			to += " WITH GRANT OPTION"
 		}
 		p := r.add(&piece{
-			kind: kindDetail, label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges, whole: whole, inline: true,
+			kind: kindDetail, label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges,
+			whole: whole, inline: true,
 			sql:      fmt.Sprintf("GRANT %s%s ON %s %s TO %s", g.Privilege, column, cmp.Or(grantKinds[o.Kind], o.Kind), name.identity, to),
 			present:  fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, sqlscript.Literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
-			selected: o.Class == objects.Relations && slices.Contains(r.Tables, o.OID),
+			selected: o.Class == objects.Relations && r.userNamedTable(o.OID),
 		})
 		if o.Kind == "role" {
 			p.irrecoverable = o.Irrecoverable
@@ -117,7 +123,7 @@ func (r *Recovery) addPolicyRoles(o *objects.Object, roles map[string]string) {
 		role := roles[fmt.Sprint(g.Grantee)]
 		alter := "ALTER POLICY " + r.namings[idOf(o.ID)].identity + " TO "
 		r.add(&piece{
-			kind: kindDetail, label: "role " + role + " in " + o.Label, phase: phaseRest, selected: slices.Contains(r.Tables, o.Whole.OID),
+			kind: kindDetail, label: "role " + role + " in " + o.Label, phase: phaseRest, selected: r.userNamedTable(o.Whole.OID),
 			present: fmt.Sprintf("NOT EXISTS (SELECT FROM pg_policy WHERE oid = '%d' AND NOT polroles && ARRAY[0, to_regrole(%s)]::oid[])", o.OID, session.Literal(role)),
 			sql: sqlscript.Do(fmt.Sprintf("BEGIN EXECUTE concat(%s, array_to_string(polroles::regrole[], ', '), ', ', %s) FROM pg_policy WHERE oid = '%d'; END",
 				session.Literal(alter), session.Literal(role), o.OID)),

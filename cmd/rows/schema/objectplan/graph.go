@@ -11,7 +11,7 @@ import (
 
 // piece is an object, or something that belongs to one, with the statements that restore it.
 type piece struct {
-	kind  string // that of its entry, or one of the constants below; empty if nothing defines it
+	kind  string // that of its entry, or one of the constants below
 	label string // for messages
 	entry *entry // nil if it has none
 	sql   string
@@ -26,7 +26,7 @@ type piece struct {
 	// Only an undo uses the remaining fields.
 	present       string // a condition under which the destination has it; if empty, it is restored when whole is
 	guard         string // statements that precede sql, and fail if it must not run
-	irrecoverable string // the reason, if so
+	irrecoverable string // empty if it can be restored
 	inline        bool   // the statements of whole include it
 	selected      bool   // the user's choice of tables includes it
 	survives      bool   // the relation or type that it was a part of still exists
@@ -37,13 +37,24 @@ type piece struct {
 	seeded        bool   // it is an extension whose tables may keep their initial rows
 }
 
+// neverPresent is the condition of a piece that no destination has.
+const neverPresent = "false"
+
+// canBeLookedUp is false for a piece that only follows its whole, such as a comment.
+func (p *piece) canBeLookedUp() bool { return p.present != "" }
+
+func (p *piece) isIrrecoverable() bool { return p.irrecoverable != "" }
+
+func (p *piece) needsRefresh() bool { return p.populated != "" }
+
 // Kinds of piece that pg_dump does not know.
 const (
-	kindInline   = "INLINE"   // a default or a check that is added to an existing table or domain
-	kindColumn   = "COLUMN"   // a column that is added to an existing table
-	kindIdentity = "IDENTITY" // the sequence of an identity column
-	kindAlign    = "ALIGN"    // what a partition must gain to match its table
-	kindDetail   = "DETAIL"   // it is no object, and its statements choose their own settings
+	kindUndefined = ""         // nothing defines it
+	kindInline    = "INLINE"   // a default or a check that is added to an existing table or domain
+	kindColumn    = "COLUMN"   // a column that is added to an existing table
+	kindIdentity  = "IDENTITY" // the sequence of an identity column
+	kindAlign     = "ALIGN"    // what a partition must gain to match its table
+	kindDetail    = "DETAIL"   // it is no object, and its statements choose their own settings
 )
 
 // graph has the pieces that may be restored.
@@ -76,7 +87,7 @@ func (g *graph) addEntry(e *entry) {
 	switch {
 	case e.kind == "INDEX ATTACH":
 		p = &piece{label: label}
-	case e.object.class == noClass && g.dependency(e, 0) != nil:
+	case !e.isObject() && g.dependency(e, 0) != nil:
 		p = &piece{label: label, whole: g.dependency(e, 0), parent: g.dependency(e, 1)}
 	case p == nil:
 		return

@@ -15,7 +15,7 @@ func (r *Recovery) narrow(ctx context.Context) error {
 	for _, oid := range r.Tables {
 		roots = append(roots, relationID(fmt.Sprint(oid)))
 	}
-	// r.Tables is the choice, or nil. With --related, it extends along foreign keys.
+	// With --related, the choice extends along foreign keys.
 	if r.Related {
 		err := r.source.queryObjects(ctx, relatedQuery, roots, func(o objectID, _ []string) { roots = append(roots, o) })
 		if err != nil {
@@ -27,7 +27,7 @@ func (r *Recovery) narrow(ctx context.Context) error {
 		return err
 	}
 	for id, p := range r.ofID {
-		id.column = "0" // a column goes by its table
+		id.column = wholeObject // a column goes by its table
 		p.selected = went[id]
 	}
 	// Spread the selection to parts and to needed pieces, until it no longer grows.
@@ -38,7 +38,7 @@ func (r *Recovery) narrow(ctx context.Context) error {
 			p.selected = true
 		}
 		for _, p := range r.pieces {
-			if r.Tables == nil || (p.whole != nil && p.whole.selected) {
+			if r.selectsAllTables() || (p.whole != nil && p.whole.selected) {
 				choose(p)
 			}
 			for _, needed := range p.needs {

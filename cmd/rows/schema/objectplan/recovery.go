@@ -30,6 +30,15 @@ type Loss struct {
 	SomeRows   bool                   // a restored column does not get all of its values back (--where)
 }
 
+func (l Loss) existsInSource(id objects.ID) bool { return l.Then[id] != nil }
+
+func (l Loss) existsNow(id objects.ID) bool { return l.Now[id] != nil }
+
+func (l Loss) selectsAllTables() bool { return l.Tables == nil }
+
+// userNamedTable is false if the user named none. applyTableChoice then selects all pieces.
+func (l Loss) userNamedTable(oid pg.Oid) bool { return slices.Contains(l.Tables, oid) }
+
 // Recovery has the definitions of lost objects. Its texts are in the database's encoding.
 type Recovery struct {
 	Loss
@@ -93,7 +102,7 @@ func (r *Recovery) readNames(ctx context.Context) (err error) {
 	}
 	var named []objectID
 	for _, o := range all {
-		if o.Kind != "label" && r.Then[o.ID] != nil { // the label of an enum has no address
+		if o.Kind != "label" && r.existsInSource(o.ID) { // the label of an enum has no address
 			named = append(named, idOf(o.ID))
 		}
 	}
@@ -113,9 +122,8 @@ func (r *Recovery) addObjects(ctx context.Context) error {
 			continue
 		}
 		p.whole = r.ofID[idOf(o.Whole)]
-		p.survives = r.Now[o.Whole] != nil
-		// No entry of pg_dump defines it.
-		if p.kind == "" { // unless another statement brings it back, the undo reports it as missing
+		p.survives = r.existsNow(o.Whole)
+		if p.kind == kindUndefined { // unless another statement brings it back, the undo reports it as missing
 			r.add(p)
 		}
 	}
@@ -141,9 +149,8 @@ func (r *Recovery) makePiece(o *objects.Object) {
 	// is a field of a composite type.
 	name, known := r.namings[id]
 	addressable := known && o.Kind != "attribute"
-	// present is the SQL condition under which the destination has the piece. inline says that its whole's statements
-	// include it, which holds unless pg_dump has an entry for it in r.byObject.
-	p := &piece{label: o.Label, phase: phaseRest, inline: true, present: "false"}
+	// addEntry corrects the phase and includedInWhole if pg_dump has an entry for the object.
+	p := &piece{label: o.Label, phase: phaseRest, inline: true, present: neverPresent}
 	if addressable {
 		p.present = "pg_temp.everpage_exists(" + name.address + ")"
 	}
@@ -151,17 +158,17 @@ func (r *Recovery) makePiece(o *objects.Object) {
 	case o.Irrecoverable != "" && (o.Catalog.Shared || !addressable):
 		p.irrecoverable = o.Irrecoverable
 		p.inline = false
-	case !addressable, o.Internal && r.byObject[id] == nil, o.Column != 0 && !strings.HasSuffix(r.Then[o.Whole].Kind, "table"):
+	case !addressable, o.Internal && r.byObject[id] == nil, isColumn(o) && !strings.HasSuffix(r.Then[o.Whole].Kind, "table"):
 		return
 	case o.Irrecoverable != "":
-		r.add(&piece{label: "the last state of " + o.Label, present: "false", irrecoverable: o.Irrecoverable, whole: p})
+		r.add(&piece{label: "the last state of " + o.Label, present: neverPresent, irrecoverable: o.Irrecoverable, whole: p})
 	}
 	if known && o.Label == o.Kind { // it has no name of its own, like a cast
 		p.label = name.label
 	}
 	// A gap is lost with the object and does not return with it, such as a table's place in a subscription.
 	for _, gap := range o.Gaps {
-		missing := r.add(&piece{label: gap.Label, present: "false", irrecoverable: gap.Reason, whole: p})
+		missing := r.add(&piece{label: gap.Label, present: neverPresent, irrecoverable: gap.Reason, whole: p})
 		if gap.Subscription != "" {
 			missing.present = "NOT " + unsubscribed(gap.Subscription, name.identity)
 		}
@@ -196,10 +203,12 @@ func (r *Recovery) withoutInitialRows(sql string) (_ string, seeded bool) {
 	var tables []string
 	for _, o := range r.Destroyed {
 		name, known := r.namings[idOf(o.ID)]
-		// An Internal table is a member of an extension.
-		if known && o.Kind == "table" && o.Internal && o.Irrecoverable == "" && !r.SomeRows && (r.Tables == nil || slices.Contains(r.Tables, o.OID)) {
+		ofExtension := o.Kind == "table" && o.Internal
+		selected := r.selectsAllTables() || r.userNamedTable(o.OID)
+		allRowsReturn := o.Irrecoverable == "" && !r.SomeRows && selected
+		if known && ofExtension && allRowsReturn {
 			tables = append(tables, name.identity)
-		} else if o.Kind == "table" && o.Internal {
+		} else if ofExtension {
 			seeded = true
 		}
 	}

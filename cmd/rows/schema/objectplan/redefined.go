@@ -4,7 +4,6 @@ import (
 	"context"
 	_ "embed"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -45,14 +44,12 @@ func (r *Recovery) addReversions(ctx context.Context) error {
 	}
 	for _, d := range r.Reverted {
 		v := reversion{address: r.namings[idOf(d.Old.ID)].address}
-		// present is the SQL condition under which the destination does not need the piece. irrecoverable is the reason
-		// why it can only be reported. r.Tables is the user's choice; without one, narrow selects all pieces.
 		v.piece = r.add(&piece{
-			kind: kindDetail, label: d.Label(), phase: phaseRest, present: "false", irrecoverable: d.Obstacle,
-			selected: slices.Contains(r.Tables, d.Old.OID) || slices.Contains(r.Tables, d.Old.Whole.OID),
+			kind: kindDetail, label: d.Label(), phase: phaseRest, present: neverPresent, irrecoverable: d.Obstacle,
+			selected: r.userNamedTable(d.Old.OID) || r.userNamedTable(d.Old.Whole.OID),
 		})
 		r.reversions = append(r.reversions, v)
-		if v.irrecoverable != "" {
+		if v.isIrrecoverable() {
 			continue
 		}
 		rows, err := session.Query(ctx, conn, "SELECT "+v.definition())
@@ -76,7 +73,7 @@ func (r *Recovery) GuardReversions(ctx context.Context, now *pgconn.PgConn) erro
 		return err
 	}
 	for _, v := range r.reversions {
-		if v.irrecoverable != "" {
+		if v.isIrrecoverable() {
 			continue
 		}
 		rows, err := session.Query(ctx, now, "SELECT "+v.definition())

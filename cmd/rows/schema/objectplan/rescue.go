@@ -63,7 +63,7 @@ func PlanRescue(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper,
 		roots = append(roots, relationID(oid))
 	}
 	for _, oid := range request.Schemas {
-		roots = append(roots, objectID{namespaceClass, oid, "0"})
+		roots = append(roots, objectID{namespaceClass, oid, wholeObject})
 	}
 	dropped, err := from.cascade(ctx, roots...)
 	if err != nil {
@@ -110,8 +110,8 @@ func (r *rescuer) result() *Rescue {
 			result.ForeignKeys = append(result.ForeignKeys, ForeignKey{p.entry.object.oid, r.labelOf(p), created})
 		}
 	}
-	result.Before, result.After = steps.split(phaseKeys)
-	if slices.ContainsFunc(r.pieces, func(p *piece) bool { return p.populated != "" }) {
+	result.Before, result.After = steps.split(afterRescuedRows)
+	if slices.ContainsFunc(r.pieces, func(p *piece) bool { return p.needsRefresh() }) {
 		result.Notes = append(result.Notes, "materialized views that are created are refreshed from the current tables")
 	}
 	for _, oid := range r.Tables {
@@ -124,7 +124,6 @@ func (r *rescuer) result() *Rescue {
 
 // schedule adds a step that creates a piece if the destination creates its unit.
 func (r *rescuer) schedule(steps *agenda, p *piece) {
-	// A unit has roleTable if the rescue must create it. The rows are written just before phaseKeys.
 	earliest, sql := p.phase, p.sql
 	// The piece needs a table that the rescue does not create, as when a single partition is rescued.
 	joinsExisting := slices.ContainsFunc(p.needs, func(n *piece) bool { return n.kind == "TABLE" && r.unitOf(n).role != roleTable })
@@ -144,7 +143,7 @@ func (r *rescuer) schedule(steps *agenda, p *piece) {
 
 // labelOf names a piece, or its unit if it is no object.
 func (r *rescuer) labelOf(p *piece) string {
-	if p.entry == nil || p.entry.object.class == noClass {
+	if p.entry == nil || !p.entry.isObject() {
 		return r.namings[r.unitOf(p).object].label
 	}
 	return r.namings[p.entry.object].label

@@ -72,7 +72,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	}
 	setUp := setUpStatements + definitionFunction +
 		"CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
-	before, after := s.agenda.split(phaseDefaults)
+	before, after := s.agenda.split(afterUndoneRows)
 	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + joinSteps(before)
 	result.After = joinSteps(after) + joinSteps(s.undefined) + checkInventory + checkAccess
 	return result, nil
@@ -99,11 +99,9 @@ type scheduler struct {
 // take carries out the fate of a piece. The lists name it unless it shares the fate of its whole.
 func (s *scheduler) take(p *piece) {
 	result, fate := s.result, s.fate(p)
-	// p.present is the SQL condition under which the destination has the piece. One without it, such as a comment, only
-	// follows its whole. A piece of kindDetail, such as a grant, is no object and so has no successor.
-	listed := p.present != "" && s.fate(p.whole) != fate
+	listed := p.canBeLookedUp() && s.fate(p.whole) != fate
 	switch {
-	case fate == fateCreated && p.irrecoverable != "":
+	case fate == fateCreated && p.isIrrecoverable():
 		result.Irrecoverable[p.label] = p.irrecoverable
 	case fate == fateCreated:
 		s.create(p)
@@ -113,7 +111,7 @@ func (s *scheduler) take(p *piece) {
 		if p.seeded {
 			result.Seeded = append(result.Seeded, p.label)
 		}
-		if p.populated != "" {
+		if p.needsRefresh() {
 			result.Refreshed = append(result.Refreshed, p.populated)
 		}
 		if p.kind == "PUBLICATION" || (p.kind == "PUBLICATION TABLE" && !s.created(p.whole)) {
@@ -121,7 +119,7 @@ func (s *scheduler) take(p *piece) {
 		}
 	case fate == fateOmitted && listed:
 		result.Unselected = append(result.Unselected, p.label)
-	case fate == fatePresent && listed && p.kind != "" && p.kind != kindDetail:
+	case fate == fatePresent && listed && p.kind != kindUndefined && p.kind != kindDetail:
 		result.Successors = append(result.Successors, p.label)
 	}
 }
@@ -129,11 +127,10 @@ func (s *scheduler) take(p *piece) {
 // earliest returns the first phase in which a piece can be created. A new table is empty, so its parts keep their
 // phases. A table that exists has rows, which may satisfy a key or a check only once the undo has written them.
 //
-// The rows are written just before phaseDefaults, and phaseRest is later still. p.parent is the partitioned table or
-// index that a piece joins. p.validate is empty for a foreign key that cannot be added as NOT VALID. kindInline is a
-// default or a check. p.whole is nil if the table was never lost.
+// The rows are written just before phaseDefaults, and phaseRest is later still.
 func (s *scheduler) earliest(p *piece) phase {
 	key := p.phase == phaseKeys
+	tableSurvived := p.whole == nil
 	switch {
 	case p.kind == "TABLE ATTACH" && !s.created(p.parent):
 		return phaseAttach
@@ -144,43 +141,42 @@ func (s *scheduler) earliest(p *piece) phase {
 	case p.kind == "DEFAULT":
 		return phaseDefaults
 	case p.kind == kindIdentity,
-		p.kind == "FK CONSTRAINT" && p.validate == "",
+		p.kind == "FK CONSTRAINT" && !p.canBeAddedNotValid(),
 		p.kind == kindInline && strings.HasPrefix(p.label, "constraint"):
 		return phaseRest
-	case key && (p.partitioned || p.whole == nil || slices.ContainsFunc(p.needs, s.created)):
+	case key && (p.partitioned || tableSurvived || slices.ContainsFunc(p.needs, s.created)):
 		return phaseRest // only the successor of a plain table gets a key first, on columns that it has
 	}
 	return p.phase
 }
 
 // create adds the statements of a piece. In four cases, an existing table needs others than pg_dump's.
-//
-// p.guard, if any, fails when the piece must not run. p.completion gives a column its domain once it has values, since
-// the domain rejects NULL.
 func (s *scheduler) create(p *piece) {
 	in := s.agenda.place(p, s.earliest(p))
 	existing := !s.created(p.whole)
 	add := func(in phase, label, ddl string) { s.add(in, label, ddl, p.guard+evaluated(p.kind, ddl)) }
 	switch {
-	case existing && p.kind == "FK CONSTRAINT" && p.validate != "": // the undo finds conflicts by this foreign key before the rows satisfy it
+	case existing && p.kind == "FK CONSTRAINT" && p.canBeAddedNotValid(): // the undo finds conflicts by this foreign key before the rows satisfy it
 		add(in, p.label, strings.TrimSuffix(p.sql, ";")+" NOT VALID")
 		add(phaseRest, "the validity of "+p.label, p.validate)
 	case existing && p.phase == phaseKeys && p.partitioned: // pg_dump's statement would not reach the partitions
 		add(in, p.label, s.withPartitions(p))
 	case in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "": // rows may have to leave the default partition
 		s.add(in, p.label, p.sql, attachWithRows(p.sql, p.whole.bounds))
-	case p.completion != "": // what needs this column waits for its type
+	case p.completion != "": // its domain rejects NULL, so that waits for the values, as does all that needs the column
 		add(in, p.label, p.sql)
 		add(s.agenda.place(p, max(in, phaseDefaults)), "the type of "+p.label, p.completion)
 	default:
 		add(in, p.label, p.sql)
 	}
-	if p.present != "" && p.sql == "" {
+	if p.canBeLookedUp() && p.sql == "" {
 		check := fmt.Sprintf("INSERT INTO %s SELECT %s, 'pg_dump does not write it' WHERE (%s) IS NOT TRUE;\n",
 			Failures, session.Literal(p.label), p.present)
 		s.undefined = append(s.undefined, Step{p.label, check})
 	}
 }
+
+func (p *piece) canBeAddedNotValid() bool { return p.validate != "" }
 
 // withPartitions returns the statements for an index or a key of an existing partitioned table. The surviving partitions
 // get theirs first, with their names and properties. The table then adopts those, and indexes its newer partitions.

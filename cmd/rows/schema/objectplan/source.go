@@ -22,14 +22,19 @@ const (
 	namespaceClass = "2615"
 )
 
-// objectID identifies an object of the source as pg_depend does. column is "0" for a whole object.
+// wholeObject is the column of an objectID that stands for no column.
+const wholeObject = "0"
+
+func isColumn(o *objects.Object) bool { return o.Column != 0 }
+
+// objectID identifies an object of the source as pg_depend does.
 type objectID struct{ class, oid, column string }
 
 func idOf(id objects.ID) objectID {
 	return objectID{fmt.Sprint(id.Class), fmt.Sprint(id.OID), fmt.Sprint(id.Column)}
 }
 
-func relationID(oid string) objectID { return objectID{relationClass, oid, "0"} }
+func relationID(oid string) objectID { return objectID{relationClass, oid, wholeObject} }
 
 // source is a superuser's session on the clone that has the lost objects.
 type source struct{ conn *pgconn.PgConn }
@@ -86,7 +91,7 @@ func (s *source) wholes(ctx context.Context, objects []objectID) (map[objectID]o
 			WHEN 'pg_class'::regclass THEN (SELECT relkind IN ('i', 'I') OR relkind = 'S' AND deptype = 'i' FROM pg_class WHERE oid = objid)
 			WHEN 'pg_trigger'::regclass THEN (SELECT tgrelid = refobjid FROM pg_trigger WHERE oid = objid)
 			ELSE classid NOT IN ('pg_type'::regclass, 'pg_publication_rel'::regclass) END`,
-		objects, func(o objectID, r []string) { wholes[o] = objectID{r[0], r[1], "0"} })
+		objects, func(o objectID, r []string) { wholes[o] = objectID{r[0], r[1], wholeObject} })
 }
 
 // naming has the names of an object.

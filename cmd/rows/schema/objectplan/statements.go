@@ -64,7 +64,6 @@ func (s *source) statements(ctx context.Context, e *entry, identity string) (str
 		return "", err
 	}
 	list = append(list, closing...)
-	// Only the schema public has e.privileges. Other grants are pieces of their own.
 	return strings.TrimSpace(strings.Join(append(list, e.privileges), "\n")), nil
 }
 

@@ -10,7 +10,7 @@ import (
 )
 
 // This file groups the pieces of a rescue into units. It keeps the units that went with the requested tables and schemas,
-// and those that they need. r.dropped has the objects that went: all that DROP ... CASCADE would remove.
+// and those that they need. What went is all that DROP ... CASCADE would remove.
 
 // A unit is an object with its parts, such as a view with its triggers, comments and grants. It is created whole or not
 // at all.
@@ -90,8 +90,7 @@ func (r *rescuer) roleOf(e *entry) role {
 func (r *rescuer) addLostColumns(ctx context.Context) error {
 	byNumber := func(a, b objectID) int { return cmp.Or(cmp.Compare(a.oid, b.oid), cmp.Compare(a.column, b.column)) }
 	for _, o := range slices.SortedFunc(maps.Keys(r.dropped), byNumber) {
-		// Column "0" stands for a whole object.
-		if o.column == "0" || r.dropped[relationID(o.oid)] {
+		if o.column == wholeObject || r.dropped[relationID(o.oid)] {
 			continue
 		}
 		users, err := r.source.cascade(ctx, o)
@@ -133,7 +132,7 @@ func (r *rescuer) selectUnits(ctx context.Context) (err error) {
 		named = append(named, u.object)
 	}
 	for _, p := range r.pieces {
-		if p.entry.object.class != noClass {
+		if p.entry.isObject() {
 			named = append(named, p.entry.object)
 		}
 	}

@@ -86,8 +86,7 @@ func (r *Reader) runsDuring(ctx context.Context, life []column) (runs []run, _ e
 		commit := mvcc.Commit(w.Commit)
 		switch {
 		case !w.DDL && !wrote(pageapi.Inserts|pageapi.Updates):
-		case !r.wanted(updateSearch{}, commit):
-			// A selected or undone transaction, or an undo, ends the run.
+		case !r.wanted(ignoreSelected, commit):
 			open = false
 		case !wrote(pageapi.Updates):
 		case open:

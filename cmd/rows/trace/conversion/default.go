@@ -21,7 +21,7 @@ func (r *Reader) hasDefault(ctx context.Context, c column) (found bool, _ error)
 	s.Each(ctx, pgAttrdef, tabledef.Fields{"adrelid": tabledef.Int(&table), "adnum": tabledef.Int(&number)}, func() {
 		found = found || (table == c.table.Oid && int(number) == c.Number)
 	})
-	return found || c.Identity != 0, s.Err
+	return found || c.isIdentity(), s.Err
 }
 
 // DefaultQuery returns the default of column $2 of table $1, or else of its domain, as an expression of the column's
@@ -39,6 +39,12 @@ const DefaultQuery = `
 	LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
 	CROSS JOIN coalesce(adbin, typdefaultbin) tree
 	WHERE attrelid = $1 AND attnum = $2`
+
+// The volatilities that DefaultQuery returns for a default that is not immutable.
+const (
+	Stable   = "s"
+	Volatile = "v"
+)
 
 // byDefault compares the witnesses with the default that a column had after a migration.
 //
@@ -59,9 +65,9 @@ func (r *Reader) byDefault(ctx context.Context, m *migration, c column) (candida
 	expression, exists, volatility := rows[0][0], rows[0][1] == "t", rows[0][2]
 	q := question{migration: m, column: c, final: c}
 	switch {
-	case volatility == "v":
+	case volatility == Volatile:
 		return candidate{}, nil
-	case volatility == "s":
+	case volatility == Stable:
 		// This pass only counts the witnesses and takes a sample. The one below checks that all have that value.
 		found, err := r.examine(ctx, q)
 		if err != nil || found.agreeing+found.differing == 0 {

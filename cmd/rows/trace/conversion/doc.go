@@ -31,25 +31,17 @@
 // # Terms
 //
 //   - Today is History.Until. A clone is a temporary server at an LSN.
-//   - A selected transaction is one that the caller is undoing. A commit is reverted if its effect does not last: it is
-//     selected, has been undone, or is the undo of DDL since the old rows. Its work is invisible at Start and visible
-//     at End.
+//   - A selected transaction is one that the caller is undoing. The work of a commit is invisible at its Start and
+//     visible at its End.
 //   - A period is a span in which no DDL touched the table's columns, from the LSN After through Until. Began and Ended
-//     are the commits around it, or zero. Table.original has the periods of the table that had the old rows.
-//     Table.today has the same, or those of its successor if it Succeeded, or is nil if neither table exists.
+//     are the commits around it, or zero. The original table is the one that had the old rows.
 //   - A column's life is its definition in each period. The final column is the last one, to whose type values are
 //     cast. A Hidden attribute is dropped or virtual. A value is the text that its type prints, or nil for NULL.
-//   - A migration is the step from one state of a table to a later one, usually by one commit. mayRewrite says that it
-//     may have copied the rows to new files, mayUpdate that it may have run an UPDATE, and mayWrite either, or an
-//     INSERT.
-//   - To examine a question is to compare the witnesses with their old values, or with a constant. The finding counts
-//     the agreeing and the differing ones, and is refuted if any differs. Its unpaired rows could not be recognized
-//     afterwards.
-//   - Of the agreeing witnesses, distinct counts the values other than NULL, and kept lists them. They are varied if
-//     there are several, and onlyZero if zero is the only one. nullAgrees says that one has NULL as expected.
-//   - doubtAll doubts all values of a column. doubtOthers spares those that are kept, and NULL if nullAgrees.
-//   - A column is categorical if it is an enum or a boolean, or has few values. It is reloaded if it was replaced along
-//     with its table by one of the same type, as by a dump. A type's shape is its enum labels and composite attributes.
+//   - A migration is the step from one state of a table to a later one, usually by one commit.
+//   - A question is whether the witnesses have their old values, or a constant, after a migration. The finding counts
+//     the agreeing and the differing ones. A value is confirmed if a witness had it and kept it.
+//   - A column is categorical if it is an enum or a boolean, or has few values. A type's shape is its enum labels and
+//     composite attributes.
 //   - The nodes store the history, and keep a note of each commit with DDL or at least 100 rows. A Partial note may
 //     omit tables, and Gaps are ranges without notes. These are unrelated to Reader.Notes.
 //

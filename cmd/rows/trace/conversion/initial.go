@@ -1,6 +1,7 @@
 package conversion
 
 import (
+	"bytes"
 	"context"
 	"slices"
 
@@ -10,15 +11,15 @@ import (
 // This file finds the value that an old row gets in a column that was added since. There are two candidates: what
 // ADD COLUMN recorded for the existing rows, and the column's default at the end of the migration. Today's catalogs have
 // neither: a rewrite clears the record, and the default may have changed.
-//
-// A period is a span in which no DDL touched the table's columns, and the life of a column is its definition in each
-// period, from the one in which it was added to the final one. A selected transaction is one that is being undone. To
-// examine is to count the witnesses that agree with a constant and those that differ, of which one refutes it.
-
-// Initial is the value of an added column in the rows that are older than the column.
 type Initial struct {
 	Known bool   // otherwise the row gets today's default
 	Value []byte // as text of today's type; nil for NULL
+}
+
+func (i Initial) isNull() bool { return i.Value == nil }
+
+func (i Initial) equal(other Initial) bool {
+	return i.Known == other.Known && i.isNull() == other.isNull() && bytes.Equal(i.Value, other.Value)
 }
 
 // candidate is an Initial in the type that the column had in one period.
@@ -43,7 +44,7 @@ func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error
 	life := lifeOf(t.today, today)
 	added, final := life[0], last(life)
 	previous := t.periodBefore(added.period)
-	if previous == nil || final.Generated || added.Identity != 0 {
+	if previous == nil || final.Generated || added.isIdentity() {
 		return Initial{}, nil, nil
 	}
 	c, err := r.whenAdded(ctx, previous, life)
@@ -63,18 +64,22 @@ func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error
 	}
 	partitions, err := t.checkInitialOfPartitions(ctx, final, initial)
 	doubts := slices.Concat(carried, filled, partitions)
-	return initial, slices.DeleteFunc(doubts, func(d Doubt) bool { return initial.Known && !d.Concerns(initial.Value) }), err
+	sparesInitial := func(d Doubt) bool { return initial.Known && !d.Concerns(initial.Value) }
+	return initial, slices.DeleteFunc(doubts, sparesInitial), err
 }
 
 // periodBefore returns the last period without a column, given the first with it. It returns nil if no row passed from
-// the one to the other: the table was created with the column, and is no successor or only stands in for a lost table.
+// the one to the other: the table was created with the column, and is no migrated copy of the original.
 func (t *Table) periodBefore(p *period) *period {
 	if i := slices.Index(t.today, p); i > 0 {
 		return t.today[i-1]
 	}
-	// A successor only stands in if the whole database was replaced, or if the drop is being undone or has been undone.
+	if !t.Succeeded() {
+		return nil
+	}
 	dropped := last(t.original)
-	if !t.Succeeded() || dropped.database != p.database || t.reader.reverted(dropped.Ended) {
+	databaseReplaced := dropped.database != p.database
+	if databaseReplaced || t.reader.reverted(dropped.Ended) { // the original was lost, not migrated
 		return nil
 	}
 	return dropped
@@ -122,14 +127,17 @@ func (r *Reader) whenAdded(ctx context.Context, previous *period, life []column)
 //   - Otherwise the updates count as the application's work.
 func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column, c candidate) (candidate, []Doubt, error) {
 	added, final := life[0], last(life)
-	// Selected updates count only if the column was added by a selected transaction, since the undo then keeps its values.
-	u, err := r.updatesDuring(ctx, life, r.selected(added.Began))
+	selected := ignoreSelected
+	if r.selected(added.Began) { // an undo keeps the added column, with the values that it got
+		selected = countSelected
+	}
+	u, err := r.updatesDuring(ctx, life, selected)
 	if err != nil {
 		return c, nil, err
 	}
-	forbidden := c.Value == nil && final.NotNull
+	nullForbidden := c.isNull() && final.NotNull
 	var found finding
-	if c.Known && (u.exist || forbidden) {
+	if c.Known && (u.exist || nullForbidden) {
 		q, err := r.askFilled(ctx, previous, life, c)
 		if err != nil {
 			return c, nil, err
@@ -148,13 +156,15 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 			if err != nil || !other.refuted {
 				return other, nil, err
 			}
-		case forbidden:
+		case nullForbidden:
 			// There is no witness, and NULL is no longer allowed, so the row gets today's default.
 			c = candidate{}
 		}
 	}
-	doubts, err := r.checkSweeps(ctx, life, final, r.selected(added.Began))
-	if found.differing > found.agreeing || (found.refuted() && added.table.LosesColumn(final.table)) {
+	doubts, err := r.checkSweeps(ctx, life, final, selected)
+	mostDiffer := found.differing > found.agreeing
+	filledFromDroppedColumn := found.refuted() && added.table.LosesColumn(final.table)
+	if mostDiffer || filledFromDroppedColumn {
 		doubts = append(doubts, doubtAll(added.Began, final, backfilled)...)
 	}
 	if u.exist && len(doubts) == 0 {
@@ -167,11 +177,11 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 // NULL was forbidden, or else today. A value that is not NULL is followed only as long as its type lasts.
 func (r *Reader) askFilled(ctx context.Context, previous *period, life []column, c candidate) (question, error) {
 	filled := last(life)
-	if c.Value != nil {
+	if !c.isNull() {
 		filled = lastOfFirstType(life)
 	}
 	at := filled.Until
-	if c.Value == nil && filled.NotNull {
+	if c.isNull() && filled.NotNull {
 		filled = life[slices.IndexFunc(life, func(c column) bool { return c.NotNull })]
 		at = filled.After
 	}
@@ -199,16 +209,15 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 	}
 	final := last(life)
 	start := slices.IndexFunc(life, func(other column) bool { return other.period == c.column.period })
-	exempt := 0
-	if c.Value == nil { // NULL needs no witness
-		exempt = len(life)
+	stepsWithoutWitness := 0
+	if c.isNull() { // NULL needs no witness
+		stepsWithoutWitness = len(life)
 	}
-	doubts, _, err := t.checkAlterations(ctx, life[start:], final, exempt)
-	if err != nil || c.Value == nil {
+	doubts, _, err := t.checkAlterations(ctx, life[start:], final, stepsWithoutWitness)
+	if err != nil || c.isNull() {
 		return c.Initial, doubts, err
 	}
-	// ALTER TYPE may have changed what the value's text means, in its first type (outdated) or a later one
-	// (checkShapes).
+	// ALTER TYPE may have changed what the value's text means, in its first type or a later one.
 	outdated, err := t.reader.outdated(ctx, c)
 	if err != nil {
 		return Initial{}, nil, err

@@ -17,22 +17,26 @@ type Mapping struct {
 	Doubts  []Doubt
 }
 
+// AddedSince reports whether the old row lacks the column.
+func (m Mapping) AddedSince() bool { return m.Old == "" }
+
 // Map tells how to convert the rows that a table had at History.From. It returns a Mapping for each of today's columns,
 // and then one for each old column that none continues. It returns nil if no DDL has touched the table's columns since,
 // or if the table is gone without a successor.
 func (r *Reader) Map(ctx context.Context, database, table pg.Oid) ([]Mapping, error) {
 	t, err := r.Open(ctx, TableID{Database: database, OID: table})
-	if t == nil || t.today == nil {
+	if t == nil || !t.existsToday() {
 		return nil, err
 	}
 	old := t.original[0].columns()
 	today := t.Today()
-	matches := Match(old, today, !t.Succeeded())
+	sameTable := !t.Succeeded()
+	matches := Match(old, today, sameTable)
 	nameDoubt := t.NameDoubt()
 	var mappings []Mapping
 	for i, c := range today {
 		m := Mapping{Today: c.Names[0]}
-		if matches[i] < 0 {
+		if matches[i] == NoMatch {
 			m.Initial, m.Doubts, err = t.Initial(ctx, c.Number)
 		} else {
 			m.Old = old[matches[i]].Names[0]

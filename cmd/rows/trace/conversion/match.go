@@ -10,8 +10,17 @@ type Column struct {
 	Names  []string // that it has had, the most relevant first
 }
 
-// Match returns for each of today's columns the index of the old one that it continues, or -1. A column is found by its
-// number, whatever its name. Failing that, it succeeds an old column that had its name and has vanished. Unless both
+// NoMatch stands for a column that continues no old one.
+const NoMatch = -1
+
+// matchByName is Match for the columns of two tables.
+func matchByName(old, today []Column) []int {
+	const sameTable = false
+	return Match(old, today, sameTable)
+}
+
+// Match returns for each of today's columns the index of the old one that it continues, or NoMatch. A column is found by
+// its number, whatever its name. Failing that, it succeeds an old column that had its name and has vanished. Unless both
 // lists are of the same table, numbers mean nothing, and all old columns have vanished.
 //
 //	old         today            result
@@ -27,7 +36,7 @@ func Match(old, today []Column, sameTable bool) []int {
 	for i, c := range today {
 		matches[i] = slices.IndexFunc(old, func(o Column) bool { return sameTable && o.Number == c.Number })
 		for _, name := range c.Names {
-			if matches[i] < 0 {
+			if matches[i] == NoMatch {
 				matches[i] = vanished(old, survives, name)
 			}
 		}
@@ -35,15 +44,15 @@ func Match(old, today []Column, sameTable bool) []int {
 	return matches
 }
 
-// vanished returns the index of the vanished column to which a name is most relevant, or -1.
+// vanished returns the index of the vanished column to which a name is most relevant, or NoMatch.
 func vanished(old []Column, survives map[int]bool, name string) int {
-	best := -1
+	best := NoMatch
 	for i, c := range old {
 		rank := slices.Index(c.Names, name)
 		if rank < 0 || survives[c.Number] {
 			continue
 		}
-		if best < 0 || rank < slices.Index(old[best].Names, name) {
+		if best == NoMatch || rank < slices.Index(old[best].Names, name) {
 			best = i
 		}
 	}

@@ -13,11 +13,6 @@ import (
 )
 
 // This file describes a migration by catalog pages and notes alone. That tells whether its witnesses have to be read.
-//
-// The notes are the nodes' summaries of notable commits, with the number of rows that each wrote to each file. A period
-// is a span in which no DDL touched the table's columns.
-
-// state is a table at one position.
 type state struct {
 	position
 	table *timeline.Definition
@@ -35,7 +30,7 @@ func (r *Reader) state(ctx context.Context, p *period, lsn pg.LSN) (*state, erro
 	}
 	s.table = definitions[p.table.Oid]
 	for oid, d := range definitions {
-		if d.Root == s.table.Root && d.Kind != 'p' {
+		if d.Root == s.table.Root && d.Kind != pageread.PartitionedTable {
 			s.leaves[oid] = d
 		}
 	}
@@ -162,7 +157,8 @@ func (m *migration) identifying(examined column) (before, after []string) {
 		if !m.sameTable() {
 			j = slices.IndexFunc(next.Attributes, func(b tabledef.Attribute) bool { return b.Name == a.Name })
 		}
-		if a.Hidden || j < 0 || next.Attributes[j].Hidden || j+1 == examined.Number || old.Declarations[i].Generated {
+		storedOnBothSides := !a.Hidden && j >= 0 && !next.Attributes[j].Hidden
+		if !storedOnBothSides || j+1 == examined.Number || old.Declarations[i].Generated {
 			continue
 		}
 		b := next.Attributes[j]

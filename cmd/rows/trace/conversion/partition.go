@@ -1,11 +1,11 @@
 package conversion
 
 import (
-	"bytes"
 	"context"
 	"maps"
 	"slices"
 
+	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
@@ -26,7 +26,7 @@ func (t *Table) openPartitions(ctx context.Context) error {
 			return err
 		}
 		for oid, relation := range s.Relations {
-			if relation.Kind == 'r' && relation.Parent != 0 && s.Under(relation.Parent, map[pg.Oid]bool{t.id.OID: true}) {
+			if relation.Kind == pageread.OrdinaryTable && relation.Parent != 0 && s.Under(relation.Parent, map[pg.Oid]bool{t.id.OID: true}) {
 				members[oid] = TableID{t.id.Database, oid, relation.Schema, relation.Name}
 			}
 		}
@@ -48,12 +48,11 @@ func (t *Table) openPartitions(ctx context.Context) error {
 }
 
 // hasOwnDDL reports whether a commit altered or replaced a partition, and did not do the same to its root.
-// t.line has an entry for each period, with the OID of the table or its successor, or 0 while there is neither.
 func (t *Table) hasOwnDDL() bool {
 	for i, v := range t.line.Definitions[1:] {
 		alone := !t.root.alteredBy(t.line.Periods[i+1].Began)
 		swapped := v.table != t.id.OID && last(t.root.line.Definitions).table == t.root.id.OID
-		if v.table != 0 && (alone || swapped) {
+		if v.tableExists() && (alone || swapped) {
 			return true
 		}
 	}
@@ -65,7 +64,7 @@ func (t *Table) alteredBy(commit mvcc.Commit) bool {
 	return slices.ContainsFunc(t.line.Periods[1:], func(p timeline.Period) bool { return p.Began.End == commit.End })
 }
 
-// counterpart returns the number that a column of the root has in a partition, or 0. It goes by the first time at which
+// counterpart returns the number that a column of the root has in a partition, or noColumn. It goes by the first time at which
 // the partition was attached and the root had the column.
 func (t *Table) counterpart(life []column) int {
 	for _, p := range t.original {
@@ -75,14 +74,14 @@ func (t *Table) counterpart(life []column) int {
 			}
 		}
 	}
-	return 0
+	return noColumn
 }
 
-// finalCounterpart returns the number that today's column of the root has in a partition or its successor. It is 0 if the
-// root was replaced, or the partition is no longer attached.
+// finalCounterpart returns the number that today's column of the root has in a partition or its successor. It is noColumn
+// if the root was replaced, or the partition is no longer attached.
 func (t *Table) finalCounterpart(final column) int {
-	if t.today == nil || t.root.Succeeded() || !slices.Contains(last(t.today).table.Ancestors, final.table.Oid) {
-		return 0
+	if !t.existsToday() || t.root.Succeeded() || !slices.Contains(last(t.today).table.Ancestors, final.table.Oid) {
+		return noColumn
 	}
 	return last(t.today).number(final.Name)
 }
@@ -91,8 +90,8 @@ func (t *Table) finalCounterpart(final column) int {
 func (t *Table) checkPartitions(ctx context.Context, life []column, final column) (doubts []Doubt, _ error) {
 	for _, p := range t.partitions {
 		old, today := p.counterpart(life), p.finalCounterpart(final)
-		archived := !p.Succeeded() && today == 0 // it stays detached, so no row returns to it
-		if old == 0 || archived {
+		archived := !p.Succeeded() && today == noColumn // it stays detached, so no row returns to it
+		if old == noColumn || archived {
 			continue
 		}
 		if !p.Succeeded() && old != today && last(p.today).table.Has(old) { // its columns have exchanged their names
@@ -113,14 +112,14 @@ func (t *Table) checkInitialOfPartitions(ctx context.Context, final column, init
 		number := p.finalCounterpart(final)
 		// Only a column that was added to the original partition, which is still attached, has an initial value to
 		// compare.
-		if number == 0 || p.Succeeded() || p.today[0].table.Has(number) {
+		if number == noColumn || p.Succeeded() || p.today[0].table.Has(number) {
 			continue
 		}
 		own, doubts, err := p.Initial(ctx, number)
 		if err != nil || len(doubts) > 0 {
 			return doubts, err
 		}
-		if own.Known != initial.Known || (own.Value == nil) != (initial.Value == nil) || !bytes.Equal(own.Value, initial.Value) {
+		if !own.equal(initial) {
 			return doubtAll(last(p.today).Began, final, diverged), nil
 		}
 	}

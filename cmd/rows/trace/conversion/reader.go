@@ -146,6 +146,8 @@ type snapshot struct {
 	shapes      func(pg.Oid) tabledef.Shape     // nil before Reader.shape
 }
 
+func (s *snapshot) databaseExists() bool { return s.Database != "" }
+
 const pgAttribute pg.Oid = 1249
 
 // snapshot reads the catalogs at a position, or takes them from the cache, which is emptied when it is full.
@@ -162,7 +164,7 @@ func (r *Reader) snapshot(ctx context.Context, at position) (*snapshot, error) {
 	if s.Catalog, err = m.Catalog(ctx, at.database); err != nil {
 		return nil, err
 	}
-	if s.Database == "" {
+	if !s.databaseExists() {
 		return s, nil
 	}
 	err = m.EachVisible(ctx, s.Relations[pgAttribute].File, func(_ heap.TID, t heap.Tuple) error {

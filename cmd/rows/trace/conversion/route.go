@@ -11,9 +11,7 @@ import (
 
 // This file checks the route of an old value to today's column: through each change of type, and into each successor.
 //
-// A period is a span in which no DDL touched the table's columns, and the life of a column is its definition in each
-// period. A route is the life of the old column, followed by those of its successors. The final column is the last
-// definition of all, to whose type an old value is cast.
+// A route is the life of the old column, followed by those of its successors.
 
 // Doubts checks the values of a column of the original table. today is the number of the column that continues it, or 0 if
 // the caller restores the column as it was when it was dropped. A column that is generated in the end needs no check,
@@ -65,11 +63,11 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 
 // checkUpdates checks whether updates have converted a column that the commit ddl has altered or replaced.
 func (r *Reader) checkUpdates(ctx context.Context, life []column, final column, ddl mvcc.Commit) ([]Doubt, error) {
-	u, err := r.updatesDuring(ctx, life, false)
+	u, err := r.updatesDuring(ctx, life, ignoreSelected)
 	if err != nil || !u.exist {
 		return nil, err
 	}
-	sweeps, err := r.checkSweeps(ctx, life, final, false)
+	sweeps, err := r.checkSweeps(ctx, life, final, ignoreSelected)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +94,6 @@ func (t *Table) route(old, today int) [][]column {
 		return route
 	}
 	var lives [][]column
-	// The interim tables had the name between the original and today's, and are gone too.
 	for _, periods := range t.interim {
 		lives = append(lives, lifeOf(periods, last(periods).number(last(successor).Name)))
 	}
@@ -122,9 +119,9 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 	for i, after := range life[1:] {
 		before := life[i]
 		moved := before.table.Root != after.table.Root
-		// t.root is set only for a partition that is checked separately, because it had DDL of its own.
-		checkedByRoot := t.root != nil && !moved && after.table.Root == t.root.id.OID && t.root.alteredBy(after.Began)
-		if checkedByRoot || (r.reverted(after.Began) && !r.selected(after.Began)) {
+		checkedByRoot := t.isPartition() && !moved && after.table.Root == t.root.id.OID && t.root.alteredBy(after.Began)
+		alreadyUndone := r.reverted(after.Began) && !r.selected(after.Began)
+		if checkedByRoot || alreadyUndone {
 			continue
 		}
 		m, err := r.migration(ctx, before.period, after.period)
@@ -220,7 +217,7 @@ func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final 
 		found.nullAgrees = true // rows with NULL were not compared
 		return doubtOthers(m.commit, final, found), nil
 	case reloaded && (found.agreeing > 0 || found.unpaired == 0):
-	case found.sample != nil || !dropped.sameType(successor):
+	case found.anyNonNullAfter() || !dropped.sameType(successor):
 		r.note(onlyCast, m.commit, final)
 	}
 	return nil, nil
@@ -234,22 +231,22 @@ func singledOut(dropped, successor column) bool {
 // NameDoubt returns nil unless names cannot tell which column of a successor table is which. That is so if the successor
 // once had all names of the original, and one of those has since passed from a column that still exists to another.
 func (t *Table) NameDoubt() *Doubt {
-	if t.today == nil || !t.Succeeded() {
+	if !t.existsToday() || !t.Succeeded() {
 		return nil
 	}
 	old, final := last(t.original).columns(), last(t.today)
 	today := final.columns()
-	// now and then give for each old column the index of the one with its name, today and in period p, or -1.
-	now := Match(today, old, false)
+	// now and then give for each old column the index of the one with its name, today and in period p.
+	now := matchByName(today, old)
 	for _, p := range slices.Backward(t.today) {
 		columns := p.columns()
-		then := Match(columns, old, false)
-		if p.After < last(t.original).Until || slices.Contains(then, -1) {
+		then := matchByName(columns, old)
+		if p.After < last(t.original).Until || slices.Contains(then, NoMatch) {
 			continue
 		}
 		for i, c := range old {
 			holder := columns[then[i]].Number
-			if now[i] >= 0 && today[now[i]].Number != holder && final.table.Has(holder) {
+			if now[i] != NoMatch && today[now[i]].Number != holder && final.table.Has(holder) {
 				return &Doubt{Commit: p.Ended, Reason: fmt.Sprintf(reassigned, p.Ended.XID, quote(c.Names[0]))}
 			}
 		}

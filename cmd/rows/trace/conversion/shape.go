@@ -21,7 +21,7 @@ func (r *Reader) shape(ctx context.Context, c column, lsn pg.LSN) (tabledef.Shap
 	}
 	at := position{c.database, lsn}
 	s, err := r.snapshot(ctx, at)
-	if err != nil || s.Database == "" {
+	if err != nil || !s.databaseExists() {
 		return nil, err
 	}
 	if s.shapes == nil {

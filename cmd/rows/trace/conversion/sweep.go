@@ -20,12 +20,11 @@ import (
 // batches.go would take for the application's work. The life of a column is its definition in each period between two
 // commits with DDL, and the final column has the type in which values are compared.
 
-// checkSweeps returns the doubts that sweeps cast on a column which a migration has touched. withSelected says that the
-// caller keeps what the selected transactions wrote to the column, so that their sweeps count too.
+// checkSweeps returns the doubts that sweeps cast on a column which a migration has touched.
 //
 // Each comparison needs two clones, so the last one that is allowed spans all remaining sweeps.
-func (r *Reader) checkSweeps(ctx context.Context, life []column, final column, withSelected bool) (doubts []Doubt, _ error) {
-	u, err := r.updatesDuring(ctx, life, withSelected)
+func (r *Reader) checkSweeps(ctx context.Context, life []column, final column, selected selectedUpdates) (doubts []Doubt, _ error) {
+	u, err := r.updatesDuring(ctx, life, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -57,8 +56,7 @@ func columnAt(life []column, lsn pg.LSN) column {
 // first counts the rows that are visible before the commit, and have given way to a new version after it.
 func (r *Reader) isSweep(ctx context.Context, life []column, u updater) (bool, error) {
 	p := columnAt(life, u.Start).period
-	// rows is 0 without a note. Such a transaction wrote under 100 rows, so it can only have swept a small table.
-	if u.rows == 0 {
+	if !u.hasNote() { // it wrote under 100 rows, so it can only have swept a small table
 		after, err := pageread.Open(ctx, r.history.Pages, r.history.Until.Branch, u.End)
 		if err != nil {
 			return false, err
@@ -74,13 +72,18 @@ func (r *Reader) isSweep(ctx context.Context, life []column, u updater) (bool, e
 			return false, err
 		}
 	}
-	size, err := r.countRows(ctx, p, u.Start, 2*u.rows, nil)
+	size, err := r.countRowsUpTo(ctx, p, u.Start, 2*u.rows)
 	return size < 2*u.rows, err
+}
+
+// countRowsUpTo counts the rows of a table at a position of a period, up to a limit.
+func (r *Reader) countRowsUpTo(ctx context.Context, p *period, lsn pg.LSN, limit int64) (int64, error) {
+	return r.countRows(ctx, p, lsn, limit, func(heap.TID, heap.Tuple) error { return nil })
 }
 
 var errEnough = errors.New("enough rows were read")
 
-// countRows counts the rows of a table at a position of a period, up to a limit. It calls visit for each, unless that is nil.
+// countRows is countRowsUpTo, and calls visit for each row that it counts.
 func (r *Reader) countRows(ctx context.Context, p *period, lsn pg.LSN, limit int64, visit pageread.TupleFunc) (count int64, _ error) {
 	files, err := r.filesAt(ctx, p, lsn)
 	if err != nil {
@@ -96,9 +99,6 @@ func (r *Reader) countRows(ctx context.Context, p *period, lsn pg.LSN, limit int
 				return errEnough
 			}
 			count++
-			if visit == nil {
-				return nil
-			}
 			return visit(tid, t)
 		})
 		if errors.Is(err, errEnough) {

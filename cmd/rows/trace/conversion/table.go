@@ -28,11 +28,16 @@ type Table struct {
 	line     *timeline.Timeline[version]
 	original []*period   // not empty
 	interim  [][]*period // of each table that had the name after the original, and is gone too
-	today    []*period   // the same as original, or else those of its successor; nil if there is neither
+	today    []*period   // those of the original, or else those of its successor; nil if there is neither
 
 	partitions []*Table // those with DDL of their own
 	root       *Table   // of which this is such a partition, or nil
 }
+
+// existsToday reports whether the original table or a successor exists at History.Until.
+func (t *Table) existsToday() bool { return t.today != nil }
+
+func (t *Table) isPartition() bool { return t.root != nil }
 
 // period is a span in which no DDL touched the columns of a table.
 type period struct {
@@ -51,7 +56,10 @@ func (p *period) columns() (columns []Column) {
 	return columns
 }
 
-// number returns that of the column with a name, or 0.
+// noColumn is the number of a column that a table lacks.
+const noColumn = 0
+
+// number returns that of the column with a name, or noColumn.
 func (p *period) number(name string) int { return numberIn(p.table, name) }
 
 func numberIn(table *timeline.Definition, name string) int {
@@ -68,6 +76,8 @@ type column struct {
 func (c column) id() pageread.ColumnID {
 	return pageread.ColumnID{Table: c.table.Oid, Number: c.Number}
 }
+
+func (c column) isIdentity() bool { return c.Identity != 0 }
 
 // sameType includes the modifier, such as a length.
 func (c column) sameType(other column) bool {
@@ -88,7 +98,7 @@ func last[T any](list []T) T { return list[len(list)-1] }
 
 // Today lists the columns at History.Until. It is empty if the table is gone without a successor.
 func (t *Table) Today() []Column {
-	if t.today == nil {
+	if !t.existsToday() {
 		return nil
 	}
 	return last(t.today).columns()
@@ -96,20 +106,22 @@ func (t *Table) Today() []Column {
 
 // TodayOID returns the OID of the table that Today describes, or 0.
 func (t *Table) TodayOID() pg.Oid {
-	if t.today == nil {
+	if !t.existsToday() {
 		return 0
 	}
 	return t.today[0].table.Oid
 }
 
 // Succeeded reports whether the original table has been dropped, so that Today is of another table, if any.
-func (t *Table) Succeeded() bool { return t.today == nil || t.today[0] != t.original[0] }
+func (t *Table) Succeeded() bool { return !t.existsToday() || t.today[0] != t.original[0] }
 
 // version is what distinguishes periods. It is zero while there is no table.
 type version struct {
 	database, table pg.Oid
 	stamp           uint64 // a hash of the xmins of its rows in pg_attribute, which any DDL on a column changes
 }
+
+func (v version) tableExists() bool { return v.table != 0 }
 
 // Open reads the periods of a table and of its successor. It returns nil if no DDL has touched the table's columns, so
 // that its old rows need no conversion.
@@ -147,7 +159,8 @@ func (t *Table) readPeriods(ctx context.Context) error {
 	current := -1
 	for i, v := range t.line.Definitions {
 		current = -1
-		if v.table == 0 || (tables == nil && v.table != t.id.OID) {
+		beforeOriginal := tables == nil && v.table != t.id.OID
+		if !v.tableExists() || beforeOriginal {
 			continue
 		}
 		definitions, err := t.reader.definitions(ctx, position{v.database, t.line.Periods[i].After})

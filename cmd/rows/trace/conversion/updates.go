@@ -36,17 +36,27 @@ type updater struct {
 	rows int64 // 0 if it has no note
 }
 
+func (u updater) hasNote() bool { return u.rows != 0 }
+
 // updateSearch says which updates are wanted. The columns of a table usually share one.
 type updateSearch struct {
-	first, last  *period
-	withSelected bool
+	first, last *period
+	selected    selectedUpdates
 }
+
+// selectedUpdates says whether a search counts the updates of the selected transactions.
+type selectedUpdates int
+
+const (
+	ignoreSelected selectedUpdates = iota // the caller reverts what they wrote
+	countSelected                         // the caller keeps it, as in a column that they added
+)
 
 type fileSet map[pg.RelFileLocator]bool
 
-// updatesDuring leaves out undos, what they have undone, and without withSelected, the selected transactions.
-func (r *Reader) updatesDuring(ctx context.Context, life []column, withSelected bool) (u updates, _ error) {
-	search := updateSearch{life[0].period, last(life).period, withSelected}
+// updatesDuring leaves out undos, and what they have undone.
+func (r *Reader) updatesDuring(ctx context.Context, life []column, selected selectedUpdates) (u updates, _ error) {
+	search := updateSearch{life[0].period, last(life).period, selected}
 	if known, ok := r.updates[search]; ok || search.first.After >= search.last.Until {
 		return known, nil
 	}
@@ -77,18 +87,22 @@ func (r *Reader) updatesDuring(ctx context.Context, life []column, withSelected 
 	return u, nil
 }
 
-// wanted reports whether the updates of a commit count in a search.
-func (r *Reader) wanted(search updateSearch, c mvcc.Commit) bool {
+// wanted reports whether the updates of a commit stay in the table, and are not those of an undo.
+func (r *Reader) wanted(selected selectedUpdates, c mvcc.Commit) bool {
 	if r.selected(c) {
-		return search.withSelected
+		return selected == countSelected
 	}
-	// The label's Undo is set if the commit is itself an undo.
-	return !r.reverted(c) && r.history.Undos.Label(c).Undo == nil
+	if r.reverted(c) {
+		return false
+	}
+	isUndo := r.history.Undos.Label(c).Undo != nil
+	return !isUndo
 }
 
 // largeUpdaters returns the candidates that have notes.
 func (r *Reader) largeUpdaters(ctx context.Context, search updateSearch, files fileSet) (list []updater, _ error) {
-	notes, err := r.history.Pages.Notable(ctx, r.at(search.last.Until), search.first.After, 0)
+	const minRows = 0
+	notes, err := r.history.Pages.Notable(ctx, r.at(search.last.Until), search.first.After, minRows)
 	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes, which smallUpdaters finds as a gap
 		return nil, nil
 	}
@@ -102,7 +116,7 @@ func (r *Reader) largeUpdaters(ctx context.Context, search updateSearch, files f
 				u.rows += f.Updated
 			}
 		}
-		if u.rows > 0 && r.wanted(search, u.Commit) {
+		if u.rows > 0 && r.wanted(search.selected, u.Commit) {
 			list = append(list, u)
 		}
 	}
@@ -119,7 +133,8 @@ func (r *Reader) smallUpdaters(ctx context.Context, search updateSearch, files f
 			continue
 		}
 		// A summary in a single interval tells cheaply whether any small transaction updated the table.
-		rates, err := r.history.Pages.WriteRates(ctx, r.at(c.Until), c.After, 1)
+		const intervals = 1
+		rates, err := r.history.Pages.WriteRates(ctx, r.at(c.Until), c.After, intervals)
 		if err != nil {
 			return nil, false, err
 		}
@@ -137,7 +152,7 @@ func (r *Reader) smallUpdaters(ctx context.Context, search updateSearch, files f
 		}
 		var ends []updater
 		_, err = r.history.Pages.Writes(ctx, r.at(c.Until), c.After, func(w pageapi.CommitWrites) error {
-			if commit := mvcc.Commit(w.Commit); slices.ContainsFunc(w.Files, isUpdate) && r.wanted(search, commit) {
+			if commit := mvcc.Commit(w.Commit); slices.ContainsFunc(w.Files, isUpdate) && r.wanted(search.selected, commit) {
 				ends = append(ends, updater{Commit: commit})
 			}
 			if len(ends) > 2*maxCandidates {
@@ -155,11 +170,11 @@ func (r *Reader) smallUpdaters(ctx context.Context, search updateSearch, files f
 
 // isSmall reports whether a table is small at either end of a period.
 func (r *Reader) isSmall(ctx context.Context, p *period) (bool, error) {
-	atStart, err := r.countRows(ctx, p, p.After, smallTable, nil)
+	atStart, err := r.countRowsUpTo(ctx, p, p.After, smallTable)
 	if err != nil {
 		return false, err
 	}
-	atEnd, err := r.countRows(ctx, p, p.Until, smallTable, nil)
+	atEnd, err := r.countRowsUpTo(ctx, p, p.Until, smallTable)
 	return min(atStart, atEnd) < smallTable, err
 }
 
@@ -193,7 +208,7 @@ func (r *Reader) filesAt(ctx context.Context, p *period, lsn pg.LSN) (fileSet, e
 	root := s.Root(s.Relations[p.table.Oid])
 	files := fileSet{}
 	for _, relation := range s.Relations {
-		if s.Root(relation) == root && relation.Kind != 'p' && pageread.WhyUnreadable(relation) == "" {
+		if s.Root(relation) == root && relation.Kind != pageread.PartitionedTable && pageread.WhyUnreadable(relation) == "" {
 			files[relation.File] = true
 		}
 	}

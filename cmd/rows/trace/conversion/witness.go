@@ -49,6 +49,9 @@ const maxKept = 256
 
 func (f finding) refuted() bool { return f.differing > 0 }
 
+// anyNonNullAfter reports whether some compared row has a value after the migration.
+func (f finding) anyNonNullAfter() bool { return f.sample != nil }
+
 // varied reports whether the agreeing witnesses have several values, apart from NULL.
 func (f finding) varied() bool { return f.distinct > 1 }
 
