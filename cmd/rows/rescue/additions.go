@@ -33,15 +33,15 @@ const recordedQuery = `
 	WHERE (attrelid = $1::oid OR attrelid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass)))
 	  AND attname = $2 AND atthasmissing`
 
-// planAddition adds a column to a.additions, and has the rows get its recorded value if it has one. A newer
-// column that is not in a.added gets its default.
+// planAddition adds a column to a.unexplainedAdditions, and has the rows get its recorded value if it has one. A newer
+// column that is not in a.addedValues gets its default.
 func (a *appender) planAddition(ctx context.Context, c column) error {
 	rows, err := session.Query(ctx, a.conn, conversion.DefaultQuery, a.today.oid, fmt.Sprint(c.number))
 	if err != nil {
 		return err
 	}
 	expression, hasDefault, volatile := rows[0][0], rows[0][1] == "t", rows[0][2] == conversion.Volatile
-	recorded, err := firsts(session.Query(ctx, a.conn, recordedQuery, a.today.oid, c.name))
+	recorded, err := firstColumn(session.Query(ctx, a.conn, recordedQuery, a.today.oid, c.name))
 	if err != nil {
 		return err
 	}
@@ -49,17 +49,17 @@ func (a *appender) planAddition(ctx context.Context, c column) error {
 	if !volatile {
 		added.byDefault = expression
 	}
-	known := slices.Index(columnsIn(a.added), c)
+	known := slices.Index(columnsIn(a.addedValues), c)
 	switch {
 	case known >= 0: // from a history that does not reach to today
-		added.proposed = a.added[known].value
+		added.proposed = a.addedValues[known].value
 	case len(recorded) == 1:
 		added.proposed = session.Literal(recorded[0])
-		a.added = append(a.added, transfer{c, added.proposed})
+		a.addedValues = append(a.addedValues, transfer{c, added.proposed})
 	case !hasDefault && !volatile:
 		added.proposed = "NULL"
 	}
-	a.additions = append(a.additions, added)
+	a.unexplainedAdditions = append(a.unexplainedAdditions, added)
 	return nil
 }
 
@@ -93,7 +93,7 @@ func (a *appender) checkAddition(ctx context.Context, c addition) error {
 		}
 		return "v = " + printed(value+"::"+c.typ)
 	}
-	witnesses := fmt.Sprintf("%s t WHERE EXISTS (SELECT FROM %s s WHERE %s)", a.today.rows(), staged, a.sameKey())
+	witnesses := fmt.Sprintf("%s t WHERE EXISTS (SELECT FROM %s s WHERE %s)", a.today.fromItem(), staged, a.sameKey())
 	rows, err := a.query(ctx, fmt.Sprintf(additionQuery, printed("t."+c.quoted()), witnesses, is(c.proposed), is(c.byDefault)))
 	if err != nil || len(rows) == 0 {
 		return err
@@ -106,11 +106,11 @@ func (a *appender) checkAddition(ctx context.Context, c addition) error {
 	case ambiguous:
 		return a.cannotConvert(c.column, "some of the remaining rows have NULL, and others its default")
 	case mostNull && !c.hasProposal():
-		a.added = append(a.added, transfer{c.column, "NULL"})
-		_, err := a.count(ctx, fmt.Sprintf("ALTER TABLE %s ADD %s %s DEFAULT NULL", staged, c.quoted(), c.typ))
+		a.addedValues = append(a.addedValues, transfer{c.column, "NULL"})
+		_, err := a.execCount(ctx, fmt.Sprintf("ALTER TABLE %s ADD %s %s DEFAULT NULL", staged, c.quoted(), c.typ))
 		return err
 	case mostDefault, c.hasVolatileDefault():
-		a.added = slices.DeleteFunc(a.added, func(t transfer) bool { return t.column == c.column })
+		a.addedValues = slices.DeleteFunc(a.addedValues, func(t transfer) bool { return t.column == c.column })
 		return nil
 	}
 	return a.cannotConvert(c.column, "the remaining rows did not get its default")

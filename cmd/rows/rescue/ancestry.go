@@ -31,14 +31,14 @@ type ancestry struct {
 }
 
 // has reports whether the suspects of a foreign key have been staged.
-func (a *ancestry) has(k foreignKey) bool { return slices.Contains(a.tables, k.suspects) }
+func (a *ancestry) has(k foreignKey) bool { return slices.Contains(a.tables, k.suspectsTable) }
 
 // propagate runs the updates until none finds a new conflict. Foreign keys may form cycles.
 func (a *ancestry) propagate(ctx context.Context) error {
 	for found := true; found; {
 		found = false
 		for _, update := range a.updates {
-			rows, err := a.count(ctx, update)
+			rows, err := a.execCount(ctx, update)
 			if err != nil {
 				return err
 			}
@@ -66,22 +66,22 @@ func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error 
 	if len(key) < len(k.Key) {
 		return nil
 	}
-	_, columns := parent.common()
-	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s)", k.suspects, definitions(slices.Concat(columns, verdictColumns)))
+	_, columns := parent.commonColumns()
+	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s)", k.suspectsTable, definitions(slices.Concat(columns, verdictColumns)))
 	if err := session.Exec(ctx, a.conn, create); err != nil {
 		return err
 	}
-	a.tables = append(a.tables, k.suspects)
+	a.tables = append(a.tables, k.suspectsTable)
 
 	referenced := parent.pastRows() + " p"
 	if k.BuiltIn() { // otherwise the source may lack the operators, and all parents count as referenced
 		referenced += fmt.Sprintf(" WHERE EXISTS (SELECT FROM %s s WHERE %s)", child.pastRows(), k.Elsewhere().Refers("s", "p"))
 	}
-	question := keyQuestion{table: parent.past.oid, key: key, rows: referenced, keep: disturbed}
+	question := keyQuestion{table: parent.past.oid, key: key, rows: referenced, keep: everLostKey}
 	if err := a.findSuspects(ctx, k, parent, question); err != nil {
 		return err
 	}
-	undecided, err := a.exists(ctx, k.suspects+" WHERE NOT everpage_conflict")
+	undecided, err := a.exists(ctx, k.suspectsTable+" WHERE NOT everpage_conflict")
 	if err != nil || !undecided {
 		return err
 	}
@@ -94,7 +94,7 @@ func (a *ancestry) add(ctx context.Context, k foreignKey, child *pairing) error 
 			return fmt.Errorf("table %s: %w", next.parent.quoted(), err)
 		}
 		if a.has(next) {
-			a.updates = append(a.updates, "UPDATE "+k.suspects+" s SET everpage_conflict = true WHERE NOT everpage_conflict AND "+next.inConflict())
+			a.updates = append(a.updates, "UPDATE "+k.suspectsTable+" s SET everpage_conflict = true WHERE NOT everpage_conflict AND "+next.inConflict())
 		}
 	}
 	return nil
@@ -110,13 +110,13 @@ const formerParentQuery = `
 // name. It returns nil if there is none.
 func (a *ancestry) pairParent(ctx context.Context, k foreignKey) (*pairing, error) {
 	if k.batchFillsParent() {
-		return a.pair(ctx, k.job.table, k.parent)
+		return a.pair(ctx, k.parentJob.table, k.parent)
 	}
 	oid := "0" // of no table
 	if a.origin.sameCluster {
 		oid = k.parent.oid
 	}
-	found, err := firsts(session.Query(ctx, a.source.conn, formerParentQuery, oid, k.parent.quoted()))
+	found, err := firstColumn(session.Query(ctx, a.source.conn, formerParentQuery, oid, k.parent.quoted()))
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}
@@ -131,22 +131,22 @@ func (a *ancestry) pairParent(ctx context.Context, k foreignKey) (*pairing, erro
 //     it knows. All remain suspects, unless the user trusts the keys.
 //   - Otherwise the suspects are staged again, without the rows that have kept their keys. Those may have been updated.
 func (a *ancestry) findSuspects(ctx context.Context, k foreignKey, parent *pairing, q keyQuestion) error {
-	_, columns := parent.common()
+	_, columns := parent.commonColumns()
 	differing, err := a.stageSuspects(ctx, k, columns, "false, false FROM "+q.rows)
 	if err != nil {
 		return err
 	}
-	isCopy := parent.kinship != original && parent.past.quoted() != k.parent.quoted()
+	isCopy := parent.kinship != originalTable && parent.past.quoted() != k.parent.quoted()
 	if isCopy || parent.past.isView() {
 		return nil
 	}
-	holders, later, err := a.findHolders(ctx, q)
+	holders, later, err := a.traceKeys(ctx, q)
 	if err != nil {
 		return err
 	}
 	// A clone keeps the files that the primary has replaced since.
-	knownFile := later.files[k.parent.file] || (!k.batchFillsParent() && parent.past.file == k.parent.file)
-	described := later.complete && knownFile && parent.kinship.traced()
+	knownFile := later.filesAtEnd[k.parent.file] || (!k.batchFillsParent() && parent.past.file == k.parent.file)
+	described := later.complete && knownFile && parent.kinship.followedByHistory()
 	if !described && !a.TrustKeys {
 		if differing > 0 {
 			a.advice = " (" + trustAdvice + ")"
@@ -172,13 +172,13 @@ var verdictColumns = []column{{name: "everpage_conflict", typ: "boolean"}, {name
 // stageSuspects replaces the suspects with rows p of the source, and marks and counts those that differ in the destination.
 // selection is the end of their query: the values of verdictColumns, and the FROM clause.
 func (a *ancestry) stageSuspects(ctx context.Context, k foreignKey, columns []column, selection string) (int64, error) {
-	if err := session.Exec(ctx, a.conn, "TRUNCATE "+k.suspects); err != nil {
+	if err := session.Exec(ctx, a.conn, "TRUNCATE "+k.suspectsTable); err != nil {
 		return 0, err
 	}
 	values := fields("p", columns)
-	err := a.onRows(ctx, func() error {
+	err := a.underComparisonSettings(ctx, func() error {
 		return a.source.underUserPath(ctx, func() error {
-			_, err := a.sink.copy(ctx, k.suspects, names(slices.Concat(columns, verdictColumns)), "SELECT "+values+", "+selection)
+			_, err := a.sink.copy(ctx, k.suspectsTable, quotedNames(slices.Concat(columns, verdictColumns)), "SELECT "+values+", "+selection)
 			return err
 		})
 	})
@@ -187,18 +187,18 @@ func (a *ancestry) stageSuspects(ctx context.Context, k foreignKey, columns []co
 	}
 	// lacks tests that no row t of the parent has the key of suspect p and meets a condition.
 	lacks := func(condition string) string {
-		return fmt.Sprintf("NOT EXISTS (SELECT FROM %s t WHERE %s AND %s)", k.parent.rows(), k.SameKey("t", "p"), condition)
+		return fmt.Sprintf("NOT EXISTS (SELECT FROM %s t WHERE %s AND %s)", k.parent.fromItem(), k.SameKey("t", "p"), condition)
 	}
 	// Unless an earlier job of the batch has filled the parent, a suspect whose key no row has is no conflict.
-	if !a.follows(k.job) { // a missing parent may still come; if not, the foreign key fails
-		if _, err := a.count(ctx, "DELETE FROM "+k.suspects+" p WHERE "+lacks("true")); err != nil {
+	if !a.runsAfter(k.parentJob) { // a missing parent may still come; if not, the foreign key fails
+		if _, err := a.execCount(ctx, "DELETE FROM "+k.suspectsTable+" p WHERE "+lacks("true")); err != nil {
 			return 0, err
 		}
 	}
 	differs := lacks(fmt.Sprintf("ROW(%s)::pg_catalog.text = ROW(%s)::pg_catalog.text", fields("t", columns), values))
-	differing, err := a.count(ctx, "UPDATE "+k.suspects+" p SET everpage_conflict = true WHERE NOT everpage_returned AND "+differs)
+	differing, err := a.execCount(ctx, "UPDATE "+k.suspectsTable+" p SET everpage_conflict = true WHERE NOT everpage_returned AND "+differs)
 	if err != nil {
 		return 0, err
 	}
-	return differing, session.Exec(ctx, a.conn, "ANALYZE "+k.suspects+" (everpage_conflict)")
+	return differing, session.Exec(ctx, a.conn, "ANALYZE "+k.suspectsTable+" (everpage_conflict)")
 }

@@ -19,26 +19,26 @@ import (
 // appender adds the rows that an existing table lacks.
 type appender struct {
 	*job
-	conn    *pgconn.PgConn // to the destination
-	waiting string         // if set, run inserts nothing, and leaves the missing rows in a temporary table of this name
+	conn         *pgconn.PgConn // to the destination
+	waitingTable string         // if set, run inserts nothing, and leaves the missing rows in a temporary table of this name
 
 	// describe sets these.
 	*pairing // of the rescued table with the target
 	layout
-	origin     origin
-	keys       []string // for each unique index of the target, the condition under which it identifies a row
-	key        []column // the rescued columns by which a row of the target is recognized; may be empty
-	mayCompare bool     // the role may read the target and create temporary tables
-	muted      []string // the publications whose subscribers have the rows already
+	origin                origin
+	uniqueIndexConditions []string // for each unique index of the target, the condition under which it identifies a row
+	key                   []column // the rescued columns by which a row of the target is recognized; may be empty
+	roleMayCompare        bool     // the role may read the target and create temporary tables
+	mutedPublications     []string // the publications whose subscribers have the rows already
 
-	total int64 // the number of rows that were staged
+	rescuedRows int64 // the number of rows that were staged
 }
 
 // defersInsert reports whether the table is in a cycle of foreign keys, whose tables appendTogether fills at once.
-func (a *appender) defersInsert() bool { return a.waiting != "" }
+func (a *appender) defersInsert() bool { return a.waitingTable != "" }
 
 // allPresent reports whether the target has every rescued row unchanged.
-func (a *appender) allPresent() bool { return a.result.Present == a.total }
+func (a *appender) allPresent() bool { return a.result.Present == a.rescuedRows }
 
 // staged holds the source's rows while they are compared with the target's.
 const staged = "pg_temp.everpage_rows"
@@ -53,35 +53,35 @@ func (a *appender) run(ctx context.Context) error {
 	if err := a.describe(ctx); err != nil {
 		return err
 	}
-	foreignKeys, err := a.foreignKeys(ctx, a.today.oid, a.columns)
+	foreignKeys, err := a.foreignKeys(ctx, a.today.oid, a.targetColumns)
 	if err != nil {
 		return err
 	}
-	needsConversion := len(a.retyped())+len(a.misfits) > 0
+	needsConversion := len(a.retyped())+len(a.unconvertible) > 0
 	copyable := !a.defersInsert() && !needsConversion
-	indexCoversAllRows := slices.Contains(a.keys, "true")
-	hasChildren := len(a.today.children) > 0
-	if copyable && !a.mayCompare && !hasChildren && indexCoversAllRows {
+	indexCoversAllRows := slices.Contains(a.uniqueIndexConditions, "true")
+	hasChildren := len(a.today.inheritanceChildren) > 0
+	if copyable && !a.roleMayCompare && !hasChildren && indexCoversAllRows {
 		return a.copyBlindly(ctx)
 	}
-	hasRows, err := a.exists(ctx, a.today.rows())
+	hasRows, err := a.exists(ctx, a.today.fromItem())
 	if err != nil {
 		return err
 	}
-	if hasRows && len(a.keys) == 0 && !a.AllowDuplicates {
+	if hasRows && len(a.uniqueIndexConditions) == 0 && !a.AllowDuplicates {
 		return fmt.Errorf("table %s has rows and no unique key among the rescued columns, so rows that it still has would be duplicated: %s", a.target(), duplicatesAdvice)
 	}
-	merge := hasRows && len(a.keys) > 0
+	merge := hasRows && len(a.uniqueIndexConditions) > 0
 	// A survivor is a rescued row that lives on under another key. Witnesses are the rescued rows whose keys the target
 	// still has; they reveal the migrations that the history does not show.
 	checksRelatives := (hasChildren && !a.AllowDuplicates) || (a.isPartition() && a.guardsSurvivors())
-	hasWitnesses := hasRows && a.mayCompare && a.needsWitnesses()
+	hasWitnesses := hasRows && a.roleMayCompare && a.needsWitnesses()
 	needsComparison := merge || checksRelatives || hasWitnesses || len(foreignKeys) > 0
 	if copyable && !needsComparison {
 		return a.copyDirectly(ctx)
 	}
 
-	if a.total, err = a.stage(ctx); err != nil {
+	if a.rescuedRows, err = a.stage(ctx); err != nil {
 		return err
 	}
 	if err := a.askWitnesses(ctx); err != nil {
@@ -92,10 +92,10 @@ func (a *appender) run(ctx context.Context) error {
 		return err
 	}
 	if a.defersInsert() {
-		return session.Exec(ctx, a.conn, "ALTER TABLE "+staged+" RENAME TO "+a.waiting)
+		return session.Exec(ctx, a.conn, "ALTER TABLE "+staged+" RENAME TO "+a.waitingTable)
 	}
-	return a.muting(ctx, func() error {
-		return a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx) })
+	return a.withPublicationsMuted(ctx, func() error {
+		return a.withDisabled(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx) })
 	})
 }
 
@@ -104,7 +104,7 @@ func (a *appender) run(ctx context.Context) error {
 //
 // Lookalikes are rows whose values the target has under another key.
 func (a *appender) keepMissing(ctx context.Context, merge bool, foreignKeys []foreignKey) error {
-	if err := session.Exec(ctx, a.conn, "CREATE TEMPORARY TABLE "+presentTraits+" (digest bytea)"); err != nil {
+	if err := session.Exec(ctx, a.conn, "CREATE TEMPORARY TABLE "+presentNonKeyDigests+" (digest bytea)"); err != nil {
 		return err
 	}
 	if merge {
@@ -115,7 +115,7 @@ func (a *appender) keepMissing(ctx context.Context, merge bool, foreignKeys []fo
 	if err := a.checkChildren(ctx); err != nil {
 		return err
 	}
-	if err := a.removeMisfits(ctx); err != nil {
+	if err := a.removeUnconvertible(ctx); err != nil {
 		return err
 	}
 	if err := a.removeSurvivors(ctx); err != nil {
@@ -124,14 +124,14 @@ func (a *appender) keepMissing(ctx context.Context, merge bool, foreignKeys []fo
 	if err := a.removeLookalikes(ctx); err != nil {
 		return err
 	}
-	if err := session.Exec(ctx, a.conn, "DROP TABLE "+presentTraits); err != nil {
+	if err := session.Exec(ctx, a.conn, "DROP TABLE "+presentNonKeyDigests); err != nil {
 		return err
 	}
-	return a.removeDependents(ctx, foreignKeys)
+	return a.removeRowsOfReplacedParents(ctx, foreignKeys)
 }
 
-// conflict fails for some rows that were removed, or notes that they are skipped. problem continues "3 rescued rows".
-func (a *appender) conflict(rows int64, problem string) error {
+// failOrSkip fails for some rows that were removed, or notes that they are skipped. problem continues "3 rescued rows".
+func (a *appender) failOrSkip(rows int64, problem string) error {
 	if rows == 0 {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (a *appender) copyBlindly(ctx context.Context) error {
 			return fmt.Errorf("table %s may have some of the rescued rows under other keys: %s", a.target(), advice)
 		}
 	}
-	if a.kinship != unrelated && !a.described {
+	if a.kinship != unrelatedTable && !a.historyShowsAllWrites {
 		a.note("this role cannot check whether " + a.target() + " has rescued rows under other keys")
 	}
 	err := a.copyDirectly(ctx)
@@ -170,18 +170,18 @@ func (a *appender) copyBlindly(ctx context.Context) error {
 func (a *appender) copyDirectly(ctx context.Context) error {
 	// A migration may have converted the suspected columns, and without staging no witness can tell.
 	var unconfirmed []column
-	for _, i := range a.suspected() {
-		unconfirmed = append(unconfirmed, a.columns[i])
+	for _, i := range a.possiblyConverted() {
+		unconfirmed = append(unconfirmed, a.targetColumns[i])
 	}
 	a.noteUnconfirmed(unconfirmed)
 	a.noteAdded()
 	write := func() (err error) {
-		if a.result.Rows, err = a.copyInto(ctx, a.target(), a.written()); err != nil {
+		if a.result.Rows, err = a.copyInto(ctx, a.target(), a.writtenTransfers()); err != nil {
 			return err
 		}
 		return a.advanceSequences(ctx, allTargetRows)
 	}
-	return a.muting(ctx, func() error { return a.disabling(ctx, triggersQuery, write) })
+	return a.withPublicationsMuted(ctx, func() error { return a.withDisabled(ctx, triggersQuery, write) })
 }
 
 // describe locks the target, and relates it to the rescued table.
@@ -190,7 +190,7 @@ func (a *appender) describe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if today.children, err = firsts(session.Query(ctx, a.conn, childrenQuery, today.oid)); err != nil {
+	if today.inheritanceChildren, err = firstColumn(session.Query(ctx, a.conn, childrenQuery, today.oid)); err != nil {
 		return err
 	}
 	if a.origin, err = a.findOrigin(ctx); err != nil {
@@ -202,23 +202,23 @@ func (a *appender) describe(ctx context.Context) error {
 	if err := a.planColumns(ctx); err != nil {
 		return err
 	}
-	if err := a.refuseMisread(ctx, a.target(), a.table.columns, a.columns); err != nil {
+	if err := a.refuseMisread(ctx, a.target(), a.table.columns, a.targetColumns); err != nil {
 		return err
 	}
-	a.keys, err = firsts(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, sqlscript.Literals(rawNames(a.columns))), today.oid))
+	a.uniqueIndexConditions, err = firstColumn(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, sqlscript.Literals(rawNames(a.targetColumns))), today.oid))
 	if err != nil {
 		return err
 	}
-	if len(a.keys) > 0 {
+	if len(a.uniqueIndexConditions) > 0 {
 		if err := a.findKey(ctx); err != nil {
 			return err
 		}
 	}
-	a.muted, err = a.formerPublications(ctx)
+	a.mutedPublications, err = a.formerPublications(ctx)
 	return err
 }
 
-// targetQuery finds the table $1.$2. Its last column is appender.mayCompare.
+// targetQuery finds the table $1.$2. Its last column is appender.roleMayCompare.
 const targetQuery = `
 	SELECT c.oid, relkind, relrowsecurity,
 	       has_any_column_privilege(c.oid, 'SELECT') AND has_database_privilege(current_database(), 'TEMPORARY')
@@ -239,7 +239,7 @@ func (a *appender) lockTarget(ctx context.Context) (*storedTable, error) {
 		return nil, err
 	}
 	if len(found) == 0 {
-		return nil, fmt.Errorf("table %s does not exist: --append adds rows to the table that --as names (default: NAME%s)", a.target(), suffix)
+		return nil, fmt.Errorf("table %s does not exist: --append adds rows to the table that --as names (default: NAME%s)", a.target(), rescuedSuffix)
 	}
 	oid, kind, rowSecurity := found[0][0], found[0][1], found[0][2] == "t"
 	ordinary, partitioned := kind == "r", kind == "p"
@@ -249,7 +249,7 @@ func (a *appender) lockTarget(ctx context.Context) (*storedTable, error) {
 	if a.table.rowSecurity && !rowSecurity {
 		a.note("the original had row security, and the target table has none")
 	}
-	a.mayCompare = found[0][3] == "t"
+	a.roleMayCompare = found[0][3] == "t"
 	if err := session.Exec(ctx, a.conn, fmt.Sprintf(lockForAppend, session.Literal(oid), rowsOf(a.target(), partitioned))); err != nil {
 		return nil, err
 	}
@@ -265,13 +265,13 @@ func (a *appender) lockTarget(ctx context.Context) (*storedTable, error) {
 
 // exists reports whether "SELECT FROM <from>" finds a row in the destination.
 func (a *appender) exists(ctx context.Context, from string) (bool, error) {
-	rows, err := a.count(ctx, "SELECT FROM "+from+" LIMIT 1")
+	rows, err := a.execCount(ctx, "SELECT FROM "+from+" LIMIT 1")
 	return rows > 0, err
 }
 
-// count runs a statement on rows, and returns how many it affected.
-func (a *appender) count(ctx context.Context, sql string) (rows int64, err error) {
-	err = a.onRows(ctx, func() error {
+// execCount runs a statement on rows, and returns how many it affected.
+func (a *appender) execCount(ctx context.Context, sql string) (rows int64, err error) {
+	err = a.underComparisonSettings(ctx, func() error {
 		tag, err := a.conn.ExecParams(ctx, sql, nil, nil, nil, nil).Close()
 		rows = tag.RowsAffected()
 		return err
@@ -281,7 +281,7 @@ func (a *appender) count(ctx context.Context, sql string) (rows int64, err error
 
 // query runs a query on rows.
 func (a *appender) query(ctx context.Context, sql string) (rows [][]string, err error) {
-	err = a.onRows(ctx, func() (err error) {
+	err = a.underComparisonSettings(ctx, func() (err error) {
 		rows, err = session.Query(ctx, a.conn, sql)
 		return err
 	})
@@ -290,7 +290,7 @@ func (a *appender) query(ctx context.Context, sql string) (rows [][]string, err 
 
 // insertFrom returns the statement that inserts the rows of a temporary table into the target.
 func (a *appender) insertFrom(table string) string {
-	columns := names(columnsIn(a.written()))
+	columns := quotedNames(columnsIn(a.writtenTransfers()))
 	sql := fmt.Sprintf("INSERT INTO %s OVERRIDING SYSTEM VALUE SELECT %s FROM %s", withColumns(a.target(), columns), strings.Join(columns, ", "), table)
 	if a.SkipConflicts {
 		sql += " ON CONFLICT DO NOTHING"
@@ -300,7 +300,7 @@ func (a *appender) insertFrom(table string) string {
 
 // insert moves the staged rows into the target.
 func (a *appender) insert(ctx context.Context) error {
-	err := under(ctx, a.sink, sqlscript.UseDatabaseSettings, func() error {
+	err := underSettings(ctx, a.sink, sqlscript.UseDatabaseSettings, func() error {
 		tag, err := a.conn.ExecParams(ctx, a.insertFrom(staged), nil, nil, nil, nil).Close()
 		a.result.Rows = tag.RowsAffected()
 		return err
@@ -328,7 +328,7 @@ func (a *appender) explain(err error, target string) error {
 // finish runs after the INSERT from a temporary table. It checks that no row was lost unnoticed, advances the target's
 // sequences, and drops the temporary table.
 func (a *appender) finish(ctx context.Context, table string) error {
-	missing := a.total - a.result.Present
+	missing := a.rescuedRows - a.result.Present
 	a.result.Skipped = missing - a.result.Rows
 	if a.result.Skipped != 0 && !a.SkipConflicts {
 		return fmt.Errorf("the destination stored only %d of %d rows", a.result.Rows, missing)

@@ -31,28 +31,28 @@ type misfit struct{ condition, reason string }
 
 // layout says which column of the target receives which value.
 type layout struct {
-	columns []column   // the target's definitions of the source's columns, in the source's order
-	added   []transfer // the newer columns for which it is known what the existing rows got
-	misfits []misfit
+	targetColumns []column   // the target's definitions of the source's columns, in the source's order
+	addedValues   []transfer // the newer columns for which it is known what the existing rows got
+	unconvertible []misfit
 
-	described bool            // the history is complete, and ends with the target's files
-	followed  map[string]bool // the names of the target's columns whose migrations the history shows
-	additions []addition      // the newer columns that are not followed
-	// unseenRewrite says that the table has new files, and that the history does not tell how it got them.
-	unseenRewrite bool
+	historyShowsAllWrites  bool            // the history is complete, and ends with the target's files
+	historyShowsMigrations map[string]bool // the names of the target's columns whose migrations the history shows
+	unexplainedAdditions   []addition      // the newer columns that are not followed
+	// rewrittenOutsideHistory says that the table has new files, and that the history does not tell how it got them.
+	rewrittenOutsideHistory bool
 }
 
 // planColumns sets the layout. It fails if a rescued column has no place in the target.
 func (a *appender) planColumns(ctx context.Context) error {
 	// A migration that copies and swaps tables leaves the original under another name.
-	a.unseenRewrite = a.kinship == namesake
-	if a.kinship.traced() {
+	a.rewrittenOutsideHistory = a.kinship == replacesRenamed
+	if a.kinship.followedByHistory() {
 		if err := a.applyMigrations(ctx); err != nil {
 			return err
 		}
 	}
 	for _, old := range a.table.columns {
-		today, ok := a.today.column(a.renamed[old.name])
+		today, ok := a.today.column(a.nameToday[old.name])
 		if !ok {
 			return fmt.Errorf("table %s has no column %s: rescue into a new table instead", a.target(), old.quoted())
 		}
@@ -62,10 +62,10 @@ func (a *appender) planColumns(ctx context.Context) error {
 		if today.name != old.name {
 			a.note(fmt.Sprintf("column %s has been renamed to %s", old.quoted(), today.quoted()))
 		}
-		a.columns = append(a.columns, today)
+		a.targetColumns = append(a.targetColumns, today)
 	}
 	for _, c := range a.today.columns {
-		if a.kinship == unrelated || c.generated || a.followed[c.name] || slices.Contains(a.columns, c) {
+		if a.kinship == unrelatedTable || c.generated || a.historyShowsMigrations[c.name] || slices.Contains(a.targetColumns, c) {
 			continue
 		}
 		if err := a.planAddition(ctx, c); err != nil {
@@ -80,10 +80,10 @@ func (a *appender) noteAdded() {
 	filled := columnsIn(a.transfers())
 	defaulted := slices.DeleteFunc(slices.Clone(a.today.columns), func(c column) bool { return slices.Contains(filled, c) })
 	if len(defaulted) > 0 {
-		a.note("columns that the original did not have get their defaults: " + strings.Join(names(defaulted), ", "))
+		a.note("columns that the original did not have get their defaults: " + strings.Join(quotedNames(defaulted), ", "))
 	}
-	if len(a.added) > 0 {
-		a.note("columns that were added since get the values that the existing rows got: " + strings.Join(names(columnsIn(a.added)), ", "))
+	if len(a.addedValues) > 0 {
+		a.note("columns that were added since get the values that the existing rows got: " + strings.Join(quotedNames(columnsIn(a.addedValues)), ", "))
 	}
 }
 
@@ -91,19 +91,19 @@ func (a *appender) noteAdded() {
 // history's migrations. They do not apply to columns that it lacks, nor to old values while it has files that a
 // migration has replaced.
 func (a *appender) applyMigrations(ctx context.Context) error {
-	mappings, later, err := a.readMappings(ctx, a.basis)
+	mappings, later, err := a.readMappings(ctx, a.migratedOID)
 	if err != nil {
 		return err
 	}
-	seen := later.files[a.today.file]        // the target has the file that it has at the end of the history
+	seen := later.filesAtEnd[a.today.file]   // the target has the file that it has at the end of the history
 	unchanged := a.today.file == a.past.file // it still has the source's file
-	a.unseenRewrite = !seen && !unchanged
-	a.described = seen && later.complete
-	a.followed = map[string]bool{}
+	a.rewrittenOutsideHistory = !seen && !unchanged
+	a.historyShowsAllWrites = seen && later.complete
+	a.historyShowsMigrations = map[string]bool{}
 	for _, m := range mappings {
-		a.followed[m.Today] = a.described
-		if a.kinship == successor && seen && !m.AddedSince() { // only the history knows of renames in two tables
-			a.renamed[m.Old] = m.Today
+		a.historyShowsMigrations[m.Today] = a.historyShowsAllWrites
+		if a.kinship == replacesDropped && seen && !m.AddedSince() { // only the history knows of renames in two tables
+			a.nameToday[m.Old] = m.Today
 		}
 	}
 	for _, m := range mappings {
@@ -111,12 +111,12 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 			a.applyAddition(m)
 			continue
 		}
-		today, ok := a.today.column(a.renamed[m.Old])
+		today, ok := a.today.column(a.nameToday[m.Old])
 		if !ok || (unchanged && !seen) {
 			continue
 		}
 		for _, doubt := range m.Doubts {
-			a.misfits = append(a.misfits, misfit{doubt.Condition(today.quoted()), doubt.Reason})
+			a.unconvertible = append(a.unconvertible, misfit{doubt.Condition(today.quoted()), doubt.Reason})
 		}
 	}
 	return nil
@@ -130,9 +130,9 @@ func (a *appender) applyAddition(m conversion.Mapping) {
 	if !ok || a.oldNames([]string{m.Today}) != nil {
 		return
 	}
-	a.followed[today.name] = !a.unseenRewrite // which may have converted the value
+	a.historyShowsMigrations[today.name] = !a.rewrittenOutsideHistory // which may have converted the value
 	for _, doubt := range m.Doubts {
-		a.misfits = append(a.misfits, misfit{"true", doubt.Reason})
+		a.unconvertible = append(a.unconvertible, misfit{"true", doubt.Reason})
 	}
 	if !m.Initial.Known {
 		return
@@ -141,19 +141,19 @@ func (a *appender) applyAddition(m conversion.Mapping) {
 	if m.Initial.Value != nil {
 		value = session.Literal(string(m.Initial.Value))
 	}
-	a.added = append(a.added, transfer{today, value})
+	a.addedValues = append(a.addedValues, transfer{today, value})
 }
 
 // transfers returns the source's columns, and then the added ones.
 func (a *appender) transfers() (list []transfer) {
 	for i, old := range a.table.columns {
-		list = append(list, transfer{a.columns[i], old.quoted()})
+		list = append(list, transfer{a.targetColumns[i], old.quoted()})
 	}
-	return append(list, a.added...)
+	return append(list, a.addedValues...)
 }
 
-// written returns the transfers to the columns that the target does not generate itself.
-func (a *appender) written() []transfer {
+// writtenTransfers returns the transfers to the columns that the target does not generate itself.
+func (a *appender) writtenTransfers() []transfer {
 	return slices.DeleteFunc(a.transfers(), func(t transfer) bool { return t.generated })
 }
 
@@ -167,7 +167,7 @@ func columnsIn(transfers []transfer) (list []column) {
 // retyped returns the indexes of the source's columns that have another type in the target.
 func (a *appender) retyped() (list []int) {
 	for i, old := range a.table.columns {
-		if old.typ != a.columns[i].typ {
+		if old.typ != a.targetColumns[i].typ {
 			list = append(list, i)
 		}
 	}
@@ -180,7 +180,7 @@ func (a *appender) copyInto(ctx context.Context, table string, transfers []trans
 	for _, t := range transfers {
 		values = append(values, t.value)
 	}
-	return a.copyQuery(ctx, table, columnsIn(transfers), "SELECT "+strings.Join(values, ", ")+" FROM "+a.table.rows())
+	return a.copyQuery(ctx, table, columnsIn(transfers), "SELECT "+strings.Join(values, ", ")+" FROM "+a.table.fromItem())
 }
 
 // stage copies all rows into a temporary table with the target's column names and types, and returns their number.
@@ -192,7 +192,7 @@ func (a *appender) stage(ctx context.Context) (int64, error) {
 	for _, i := range a.retyped() {
 		transfers[i].typ = "text"
 	}
-	if a.kinship.traced() {
+	if a.kinship.followedByHistory() {
 		transfers = append(transfers, placeInSource...)
 	}
 	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s) ON COMMIT DROP", staged, definitions(columnsIn(transfers)))
@@ -204,7 +204,7 @@ func (a *appender) stage(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	for _, i := range a.retyped() {
-		if err := a.cast(ctx, a.table.columns[i], a.columns[i]); err != nil {
+		if err := a.cast(ctx, a.table.columns[i], a.targetColumns[i]); err != nil {
 			return 0, err
 		}
 	}
@@ -219,7 +219,7 @@ func (a *appender) cast(ctx context.Context, old, today column) error {
 	}
 	name := today.quoted()
 	text := name
-	if old.builtin { // print it again, under this session's time zone
+	if old.builtinType { // print it again, under this session's time zone
 		text = fmt.Sprintf("CASE WHEN %s IS NOT NULL THEN pg_catalog.concat(%[1]s::%s) END", name, old.typ)
 	}
 	problem := fmt.Sprintf("column %s was of type %s and is of type %s now, which does not hold its values unchanged: rescue into a new table instead", name, old.typ, today.typ)
@@ -230,18 +230,18 @@ func (a *appender) cast(ctx context.Context, old, today column) error {
 	if unfit {
 		return errors.New(problem)
 	}
-	_, err = a.count(ctx, fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s(%s)::%[3]s", staged, name, today.typ, function, text))
+	_, err = a.execCount(ctx, fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s(%s)::%[3]s", staged, name, today.typ, function, text))
 	return err
 }
 
-// removeMisfits deletes the staged rows that cannot be converted. They are conflicts.
-func (a *appender) removeMisfits(ctx context.Context) error {
-	for _, m := range a.misfits {
-		rows, err := a.count(ctx, "DELETE FROM "+staged+" WHERE "+m.condition)
+// removeUnconvertible deletes the staged rows that cannot be converted. They are conflicts.
+func (a *appender) removeUnconvertible(ctx context.Context) error {
+	for _, m := range a.unconvertible {
+		rows, err := a.execCount(ctx, "DELETE FROM "+staged+" WHERE "+m.condition)
 		if err != nil {
 			return err
 		}
-		if err := a.conflict(rows, "cannot be converted for "+a.target()+": "+m.reason); err != nil {
+		if err := a.failOrSkip(rows, "cannot be converted for "+a.target()+": "+m.reason); err != nil {
 			return err
 		}
 	}

@@ -54,7 +54,7 @@ func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (e
 	} else if err := c.chooseName(ctx); err != nil {
 		return err
 	}
-	if len(t.children) > 0 {
+	if len(t.inheritanceChildren) > 0 {
 		return fmt.Errorf("no key identifies the rows of %s.%s and of the tables that inherit from it: rescue them into new tables and merge manually", t.schema, t.name)
 	}
 	// These lists of the report describe the whole table. addColumn adds what concerns the rescued columns.
@@ -99,14 +99,14 @@ func (c *columnRestorer) addColumn(ctx context.Context, typed string) error {
 		return &absentError{"column " + typed + " of table " + c.Table}
 	}
 	found := t.columns[slices.IndexFunc(t.columns, func(k column) bool { return k.name == rows[0][0] })]
-	if !found.builtin {
+	if !found.builtinType {
 		t.needs = append(t.needs, "type "+found.typ)
 	}
 	found.typ += rows[0][2]
 	if !slices.Contains(c.dropped, found) {
 		c.dropped = append(c.dropped, found)
 	}
-	lacks, err := firsts(session.Query(ctx, c.source.conn, columnLacksQuery, t.oid, rows[0][1]))
+	lacks, err := firstColumn(session.Query(ctx, c.source.conn, columnLacksQuery, t.oid, rows[0][1]))
 	t.lacks = append(t.lacks, lacks...)
 	return err
 }
@@ -133,7 +133,7 @@ var evidenceColumns = []column{
 
 // stage copies the keys, the rescued values and the evidence.
 func (c *columnRestorer) stage(ctx context.Context) error {
-	holders, later, err := c.findHolders(ctx, keyQuestion{table: c.table.oid, key: rawNames(c.key), keep: disturbed})
+	holders, later, err := c.traceKeys(ctx, keyQuestion{table: c.table.oid, key: rawNames(c.key), keep: everLostKey})
 	if err != nil {
 		return err
 	}
@@ -154,7 +154,7 @@ func (c *columnRestorer) stage(ctx context.Context) error {
 	}
 	query := fmt.Sprintf("SELECT %s, CASE WHEN %s THEN ARRAY[%s]::pg_catalog.text[] END, %s, %s FROM %s p %s",
 		fields("p", slices.Concat(c.key, c.dropped)), suspect, strings.Join(others, ", "), reference.Unidentified, xmin,
-		c.table.rows(), holders.Join())
+		c.table.fromItem(), holders.Join())
 	copied := slices.Concat(c.key, c.dropped, evidenceColumns)
 	create := fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s,\n    everpage_conflict boolean\n) ON COMMIT DROP", staged, definitions(copied))
 	if err := c.sink.exec(ctx, create); err != nil {
@@ -209,7 +209,7 @@ func (c *columnRestorer) update(ctx context.Context) error {
 	if err := c.checkTypes(ctx, c.target()); err != nil {
 		return err
 	}
-	err := c.onRows(ctx, func() error {
+	err := c.underComparisonSettings(ctx, func() error {
 		if err := c.sink.exec(ctx, c.fillStatement()); err != nil {
 			return err
 		}
@@ -218,7 +218,7 @@ func (c *columnRestorer) update(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return c.advanceSequences(ctx, "SELECT "+strings.Join(names(c.dropped), ", ")+" FROM "+staged)
+	return c.advanceSequences(ctx, "SELECT "+strings.Join(quotedNames(c.dropped), ", ")+" FROM "+staged)
 }
 
 // addStatements lock the target, and add the columns that have no successor.
@@ -275,7 +275,7 @@ func (c *columnRestorer) fillStatement() string {
 		"{fill}", session.Literal(sqlscript.UnderDatabaseSettings(update)+useComparisonSettings),
 		"{skip_conflicts}", strconv.FormatBool(c.SkipConflicts),
 		"{taken}", session.Literal(taken),
-		"{firing}", firing,
+		"{firing}", firingModes,
 	)
 	return sqlscript.Do(parameters.Replace(fillColumns))
 }
@@ -285,7 +285,7 @@ func (c *columnRestorer) countRows(ctx context.Context) error {
 	const added, deleted = "added since", "deleted since"
 	prefix := session.Literal("(" + strings.Join(rawNames(c.key), ", ") + ")=")
 	unmatched := func(kind, from, other string) string {
-		return fmt.Sprintf(unmatchedQuery, kind, prefix, strings.Join(names(c.key), ", "), from, other, c.sameKey())
+		return fmt.Sprintf(unmatchedQuery, kind, prefix, strings.Join(quotedNames(c.key), ", "), from, other, c.sameKey())
 	}
 	today, past := c.target()+" t", staged+" s"
 	rows, err := c.sink.query(ctx, unmatched(added, today, past)+"\nUNION ALL\n"+unmatched(deleted, past, today))

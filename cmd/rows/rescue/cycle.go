@@ -25,7 +25,7 @@ func groupByForeignKeys(ctx context.Context, from *source, jobs []*job) (groups 
 	}
 	ancestors := map[*job][]string{} // including the table itself
 	for _, j := range jobs {
-		ancestors[j], err = firsts(session.Query(ctx, from.conn, `WITH RECURSIVE up (id) AS (SELECT $1::oid
+		ancestors[j], err = firstColumn(session.Query(ctx, from.conn, `WITH RECURSIVE up (id) AS (SELECT $1::oid
 			UNION SELECT confrelid FROM up JOIN pg_constraint ON conrelid = id WHERE confrelid = ANY ($2::oid[])) TABLE up`, j.table.oid, "{"+strings.Join(oids, ",")+"}"))
 		if err != nil {
 			return nil, err
@@ -69,13 +69,13 @@ func (d *database) appendTogether(ctx context.Context, group []*job) error {
 		j.batch[first], j.batch[first+i] = j, group[0]
 
 		// With a waiting table, run inserts nothing, and leaves the missing rows there.
-		a := &appender{job: j, conn: d.to, waiting: fmt.Sprint("everpage_waiting_", i)}
+		a := &appender{job: j, conn: d.to, waitingTable: fmt.Sprint("everpage_waiting_", i)}
 		if err := j.load(ctx, func() error { return a.run(ctx) }); err != nil {
 			return err
 		}
 		appenders = append(appenders, a)
 		// Publications are muted for the whole statement.
-		if !slices.Equal(a.muted, appenders[0].muted) {
+		if !slices.Equal(a.mutedPublications, appenders[0].mutedPublications) {
 			return fmt.Errorf("tables %s and %s refer to each other, and subscribers have kept the rows of only one: drop a foreign key for the rescue",
 				group[0].target(), j.target())
 		}
@@ -84,9 +84,9 @@ func (d *database) appendTogether(ctx context.Context, group []*job) error {
 	insert := func() error { return insertTogether(ctx, appenders) }
 	for _, a := range appenders {
 		inner := insert
-		insert = func() error { return a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, inner) }
+		insert = func() error { return a.withDisabled(ctx, triggersQuery+" UNION ALL "+rulesQuery, inner) }
 	}
-	return appenders[0].muting(ctx, insert)
+	return appenders[0].withPublicationsMuted(ctx, insert)
 }
 
 // insertTogether inserts the waiting rows of all tables in one statement, which returns a count for each:
@@ -95,13 +95,13 @@ func (d *database) appendTogether(ctx context.Context, group []*job) error {
 func insertTogether(ctx context.Context, appenders []*appender) error {
 	var inserts, counts, targets []string
 	for i, a := range appenders {
-		inserts = append(inserts, fmt.Sprintf("i%d AS (%s RETURNING 1)", i, a.insertFrom("pg_temp."+a.waiting)))
+		inserts = append(inserts, fmt.Sprintf("i%d AS (%s RETURNING 1)", i, a.insertFrom("pg_temp."+a.waitingTable)))
 		counts = append(counts, fmt.Sprintf("(SELECT pg_catalog.count(*) FROM i%d)", i))
 		targets = append(targets, a.target())
 	}
 	first := appenders[0]
 	var rows [][]string
-	err := under(ctx, first.sink, sqlscript.UseDatabaseSettings, func() (err error) {
+	err := underSettings(ctx, first.sink, sqlscript.UseDatabaseSettings, func() (err error) {
 		rows, err = first.sink.query(ctx, "WITH "+strings.Join(inserts, ", ")+" SELECT "+strings.Join(counts, ", "))
 		return err
 	})
@@ -112,7 +112,7 @@ func insertTogether(ctx context.Context, appenders []*appender) error {
 		if a.result.Rows, err = strconv.ParseInt(rows[0][i], 10, 64); err != nil {
 			return err
 		}
-		if err := a.finish(ctx, "pg_temp."+a.waiting); err != nil {
+		if err := a.finish(ctx, "pg_temp."+a.waitingTable); err != nil {
 			return err
 		}
 	}

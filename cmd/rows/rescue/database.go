@@ -54,7 +54,7 @@ func (d *database) fill(ctx context.Context, j *job) (err error) {
 	}
 	// The default name is NAME_rescued. A long NAME is shortened, so two tables may have the same default.
 	switch state := sqlscript.State(err); {
-	case state == duplicateTable && j.defaultName && j.As != j.table.name+suffix: // it may be the rescue of another table
+	case state == duplicateTable && j.defaultName && j.As != j.table.name+rescuedSuffix: // it may be the rescue of another table
 		return fmt.Errorf("%w: choose another name with --as", err)
 	case state == duplicateTable:
 		return fmt.Errorf("%w: choose another name with --as, or add the missing rows to that table with --append", err)

@@ -235,7 +235,7 @@ func (r *restorer) fill(ctx context.Context, m *member) error {
 	}
 	j := &job{Request: Request{As: m.name, SkipConflicts: r.SkipConflicts}, source: r.source, table: m.table, sink: r.sink}
 	// If the query cannot be planned under pg_catalog alone, the table's functions need the database's search path.
-	m.userPath = session.Exec(ctx, r.source.conn, "EXPLAIN "+m.query(m.columns)) != nil
+	m.needsUserPath = session.Exec(ctx, r.source.conn, "EXPLAIN "+m.query(m.columns)) != nil
 	if err := j.refuseMisread(ctx, m.quoted(), m.columns, m.columns); err != nil {
 		return err
 	}

@@ -55,11 +55,11 @@ const inIndexKey = `attrelid = indrelid AND attnum > 0 AND (
 
 // digest hashes the rescued columns of row r, other than generated ones.
 func (a *appender) digest() string {
-	return rowDigest("r", slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return c.generated }))
+	return rowDigest("r", slices.DeleteFunc(slices.Clone(a.targetColumns), func(c column) bool { return c.generated }))
 }
 
 // deletePresent deletes the staged rows that the target has, each as often as the target has it, and records them in
-// presentTraits. It takes the target's rows, and the digests of row r and of its traits.
+// presentNonKeyDigests. It takes the target's rows, and the digests of row r and of its traits.
 const deletePresent = `
 	WITH rescued (id, digest) AS (SELECT ctid, %[2]s FROM ` + staged + ` r),
 	     numbered AS (SELECT *, pg_catalog.row_number() OVER (PARTITION BY digest) AS nth FROM rescued),
@@ -68,16 +68,16 @@ const deletePresent = `
 	         DELETE FROM ` + staged + ` r
 	         WHERE ctid IN (SELECT id FROM numbered JOIN existing USING (digest) WHERE nth <= copies)
 	         RETURNING %[3]s)
-	INSERT INTO ` + presentTraits + ` TABLE present`
+	INSERT INTO ` + presentNonKeyDigests + ` TABLE present`
 
 // removePresent deletes the staged rows that are present. It fails if no index would recognize one of the others.
 func (a *appender) removePresent(ctx context.Context) (err error) {
-	a.result.Present, err = a.count(ctx, fmt.Sprintf(deletePresent, a.today.rows(), a.digest(), rowDigest("r", a.traits())))
+	a.result.Present, err = a.execCount(ctx, fmt.Sprintf(deletePresent, a.today.fromItem(), a.digest(), rowDigest("r", a.nonKeyColumns())))
 	if err != nil || a.AllowDuplicates {
 		return err
 	}
-	// a.keys has the conditions from keysQuery.
-	unidentified, err := a.exists(ctx, staged+" WHERE NOT (("+strings.Join(a.keys, ") OR (")+"))")
+	// a.uniqueIndexConditions has the conditions from keysQuery.
+	unidentified, err := a.exists(ctx, staged+" WHERE NOT (("+strings.Join(a.uniqueIndexConditions, ") OR (")+"))")
 	if unidentified {
 		return fmt.Errorf("the unique indexes of %s are partial, or the rescued rows have NULL in them, so rows that were updated since would be duplicated: %s", a.target(), duplicatesAdvice)
 	}
@@ -91,7 +91,7 @@ var placeInSource = []transfer{
 }
 
 // guardsSurvivors reports whether the target may have survivors, and must not get them twice.
-func (a *appender) guardsSurvivors() bool { return a.kinship.traced() && !a.AllowDuplicates }
+func (a *appender) guardsSurvivors() bool { return a.kinship.followedByHistory() && !a.AllowDuplicates }
 
 // isPartition reports whether the target is one. Its survivors may then be in its siblings.
 func (a *appender) isPartition() bool { return a.today.root != a.today.oid }
@@ -109,11 +109,11 @@ func (a *appender) removeSurvivors(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	rows, err := a.count(ctx, fmt.Sprintf("DELETE FROM %s WHERE (everpage_leaf, everpage_tid) IN (SELECT leaf, tid FROM %s)", staged, survivors.FromItem()))
+	rows, err := a.execCount(ctx, fmt.Sprintf("DELETE FROM %s WHERE (everpage_leaf, everpage_tid) IN (SELECT leaf, tid FROM %s)", staged, survivors.FromItem()))
 	if err != nil {
 		return err
 	}
-	return a.conflict(rows, "may live on in "+a.target()+" under other keys, or in other partitions")
+	return a.failOrSkip(rows, "may live on in "+a.target()+" under other keys, or in other partitions")
 }
 
 // mayHaveSurvivors reports whether any row of today may be a survivor. Even one that counts as present may be: if
@@ -135,7 +135,7 @@ func (a *appender) mayHaveSurvivors(ctx context.Context) (bool, error) {
 	if err != nil || rekeyed.Len() == 0 {
 		return false, err
 	}
-	displaced, _, err := a.followRows(ctx, disturbed)
+	displaced, _, err := a.followRows(ctx, everLostKey)
 	if err != nil {
 		return false, err
 	}
@@ -145,26 +145,26 @@ func (a *appender) mayHaveSurvivors(ctx context.Context) (bool, error) {
 
 // hasOtherRows reports whether the target has more than the present rows.
 func (a *appender) hasOtherRows(ctx context.Context) (bool, error) {
-	return a.exists(ctx, fmt.Sprintf("%s OFFSET %d", a.today.rows(), a.result.Present))
+	return a.exists(ctx, fmt.Sprintf("%s OFFSET %d", a.today.fromItem(), a.result.Present))
 }
 
-// followRows is findHolders for all rescued rows, and the key that they had in the source.
+// followRows is traceKeys for all rescued rows, and the key that they had in the source.
 func (a *appender) followRows(ctx context.Context, keep func(rowtrace.Holder) bool) (*reference.Holders, reach, error) {
 	const excludedColumns = ""
-	key, err := firsts(session.Query(ctx, a.source.conn, fmt.Sprintf(keyQuery, excludedColumns), a.table.oid))
+	key, err := firstColumn(session.Query(ctx, a.source.conn, fmt.Sprintf(keyQuery, excludedColumns), a.table.oid))
 	if err != nil {
 		return nil, reach{}, err
 	}
-	return a.findHolders(ctx, keyQuestion{table: a.table.oid, key: key, keep: keep})
+	return a.traceKeys(ctx, keyQuestion{table: a.table.oid, key: key, keep: keep})
 }
 
 // followRekeyed lists the rows that got another key: the one that the source had, or one that the target has.
 func (a *appender) followRekeyed(ctx context.Context) (*reference.Holders, reach, error) {
-	unique, err := firsts(session.Query(ctx, a.conn, uniqueColumnsQuery, a.today.oid))
+	unique, err := firstColumn(session.Query(ctx, a.conn, uniqueColumnsQuery, a.today.oid))
 	if err != nil {
 		return nil, reach{}, err
 	}
-	isUnique := func(i int) bool { return slices.Contains(unique, a.columns[i].name) }
+	isUnique := func(i int) bool { return slices.Contains(unique, a.targetColumns[i].name) }
 	// h.Changed has the indexes of the columns that were updated since.
 	survives := func(h rowtrace.Holder) bool {
 		return h.Outcome == rowtrace.KeyChanged || slices.ContainsFunc(h.Changed, isUnique)
@@ -194,9 +194,9 @@ func (a *appender) checkChildren(ctx context.Context) error {
 	if a.AllowDuplicates {
 		return nil
 	}
-	for _, child := range a.today.children {
+	for _, child := range a.today.inheritanceChildren {
 		suspects := "ONLY " + child
-		if slices.Contains(a.table.children, child) { // it had rows of its own already
+		if slices.Contains(a.table.inheritanceChildren, child) { // it had rows of its own already
 			suspects += fmt.Sprintf(" r WHERE %[1]s IN (SELECT %[1]s FROM %s r)", a.digest(), staged)
 		}
 		found, err := a.exists(ctx, suspects)

@@ -36,7 +36,7 @@ func (s *source) checkStored(ctx context.Context, t *table) error {
 			for _, query := range []string{"EXPLAIN (COSTS OFF) SELECT FROM ", "SELECT pg_catalog.count(*) FROM "} {
 				var results [2][]string
 				for i, from := range []string{"ONLY " + leaf[0], leaf[0]} {
-					if results[i], err = firsts(session.Query(ctx, s.conn, query+from)); err != nil {
+					if results[i], err = firstColumn(session.Query(ctx, s.conn, query+from)); err != nil {
 						return err
 					}
 				}

@@ -56,9 +56,9 @@ type reach struct {
 	end      pageapi.Position
 	undos    *undomark.Marks // the undos that committed between the recovery target and end
 	complete bool            // it has all that the primary has committed
-	// files are the database's file numbers at the end. A table of the destination that has another one was created,
+	// filesAtEnd are the database's file numbers at the end. A table of the destination that has another one was created,
 	// truncated or rewritten where the history did not see it.
-	files map[string]bool
+	filesAtEnd map[string]bool
 }
 
 // consult finds the end of the later history, and calls read to read it. A node's error that a retry would meet again,
@@ -90,9 +90,9 @@ func (j *job) findEnd(ctx context.Context) (reach, error) {
 		j.note(fmt.Sprintf("a key that another row has taken after %s cannot be told from an update: %s", end.LSN, end.Stale))
 	}
 	later := reach{
-		end:      pageapi.Position{Branch: h.target.Branch, LSN: max(end.LSN, h.target.LSN)},
-		complete: upToDate,
-		files:    map[string]bool{},
+		end:        pageapi.Position{Branch: h.target.Branch, LSN: max(end.LSN, h.target.LSN)},
+		complete:   upToDate,
+		filesAtEnd: map[string]bool{},
 	}
 	moment, err := pageread.Open(ctx, h.Pages, later.end.Branch, later.end.LSN)
 	if err != nil {
@@ -103,7 +103,7 @@ func (j *job) findEnd(ctx context.Context) (reach, error) {
 		return reach{}, err
 	}
 	for _, r := range catalog.Relations {
-		later.files[fmt.Sprint(r.File.Rel)] = true
+		later.filesAtEnd[fmt.Sprint(r.File.Rel)] = true
 	}
 	later.undos, err = undomark.Read(ctx, h.Pages, later.end, h.target.LSN)
 	return later, err
@@ -135,12 +135,12 @@ type keyQuestion struct {
 	keep  func(rowtrace.Holder) bool // chooses among the rows that were written since
 }
 
-// disturbed keeps the rows that have been without their keys at some time.
-func disturbed(h rowtrace.Holder) bool { return h.Outcome != rowtrace.KeyKept }
+// everLostKey keeps the rows that have been without their keys at some time.
+func everLostKey(h rowtrace.Holder) bool { return h.Outcome != rowtrace.KeyKept }
 
-// findHolders returns the rows that q.keep chooses, each with what has become of its key. The caller joins that list to
+// traceKeys returns the rows that q.keep chooses, each with what has become of its key. The caller joins that list to
 // the table by TID; a row that is not listed counts as having kept its key. It runs in a transaction of the source.
-func (j *job) findHolders(ctx context.Context, q keyQuestion) (*reference.Holders, reach, error) {
+func (j *job) traceKeys(ctx context.Context, q keyQuestion) (*reference.Holders, reach, error) {
 	h := j.history
 	table, err := j.source.keyedTable(ctx, h.database, q)
 	if err != nil {

@@ -43,7 +43,7 @@ func (j *job) copyLargeObjects(ctx context.Context) error {
 		}
 		selects = append(selects, fmt.Sprintf("SELECT %s FROM %s", value, rowsOf(j.table.quoted(), j.table.partitioned)))
 	}
-	err = j.source.reading(ctx, j.table, func() error {
+	err = j.source.underPathOf(ctx, j.table, func() error {
 		return session.Exec(ctx, j.source.conn, "CREATE TEMPORARY TABLE "+referenced+" AS "+strings.Join(selects, " UNION ALL "))
 	})
 	if err != nil {

@@ -19,17 +19,17 @@ import (
 //
 // A row that got both another key and other traits cannot be told from a deleted one and a new one. The user is told so.
 
-// presentTraits is a temporary table with a digest of the traits of each unchanged row. removePresent fills it.
-const presentTraits = "pg_temp.everpage_present"
+// presentNonKeyDigests is a temporary table with a digest of the traits of each unchanged row. removePresent fills it.
+const presentNonKeyDigests = "pg_temp.everpage_present"
 
-// traits returns the columns that have them.
-func (a *appender) traits() []column {
-	return slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return c.generated || slices.Contains(a.key, c) })
+// nonKeyColumns returns the columns that have them.
+func (a *appender) nonKeyColumns() []column {
+	return slices.DeleteFunc(slices.Clone(a.targetColumns), func(c column) bool { return c.generated || slices.Contains(a.key, c) })
 }
 
 // removeLookalikes deletes the staged rows that are lookalikes. It follows removeSurvivors.
 func (a *appender) removeLookalikes(ctx context.Context) error {
-	if a.kinship == unrelated || a.TrustKeys || a.AllowDuplicates || a.allPresent() {
+	if a.kinship == unrelatedTable || a.TrustKeys || a.AllowDuplicates || a.allPresent() {
 		return nil
 	}
 	// The traits of unchanged rows make no lookalike, so there must be other rows.
@@ -37,19 +37,19 @@ func (a *appender) removeLookalikes(ctx context.Context) error {
 	if err != nil || !hasOthers {
 		return err
 	}
-	if !a.described {
+	if !a.historyShowsAllWrites {
 		a.note("the history does not show all writes to " + a.target() + ": a row that got another key counts as deleted, unless its other values identify it")
 	}
-	traits := a.traits()
+	traits := a.nonKeyColumns()
 	if len(traits) == 0 {
 		return nil
 	}
 	lookalikes := fmt.Sprintf("%s s WHERE %s IN (SELECT %s FROM %s t EXCEPT TABLE %s) AND %s",
-		staged, rowDigest("s", traits), rowDigest("t", traits), a.today.rows(), presentTraits, a.isMissing())
+		staged, rowDigest("s", traits), rowDigest("t", traits), a.today.fromItem(), presentNonKeyDigests, a.isMissing())
 	// The history follows the rows into this target, so it can clear the deleted ones. It is read only if there are
 	// lookalikes.
-	if a.kinship.traced() {
-		found, err := a.count(ctx, "SELECT FROM "+lookalikes+" HAVING pg_catalog.count(*) > 0")
+	if a.kinship.followedByHistory() {
+		found, err := a.execCount(ctx, "SELECT FROM "+lookalikes+" HAVING pg_catalog.count(*) > 0")
 		if err != nil || found == 0 {
 			return err
 		}
@@ -59,11 +59,11 @@ func (a *appender) removeLookalikes(ctx context.Context) error {
 		}
 		lookalikes += " AND NOT EXISTS (SELECT FROM " + deleted.FromItem() + " WHERE holder.leaf = s.everpage_leaf AND holder.tid = s.everpage_tid)"
 	}
-	rows, err := a.count(ctx, "DELETE FROM "+lookalikes)
+	rows, err := a.execCount(ctx, "DELETE FROM "+lookalikes)
 	if err != nil {
 		return err
 	}
-	return a.conflict(rows, "may live on in "+a.target()+", which has their values under other keys (if keys never change, specify --trust-keys)")
+	return a.failOrSkip(rows, "may live on in "+a.target()+", which has their values under other keys (if keys never change, specify --trust-keys)")
 }
 
 // wasDeleted keeps the rows that the history shows leaving their table.

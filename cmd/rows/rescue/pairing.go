@@ -19,24 +19,24 @@ import (
 type kinship int
 
 const (
-	unrelated kinship = iota // another table, such as an archive; only the names of the columns connect the two
-	original                 // the table itself or a member of its partition tree, also in a clone or branch
-	successor                // it has the table's name in the same database, and the table is gone
-	namesake                 // likewise, but the table lives on under another name
-	standIn                  // any other that has its name, as on another cluster, or any table where none has that name
+	unrelatedTable  kinship = iota // another table, such as an archive; only the names of the columns connect the two
+	originalTable                  // the table itself or a member of its partition tree, also in a clone or branch
+	replacesDropped                // it has the table's name in the same database, and the table is gone
+	replacesRenamed                // likewise, but the table lives on under another name
+	standIn                        // any other that has its name, as on another cluster, or any table where none has that name
 )
 
 // columnFate is what the catalogs show of an old column's way into today's table.
 type columnFate int
 
 const (
-	copied  columnFate = iota // today's column is another one, or belongs to another table
-	altered                   // it is the same column, and DDL has touched it
-	untouched
+	columnCopied  columnFate = iota // today's column is another one, or belongs to another table
+	columnAltered                   // it is the same column, and DDL has touched it
+	columnUntouched
 )
 
-// traced reports whether the history follows the rows and columns of the one table into the other.
-func (k kinship) traced() bool { return k == original || k == successor }
+// followedByHistory reports whether the history follows the rows and columns of the one table into the other.
+func (k kinship) followedByHistory() bool { return k == originalTable || k == replacesDropped }
 
 // storedTable is a table of either server, with its place there.
 type storedTable struct {
@@ -83,11 +83,11 @@ func (a *appender) findOrigin(ctx context.Context) (origin, error) {
 	if rows[0][0] != "t" {
 		return origin{sameCluster: sameOID, sameDatabase: sameOID}, nil
 	}
-	past, err := firsts(session.Query(ctx, a.source.conn, systemQuery))
+	past, err := firstColumn(session.Query(ctx, a.source.conn, systemQuery))
 	if err != nil {
 		return origin{}, err
 	}
-	today, err := firsts(session.Query(ctx, a.conn, systemQuery))
+	today, err := firstColumn(session.Query(ctx, a.conn, systemQuery))
 	if err != nil {
 		return origin{}, err
 	}
@@ -99,11 +99,11 @@ func (a *appender) findOrigin(ctx context.Context) (origin, error) {
 type pairing struct {
 	past, today *storedTable
 	kinship     kinship
-	// basis is the OID of the source's table whose migrations apply. Between two members of a partition tree it is their
-	// root: they number their columns differently, but always have the root's names.
-	basis   string
-	renamed map[string]string     // today's name for each old one that has a counterpart
-	fates   map[string]columnFate // by the old name
+	// migratedOID is the OID of the source's table whose migrations apply. Between two members of a partition tree it is
+	// their root: they number their columns differently, but always have the root's names.
+	migratedOID string
+	nameToday   map[string]string     // today's name for each old one that has a counterpart
+	fates       map[string]columnFate // by the old name
 }
 
 // pair relates a table or view of the source to a table of the destination. It first decides their kinship, and then
@@ -114,37 +114,37 @@ func (a *appender) pair(ctx context.Context, source *table, today *storedTable) 
 	if err != nil {
 		return nil, err
 	}
-	p := &pairing{past: past, today: today, basis: source.oid}
+	p := &pairing{past: past, today: today, migratedOID: source.oid}
 	if past == nil { // a view
 		p.past = &storedTable{table: *source}
 	} else if p.kinship, err = a.findKinship(ctx, past, today); err != nil {
 		return nil, err
 	}
 	old, current := p.past.columns, today.columns
-	if p.kinship == original && past.oid != today.oid {
-		p.basis = past.root
-		if old, err = columnsOf(ctx, a.source.conn, p.basis); err != nil {
+	if p.kinship == originalTable && past.oid != today.oid {
+		p.migratedOID = past.root
+		if old, err = columnsOf(ctx, a.source.conn, p.migratedOID); err != nil {
 			return nil, err
 		}
-		if current, err = columnsOf(ctx, a.conn, p.basis); err != nil {
+		if current, err = columnsOf(ctx, a.conn, p.migratedOID); err != nil {
 			return nil, err
 		}
 	}
-	p.renamed = map[string]string{}
+	p.nameToday = map[string]string{}
 	p.fates = map[string]columnFate{}
-	for i, match := range conversion.Match(numbered(old), numbered(current), p.kinship == original) {
+	for i, match := range conversion.Match(numbered(old), numbered(current), p.kinship == originalTable) {
 		if match == conversion.NoMatch {
 			continue
 		}
 		was, now := old[match], current[i]
-		p.renamed[was.name] = now.name
+		p.nameToday[was.name] = now.name
 		switch {
-		case p.kinship != original || was.number != now.number:
-			p.fates[was.name] = copied
-		case was.version != now.version:
-			p.fates[was.name] = altered
+		case p.kinship != originalTable || was.number != now.number:
+			p.fates[was.name] = columnCopied
+		case was.catalogXmin != now.catalogXmin:
+			p.fates[was.name] = columnAltered
 		default:
-			p.fates[was.name] = untouched
+			p.fates[was.name] = columnUntouched
 		}
 	}
 	return p, nil
@@ -153,12 +153,12 @@ func (a *appender) pair(ctx context.Context, source *table, today *storedTable) 
 // findKinship tells what a table of the destination is to one of the source.
 func (a *appender) findKinship(ctx context.Context, past, today *storedTable) (kinship, error) {
 	if a.origin.sameCluster && (past.oid == today.oid || past.root == today.root) {
-		return original, nil
+		return originalTable, nil
 	}
 	if past.quoted() != today.quoted() {
 		named, err := session.Query(ctx, a.conn, targetQuery, past.schema, past.name)
 		if err != nil || len(named) > 0 {
-			return unrelated, err
+			return unrelatedTable, err
 		}
 		return standIn, nil
 	}
@@ -167,9 +167,9 @@ func (a *appender) findKinship(ctx context.Context, past, today *storedTable) (k
 	}
 	remaining, err := tableOf(ctx, a.conn, past.oid)
 	if err != nil || remaining != nil {
-		return namesake, err
+		return replacesRenamed, err
 	}
-	return successor, nil
+	return replacesDropped, nil
 }
 
 func numbered(columns []column) (list []conversion.Column) {
@@ -179,10 +179,10 @@ func numbered(columns []column) (list []conversion.Column) {
 	return list
 }
 
-// common returns the columns that both tables have, as the source and as the destination defines them.
-func (p *pairing) common() (old, today []column) {
+// commonColumns returns the columns that both tables have, as the source and as the destination defines them.
+func (p *pairing) commonColumns() (old, today []column) {
 	for _, c := range p.past.columns {
-		if counterpart, ok := p.today.column(p.renamed[c.name]); ok {
+		if counterpart, ok := p.today.column(p.nameToday[c.name]); ok {
 			old = append(old, c)
 			today = append(today, counterpart)
 		}
@@ -196,17 +196,17 @@ func (p *pairing) pastRows() string {
 	if !p.past.isView() {
 		list = append(list, "tableoid", "ctid")
 	}
-	old, today := p.common()
+	old, today := p.commonColumns()
 	for i := range old {
 		list = append(list, old[i].quoted()+" AS "+today[i].quoted())
 	}
-	return fmt.Sprintf("(SELECT %s FROM %s)", strings.Join(list, ", "), p.past.rows())
+	return fmt.Sprintf("(SELECT %s FROM %s)", strings.Join(list, ", "), p.past.fromItem())
 }
 
 // oldNames translates the names of today's columns. It leaves out those that the source lacks.
 func (p *pairing) oldNames(today []string) (old []string) {
 	for _, c := range p.past.columns {
-		if slices.Contains(today, p.renamed[c.name]) {
+		if slices.Contains(today, p.nameToday[c.name]) {
 			old = append(old, c.name)
 		}
 	}

@@ -18,12 +18,12 @@ import (
 // keys.
 type foreignKey struct {
 	reference.ForeignKey
-	parent   *storedTable
-	suspects string // the temporary table of old parent rows that may have lost their keys
-	job      *job   // that fills the parent in this batch, or nil
+	parent        *storedTable
+	suspectsTable string // the temporary table of old parent rows that may have lost their keys
+	parentJob     *job   // that fills the parent in this batch, or nil
 }
 
-func (k foreignKey) batchFillsParent() bool { return k.job != nil }
+func (k foreignKey) batchFillsParent() bool { return k.parentJob != nil }
 
 // outgoingKeysQuery has a row for each foreign key of table $1 that uses only some columns, whose names it
 // takes. It leaves out the copies that a foreign key has for the partitions of its parent.
@@ -47,7 +47,7 @@ func (a *appender) foreignKeys(ctx context.Context, oid string, columns []column
 	}
 	for _, row := range rows {
 		constraint, parent, readable := row[0], row[1], row[2] == "t"
-		k := foreignKey{suspects: "pg_temp.everpage_parents_" + constraint}
+		k := foreignKey{suspectsTable: "pg_temp.everpage_parents_" + constraint}
 		if k.parent, err = tableOf(ctx, a.conn, parent); err != nil {
 			return nil, err
 		}
@@ -55,7 +55,7 @@ func (a *appender) foreignKeys(ctx context.Context, oid string, columns []column
 			continue
 		}
 		if i := slices.IndexFunc(a.batch, func(j *job) bool { return j.target() == k.parent.quoted() }); i >= 0 {
-			k.job = a.batch[i]
+			k.parentJob = a.batch[i]
 		}
 		needed, err := a.needsCheck(ctx, k, readable)
 		if err != nil {
@@ -76,11 +76,11 @@ func (a *appender) foreignKeys(ctx context.Context, oid string, columns []column
 // needsCheck reports whether a parent can be checked, and may have other rows under old keys. It has none if it is empty,
 // or if the batch has just added all of its old rows.
 func (a *appender) needsCheck(ctx context.Context, k foreignKey, readable bool) (bool, error) {
-	filled := a.follows(k.job)
-	if filled && k.job.result.Skipped+k.job.result.Present == 0 {
+	filled := a.runsAfter(k.parentJob)
+	if filled && k.parentJob.result.Skipped+k.parentJob.result.Present == 0 {
 		return false, nil
 	}
-	if !readable || !a.mayCompare {
+	if !readable || !a.roleMayCompare {
 		a.note("this role cannot check whether the referenced rows of " + k.parent.quoted() + " are still the same")
 		return false, nil
 	}
@@ -88,17 +88,17 @@ func (a *appender) needsCheck(ctx context.Context, k foreignKey, readable bool) 
 	if filled {
 		return true, nil
 	}
-	return a.exists(ctx, k.parent.rows())
+	return a.exists(ctx, k.parent.fromItem())
 }
 
-// follows reports whether another job of the batch has already run.
-func (j *job) follows(other *job) bool {
+// runsAfter reports whether another job of the batch has already run.
+func (j *job) runsAfter(other *job) bool {
 	return other != nil && slices.Index(j.batch, other) < slices.Index(j.batch, j)
 }
 
 // inConflict returns an SQL condition: the child's row s refers to a suspect p that is in conflict.
 func (k foreignKey) inConflict() string {
-	return fmt.Sprintf("EXISTS (SELECT FROM %s p WHERE p.everpage_conflict AND %s)", k.suspects, k.Refers("s", "p"))
+	return fmt.Sprintf("EXISTS (SELECT FROM %s p WHERE p.everpage_conflict AND %s)", k.suspectsTable, k.Refers("s", "p"))
 }
 
 // deleteDependents deletes the staged rows s that meet a condition, with their descendants among the staged rows. Its
@@ -110,10 +110,10 @@ const deleteDependents = `
 	    SELECT s.ctid FROM dependent d JOIN ` + staged + ` p ON p.ctid = d.id JOIN ` + staged + ` s ON %s)
 	DELETE FROM ` + staged + ` WHERE ctid IN (TABLE dependent)`
 
-// removeDependents deletes the staged rows whose parent is in conflict. They are conflicts too.
+// removeRowsOfReplacedParents deletes the staged rows whose parent is in conflict. They are conflicts too.
 //
 // If the target refers to itself, the staged rows that refer to a deleted one are deleted with it.
-func (a *appender) removeDependents(ctx context.Context, keys []foreignKey) error {
+func (a *appender) removeRowsOfReplacedParents(ctx context.Context, keys []foreignKey) error {
 	search := &ancestry{appender: a}
 	selfReference := "false"
 	for _, k := range keys {
@@ -134,12 +134,12 @@ func (a *appender) removeDependents(ctx context.Context, keys []foreignKey) erro
 		if !search.has(k) {
 			continue
 		}
-		rows, err := a.count(ctx, fmt.Sprintf(deleteDependents, k.inConflict(), selfReference))
+		rows, err := a.execCount(ctx, fmt.Sprintf(deleteDependents, k.inConflict(), selfReference))
 		if err != nil {
 			return err
 		}
 		problem := fmt.Sprintf("of %s depend on rows of %s that are different now%s", a.target(), k.parent.quoted(), search.advice)
-		if err := a.conflict(rows, problem); err != nil {
+		if err := a.failOrSkip(rows, problem); err != nil {
 			return err
 		}
 	}

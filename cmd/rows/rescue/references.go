@@ -99,7 +99,7 @@ func (r *restorer) sendReferenced(ctx context.Context, k restoredKey, key, colum
 		return err
 	}
 	j := &job{Request: Request{TrustKeys: r.TrustKeys}, source: r.source, history: r.history}
-	holders, _, err := j.findHolders(ctx, keyQuestion{
+	holders, _, err := j.traceKeys(ctx, keyQuestion{
 		table: k.parentOID,
 		key:   rawNames(key),
 		rows:  k.parents + " p WHERE " + k.referenced(),

@@ -46,7 +46,7 @@ func (a *appender) formerPublications(ctx context.Context) ([]string, error) {
 	}
 	var former []string
 	for _, row := range rows {
-		dropped, err := firsts(session.Query(ctx, a.conn, `SELECT DISTINCT NOT EXISTS (SELECT FROM pg_class WHERE oid = leaf)
+		dropped, err := firstColumn(session.Query(ctx, a.conn, `SELECT DISTINCT NOT EXISTS (SELECT FROM pg_class WHERE oid = leaf)
 			FROM pg_publication p, unnest($3::oid[]) leaf WHERE p.oid = $1::oid AND pubname = $2`, row...))
 		if err != nil {
 			return nil, err
@@ -62,13 +62,13 @@ func (a *appender) formerPublications(ctx context.Context) ([]string, error) {
 	return former, nil
 }
 
-// muting runs fn, which writes the target's rows, so that no subscriber gets them twice.
-func (a *appender) muting(ctx context.Context, fn func() error) error {
-	if a.muted == nil {
+// withPublicationsMuted runs fn, which writes the target's rows, so that no subscriber gets them twice.
+func (a *appender) withPublicationsMuted(ctx context.Context, fn func() error) error {
+	if a.mutedPublications == nil {
 		return fn()
 	}
 	a.note(replication.UnpublishedNote)
-	if err := a.sink.exec(ctx, replication.Mute(a.target(), a.muted)); err != nil {
+	if err := a.sink.exec(ctx, replication.Mute(a.target(), a.mutedPublications)); err != nil {
 		return err
 	}
 	if err := fn(); err != nil {

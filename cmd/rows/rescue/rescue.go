@@ -119,7 +119,7 @@ type job struct {
 
 // load calls copyRows inside a transaction of the source, and then copies the large objects that the rows refer to.
 func (j *job) load(ctx context.Context, copyRows func() error) error {
-	return j.source.recovering(ctx, j.table, func() error {
+	return j.source.inCheckedTransaction(ctx, j.table, func() error {
 		if err := j.source.checkStored(ctx, j.table); err != nil {
 			return err
 		}
@@ -140,18 +140,18 @@ func (j *job) advanceSequences(ctx context.Context, rows string) error {
 
 func (r *Result) advanceSequences(ctx context.Context, to sink, earlier []sequences.State, tables ...sequences.Table) error {
 	advance := func() error { return to.exec(ctx, sequences.Advance(tables, earlier)) }
-	if err := under(ctx, to, useComparisonSettings, advance); err != nil {
+	if err := underSettings(ctx, to, useComparisonSettings, advance); err != nil {
 		return err
 	}
-	notes, err := firsts(to.query(ctx, sequences.Notes))
+	notes, err := firstColumn(to.query(ctx, sequences.Notes))
 	r.Notes = append(r.Notes, notes...)
 	return err
 }
 
-// onRows runs fn, whose statements read rows of the target. The database's search path follows pg_catalog, so they must
-// qualify what has no exact match there.
-func (j *job) onRows(ctx context.Context, fn func() error) error {
-	return under(ctx, j.sink, useComparisonSettings, fn)
+// underComparisonSettings runs fn, whose statements read rows of the target. The database's search path follows
+// pg_catalog, so they must qualify what has no exact match there.
+func (j *job) underComparisonSettings(ctx context.Context, fn func() error) error {
+	return underSettings(ctx, j.sink, useComparisonSettings, fn)
 }
 
 // copyRows copies the given columns of all rows into a table.
@@ -161,9 +161,9 @@ func (j *job) copyRows(ctx context.Context, into string, columns []column) (int6
 
 // copyQuery copies the result of a query on the source into some columns of a table, and returns the number of rows.
 func (j *job) copyQuery(ctx context.Context, into string, columns []column, query string) (rows int64, err error) {
-	err = under(ctx, j.sink, useCopySettings, func() error {
-		return j.source.reading(ctx, j.table, func() (err error) {
-			rows, err = j.sink.copy(ctx, into, names(columns), query)
+	err = underSettings(ctx, j.sink, useCopySettings, func() error {
+		return j.source.underPathOf(ctx, j.table, func() (err error) {
+			rows, err = j.sink.copy(ctx, into, quotedNames(columns), query)
 			return err
 		})
 	})
@@ -200,8 +200,8 @@ END`, session.Literal(j.target()), sqlscript.Literals(j.table.readers), sqlscrip
 }
 
 const (
-	suffix  = "_rescued" // of the default name of the target table
-	maxName = 63         // bytes, at which PostgreSQL truncates an identifier
+	rescuedSuffix = "_rescued" // of the default name of the target table
+	maxName       = 63         // bytes, at which PostgreSQL truncates an identifier
 )
 
 // chooseName sets j.As. The default shortens the table's name where needed, never the suffix.
@@ -211,15 +211,15 @@ func (j *job) chooseName(ctx context.Context) (err error) {
 			return err
 		}
 		switch j.As = strings.TrimPrefix(j.As, j.table.schema+"."); {
-		case j.As == "" || j.As != j.table.name && strings.Contains(j.As, "."):
+		case j.As == "" || (j.As != j.table.name && strings.Contains(j.As, ".")):
 			return fmt.Errorf("--as %s is not a table name in schema %s: the rows go into the schema of the original", given, j.table.schema)
 		case len(j.As) > maxName:
 			return fmt.Errorf("the name %q is longer than %d bytes: choose a shorter one for --as", given, maxName)
 		}
 		return nil
 	}
-	stem, err := j.source.shorten(ctx, j.table.name, maxName-len(suffix))
-	j.As = stem + suffix
+	stem, err := j.source.shorten(ctx, j.table.name, maxName-len(rescuedSuffix))
+	j.As = stem + rescuedSuffix
 	return err
 }
 
@@ -235,8 +235,8 @@ func (j *job) note(text string) {
 // report completes the result.
 func (j *job) report() Result {
 	t, r := j.table, j.result
-	if len(t.children) > 0 {
-		r.Notes = append(r.Notes, "rows of the tables that inherit from it are not included; rescue each of them by name: "+strings.Join(t.children, ", "))
+	if len(t.inheritanceChildren) > 0 {
+		r.Notes = append(r.Notes, "rows of the tables that inherit from it are not included; rescue each of them by name: "+strings.Join(t.inheritanceChildren, ", "))
 	}
 	r.Table, r.As = t.schema+"."+t.name, t.schema+"."+j.As
 	r.Needs, r.Lacks, r.UsedBy = t.needs, t.lacks, t.usedBy

@@ -20,8 +20,8 @@ var (
 	useCopySettings = sqlscript.UseDatabaseOutput + sqlscript.UseOnlyDatabasePath
 )
 
-// under runs fn after the statements that switch the destination's settings, and then returns to the fixed ones.
-func under(ctx context.Context, to sink, settings string, fn func() error) error {
+// underSettings runs fn after the statements that switch the destination's settings, and then returns to the fixed ones.
+func underSettings(ctx context.Context, to sink, settings string, fn func() error) error {
 	if err := to.exec(ctx, settings); err != nil {
 		return err
 	}

@@ -77,25 +77,25 @@ func findDatabase(ctx context.Context, config *pgconn.Config, what string, absen
 
 // table is a table, view or materialized view. It is one of the source, unless a storedTable embeds it.
 type table struct {
-	oid, schema, name string
-	partitioned       bool
-	rowSecurity       bool
-	userPath          bool // it is read under the database's search path, which its functions need
-	columns           []column
-	readers           []string // roles that were granted SELECT
-	children          []string // by inheritance, not partitions
+	oid, schema, name   string
+	partitioned         bool
+	rowSecurity         bool
+	needsUserPath       bool // it is read under the database's search path, which its functions need
+	columns             []column
+	readers             []string // roles that were granted SELECT
+	inheritanceChildren []string // by inheritance, not partitions
 
 	needs, lacks, usedBy []string // see Result
 }
 
 type column struct {
-	name, typ string
-	number    int  // its attnum
-	builtin   bool // every database has its type
-	typeOID   pg.Oid
-	labeled   bool // its type is an enum or a boolean, or a domain over one
-	generated bool
-	version   string // the xmin of its row in pg_attribute, which any DDL on it changes
+	name, typ     string
+	number        int  // its attnum
+	builtinType   bool // every database has its type
+	typeOID       pg.Oid
+	enumOrBoolean bool // its type is an enum or a boolean, or a domain over one
+	generated     bool
+	catalogXmin   string // the xmin of its row in pg_attribute, which any DDL on it changes
 }
 
 // rowsOf is the FROM item for the rows of a table and its partitions, without those of inheritance children.
@@ -108,10 +108,10 @@ func rowsOf(name string, partitioned bool) string {
 
 func (t *table) quoted() string { return pgx.Identifier{t.schema, t.name}.Sanitize() }
 
-func (t *table) rows() string { return rowsOf(t.quoted(), t.partitioned) }
+func (t *table) fromItem() string { return rowsOf(t.quoted(), t.partitioned) }
 
 func (t *table) query(columns []column) string {
-	return fmt.Sprintf("SELECT %s FROM %s", strings.Join(names(columns), ", "), t.rows())
+	return fmt.Sprintf("SELECT %s FROM %s", strings.Join(quotedNames(columns), ", "), t.fromItem())
 }
 
 // column returns the one with a name.
@@ -134,25 +134,25 @@ func (s *source) describe(ctx context.Context, typed string) (*table, error) {
 		return nil, err
 	}
 	for _, c := range t.columns {
-		if !c.builtin {
+		if !c.builtinType {
 			t.needs = append(t.needs, "type "+c.typ)
 		}
 	}
-	queries := map[*[]string]string{&t.lacks: lacksQuery, &t.usedBy: usedByQuery, &t.readers: readersQuery, &t.children: childrenQuery}
+	queries := map[*[]string]string{&t.lacks: lacksQuery, &t.usedBy: usedByQuery, &t.readers: readersQuery, &t.inheritanceChildren: childrenQuery}
 	for list, sql := range queries {
-		if *list, err = firsts(session.Query(ctx, s.conn, sql, t.oid)); err != nil {
+		if *list, err = firstColumn(session.Query(ctx, s.conn, sql, t.oid)); err != nil {
 			return nil, err
 		}
 	}
 	// The planner expands the SQL functions of indexes and partition keys, even for a sequential scan.
 	plan := func() error { return session.Exec(ctx, s.conn, "EXPLAIN "+t.query(t.columns)) }
-	t.userPath = t.userPath || plan() != nil
-	return t, s.recovering(ctx, t, func() error { return s.reading(ctx, t, plan) })
+	t.needsUserPath = t.needsUserPath || plan() != nil
+	return t, s.inCheckedTransaction(ctx, t, func() error { return s.underPathOf(ctx, t, plan) })
 }
 
-// recovering runs fn, which reads t, in a transaction that leaves nothing behind. It fails if fn has touched a table whose
-// rows are not in the history: a view's functions may read tables that its plan does not name.
-func (s *source) recovering(ctx context.Context, t *table, fn func() error) error {
+// inCheckedTransaction runs fn, which reads t, in a transaction that leaves nothing behind. It fails if fn has touched a
+// table whose rows are not in the history: a view's functions may read tables that its plan does not name.
+func (s *source) inCheckedTransaction(ctx context.Context, t *table, fn func() error) error {
 	if err := session.Exec(ctx, s.conn, "BEGIN"); err != nil {
 		return err
 	}
@@ -165,10 +165,10 @@ func (s *source) recovering(ctx context.Context, t *table, fn func() error) erro
 	return session.Exec(ctx, s.conn, "ROLLBACK")
 }
 
-// reading runs fn under the search path that t needs. pg_catalog alone is better where it will do: values of regclass
+// underPathOf runs fn under the search path that t needs. pg_catalog alone is better where it will do: values of regclass
 // and its like are then printed with their schemas.
-func (s *source) reading(ctx context.Context, t *table, fn func() error) error {
-	if !t.userPath {
+func (s *source) underPathOf(ctx context.Context, t *table, fn func() error) error {
+	if !t.needsUserPath {
 		return fn()
 	}
 	return s.underUserPath(ctx, fn)
@@ -216,7 +216,7 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 		return nil, fmt.Errorf("the name %s is ambiguous: qualify it with its schema, such as %s or %s", name, rows[0][5], rows[1][5])
 	}
 	r := rows[0]
-	return &table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t", rowSecurity: r[4] == "t", userPath: r[6] == "t"}, nil
+	return &table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t", rowSecurity: r[4] == "t", needsUserPath: r[6] == "t"}, nil
 }
 
 const columnsQuery = `
@@ -234,7 +234,7 @@ func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, 
 	}
 	columns := make([]column, len(rows))
 	for i, r := range rows {
-		columns[i] = column{name: r[0], typ: r[1], builtin: r[2] == "t", generated: r[3] == "t", version: r[5], labeled: r[7] == "t"}
+		columns[i] = column{name: r[0], typ: r[1], builtinType: r[2] == "t", generated: r[3] == "t", catalogXmin: r[5], enumOrBoolean: r[7] == "t"}
 		if _, err := fmt.Sscan(r[6], &columns[i].typeOID); err != nil {
 			return nil, err
 		}

@@ -14,8 +14,8 @@ import (
 
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
 
-// names returns the quoted names of columns.
-func names(columns []column) []string {
+// quotedNames returns the quoted names of columns.
+func quotedNames(columns []column) []string {
 	list := make([]string, len(columns))
 	for i, c := range columns {
 		list[i] = c.quoted()
@@ -25,7 +25,7 @@ func names(columns []column) []string {
 
 // fields lists some columns of a row, such as p."a", p."b".
 func fields(row string, columns []column) string {
-	return row + "." + strings.Join(names(columns), ", "+row+".")
+	return row + "." + strings.Join(quotedNames(columns), ", "+row+".")
 }
 
 // rowDigest returns an SQL expression that hashes the text of some columns of a row. Rows are compared as text because some
@@ -92,8 +92,8 @@ BEGIN
 END`, session.Literal(table), sqlscript.Literals(was), sqlscript.Literals(types), sqlscript.Literals(generated), session.Literal(advice)))
 }
 
-// firsts returns the first column of a query's rows.
-func firsts(rows [][]string, err error) ([]string, error) {
+// firstColumn returns the first column of a query's rows.
+func firstColumn(rows [][]string, err error) ([]string, error) {
 	list := make([]string, len(rows))
 	for i, r := range rows {
 		list[i] = r[0]

@@ -12,10 +12,10 @@ import (
 
 // This file keeps the target's triggers and rules from firing for rescued rows, which have passed them once already.
 
-// disabling runs fn while the triggers or rules that a query lists are disabled. No other transaction sees them disabled:
-// ALTER TABLE keeps writers out until this one has enabled them again and committed. Setting session_replication_role
-// instead would need a superuser, skip foreign keys, and still fire ALWAYS triggers.
-func (a *appender) disabling(ctx context.Context, query string, fn func() error) error {
+// withDisabled runs fn while the triggers or rules that a query lists are disabled. No other transaction sees them
+// disabled: ALTER TABLE keeps writers out until this one has enabled them again and committed. Setting
+// session_replication_role instead would need a superuser, skip foreign keys, and still fire ALWAYS triggers.
+func (a *appender) withDisabled(ctx context.Context, query string, fn func() error) error {
 	found, err := session.Query(ctx, a.conn, query, a.today.oid)
 	if err != nil {
 		return err
@@ -41,9 +41,9 @@ func (a *appender) disabling(ctx context.Context, query string, fn func() error)
 	return session.Exec(ctx, a.conn, strings.Join(enable, ";"))
 }
 
-// firing is an SQL list of the modes in which triggers and rules fire in this session: A (always), and either R (replica)
-// or O (origin, the default).
-const firing = `('A', CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R' ELSE 'O' END::"char")`
+// firingModes is an SQL list of the modes in which triggers and rules fire in this session: A (always), and either R
+// (replica) or O (origin, the default).
+const firingModes = `('A', CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R' ELSE 'O' END::"char")`
 
 // triggersQuery lists the INSERT triggers of table $1 and its partitions, except those that implement constraints. Each
 // row has the table, the object as ALTER TABLE names it, and its mode. PostgreSQL 14 marks a partition's copy of a user's
@@ -52,7 +52,7 @@ const triggersQuery = `
 	SELECT tgrelid::regclass, 'TRIGGER ' || quote_ident(tgname), tgenabled
 	FROM pg_trigger
 	WHERE (tgrelid = $1::oid OR tgrelid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass)))
-	  AND tgtype & 4 <> 0 AND tgenabled IN ` + firing + `
+	  AND tgtype & 4 <> 0 AND tgenabled IN ` + firingModes + `
 	  AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = tgconstraint AND contype <> 't')
 	  AND (NOT tgisinternal OR tgparentid <> 0)`
 
@@ -60,4 +60,4 @@ const triggersQuery = `
 const rulesQuery = `
 	SELECT ev_class::regclass, 'RULE ' || quote_ident(rulename), ev_enabled
 	FROM pg_rewrite
-	WHERE ev_class = $1::oid AND ev_type = '3' AND ev_enabled IN ` + firing
+	WHERE ev_class = $1::oid AND ev_type = '3' AND ev_enabled IN ` + firingModes

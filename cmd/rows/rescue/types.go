@@ -71,7 +71,7 @@ const misreadQuery = `
 // the variable misread. old are columns of the source, and today those that receive their values. It returns those rows,
 // except in a script.
 func (j *job) onMisread(ctx context.Context, table string, old, today []column, statements string) (misread [][]string, _ error) {
-	if !slices.ContainsFunc(old, func(c column) bool { return !c.builtin }) {
+	if !slices.ContainsFunc(old, func(c column) bool { return !c.builtinType }) {
 		return nil, nil
 	}
 	// The planner overestimates the recursion, and would compile the queries for much longer than they run.

@@ -34,16 +34,16 @@ const (
 
 // suspicionOf judges the source's column with an index.
 func (a *appender) suspicionOf(i int) suspicion {
-	old, today := a.table.columns[i], a.columns[i]
+	old, today := a.table.columns[i], a.targetColumns[i]
 	fate := a.fates[old.name]
 	switch {
-	case a.kinship == unrelated, today.generated, a.followed[today.name]:
+	case a.kinship == unrelatedTable, today.generated, a.historyShowsMigrations[today.name]:
 		return cleared
-	case fate == altered && a.unseenRewrite:
+	case fate == columnAltered && a.rewrittenOutsideHistory:
 		return likely
-	case fate == altered && (old.name != today.name || old.typ != today.typ):
+	case fate == columnAltered && (old.name != today.name || old.typ != today.typ):
 		return possible
-	case fate != copied:
+	case fate != columnCopied:
 		return cleared
 	case old.typ != today.typ:
 		return likely
@@ -53,13 +53,13 @@ func (a *appender) suspicionOf(i int) suspicion {
 
 // findKey sets a.key to the target's best key among the rescued columns, or else to all of them that are in a unique index.
 func (a *appender) findKey(ctx context.Context) error {
-	newer := slices.DeleteFunc(slices.Clone(a.today.columns), func(c column) bool { return slices.Contains(a.columns, c) })
+	newer := slices.DeleteFunc(slices.Clone(a.today.columns), func(c column) bool { return slices.Contains(a.targetColumns, c) })
 	for _, query := range []string{fmt.Sprintf(keyQuery, sqlscript.Literals(rawNames(newer))), uniqueColumnsQuery} {
-		key, err := firsts(session.Query(ctx, a.conn, query, a.today.oid))
+		key, err := firstColumn(session.Query(ctx, a.conn, query, a.today.oid))
 		if err != nil {
 			return err
 		}
-		a.key = slices.DeleteFunc(slices.Clone(a.columns), func(c column) bool { return !slices.Contains(key, c.name) })
+		a.key = slices.DeleteFunc(slices.Clone(a.targetColumns), func(c column) bool { return !slices.Contains(key, c.name) })
 		if len(a.key) > 0 {
 			break
 		}
@@ -70,7 +70,7 @@ func (a *appender) findKey(ctx context.Context) error {
 // sameKey tests whether rows s and t have the same key. Without a key, they must agree in all rescued columns.
 func (a *appender) sameKey() string {
 	if len(a.key) == 0 {
-		return rowDigest("s", a.columns) + " = " + rowDigest("t", a.columns)
+		return rowDigest("s", a.targetColumns) + " = " + rowDigest("t", a.targetColumns)
 	}
 	return rowDigest("s", a.key) + " = " + rowDigest("t", a.key) + " AND pg_catalog.num_nonnulls(" + fields("s", a.key) + ") > 0"
 }
@@ -80,12 +80,12 @@ func (a *appender) isMissing() string { return "NOT " + a.isWitness() }
 
 // isWitness tests whether the target has the key of staged row s.
 func (a *appender) isWitness() string {
-	return "EXISTS (SELECT FROM " + a.today.rows() + " t WHERE " + a.sameKey() + ")"
+	return "EXISTS (SELECT FROM " + a.today.fromItem() + " t WHERE " + a.sameKey() + ")"
 }
 
-// suspected returns the indexes of the source's columns that are not cleared.
-func (a *appender) suspected() (list []int) {
-	for i := range a.columns {
+// possiblyConverted returns the indexes of the source's columns that are not cleared.
+func (a *appender) possiblyConverted() (list []int) {
+	for i := range a.targetColumns {
 		if a.suspicionOf(i) != cleared {
 			list = append(list, i)
 		}
@@ -94,21 +94,23 @@ func (a *appender) suspected() (list []int) {
 }
 
 // needsWitnesses reports whether the history leaves a question about the target's columns open.
-func (a *appender) needsWitnesses() bool { return len(a.suspected())+len(a.additions) > 0 }
+func (a *appender) needsWitnesses() bool {
+	return len(a.possiblyConverted())+len(a.unexplainedAdditions) > 0
+}
 
 // askWitnesses fails unless the missing rows fit among the witnesses. It precedes the removal of any staged row.
 func (a *appender) askWitnesses(ctx context.Context) error {
 	if !a.needsWitnesses() {
 		return nil
 	}
-	missing, err := a.count(ctx, "SELECT FROM "+staged+" s WHERE "+a.isMissing()+" HAVING pg_catalog.count(*) > 0")
+	missing, err := a.execCount(ctx, "SELECT FROM "+staged+" s WHERE "+a.isMissing()+" HAVING pg_catalog.count(*) > 0")
 	if err != nil || missing == 0 {
 		return err
 	}
 	if err := a.checkConversions(ctx); err != nil {
 		return err
 	}
-	for _, added := range a.additions {
+	for _, added := range a.unexplainedAdditions {
 		if err := a.checkAddition(ctx, added); err != nil {
 			return err
 		}
@@ -145,30 +147,30 @@ const testimonyAggregate = `CASE
 // As in package conversion, a column that was rewritten to another type needs a witness. A table that may never have had the
 // old type does not.
 func (a *appender) checkConversions(ctx context.Context) error {
-	suspected := a.suspected()
+	suspected := a.possiblyConverted()
 	if len(suspected) == 0 {
 		return nil
 	}
 	var aggregates []string
 	for _, i := range suspected {
-		name := a.columns[i].quoted()
+		name := a.targetColumns[i].quoted()
 		aggregates = append(aggregates, fmt.Sprintf(testimonyAggregate, printed("s."+name), printed("t."+name), staged))
 	}
 	join := a.sameKey()
 	if len(a.key) == 0 { // a converted row would not be recognized
 		join = "false"
 	}
-	found, err := a.query(ctx, fmt.Sprintf("SELECT %s FROM %s s JOIN %s t ON %s", strings.Join(aggregates, ", "), staged, a.today.rows(), join))
+	found, err := a.query(ctx, fmt.Sprintf("SELECT %s FROM %s s JOIN %s t ON %s", strings.Join(aggregates, ", "), staged, a.today.fromItem(), join))
 	if err != nil {
 		return err
 	}
 	var unconfirmed []column
 	for n, i := range suspected {
-		said, today := testimony(found[0][n]), a.columns[i]
+		said, today := testimony(found[0][n]), a.targetColumns[i]
 		switch {
 		case said == differingThroughout, said == divided && a.suspicionOf(i) == likely:
 			return a.cannotConvert(today, "the remaining rows have other values in it now")
-		case said == silent && a.unseenRewrite && a.table.columns[i].typ != today.typ:
+		case said == silent && a.rewrittenOutsideHistory && a.table.columns[i].typ != today.typ:
 			return a.cannotConvert(today, "no remaining row shows that its values stayed the same in its new type")
 		case said != agreeing:
 			unconfirmed = append(unconfirmed, today)
@@ -206,7 +208,7 @@ func (a *appender) checkCategories(ctx context.Context, old, today column) error
 	if witnesses == 0 || confirmed == all { // checkConversions judges a table without witnesses
 		return nil
 	}
-	if old.labeled || today.labeled || conversion.FewValues(confirmed, witnesses) {
+	if old.enumOrBoolean || today.enumOrBoolean || conversion.FewValues(confirmed, witnesses) {
 		return a.cannotConvert(today, "some of their values occur in no remaining row")
 	}
 	return nil
@@ -215,7 +217,7 @@ func (a *appender) checkCategories(ctx context.Context, old, today column) error
 func (a *appender) noteUnconfirmed(columns []column) {
 	if len(columns) > 0 {
 		a.note("neither the history nor the table's rows show whether a migration has converted these columns, which get their old values: " +
-			strings.Join(names(columns), ", "))
+			strings.Join(quotedNames(columns), ", "))
 	}
 }
 

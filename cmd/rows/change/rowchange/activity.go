@@ -30,7 +30,7 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 		return nil, err
 	}
 	t := &tally{scope: c.scope(), byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{}}
-	if table, err = s.spell(ctx, table, c.before, c.after); err != nil {
+	if table, err = s.encodeName(ctx, table, c.before, c.after); err != nil {
 		return nil, err
 	}
 	if err := t.findTable(ctx, table); err != nil {
@@ -78,7 +78,7 @@ func (t *tally) countOnClones(ctx context.Context, a *Activity, tables map[pg.Oi
 	if err != nil {
 		return err
 	}
-	d.named = tables
+	d.namedOIDs = tables
 	first, err := pageread.FirstWrite(ctx, t.source.Pages, c.after.At.Branch, a.XID, a.Start)
 	if err != nil {
 		return err
@@ -117,12 +117,12 @@ func (t *tally) run(ctx context.Context) error {
 		return err
 	}
 	ddl := map[pg.LSN]mvcc.Commit{}
-	for _, oid := range t.schema.WithDescendants(slices.Collect(maps.Keys(t.named))...) {
+	for _, oid := range t.schema.WithDescendants(slices.Collect(maps.Keys(t.namedOIDs))...) {
 		list, err := t.schema.Table(ctx, oid)
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(list, t.covers) {
+		if !slices.ContainsFunc(list, t.underNamedTable) {
 			continue
 		}
 		if err := t.damaged(list.Last().Relation, t.countTable(ctx, list)); err != nil {
@@ -180,7 +180,7 @@ func (t *tally) countTable(ctx context.Context, list timeline.Definitions) error
 // exist there.
 func (t *tally) countReplacement(ctx context.Context, commit mvcc.Commit, sides [2]*timeline.Definition) error {
 	existing := slices.DeleteFunc(slices.Clone(sides[:]), func(d *timeline.Definition) bool { return d == nil })
-	if !inSpan(commit) || !slices.ContainsFunc(existing, t.covers) {
+	if !inSpan(commit) || !slices.ContainsFunc(existing, t.underNamedTable) {
 		return nil
 	}
 	for _, d := range existing {
@@ -212,7 +212,7 @@ func (t *tally) countReplacement(ctx context.Context, commit mvcc.Commit, sides 
 // countFile enters the tuples that were written while the table had one file. A partition counts from the commit that
 // attached it through the one that detached it.
 func (t *tally) countFile(ctx context.Context, file timeline.Definitions) error {
-	covered := slices.DeleteFunc(slices.Clone(file), func(d *timeline.Definition) bool { return !t.covers(d) })
+	covered := slices.DeleteFunc(slices.Clone(file), func(d *timeline.Definition) bool { return !t.underNamedTable(d) })
 	if len(covered) == 0 || !t.checkReadable(covered[0]) {
 		return nil
 	}
@@ -226,12 +226,12 @@ func (t *tally) countFile(ctx context.Context, file timeline.Definitions) error 
 	}
 	since := cmp.Or(file[0].Began.End, t.Since) // countReplacement has what was written before the table got the file
 	oid := file[0].Oid
-	counts := func(c mvcc.Commit) bool { return inSpan(c) && t.coversAround(file, c) }
+	counts := func(c mvcc.Commit) bool { return inSpan(c) && t.underNamedTableAround(file, c) }
 	return t.Versions(ctx, file[0].File, since, span.After, span.Until, func(v *mvcc.Version) {
 		tuple := v.Tuple.Tuple
 		// A version that one transaction both wrote and removed is no change by itself, but is part of a chain.
 		if counts(v.Born) && v.Born.End == v.Died.End {
-			t.ledger(v.Born, oid).pass(v)
+			t.ledger(v.Born, oid).addInterim(v)
 			return
 		}
 		if counts(v.Born) {
@@ -258,7 +258,7 @@ func (t *tally) open(ctx context.Context, before, after *pageread.Moment) (*data
 	if err != nil {
 		return nil, err
 	}
-	d.named = t.named
+	d.namedOIDs = t.namedOIDs
 	for _, p := range d.tables() {
 		table := d.table(p.latest())
 		if root := d.root(p); root != p.latest() {
@@ -266,12 +266,12 @@ func (t *tally) open(ctx context.Context, before, after *pageread.Moment) (*data
 		}
 		t.tables[table.OID] = table
 	}
-	t.history.Unreadable, err = d.appendExternal(ctx, t.history.Unreadable, before, after)
+	t.history.Unreadable, err = d.appendCompressedHypertables(ctx, t.history.Unreadable, before, after)
 	return d, err
 }
 
 func (t *tally) unreadable(r *pgcatalog.Relation, reason string) {
-	t.history.Unreadable = appendNew(t.history.Unreadable, t.ends.unreadable(r, reason))
+	t.history.Unreadable = appendNew(t.history.Unreadable, t.catalogsAtEnds.unreadable(r, reason))
 }
 
 // damaged records an error about a damaged page, and returns any other.

@@ -26,7 +26,7 @@ func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) 
 	if t.Subtransactions, err = s.subtransactions(ctx, t.Branch, pageapi.Commit{XID: t.XID, Start: t.Start, End: t.End}); err != nil {
 		return nil, err
 	}
-	if t.First, err = pageread.FirstWrite(ctx, s.Pages, t.Branch, t.XID, t.Start); err != nil {
+	if t.WritesAfter, err = pageread.FirstWrite(ctx, s.Pages, t.Branch, t.XID, t.Start); err != nil {
 		return nil, err
 	}
 	return t, nil

@@ -92,25 +92,25 @@ func (p relationPair) latest() *pgcatalog.Relation {
 	return p.old
 }
 
-func (p relationPair) both() bool { return p.old != nil && p.new != nil }
+func (p relationPair) existsAtBoth() bool { return p.old != nil && p.new != nil }
 
-func (p relationPair) sameFile() bool { return p.both() && p.old.File == p.new.File }
+func (p relationPair) sameFile() bool { return p.existsAtBoth() && p.old.File == p.new.File }
 
 // database is one database at both moments of a comparison.
 type database struct {
-	oid      pg.Oid
-	old, new pageread.Catalog
-	named    map[pg.Oid]bool // the tables of the filter; nil selects all
-	// contents is set if a span compares what one name stands for. It has the table at each moment, which is another one
+	oid       pg.Oid
+	old, new  pageread.Catalog
+	namedOIDs map[pg.Oid]bool // the tables of the filter; nil selects all
+	// nameHolders is set if a span compares what one name stands for. It has the table at each moment, which is another one
 	// at the later moment if the name has passed on.
-	contents *[2]map[pg.Oid]bool
+	nameHolders *[2]map[pg.Oid]bool
 }
 
 // hasNamedTables is false if all tables are compared.
-func (d *database) hasNamedTables() bool { return d.named != nil }
+func (d *database) hasNamedTables() bool { return d.namedOIDs != nil }
 
 // comparesByName reports whether the rows under one name are compared, even if that has passed to another table.
-func (d *database) comparesByName() bool { return d.contents != nil }
+func (d *database) comparesByName() bool { return d.nameHolders != nil }
 
 func (d *database) name() string { return cmp.Or(d.new.Database, d.old.Database) }
 
@@ -147,18 +147,18 @@ func (d *database) pairs(want func(*pgcatalog.Relation) bool) (pairs []relationP
 // tables returns the selected tables. Under also selects the partitions and inheritance children of a named table.
 func (d *database) tables() []relationPair {
 	return d.pairs(func(r *pgcatalog.Relation) bool {
-		return pageread.IsTable(r) && (!d.hasNamedTables() || d.old.Under(r.Oid, d.named) || d.new.Under(r.Oid, d.named))
+		return pageread.IsTable(r) && (!d.hasNamedTables() || d.old.Under(r.Oid, d.namedOIDs) || d.new.Under(r.Oid, d.namedOIDs))
 	})
 }
 
-// contained returns p without the sides at which the table is neither the one in d.contents nor a descendant of it. A
-// partition that was detached in between thus has only its old side, and its rows count as deleted.
-func (d *database) contained(p relationPair) relationPair {
+// sidesUnderName returns p without the sides at which the table is neither the one in d.nameHolders nor a descendant of
+// it. A partition that was detached in between thus has only its old side, and its rows count as deleted.
+func (d *database) sidesUnderName(p relationPair) relationPair {
 	oid := p.latest().Oid
-	if !d.old.Under(oid, d.contents[earlier]) {
+	if !d.old.Under(oid, d.nameHolders[earlier]) {
 		p.old = nil
 	}
-	if !d.new.Under(oid, d.contents[later]) {
+	if !d.new.Under(oid, d.nameHolders[later]) {
 		p.new = nil
 	}
 	return p
@@ -202,7 +202,7 @@ func (c *comparison) rowBalance(ctx context.Context, p relationPair, offset int)
 	var err error
 	if p.sameFile() {
 		err = c.diff().Each(ctx, p.new.File, count(-1), count(1))
-	} else if p.both() {
+	} else if p.existsAtBoth() {
 		err = errors.Join(c.before.EachVisible(ctx, p.old.File, count(-1)), c.after.EachVisible(ctx, p.new.File, count(1)))
 	}
 	if err != nil {

@@ -32,7 +32,7 @@ func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(
 }
 
 func (t *Transaction) span() Span {
-	return Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}
+	return Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.WritesAfter}
 }
 
 func (t *Transaction) commit() mvcc.Commit {
@@ -73,9 +73,9 @@ type comparison struct {
 	commitCache   *pageread.CommitCache // shared by its scopes
 	output
 
-	wrote      bool            // tuples differ, even if no row does
-	sharedSeen map[pg.Oid]bool // the shared catalogs that were compared already, together with an earlier database
-	unknown    []Unreadable    // tables that were not asked for by name, and of which the history shows nothing
+	sawWrittenTuples       bool            // tuples differ, even if no row does
+	comparedSharedCatalogs map[pg.Oid]bool // the shared catalogs that were compared already, together with an earlier database
+	unobservableTables     []Unreadable    // tables that were not asked for by name, and of which the history shows nothing
 }
 
 // spanKind says what lies between the moments of a comparison.
@@ -91,7 +91,7 @@ func (c *comparison) knowsChangedBlocks() bool { return c.candidates != nil }
 
 // newComparison opens the moments at both ends of a span.
 func (s *Source) newComparison(ctx context.Context, span Span, kind spanKind) (c *comparison, err error) {
-	c = &comparison{source: s, oneCommit: kind == oneCommitRecord, sharedSeen: map[pg.Oid]bool{}}
+	c = &comparison{source: s, oneCommit: kind == oneCommitRecord, comparedSharedCatalogs: map[pg.Oid]bool{}}
 	if c.after, err = s.moment(ctx, span.Branch, span.To); err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func openDatabase(ctx context.Context, before, after *pageread.Moment, db pg.Oid
 func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgcatalog.RelName) error {
 	databases := map[pg.Oid]*database{}
 	for _, name := range names {
-		name, err := c.source.spell(ctx, name, c.before, c.after)
+		name, err := c.source.encodeName(ctx, name, c.before, c.after)
 		if err != nil {
 			return err
 		}
@@ -168,12 +168,12 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 				if err != nil {
 					return err
 				}
-				d.named, databases[id.db] = map[pg.Oid]bool{}, d
+				d.namedOIDs, databases[id.db] = map[pg.Oid]bool{}, d
 			}
 			if r := databases[id.db].pair(id.oid).latest(); !pageread.IsTable(r) {
 				return notATable(r)
 			}
-			databases[id.db].named[id.oid] = true
+			databases[id.db].namedOIDs[id.oid] = true
 		}
 		// A diff of one name compares what that name shows at each moment, even if it has passed to another table.
 		if len(names) == 1 && !c.oneCommit {
@@ -181,7 +181,7 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 				// ids has the name's table at the earlier and then at the later moment, or just one if only one moment
 				// has the name.
 				at := func(id tableID) map[pg.Oid]bool { return map[pg.Oid]bool{id.oid: id.db == db} }
-				d.contents = &[2]map[pg.Oid]bool{at(ids[0]), at(ids[len(ids)-1])}
+				d.nameHolders = &[2]map[pg.Oid]bool{at(ids[0]), at(ids[len(ids)-1])}
 			}
 		}
 	}
@@ -213,7 +213,7 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 		return nil, nil
 	}
 	files = slices.Clone(c.transaction.files)
-	if !c.transaction.Plain { // its note has not been read, or is incomplete or shows DDL
+	if !c.transaction.KnownWithoutDDL { // its note has not been read, or is incomplete or shows DDL
 		const minRows = 0
 		notes, err := c.source.Pages.Notable(ctx, c.after.At, c.before.At.LSN, minRows)
 		if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
@@ -263,9 +263,9 @@ func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 		return err
 	}
 	databases := slices.Sorted(maps.Keys(names.Databases()))
-	empty := func() bool { return !c.wrote && len(c.report.Events)+len(c.report.Unreadable) == 0 }
+	empty := func() bool { return !c.sawWrittenTuples && len(c.report.Events)+len(c.report.Unreadable) == 0 }
 	// The other databases matter for the shared catalogs, and for unlogged tables if nothing else explains the commit.
-	othersMatter := func() bool { return !c.knowsChangedBlocks() || len(c.sharedSeen) == 0 || empty() }
+	othersMatter := func() bool { return !c.knowsChangedBlocks() || len(c.comparedSharedCatalogs) == 0 || empty() }
 	for _, withChangedBlocks := range []bool{true, false} {
 		for _, db := range databases {
 			if written[db] != withChangedBlocks || (!withChangedBlocks && !othersMatter()) {
@@ -284,9 +284,9 @@ func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 		}
 	}
 	if empty() {
-		c.report.Unreadable = c.unknown
-	} else if len(c.unknown) > 0 {
-		c.report.Notes = append(c.report.Notes, unknownNote(c.unknown))
+		c.report.Unreadable = c.unobservableTables
+	} else if len(c.unobservableTables) > 0 {
+		c.report.Notes = append(c.report.Notes, unknownNote(c.unobservableTables))
 	}
 	return nil
 }
@@ -314,7 +314,7 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 		return err
 	}
 	c.report.Events = append(c.report.Events, events...)
-	if c.report.Unreadable, err = d.appendExternal(ctx, c.report.Unreadable, c.before, c.after); err != nil {
+	if c.report.Unreadable, err = d.appendCompressedHypertables(ctx, c.report.Unreadable, c.before, c.after); err != nil {
 		return err
 	}
 	if !d.hasNamedTables() {
@@ -329,7 +329,7 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 		var root pg.Oid
 		if !d.comparesByName() {
 			root = d.root(p).Oid
-		} else if p = d.contained(p); p.latest() == nil { // at neither moment
+		} else if p = d.sidesUnderName(p); p.latest() == nil { // at neither moment
 			continue
 		}
 		if reason := cmp.Or(pageread.WhyUnreadable(p.new), pageread.WhyUnreadable(p.old)); reason != "" {
@@ -356,11 +356,11 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 // skip records a table whose rows cannot be read.
 //
 // The table is reported as unreadable if the user named it, or if there are signs that it was written. Otherwise it
-// goes to c.unknown, unless it is a foreign table.
+// goes to c.unobservableTables, unless it is a foreign table.
 func (c *comparison) skip(ctx context.Context, d *database, p relationPair, reason string) error {
 	r := p.latest()
 	if d.hasNamedTables() {
-		c.unreadable(d, r, reason)
+		c.reportUnreadable(d, r, reason)
 		return nil
 	}
 	if r.Kind == pageread.ForeignTable {
@@ -368,9 +368,9 @@ func (c *comparison) skip(ctx context.Context, d *database, p relationPair, reas
 	}
 	written, err := c.mayBeWritten(ctx, d, p)
 	if written {
-		c.unreadable(d, r, reason)
+		c.reportUnreadable(d, r, reason)
 	} else {
-		c.unknown = append(c.unknown, d.unreadable(r, reason))
+		c.unobservableTables = append(c.unobservableTables, d.unreadable(r, reason))
 	}
 	return err
 }
@@ -402,7 +402,7 @@ func (c *comparison) mayBeWritten(ctx context.Context, d *database, p relationPa
 	return written, err
 }
 
-func (c *comparison) unreadable(d *database, r *pgcatalog.Relation, reason string) {
+func (c *comparison) reportUnreadable(d *database, r *pgcatalog.Relation, reason string) {
 	c.report.Unreadable = append(c.report.Unreadable, d.unreadable(r, reason))
 }
 

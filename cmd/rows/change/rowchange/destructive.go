@@ -44,7 +44,7 @@ func (r *selector) destructive(ctx context.Context, t *scope) error {
 		}
 		for i, d := range list {
 			// add ignores the end of a table that outlasts the span.
-			if r.wantsEvent(list, i) {
+			if r.wantsEndingEvent(list, i) {
 				r.add(d.Ended)
 			}
 		}
@@ -55,7 +55,7 @@ func (r *selector) destructive(ctx context.Context, t *scope) error {
 	temporary := map[objectAt]bool{}
 	for _, catalog := range objectCatalogs {
 		d := &dropCount{catalog: catalog, major: t.After.Major, temporary: temporary, balance: map[objectAt]int{}, names: map[objectAt]string{}}
-		pair := t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Name == catalog })[0]
+		pair := t.catalogsAtEnds.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Name == catalog })[0]
 		if err := t.catalogVersions(ctx, pair, d.add); err != nil {
 			return err
 		}

@@ -90,7 +90,7 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 			return nil, err
 		}
 		step := d.pair(r.Oid)
-		if step.both() && !slices.Contains(kinds, replacement(step.old, step.new)) {
+		if step.existsAtBoth() && !slices.Contains(kinds, replacement(step.old, step.new)) {
 			kinds = slices.Insert(kinds, 0, replacement(step.old, step.new))
 		}
 		r, at = step.old, before.At.LSN
@@ -111,10 +111,10 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 		name := d.name()
 		if r.File.Spc == pg.GlobalTablespace {
 			name = ""
-			if c.sharedSeen[r.Oid] {
+			if c.comparedSharedCatalogs[r.Oid] {
 				continue
 			}
-			c.sharedSeen[r.Oid] = true
+			c.comparedSharedCatalogs[r.Oid] = true
 		}
 		switch r.Oid {
 		case pgDepend, pgShdepend, pgStatistic, pgStatisticExtData:
@@ -131,7 +131,7 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 		switch {
 		case len(oids) == 0:
 		case r.Oid == pgLargeobject || r.Oid == pgLargeobjectMetadata:
-			c.unreadable(d, r, "large objects were changed, and they are not compared")
+			c.reportUnreadable(d, r, "large objects were changed, and they are not compared")
 		default:
 			c.report.Events = append(c.report.Events, Event{Kind: OtherDDL, Database: name, Table: nameOf(r), OID: r.Oid})
 		}
@@ -154,7 +154,7 @@ func (c *comparison) unexplainedRows(ctx context.Context, d *database, p relatio
 		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
 			// TRUNCATE also gives new files to the table's indexes and its TOAST table.
 			q := d.pair(oid)
-			return d.isTemporary(oid) || (truncated && q.both() && !q.sameFile())
+			return d.isTemporary(oid) || (truncated && q.existsAtBoth() && !q.sameFile())
 		})
 	case pgAttribute, pgIndex: // tables, and relations that came, went or were rebuilt, have other events
 		maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
@@ -184,7 +184,7 @@ func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
 	}
 	altered := false
 	for oid := range attributes {
-		altered = altered || (d.pair(oid).both() && d.pair(oid).new.Kind == pageread.CompositeType)
+		altered = altered || (d.pair(oid).existsAtBoth() && d.pair(oid).new.Kind == pageread.CompositeType)
 	}
 	// rowBalance has an entry for each version of a row that only one of the moments sees.
 	labels, err := c.rowBalance(ctx, d.pair(pgEnum), firstColumn)

@@ -27,14 +27,14 @@ func (s *Source) CheckExternalRows(ctx context.Context, branch uint32, from, to 
 	if err != nil {
 		return nil, err
 	}
-	return d.appendExternal(ctx, nil, c.before, c.after)
+	return d.appendCompressedHypertables(ctx, nil, c.before, c.after)
 }
 
-// appendExternal adds the hypertables with compressed chunks to a list, if they or their chunks are selected by name, or
-// have lost a file. Other changes to them are complete as changes to the extension's own tables.
+// appendCompressedHypertables adds the hypertables with compressed chunks to a list, if they or their chunks are
+// selected by name, or have lost a file. Other changes to them are complete as changes to the extension's own tables.
 //
 // A hypertable is the table that the user sees, and its chunks inherit from it.
-func (d *database) appendExternal(ctx context.Context, list []Unreadable, before, after *pageread.Moment) ([]Unreadable, error) {
+func (d *database) appendCompressedHypertables(ctx context.Context, list []Unreadable, before, after *pageread.Moment) ([]Unreadable, error) {
 	affected := map[pg.Oid]bool{}
 	for _, p := range d.tables() {
 		lostFile := p.old != nil && !p.sameFile()

@@ -35,22 +35,22 @@ import (
 // share.
 type versionGraph struct {
 	*netting
-	values  *valueReader
-	root    pg.Oid
-	top     netTable // the root, if it is partitioned
-	files   []*heapFile
-	commits map[pg.LSN]*commitRef // by the ends of their records
-	changed mvcc.Range            // from the start of the first selected commit that changed the tree to the end of the last
-	spool   *os.File
-	size    int64 // of spool
+	values       *valueReader
+	root         pg.Oid
+	top          netTable // the root, if it is partitioned
+	files        []*heapFile
+	commits      map[pg.LSN]*commitRef // by the ends of their records
+	membersRange mvcc.Range            // from the start of the first selected commit that changed the tree to the end of the last
+	spool        *os.File
+	size         int64 // of spool
 }
 
 // commitRef is a commit that versions refer to. A graph has one for each, so they are compared as pointers.
 type commitRef struct {
 	mvcc.Commit
-	label    undomark.Label
-	selected bool
-	moves    bool // it is not selected, and moved rows to other partitions
+	label     undomark.Label
+	selected  bool
+	movedRows bool // it is not selected, and moved rows to other partitions
 }
 
 func (c *commitRef) isSelected() bool { return c != nil && c.selected }
@@ -58,11 +58,11 @@ func (c *commitRef) isSelected() bool { return c != nil && c.selected }
 // heapFile is a file while it held the rows of a table.
 type heapFile struct {
 	timeline.Definitions
-	table              *netTable
-	began, ended       *commitRef       // the commits at which the table got and lost the file; nil at the ends of the span
-	drops              []*commitRef     // the members that dropped columns, if the filter asks for their values
-	arrival, departure pageread.Rebuild // how rows passed through those two commits; set by examineRebuilds
-	blocks             map[pg.BlockNumber]*heapBlock
+	table                     *netTable
+	assignedBy, releasedBy    *commitRef       // the commits at which the table got and lost the file; nil at the ends of the span
+	columnDrops               []*commitRef     // the members that dropped columns, if the filter asks for their values
+	rebuildInto, rebuildOutOf pageread.Rebuild // how rows passed through those two commits; set by examineRebuilds
+	blocks                    map[pg.BlockNumber]*heapBlock
 }
 
 // heapBlock has the versions that were found in one block, sorted by item and xmin.
@@ -76,17 +76,17 @@ type heapBlock struct {
 
 // rowVersion is a committed tuple.
 type rowVersion struct {
-	block         *heapBlock
-	next          *rowVersion // the next version of the same row, once it is linked
-	born, died    *commitRef  // nil before the span, and if not known
-	seen          pg.LSN      // the last position at which a read found it; a later death is not known
-	xmin, updater pg.TransactionID
-	ctid          heap.TID
-	offset        uint32 // in the block's part of the spool
-	size          uint16
-	item          pg.OffsetNumber
-	link          rowlife.Link // to next
-	linked        bool         // it is the next of another
+	block          *heapBlock
+	next           *rowVersion // the next version of the same row, once it is linked
+	born, died     *commitRef  // nil before the span, and if not known
+	lastSeen       pg.LSN      // the last position at which a read found it; a later death is not known
+	xmin, updater  pg.TransactionID
+	ctid           heap.TID
+	offset         uint32 // in the block's part of the spool
+	size           uint16
+	item           pg.OffsetNumber
+	link           rowlife.Link // to next
+	hasPredecessor bool         // it is the next of another
 }
 
 func (v *rowVersion) tid() heap.TID { return heap.TID{Block: v.block.number, Item: v.item} }
@@ -97,7 +97,7 @@ func (v *rowVersion) updated() bool {
 }
 
 // mayHaveDiedUnseen reports whether it was alive when it was last seen, which was before an LSN.
-func (v *rowVersion) mayHaveDiedUnseen(by pg.LSN) bool { return v.died == nil && v.seen < by }
+func (v *rowVersion) mayHaveDiedUnseen(by pg.LSN) bool { return v.died == nil && v.lastSeen < by }
 
 // transient reports whether one transaction wrote and removed it.
 func (v *rowVersion) transient() bool { return v.born != nil && v.born == v.died }
@@ -106,13 +106,15 @@ func (v *rowVersion) transient() bool { return v.born != nil && v.born == v.died
 func (v *rowVersion) survives(c *commitRef) bool {
 	bornBefore := v.born == nil || v.born.End < c.End
 	if v.died == nil {
-		return bornBefore && v.seen >= c.End
+		return bornBefore && v.lastSeen >= c.End
 	}
 	return bornBefore && v.died.End > c.End
 }
 
 // losesColumn reports whether a member dropped a column while this version was the current one.
-func (v *rowVersion) losesColumn() bool { return slices.ContainsFunc(v.block.file.drops, v.survives) }
+func (v *rowVersion) losesColumn() bool {
+	return slices.ContainsFunc(v.block.file.columnDrops, v.survives)
+}
 
 func compareVersions(a, b rowVersion) int {
 	return cmp.Or(cmp.Compare(a.item, b.item), cmp.Compare(a.xmin, b.xmin))
@@ -146,7 +148,7 @@ func versionsIn(files ...*heapFile) iter.Seq[*rowVersion] {
 
 // tree emits the changes of one table, or of the partitions of one tree.
 func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, tables []timeline.Definitions) (err error) {
-	g := &versionGraph{netting: n, values: values, root: root, commits: map[pg.LSN]*commitRef{}, changed: mvcc.Range{After: math.MaxUint64}}
+	g := &versionGraph{netting: n, values: values, root: root, commits: map[pg.LSN]*commitRef{}, membersRange: mvcc.Range{After: math.MaxUint64}}
 	if g.spool, err = spoolfile.Create(); err != nil {
 		return err
 	}
@@ -154,12 +156,12 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 	for _, list := range tables {
 		table := &netTable{Definitions: list, transient: n.transientColumns(list)}
 		for _, part := range list.ByFile() {
-			f := &heapFile{Definitions: part, table: table, began: g.commit(part[0].Began), ended: g.commit(part.Last().Ended)}
+			f := &heapFile{Definitions: part, table: table, assignedBy: g.commit(part[0].Began), releasedBy: g.commit(part.Last().Ended)}
 			f.blocks = map[pg.BlockNumber]*heapBlock{}
 			for i, d := range part[1:] {
 				// part[i] is the definition before d.
-				if c := g.commit(d.Began); c.selected && n.DroppedColumns && part[i].LosesColumn(d) {
-					f.drops = append(f.drops, c)
+				if c := g.commit(d.Began); c.selected && n.IncludeDroppedValues && part[i].LosesColumn(d) {
+					f.columnDrops = append(f.columnDrops, c)
 				}
 			}
 			if part[0].Kind != pageread.PartitionedTable && pageread.WhyUnreadable(part[0].Relation) == "" {
@@ -175,14 +177,14 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 	return nil
 }
 
-// commit returns the graph's reference to a commit, or nil for the zero commit. A member's commit extends g.changed.
+// commit returns the graph's reference to a commit, or nil for the zero commit. A member's commit extends g.membersRange.
 func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 	ref := g.commits[c.End]
 	if ref == nil && inSpan(c) {
 		ref = &commitRef{Commit: c, label: g.Undos.Label(c), selected: g.set.Contains(c.XID)}
 		g.commits[c.End] = ref
 		if ref.selected {
-			g.changed = mvcc.Range{After: min(g.changed.After, c.Start), Until: max(g.changed.Until, c.End)}
+			g.membersRange = mvcc.Range{After: min(g.membersRange.After, c.Start), Until: max(g.membersRange.Until, c.End)}
 		}
 	}
 	return ref
@@ -197,10 +199,10 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 	for _, f := range g.files {
 		file, extent, whole := f.Last().File, f.Extent(), false
 		members := g.writersOf(file.DB, file.Rel)
-		for _, c := range append([]*commitRef{f.began, f.ended}, f.drops...) {
+		for _, c := range append([]*commitRef{f.assignedBy, f.releasedBy}, f.columnDrops...) {
 			if c.isSelected() {
 				members = slices.DeleteFunc(members, func(t *Transaction) bool { return t.End == c.End })
-				members = append(members, &Transaction{First: allBlocks, Start: c.Start, End: c.End})
+				members = append(members, &Transaction{WritesAfter: allBlocks, Start: c.Start, End: c.End})
 				whole = true
 			}
 		}
@@ -264,11 +266,11 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 		var data []byte
 		for _, t := range found {
 			b := f.blocks[t.TID.Block]
-			v := rowVersion{block: b, born: cmp.Or(g.commit(t.Born), f.began), died: g.commit(t.Died), seen: t.Seen,
+			v := rowVersion{block: b, born: cmp.Or(g.commit(t.Born), f.assignedBy), died: g.commit(t.Died), lastSeen: t.Seen,
 				xmin: t.Xmin(), updater: t.Updater, ctid: t.Ctid(), item: t.TID.Item, size: uint16(len(t.Tuple.Tuple))}
 			// A version that lasts to the end of its file dies with the file, and has no successor in it.
 			if v.died == nil && t.Seen == extent.Until {
-				v.died, v.ctid = f.ended, t.TID
+				v.died, v.ctid = f.releasedBy, t.TID
 			}
 			// A complete block also keeps what other transactions wrote in the span, through which a chain may lead.
 			wanted := v.born.isSelected() || v.died.isSelected() || v.losesColumn() || (b.complete && v.born != nil)
@@ -312,7 +314,7 @@ func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockN
 func (g *versionGraph) readBetween(ctx context.Context) error {
 	var horizon pg.LSN // the last commit of another transaction whose version a member changed
 	for v := range versionsIn(g.files...) {
-		g.wrote = true
+		g.sawWrittenTuples = true
 		writtenByOther := v.born != nil && !v.born.selected
 		if writtenByOther && (v.died.isSelected() || v.losesColumn()) {
 			horizon = max(horizon, v.born.End)
@@ -320,7 +322,7 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 	}
 	var written *netTable // by a member, in an earlier file
 	for _, f := range g.files {
-		if written == f.table && !f.began.selected && f.began.End <= horizon { // it may have copies of the rows
+		if written == f.table && !f.assignedBy.selected && f.assignedBy.End <= horizon { // it may have copies of the rows
 			if err := g.readFile(ctx, f, horizon); err != nil {
 				return err
 			}
@@ -352,13 +354,13 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 	return nil
 }
 
-// markMoves sets commitRef.moves up to the horizon, and reports whether it found any. It skips the rows without a key,
+// markMoves sets commitRef.movedRows up to the horizon, and reports whether it found any. It skips the rows without a key,
 // which cannot be recognized in another partition.
 func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
 	for v := range versionsIn(g.files...) {
 		removedByOther := v.died != nil && !v.died.selected && v.died.End <= horizon
 		if removedByOther && v.movedAway() && v.block.file.Last().Key != nil {
-			v.died.moves = true
+			v.died.movedRows = true
 			found = true
 		}
 	}
@@ -368,9 +370,9 @@ func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
 // readFile completely reads the changed blocks of a file, or all if rows may pass through it without being written.
 func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN) (err error) {
 	since := f.Extent().After
-	if f.began == nil {
+	if f.assignedBy == nil {
 		since, err = pageread.Since(ctx, g.source.Pages, g.values.Before, g.values.After.At)
-	} else if f.ended != nil && f.ended.End <= horizon {
+	} else if f.releasedBy != nil && f.releasedBy.End <= horizon {
 		since = allBlocks
 	}
 	if err != nil {

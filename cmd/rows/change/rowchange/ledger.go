@@ -63,8 +63,8 @@ func (l *ledger) remove(layout layout, t heap.Tuple, updated bool) {
 	l.removed = append(l.removed, newPosting(layout, t, updated))
 }
 
-// pass enters an interim version.
-func (l *ledger) pass(v *mvcc.Version) {
+// addInterim enters an interim version.
+func (l *ledger) addInterim(v *mvcc.Version) {
 	if l.interim == nil {
 		l.interim = map[pageread.TupleID]interim{}
 	}

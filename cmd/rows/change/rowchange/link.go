@@ -15,8 +15,8 @@ import (
 // set. A rebuild is a commit that gave a table a new file. Its passage says whether the rows were copied, as by
 // CLUSTER, were removed, as by TRUNCATE, or cannot be traced.
 
-// examine reads the evidence of how a commit passed the rows of a table to a new file.
-func (c *comparison) examine(ctx context.Context, commit mvcc.Commit, p relationPair, t *Table) (*pageread.Rebuild, error) {
+// examineRebuild reads the evidence of how a commit passed the rows of a table to a new file.
+func (c *comparison) examineRebuild(ctx context.Context, commit mvcc.Commit, p relationPair, t *Table) (*pageread.Rebuild, error) {
 	change := pageread.FileChange{Branch: c.after.At.Branch, Commit: commit, Old: p.old, New: p.new, Key: t.KeyNumbers(), TrustKeys: c.TrustKeys}
 	return change.Examine(ctx, c.source.Pages)
 }
@@ -40,8 +40,9 @@ func equalThroughout(columns []Column, before, after [][]byte) bool {
 	return true
 }
 
-// split passes a change on. With Filter.Lives, an update that does not continue a row becomes a deletion and an insertion.
-func (c *comparison) split(change Change, fn func(Change) error) error {
+// splitReplacedRow passes a change on. With Filter.Lives, an update that does not continue a row becomes a deletion and
+// an insertion.
+func (c *comparison) splitReplacedRow(change Change, fn func(Change) error) error {
 	// A link Continues if both versions are known to be one row, even one that was deleted and inserted with equal
 	// values.
 	if !c.Lives || change.Kind != Update || change.Link.Continues() {
@@ -72,7 +73,7 @@ func (c *comparison) setStep(change *Change) {
 	}
 	if change.Kind == Update {
 		for i, column := range change.Table.Columns {
-			if c.loses(&s, i, column.Dropped) {
+			if c.stepLosesValue(&s, i, column.Dropped) {
 				s.Changed = append(s.Changed, i)
 			}
 		}
@@ -80,9 +81,10 @@ func (c *comparison) setStep(change *Change) {
 	change.Steps = []Step{s}
 }
 
-// loses reports whether a selected update replaced a value that an undo would restore. drops says that it dropped the
-// column. A column that the selected transactions added has an old value only if another transaction stored one.
-func (f Filter) loses(s *Step, i int, drops bool) bool {
+// stepLosesValue reports whether a selected update replaced a value that an undo would restore. drops says that it
+// dropped the column. A column that the selected transactions added has an old value only if another transaction stored
+// one.
+func (f Filter) stepLosesValue(s *Step, i int, drops bool) bool {
 	if drops {
 		// Even a NULL is lost if the row could get a default in its place.
 		return f.losesValue(s.To.Table, i, s.Old[i])

@@ -29,9 +29,9 @@ const matchMemory = 32 << 20
 type matcher struct {
 	key, rest         []int // indexes of the columns that both sides have: those of the key, and the others
 	columns           []Column
-	onlyUnique        bool     // different rows are paired only if no other row has their key
+	acrossPartitions  bool     // different rows are paired only if no other row has their key
 	shared            [][]byte // a row with the latest key that several rows of one side had
-	unchanged         bool     // equal rows yield an Update too, for Filter.Unchanged and DroppedColumns
+	emitEqualPairs    bool     // equal rows yield an Update too, for Filter.IncludeUnchanged and IncludeDroppedValues
 	deleted, inserted sorter
 }
 
@@ -79,7 +79,7 @@ func (m *matcher) flush(fn func(Change) error) error {
 			c = Change{Table: r.table, Kind: Insert, New: r.values, NewTID: r.tid, NewXmin: r.xmin}
 		default:
 			o, n := before.take(), after.take()
-			if !m.unchanged && sameRow(m.columns, o.values, n.values) {
+			if !m.emitEqualPairs && sameRow(m.columns, o.values, n.values) {
 				continue
 			}
 			c = Change{Table: n.table, Kind: Update, Old: o.values, New: n.values, OldTID: o.tid, NewTID: n.tid, OldXmin: o.xmin, NewXmin: n.xmin}
@@ -114,7 +114,7 @@ func (m *matcher) order(before, after *cursor) int {
 	if order > 0 {
 		smaller = after
 	}
-	if m.onlyUnique && m.keyIsShared(before, after) {
+	if m.acrossPartitions && m.keyIsShared(before, after) {
 		return order
 	}
 	keyRepeats := smaller.next != nil && compareColumns(m.key, smaller.row.values, smaller.next.values) == 0

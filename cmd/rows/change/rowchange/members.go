@@ -19,17 +19,17 @@ func newTransaction(branch uint32, c pageapi.Commit) *Transaction {
 }
 
 // firstWriteKnown is false for a member that has not been completed, or began before the retained history.
-func (t *Transaction) firstWriteKnown() bool { return t.First != allBlocks }
+func (t *Transaction) firstWriteKnown() bool { return t.WritesAfter != allBlocks }
 
-// note copies what the nodes know about the transaction, if that is complete.
-func (t *Transaction) note(c pageapi.CommitWrites) {
+// applyNote copies what the nodes know about the transaction, if that is complete.
+func (t *Transaction) applyNote(c pageapi.CommitWrites) {
 	if c.Partial || t.firstWriteKnown() {
 		return
 	}
-	t.First = c.First
+	t.WritesAfter = c.First
 	t.Subtransactions = c.Subtransactions
-	t.Plain = !c.DDL
-	if t.Plain {
+	t.KnownWithoutDDL = !c.DDL
+	if t.KnownWithoutDDL {
 		for _, f := range c.Files {
 			t.files = append(t.files, f.File)
 		}
@@ -69,11 +69,11 @@ func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.Transa
 		set.Transactions = append(set.Transactions, t)
 	}
 	set.Transactions = inCommitOrder(set.Transactions)
-	return set, s.complete(ctx, set)
+	return set, s.completeMembers(ctx, set)
 }
 
-// complete sets the first writes and the subtransactions of the members, from the nodes' notes or else from pg_xact.
-func (s *Source) complete(ctx context.Context, set *Set) error {
+// completeMembers sets the first writes and the subtransactions of the members, from the nodes' notes or else from pg_xact.
+func (s *Source) completeMembers(ctx context.Context, set *Set) error {
 	// A window is a group of members that committed close together, and takes one request.
 	unnoted := func() []window {
 		return windows(slices.DeleteFunc(slices.Clone(set.Transactions), func(t *Transaction) bool { return t.firstWriteKnown() }))
@@ -82,7 +82,7 @@ func (s *Source) complete(ctx context.Context, set *Set) error {
 		_, err := s.Pages.Writes(ctx, pageapi.Position{Branch: set.Branch, LSN: w.Until}, w.After, func(c pageapi.CommitWrites) error {
 			for ; len(w.members) > 0 && w.members[0].End <= c.End; w.members = w.members[1:] {
 				if w.members[0].End == c.End {
-					w.members[0].note(c)
+					w.members[0].applyNote(c)
 				}
 			}
 			return nil
@@ -98,9 +98,9 @@ func (s *Source) complete(ctx context.Context, set *Set) error {
 	}
 	// A first write from before the retained history cannot bound a search.
 	for _, t := range set.Transactions {
-		if t.firstWriteKnown() && t.First < set.First().Start {
-			if _, err := s.moment(ctx, set.Branch, t.First); pageapi.CodeOf(err) == pageapi.OutOfWindow {
-				t.First = allBlocks
+		if t.firstWriteKnown() && t.WritesAfter < set.First().Start {
+			if _, err := s.moment(ctx, set.Branch, t.WritesAfter); pageapi.CodeOf(err) == pageapi.OutOfWindow {
+				t.WritesAfter = allBlocks
 			} else if err != nil {
 				return err
 			}
@@ -124,7 +124,7 @@ func (s *Source) completeUnnoted(ctx context.Context, branch uint32, members []*
 		part := todo[0]
 		all := pageapi.Commit{XID: part[0].XID, Start: part[0].Start, End: part[len(part)-1].End}
 		for _, t := range part {
-			t.First = first
+			t.WritesAfter = first
 			if mvcc.Precedes(t.XID, all.XID) {
 				all.XID = t.XID
 			}

@@ -62,17 +62,17 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 	for _, db := range slices.Sorted(maps.Keys(databases)) {
 		t := databases[db]
 		mayBeWritten := written[db] || written[anyDatabase]
-		if len(t.named) > 0 || (len(f.Tables) == 0 && mayBeWritten) {
+		if len(t.namedOIDs) > 0 || (len(f.Tables) == 0 && mayBeWritten) {
 			if err := n.database(ctx, t); err != nil {
 				return nil, err
 			}
 		}
 	}
 	// If the members left no other trace, they probably wrote tables of which the history shows nothing.
-	if len(c.report.Tables)+len(c.report.Events)+len(c.report.Unreadable) == 0 && !c.wrote {
-		c.report.Unreadable = c.unknown
-	} else if len(c.unknown) > 0 {
-		c.report.Notes = append(c.report.Notes, unknownNote(c.unknown))
+	if len(c.report.Tables)+len(c.report.Events)+len(c.report.Unreadable) == 0 && !c.sawWrittenTuples {
+		c.report.Unreadable = c.unobservableTables
+	} else if len(c.unobservableTables) > 0 {
+		c.report.Notes = append(c.report.Notes, unknownNote(c.unobservableTables))
 	}
 	return &c.report, nil
 }
@@ -97,7 +97,7 @@ func (n *netting) writersOf(db, number pg.Oid) []*Transaction {
 // lookUpTables adds each table of the filter to the scope of its database.
 func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*scope) error {
 	for _, name := range n.Tables {
-		name, err := n.source.spell(ctx, name, n.before, n.after)
+		name, err := n.source.encodeName(ctx, name, n.before, n.after)
 		if err != nil {
 			return err
 		}
@@ -107,7 +107,7 @@ func (n *netting) lookUpTables(ctx context.Context, databases map[pg.Oid]*scope)
 		}
 		if d := databases[t.Database]; d != nil {
 			d.names = append(d.names, t.names...)
-			maps.Copy(d.named, t.named)
+			maps.Copy(d.namedOIDs, t.namedOIDs)
 		}
 	}
 	return nil
@@ -131,7 +131,7 @@ func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*scope) 
 		if t.foundOffMain() {
 			n.report.Notes = appendNew(n.report.Notes, t.Note)
 		}
-		if !t.Plain {
+		if !t.KnownWithoutDDL {
 			others = append(others, t)
 		} else if len(t.files) == 0 { // it may have written unlogged tables
 			written[anyDatabase] = true
@@ -176,13 +176,13 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(list, func(d *timeline.Definition) bool { return t.covers(d) || len(n.Tables) == 0 }) {
+		if !slices.ContainsFunc(list, func(d *timeline.Definition) bool { return t.underNamedTable(d) || len(n.Tables) == 0 }) {
 			continue
 		}
 		root := list.Last().Root
 		// The root of a dropped partition may since have been attached to another tree.
-		if r := t.ends.new.Relations[root]; r != nil {
-			root = t.ends.new.Root(r).Oid
+		if r := t.catalogsAtEnds.new.Relations[root]; r != nil {
+			root = t.catalogsAtEnds.new.Root(r).Oid
 		}
 		trees[root], selected[oid] = append(trees[root], list), true
 		if err := n.checkReadable(ctx, t, list); err != nil {
@@ -206,7 +206,7 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 		for _, list := range trees[root] {
 			r := list.Last().Relation
 			if (refused || ambiguous || isDamage(err)) && ctx.Err() == nil && n.clones.Err == nil {
-				n.unreadable(t.ends, r, err.Error())
+				n.reportUnreadable(t.catalogsAtEnds, r, err.Error())
 			} else if err != nil {
 				return fmt.Errorf("could not read table %s: %w", nameOf(r), err)
 			}
@@ -228,7 +228,7 @@ func (n *netting) mayAffect(t *scope, table pg.Oid) bool {
 			return true
 		}
 	}
-	p := t.ends.pair(table)
+	p := t.catalogsAtEnds.pair(table)
 	return pageread.WhyUnreadable(p.old)+pageread.WhyUnreadable(p.new) != "" ||
 		slices.ContainsFunc(t.schema.Filenodes(table), func(number pg.Oid) bool { return len(n.writersOf(t.Database, number)) > 0 })
 }
@@ -236,11 +236,11 @@ func (n *netting) mayAffect(t *scope, table pg.Oid) bool {
 // checkReadable reports a table whose rows are not in the history.
 //
 // The table is unreadable if the user named it, or if its blocks changed around the members' commits. Otherwise it goes
-// to n.unknown, unless it is a foreign table.
+// to n.unobservableTables, unless it is a foreign table.
 func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Definitions) error {
 	for _, d := range list {
-		reason, written := pageread.WhyUnreadable(d.Relation), t.covers(d)
-		if reason == "" || (d.Kind == pageread.ForeignTable && !t.covers(d)) {
+		reason, written := pageread.WhyUnreadable(d.Relation), t.underNamedTable(d)
+		if reason == "" || (d.Kind == pageread.ForeignTable && !t.underNamedTable(d)) {
 			continue
 		}
 		for _, w := range windows(n.set.Transactions) {
@@ -253,11 +253,11 @@ func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Def
 				written = len(blocks) > 0
 			}
 		}
-		u := t.ends.unreadable(d.Relation, reason)
+		u := t.catalogsAtEnds.unreadable(d.Relation, reason)
 		if written {
 			n.report.Unreadable = appendNew(n.report.Unreadable, u)
 		} else {
-			n.unknown = appendNew(n.unknown, u)
+			n.unobservableTables = appendNew(n.unobservableTables, u)
 		}
 	}
 	return nil
@@ -269,7 +269,7 @@ func (n *netting) checkReadable(ctx context.Context, t *scope, list timeline.Def
 // rows. If the filter names tables, only the events of the selected ones are kept.
 func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool) (err error) {
 	members := map[*Transaction]bool{}
-	for _, p := range t.ends.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == pageread.OrdinaryTable }) {
+	for _, p := range t.catalogsAtEnds.pairs(func(r *pgcatalog.Relation) bool { return pageread.IsSystem(r) && r.Kind == pageread.OrdinaryTable }) {
 		r := p.new
 		if r.Oid == pgStatistic || r.Oid == pgStatisticExtData || (p.sameFile() && len(n.writersOf(r.File.DB, r.File.Rel)) == 0) {
 			continue
@@ -281,7 +281,7 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 				case r.Oid != pgLargeobject && r.Oid != pgLargeobjectMetadata:
 					members[member] = true
 				case len(n.Tables) == 0:
-					n.report.Unreadable = appendNew(n.report.Unreadable, t.ends.unreadable(r, "large objects were changed, and they are not compared"))
+					n.report.Unreadable = appendNew(n.report.Unreadable, t.catalogsAtEnds.unreadable(r, "large objects were changed, and they are not compared"))
 				}
 			}
 		})
@@ -290,7 +290,7 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 		}
 	}
 	for _, member := range n.set.Transactions {
-		if !members[member] || member.Plain || slices.Contains(n.inspected, member) {
+		if !members[member] || member.KnownWithoutDDL || slices.Contains(n.inspected, member) {
 			continue
 		}
 		report, err := n.source.compareWithoutRows(ctx, member)
@@ -298,7 +298,7 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 			return err
 		}
 		if len(n.Tables) > 0 {
-			report.Events = slices.DeleteFunc(report.Events, func(e Event) bool { return !selected[e.OID] || e.Database != t.ends.name() })
+			report.Events = slices.DeleteFunc(report.Events, func(e Event) bool { return !selected[e.OID] || e.Database != t.catalogsAtEnds.name() })
 		} else {
 			// The comparison covers all databases, so it must not be repeated for the next one.
 			n.inspected = append(n.inspected, member)
@@ -309,8 +309,8 @@ func (n *netting) events(ctx context.Context, t *scope, selected map[pg.Oid]bool
 		n.report.Events = append(n.report.Events, report.Events...)
 	}
 	if len(n.Tables) > 0 {
-		t.ends.named = t.named
-		n.report.Unreadable, err = t.ends.appendExternal(ctx, n.report.Unreadable, t.Before, t.After)
+		t.catalogsAtEnds.namedOIDs = t.namedOIDs
+		n.report.Unreadable, err = t.catalogsAtEnds.appendCompressedHypertables(ctx, n.report.Unreadable, t.Before, t.After)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func must[T any](value T, err error) T {
 
 // netLines prints the net changes of each row, oldest first, with the columns that others wrote in between.
 func netLines(t *testing.T, s *Source, set *Set, width int) (lines []string) {
-	report := must(s.NetChanges(t.Context(), set, Filter{DroppedColumns: true}, func(c Change) error {
+	report := must(s.NetChanges(t.Context(), set, Filter{IncludeDroppedValues: true}, func(c Change) error {
 		line := c.Table.Top().Name
 		steps := c.Steps
 		if steps == nil {
@@ -70,6 +70,14 @@ func sameLines(t *testing.T, got, want []string) {
 	}
 }
 
+// forgetNotes completes a set as in history that an older release ingested.
+func forgetNotes(t *testing.T, source *Source, set *Set) {
+	for _, m := range set.Transactions {
+		m.KnownWithoutDDL, m.Subtransactions = false, nil
+	}
+	must(0, source.completeUnnoted(t.Context(), set.Branch, set.Transactions))
+}
+
 // The oracle reads all rows after each random transaction. Column u identifies a row, but is no key.
 func TestNetChangesOfRandomTransactions(t *testing.T) {
 	const columns = "(u serial, id serial, v int default 0, part int default 0, big text default '-')"
@@ -106,7 +114,8 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 		observe := func(table string, selected bool) {
 			now := map[string][]string{}
 			for _, values := range r.Primary.MustSQL(t, recording.Database, "select u, id, v, part, big from "+table) {
-				if now[table+values[0]] = values; rows[table+values[0]] == nil {
+				now[table+values[0]] = values
+				if rows[table+values[0]] == nil {
 					rows[table+values[0]] = &row{line: table, between: map[int]bool{}}
 				}
 			}
@@ -125,7 +134,8 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 						w.between[i] = true
 					}
 				}
-				if w.current = now[u]; selected {
+				w.current = now[u]
+				if selected {
 					w.selected, w.new, w.between = true, now[u], map[int]bool{}
 				}
 			}
@@ -155,7 +165,8 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 			}
 			finish(table)
 			result := must(conns[table].Exec(t.Context(), "begin; select txid_current(), pg_logical_emit_message(true, '', ''); "+fill(sql)).ReadAll())
-			if open[table] = selected; selected {
+			open[table] = selected
+			if selected {
 				xids = append(xids, pg.TransactionID(must(strconv.Atoi(string(result[1].Rows[0][0])))))
 			}
 			if random.IntN(3) == 0 {
@@ -174,11 +185,8 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 			}
 		}
 		set := must(source.Select(t.Context(), Selection{XIDs: xids}))
-		if seed%2 == 1 { // as in history that an older release ingested
-			for _, m := range set.Transactions {
-				m.Plain, m.Subtransactions = false, nil
-			}
-			must(0, source.completeUnnoted(t.Context(), set.Branch, set.Transactions))
+		if seed%2 == 1 {
+			forgetNotes(t, source, set)
 		}
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { sameLines(t, netLines(t, source, set, 5), want) })
 	}

@@ -17,12 +17,12 @@ import (
 // netTable describes a table for all the changes of a set, although its columns may differ between them.
 type netTable struct {
 	timeline.Definitions
-	described   *Table                   // nil until versionGraph.describe has set it and the next four fields
-	missing     map[int][]byte           // by attnum: the values of rows that are older than the column
-	computed    int                      // the last column that another transaction added by a rewrite, or 0
-	lasting     []int                    // the indexes in described.Columns of those that exist throughout
-	identifying []int                    // the key among those, or else all
-	transient   map[int]pg.TransactionID // by attnum: the member that dropped a column which another member added
+	described          *Table                   // nil until versionGraph.describe has set it and the next four fields
+	missing            map[int][]byte           // by attnum: the values of rows that are older than the column
+	lastComputedColumn int                      // the last column that another transaction added by a rewrite, or 0
+	lastingColumns     []int                    // the indexes in described.Columns of those that exist throughout
+	identifyingColumns []int                    // the key among those, or else all
+	transient          map[int]pg.TransactionID // by attnum: the member that dropped a column which another member added
 }
 
 // describe sets the fields of t. Only DDL from the first to the last member that changed the tree counts. A column's
@@ -37,9 +37,9 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 	if t.described != nil {
 		return nil
 	}
-	first, last := t.At(g.changed.After), t.At(g.changed.Until)
+	first, last := t.At(g.membersRange.After), t.At(g.membersRange.Until)
 	list := t.Definitions[slices.Index(t.Definitions, first) : slices.Index(t.Definitions, last)+1]
-	table := g.values.ends.table(t.Last().Relation)
+	table := g.values.catalogsAtEnds.table(t.Last().Relation)
 	t.missing = map[int][]byte{}
 	for number := 1; number <= len(last.Attributes); number++ {
 		life := slices.DeleteFunc(slices.Clone(list), func(d *timeline.Definition) bool { return !d.Has(number) })
@@ -67,7 +67,7 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 		if !c.Added {
 			c.Missing = nil
 			if life[0] != first && life[0].File != t.At(life[0].Began.Start).File {
-				t.computed = number
+				t.lastComputedColumn = number
 			}
 		}
 		table.Columns = append(table.Columns, c)
@@ -100,9 +100,9 @@ func (t *netTable) findKey(first, last *timeline.Definition) {
 		if !first.Has(c.Number) || c.Dropped {
 			continue
 		}
-		t.lasting = append(t.lasting, i)
+		t.lastingColumns = append(t.lastingColumns, i)
 		if !keyed || slices.Contains(table.Key, i) {
-			t.identifying = append(t.identifying, i)
+			t.identifyingColumns = append(t.identifyingColumns, i)
 		}
 	}
 }
@@ -159,18 +159,18 @@ func (t *netTable) arrange(values [][]byte) [][]byte {
 
 // checkComplete fails if a row of some definition lacks a value that a rewrite computed for the other rows.
 func (t *netTable) checkComplete(d *timeline.Definition) error {
-	if t.computed <= len(d.Attributes) {
+	if t.lastComputedColumn <= len(d.Attributes) {
 		return nil
 	}
-	added := t.Definitions[slices.IndexFunc(t.Definitions, func(d *timeline.Definition) bool { return d.Has(t.computed) })]
+	added := t.Definitions[slices.IndexFunc(t.Definitions, func(d *timeline.Definition) bool { return d.Has(t.lastComputedColumn) })]
 	return inexact{fmt.Errorf("transaction %d added column %q and rewrote the table between the selected transactions; select those before and after it separately",
-		added.Began.XID, added.Attributes[t.computed-1].Name)}
+		added.Began.XID, added.Attributes[t.lastComputedColumn-1].Name)}
 }
 
 // transientColumns returns netTable.transient, if the filter asks for the values of dropped columns.
 func (n *netting) transientColumns(list timeline.Definitions) map[int]pg.TransactionID {
 	columns := map[int]pg.TransactionID{}
-	for number := len(list[0].Attributes) + 1; n.DroppedColumns && number <= len(list.Last().Attributes); number++ {
+	for number := len(list[0].Attributes) + 1; n.IncludeDroppedValues && number <= len(list.Last().Attributes); number++ {
 		life := slices.DeleteFunc(slices.Clone(list), func(d *timeline.Definition) bool { return !d.Has(number) })
 		if len(life) > 0 && life.Last() != list.Last() && !life.Last().Declarations[number-1].Generated &&
 			n.set.Contains(life[0].Began.XID) && n.set.Contains(life.Last().Ended.XID) {
@@ -180,12 +180,12 @@ func (n *netting) transientColumns(list timeline.Definitions) map[int]pg.Transac
 	return columns
 }
 
-// checkBetween fails if a Change cannot express what other transactions did to a row, given its first version.
+// checkTransientColumns fails if a Change cannot express what other transactions did to a row, given its first version.
 //
 // That is so if a member added a column, another transaction stored a value in it, and a member dropped it. The column
 // is not among the described ones, so an undo would silently lose that value. list is empty if no member changed the
 // row. A version's born is nil if it is older than the span.
-func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error {
+func (g *versionGraph) checkTransientColumns(first *rowVersion, list []transition) error {
 	var previous *rowVersion
 	for v := first; v != nil && len(list) > 0; previous, v = v, v.next {
 		table := v.block.file.table

@@ -42,14 +42,14 @@ func (e looseEnd) commit() *commitRef {
 // looseEnds yields the loose ends that members made, or that other commits made by moving rows or replacing a table's
 // file.
 func (g *versionGraph) looseEnds(yield func(looseEnd) bool) {
-	breaksChains := func(c, fileChange *commitRef) bool { return c != nil && (c.selected || c.moves || c == fileChange) }
+	breaksChains := func(c, fileChange *commitRef) bool { return c != nil && (c.selected || c.movedRows || c == fileChange) }
 	for v := range versionsIn(g.files...) {
 		f := v.block.file
-		endsChain := v.next == nil && breaksChains(v.died, f.ended)
+		endsChain := v.next == nil && breaksChains(v.died, f.releasedBy)
 		if endsChain && !yield(looseEnd{side: int8(earlier), version: v}) {
 			return
 		}
-		beginsChain := !v.linked && breaksChains(v.born, f.began)
+		beginsChain := !v.hasPredecessor && breaksChains(v.born, f.assignedBy)
 		if beginsChain && !yield(looseEnd{side: int8(later), version: v}) {
 			return
 		}
@@ -58,24 +58,24 @@ func (g *versionGraph) looseEnds(yield func(looseEnd) bool) {
 
 // examineRebuilds reads the evidence for each change of file that a version of the graph reaches.
 func (g *versionGraph) examineRebuilds(ctx context.Context) error {
-	if g.changed.Until == 0 { // no member changed the tree
+	if g.membersRange.Until == 0 { // no member changed the tree
 		return nil
 	}
 	for i := 1; i < len(g.files); i++ {
 		old, next := g.files[i-1], g.files[i]
-		if old.table != next.table || old.ended != next.began || len(old.blocks) == 0 || len(next.blocks) == 0 {
+		if old.table != next.table || old.releasedBy != next.assignedBy || len(old.blocks) == 0 || len(next.blocks) == 0 {
 			continue
 		}
 		if err := g.describe(ctx, old.table); err != nil {
 			return err
 		}
 		pair := relationPair{old: old.Last().Relation, new: next.Definitions[0].Relation}
-		rebuild, err := g.examine(ctx, old.ended.Commit, pair, old.table.described)
+		rebuild, err := g.examineRebuild(ctx, old.releasedBy.Commit, pair, old.table.described)
 		if err != nil {
 			return err
 		}
-		old.departure = *rebuild
-		next.arrival = *rebuild
+		old.rebuildOutOf = *rebuild
+		next.rebuildInto = *rebuild
 	}
 	return nil
 }
@@ -107,11 +107,11 @@ func (g *versionGraph) linkKeys(ctx context.Context) error {
 		}
 		// A removed version is visible at the start of its commit, and an added one at the end. ends is
 		// complete after the flush.
-		err := g.print(ctx, e.version, [...]pg.LSN{e.commit().Start, e.commit().End}[e.side], func(row [][]byte) error {
+		err := g.queuePrint(ctx, e.version, [...]pg.LSN{e.commit().Start, e.commit().End}[e.side], func(row [][]byte) error {
 			table := e.version.block.file.table
-			sum := sha256.Sum256(encode(row, table.identifying))
+			sum := sha256.Sum256(encode(row, table.identifyingColumns))
 			copy(e.key[:], sum[:])
-			e.values = maphash.Bytes(digestSeed, encode(row, table.lasting))
+			e.values = maphash.Bytes(digestSeed, encode(row, table.lastingColumns))
 			ends = append(ends, e)
 			return nil
 		})
@@ -203,8 +203,8 @@ func (g *versionGraph) predecessor(removed []looseEnd, added looseEnd) int {
 func decide(removed, added looseEnd) rowlife.Link {
 	old, next := removed.version, added.version
 	passage := rowlife.Removed
-	if next.born == next.block.file.began {
-		passage = next.block.file.arrival.To(next.tid())
+	if next.born == next.block.file.assignedBy {
+		passage = next.block.file.rebuildInto.To(next.tid())
 	}
 	// The evidence of a rebuild holds only between its two files.
 	rebuilt := old.died == next.born && old.block.file != next.block.file
@@ -227,7 +227,7 @@ func linkMove(moved, added []*rowVersion) {
 func (v *rowVersion) linkTo(next *rowVersion, link rowlife.Link) {
 	v.next = next
 	v.link = link
-	next.linked = true
+	next.hasPredecessor = true
 }
 
 func (v *rowVersion) movedAway() bool { return v.ctid.Item == heap.MovedPartitionsItem }
@@ -236,5 +236,5 @@ func (v *rowVersion) movedAway() bool { return v.ctid.Item == heap.MovedPartitio
 // another partition, or died in a rebuild that cannot be traced or may have changed its key.
 func (v *rowVersion) mayLiveOn() bool {
 	f := v.block.file
-	return v.movedAway() || (v.died == f.ended && mayLiveOn(&f.departure, v.table()))
+	return v.movedAway() || (v.died == f.releasedBy && mayLiveOn(&f.rebuildOutOf, v.table()))
 }

@@ -21,8 +21,8 @@ import (
 //	v2 to v3, by another   passed(v3)
 //	v3 to nothing, by Z    removed(v3), finish
 
-// print queues a version. then receives its values at an LSN, in the order of its Table.Columns.
-func (g *versionGraph) print(ctx context.Context, v *rowVersion, at pg.LSN, then func([][]byte) error) error {
+// queuePrint queues a version. then receives its values at an LSN, in the order of its Table.Columns.
+func (g *versionGraph) queuePrint(ctx context.Context, v *rowVersion, at pg.LSN, then func([][]byte) error) error {
 	t, d := v.block.file.table, v.block.file.At(at)
 	if err := g.describe(ctx, t); err != nil {
 		return err
@@ -31,7 +31,7 @@ func (g *versionGraph) print(ctx context.Context, v *rowVersion, at pg.LSN, then
 	if err != nil {
 		return err
 	}
-	return g.values.print(ctx, d, tuple, at, func(texts [][]byte) error { return then(t.arrange(texts)) })
+	return g.values.queuePrint(ctx, d, tuple, at, func(texts [][]byte) error { return then(t.arrange(texts)) })
 }
 
 func (g *versionGraph) tuple(v *rowVersion) (heap.Tuple, error) {
@@ -46,8 +46,8 @@ func (v *rowVersion) table() *Table { return v.block.file.table.described }
 
 // transition is a step from one version of a row to the next. Both are the same if a column was dropped.
 type transition struct {
-	old, new   *rowVersion // nil for an insertion and a deletion
-	start, end *commitRef  // that removed old and added new
+	old, new               *rowVersion // nil for an insertion and a deletion
+	removedBy, completedBy *commitRef  // that removed old and added new
 }
 
 func (t transition) inserts() bool { return t.old == nil }
@@ -61,16 +61,16 @@ func (t transition) onlyDropsColumn() bool { return t.old == t.new }
 func (g *versionGraph) transitions(list []transition, first *rowVersion) []transition {
 	add := func(t transition) {
 		switch n := len(list); {
-		case t.end == nil, n == 0 && !t.end.selected: // outside the span, or before the first member
-		case !g.wantsEachWrite() && n > 0 && t.end.selected && list[n-1].end.selected && list[n-1].end.label.Equal(t.end.label):
-			list[n-1].new, list[n-1].end = t.new, t.end
+		case t.completedBy == nil, n == 0 && !t.completedBy.selected: // outside the span, or before the first member
+		case !g.wantsEachWrite() && n > 0 && t.completedBy.selected && list[n-1].completedBy.selected && list[n-1].completedBy.label.Equal(t.completedBy.label):
+			list[n-1].new, list[n-1].completedBy = t.new, t.completedBy
 		default:
 			list = append(list, t)
 		}
 	}
 	add(transition{nil, first, first.born, first.born})
 	for v := first; v != nil; v = v.next {
-		for _, c := range v.block.file.drops {
+		for _, c := range v.block.file.columnDrops {
 			if v.survives(c) {
 				add(transition{v, v, c, c})
 			}
@@ -81,7 +81,7 @@ func (g *versionGraph) transitions(list []transition, first *rowVersion) []trans
 			add(transition{v, nil, v.died, v.died})
 		}
 	}
-	for len(list) > 0 && !list[len(list)-1].end.selected {
+	for len(list) > 0 && !list[len(list)-1].completedBy.selected {
 		list = list[:len(list)-1]
 	}
 	return list
@@ -91,12 +91,12 @@ func (g *versionGraph) transitions(list []transition, first *rowVersion) []trans
 func (g *versionGraph) emitRows(ctx context.Context) error {
 	var list []transition
 	for first := range versionsIn(g.files...) {
-		if first.linked {
+		if first.hasPredecessor {
 			continue
 		}
 		list = g.transitions(list[:0], first)
 		// Refuse a row in which another transaction wrote a column that members both added and dropped.
-		if err := g.checkBetween(first, list); err != nil {
+		if err := g.checkTransientColumns(first, list); err != nil {
 			return err
 		}
 		if err := g.emitRow(ctx, first, list); err != nil {
@@ -117,8 +117,8 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 		row.last = v
 	}
 	for i, t := range list {
-		if !t.inserts() && t.end.selected {
-			err := g.print(ctx, t.old, t.start.Start, func(values [][]byte) error {
+		if !t.inserts() && t.completedBy.selected {
+			err := g.queuePrint(ctx, t.old, t.removedBy.Start, func(values [][]byte) error {
 				row.removed(t, values)
 				if t.deletes() {
 					return row.finish(t)
@@ -133,8 +133,8 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 			break
 		}
 		final := i == len(list)-1
-		err := g.print(ctx, t.new, t.end.End, func(values [][]byte) error {
-			if t.end.selected {
+		err := g.queuePrint(ctx, t.new, t.completedBy.End, func(values [][]byte) error {
+			if t.completedBy.selected {
 				row.added(t, values)
 			} else {
 				row.passed(t, values)
@@ -238,12 +238,12 @@ func (r *netRow) othersWrote(column int) bool {
 //   - A column that a member added gets nil, which stands for its default, unless another transaction may have stored
 //     the value. A NULL that another transaction stored cannot be expressed, so it is recorded for finish to check.
 func (r *netRow) removed(t transition, values [][]byte) {
-	if len(r.steps) > 0 && r.step().Selected && r.step().Label.Equal(t.end.label) { // the row was only copied in between
+	if len(r.steps) > 0 && r.step().Selected && r.step().Label.Equal(t.completedBy.label) { // the row was only copied in between
 		r.unwritten = r.unwritten && t.onlyDropsColumn()
 		return
 	}
 	columns := t.old.table().Columns
-	d := t.old.block.file.table.At(t.start.Start)
+	d := t.old.block.file.table.At(t.removedBy.Start)
 	for i, column := range columns {
 		if !column.Dropped || !d.HasLost(column.Number) {
 			continue
@@ -266,8 +266,8 @@ func (r *netRow) removed(t transition, values [][]byte) {
 	if len(r.steps) > 0 && r.steps[0].Kind == Update && len(r.steps[0].Changed) == 0 { // nothing was lost so far
 		r.steps = nil
 	}
-	event := rowlife.Event{Label: t.end.label, Kind: Update, At: t.start.Start, Selected: true, Old: values}
-	r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
+	event := rowlife.Event{Label: t.completedBy.label, Kind: Update, At: t.removedBy.Start, Selected: true, Old: values}
+	r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.removedBy.Start)})
 	r.old = d
 	r.oldValues = values
 	r.unwritten = t.onlyDropsColumn()
@@ -277,21 +277,21 @@ func (r *netRow) removed(t transition, values [][]byte) {
 // columns whose values the step lost.
 func (r *netRow) added(t transition, values [][]byte) {
 	if t.inserts() {
-		r.steps = []Step{{Event: rowlife.Event{Label: t.end.label, Kind: Insert, At: t.start.Start, Selected: true}}}
+		r.steps = []Step{{Event: rowlife.Event{Label: t.completedBy.label, Kind: Insert, At: t.removedBy.Start, Selected: true}}}
 	}
 	s := r.step()
-	s.XID = t.end.XID
+	s.XID = t.completedBy.XID
 	s.New = values
-	s.To = t.new.place(t.end.End)
+	s.To = t.new.place(t.completedBy.End)
 	if s.Kind == Insert {
 		return
 	}
 	columns := t.new.table().Columns
-	d := t.new.block.file.At(t.end.End)
+	d := t.new.block.file.At(t.completedBy.End)
 	s.Changed = nil
 	for i, column := range columns {
 		lostBefore := column.Dropped && r.old.HasLost(s.From.Table.Columns[i].Number)
-		if !lostBefore && r.loses(s, i, d.HasLost(column.Number)) {
+		if !lostBefore && r.stepLosesValue(s, i, d.HasLost(column.Number)) {
 			s.Changed = append(s.Changed, i)
 		}
 	}
@@ -302,11 +302,11 @@ func (r *netRow) added(t transition, values [][]byte) {
 // Any other write that changes no value restates the row. A write to the successor of a dropped column also counts as a
 // write to that column. The event joins the previous step if that can absorb it.
 func (r *netRow) passed(t transition, values [][]byte) {
-	event := rowlife.Event{Label: t.end.label, Kind: Update, XID: t.end.XID, At: t.start.Start, Old: r.previous, New: values}
+	event := rowlife.Event{Label: t.completedBy.label, Kind: Update, XID: t.completedBy.XID, At: t.removedBy.Start, Old: r.previous, New: values}
 	columns := t.new.table().Columns
 	for i, column := range columns {
 		j := i
-		if column.Dropped && !t.new.block.file.At(t.end.End).Has(column.Number) {
+		if column.Dropped && !t.new.block.file.At(t.completedBy.End).Has(column.Number) {
 			j = successor(columns, i)
 		}
 		if j >= 0 && !sameValue(r.previous[j], values[j]) {
@@ -315,7 +315,7 @@ func (r *netRow) passed(t transition, values [][]byte) {
 	}
 	file := t.new.block.file
 	// Updated has the copies that the rebuild's transaction may also have updated.
-	onlyCopied := t.end == file.began && !file.arrival.Updated.Has(t.new.tid())
+	onlyCopied := t.completedBy == file.assignedBy && !file.rebuildInto.Updated.Has(t.new.tid())
 	if onlyCopied && len(event.Changed) == 0 {
 		return
 	}
@@ -323,9 +323,9 @@ func (r *netRow) passed(t transition, values [][]byte) {
 	event.ChangedPerUpdate = [][]int{event.Changed}
 	// Absorb merges consecutive updates of other transactions that have the same label.
 	if !r.step().Absorb(event) {
-		r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.start.Start)})
+		r.steps = append(r.steps, Step{Event: event, From: t.old.place(t.removedBy.Start)})
 	}
-	r.step().To = t.new.place(t.end.End)
+	r.step().To = t.new.place(t.completedBy.End)
 }
 
 // finish emits the row, after its last transition.
@@ -334,14 +334,14 @@ func (r *netRow) passed(t transition, values [][]byte) {
 // change.
 func (r *netRow) finish(t transition) error {
 	s := r.step()
-	c := Change{Table: s.To.Table, XID: t.end.XID, Steps: r.steps, Last: s.To}
+	c := Change{Table: s.To.Table, XID: t.completedBy.XID, Steps: r.steps, Last: s.To}
 	switch {
 	case t.deletes() && s.Kind == Insert:
 		return nil
 	case t.deletes():
 		*s = Step{Event: rowlife.Event{Label: s.Label, Kind: Delete, XID: c.XID, At: s.At, Selected: true, Old: s.Old}, From: s.From}
 		c.Table = s.From.Table
-		c.Last = r.last.place(t.end.Start)
+		c.Last = r.last.place(t.completedBy.Start)
 		// A move to another partition or a rewrite may have kept the row under a key that cannot be recognized.
 		if r.last.mayLiveOn() {
 			c.Link = rowlife.Untraced()

@@ -19,8 +19,8 @@ type output struct {
 // callbackError is an error of the caller's function, which must not be taken for a fault of a table.
 type callbackError struct{ error }
 
-// advance adds to the pages that have been read, and to all that are to be read.
-func (o *output) advance(done, total int) {
+// addProgress adds to the pages that have been read, and to all that are to be read.
+func (o *output) addProgress(done, total int) {
 	o.done += int64(done)
 	o.total += int64(total)
 	if o.Progress != nil && done > 0 {
@@ -28,9 +28,9 @@ func (o *output) advance(done, total int) {
 	}
 }
 
-func (o *output) expectPages(n int) { o.advance(0, n) }
+func (o *output) expectPages(n int) { o.addProgress(0, n) }
 
-func (o *output) finishPages(n int) { o.advance(n, 0) }
+func (o *output) finishPages(n int) { o.addProgress(n, 0) }
 
 // wanted is false for an update that changed no value that the filter asks for.
 //
@@ -42,11 +42,11 @@ func (f Filter) wanted(c *Change) bool {
 		return true
 	}
 	// Unwritten marks a row that only lost values to dropped columns.
-	if !c.Unwritten && (f.Unchanged || !sameRow(columns, c.Old, c.New)) {
+	if !c.Unwritten && (f.IncludeUnchanged || !sameRow(columns, c.Old, c.New)) {
 		return true
 	}
 	for i := range columns {
-		if f.DroppedColumns && columns[i].Dropped && f.losesValue(c.Table, i, c.Old[i]) {
+		if f.IncludeDroppedValues && columns[i].Dropped && f.losesValue(c.Table, i, c.Old[i]) {
 			return true
 		}
 	}
@@ -55,7 +55,7 @@ func (f Filter) wanted(c *Change) bool {
 
 // Differs reports whether a change would be listed without IncludeUnchanged.
 func (f Filter) Differs(c *Change) bool {
-	f.Unchanged = false
+	f.IncludeUnchanged = false
 	return f.wanted(c)
 }
 
@@ -67,7 +67,7 @@ func (f Filter) losesValue(t *Table, dropped int, value []byte) bool {
 		return true
 	}
 	userDefinedType := strings.Contains(c.Type, ".") // types are printed under the search path pg_catalog
-	return userDefinedType || (f.Succeeded != nil && f.Succeeded(t, c))
+	return userDefinedType || (f.MayHaveSuccessor != nil && f.MayHaveSuccessor(t, c))
 }
 
 // successor returns the index of the column that took the name of a dropped one, or -1.

@@ -138,7 +138,7 @@ func (p *printer) table(ctx context.Context, pair relationPair, root *Table) (t 
 			}
 		}
 	}
-	if pair.both() {
+	if pair.existsAtBoth() {
 		t.Columns = mergeColumns(sides[earlier], sides[later])
 	} else {
 		// The table exists on one side only, so none of its columns counts as added or dropped.

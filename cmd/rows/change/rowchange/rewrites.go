@@ -69,7 +69,7 @@ func (r *selector) afterRewrites(ctx context.Context, values *valueReader, old, 
 				untested = true
 				return nil
 			}
-			return r.test(ctx, values, d, v.Tuple.Tuple, d.After, commit)
+			return r.addIfMatching(ctx, values, d, v.Tuple.Tuple, d.After, commit)
 		}
 		var failure error
 		record := mvcc.Range{After: commit.Start, Until: commit.End}

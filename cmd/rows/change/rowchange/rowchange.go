@@ -43,12 +43,12 @@ type Transaction struct {
 	XID             pg.TransactionID
 	Subtransactions []pg.TransactionID // those that committed with it
 	Branch          uint32
-	First           pg.LSN // all its writes end after this LSN; 0 if it began before the retained history
+	WritesAfter     pg.LSN // all its writes end after this LSN; 0 if it began before the retained history
 	Start, End      pg.LSN // of its commit record: it is invisible at Start and visible at End
 	Time            pg.Timestamp
 	Note            string // says so if it was found on another lineage than main
-	// Plain is set if the nodes' notes show it to have run no DDL. Find does not set it.
-	Plain bool
+	// KnownWithoutDDL is set if the nodes' notes show it to have run no DDL. Find does not set it.
+	KnownWithoutDDL bool
 
 	files []pg.RelFileLocator // the heap files that it wrote, if it is KnownWithoutDDL
 }
@@ -239,13 +239,13 @@ type Filter struct {
 	// Tables are looked up at both positions. A table includes its partitions and the tables that inherit from it. A
 	// name that exists at neither position is a pgcatalog.ErrNoRelation.
 	Tables []pgcatalog.RelName
-	// Unchanged adds the rows that were written again with the same values, as Updates whose Old and New are equal.
-	Unchanged bool
-	// DroppedColumns adds the rows that lost a value to a dropped column, as Updates that have the value in Old. NULL
+	// IncludeUnchanged adds the rows that were written again with the same values, as Updates whose Old and New are equal.
+	IncludeUnchanged bool
+	// IncludeDroppedValues adds the rows that lost a value to a dropped column, as Updates that have the value in Old. NULL
 	// counts as a value if another column took the name.
-	DroppedColumns bool
+	IncludeDroppedValues bool
 	// MayHaveSuccessor, unless nil, reports whether another column may have taken a dropped one's name after the changes.
-	Succeeded func(*Table, *Column) bool
+	MayHaveSuccessor func(*Table, *Column) bool
 	// Lives makes every Change that of one row. A row that was replaced under its key then comes as a Delete and an
 	// Insert.
 	Lives bool
@@ -256,7 +256,7 @@ type Filter struct {
 	// Progress, unless nil, is told how many pages have been read. The total may grow.
 	Progress func(done, total int64)
 
-	written func(WrittenRow) // receives the rows of Source.Writes, in place of their net changes
+	onWrittenRow func(WrittenRow) // receives the rows of Source.Writes, in place of their net changes
 }
 
 // Activity is what one transaction did to a table. Its counts are net, but only rows of one partition that were deleted

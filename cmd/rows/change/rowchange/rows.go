@@ -47,7 +47,7 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 	for _, pair := range pairs {
 		l := &leaf{relationPair: pair, gone: pageread.TIDSet{}, fresh: pageread.TIDSet{}, moved: pageread.TIDSet{}}
 		err := c.scanLeaf(ctx, p, l)
-		c.wrote = c.wrote || l.table != nil || len(l.gone)+len(l.fresh) > 0
+		c.sawWrittenTuples = c.sawWrittenTuples || l.table != nil || len(l.gone)+len(l.fresh) > 0
 		if err == nil && len(l.gone)+len(l.fresh) == 0 {
 			continue
 		}
@@ -82,7 +82,7 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 func (c *comparison) noteLostDefault(l *leaf) {
 	// c.counts has the tables of which a change was emitted. A column's Missing is the default that pg_attribute still
 	// has.
-	if _, listed := c.counts[l.table]; !listed || !l.both() || l.sameFile() {
+	if _, listed := c.counts[l.table]; !listed || !l.existsAtBoth() || l.sameFile() {
 		return
 	}
 	const note = "a column was added and the table was rewritten, so rows that have a value in that column count as changed, even if it is the default"
@@ -96,8 +96,8 @@ func (c *comparison) noteLostDefault(l *leaf) {
 // Both must have the same columns and key, and must have stayed in their tree, unless the contents of one name are
 // compared. Rows do not move between inheritance children, so those are excluded unless the user named them.
 func (d *database) exchangeRows(a, b *leaf) bool {
-	stayed := func(l *leaf) bool { return l.both() && d.old.Root(l.old).Oid == d.new.Root(l.new).Oid }
-	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
+	stayed := func(l *leaf) bool { return l.existsAtBoth() && d.old.Root(l.old).Oid == d.new.Root(l.new).Oid }
+	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.namedOIDs[l.latest().Oid] }
 	return !child(a) && !child(b) && (d.comparesByName() || (stayed(a) && stayed(b))) && sameColumns(a.table, b.table)
 }
 
@@ -119,7 +119,7 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 		return err
 	}
 	for _, l := range leaves {
-		c.unreadable(d, l.latest(), err.Error())
+		c.reportUnreadable(d, l.latest(), err.Error())
 	}
 	return nil
 }
@@ -142,7 +142,7 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 	// which it belongs to one of them. Unless both count and the file is the same, all its rows are gone or fresh.
 	was, is := l.old != nil, l.new != nil
 	if d := p.database; d.hasNamedTables() && !d.comparesByName() && !c.oneCommit {
-		was, is = d.old.Under(l.latest().Oid, d.named), d.new.Under(l.latest().Oid, d.named)
+		was, is = d.old.Under(l.latest().Oid, d.namedOIDs), d.new.Under(l.latest().Oid, d.namedOIDs)
 	}
 	if was && is && l.sameFile() {
 		if c.oneCommit {
@@ -151,28 +151,28 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 			}
 			return c.scanChains(ctx, p, l, fresh)
 		}
-		return c.diff().Scan(ctx, l.new.File, c.advance, gone, fresh)
+		return c.diff().Scan(ctx, l.new.File, c.addProgress, gone, fresh)
 	}
 	if was {
-		if err := c.before.ScanVisible(ctx, l.old.File, c.advance, gone); err != nil {
+		if err := c.before.ScanVisible(ctx, l.old.File, c.addProgress, gone); err != nil {
 			return err
 		}
 	}
 	if is {
-		return c.after.ScanVisible(ctx, l.new.File, c.advance, fresh)
+		return c.after.ScanVisible(ctx, l.new.File, c.addProgress, fresh)
 	}
 	return nil
 }
 
 // emitUnwritten emits the rows that a commit did not write, if it dropped a column of their table.
 func (c *comparison) emitUnwritten(ctx context.Context, p *printer, l *leaf) error {
-	if !c.DroppedColumns || !slices.ContainsFunc(c.report.Events, func(e Event) bool {
+	if !c.IncludeDroppedValues || !slices.ContainsFunc(c.report.Events, func(e Event) bool {
 		return e.OID == l.new.Oid && slices.ContainsFunc(e.Columns, func(e ColumnEvent) bool { return e.Kind == ColumnDropped })
 	}) {
 		return nil
 	}
 	var tids []heap.TID
-	err := c.before.ScanVisible(ctx, l.old.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
+	err := c.before.ScanVisible(ctx, l.old.File, c.addProgress, func(tid heap.TID, t heap.Tuple) error {
 		stays, err := c.after.Visible(ctx, t)
 		if stays {
 			tids = append(tids, tid)
@@ -208,7 +208,7 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 		}
 		return c.emitUpdates(ctx, p, l, olds, news)
 	}
-	err := c.diff().Scan(ctx, l.new.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
+	err := c.diff().Scan(ctx, l.new.File, c.addProgress, func(tid heap.TID, t heap.Tuple) error {
 		c.clones.launch(ctx)
 		if !pageread.HasSuccessor(tid, t) {
 			l.gone.Add(tid)
@@ -266,7 +266,7 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 	var across *matcher
 	if len(group) > 1 && slices.ContainsFunc(group, leaves) && slices.ContainsFunc(group, func(l *leaf) bool { return len(l.fresh) > 0 }) {
 		across = c.matcher(group[0].table)
-		across.onlyUnique = true
+		across.acrossPartitions = true
 		defer across.close()
 	}
 	for _, l := range group {
@@ -295,7 +295,7 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 		case change.Kind == Update:
 			change.Link = rowlife.Chained()
 		}
-		return c.split(change, c.emit)
+		return c.splitReplacedRow(change, c.emit)
 	})
 }
 
@@ -307,9 +307,9 @@ func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn fun
 	// A Rebuild tells whether rows were copied to a new file. The zero value says that they were not, so a pair is one
 	// row only if its values are equal. Untraced means that the row may live on under any key.
 	rebuild := &pageread.Rebuild{}
-	if l.both() && !l.sameFile() {
+	if l.existsAtBoth() && !l.sameFile() {
 		var err error
-		if rebuild, err = c.examine(ctx, c.transaction.commit(), l.relationPair, l.table); err != nil {
+		if rebuild, err = c.examineRebuild(ctx, c.transaction.commit(), l.relationPair, l.table); err != nil {
 			return err
 		}
 	}
@@ -323,14 +323,14 @@ func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn fun
 		case mayLiveOn(rebuild, l.table):
 			change.Link = rowlife.Untraced()
 		}
-		return c.split(change, fn)
+		return c.splitReplacedRow(change, fn)
 	})
 }
 
 func (c *comparison) matcher(t *Table) *matcher {
 	m := newMatcher(t.Key, t.Columns)
 	// Rows that are otherwise equal may have lost a value to a dropped column. emit decides whether they are wanted.
-	m.unchanged = c.Unchanged || c.DroppedColumns
+	m.emitEqualPairs = c.IncludeUnchanged || c.IncludeDroppedValues
 	return m
 }
 

@@ -23,14 +23,14 @@ import (
 // scope is a window of one database's history, and the tables that the user named in it.
 type scope struct {
 	pageread.Window
-	source *Source
-	names  []pgcatalog.RelName // with their schemas
-	named  map[pg.Oid]bool     // the tables that had them; complete after readSchema
-	notes  []string            // about a window that is shorter than the span
+	source    *Source
+	names     []pgcatalog.RelName // with their schemas
+	namedOIDs map[pg.Oid]bool     // the tables that had them; complete after readSchema
+	notes     []string            // about a window that is shorter than the span
 
 	// readSchema sets these.
-	ends   *database // at the ends of the window
-	schema *timeline.Schema
+	catalogsAtEnds *database // at the ends of the window
+	schema         *timeline.Schema
 }
 
 // scope returns one whose window is the compared span. It has no database yet.
@@ -39,7 +39,7 @@ func (c *comparison) scope() *scope {
 		c.commitCache = pageread.NewCommitCache(c.before, c.after)
 	}
 	window := pageread.Window{Lineage: c.commitCache, Before: c.before, After: c.after}
-	return &scope{Window: window, source: c.source, named: map[pg.Oid]bool{}}
+	return &scope{Window: window, source: c.source, namedOIDs: map[pg.Oid]bool{}}
 }
 
 // databases returns a scope for each database that exists at either end of the compared span.
@@ -68,13 +68,13 @@ func (c *comparison) databases(ctx context.Context, since pg.LSN) (map[pg.Oid]*s
 
 // readSchema reads the timelines of the database's tables, and finds all that had one of the names.
 func (s *scope) readSchema(ctx context.Context) (err error) {
-	if s.ends, err = openDatabase(ctx, s.Before, s.After, s.Database); err != nil {
+	if s.catalogsAtEnds, err = openDatabase(ctx, s.Before, s.After, s.Database); err != nil {
 		return err
 	}
-	if err := s.refuseMovedDatabase(ctx, s.ends); err != nil {
+	if err := s.refuseMovedDatabase(ctx, s.catalogsAtEnds); err != nil {
 		return err
 	}
-	if s.schema, err = timeline.ReadSchema(ctx, &s.Window, s.ends.old, s.ends.new); err != nil {
+	if s.schema, err = timeline.ReadSchema(ctx, &s.Window, s.catalogsAtEnds.old, s.catalogsAtEnds.new); err != nil {
 		return err
 	}
 	for _, name := range s.names {
@@ -83,18 +83,18 @@ func (s *scope) readSchema(ctx context.Context) (err error) {
 			return err
 		}
 		for _, oid := range tables {
-			s.named[oid] = true
+			s.namedOIDs[oid] = true
 		}
 	}
 	return nil
 }
 
-// covers reports whether the names stand for a table while it has a definition.
-func (s *scope) covers(d *timeline.Definition) bool { return d.Under(s.named) }
+// underNamedTable reports whether the names stand for a table while it has a definition.
+func (s *scope) underNamedTable(d *timeline.Definition) bool { return d.Under(s.namedOIDs) }
 
-// coversAround reports whether the names stand for a table before or after a commit.
-func (s *scope) coversAround(list timeline.Definitions, c mvcc.Commit) bool {
-	return s.covers(list.At(c.Start)) || s.covers(list.At(c.End))
+// underNamedTableAround reports whether the names stand for a table before or after a commit.
+func (s *scope) underNamedTableAround(list timeline.Definitions, c mvcc.Commit) bool {
+	return s.underNamedTable(list.At(c.Start)) || s.underNamedTable(list.At(c.End))
 }
 
 // catalogVersions calls fn for the tuples of a system catalog that the commits of the window inserted or deleted.
@@ -134,7 +134,7 @@ func (s *scope) findTable(ctx context.Context, name pgcatalog.RelName) error {
 	}
 	s.Database = ids[0].db
 	s.names = []pgcatalog.RelName{{Schema: r.Schema, Relation: r.Name}}
-	s.named[r.Oid] = true
+	s.namedOIDs[r.Oid] = true
 	return s.clampToDatabase(ctx, m.At.LSN)
 }
 
@@ -183,7 +183,7 @@ func (s *scope) clampToDatabase(ctx context.Context, alive pg.LSN) error {
 func (s *scope) refuseMovedDatabase(ctx context.Context, d *database) error {
 	moved := pageapi.Errorf(pageapi.Invalid, "the table's database was moved to another tablespace in this span; "+
 		"use --to for the time before the move began, and --from for the time after it ended")
-	if p := d.pair(pgClass); p.both() && p.old.File.Spc != p.new.File.Spc {
+	if p := d.pair(pgClass); p.existsAtBoth() && p.old.File.Spc != p.new.File.Spc {
 		return moved
 	}
 	positions := []pg.LSN{s.Before.At.LSN} // it may have moved back

@@ -45,7 +45,7 @@ func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) 
 		return nil, err
 	}
 	set := &Set{Branch: c.after.At.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
-	return set, s.complete(ctx, set)
+	return set, s.completeMembers(ctx, set)
 }
 
 func (s Selection) check() error {
@@ -120,7 +120,7 @@ func (r *selector) run(ctx context.Context) error {
 // It searches in three places: the commits that redefined the table (redefinitions), the writes to each of its files
 // (writers), and the writes that followed a rewrite within one transaction (afterRewrites).
 func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
-	name, err := r.source.spell(ctx, name, r.before, r.after)
+	name, err := r.source.encodeName(ctx, name, r.before, r.after)
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 			return err
 		}
 		for i, d := range list {
-			if !t.covers(d) {
+			if !t.underNamedTable(d) {
 				continue
 			}
 			if reason := pageread.WhyUnreadable(d.Relation); reason != "" {
@@ -162,7 +162,7 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 	for file, list := range files {
 		i := slices.IndexFunc(list, func(d *timeline.Definition) bool { return d.File == file })
 		rewritten := i > 0 && endingEvent(list, i-1) != Truncated
-		if c := list[i].Began; rewritten && values.coversAround(list, c) && !r.hasFound(c) {
+		if c := list[i].Began; rewritten && values.underNamedTableAround(list, c) && !r.hasFound(c) {
 			if err := r.afterRewrites(ctx, values, list[i-1], list[i]); err != nil {
 				return err
 			}
@@ -185,7 +185,9 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 		if err != nil {
 			return err
 		}
-		return m.EachVisible(ctx, d.File, func(_ heap.TID, t heap.Tuple) error { return r.test(ctx, values, d, slices.Clone(t), at, commit) })
+		return m.EachVisible(ctx, d.File, func(_ heap.TID, t heap.Tuple) error {
+			return r.addIfMatching(ctx, values, d, slices.Clone(t), at, commit)
+		})
 	}
 	if filled := i == 0 || endingEvent(list, i-1) == Truncated; filled && r.wants("insert") {
 		if err := byRows(d.Began, d.After); err != nil {
@@ -197,7 +199,7 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 		r.add(d.Began)
 	}
 	switch event := endingEvent(list, i); {
-	case event == maintenance || !r.wantsEvent(list, i):
+	case event == maintenance || !r.wantsEndingEvent(list, i):
 	case !r.hasCondition():
 		r.add(d.Ended)
 	case event != Altered:
@@ -206,8 +208,8 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 	return nil
 }
 
-// wantsEvent tests what ended the i-th definition. One commit may both truncate a table and drop a column.
-func (s Selection) wantsEvent(list timeline.Definitions, i int) bool {
+// wantsEndingEvent tests what ended the i-th definition. One commit may both truncate a table and drop a column.
+func (s Selection) wantsEndingEvent(list timeline.Definitions, i int) bool {
 	return s.wants(string(endingEvent(list, i))) || (s.wants("drop") && i+1 < len(list) && list[i].LosesColumn(list[i+1]))
 }
 
@@ -237,13 +239,14 @@ func endingEvent(list timeline.Definitions, i int) EventKind {
 	return maintenance
 }
 
-// test adds a commit if a tuple that it wrote or removed satisfies the condition, possibly not until values is flushed.
-func (r *selector) test(ctx context.Context, values *valueReader, d *timeline.Definition, t heap.Tuple, at pg.LSN, commit mvcc.Commit) error {
+// addIfMatching adds a commit if a tuple that it wrote or removed satisfies the condition, possibly not until values is
+// flushed.
+func (r *selector) addIfMatching(ctx context.Context, values *valueReader, d *timeline.Definition, t heap.Tuple, at pg.LSN, commit mvcc.Commit) error {
 	if !r.hasCondition() || r.hasFound(commit) {
 		r.add(commit)
 		return nil
 	}
-	return values.test(ctx, d, t, at, r.Matching, func() { r.add(commit) })
+	return values.queueTest(ctx, d, t, at, r.Matching, func() { r.add(commit) })
 }
 
 // writers adds the transactions that wrote tuples of some files. It reads pages only for a condition, and where the
@@ -260,18 +263,18 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 				return false
 			}
 			// A rewrite inserts into the next file, and pg_repack writes that before the table has it.
-			return values.coversAround(list, mvcc.Commit(c.Commit)) &&
+			return values.underNamedTableAround(list, mvcc.Commit(c.Commit)) &&
 				(list.At(c.Start).File == f.File || (list.At(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts))
 		})
 		// A Partial note is incomplete, so it cannot rule a commit out.
 		if wrote && !r.hasCondition() {
 			r.add(mvcc.Commit(c.Commit))
-			r.found[c.End].note(c)
+			r.found[c.End].applyNote(c)
 		} else if wrote || c.Partial {
-			unclear = append(unclear, &Transaction{Start: c.Start, End: c.End, First: r.since})
+			unclear = append(unclear, &Transaction{Start: c.Start, End: c.End, WritesAfter: r.since})
 			// The note's first write is a closer bound than r.since, but is used only if it is certain to be retained.
 			if !c.Partial && (r.since != allBlocks || c.First > r.before.LSN) {
-				unclear[len(unclear)-1].First = c.First
+				unclear[len(unclear)-1].WritesAfter = c.First
 			}
 		}
 		return nil
@@ -311,8 +314,8 @@ func (r *selector) scan(ctx context.Context, values *valueReader, list timeline.
 			}
 			at = min(max(at, extent.After), extent.Until)
 			filled := c == list[0].Began && kind == pageapi.Inserts // left to redefinitions and afterRewrites
-			if failure == nil && inSpan(c) && kinds&kind != 0 && !filled && values.coversAround(list, c) {
-				failure = r.test(ctx, values, list.At(at), v.Tuple.Tuple, at, c)
+			if failure == nil && inSpan(c) && kinds&kind != 0 && !filled && values.underNamedTableAround(list, c) {
+				failure = r.addIfMatching(ctx, values, list.At(at), v.Tuple.Tuple, at, c)
 			}
 		}
 		test(v.Born, pageapi.Inserts, writtenByUpdate(v.Tuple.Tuple), v.Born.End)

@@ -24,12 +24,12 @@ func (s *Source) Spell(ctx context.Context, name pgcatalog.RelName, at pageapi.P
 	if err != nil {
 		return name, err
 	}
-	return s.spell(ctx, name, m)
+	return s.encodeName(ctx, name, m)
 }
 
-// spell returns a name that the user typed in UTF-8 as the catalogs have it at one of the moments. Only a name outside
+// encodeName returns a name that the user typed in UTF-8 as the catalogs have it at one of the moments. Only a name outside
 // ASCII that is not found as it is needs a clone, which converts it to the encodings of the databases.
-func (s *Source) spell(ctx context.Context, name pgcatalog.RelName, moments ...*pageread.Moment) (pgcatalog.RelName, error) {
+func (s *Source) encodeName(ctx context.Context, name pgcatalog.RelName, moments ...*pageread.Moment) (pgcatalog.RelName, error) {
 	if text := name.Schema + name.Relation; !utf8.ValidString(text) || utf8.RuneCountInString(text) == len(text) {
 		return name, nil
 	}

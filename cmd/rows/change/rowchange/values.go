@@ -52,8 +52,8 @@ func (r *valueReader) close(ctx context.Context) {
 	}
 }
 
-// print queues a tuple. The functions receive the texts in the order of the calls.
-func (r *valueReader) print(ctx context.Context, d *timeline.Definition, t heap.Tuple, at pg.LSN, then func([][]byte) error) error {
+// queuePrint queues a tuple. The functions receive the texts in the order of the calls.
+func (r *valueReader) queuePrint(ctx context.Context, d *timeline.Definition, t heap.Tuple, at pg.LSN, then func([][]byte) error) error {
 	values, err := d.Values(t, len(d.Attributes))
 	if err != nil {
 		return err
@@ -77,10 +77,10 @@ func (r *valueReader) print(ctx context.Context, d *timeline.Definition, t heap.
 	return r.flush(ctx)
 }
 
-// test queues a tuple, and calls then if it satisfies a condition. A reader either prints, or tests one condition.
-func (r *valueReader) test(ctx context.Context, d *timeline.Definition, t heap.Tuple, at pg.LSN, condition string, then func()) error {
+// queueTest queues a tuple, and calls then if it satisfies a condition. A reader either prints, or tests one condition.
+func (r *valueReader) queueTest(ctx context.Context, d *timeline.Definition, t heap.Tuple, at pg.LSN, condition string, then func()) error {
 	r.condition = condition
-	return r.print(ctx, d, t, at, func([][]byte) error {
+	return r.queuePrint(ctx, d, t, at, func([][]byte) error {
 		then()
 		return nil
 	})

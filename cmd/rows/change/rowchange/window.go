@@ -33,10 +33,10 @@ func windows(transactions []*Transaction) (list []window) {
 	for i, t := range transactions {
 		gap := max(minGap, (transactions[len(transactions)-1].End-transactions[0].Start)/maxWindows)
 		if i == 0 || t.Start > transactions[i-1].End+gap {
-			list = append(list, window{Range: mvcc.Range{After: t.Start}, since: t.First})
+			list = append(list, window{Range: mvcc.Range{After: t.Start}, since: t.WritesAfter})
 		}
 		w := &list[len(list)-1]
-		w.Until, w.since, w.members = t.End, min(w.since, t.First), transactions[i-len(w.members):i+1]
+		w.Until, w.since, w.members = t.End, min(w.since, t.WritesAfter), transactions[i-len(w.members):i+1]
 	}
 	return list
 }
@@ -52,7 +52,7 @@ func windows(transactions []*Transaction) (list []window) {
 //
 // A block that no member wrote gets nil. If the members' first write is unknown, every block gets the whole window.
 func (w window) readPoints(ctx context.Context, pages *pageapi.Client, set *Set, file pg.RelFileLocator, blocks []pg.BlockNumber) ([][]mvcc.Range, error) {
-	begun := slices.SortedFunc(slices.Values(w.members), func(a, b *Transaction) int { return cmp.Compare(a.First, b.First) })
+	begun := slices.SortedFunc(slices.Values(w.members), func(a, b *Transaction) int { return cmp.Compare(a.WritesAfter, b.WritesAfter) })
 	lastCommit := make([]pg.LSN, len(begun)+1) // lastCommit[i] is the latest commit among begun[:i]
 	for i, t := range begun {
 		lastCommit[i+1] = max(lastCommit[i], t.End)
@@ -83,7 +83,7 @@ func (w window) readPoints(ctx context.Context, pages *pageapi.Client, set *Set,
 				if t := set.Of(v.XID); t != nil {
 					needed[index(t.End)] = true
 				} else if v.XID == 0 && !strings.HasPrefix(v.Record, "Heap2/PRUNE") { // an image: any running member may have written it
-					n, _ := slices.BinarySearchFunc(begun, v.LSN, func(t *Transaction, lsn pg.LSN) int { return cmp.Compare(t.First, lsn) })
+					n, _ := slices.BinarySearchFunc(begun, v.LSN, func(t *Transaction, lsn pg.LSN) int { return cmp.Compare(t.WritesAfter, lsn) })
 					for j := index(lastCommit[n]); lastCommit[n] >= v.LSN && j < len(ends); j++ {
 						needed[j] = true
 					}

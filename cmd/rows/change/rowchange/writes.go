@@ -44,7 +44,7 @@ type WrittenRow struct {
 	Writes []Write
 }
 
-func (f Filter) wantsEachWrite() bool { return f.written != nil }
+func (f Filter) wantsEachWrite() bool { return f.onWrittenRow != nil }
 
 // Writes calls fn for each row that a set of transactions wrote. Under the same filter, the rows have the IDs of their
 // net changes. It leaves out the tables that NetChanges reports as unreadable, and reads nothing for a single transaction.
@@ -53,7 +53,7 @@ func (s *Source) Writes(ctx context.Context, set *Set, f Filter, fn func(Written
 		return nil
 	}
 	// This makes NetChanges call emitWrites for each row, in place of its own function.
-	f.written = fn
+	f.onWrittenRow = fn
 	_, err := s.NetChanges(ctx, set, f, func(Change) error { return nil })
 	return err
 }
@@ -69,22 +69,22 @@ func (g *versionGraph) emitWrites(ctx context.Context, list []transition) error 
 	writes := make([]Write, len(list))
 	for i, t := range list {
 		w := &writes[i]
-		*w = Write{XID: t.end.XID, Selected: t.end.selected}
-		w.ByDDL = !t.inserts() && !t.deletes() && (t.onlyDropsColumn() || t.end == t.new.block.file.began)
+		*w = Write{XID: t.completedBy.XID, Selected: t.completedBy.selected}
+		w.ByDDL = !t.inserts() && !t.deletes() && (t.onlyDropsColumn() || t.completedBy == t.new.block.file.assignedBy)
 		if w.Selected && !t.inserts() {
-			requests = append(requests, request{t.old, t.start.Start, &w.Old})
+			requests = append(requests, request{t.old, t.removedBy.Start, &w.Old})
 		}
 		if w.Selected && !t.deletes() {
-			requests = append(requests, request{t.new, t.end.End, &w.New})
+			requests = append(requests, request{t.new, t.completedBy.End, &w.New})
 		}
 	}
 	for i, r := range requests {
-		err := g.print(ctx, r.version, r.at, func(values [][]byte) error {
+		err := g.queuePrint(ctx, r.version, r.at, func(values [][]byte) error {
 			*r.values = values
 			if i == len(requests)-1 {
 				v := r.version
 				id := RowID{Table: v.table().OID, TID: v.tid(), Xmin: v.xmin, XID: writes[len(writes)-1].XID}
-				g.written(WrittenRow{ID: id, Table: v.table(), Writes: writes})
+				g.onWrittenRow(WrittenRow{ID: id, Table: v.table(), Writes: writes})
 			}
 			return nil
 		})

@@ -148,7 +148,7 @@ func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Inciden
 		// Plain says that the member ran no DDL, which spares the outline a comparison of the catalogs.
 		i.members = append(i.members, &rowchange.Transaction{
 			XID: m.XID, Branch: f.list.Branch, Start: m.Start, End: m.End, Time: pg.TimestampOf(m.Time),
-			Plain: t == nil || (len(t.Events) == 0 && !t.Partial),
+			KnownWithoutDDL: t == nil || (len(t.Events) == 0 && !t.Partial),
 		})
 		if t == nil {
 			for _, effect := range m.Effects {

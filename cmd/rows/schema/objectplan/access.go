@@ -65,7 +65,7 @@ func (r *Recovery) describeAccess(ctx context.Context) error {
 		return err
 	}
 	const query = `WITH RECURSIVE family (holder, lost, relation) AS (
-			SELECT objid, array_remove(array_agg(attname), NULL), objid FROM ` + objectsItem + `
+			SELECT objid, array_remove(array_agg(attname), NULL), objid FROM ` + givenObjects + `
 				LEFT JOIN pg_attribute ON (attrelid, attnum) = (objid, objsubid) GROUP BY objid
 			UNION SELECT holder, lost, inhparent FROM family JOIN pg_inherits ON inhrelid = relation)
 		SELECT c.tableoid, holder, 0, relation::regclass, pg_temp.everpage_access(relation), lost

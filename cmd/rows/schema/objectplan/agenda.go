@@ -40,7 +40,7 @@ func phaseOf(e *entry) phase {
 		return phaseForeignKeys
 	case e.kind == "ACL", e.kind == "DEFAULT ACL", e.kind == "EVENT TRIGGER":
 		return phasePrivileges
-	case e.kind == kindInline:
+	case e.kind == kindDefaultOrCheck:
 		return phaseDefaults
 	case e.postData:
 		return phaseRest

@@ -23,7 +23,7 @@ type entry struct {
 	postData     bool  // it runs after the rows are loaded
 	dependencies []int // the IDs of other entries
 
-	privileges string // they run once it has its owner; other objects' grants are entries of their own
+	publicSchemaGrants string // they run once it has its owner; other objects' grants are entries of their own
 }
 
 // isObject is false for a comment, a grant and the like.

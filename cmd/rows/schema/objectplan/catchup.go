@@ -13,10 +13,10 @@ import (
 // This file prepares an undo's source for pg_dump. If table users has been renamed to people since the loss, a restored
 // foreign key must say REFERENCES people. So the private clone's catalogs are updated with the present names.
 
-// catchUp returns the statements that give the surviving objects their present names, and the destroyed sequences their
+// catchUpSQL returns the statements that give the surviving objects their present names, and the destroyed sequences their
 // last values. All renamed objects first get interim names, since they may have swapped theirs. One whose present name
 // is taken keeps the interim one, which no statement can resolve. user is the role of the session, and keeps its name.
-func (l Loss) catchUp(user string) string {
+func (l Loss) catchUpSQL(user string) string {
 	// These run in this order, because an object is moved to a schema by that schema's present name. catalog.Name and
 	// catalog.Schema below are columns of the object's system catalog, such as relname and relnamespace.
 	var interim, schemas, others string

@@ -26,7 +26,7 @@ import (
 // decide returns the statements with which the destination finds out which units it creates.
 func (r *rescuer) decide() string {
 	var rows []string
-	for _, u := range slices.SortedFunc(maps.Keys(r.used), func(a, b *unit) int { return cmp.Compare(a.id, b.id) }) {
+	for _, u := range slices.SortedFunc(maps.Keys(r.usedUnits), func(a, b *unit) int { return cmp.Compare(a.id, b.id) }) {
 		var needs []string
 		for needed := range u.needs {
 			needs = append(needs, strconv.Itoa(needed.id))
@@ -34,7 +34,7 @@ func (r *rescuer) decide() string {
 		slices.Sort(needs)
 		name := r.namings[u.object]
 		rows = append(rows, fmt.Sprintf("\n    (%d, '%s', '{%s}', ARRAY[%s]::text[], %s, %s)",
-			u.id, u.role, strings.Join(needs, ","), sqlscript.Literals(u.omits), session.Literal(name.label), name.address))
+			u.id, u.role, strings.Join(needs, ","), sqlscript.Literals(u.omissionTexts), session.Literal(name.label), name.address))
 	}
 	return setUp + "INSERT INTO pg_temp.everpage_units VALUES" + strings.Join(rows, ",") + r.omitSubscriptions + ";\n" + sqlscript.Do(decideUnits)
 }

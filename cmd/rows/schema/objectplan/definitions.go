@@ -14,15 +14,15 @@ import (
 
 // definitions are the entries of a whole database.
 type definitions struct {
-	source   *source
-	entries  []*entry // in an order in which they can run
-	byObject map[objectID]*entry
-	lastID   int // the highest ID in use; added entries continue from it
+	source  *source
+	entries []*entry // in an order in which they can run
+	entryOf map[objectID]*entry
+	lastID  int // the highest ID in use; added entries continue from it
 }
 
 // readDefinitions runs pg_dump. That writes defaults and checks inside CREATE TABLE or CREATE DOMAIN, which is of no use
 // if the destination has the table or domain. So each default or check in the set separate also gets an entry of
-// kindInline, with an ALTER statement, unless its table or domain is in that set too.
+// kindDefaultOrCheck, with an ALTER statement, unless its table or domain is in that set too.
 func readDefinitions(ctx context.Context, from *source, dumper *pgdump.Dumper, encoding string, separate map[objectID]bool) (*definitions, error) {
 	archive, err := dumper.Definitions(ctx, encoding)
 	if err != nil {
@@ -32,14 +32,14 @@ func readDefinitions(ctx context.Context, from *source, dumper *pgdump.Dumper, e
 	if err != nil {
 		return nil, err
 	}
-	d := &definitions{source: from, byObject: map[objectID]*entry{}}
+	d := &definitions{source: from, entryOf: map[objectID]*entry{}}
 	if err := d.addDumped(ctx, entries); err != nil {
 		return nil, err
 	}
 	err = from.queryObjects(ctx, inlineQuery, slices.Collect(maps.Keys(separate)), func(o objectID, row []string) {
-		whole := d.byObject[objectID{row[0], row[1], wholeObject}]
-		if whole != nil && !separate[whole.object] && d.byObject[o] == nil {
-			d.append(&entry{object: o, kind: kindInline, sql: row[2], dependencies: []int{whole.id}})
+		whole := d.entryOf[objectID{row[0], row[1], wholeObject}]
+		if whole != nil && !separate[whole.object] && d.entryOf[o] == nil {
+			d.append(&entry{object: o, kind: kindDefaultOrCheck, sql: row[2], dependencies: []int{whole.id}})
 		}
 	})
 	return d, err
@@ -53,7 +53,7 @@ func (d *definitions) append(e *entry) {
 	}
 	d.entries = append(d.entries, e)
 	if e.isObject() {
-		d.byObject[e.object] = e
+		d.entryOf[e.object] = e
 	}
 }
 
@@ -92,14 +92,14 @@ func (d *definitions) addDumped(ctx context.Context, entries []*entry) error {
 // statement.
 const inlineQuery = `SELECT o.*, 'pg_class'::regclass::oid, adrelid,
 			format('ALTER TABLE ONLY %s ALTER COLUMN %I SET DEFAULT %s;', adrelid::regclass, attname, pg_get_expr(adbin, adrelid))
-		FROM ` + objectsItem + ` JOIN pg_attrdef d ON (d.tableoid, d.oid) = (classid, objid)
+		FROM ` + givenObjects + ` JOIN pg_attrdef d ON (d.tableoid, d.oid) = (classid, objid)
 		JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE attgenerated = ''
 	UNION ALL SELECT o.*, CASE contypid WHEN 0 THEN 'pg_class' ELSE 'pg_type' END::regclass::oid, greatest(conrelid, contypid),
 			format('ALTER %s ADD CONSTRAINT %I %s;', CASE contypid WHEN 0 THEN 'TABLE ' || conrelid::regclass ELSE 'DOMAIN ' || contypid::regtype END,
 				conname, pg_get_constraintdef(c.oid))
 			|| format('COMMENT ON CONSTRAINT %I ON %s IS %L;', conname, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE 'DOMAIN ' || contypid::regtype END,
 				obj_description(c.oid, 'pg_constraint'))
-		FROM ` + objectsItem + ` JOIN pg_constraint c ON (c.tableoid, c.oid) = (classid, objid) WHERE contype = 'c' AND conislocal
+		FROM ` + givenObjects + ` JOIN pg_constraint c ON (c.tableoid, c.oid) = (classid, objid) WHERE contype = 'c' AND conislocal
 	ORDER BY 1, 2`
 
 // identifyUserMappings gives the entries of user mappings their objects and dependencies. pg_dump records neither, but
@@ -138,5 +138,5 @@ func (s *source) publicSchema(ctx context.Context) (*entry, error) {
 		return nil, err
 	}
 	r := rows[0]
-	return &entry{object: objectID{namespaceClass, r[0], wholeObject}, kind: "SCHEMA", owner: r[1], sql: "CREATE SCHEMA public;\n" + r[2], privileges: r[3]}, nil
+	return &entry{object: objectID{namespaceClass, r[0], wholeObject}, kind: "SCHEMA", owner: r[1], sql: "CREATE SCHEMA public;\n" + r[2], publicSchemaGrants: r[3]}, nil
 }

@@ -20,7 +20,7 @@ var detailsSQL string
 
 // detailsQuery returns the facts about objects. Their order is that of the statements within a phase: a column is
 // filled before it becomes NOT NULL.
-var detailsQuery = "SELECT o.*, what, a, b FROM " + objectsItem + ", LATERAL (\n" +
+var detailsQuery = "SELECT o.*, what, a, b FROM " + givenObjects + ", LATERAL (\n" +
 	strings.ReplaceAll(detailsSQL, "{not null}", sqlscript.NotNull) + suspensionDetails +
 	"\n) fact (what, holds, a, b) WHERE holds ORDER BY what, 1, 2, 3"
 
@@ -28,7 +28,7 @@ func (r *Recovery) addDetails(ctx context.Context) error {
 	if err := session.Exec(ctx, r.source.conn, nullableFunction); err != nil {
 		return err
 	}
-	return r.source.queryObjects(ctx, detailsQuery, slices.Collect(maps.Keys(r.ofID)), func(o objectID, row []string) {
+	return r.source.queryObjects(ctx, detailsQuery, slices.Collect(maps.Keys(r.pieceOf)), func(o objectID, row []string) {
 		r.applyFact(o, row[0], row[1], row[2])
 	})
 }
@@ -41,12 +41,12 @@ func (r *Recovery) addDetails(ctx context.Context) error {
 //	parent      a is the OID of the partitioned table's index or constraint
 //	user        a and b are the catalog and OID of an object that needs this column
 func (r *Recovery) applyFact(o objectID, what, a, b string) {
-	p := r.ofID[o]
+	p := r.pieceOf[o]
 	// forSuccessor adds a part that only a successor needs, because pg_dump's statements include it.
 	forSuccessor := func(in phase) {
 		detail := r.addDetail(p, what, in, a)
-		detail.present = b
-		detail.inline = true
+		detail.presentSQL = b
+		detail.includedInWhole = true
 	}
 	switch what {
 	// The statements of the piece itself.
@@ -58,11 +58,11 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 		p.phase = phaseDefaults
 	case "member": // of an operator family
 		p.sql = a
-		p.kind = kindDetail
+		p.kind = kindNonObject
 	case "completion": // gives a column its domain, once it has values
-		p.completion = a
+		p.finalTypeSQL = a
 	case "validate":
-		p.validate = a
+		p.validateSQL = a
 
 	// Further pieces.
 	case "suspension": // drops a NOT VALID check while the rows return
@@ -82,25 +82,25 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 		forSuccessor(phaseKeys)
 	case "partition":
 		align := r.addDetail(p, "the later columns", phaseKeys, sqlscript.Do(fmt.Sprintf(alignPartition, a)))
-		align.kind = kindAlign
-		align.parent = r.ofID[relationID(b)]
+		align.kind = kindAlignPartition
+		align.partitionParent = r.pieceOf[relationID(b)]
 
 	// How to recognize a successor.
 	case "identity":
-		p.kind = kindIdentity
-		p.present = b
+		p.kind = kindIdentitySequence
+		p.presentSQL = b
 	case "equivalent":
-		p.present += " OR " + b
+		p.presentSQL += " OR " + b
 
 	// Its ties to other objects.
 	case "bounds":
-		p.bounds = a
+		p.partitionBounds = a
 	case "partitioned":
-		p.partitioned = true
+		p.spansPartitions = true
 	case "parent":
-		p.parent = r.ofID[objectID{o.class, a, wholeObject}]
+		p.partitionParent = r.pieceOf[objectID{o.class, a, wholeObject}]
 	case "user":
-		if user := r.ofID[objectID{a, b, wholeObject}]; user != nil && user != p.whole {
+		if user := r.pieceOf[objectID{a, b, wholeObject}]; user != nil && user != p.whole {
 			user.needs = append(user.needs, p)
 		}
 	}

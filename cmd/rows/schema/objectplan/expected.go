@@ -19,11 +19,11 @@ import (
 // inventory lists the lost tables and their parts from the history's catalog pages. Either fails if an expected item
 // does not exist at its end.
 
-// expected returns the items that the undo must bring back. An item that the destination lacks is excused only if the
+// expectedItems returns the items that the undo must bring back. An item that the destination lacks is excused only if the
 // schedule names it to the user: as left out, or as having a successor, such as an equal index of another name.
 //
 // It adds the items with successors to Schedule.Successors, so that none is excused silently.
-func (s *scheduler) expected(lacking inventory.Inventory) inventory.Inventory {
+func (s *scheduler) expectedItems(lacking inventory.Inventory) inventory.Inventory {
 	succeeded := map[string]bool{}
 	for p, fate := range s.decided {
 		if fate == fatePresent {
@@ -56,7 +56,7 @@ func checkUndone(expected inventory.Inventory) string {
 func (r *rescuer) checkRescued(ctx context.Context) (string, error) {
 	var lost []*objects.Object
 	for _, o := range r.Objects {
-		if r.dropped[idOf(objects.ID{Class: o.Class, OID: o.OID})] { // a column returns only with its table
+		if r.inCascade[idOf(objects.ID{Class: o.Class, OID: o.OID})] { // a column returns only with its table
 			lost = append(lost, o)
 		}
 	}
@@ -66,9 +66,9 @@ func (r *rescuer) checkRescued(ctx context.Context) (string, error) {
 	}
 	var labels, units []string
 	for i, item := range items {
-		p := r.ofID[idOf(item.ID)]
-		if r.dropped[idOf(item.Whole)] {
-			p = cmp.Or(p, r.ofID[idOf(item.Whole)])
+		p := r.pieceOf[idOf(item.ID)]
+		if r.inCascade[idOf(item.Whole)] {
+			p = cmp.Or(p, r.pieceOf[idOf(item.Whole)])
 		} else if item.ID.Class == objects.Relations {
 			items[i].AllowInvalid() // OutcomesQuery reports an index that newer partitions lack
 		}

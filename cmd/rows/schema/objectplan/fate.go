@@ -32,7 +32,7 @@ func askDestination(ctx context.Context, conn *pgconn.PgConn, pieces []*piece) (
 	tested := slices.DeleteFunc(slices.Clone(pieces), func(p *piece) bool { return !p.canBeLookedUp() })
 	var tests strings.Builder
 	for _, p := range tested {
-		tests.WriteString("SELECT " + p.present + ";\n")
+		tests.WriteString("SELECT " + p.presentSQL + ";\n")
 	}
 	results, err := conn.Exec(ctx, existsFunction+definitionFunction+tests.String()).ReadAll()
 	if err != nil {
@@ -65,22 +65,22 @@ func (f *fates) decide(p *piece) fate {
 	switch {
 	case p.kind == "INDEX ATTACH": // an existing table attaches the indexes of its partitions itself
 		joinsNewTable := func(index *piece) bool {
-			return f.created(index) && f.created(index.parent) && f.created(index.parent.whole)
+			return f.created(index) && f.created(index.partitionParent) && f.created(index.partitionParent.whole)
 		}
 		if !slices.ContainsFunc(p.needs, joinsNewTable) {
 			return fateNone
 		}
 	case !p.canBeLookedUp() && !withWhole: // such as the comment of a table that has a successor
 		return fateNone
-	case p.inline && withWhole: // such as a column in CREATE TABLE
+	case p.includedInWhole && withWhole: // such as a column in CREATE TABLE
 		return fateNone
 	case f.present[p] && (!withWhole || p.isIrrecoverable()): // no existing object can stand for a part of a new one
 		return fatePresent
 	case !p.selected, f.omitted(p.whole), slices.ContainsFunc(p.needs, f.omitted):
 		return fateOmitted
-	case p.kind == kindAlign && f.created(p.parent): // it adds the table's newer columns, and a restored table has none
+	case p.kind == kindAlignPartition && f.created(p.partitionParent): // it adds the table's newer columns, and a restored table has none
 		return fateNone
-	case p.phase == phaseKeys && p.parent != nil && !withWhole: // a surviving partition's index is created with its parent
+	case p.phase == phaseKeys && p.partitionParent != nil && !withWhole: // a surviving partition's index is created with its parent
 		return fateNone
 	}
 	return fateCreated

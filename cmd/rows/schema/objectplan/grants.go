@@ -43,7 +43,7 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 		roles[row[0]] = row[1]
 	}
 	for _, o := range r.Destroyed {
-		comesBack := r.ofID[idOf(o.ID)] != nil || o.Internal // by its own piece, or with another object
+		comesBack := r.pieceOf[idOf(o.ID)] != nil || o.Internal // by its own piece, or with another object
 		grantsAreRoles := o.Kind == "policy"
 		if !r.existsInSource(o.ID) || o.Catalog.Shared || grantsAreRoles || !comesBack {
 			continue
@@ -60,7 +60,7 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 		// lacks only its rows.
 		if o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
 			r.add(&piece{
-				label: "the grants on " + o.Label, present: neverPresent, irrecoverable: o.Irrecoverable, selected: r.userNamedTable(o.OID),
+				label: "the grants on " + o.Label, presentSQL: neverPresent, whyIrrecoverable: o.Irrecoverable, selected: r.userNamedTable(o.OID),
 			})
 		}
 		switch {
@@ -80,13 +80,13 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 // run if the object is created again. A membership is not restored; its piece only reports it if it is still missing.
 func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost func(objects.Grant) bool) {
 	name := r.namings[idOf(o.ID)]
-	whole := r.ofID[idOf(o.ID)]
+	whole := r.pieceOf[idOf(o.ID)]
 	column := ""
 	if isColumn(o) {
 		table := cmp.Or(r.Now[o.Whole], r.Then[o.Whole])
 		column = " (" + pgx.Identifier{cmp.Or(r.Now[o.ID], r.Then[o.ID]).Name}.Sanitize() + ")"
 		name.identity = pgx.Identifier{table.Schema, table.Name}.Sanitize()
-		whole = r.ofID[idOf(o.Whole)]
+		whole = r.pieceOf[idOf(o.Whole)]
 	}
 	for _, g := range r.Then[o.ID].Grants {
 		if !lost(g) {
@@ -98,15 +98,15 @@ func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost 
 			to += " WITH GRANT OPTION"
 		}
 		p := r.add(&piece{
-			kind: kindDetail, label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges,
-			whole: whole, inline: true,
-			sql:      fmt.Sprintf("GRANT %s%s ON %s %s TO %s", g.Privilege, column, cmp.Or(grantKinds[o.Kind], o.Kind), name.identity, to),
-			present:  fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, sqlscript.Literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
-			selected: o.Class == objects.Relations && r.userNamedTable(o.OID),
+			kind: kindNonObject, label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges,
+			whole: whole, includedInWhole: true,
+			sql:        fmt.Sprintf("GRANT %s%s ON %s %s TO %s", g.Privilege, column, cmp.Or(grantKinds[o.Kind], o.Kind), name.identity, to),
+			presentSQL: fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, sqlscript.Literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
+			selected:   o.Class == objects.Relations && r.userNamedTable(o.OID),
 		})
 		if o.Kind == "role" {
-			p.irrecoverable = o.Irrecoverable
-			p.present = fmt.Sprintf("pg_has_role(to_regrole(%s), '%d'::oid, 'MEMBER')", session.Literal(role), o.OID)
+			p.whyIrrecoverable = o.Irrecoverable
+			p.presentSQL = fmt.Sprintf("pg_has_role(to_regrole(%s), '%d'::oid, 'MEMBER')", session.Literal(role), o.OID)
 		}
 	}
 }
@@ -123,8 +123,8 @@ func (r *Recovery) addPolicyRoles(o *objects.Object, roles map[string]string) {
 		role := roles[fmt.Sprint(g.Grantee)]
 		alter := "ALTER POLICY " + r.namings[idOf(o.ID)].identity + " TO "
 		r.add(&piece{
-			kind: kindDetail, label: "role " + role + " in " + o.Label, phase: phaseRest, selected: r.userNamedTable(o.Whole.OID),
-			present: fmt.Sprintf("NOT EXISTS (SELECT FROM pg_policy WHERE oid = '%d' AND NOT polroles && ARRAY[0, to_regrole(%s)]::oid[])", o.OID, session.Literal(role)),
+			kind: kindNonObject, label: "role " + role + " in " + o.Label, phase: phaseRest, selected: r.userNamedTable(o.Whole.OID),
+			presentSQL: fmt.Sprintf("NOT EXISTS (SELECT FROM pg_policy WHERE oid = '%d' AND NOT polroles && ARRAY[0, to_regrole(%s)]::oid[])", o.OID, session.Literal(role)),
 			sql: sqlscript.Do(fmt.Sprintf("BEGIN EXECUTE concat(%s, array_to_string(polroles::regrole[], ', '), ', ', %s) FROM pg_policy WHERE oid = '%d'; END",
 				session.Literal(alter), session.Literal(role), o.OID)),
 		})

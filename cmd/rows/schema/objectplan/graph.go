@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// This file turns entries into pieces. An undo and a rescue both put a piece for each object of interest into graph.ofID,
-// call addEntry for all entries, and then writeStatements.
+// This file turns entries into pieces. An undo and a rescue both put a piece for each object of interest into
+// graph.pieceOf, call addEntry for all entries, and then writeStatements.
 
 // piece is an object, or something that belongs to one, with the statements that restore it.
 type piece struct {
@@ -17,58 +17,58 @@ type piece struct {
 	sql   string
 	phase phase // the earliest
 
-	whole  *piece // nil if it is a part of nothing that is lost
-	parent *piece // of a partition's index or attachment: the index or the table that it joins
-	needs  []*piece
+	whole           *piece // nil if it is a part of nothing that is lost
+	partitionParent *piece // of a partition's index or attachment: the index or the table that it joins
+	needs           []*piece
 
-	populated string // the qualified name of a materialized view that had rows
+	viewToRefresh string // the qualified name of a materialized view that had rows
 
 	// Only an undo uses the remaining fields.
-	present       string // a condition under which the destination has it; if empty, it is restored when whole is
-	guard         string // statements that precede sql, and fail if it must not run
-	irrecoverable string // empty if it can be restored
-	inline        bool   // the statements of whole include it
-	selected      bool   // the user's choice of tables includes it
-	survives      bool   // the relation or type that it was a part of still exists
-	partitioned   bool   // it is an index or a constraint of a partitioned table, or refers to one
-	validate      string // of a foreign key that can be added as NOT VALID: the statement that validates it
-	bounds        string // of a partition: the arguments of attachWithRows
-	completion    string // of a column: the statement that gives it its type once it has values
-	seeded        bool   // it is an extension whose tables may keep their initial rows
+	presentSQL       string // a condition under which the destination has it; if empty, it is restored when whole is
+	preconditionSQL  string // statements that precede sql, and fail if it must not run
+	whyIrrecoverable string // empty if it can be restored
+	includedInWhole  bool   // the statements of whole include it
+	selected         bool   // the user's choice of tables includes it
+	wholeSurvives    bool   // the relation or type that it was a part of still exists
+	spansPartitions  bool   // it is an index or a constraint of a partitioned table, or refers to one
+	validateSQL      string // of a foreign key that can be added as NOT VALID: the statement that validates it
+	partitionBounds  string // of a partition: the arguments of attachWithRows
+	finalTypeSQL     string // of a column: the statement that gives it its type once it has values
+	keepsInitialRows bool   // it is an extension whose tables may keep their initial rows
 }
 
 // neverPresent is the condition of a piece that no destination has.
 const neverPresent = "false"
 
 // canBeLookedUp is false for a piece that only follows its whole, such as a comment.
-func (p *piece) canBeLookedUp() bool { return p.present != "" }
+func (p *piece) canBeLookedUp() bool { return p.presentSQL != "" }
 
-func (p *piece) isIrrecoverable() bool { return p.irrecoverable != "" }
+func (p *piece) isIrrecoverable() bool { return p.whyIrrecoverable != "" }
 
-func (p *piece) needsRefresh() bool { return p.populated != "" }
+func (p *piece) needsRefresh() bool { return p.viewToRefresh != "" }
 
 // Kinds of piece that pg_dump does not know.
 const (
-	kindUndefined = ""         // nothing defines it
-	kindInline    = "INLINE"   // a default or a check that is added to an existing table or domain
-	kindColumn    = "COLUMN"   // a column that is added to an existing table
-	kindIdentity  = "IDENTITY" // the sequence of an identity column
-	kindAlign     = "ALIGN"    // what a partition must gain to match its table
-	kindDetail    = "DETAIL"   // it is no object, and its statements choose their own settings
+	kindUndefined        = ""         // nothing defines it
+	kindDefaultOrCheck   = "INLINE"   // a default or a check that is added to an existing table or domain
+	kindColumn           = "COLUMN"   // a column that is added to an existing table
+	kindIdentitySequence = "IDENTITY" // the sequence of an identity column
+	kindAlignPartition   = "ALIGN"    // what a partition must gain to match its table
+	kindNonObject        = "DETAIL"   // it is no object, and its statements choose their own settings
 )
 
 // graph has the pieces that may be restored.
 type graph struct {
 	*definitions
-	namings map[objectID]naming
-	pieces  []*piece // in an order in which they can be created
-	ofID    map[objectID]*piece
-	ofEntry map[int]*piece // by the entry's ID
-	notes   []string       // for the report
+	namings      map[objectID]naming
+	pieces       []*piece // in an order in which they can be created
+	pieceOf      map[objectID]*piece
+	pieceOfEntry map[int]*piece // by the entry's ID
+	notes        []string       // for the report
 }
 
 func newGraph(d *definitions) *graph {
-	return &graph{definitions: d, ofID: map[objectID]*piece{}, ofEntry: map[int]*piece{}}
+	return &graph{definitions: d, pieceOf: map[objectID]*piece{}, pieceOfEntry: map[int]*piece{}}
 }
 
 func (g *graph) add(p *piece) *piece {
@@ -78,26 +78,26 @@ func (g *graph) add(p *piece) *piece {
 
 // addEntry adds the piece of an entry, if it has one. There are three cases:
 //
-//   - An object has the piece in g.ofID.
+//   - An object has the piece in g.pieceOf.
 //   - A comment, a grant or a partition's attachment is no object. It is a part of its first dependency.
 //   - The attachment of an index has no whole, because the order of its dependencies varies.
 func (g *graph) addEntry(e *entry) {
-	p := g.ofID[e.object]
+	p := g.pieceOf[e.object]
 	label := strings.ToLower(e.kind) + " " + e.tag
 	switch {
 	case e.kind == "INDEX ATTACH":
 		p = &piece{label: label}
 	case !e.isObject() && g.dependency(e, 0) != nil:
-		p = &piece{label: label, whole: g.dependency(e, 0), parent: g.dependency(e, 1)}
+		p = &piece{label: label, whole: g.dependency(e, 0), partitionParent: g.dependency(e, 1)}
 	case p == nil:
 		return
 	}
 	p.entry = e
 	p.kind = e.kind
-	p.inline = e.kind == kindInline
+	p.includedInWhole = e.kind == kindDefaultOrCheck
 	p.needs = g.needsOf(e)
 	p.phase = phaseOf(e)
-	g.ofEntry[e.id] = g.add(p)
+	g.pieceOfEntry[e.id] = g.add(p)
 }
 
 // dependency returns the piece of an entry's dependency number i, or nil.
@@ -105,14 +105,14 @@ func (g *graph) dependency(e *entry, i int) *piece {
 	if i >= len(e.dependencies) {
 		return nil
 	}
-	return g.ofEntry[e.dependencies[i]]
+	return g.pieceOfEntry[e.dependencies[i]]
 }
 
 // needsOf returns the pieces of an entry's dependencies. Those without a piece are not being restored, and are left out.
 func (g *graph) needsOf(e *entry) (needs []*piece) {
 	for _, id := range e.dependencies {
 		// A foreign key comes after the attached indexes of all partitions that it refers to, but needs none of them.
-		if p := g.ofEntry[id]; p != nil && p.kind != "INDEX ATTACH" {
+		if p := g.pieceOfEntry[id]; p != nil && p.kind != "INDEX ATTACH" {
 			needs = append(needs, p)
 		}
 	}
@@ -135,7 +135,7 @@ func (g *graph) writeStatements(ctx context.Context) error {
 			return err
 		}
 		if p.kind == "MATERIALIZED VIEW" && slices.Contains(populated, p.entry.object.oid) {
-			p.populated = identity
+			p.viewToRefresh = identity
 			g.addDetail(p, "the rows", phaseRefresh, refreshView(identity))
 		}
 	}
@@ -144,5 +144,5 @@ func (g *graph) writeStatements(ctx context.Context) error {
 
 // addDetail adds a part to a piece.
 func (g *graph) addDetail(whole *piece, what string, in phase, sql string) *piece {
-	return g.add(&piece{kind: kindDetail, label: what + " of " + whole.label, sql: sql, phase: in, whole: whole})
+	return g.add(&piece{kind: kindNonObject, label: what + " of " + whole.label, sql: sql, phase: in, whole: whole})
 }

@@ -7,10 +7,10 @@ import (
 
 // This file applies an undo's choice of tables to its pieces.
 
-// narrow sets piece.selected. Without a choice it selects all. Otherwise it selects what DROP TABLE ... CASCADE of the
-// chosen tables would take, the parts of that, and what those need, other than further tables and their columns. A
-// selected piece that needs one of those is left out and reported, unless the destination has what it needs.
-func (r *Recovery) narrow(ctx context.Context) error {
+// applyTableChoice sets piece.selected. Without a choice it selects all. Otherwise it selects what DROP TABLE ...
+// CASCADE of the chosen tables would take, the parts of that, and what those need, other than further tables and their
+// columns. A selected piece that needs one of those is left out and reported, unless the destination has what it needs.
+func (r *Recovery) applyTableChoice(ctx context.Context) error {
 	var roots []objectID
 	for _, oid := range r.Tables {
 		roots = append(roots, relationID(fmt.Sprint(oid)))
@@ -22,11 +22,11 @@ func (r *Recovery) narrow(ctx context.Context) error {
 			return err
 		}
 	}
-	went, err := r.source.cascade(ctx, roots...)
+	went, err := r.source.dropCascade(ctx, roots...)
 	if err != nil {
 		return err
 	}
-	for id, p := range r.ofID {
+	for id, p := range r.pieceOf {
 		id.column = wholeObject // a column goes by its table
 		p.selected = went[id]
 	}
@@ -55,7 +55,7 @@ func (r *Recovery) narrow(ctx context.Context) error {
 //
 // For orders, down adds order_lines, and up adds customers and products.
 const relatedQuery = `WITH RECURSIVE
-    down (id) AS (SELECT objid FROM ` + objectsItem + `
+    down (id) AS (SELECT objid FROM ` + givenObjects + `
         UNION SELECT conrelid FROM down JOIN pg_constraint ON confrelid = id),
     up AS (TABLE down
         UNION SELECT confrelid FROM up JOIN pg_constraint ON conrelid = id AND contype = 'f')

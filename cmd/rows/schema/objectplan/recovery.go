@@ -55,7 +55,7 @@ type Recovery struct {
 // It gives the clone's surviving objects their present names, runs pg_dump, and builds the pieces in stages. It does not
 // look at the destination; Schedule does.
 func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, loss Loss) (*Recovery, error) {
-	if err := session.Exec(ctx, conn, loss.catchUp(dumper.User())); err != nil {
+	if err := session.Exec(ctx, conn, loss.catchUpSQL(dumper.User())); err != nil {
 		return nil, err
 	}
 	destroyed := map[objectID]bool{}
@@ -75,7 +75,7 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, lo
 		return nil, err
 	}
 	stages := []func(context.Context) error{
-		r.readNames, r.addObjects, r.addDetails, r.addGrants, r.addReversions, r.narrow, r.findPublications, r.describeAccess,
+		r.readNames, r.addObjects, r.addDetails, r.addGrants, r.addReversions, r.applyTableChoice, r.findPublications, r.describeAccess,
 	}
 	for _, stage := range stages {
 		if err := stage(ctx); err != nil {
@@ -88,7 +88,7 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, lo
 // RecoverAccess is Recover for a loss of rows alone. Its schedule only checks who can read them. user is that of conn.
 func RecoverAccess(ctx context.Context, conn *pgconn.PgConn, user string, loss Loss) (*Recovery, error) {
 	r := &Recovery{Loss: loss, graph: newGraph(&definitions{source: &source{conn}})}
-	if err := session.Exec(ctx, conn, r.catchUp(user)); err != nil {
+	if err := session.Exec(ctx, conn, r.catchUpSQL(user)); err != nil {
 		return nil, err
 	}
 	return r, r.describeAccess(ctx)
@@ -117,12 +117,12 @@ func (r *Recovery) addObjects(ctx context.Context) error {
 	}
 	r.addEntries()
 	for _, o := range r.Destroyed {
-		p := r.ofID[idOf(o.ID)]
+		p := r.pieceOf[idOf(o.ID)]
 		if p == nil {
 			continue
 		}
-		p.whole = r.ofID[idOf(o.Whole)]
-		p.survives = r.existsNow(o.Whole)
+		p.whole = r.pieceOf[idOf(o.Whole)]
+		p.wholeSurvives = r.existsNow(o.Whole)
 		if p.kind == kindUndefined { // unless another statement brings it back, the undo reports it as missing
 			r.add(p)
 		}
@@ -132,13 +132,13 @@ func (r *Recovery) addObjects(ctx context.Context) error {
 	}
 	for _, p := range r.pieces {
 		if p.kind == "EXTENSION" {
-			p.sql, p.seeded = r.withoutInitialRows(p.sql)
+			p.sql, p.keepsInitialRows = r.withoutInitialRows(p.sql)
 		}
 	}
 	return nil
 }
 
-// makePiece puts a piece without statements into r.ofID. There are three special cases:
+// makePiece puts a piece without statements into r.pieceOf. There are three special cases:
 //
 //   - The object cannot return at all, such as a role. Its piece only reports that.
 //   - It comes with another object and never alone, such as a row type or a view's column. It has no piece.
@@ -150,30 +150,30 @@ func (r *Recovery) makePiece(o *objects.Object) {
 	name, known := r.namings[id]
 	addressable := known && o.Kind != "attribute"
 	// addEntry corrects the phase and includedInWhole if pg_dump has an entry for the object.
-	p := &piece{label: o.Label, phase: phaseRest, inline: true, present: neverPresent}
+	p := &piece{label: o.Label, phase: phaseRest, includedInWhole: true, presentSQL: neverPresent}
 	if addressable {
-		p.present = "pg_temp.everpage_exists(" + name.address + ")"
+		p.presentSQL = "pg_temp.everpage_exists(" + name.address + ")"
 	}
 	switch {
 	case o.Irrecoverable != "" && (o.Catalog.Shared || !addressable):
-		p.irrecoverable = o.Irrecoverable
-		p.inline = false
-	case !addressable, o.Internal && r.byObject[id] == nil, isColumn(o) && !strings.HasSuffix(r.Then[o.Whole].Kind, "table"):
+		p.whyIrrecoverable = o.Irrecoverable
+		p.includedInWhole = false
+	case !addressable, o.Internal && r.entryOf[id] == nil, isColumn(o) && !strings.HasSuffix(r.Then[o.Whole].Kind, "table"):
 		return
 	case o.Irrecoverable != "":
-		r.add(&piece{label: "the last state of " + o.Label, present: neverPresent, irrecoverable: o.Irrecoverable, whole: p})
+		r.add(&piece{label: "the last state of " + o.Label, presentSQL: neverPresent, whyIrrecoverable: o.Irrecoverable, whole: p})
 	}
 	if known && o.Label == o.Kind { // it has no name of its own, like a cast
 		p.label = name.label
 	}
 	// A gap is lost with the object and does not return with it, such as a table's place in a subscription.
 	for _, gap := range o.Gaps {
-		missing := r.add(&piece{label: gap.Label, present: neverPresent, irrecoverable: gap.Reason, whole: p})
+		missing := r.add(&piece{label: gap.Label, presentSQL: neverPresent, whyIrrecoverable: gap.Reason, whole: p})
 		if gap.Subscription != "" {
-			missing.present = "NOT " + unsubscribed(gap.Subscription, name.identity)
+			missing.presentSQL = "NOT " + unsubscribed(gap.Subscription, name.identity)
 		}
 	}
-	r.ofID[id] = p
+	r.pieceOf[id] = p
 }
 
 // addEntries adds pieces in pg_dump's order. The destroyed columns of a table follow its entry, and need what it needs.
@@ -181,7 +181,7 @@ func (r *Recovery) addEntries() {
 	columns := map[objectID][]*piece{}
 	byNumber := func(a, b *objects.Object) int { return cmp.Compare(a.Column, b.Column) }
 	for _, o := range slices.SortedFunc(slices.Values(r.Destroyed), byNumber) {
-		if p := r.ofID[idOf(o.ID)]; p != nil && o.Kind == "column" {
+		if p := r.pieceOf[idOf(o.ID)]; p != nil && o.Kind == "column" {
 			columns[idOf(o.Whole)] = append(columns[idOf(o.Whole)], p)
 		}
 	}

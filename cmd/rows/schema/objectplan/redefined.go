@@ -45,7 +45,7 @@ func (r *Recovery) addReversions(ctx context.Context) error {
 	for _, d := range r.Reverted {
 		v := reversion{address: r.namings[idOf(d.Old.ID)].address}
 		v.piece = r.add(&piece{
-			kind: kindDetail, label: d.Label(), phase: phaseRest, present: neverPresent, irrecoverable: d.Obstacle,
+			kind: kindNonObject, label: d.Label(), phase: phaseRest, presentSQL: neverPresent, whyIrrecoverable: d.Obstacle,
 			selected: r.userNamedTable(d.Old.OID) || r.userNamedTable(d.Old.Whole.OID),
 		})
 		r.reversions = append(r.reversions, v)
@@ -57,11 +57,11 @@ func (r *Recovery) addReversions(ctx context.Context) error {
 			return err
 		}
 		v.sql = rows[0][0]
-		v.present = v.definition() + " = " + session.Literal(v.sql)
+		v.presentSQL = v.definition() + " = " + session.Literal(v.sql)
 		if v.sql == "" {
-			v.irrecoverable = "such an object cannot be replaced"
+			v.whyIrrecoverable = "such an object cannot be replaced"
 		} else if !d.StandsIn(r.Now) {
-			v.irrecoverable = changedSince
+			v.whyIrrecoverable = changedSince
 		}
 	}
 	return nil
@@ -80,7 +80,7 @@ func (r *Recovery) GuardReversions(ctx context.Context, now *pgconn.PgConn) erro
 		if err != nil {
 			return err
 		}
-		v.guard = sqlscript.Do(fmt.Sprintf(reversionGuard, v.definition(), session.Literal(rows[0][0]), v.address)) + ";\n"
+		v.preconditionSQL = sqlscript.Do(fmt.Sprintf(reversionGuard, v.definition(), session.Literal(rows[0][0]), v.address)) + ";\n"
 	}
 	return nil
 }

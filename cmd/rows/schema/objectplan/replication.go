@@ -26,7 +26,7 @@ func (r *Recovery) findPublications(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if r.ofID[relationID(row[0])] != nil {
+		if r.pieceOf[relationID(row[0])] != nil {
 			r.Publications[pg.Oid(oid)] = append(r.Publications[pg.Oid(oid)], row[1])
 		}
 	}
@@ -49,16 +49,16 @@ func (r *rescuer) planReplication(ctx context.Context) error {
 			tables = append(tables, p.entry.object)
 		}
 	}
-	const subscriptions = "SELECT o.*, subname FROM " + objectsItem + " JOIN pg_subscription_rel ON srrelid = objid JOIN pg_subscription s ON s.oid = srsubid"
+	const subscriptions = "SELECT o.*, subname FROM " + givenObjects + " JOIN pg_subscription_rel ON srrelid = objid JOIN pg_subscription s ON s.oid = srsubid"
 	err := r.source.queryObjects(ctx, subscriptions, tables, func(o objectID, row []string) {
 		table := r.namings[o].identity
 		gap := objects.SubscriptionGap(row[0], table)
 		r.omitSubscriptions += fmt.Sprintf(";\nUPDATE pg_temp.everpage_units SET omits = omits || %s::text WHERE id = %d AND %s",
-			session.Literal(gap.Label+": "+gap.Reason), r.byObject[o].id, unsubscribed(row[0], table))
+			session.Literal(gap.Label+": "+gap.Reason), r.entryOf[o].id, unsubscribed(row[0], table))
 	})
 	if err != nil {
 		return err
 	}
-	const published = "SELECT o.* FROM " + objectsItem + " JOIN " + replication.PublishedItem + " ON leaf = objid LIMIT 1"
+	const published = "SELECT o.* FROM " + givenObjects + " JOIN " + replication.PublishedItem + " ON leaf = objid LIMIT 1"
 	return r.source.queryObjects(ctx, published, tables, func(objectID, []string) { r.notes = append(r.notes, replication.UnpublishedNote) })
 }

@@ -45,9 +45,9 @@ type ForeignKey struct {
 type rescuer struct {
 	Request
 	*graph
-	dropped map[objectID]bool // what DROP ... CASCADE of the requested objects removes
-	units   map[*piece]*unit  // by the piece that has no whole
-	used    map[*unit]bool    // the dropped ones, and those that they need
+	inCascade map[objectID]bool // what DROP ... CASCADE of the requested objects removes
+	units     map[*piece]*unit  // by the piece that has no whole
+	usedUnits map[*unit]bool    // the dropped ones, and those that they need
 
 	omitSubscriptions string // statements that complete the units' omissions, each after a semicolon
 }
@@ -65,7 +65,7 @@ func PlanRescue(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper,
 	for _, oid := range request.Schemas {
 		roots = append(roots, objectID{namespaceClass, oid, wholeObject})
 	}
-	dropped, err := from.cascade(ctx, roots...)
+	dropped, err := from.dropCascade(ctx, roots...)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func PlanRescue(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper,
 	if err != nil {
 		return nil, err
 	}
-	r := &rescuer{Request: request, graph: newGraph(d), dropped: dropped, units: map[*piece]*unit{}, used: map[*unit]bool{}}
+	r := &rescuer{Request: request, graph: newGraph(d), inCascade: dropped, units: map[*piece]*unit{}, usedUnits: map[*unit]bool{}}
 	stages := []func(context.Context) error{
 		r.addPieces, r.addLostColumns, r.selectUnits, r.findOmissions, r.writeStatements, r.planReplication,
 	}
@@ -111,11 +111,11 @@ func (r *rescuer) result() *Rescue {
 		}
 	}
 	result.Before, result.After = steps.split(afterRescuedRows)
-	if slices.ContainsFunc(r.pieces, func(p *piece) bool { return p.needsRefresh() }) {
+	if slices.ContainsFunc(r.pieces, (*piece).needsRefresh) {
 		result.Notes = append(result.Notes, "materialized views that are created are refreshed from the current tables")
 	}
 	for _, oid := range r.Tables {
-		if r.byObject[relationID(oid)] == nil {
+		if r.entryOf[relationID(oid)] == nil {
 			result.Undefined = append(result.Undefined, oid)
 		}
 	}
@@ -126,18 +126,18 @@ func (r *rescuer) result() *Rescue {
 func (r *rescuer) schedule(steps *agenda, p *piece) {
 	earliest, sql := p.phase, p.sql
 	// The piece needs a table that the rescue does not create, as when a single partition is rescued.
-	joinsExisting := slices.ContainsFunc(p.needs, func(n *piece) bool { return n.kind == "TABLE" && r.unitOf(n).role != roleTable })
+	joinsExisting := slices.ContainsFunc(p.needs, func(n *piece) bool { return n.kind == "TABLE" && r.unitOf(n).role != roleRequiredTable })
 	switch {
 	case p.kind == "TABLE ATTACH" && joinsExisting: // after the rows, so that the table's triggers do not fire
 		earliest = phaseAttach
-	case p.kind == "INDEX ATTACH" && joinsExisting && r.unitOf(p).role == roleTable: // the table adopts it by itself
+	case p.kind == "INDEX ATTACH" && joinsExisting && r.unitOf(p).role == roleRequiredTable: // the table adopts it by itself
 		return
 	case p.kind == "CONSTRAINT", p.kind == "CHECK CONSTRAINT": // a partition may need it to be attached
 		earliest = phaseKeys
 	case p.kind == "FK CONSTRAINT" && r.SkipConflicts:
 		sql = sqlscript.Do(fmt.Sprintf(addForeignKey, session.Literal(strings.TrimSuffix(sql, ";")), session.Literal(r.labelOf(p))))
 	}
-	call := fmt.Sprintf("CALL pg_temp.everpage_create(%d, %s)", r.unitOf(p).id, sqlscript.DollarQuoted(evaluated(p.kind, sql)))
+	call := fmt.Sprintf("CALL pg_temp.everpage_create(%d, %s)", r.unitOf(p).id, sqlscript.DollarQuoted(withNeededSettings(p.kind, sql)))
 	steps.add(steps.place(p, earliest), r.labelOf(p), call)
 }
 

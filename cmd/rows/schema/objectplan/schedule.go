@@ -50,7 +50,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	result := &Schedule{Irrecoverable: map[string]string{}, Notes: slices.Clone(r.notes)}
 	s := &scheduler{fates: decisions, agenda: newAgenda(), result: result, children: map[*piece][]*piece{}, comments: map[*piece]string{}}
 	for _, p := range r.pieces {
-		s.children[p.parent] = append(s.children[p.parent], p)
+		s.children[p.partitionParent] = append(s.children[p.partitionParent], p)
 		if p.kind == "COMMENT" {
 			s.comments[p.whole] += p.sql
 		}
@@ -64,7 +64,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	if err != nil {
 		return nil, err
 	}
-	checkInventory := checkUndone(s.expected(lacking))
+	checkInventory := checkUndone(s.expectedItems(lacking))
 	// refills says that a lost column gets its values back, which needs the check of access even without any DDL.
 	describeAccess, checkAccess, refills := r.guardAccess(written)
 	if len(result.Restored) == 0 && !refills && checkInventory == "" {
@@ -102,24 +102,24 @@ func (s *scheduler) take(p *piece) {
 	listed := p.canBeLookedUp() && s.fate(p.whole) != fate
 	switch {
 	case fate == fateCreated && p.isIrrecoverable():
-		result.Irrecoverable[p.label] = p.irrecoverable
+		result.Irrecoverable[p.label] = p.whyIrrecoverable
 	case fate == fateCreated:
 		s.create(p)
 		if listed {
 			result.Restored = append(result.Restored, p.label)
 		}
-		if p.seeded {
+		if p.keepsInitialRows {
 			result.Seeded = append(result.Seeded, p.label)
 		}
 		if p.needsRefresh() {
-			result.Refreshed = append(result.Refreshed, p.populated)
+			result.Refreshed = append(result.Refreshed, p.viewToRefresh)
 		}
 		if p.kind == "PUBLICATION" || (p.kind == "PUBLICATION TABLE" && !s.created(p.whole)) {
 			result.Notes = append(result.Notes, "subscribers have missed the changes that were made without "+p.label)
 		}
 	case fate == fateOmitted && listed:
 		result.Unselected = append(result.Unselected, p.label)
-	case fate == fatePresent && listed && p.kind != kindUndefined && p.kind != kindDetail:
+	case fate == fatePresent && listed && p.kind != kindUndefined && p.kind != kindNonObject:
 		result.Successors = append(result.Successors, p.label)
 	}
 }
@@ -132,19 +132,19 @@ func (s *scheduler) earliest(p *piece) phase {
 	key := p.phase == phaseKeys
 	tableSurvived := p.whole == nil
 	switch {
-	case p.kind == "TABLE ATTACH" && !s.created(p.parent):
+	case p.kind == "TABLE ATTACH" && !s.created(p.partitionParent):
 		return phaseAttach
-	case p.kind == kindDetail && key: // a successor's replica identity, which the writes may need
+	case p.kind == kindNonObject && key: // a successor's replica identity, which the writes may need
 		return p.phase
 	case s.created(p.whole), p.kind == "INDEX ATTACH":
 		return max(p.phase, s.agenda.placed[p.whole])
 	case p.kind == "DEFAULT":
 		return phaseDefaults
-	case p.kind == kindIdentity,
+	case p.kind == kindIdentitySequence,
 		p.kind == "FK CONSTRAINT" && !p.canBeAddedNotValid(),
-		p.kind == kindInline && strings.HasPrefix(p.label, "constraint"):
+		p.kind == kindDefaultOrCheck && strings.HasPrefix(p.label, "constraint"):
 		return phaseRest
-	case key && (p.partitioned || tableSurvived || slices.ContainsFunc(p.needs, s.created)):
+	case key && (p.spansPartitions || tableSurvived || slices.ContainsFunc(p.needs, s.created)):
 		return phaseRest // only the successor of a plain table gets a key first, on columns that it has
 	}
 	return p.phase
@@ -154,35 +154,37 @@ func (s *scheduler) earliest(p *piece) phase {
 func (s *scheduler) create(p *piece) {
 	in := s.agenda.place(p, s.earliest(p))
 	existing := !s.created(p.whole)
-	add := func(in phase, label, ddl string) { s.add(in, label, ddl, p.guard+evaluated(p.kind, ddl)) }
+	add := func(in phase, label, ddl string) {
+		s.add(in, label, ddl, p.preconditionSQL+withNeededSettings(p.kind, ddl))
+	}
 	switch {
 	case existing && p.kind == "FK CONSTRAINT" && p.canBeAddedNotValid(): // the undo finds conflicts by this foreign key before the rows satisfy it
 		add(in, p.label, strings.TrimSuffix(p.sql, ";")+" NOT VALID")
-		add(phaseRest, "the validity of "+p.label, p.validate)
-	case existing && p.phase == phaseKeys && p.partitioned: // pg_dump's statement would not reach the partitions
+		add(phaseRest, "the validity of "+p.label, p.validateSQL)
+	case existing && p.phase == phaseKeys && p.spansPartitions: // pg_dump's statement would not reach the partitions
 		add(in, p.label, s.withPartitions(p))
-	case in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "": // rows may have to leave the default partition
-		s.add(in, p.label, p.sql, attachWithRows(p.sql, p.whole.bounds))
-	case p.completion != "": // its domain rejects NULL, so that waits for the values, as does all that needs the column
+	case in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.partitionBounds != "": // rows may have to leave the default partition
+		s.add(in, p.label, p.sql, attachWithRows(p.sql, p.whole.partitionBounds))
+	case p.finalTypeSQL != "": // its domain rejects NULL, and comes after the values; what needs the column waits too
 		add(in, p.label, p.sql)
-		add(s.agenda.place(p, max(in, phaseDefaults)), "the type of "+p.label, p.completion)
+		add(s.agenda.place(p, max(in, phaseDefaults)), "the type of "+p.label, p.finalTypeSQL)
 	default:
 		add(in, p.label, p.sql)
 	}
 	if p.canBeLookedUp() && p.sql == "" {
 		check := fmt.Sprintf("INSERT INTO %s SELECT %s, 'pg_dump does not write it' WHERE (%s) IS NOT TRUE;\n",
-			Failures, session.Literal(p.label), p.present)
+			Failures, session.Literal(p.label), p.presentSQL)
 		s.undefined = append(s.undefined, Step{p.label, check})
 	}
 }
 
-func (p *piece) canBeAddedNotValid() bool { return p.validate != "" }
+func (p *piece) canBeAddedNotValid() bool { return p.validateSQL != "" }
 
 // withPartitions returns the statements for an index or a key of an existing partitioned table. The surviving partitions
 // get theirs first, with their names and properties. The table then adopts those, and indexes its newer partitions.
 func (s *scheduler) withPartitions(p *piece) (sql string) {
 	for _, child := range s.children[p] {
-		if child.phase == phaseKeys && child.survives && !s.present[child] {
+		if child.phase == phaseKeys && child.wholeSurvives && !s.present[child] {
 			sql += s.withPartitions(child) + s.comments[child] + "\n"
 		}
 	}

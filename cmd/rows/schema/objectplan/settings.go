@@ -16,10 +16,10 @@ func refreshView(name string) string {
 }
 
 // evaluatingKinds are the kinds of entry and piece whose statements may evaluate or inline the user's functions.
-var evaluatingKinds = []string{kindInline, "TABLE", "TABLE ATTACH", kindColumn, "INDEX", "CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"}
+var evaluatingKinds = []string{kindDefaultOrCheck, "TABLE", "TABLE ATTACH", kindColumn, "INDEX", "CONSTRAINT", "CHECK CONSTRAINT", "FK CONSTRAINT"}
 
-// evaluated returns statements that run DDL of some kind under the settings that it needs.
-func evaluated(kind, sql string) string {
+// withNeededSettings returns statements that run DDL of some kind under the settings that it needs.
+func withNeededSettings(kind, sql string) string {
 	if !slices.Contains(evaluatingKinds, kind) {
 		return sql
 	}

@@ -45,10 +45,10 @@ func (s *source) texts(ctx context.Context, sql string, args ...string) ([]strin
 	return slices.Concat(rows...), err
 }
 
-// objectsItem is the FROM item for the objects that queryObjects passes.
-const objectsItem = "unnest($1::oid[], $2::oid[], $3::int[]) o (classid, objid, objsubid)"
+// givenObjects is the FROM item for the objects that queryObjects passes.
+const givenObjects = "unnest($1::oid[], $2::oid[], $3::int[]) o (classid, objid, objsubid)"
 
-// queryObjects runs a query that reads the given objects from objectsItem. The first three columns of its result must
+// queryObjects runs a query that reads the given objects from givenObjects. The first three columns of its result must
 // identify an object. It calls row with that object and the remaining columns.
 func (s *source) queryObjects(ctx context.Context, sql string, objects []objectID, row func(objectID, []string)) error {
 	var classes, oids, columns []string
@@ -63,14 +63,14 @@ func (s *source) queryObjects(ctx context.Context, sql string, objects []objectI
 	return err
 }
 
-// cascade returns the objects that DROP ... CASCADE of the given ones removes, including those. It leaves out
+// dropCascade returns the objects that DROP ... CASCADE of the given ones removes, including those. It leaves out
 // temporary tables, which ended with their sessions.
 //
 // Each step of the recursion adds what depends on a dropped object o, and the object of which o is an internal part ('i')
 // or an extension member ('e'). A view's rule, for example, depends on a table, and takes the view with it.
-func (s *source) cascade(ctx context.Context, roots ...objectID) (map[objectID]bool, error) {
+func (s *source) dropCascade(ctx context.Context, roots ...objectID) (map[objectID]bool, error) {
 	dropped := map[objectID]bool{}
-	return dropped, s.queryObjects(ctx, `WITH RECURSIVE dropped AS (SELECT * FROM `+objectsItem+`
+	return dropped, s.queryObjects(ctx, `WITH RECURSIVE dropped AS (SELECT * FROM `+givenObjects+`
 		UNION SELECT next.* FROM dropped o, LATERAL (
 			SELECT classid, objid, objsubid FROM pg_depend WHERE (refclassid, refobjid) = (o.classid, o.objid) AND o.objsubid IN (0, refobjsubid)
 			UNION ALL SELECT refclassid, refobjid, refobjsubid FROM pg_depend
@@ -86,7 +86,7 @@ func (s *source) cascade(ctx context.Context, roots ...objectID) (map[objectID]b
 // identity columns are parts. A constraint trigger may depend on two tables, and belongs to the one that it is on.
 func (s *source) wholes(ctx context.Context, objects []objectID) (map[objectID]objectID, error) {
 	wholes := map[objectID]objectID{}
-	return wholes, s.queryObjects(ctx, `SELECT o.*, refclassid, refobjid FROM `+objectsItem+` JOIN pg_depend USING (classid, objid, objsubid)
+	return wholes, s.queryObjects(ctx, `SELECT o.*, refclassid, refobjid FROM `+givenObjects+` JOIN pg_depend USING (classid, objid, objsubid)
 		WHERE deptype IN ('a', 'i') AND refclassid IN ('pg_class'::regclass, 'pg_type'::regclass) AND CASE classid
 			WHEN 'pg_class'::regclass THEN (SELECT relkind IN ('i', 'I') OR relkind = 'S' AND deptype = 'i' FROM pg_class WHERE oid = objid)
 			WHEN 'pg_trigger'::regclass THEN (SELECT tgrelid = refobjid FROM pg_trigger WHERE oid = objid)
@@ -104,6 +104,6 @@ type naming struct {
 func (s *source) namings(ctx context.Context, objects []objectID) (map[objectID]naming, error) {
 	namings := map[objectID]naming{}
 	return namings, s.queryObjects(ctx, `SELECT o.*, pg_describe_object(classid, objid, objsubid), (pg_identify_object(classid, objid, objsubid)).identity, a.*
-		FROM `+objectsItem+`, pg_identify_object_as_address(classid, objid, objsubid) a`,
+		FROM `+givenObjects+`, pg_identify_object_as_address(classid, objid, objsubid) a`,
 		objects, func(o objectID, r []string) { namings[o] = naming{r[0], r[1], sqlscript.Literals(r[2:])} })
 }

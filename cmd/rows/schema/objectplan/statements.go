@@ -36,7 +36,7 @@ func (s *source) statements(ctx context.Context, e *entry, identity string) (str
 		}
 	}
 	with("default_tablespace", e.tablespace, "")
-	// e.partitioned is set only from PostgreSQL 17 on, where such a table may have an access method of its own.
+	// e.spansPartitions is set only from PostgreSQL 17 on, where such a table may have an access method of its own.
 	if !e.partitioned {
 		with("default_table_access_method", e.accessMethod, "heap")
 	} else if e.accessMethod != "" {
@@ -64,7 +64,7 @@ func (s *source) statements(ctx context.Context, e *entry, identity string) (str
 		return "", err
 	}
 	list = append(list, closing...)
-	return strings.TrimSpace(strings.Join(append(list, e.privileges), "\n")), nil
+	return strings.TrimSpace(strings.Join(append(list, e.publicSchemaGrants), "\n")), nil
 }
 
 // sequenceValue returns the statement that gives a sequence the value that it has on the source.

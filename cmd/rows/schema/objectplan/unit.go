@@ -15,22 +15,22 @@ import (
 // A unit is an object with its parts, such as a view with its triggers, comments and grants. It is created whole or not
 // at all.
 type unit struct {
-	id     int
-	object objectID
-	role   role
-	needs  map[*unit]bool
-	omits  []string // what it lacks if it is created
+	id            int
+	object        objectID
+	role          role
+	needs         map[*unit]bool
+	omissionTexts []string // what it lacks if it is created
 }
 
 // role says what happens to a unit that the destination lacks. One that the destination has is left alone.
 type role string
 
 const (
-	roleTable        role = "table"        // it gets rows, or was named; the rescue fails if it exists or cannot be created
-	roleDependent    role = "dependent"    // it went with the tables, and is created if all that it needs is there
-	rolePrerequisite role = "prerequisite" // it is created if a created unit needs it
-	roleExternal     role = "external"     // it is never created
-	roleLost         role = "lost"         // it went with the tables, but cannot be created
+	roleRequiredTable role = "table"        // it gets rows, or was named; the rescue fails if it exists or cannot be created
+	roleDependent     role = "dependent"    // it went with the tables, and is created if all that it needs is there
+	rolePrerequisite  role = "prerequisite" // it is created if a created unit needs it
+	roleExternal      role = "external"     // it is never created
+	roleLost          role = "lost"         // it went with the tables, but cannot be created
 )
 
 // externalKinds are never created merely because something needs them: they have data, or connect to other servers.
@@ -40,22 +40,22 @@ func (u *unit) creatable() bool { return u.role != roleExternal && u.role != rol
 
 // addPieces adds the pieces of the whole database, and ties each part to its whole.
 func (r *rescuer) addPieces(ctx context.Context) error {
-	for id := range r.byObject {
-		r.ofID[id] = &piece{}
+	for id := range r.entryOf {
+		r.pieceOf[id] = &piece{}
 	}
-	wholes, err := r.source.wholes(ctx, slices.Collect(maps.Keys(r.byObject)))
+	wholes, err := r.source.wholes(ctx, slices.Collect(maps.Keys(r.entryOf)))
 	if err != nil {
 		return err
 	}
 	for part, whole := range wholes {
-		if r.dropped[whole] || !r.dropped[part] { // what went from a table that remains is a unit of its own
-			r.ofID[part].whole = r.ofID[whole]
+		if r.inCascade[whole] || !r.inCascade[part] { // what went from a table that remains is a unit of its own
+			r.pieceOf[part].whole = r.pieceOf[whole]
 		}
 	}
 	for _, e := range r.entries {
 		r.addEntry(e)
 		if e.kind == "INDEX ATTACH" { // it goes with either of its indexes
-			r.ofEntry[e.id].whole = r.dependency(e, 0)
+			r.pieceOfEntry[e.id].whole = r.dependency(e, 0)
 		}
 	}
 	return nil
@@ -75,9 +75,9 @@ func (r *rescuer) unitOf(p *piece) *unit {
 func (r *rescuer) roleOf(e *entry) role {
 	named := e.object.class == relationClass && slices.Contains(r.Tables, e.object.oid)
 	switch {
-	case named, e.kind == "TABLE" && r.dropped[e.object]:
-		return roleTable
-	case r.dropped[e.object]:
+	case named, e.kind == "TABLE" && r.inCascade[e.object]:
+		return roleRequiredTable
+	case r.inCascade[e.object]:
 		return roleDependent
 	case slices.Contains(externalKinds, e.kind):
 		return roleExternal
@@ -89,11 +89,11 @@ func (r *rescuer) roleOf(e *entry) role {
 // such a column, and what used it cannot return before it does.
 func (r *rescuer) addLostColumns(ctx context.Context) error {
 	byNumber := func(a, b objectID) int { return cmp.Or(cmp.Compare(a.oid, b.oid), cmp.Compare(a.column, b.column)) }
-	for _, o := range slices.SortedFunc(maps.Keys(r.dropped), byNumber) {
-		if o.column == wholeObject || r.dropped[relationID(o.oid)] {
+	for _, o := range slices.SortedFunc(maps.Keys(r.inCascade), byNumber) {
+		if o.column == wholeObject || r.inCascade[relationID(o.oid)] {
 			continue
 		}
-		users, err := r.source.cascade(ctx, o)
+		users, err := r.source.dropCascade(ctx, o)
 		if err != nil {
 			return err
 		}
@@ -102,7 +102,7 @@ func (r *rescuer) addLostColumns(ctx context.Context) error {
 		lost := &unit{id: r.lastID, object: o, role: roleLost}
 		r.use(lost)
 		for user := range users {
-			if p := r.ofID[user]; p != nil && r.unitOf(p).creatable() {
+			if p := r.pieceOf[user]; p != nil && r.unitOf(p).creatable() {
 				r.unitOf(p).needs[lost] = true
 			}
 		}
@@ -110,7 +110,7 @@ func (r *rescuer) addLostColumns(ctx context.Context) error {
 	return nil
 }
 
-// selectUnits sets r.used, removes the pieces that will never be created, and reads the names of the rest.
+// selectUnits sets r.usedUnits, removes the pieces that will never be created, and reads the names of the rest.
 func (r *rescuer) selectUnits(ctx context.Context) (err error) {
 	for _, p := range r.pieces {
 		u := r.unitOf(p)
@@ -121,14 +121,14 @@ func (r *rescuer) selectUnits(ctx context.Context) (err error) {
 		}
 	}
 	for _, u := range r.units {
-		if r.dropped[u.object] {
+		if r.inCascade[u.object] {
 			r.use(u)
 		}
 	}
-	r.pieces = slices.DeleteFunc(r.pieces, func(p *piece) bool { return !r.used[r.unitOf(p)] || !r.unitOf(p).creatable() })
+	r.pieces = slices.DeleteFunc(r.pieces, func(p *piece) bool { return !r.usedUnits[r.unitOf(p)] || !r.unitOf(p).creatable() })
 
 	var named []objectID
-	for u := range r.used {
+	for u := range r.usedUnits {
 		named = append(named, u.object)
 	}
 	for _, p := range r.pieces {
@@ -140,18 +140,18 @@ func (r *rescuer) selectUnits(ctx context.Context) (err error) {
 	return err
 }
 
-// use adds a unit to r.used, with all that it needs.
+// use adds a unit to r.usedUnits, with all that it needs.
 func (r *rescuer) use(u *unit) {
-	if r.used[u] {
+	if r.usedUnits[u] {
 		return
 	}
-	r.used[u] = true
+	r.usedUnits[u] = true
 	for needed := range u.needs {
 		r.use(needed)
 	}
 }
 
-// findOmissions sets unit.omits.
+// findOmissions sets unit.omissionTexts.
 func (r *rescuer) findOmissions(ctx context.Context) error {
 	for _, p := range r.pieces {
 		omits, err := r.source.omissions(ctx, p.entry)
@@ -159,7 +159,7 @@ func (r *rescuer) findOmissions(ctx context.Context) error {
 			return err
 		}
 		u := r.unitOf(p)
-		u.omits = append(u.omits, omits...)
+		u.omissionTexts = append(u.omissionTexts, omits...)
 	}
 	return nil
 }

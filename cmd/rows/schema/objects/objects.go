@@ -162,7 +162,7 @@ type comparison struct {
 func (c *comparison) findDDL(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (map[pg.Oid]string, error) {
 	// Plain means that the notes show no DDL. They miss DDL on a domain beside a temporary table, so WroteTypesIn
 	// returns the database in which a Plain transaction wrote types or constraints, or 0.
-	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return !t.Plain || t.WroteTypesIn() != 0 }) {
+	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return !t.KnownWithoutDDL || t.WroteTypesIn() != 0 }) {
 		return nil, nil
 	}
 	// The huge minimum of rows leaves out the transactions that are notable only for their size.
@@ -185,7 +185,7 @@ func (c *comparison) findDDL(ctx context.Context, pages *pageapi.Client, set *ro
 		if db := t.WroteTypesIn(); db != 0 {
 			noted[t.End] = db
 		}
-		if db, ok := noted[t.End]; ok || (!t.Plain && overlaps(notes.Gaps, t, t)) {
+		if db, ok := noted[t.End]; ok || (!t.KnownWithoutDDL && overlaps(notes.Gaps, t, t)) {
 			c.DDL, used[db] = append(c.DDL, t), true
 		}
 	}

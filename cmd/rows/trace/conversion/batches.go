@@ -42,34 +42,34 @@ func (r *Reader) checkBatches(ctx context.Context, life []column, final column) 
 	}
 	var all, nonzero tally
 	for _, span := range runs {
-		found, err := r.examineRun(ctx, life, final, span)
+		found, err := r.compareAcrossRun(ctx, life, final, span)
 		if err != nil {
 			return nil, err
 		}
 		var unrecognized int64 // without the help of a key, a row is lost from sight when another column is updated
 		if key := last(life).table.Key; len(key) == 0 || slices.Contains(key, int16(last(life).Number)) {
-			unrecognized = found.unpaired
+			unrecognized = found.unrecognizedRows
 		}
 		all.add(found.differing, found.agreeing+unrecognized)
 		nonzero.add(found.nonzeroDiffering, found.nonzeroAgreeing+unrecognized)
-		if found.refuted() && (all.mostChanged() || nonzero.mostChanged()) {
-			doubts = doubtAll(span.last, final, batched)
+		if found.anyDiffers() && (all.mostChanged() || nonzero.mostChanged()) {
+			doubts = doubtAllValues(span.last, final, reasonBatches)
 		}
 	}
 	return doubts, nil
 }
 
-// examineRun compares a column before and after a run.
-func (r *Reader) examineRun(ctx context.Context, life []column, final column, span run) (_ finding, err error) {
+// compareAcrossRun compares a column before and after a run.
+func (r *Reader) compareAcrossRun(ctx context.Context, life []column, final column, span run) (_ finding, err error) {
 	m := &migration{commit: span.last}
 	before, after := columnAt(life, span.first.Start), columnAt(life, span.last.End)
-	if m.before, err = r.state(ctx, before.period, span.first.Start); err != nil {
+	if m.before, err = r.stateAt(ctx, before.period, span.first.Start); err != nil {
 		return finding{}, err
 	}
-	if m.after, err = r.state(ctx, after.period, span.last.End); err != nil {
+	if m.after, err = r.stateAt(ctx, after.period, span.last.End); err != nil {
 		return finding{}, err
 	}
-	return r.examine(ctx, question{migration: m, old: &before, column: after, final: final})
+	return r.compareWitnesses(ctx, question{migration: m, expectedColumn: &before, column: after, final: final})
 }
 
 // runsDuring returns the runs in a column's life. If there are too many, the oldest are joined, with all that lies between.
@@ -86,7 +86,7 @@ func (r *Reader) runsDuring(ctx context.Context, life []column) (runs []run, _ e
 		commit := mvcc.Commit(w.Commit)
 		switch {
 		case !w.DDL && !wrote(pageapi.Inserts|pageapi.Updates):
-		case !r.wanted(ignoreSelected, commit):
+		case !r.hasLastingUpdates(ignoreSelected, commit):
 			open = false
 		case !wrote(pageapi.Updates):
 		case open:

@@ -51,7 +51,7 @@ func (r *Reader) categorical(ctx context.Context, before, after column, found fi
 			return true, nil
 		}
 	}
-	return FewValues(found.distinct, found.nonNullAgreeing), nil
+	return FewValues(found.confirmedValues, found.nonNullAgreeing), nil
 }
 
 // labels returns those of the enums in a column's type.
@@ -60,9 +60,9 @@ func (r *Reader) labels(ctx context.Context, c column) ([]string, error) {
 	return shape.Labels(), err
 }
 
-// reloaded reports whether a column was replaced as by a dump: with its table, and by one of the same type. A dump also
-// creates the user's types again, so those count as the same unless their labels differ.
-func (r *Reader) reloaded(ctx context.Context, dropped, successor column) (bool, error) {
+// reloadedAsByDump reports whether a column was replaced as by a dump: with its table, and by one of the same type. A
+// dump also creates the user's types again, so those count as the same unless their labels differ.
+func (r *Reader) reloadedAsByDump(ctx context.Context, dropped, successor column) (bool, error) {
 	if dropped.table.Oid == successor.table.Oid {
 		return false, nil
 	}

@@ -46,14 +46,14 @@ const (
 	Volatile = "v"
 )
 
-// byDefault compares the witnesses with the default that a column had after a migration.
+// candidateFromDefault compares the witnesses with the default that a column had after a migration.
 //
 //   - A volatile default cannot be checked, and yields a candidate that is neither Known nor refuted.
 //   - A stable one, such as now(), cannot be evaluated again. If ADD COLUMN alone wrote the rows, they show its value.
 //     Values that a statement stored may have come from anywhere, and refute it.
 //   - An immutable one is evaluated.
-func (r *Reader) byDefault(ctx context.Context, m *migration, c column) (candidate, error) {
-	sessions, err := r.connect(ctx, m.after.position)
+func (r *Reader) candidateFromDefault(ctx context.Context, m *migration, c column) (candidate, error) {
+	sessions, err := r.connectToClones(ctx, m.after.position)
 	if err != nil {
 		return candidate{}, err
 	}
@@ -69,20 +69,20 @@ func (r *Reader) byDefault(ctx context.Context, m *migration, c column) (candida
 		return candidate{}, nil
 	case volatility == Stable:
 		// This pass only counts the witnesses and takes a sample. The one below checks that all have that value.
-		found, err := r.examine(ctx, q)
+		found, err := r.compareWitnesses(ctx, q)
 		if err != nil || found.agreeing+found.differing == 0 {
 			return candidate{}, err
 		}
 		oneCommit := m.before.lsn == m.commit.Start && m.after.lsn == m.commit.End
-		if !oneCommit || !m.sameTable() || r.mayUpdate(m) {
+		if !oneCommit || !m.sameTable() || r.mayHaveRunUpdate(m) {
 			return candidate{refuted: true}, nil
 		}
-		q.constant = found.sample
+		q.expectedValue = found.sample
 	case exists:
-		if q.constant, err = evaluate(ctx, conn, expression); err != nil {
+		if q.expectedValue, err = evaluate(ctx, conn, expression); err != nil {
 			return candidate{}, err
 		}
 	}
-	found, err := r.examine(ctx, q)
-	return candidate{Initial: Initial{Known: true, Value: q.constant}, column: c, printed: m.after.lsn, refuted: found.refuted()}, err
+	found, err := r.compareWitnesses(ctx, q)
+	return candidate{Initial: Initial{Known: true, Value: q.expectedValue}, column: c, printedAt: m.after.lsn, refuted: found.anyDiffers()}, err
 }

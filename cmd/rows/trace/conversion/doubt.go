@@ -41,40 +41,40 @@ func (d Doubt) Condition(expression string) string {
 
 // The formats of Doubt.Reason.
 const (
-	converted   = "transaction %d converted column %s by more than a cast"
-	unwitnessed = "transaction %d rewrote column %s, and no row shows how it converted such a value"
-	replaced    = "transaction %d replaced column %s, and the other rows got different values"
-	backfilled  = "transaction %d added column %s, and the other rows did not get or keep its default"
-	swept       = "transaction %d updated most rows, and may have filled or converted column %s for a migration"
-	batched     = "transaction %d ended a series of updates that changed most values of column %s, perhaps for a migration"
-	reassigned  = "transaction %d altered the new table, in which the name %s has passed to another column"
-	diverged    = "transaction %d altered a partition, whose column %s has another history than the table's"
-	reshaped    = "transaction %d gave column %s its type, and labels or attributes that its values use have changed"
+	reasonNotACast          = "transaction %d converted column %s by more than a cast"
+	reasonNoWitness         = "transaction %d rewrote column %s, and no row shows how it converted such a value"
+	reasonReplaced          = "transaction %d replaced column %s, and the other rows got different values"
+	reasonBackfilled        = "transaction %d added column %s, and the other rows did not get or keep its default"
+	reasonSweep             = "transaction %d updated most rows, and may have filled or converted column %s for a migration"
+	reasonBatches           = "transaction %d ended a series of updates that changed most values of column %s, perhaps for a migration"
+	reasonNameReassigned    = "transaction %d altered the new table, in which the name %s has passed to another column"
+	reasonPartitionDiverged = "transaction %d altered a partition, whose column %s has another history than the table's"
+	reasonShapeChanged      = "transaction %d gave column %s its type, and labels or attributes that its values use have changed"
 )
 
-// doubtAll returns a doubt about all values of a column.
-func doubtAll(commit mvcc.Commit, c column, format string) []Doubt {
+// doubtAllValues returns a doubt about all values of a column.
+func doubtAllValues(commit mvcc.Commit, c column, format string) []Doubt {
 	return []Doubt{{Commit: commit, Reason: fmt.Sprintf(format, commit.XID, quote(c.Name))}}
 }
 
-// doubtOthers returns a doubt about the values of a column that no witness had.
-func doubtOthers(commit mvcc.Commit, c column, found finding) []Doubt {
-	doubts := doubtAll(commit, c, unwitnessed)
-	doubts[0].SparesNull = found.nullAgrees
-	doubts[0].Spares = found.kept
+// doubtUnconfirmedValues returns a doubt about the values of a column that no witness had.
+func doubtUnconfirmedValues(commit mvcc.Commit, c column, found finding) []Doubt {
+	doubts := doubtAllValues(commit, c, reasonNoWitness)
+	doubts[0].SparesNull = found.confirmsNull
+	doubts[0].Spares = found.confirmedTexts
 	return doubts
 }
 
 // The formats of notes.
 const (
-	onlyCast = "transaction %d rewrote or replaced column %s of table %s; old values are only cast, " +
+	noteValuesOnlyCast = "transaction %d rewrote or replaced column %s of table %s; old values are only cast, " +
 		"so check whether it would have treated them differently"
-	onlyDDL = "transaction %d added or altered column %s of table %s, and some rows have been updated; " +
+	noteUpdatesNotRepeated = "transaction %d added or altered column %s of table %s, and some rows have been updated; " +
 		"if those updates belong to the migration, repeat them for the restored rows"
 )
 
-// note adds a note about what a commit did to a column, once.
-func (r *Reader) note(format string, commit mvcc.Commit, c column) {
+// tellUser adds a note about what a commit did to a column, once.
+func (r *Reader) tellUser(format string, commit mvcc.Commit, c column) {
 	text := fmt.Sprintf(format, commit.XID, quote(c.Name), quote(c.table.Schema, c.table.Name))
 	if !slices.Contains(r.Notes, text) {
 		r.Notes = append(r.Notes, text)

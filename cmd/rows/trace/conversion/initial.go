@@ -11,6 +11,8 @@ import (
 // This file finds the value that an old row gets in a column that was added since. There are two candidates: what
 // ADD COLUMN recorded for the existing rows, and the column's default at the end of the migration. Today's catalogs have
 // neither: a rewrite clears the record, and the default may have changed.
+
+// Initial is the value of an added column in the rows that are older than the column.
 type Initial struct {
 	Known bool   // otherwise the row gets today's default
 	Value []byte // as text of today's type; nil for NULL
@@ -25,9 +27,9 @@ func (i Initial) equal(other Initial) bool {
 // candidate is an Initial in the type that the column had in one period.
 type candidate struct {
 	Initial
-	column  column
-	printed pg.LSN // when Value was its text
-	refuted bool   // by a witness
+	column    column
+	printedAt pg.LSN // when Value was its text
+	refuted   bool   // by a witness
 }
 
 // Initial returns the initial value of today's column with a number, which continues no old column. It has three steps:
@@ -41,7 +43,7 @@ type candidate struct {
 // for a volatile default.
 func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error) {
 	r := t.reader
-	life := lifeOf(t.today, today)
+	life := lifeOf(t.currentPeriods, today)
 	added, final := life[0], last(life)
 	previous := t.periodBefore(added.period)
 	if previous == nil || final.Generated || added.isIdentity() {
@@ -52,7 +54,7 @@ func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error
 		return Initial{}, nil, err
 	}
 	if c.refuted {
-		return Initial{}, doubtAll(added.Began, final, backfilled), nil
+		return Initial{}, doubtAllValues(added.Began, final, reasonBackfilled), nil
 	}
 	c, filled, err := r.whenFilled(ctx, previous, life, c)
 	if err != nil {
@@ -71,15 +73,15 @@ func (t *Table) Initial(ctx context.Context, today int) (Initial, []Doubt, error
 // periodBefore returns the last period without a column, given the first with it. It returns nil if no row passed from
 // the one to the other: the table was created with the column, and is no migrated copy of the original.
 func (t *Table) periodBefore(p *period) *period {
-	if i := slices.Index(t.today, p); i > 0 {
-		return t.today[i-1]
+	if i := slices.Index(t.currentPeriods, p); i > 0 {
+		return t.currentPeriods[i-1]
 	}
-	if !t.Succeeded() {
+	if !t.OriginalDropped() {
 		return nil
 	}
-	dropped := last(t.original)
+	dropped := last(t.originalPeriods)
 	databaseReplaced := dropped.database != p.database
-	if databaseReplaced || t.reader.reverted(dropped.Ended) { // the original was lost, not migrated
+	if databaseReplaced || t.reader.isCanceledByUndo(dropped.Ended) { // the original was lost, not migrated
 		return nil
 	}
 	return dropped
@@ -92,29 +94,29 @@ func (t *Table) periodBefore(p *period) *period {
 // a witness. If the record does not hold, the default may.
 func (r *Reader) whenAdded(ctx context.Context, previous *period, life []column) (candidate, error) {
 	added := life[0]
-	m, err := r.migration(ctx, previous, added.period)
+	m, err := r.migrationBetween(ctx, previous, added.period)
 	if err != nil {
 		return candidate{}, err
 	}
-	content := m.missing(added)
-	certain := content != nil || !m.mayRewrite()
-	if !certain || r.mayWrite(m) {
-		text, err := r.print(ctx, added, added.After, content)
+	content := m.recordedByAddColumn(added)
+	certain := content != nil || !m.mayHaveRewrittenTable()
+	if !certain || r.mayHaveWrittenRows(m) {
+		text, err := r.printStored(ctx, added, added.After, content)
 		if err != nil {
 			return candidate{}, err
 		}
-		found, err := r.examine(ctx, question{migration: m, constant: text, column: added, final: added})
+		found, err := r.compareWitnesses(ctx, question{migration: m, expectedValue: text, column: added, final: added})
 		if err != nil {
 			return candidate{}, err
 		}
-		if found.refuted() || (!certain && !found.nullAgrees) {
-			return r.byDefault(ctx, m, added)
+		if found.anyDiffers() || (!certain && !found.confirmsNull) {
+			return r.candidateFromDefault(ctx, m, added)
 		}
 	}
 	// The value is printed as late as its type lasts, so that an enum has its latest label.
 	latest := lastOfFirstType(life)
-	text, err := r.print(ctx, latest, latest.Until, content)
-	return candidate{Initial: Initial{Known: true, Value: text}, column: added, printed: latest.Until}, err
+	text, err := r.printStored(ctx, latest, latest.Until, content)
+	return candidate{Initial: Initial{Known: true, Value: text}, column: added, printedAt: latest.Until}, err
 }
 
 // whenFilled checks what other transactions did to the value c, which the rows got with the column. A migration that avoids
@@ -128,7 +130,7 @@ func (r *Reader) whenAdded(ctx context.Context, previous *period, life []column)
 func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column, c candidate) (candidate, []Doubt, error) {
 	added, final := life[0], last(life)
 	selected := ignoreSelected
-	if r.selected(added.Began) { // an undo keeps the added column, with the values that it got
+	if r.isBeingUndone(added.Began) { // an undo keeps the added column, with the values that it got
 		selected = countSelected
 	}
 	u, err := r.updatesDuring(ctx, life, selected)
@@ -137,12 +139,12 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 	}
 	nullForbidden := c.isNull() && final.NotNull
 	var found finding
-	if c.Known && (u.exist || nullForbidden) {
+	if c.Known && (u.mayExist || nullForbidden) {
 		q, err := r.askFilled(ctx, previous, life, c)
 		if err != nil {
 			return c, nil, err
 		}
-		if found, err = r.examine(ctx, q); err != nil {
+		if found, err = r.compareWitnesses(ctx, q); err != nil {
 			return c, nil, err
 		}
 		defaulted, err := r.hasDefault(ctx, final)
@@ -151,8 +153,8 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 		}
 		switch {
 		case !defaulted || found.agreeing > 0:
-		case found.refuted():
-			other, err := r.byDefault(ctx, q.migration, q.column)
+		case found.anyDiffers():
+			other, err := r.candidateFromDefault(ctx, q.migration, q.column)
 			if err != nil || !other.refuted {
 				return other, nil, err
 			}
@@ -163,12 +165,12 @@ func (r *Reader) whenFilled(ctx context.Context, previous *period, life []column
 	}
 	doubts, err := r.checkSweeps(ctx, life, final, selected)
 	mostDiffer := found.differing > found.agreeing
-	filledFromDroppedColumn := found.refuted() && added.table.LosesColumn(final.table)
+	filledFromDroppedColumn := found.anyDiffers() && added.table.LosesColumn(final.table)
 	if mostDiffer || filledFromDroppedColumn {
-		doubts = append(doubts, doubtAll(added.Began, final, backfilled)...)
+		doubts = append(doubts, doubtAllValues(added.Began, final, reasonBackfilled)...)
 	}
-	if u.exist && len(doubts) == 0 {
-		r.note(onlyDDL, added.Began, final)
+	if u.mayExist && len(doubts) == 0 {
+		r.tellUser(noteUpdatesNotRepeated, added.Began, final)
 	}
 	return c, doubts, err
 }
@@ -185,12 +187,12 @@ func (r *Reader) askFilled(ctx context.Context, previous *period, life []column,
 		filled = life[slices.IndexFunc(life, func(c column) bool { return c.NotNull })]
 		at = filled.After
 	}
-	m, err := r.migration(ctx, previous, filled.period)
+	m, err := r.migrationBetween(ctx, previous, filled.period)
 	if err != nil {
 		return question{}, err
 	}
-	m.after, err = r.state(ctx, filled.period, at)
-	return question{migration: m, constant: c.Value, column: filled, final: filled}, err
+	m.after, err = r.stateAt(ctx, filled.period, at)
+	return question{migration: m, expectedValue: c.Value, column: filled, final: filled}, err
 }
 
 // lastOfFirstType returns the last definition before a column's first change of type.
@@ -218,19 +220,19 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 		return c.Initial, doubts, err
 	}
 	// ALTER TYPE may have changed what the value's text means, in its first type or a later one.
-	outdated, err := t.reader.outdated(ctx, c)
+	outdated, err := t.reader.textMayBeMisread(ctx, c)
 	if err != nil {
 		return Initial{}, nil, err
 	}
 	if outdated {
-		return Initial{}, doubtAll(life[0].Began, final, reshaped), nil
+		return Initial{}, doubtAllValues(life[0].Began, final, reasonShapeChanged), nil
 	}
-	shapes, err := t.checkShapes(ctx, life[start:])
+	shapes, err := t.checkTypeShapes(ctx, life[start:])
 	doubts = append(doubts, shapes...)
 	if err != nil || c.column.sameType(final) {
 		return c.Initial, doubts, err
 	}
-	sessions, err := t.reader.connect(ctx, position{final.database, final.Until})
+	sessions, err := t.reader.connectToClones(ctx, position{final.database, final.Until})
 	if err != nil {
 		return Initial{}, nil, err
 	}
@@ -244,7 +246,7 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 	}
 	if value == nil { // the cast has failed
 		retyped := life[slices.IndexFunc(life, final.sameType)]
-		doubts = append(doubts, doubtAll(retyped.Began, final, converted)...)
+		doubts = append(doubts, doubtAllValues(retyped.Began, final, reasonNotACast)...)
 	}
 	return Initial{Known: true, Value: value}, doubts, nil
 }

@@ -28,9 +28,9 @@ func (r *Reader) Map(ctx context.Context, database, table pg.Oid) ([]Mapping, er
 	if t == nil || !t.existsToday() {
 		return nil, err
 	}
-	old := t.original[0].columns()
+	old := t.originalPeriods[0].columns()
 	today := t.Today()
-	sameTable := !t.Succeeded()
+	sameTable := !t.OriginalDropped()
 	matches := Match(old, today, sameTable)
 	nameDoubt := t.NameDoubt()
 	var mappings []Mapping

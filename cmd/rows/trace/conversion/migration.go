@@ -13,6 +13,8 @@ import (
 )
 
 // This file describes a migration by catalog pages and notes alone. That tells whether its witnesses have to be read.
+
+// state is a table at one position.
 type state struct {
 	position
 	table *timeline.Definition
@@ -21,8 +23,8 @@ type state struct {
 	leaves map[pg.Oid]*timeline.Definition
 }
 
-// state reads the table at a position of a period.
-func (r *Reader) state(ctx context.Context, p *period, lsn pg.LSN) (*state, error) {
+// stateAt reads the table at a position of a period.
+func (r *Reader) stateAt(ctx context.Context, p *period, lsn pg.LSN) (*state, error) {
 	s := &state{position: position{p.database, lsn}, leaves: map[pg.Oid]*timeline.Definition{}}
 	definitions, err := r.definitions(ctx, s.position)
 	if err != nil {
@@ -45,12 +47,12 @@ type migration struct {
 	writes        map[pageread.ColumnID]pageread.ColumnWrite // what that commit did to columns; nil for a sweep or another table
 }
 
-func (r *Reader) migration(ctx context.Context, from, to *period) (m *migration, err error) {
+func (r *Reader) migrationBetween(ctx context.Context, from, to *period) (m *migration, err error) {
 	m = &migration{commit: to.Began}
-	if m.before, err = r.state(ctx, from, from.Until); err != nil {
+	if m.before, err = r.stateAt(ctx, from, from.Until); err != nil {
 		return nil, err
 	}
-	if m.after, err = r.state(ctx, to, to.After); err != nil {
+	if m.after, err = r.stateAt(ctx, to, to.After); err != nil {
 		return nil, err
 	}
 	if !m.sameTable() {
@@ -79,9 +81,9 @@ func (m *migration) writeTo(table *timeline.Definition, name string) pageread.Co
 	return m.writes[pageread.ColumnID{Table: table.Oid, Number: numberIn(table, name)}]
 }
 
-// changesTypes reports whether any column is new or has another type afterwards. If none does, ALTER TABLE rewrites the table
-// only for a USING clause.
-func (m *migration) changesTypes() bool {
+// addsOrRetypesAnyColumn reports whether any column is new or has another type afterwards. If none does, ALTER TABLE
+// rewrites the table only for a USING clause.
+func (m *migration) addsOrRetypesAnyColumn() bool {
 	old, next := m.before.table, m.after.table
 	for i, a := range old.Attributes {
 		if next.Has(a.Number) && (a.Type != next.Attributes[i].Type || old.Declarations[i].Modifier != next.Declarations[i].Modifier) {
@@ -91,9 +93,9 @@ func (m *migration) changesTypes() bool {
 	return len(next.Attributes) > len(old.Attributes)
 }
 
-// mayRewrite reports whether PostgreSQL copied the rows to new files, and so could compute new values. If no table with
-// storage lived through the migration, nothing shows that it would not have.
-func (m *migration) mayRewrite() bool {
+// mayHaveRewrittenTable reports whether PostgreSQL copied the rows to new files, and so could compute new values. If no
+// table with storage lived through the migration, nothing shows that it would not have.
+func (m *migration) mayHaveRewrittenTable() bool {
 	survivors := 0
 	for oid, old := range m.before.leaves {
 		next := m.after.leaves[oid]
@@ -108,20 +110,21 @@ func (m *migration) mayRewrite() bool {
 	return survivors == 0
 }
 
-// mayWrite reports whether the transaction may have given rows new versions, by a rewrite or by statements of its own.
-func (r *Reader) mayWrite(m *migration) bool {
-	return m.mayRewrite() || r.mayHave(m, func(f pageapi.FileCount) bool { return f.Inserted+f.Updated > 0 })
+// mayHaveWrittenRows reports whether the transaction may have given rows new versions, by a rewrite or by statements of
+// its own.
+func (r *Reader) mayHaveWrittenRows(m *migration) bool {
+	return m.mayHaveRewrittenTable() || r.mayHave(m, func(f pageapi.FileCount) bool { return f.Inserted+f.Updated > 0 })
 }
 
-// mayUpdate reports whether the transaction may have run an UPDATE on the table.
-func (r *Reader) mayUpdate(m *migration) bool {
+// mayHaveRunUpdate reports whether the transaction may have run an UPDATE on the table.
+func (r *Reader) mayHaveRunUpdate(m *migration) bool {
 	return r.mayHave(m, func(f pageapi.FileCount) bool { return f.Updated > 0 })
 }
 
 // mayHave tests the nodes' note of what the transaction wrote to the table's files. It holds if there is no complete note.
 func (r *Reader) mayHave(m *migration, test func(pageapi.FileCount) bool) bool {
-	i := slices.IndexFunc(r.notes.Transactions, func(n pageapi.NotableTransaction) bool { return n.End == m.commit.End })
-	if i < 0 || r.notes.Transactions[i].Partial {
+	i := slices.IndexFunc(r.ddlNotes.Transactions, func(n pageapi.NotableTransaction) bool { return n.End == m.commit.End })
+	if i < 0 || r.ddlNotes.Transactions[i].Partial {
 		return true
 	}
 	files := map[pg.RelFileLocator]bool{}
@@ -130,12 +133,12 @@ func (r *Reader) mayHave(m *migration, test func(pageapi.FileCount) bool) bool {
 			files[leaf.File] = true
 		}
 	}
-	return slices.ContainsFunc(r.notes.Transactions[i].Files, func(f pageapi.FileCount) bool { return files[f.File] && test(f) })
+	return slices.ContainsFunc(r.ddlNotes.Transactions[i].Files, func(f pageapi.FileCount) bool { return files[f.File] && test(f) })
 }
 
-// missing returns the stored value that ADD COLUMN recorded for the existing rows in attmissingval, or nil. Only leaves
-// have that record.
-func (m *migration) missing(c column) []byte {
+// recordedByAddColumn returns the stored value that ADD COLUMN recorded for the existing rows in attmissingval, or nil.
+// Only leaves have that record.
+func (m *migration) recordedByAddColumn(c column) []byte {
 	for oid, leaf := range m.after.leaves {
 		content := m.writeTo(leaf, c.Name).Missing[c.Type]
 		if content != nil && m.before.leaves[oid] != nil {
@@ -145,10 +148,11 @@ func (m *migration) missing(c column) []byte {
 	return nil
 }
 
-// identifying returns the names, before and after the migration, of the columns by which a witness is recognized when
-// another column is examined. They are the key, if each of its columns has kept its type or prints alike in both types.
-// Otherwise they are all columns that have kept their types. The examined column and generated ones are never used.
-func (m *migration) identifying(examined column) (before, after []string) {
+// identifyingColumns returns the names, before and after the migration, of the columns by which a witness is recognized
+// when another column is examined. They are the key, if each of its columns has kept its type or prints alike in both
+// types. Otherwise they are all columns that have kept their types. The examined column and generated ones are never
+// used.
+func (m *migration) identifyingColumns(examined column) (before, after []string) {
 	old, next := m.before.table, m.after.table
 	counterparts := map[int16]string{}
 	var untouched []int16

@@ -16,7 +16,7 @@ import (
 // root's columns show nothing of it. Such a partition is checked as a Table of its own, whose doubts apply to the whole
 // tree. While it is attached, its columns have the names of the root's, but perhaps other numbers.
 
-// openPartitions sets t.partitions.
+// openPartitions sets t.partitionsWithOwnDDL.
 func (t *Table) openPartitions(ctx context.Context) error {
 	r := t.reader
 	members := map[pg.Oid]TableID{} // that may have held old rows
@@ -42,16 +42,16 @@ func (t *Table) openPartitions(ctx context.Context) error {
 		if err := p.readPeriods(ctx); err != nil {
 			return err
 		}
-		t.partitions = append(t.partitions, p)
+		t.partitionsWithOwnDDL = append(t.partitionsWithOwnDDL, p)
 	}
 	return nil
 }
 
 // hasOwnDDL reports whether a commit altered or replaced a partition, and did not do the same to its root.
 func (t *Table) hasOwnDDL() bool {
-	for i, v := range t.line.Definitions[1:] {
-		alone := !t.root.alteredBy(t.line.Periods[i+1].Began)
-		swapped := v.table != t.id.OID && last(t.root.line.Definitions).table == t.root.id.OID
+	for i, v := range t.versions.Definitions[1:] {
+		alone := !t.root.alteredBy(t.versions.Periods[i+1].Began)
+		swapped := v.table != t.id.OID && last(t.root.versions.Definitions).table == t.root.id.OID
 		if v.tableExists() && (alone || swapped) {
 			return true
 		}
@@ -61,16 +61,16 @@ func (t *Table) hasOwnDDL() bool {
 
 // alteredBy reports whether a commit touched the table's columns.
 func (t *Table) alteredBy(commit mvcc.Commit) bool {
-	return slices.ContainsFunc(t.line.Periods[1:], func(p timeline.Period) bool { return p.Began.End == commit.End })
+	return slices.ContainsFunc(t.versions.Periods[1:], func(p timeline.Period) bool { return p.Began.End == commit.End })
 }
 
-// counterpart returns the number that a column of the root has in a partition, or noColumn. It goes by the first time at which
-// the partition was attached and the root had the column.
+// counterpart returns the number that a column of the root has in a partition, or noColumn. It goes by the first time at
+// which the partition was attached and the root had the column.
 func (t *Table) counterpart(life []column) int {
-	for _, p := range t.original {
+	for _, p := range t.originalPeriods {
 		for _, c := range life {
 			if p.After <= c.Until && c.After <= p.Until && slices.Contains(p.table.Ancestors, c.table.Oid) {
-				return p.number(c.Name)
+				return p.columnNumber(c.Name)
 			}
 		}
 	}
@@ -80,22 +80,22 @@ func (t *Table) counterpart(life []column) int {
 // finalCounterpart returns the number that today's column of the root has in a partition or its successor. It is noColumn
 // if the root was replaced, or the partition is no longer attached.
 func (t *Table) finalCounterpart(final column) int {
-	if !t.existsToday() || t.root.Succeeded() || !slices.Contains(last(t.today).table.Ancestors, final.table.Oid) {
+	if !t.existsToday() || t.root.OriginalDropped() || !slices.Contains(last(t.currentPeriods).table.Ancestors, final.table.Oid) {
 		return noColumn
 	}
-	return last(t.today).number(final.Name)
+	return last(t.currentPeriods).columnNumber(final.Name)
 }
 
 // checkPartitions returns the partitions' doubts about an old column of the root.
 func (t *Table) checkPartitions(ctx context.Context, life []column, final column) (doubts []Doubt, _ error) {
-	for _, p := range t.partitions {
+	for _, p := range t.partitionsWithOwnDDL {
 		old, today := p.counterpart(life), p.finalCounterpart(final)
-		archived := !p.Succeeded() && today == noColumn // it stays detached, so no row returns to it
+		archived := !p.OriginalDropped() && today == noColumn // it stays detached, so no row returns to it
 		if old == noColumn || archived {
 			continue
 		}
-		if !p.Succeeded() && old != today && last(p.today).table.Has(old) { // its columns have exchanged their names
-			return doubtAll(last(p.today).Began, final, diverged), nil
+		if !p.OriginalDropped() && old != today && last(p.currentPeriods).table.Has(old) { // its columns have exchanged their names
+			return doubtAllValues(last(p.currentPeriods).Began, final, reasonPartitionDiverged), nil
 		}
 		found, err := p.Doubts(ctx, old, today)
 		if err != nil {
@@ -108,11 +108,11 @@ func (t *Table) checkPartitions(ctx context.Context, life []column, final column
 
 // checkInitialOfPartitions doubts the initial value of the root's column unless the partitions have the same.
 func (t *Table) checkInitialOfPartitions(ctx context.Context, final column, initial Initial) ([]Doubt, error) {
-	for _, p := range t.partitions {
+	for _, p := range t.partitionsWithOwnDDL {
 		number := p.finalCounterpart(final)
 		// Only a column that was added to the original partition, which is still attached, has an initial value to
 		// compare.
-		if number == noColumn || p.Succeeded() || p.today[0].table.Has(number) {
+		if number == noColumn || p.OriginalDropped() || p.currentPeriods[0].table.Has(number) {
 			continue
 		}
 		own, doubts, err := p.Initial(ctx, number)
@@ -120,7 +120,7 @@ func (t *Table) checkInitialOfPartitions(ctx context.Context, final column, init
 			return doubts, err
 		}
 		if !own.equal(initial) {
-			return doubtAll(last(p.today).Began, final, diverged), nil
+			return doubtAllValues(last(p.currentPeriods).Began, final, reasonPartitionDiverged), nil
 		}
 	}
 	return nil, nil

@@ -38,7 +38,7 @@ type Reader struct {
 	Notes []string // for the user, about what could not be checked
 
 	history   History
-	notes     *pageapi.Notable // nil before readNotes
+	ddlNotes  *pageapi.Notable // nil before readNotes
 	snapshots map[position]*snapshot
 	writes    map[mvcc.Commit]map[pageread.ColumnID]pageread.ColumnWrite
 	updates   map[updateSearch]updates
@@ -89,15 +89,16 @@ func (r *Reader) columnWrites(ctx context.Context, commit mvcc.Commit, database 
 	return r.writes[commit], err
 }
 
-// selected reports whether the caller is undoing a commit.
-func (r *Reader) selected(c mvcc.Commit) bool {
+// isBeingUndone reports whether the caller is undoing a commit.
+func (r *Reader) isBeingUndone(c mvcc.Commit) bool {
 	return r.history.Selected != nil && r.history.Selected(c.XID)
 }
 
-// reverted reports whether what a commit did to the witnesses' values does not last, so that an old value fits among
-// them as it is. That is so if the commit is being undone, has been undone, or is the undo of a commit in the span.
-func (r *Reader) reverted(c mvcc.Commit) bool {
-	if r.selected(c) {
+// isCanceledByUndo reports whether what a commit did to the witnesses' values does not last, so that an old value fits
+// among them as it is. That is so if the commit is being undone, has been undone, or is the undo of a commit in the
+// span.
+func (r *Reader) isCanceledByUndo(c mvcc.Commit) bool {
+	if r.isBeingUndone(c) {
 		return true
 	}
 	if r.history.Undos == nil {
@@ -108,7 +109,7 @@ func (r *Reader) reverted(c mvcc.Commit) bool {
 		return true
 	}
 	if mark := r.history.Undos.Of(c.XID); mark != nil {
-		for _, n := range r.notes.Transactions {
+		for _, n := range r.ddlNotes.Transactions {
 			if n.DDL && mark.Covers(n.XID) {
 				return true
 			}
@@ -120,17 +121,17 @@ func (r *Reader) reverted(c mvcc.Commit) bool {
 // readNotes lists the transactions of the span that ran DDL, once.
 func (r *Reader) readNotes(ctx context.Context) (err error) {
 	h := r.history
-	if r.notes != nil {
+	if r.ddlNotes != nil {
 		return nil
 	}
 	if h.From >= h.Until.LSN {
-		r.notes = &pageapi.Notable{}
+		r.ddlNotes = &pageapi.Notable{}
 		return nil
 	}
 	// No transaction reaches this minimum of rows, so only those with DDL and undos are listed.
-	r.notes, err = h.Pages.Notable(ctx, h.Until, h.From, math.MaxInt64)
+	r.ddlNotes, err = h.Pages.Notable(ctx, h.Until, h.From, math.MaxInt64)
 	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
-		r.notes = &pageapi.Notable{Gaps: []pageapi.LSNRange{{After: h.From, At: h.Until.LSN}}}
+		r.ddlNotes = &pageapi.Notable{Gaps: []pageapi.LSNRange{{After: h.From, At: h.Until.LSN}}}
 		return nil
 	}
 	return err
@@ -198,10 +199,10 @@ func (r *Reader) definitions(ctx context.Context, at position) (map[pg.Oid]*time
 	return s.definitions, err
 }
 
-// connect returns a session in the clone at each of some positions. They are valid until the next call, which removes all
-// clones if it would exceed maxClones. The clones are all launched before any is waited for, so that they start in
-// parallel.
-func (r *Reader) connect(ctx context.Context, positions ...position) (sessions []*stored.Printer, _ error) {
+// connectToClones returns a session in the clone at each of some positions. They are valid until the next call, which
+// removes all clones if it would exceed maxClones. The clones are all launched before any is waited for, so that they
+// start in parallel.
+func (r *Reader) connectToClones(ctx context.Context, positions ...position) (sessions []*stored.Printer, _ error) {
 	const maxClones = 6
 	needed := r.clones.Len()
 	for _, at := range positions {

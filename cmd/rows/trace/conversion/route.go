@@ -22,7 +22,7 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 		return nil, nil
 	}
 	final := last(last(route))
-	doubts, err := t.checkShapes(ctx, slices.Concat(route...))
+	doubts, err := t.checkTypeShapes(ctx, slices.Concat(route...))
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +35,7 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 				return nil, err
 			}
 			doubts = append(doubts, found...)
-			if singledOut(dropped, life[0]) && !t.reader.reverted(dropped.Ended) {
+			if singledOut(dropped, life[0]) && !t.reader.isCanceledByUndo(dropped.Ended) {
 				replacedBy = &life[0].Began
 			}
 		}
@@ -64,7 +64,7 @@ func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
 // checkUpdates checks whether updates have converted a column that the commit ddl has altered or replaced.
 func (r *Reader) checkUpdates(ctx context.Context, life []column, final column, ddl mvcc.Commit) ([]Doubt, error) {
 	u, err := r.updatesDuring(ctx, life, ignoreSelected)
-	if err != nil || !u.exist {
+	if err != nil || !u.mayExist {
 		return nil, err
 	}
 	sweeps, err := r.checkSweeps(ctx, life, final, ignoreSelected)
@@ -77,7 +77,7 @@ func (r *Reader) checkUpdates(ctx context.Context, life []column, final column, 
 	}
 	doubts := slices.Concat(sweeps, batches)
 	if len(doubts) == 0 {
-		r.note(onlyDDL, ddl, final)
+		r.tellUser(noteUpdatesNotRepeated, ddl, final)
 	}
 	return doubts, nil
 }
@@ -85,7 +85,7 @@ func (r *Reader) checkUpdates(ctx context.Context, life []column, final column, 
 // route returns the lives of an old column and of its successors, none of them empty. A successor takes over once the
 // column before it is gone and it has its name.
 func (t *Table) route(old, today int) [][]column {
-	life, successor := lifeOf(t.original, old), lifeOf(t.today, today)
+	life, successor := lifeOf(t.originalPeriods, old), lifeOf(t.currentPeriods, today)
 	if len(life) == 0 {
 		return nil
 	}
@@ -94,8 +94,8 @@ func (t *Table) route(old, today int) [][]column {
 		return route
 	}
 	var lives [][]column
-	for _, periods := range t.interim {
-		lives = append(lives, lifeOf(periods, last(periods).number(last(successor).Name)))
+	for _, periods := range t.droppedSuccessors {
+		lives = append(lives, lifeOf(periods, last(periods).columnNumber(last(successor).Name)))
 	}
 	for _, next := range append(lives, successor) {
 		dropped := last(last(route))
@@ -120,11 +120,11 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 		before := life[i]
 		moved := before.table.Root != after.table.Root
 		checkedByRoot := t.isPartition() && !moved && after.table.Root == t.root.id.OID && t.root.alteredBy(after.Began)
-		alreadyUndone := r.reverted(after.Began) && !r.selected(after.Began)
+		alreadyUndone := r.isCanceledByUndo(after.Began) && !r.isBeingUndone(after.Began)
 		if checkedByRoot || alreadyUndone {
 			continue
 		}
-		m, err := r.migration(ctx, before.period, after.period)
+		m, err := r.migrationBetween(ctx, before.period, after.period)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -132,27 +132,27 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 		if retyped || renamed || moved {
 			by = &m.commit
 		}
-		mayConvert := (retyped && r.mayWrite(m)) || (renamed && r.mayUpdate(m))
-		if !mayConvert || r.selected(m.commit) {
+		mayConvert := (retyped && r.mayHaveWrittenRows(m)) || (renamed && r.mayHaveRunUpdate(m))
+		if !mayConvert || r.isBeingUndone(m.commit) {
 			continue
 		}
-		found, err := r.examine(ctx, question{migration: m, old: &before, column: after, final: final})
+		found, err := r.compareWitnesses(ctx, question{migration: m, expectedColumn: &before, column: after, final: final})
 		if err != nil {
 			return nil, nil, err
 		}
 		needsWitness := i >= exempt
-		rewritten := retyped && m.mayRewrite()
+		rewritten := retyped && m.mayHaveRewrittenTable()
 		switch {
-		case found.refuted():
-			doubts = append(doubts, doubtAll(m.commit, final, converted)...)
+		case found.anyDiffers():
+			doubts = append(doubts, doubtAllValues(m.commit, final, reasonNotACast)...)
 		case needsWitness && rewritten:
 			categorical, err := r.categorical(ctx, before, after, found)
 			if err != nil {
 				return nil, nil, err
 			}
 			doubts = append(doubts, r.judgeRewrite(m, final, found, categorical)...)
-		case needsWitness && r.mayUpdate(m) && found.distinct == 1:
-			doubts = append(doubts, doubtOthers(m.commit, final, found)...)
+		case needsWitness && r.mayHaveRunUpdate(m) && found.confirmedValues == 1:
+			doubts = append(doubts, doubtUnconfirmedValues(m.commit, final, found)...)
 		}
 	}
 	return doubts, by, nil
@@ -165,14 +165,14 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 //   - They do not even do that if the transaction also updated rows, because it may have stored the values itself.
 func (r *Reader) judgeRewrite(m *migration, final column, found finding, categorical bool) []Doubt {
 	// Unless some column is new or has another type, only a USING clause explains the rewrite.
-	if found.varied() && m.changesTypes() && !categorical {
-		r.note(onlyCast, m.commit, final)
+	if found.confirmsSeveralValues() && m.addsOrRetypesAnyColumn() && !categorical {
+		r.tellUser(noteValuesOnlyCast, m.commit, final)
 		return nil
 	}
-	if r.mayUpdate(m) || (found.varied() && !categorical) {
-		found.kept = nil
+	if r.mayHaveRunUpdate(m) || (found.confirmsSeveralValues() && !categorical) {
+		found.confirmedTexts = nil
 	}
-	return doubtOthers(m.commit, final, found)
+	return doubtUnconfirmedValues(m.commit, final, found)
 }
 
 // checkReplacement checks that values which were copied to a successor stayed the same.
@@ -185,14 +185,14 @@ func (r *Reader) judgeRewrite(m *migration, final column, found finding, categor
 //   - A reloaded column gets a note only if other rows have taken the place of all witnesses.
 func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final column) ([]Doubt, error) {
 	r := t.reader
-	if dropped.database != successor.database || r.reverted(dropped.Ended) {
+	if dropped.database != successor.database || r.isCanceledByUndo(dropped.Ended) {
 		return nil, nil
 	}
-	m, err := r.migration(ctx, dropped.period, successor.period)
+	m, err := r.migrationBetween(ctx, dropped.period, successor.period)
 	if err != nil {
 		return nil, err
 	}
-	found, err := r.examine(ctx, question{migration: m, old: &dropped, column: successor, final: final, onlyFilled: true})
+	found, err := r.compareWitnesses(ctx, question{migration: m, expectedColumn: &dropped, column: successor, final: final, onlyFilled: true})
 	if err != nil {
 		return nil, err
 	}
@@ -200,7 +200,7 @@ func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final 
 	if err != nil {
 		return nil, err
 	}
-	reloaded, err := r.reloaded(ctx, dropped, successor)
+	reloaded, err := r.reloadedAsByDump(ctx, dropped, successor)
 	if err != nil {
 		return nil, err
 	}
@@ -209,16 +209,16 @@ func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final 
 		return nil, err
 	}
 	switch {
-	case found.refuted():
-		return doubtAll(m.commit, final, replaced), nil
-	case writes[dropped.id()].Retyped && !found.varied():
-		return doubtOthers(dropped.Ended, final, found), nil
-	case found.onlyZero(), found.distinct == 1 && singledOut(dropped, successor), found.varied() && categorical && !reloaded:
-		found.nullAgrees = true // rows with NULL were not compared
-		return doubtOthers(m.commit, final, found), nil
-	case reloaded && (found.agreeing > 0 || found.unpaired == 0):
+	case found.anyDiffers():
+		return doubtAllValues(m.commit, final, reasonReplaced), nil
+	case writes[dropped.id()].Retyped && !found.confirmsSeveralValues():
+		return doubtUnconfirmedValues(dropped.Ended, final, found), nil
+	case found.confirmsOnlyZero(), found.confirmedValues == 1 && singledOut(dropped, successor), found.confirmsSeveralValues() && categorical && !reloaded:
+		found.confirmsNull = true // rows with NULL were not compared
+		return doubtUnconfirmedValues(m.commit, final, found), nil
+	case reloaded && (found.agreeing > 0 || found.unrecognizedRows == 0):
 	case found.anyNonNullAfter() || !dropped.sameType(successor):
-		r.note(onlyCast, m.commit, final)
+		r.tellUser(noteValuesOnlyCast, m.commit, final)
 	}
 	return nil, nil
 }
@@ -231,23 +231,23 @@ func singledOut(dropped, successor column) bool {
 // NameDoubt returns nil unless names cannot tell which column of a successor table is which. That is so if the successor
 // once had all names of the original, and one of those has since passed from a column that still exists to another.
 func (t *Table) NameDoubt() *Doubt {
-	if !t.existsToday() || !t.Succeeded() {
+	if !t.existsToday() || !t.OriginalDropped() {
 		return nil
 	}
-	old, final := last(t.original).columns(), last(t.today)
+	old, final := last(t.originalPeriods).columns(), last(t.currentPeriods)
 	today := final.columns()
 	// now and then give for each old column the index of the one with its name, today and in period p.
 	now := matchByName(today, old)
-	for _, p := range slices.Backward(t.today) {
+	for _, p := range slices.Backward(t.currentPeriods) {
 		columns := p.columns()
 		then := matchByName(columns, old)
-		if p.After < last(t.original).Until || slices.Contains(then, NoMatch) {
+		if p.After < last(t.originalPeriods).Until || slices.Contains(then, NoMatch) {
 			continue
 		}
 		for i, c := range old {
 			holder := columns[then[i]].Number
 			if now[i] != NoMatch && today[now[i]].Number != holder && final.table.Has(holder) {
-				return &Doubt{Commit: p.Ended, Reason: fmt.Sprintf(reassigned, p.Ended.XID, quote(c.Names[0]))}
+				return &Doubt{Commit: p.Ended, Reason: fmt.Sprintf(reasonNameReassigned, p.Ended.XID, quote(c.Names[0]))}
 			}
 		}
 	}

@@ -60,10 +60,10 @@ func (r *Reader) reshaping(ctx context.Context, c column, from, to pg.LSN) (resh
 	return shapeAltered, nil
 }
 
-// checkShapes takes the definitions that a value passes through, in order. If they have several types, each must keep its
-// shape while it is in use. A successor table's last type may be altered, as when migrations are run again, as long as no
-// label is reused: a text that it does not know fails to load.
-func (t *Table) checkShapes(ctx context.Context, columns []column) (doubts []Doubt, _ error) {
+// checkTypeShapes takes the definitions that a value passes through, in order. If they have several types, each must
+// keep its shape while it is in use. A successor table's last type may be altered, as when migrations are run again, as
+// long as no label is reused: a text that it does not know fails to load.
+func (t *Table) checkTypeShapes(ctx context.Context, columns []column) (doubts []Doubt, _ error) {
 	first, final := columns[0], last(columns) // first is where the current type came into use
 	for i, next := range columns[1:] {
 		if next.Type == first.Type {
@@ -75,7 +75,7 @@ func (t *Table) checkShapes(ctx context.Context, columns []column) (doubts []Dou
 				return nil, err
 			}
 			if change != shapeKept {
-				doubts = doubtAll(next.Began, final, reshaped)
+				doubts = doubtAllValues(next.Began, final, reasonShapeChanged)
 			}
 		}
 		first = next
@@ -85,16 +85,17 @@ func (t *Table) checkShapes(ctx context.Context, columns []column) (doubts []Dou
 		return nil, nil
 	}
 	change, err := t.reader.reshaping(ctx, first, first.After, final.Until)
-	if change == labelReused || (change == shapeAltered && !t.Succeeded()) {
-		doubts = doubtAll(first.Began, final, reshaped)
+	if change == labelReused || (change == shapeAltered && !t.OriginalDropped()) {
+		doubts = doubtAllValues(first.Began, final, reasonShapeChanged)
 	}
 	return doubts, err
 }
 
-// outdated reports whether the text of an initial value may be misread today. That is so if its type was altered after it
-// was printed. It is also so if a label was reused since the old rows, because callers take all labels to be of that time.
-func (r *Reader) outdated(ctx context.Context, c candidate) (bool, error) {
-	sincePrinted, err := r.reshaping(ctx, c.column, c.printed, r.history.Until.LSN)
+// textMayBeMisread reports whether the text of an initial value may be misread today. That is so if its type was altered
+// after it was printed. It is also so if a label was reused since the old rows, because callers take all labels to be of
+// that time.
+func (r *Reader) textMayBeMisread(ctx context.Context, c candidate) (bool, error) {
+	sincePrinted, err := r.reshaping(ctx, c.column, c.printedAt, r.history.Until.LSN)
 	if err != nil {
 		return false, err
 	}

@@ -33,15 +33,15 @@ func (r *Reader) checkSweeps(ctx context.Context, life []column, final column, s
 		if i == maxComparisons-1 {
 			span.last = last(u.sweeps)
 		}
-		found, err := r.examineRun(ctx, life, final, span)
+		found, err := r.compareAcrossRun(ctx, life, final, span)
 		if err != nil {
 			return nil, err
 		}
 		switch {
-		case found.refuted():
-			doubts = append(doubts, doubtAll(span.last, final, swept)...)
-		case found.onlyZero():
-			doubts = append(doubts, doubtOthers(span.last, final, found)...)
+		case found.anyDiffers():
+			doubts = append(doubts, doubtAllValues(span.last, final, reasonSweep)...)
+		case found.confirmsOnlyZero():
+			doubts = append(doubts, doubtUnconfirmedValues(span.last, final, found)...)
 		}
 	}
 	return doubts, nil

@@ -23,19 +23,19 @@ type TableID struct {
 
 // Table is a table whose columns DDL has touched.
 type Table struct {
-	reader   *Reader
-	id       TableID
-	line     *timeline.Timeline[version]
-	original []*period   // not empty
-	interim  [][]*period // of each table that had the name after the original, and is gone too
-	today    []*period   // those of the original, or else those of its successor; nil if there is neither
+	reader            *Reader
+	id                TableID
+	versions          *timeline.Timeline[version]
+	originalPeriods   []*period   // not empty
+	droppedSuccessors [][]*period // of each table that had the name after the original, and is gone too
+	currentPeriods    []*period   // those of the original, or else those of its successor; nil if there is neither
 
-	partitions []*Table // those with DDL of their own
-	root       *Table   // of which this is such a partition, or nil
+	partitionsWithOwnDDL []*Table // those with DDL of their own
+	root                 *Table   // of which this is such a partition, or nil
 }
 
 // existsToday reports whether the original table or a successor exists at History.Until.
-func (t *Table) existsToday() bool { return t.today != nil }
+func (t *Table) existsToday() bool { return t.currentPeriods != nil }
 
 func (t *Table) isPartition() bool { return t.root != nil }
 
@@ -59,8 +59,8 @@ func (p *period) columns() (columns []Column) {
 // noColumn is the number of a column that a table lacks.
 const noColumn = 0
 
-// number returns that of the column with a name, or noColumn.
-func (p *period) number(name string) int { return numberIn(p.table, name) }
+// columnNumber returns that of the column with a name, or noColumn.
+func (p *period) columnNumber(name string) int { return numberIn(p.table, name) }
 
 func numberIn(table *timeline.Definition, name string) int {
 	return 1 + slices.IndexFunc(table.Attributes, func(a tabledef.Attribute) bool { return a.Name == name })
@@ -101,7 +101,7 @@ func (t *Table) Today() []Column {
 	if !t.existsToday() {
 		return nil
 	}
-	return last(t.today).columns()
+	return last(t.currentPeriods).columns()
 }
 
 // TodayOID returns the OID of the table that Today describes, or 0.
@@ -109,11 +109,13 @@ func (t *Table) TodayOID() pg.Oid {
 	if !t.existsToday() {
 		return 0
 	}
-	return t.today[0].table.Oid
+	return t.currentPeriods[0].table.Oid
 }
 
-// Succeeded reports whether the original table has been dropped, so that Today is of another table, if any.
-func (t *Table) Succeeded() bool { return !t.existsToday() || t.today[0] != t.original[0] }
+// OriginalDropped reports whether the original table has been dropped, so that Today is of another table, if any.
+func (t *Table) OriginalDropped() bool {
+	return !t.existsToday() || t.currentPeriods[0] != t.originalPeriods[0]
+}
 
 // version is what distinguishes periods. It is zero while there is no table.
 type version struct {
@@ -130,7 +132,7 @@ func (r *Reader) Open(ctx context.Context, id TableID) (*Table, error) {
 		return nil, err
 	}
 	ranDDL := func(n pageapi.NotableTransaction) bool { return n.DDL || n.Partial }
-	if len(r.notes.Gaps) == 0 && !slices.ContainsFunc(r.notes.Transactions, ranDDL) {
+	if len(r.ddlNotes.Gaps) == 0 && !slices.ContainsFunc(r.ddlNotes.Transactions, ranDDL) {
 		return nil, nil
 	}
 	t := &Table{reader: r, id: id}
@@ -140,13 +142,13 @@ func (r *Reader) Open(ctx context.Context, id TableID) (*Table, error) {
 	if err := t.openPartitions(ctx); err != nil {
 		return nil, err
 	}
-	if len(t.line.Periods) == 1 && len(t.partitions) == 0 {
+	if len(t.versions.Periods) == 1 && len(t.partitionsWithOwnDDL) == 0 {
 		return nil, nil
 	}
 	if err := t.readPeriods(ctx); err != nil {
 		return nil, err
 	}
-	if t.original == nil { // it existed only within one transaction
+	if t.originalPeriods == nil { // it existed only within one transaction
 		return nil, nil
 	}
 	return t, nil
@@ -157,13 +159,13 @@ func (t *Table) readPeriods(ctx context.Context) error {
 	var tables [][]*period
 	indexes := map[version]int{} // in tables, by a version without its stamp
 	current := -1
-	for i, v := range t.line.Definitions {
+	for i, v := range t.versions.Definitions {
 		current = -1
 		beforeOriginal := tables == nil && v.table != t.id.OID
 		if !v.tableExists() || beforeOriginal {
 			continue
 		}
-		definitions, err := t.reader.definitions(ctx, position{v.database, t.line.Periods[i].After})
+		definitions, err := t.reader.definitions(ctx, position{v.database, t.versions.Periods[i].After})
 		if err != nil {
 			return err
 		}
@@ -173,16 +175,16 @@ func (t *Table) readPeriods(ctx context.Context) error {
 			tables = append(tables, nil)
 		}
 		current = indexes[v]
-		tables[current] = append(tables[current], &period{t.line.Periods[i], v.database, definitions[v.table]})
+		tables[current] = append(tables[current], &period{t.versions.Periods[i], v.database, definitions[v.table]})
 	}
 	if tables != nil {
-		t.original = tables[0]
+		t.originalPeriods = tables[0]
 	}
 	if current >= 0 {
-		t.today = tables[current]
+		t.currentPeriods = tables[current]
 	}
 	if current > 0 {
-		t.interim = tables[1:current]
+		t.droppedSuccessors = tables[1:current]
 	}
 	return nil
 }
@@ -201,17 +203,17 @@ func (t *Table) readTimeline(ctx context.Context) error {
 	}
 	untouched := first == final && first.table == t.id.OID
 	var commits []mvcc.Commit
-	for _, n := range t.reader.notes.Transactions {
+	for _, n := range t.reader.ddlNotes.Transactions {
 		if !untouched && (n.Partial || slices.Contains(n.Relations, t.id.OID) || slices.Contains(n.Relations, final.table)) {
 			commits = append(commits, commitOf(n))
 		}
 	}
-	t.line = &timeline.Timeline[version]{
+	t.versions = &timeline.Timeline[version]{
 		Lineage: pageread.NewLineage(h.Pages, h.Until.Branch),
 		Define:  t.versionAt,
 		Equal:   func(a, b version) bool { return a == b },
 	}
-	return t.line.Read(ctx, []pg.LSN{h.From, h.Until.LSN}, commits)
+	return t.versions.Read(ctx, []pg.LSN{h.From, h.Until.LSN}, commits)
 }
 
 // versionAt finds the table by its OID, or else by its name. The first call completes a TableID without a name.

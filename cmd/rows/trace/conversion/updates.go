@@ -26,8 +26,8 @@ const (
 
 // updates describes the updates whose effect lasts.
 type updates struct {
-	exist  bool          // there may be some
-	sweeps []mvcc.Commit // in order
+	mayExist bool          // there may be some
+	sweeps   []mvcc.Commit // in order
 }
 
 // updater is a transaction that updated the table.
@@ -72,7 +72,7 @@ func (r *Reader) updatesDuring(ctx context.Context, life []column, selected sele
 	if err != nil {
 		return u, err
 	}
-	u.exist = unlisted || len(large)+len(small) > 0
+	u.mayExist = unlisted || len(large)+len(small) > 0
 	for _, candidate := range slices.Concat(large, small) {
 		sweep, err := r.isSweep(ctx, life, candidate)
 		if err != nil {
@@ -87,12 +87,12 @@ func (r *Reader) updatesDuring(ctx context.Context, life []column, selected sele
 	return u, nil
 }
 
-// wanted reports whether the updates of a commit stay in the table, and are not those of an undo.
-func (r *Reader) wanted(selected selectedUpdates, c mvcc.Commit) bool {
-	if r.selected(c) {
+// hasLastingUpdates reports whether the updates of a commit stay in the table, and are not those of an undo.
+func (r *Reader) hasLastingUpdates(selected selectedUpdates, c mvcc.Commit) bool {
+	if r.isBeingUndone(c) {
 		return selected == countSelected
 	}
-	if r.reverted(c) {
+	if r.isCanceledByUndo(c) {
 		return false
 	}
 	isUndo := r.history.Undos.Label(c).Undo != nil
@@ -116,7 +116,7 @@ func (r *Reader) largeUpdaters(ctx context.Context, search updateSearch, files f
 				u.rows += f.Updated
 			}
 		}
-		if u.rows > 0 && r.wanted(search.selected, u.Commit) {
+		if u.rows > 0 && r.hasLastingUpdates(search.selected, u.Commit) {
 			list = append(list, u)
 		}
 	}
@@ -152,7 +152,7 @@ func (r *Reader) smallUpdaters(ctx context.Context, search updateSearch, files f
 		}
 		var ends []updater
 		_, err = r.history.Pages.Writes(ctx, r.at(c.Until), c.After, func(w pageapi.CommitWrites) error {
-			if commit := mvcc.Commit(w.Commit); slices.ContainsFunc(w.Files, isUpdate) && r.wanted(search.selected, commit) {
+			if commit := mvcc.Commit(w.Commit); slices.ContainsFunc(w.Files, isUpdate) && r.hasLastingUpdates(search.selected, commit) {
 				ends = append(ends, updater{Commit: commit})
 			}
 			if len(ends) > 2*maxCandidates {
@@ -183,7 +183,7 @@ func (r *Reader) filesDuring(ctx context.Context, life []column) (fileSet, error
 	all := fileSet{}
 	for _, c := range life {
 		positions := []pg.LSN{c.After, c.Until}
-		for _, n := range r.notes.Transactions {
+		for _, n := range r.ddlNotes.Transactions {
 			if c.After < n.End && n.End < c.Until && slices.Contains(n.Relations, c.table.Oid) {
 				positions = append(positions, n.End)
 			}

@@ -45,12 +45,12 @@ func evaluate(ctx context.Context, conn *pgconn.PgConn, expression string) ([]by
 	return append([]byte{}, row[0]...), nil
 }
 
-// print returns the text of a stored value, at a position of the column's period. NULL needs no clone.
-func (r *Reader) print(ctx context.Context, c column, at pg.LSN, content []byte) ([]byte, error) {
+// printStored returns the text of a stored value, at a position of the column's period. NULL needs no clone.
+func (r *Reader) printStored(ctx context.Context, c column, at pg.LSN, content []byte) ([]byte, error) {
 	if content == nil {
 		return nil, nil
 	}
-	sessions, err := r.connect(ctx, position{c.database, at})
+	sessions, err := r.connectToClones(ctx, position{c.database, at})
 	if err != nil {
 		return nil, err
 	}

@@ -22,9 +22,9 @@ import (
 // question asks whether the witnesses have the expected values in a column after a migration.
 type question struct {
 	*migration
-	column   column  // after the migration
-	old      *column // whose values are expected; nil for an added column
-	constant []byte  // is expected without an old column
+	column         column  // after the migration
+	expectedColumn *column // whose values are expected; nil for an added column
+	expectedValue  []byte  // is expected without an old column
 	// final has the type in which values are compared. An old value skips all types in between, so a step is harmless
 	// only if the values before and after it lead to the same final value.
 	final column
@@ -35,28 +35,28 @@ type question struct {
 // finding is the answer to a question. It is zero if either side has no rows.
 type finding struct {
 	agreeing, differing int64  // the numbers of witnesses with the expected value, and with another
-	nullAgrees          bool   // one has NULL as expected
+	confirmsNull        bool   // one has NULL as expected
 	sample              []byte // a value of some row after the migration; nil if all are NULL
 
-	nonNullAgreeing, distinct int64    // the numbers of agreeing witnesses without NULL, and of their values
-	kept                      []string // the texts of up to maxKept of those values, each before and after the cast
+	nonNullAgreeing, confirmedValues int64    // the numbers of agreeing witnesses without NULL, and of their values
+	confirmedTexts                   []string // the texts of up to maxKept of those values, each before and after the cast
 
 	nonzeroAgreeing, nonzeroDiffering int64 // among the witnesses that had neither NULL nor zero
-	unpaired                          int64 // rows that gave way to rows of another identity, and do not count as differing
+	unrecognizedRows                  int64 // rows that gave way to rows of another identity, and do not count as differing
 }
 
 const maxKept = 256
 
-func (f finding) refuted() bool { return f.differing > 0 }
+func (f finding) anyDiffers() bool { return f.differing > 0 }
 
 // anyNonNullAfter reports whether some compared row has a value after the migration.
 func (f finding) anyNonNullAfter() bool { return f.sample != nil }
 
-// varied reports whether the agreeing witnesses have several values, apart from NULL.
-func (f finding) varied() bool { return f.distinct > 1 }
+// confirmsSeveralValues reports whether the agreeing witnesses have several values, apart from NULL.
+func (f finding) confirmsSeveralValues() bool { return f.confirmedValues > 1 }
 
-// onlyZero reports whether their only value is a number, an amount of money or an interval that no factor changes.
-func (f finding) onlyZero() bool { return f.distinct == 1 && f.nonzeroAgreeing == 0 }
+// confirmsOnlyZero reports whether their only value is a number, an amount of money or an interval that no factor changes.
+func (f finding) confirmsOnlyZero() bool { return f.confirmedValues == 1 && f.nonzeroAgreeing == 0 }
 
 // strays counts the rows whose identity exists on only one side of a migration.
 type strays struct {
@@ -110,14 +110,14 @@ const findingQuery = `
 	    (SELECT count(value) > 0, min(value) FROM counts WHERE actual > 0) sample
 	    LEFT JOIN (SELECT original, value FROM agreed WHERE NOT is_null ORDER BY value LIMIT %d) kept ON true`
 
-// examine answers a question. It builds a query for the rows on each side of the migration, and connects to the two
-// clones only if both sides have pages.
-func (r *Reader) examine(ctx context.Context, q question) (finding, error) {
+// compareWitnesses answers a question. It builds a query for the rows on each side of the migration, and connects to the
+// two clones only if both sides have pages.
+func (r *Reader) compareWitnesses(ctx context.Context, q question) (finding, error) {
 	// A row's identity is its key, or without a usable one, the other columns that kept their types.
-	oldNames, newNames := q.identifying(q.column)
-	expected := literal(q.constant)
-	if q.old != nil {
-		expected = printed(q.old.Name)
+	oldNames, newNames := q.identifyingColumns(q.column)
+	expected := literal(q.expectedValue)
+	if q.expectedColumn != nil {
+		expected = printed(q.expectedColumn.Name)
 	}
 	oldRows, err := r.rowsQuery(ctx, q.before, oldNames, expected)
 	if err != nil || oldRows == "" {
@@ -128,13 +128,13 @@ func (r *Reader) examine(ctx context.Context, q question) (finding, error) {
 		return finding{}, err
 	}
 	if q.onlyFilled {
-		initial, err := r.print(ctx, q.column, q.after.lsn, q.missing(q.column))
+		initial, err := r.printStored(ctx, q.column, q.after.lsn, q.recordedByAddColumn(q.column))
 		if err != nil {
 			return finding{}, err
 		}
 		newRows = fmt.Sprintf("SELECT * FROM (%s) r WHERE value IS NOT NULL AND value IS DISTINCT FROM %s", newRows, literal(initial))
 	}
-	sessions, err := r.connect(ctx, q.before.position, q.after.position)
+	sessions, err := r.connectToClones(ctx, q.before.position, q.after.position)
 	if err != nil {
 		return finding{}, err
 	}
@@ -206,8 +206,8 @@ func (q question) compare(ctx context.Context, conn *pgconn.PgConn, actualRows s
 		target = q.column
 	}
 	old := q.column
-	if q.old != nil {
-		old = *q.old
+	if q.expectedColumn != nil {
+		old = *q.expectedColumn
 	}
 	castExpected, err := createCast(ctx, conn, "expected", old, target)
 	if err != nil {
@@ -231,7 +231,7 @@ func (q question) parseFinding(rows [][]string) (f finding, err error) {
 	counts := []*int64{
 		&f.agreeing, &f.differing, &f.nonzeroAgreeing, &f.nonzeroDiffering,
 		&s.lost, &s.gained, &s.differing,
-		&f.nonNullAgreeing, &f.distinct,
+		&f.nonNullAgreeing, &f.confirmedValues,
 	}
 	for i, count := range counts {
 		if *count, err = strconv.ParseInt(cmp.Or(row[i], "0"), 10, 64); err != nil {
@@ -239,11 +239,11 @@ func (q question) parseFinding(rows [][]string) (f finding, err error) {
 		}
 	}
 	f.differing += q.differingStrays(s)
-	f.unpaired = min(s.lost, s.gained) - q.differingStrays(s)
+	f.unrecognizedRows = min(s.lost, s.gained) - q.differingStrays(s)
 	nullAgrees, hasSample, sample := row[9], row[10], row[11]
-	f.nullAgrees = nullAgrees == "t"
-	for _, kept := range rows[:min(f.distinct, maxKept)] {
-		f.kept = append(f.kept, kept[12:]...)
+	f.confirmsNull = nullAgrees == "t"
+	for _, kept := range rows[:min(f.confirmedValues, maxKept)] {
+		f.confirmedTexts = append(f.confirmedTexts, kept[12:]...)
 	}
 	if hasSample == "t" {
 		f.sample = []byte(sample)
@@ -260,7 +260,7 @@ func (q question) parseFinding(rows [][]string) (f finding, err error) {
 func (q question) differingStrays(s strays) int64 {
 	keyless := len(q.before.table.Key) == 0
 	switch {
-	case keyless && !q.sameTable() && q.old != nil:
+	case keyless && !q.sameTable() && q.expectedColumn != nil:
 		return min(s.lost, s.gained)
 	case keyless, !q.sameTable() && 2*s.gained > s.lost:
 		return s.differing

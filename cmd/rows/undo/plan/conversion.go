@@ -129,10 +129,10 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 	b.Conversion = Conversion{Doubts: map[int][]conversion.Doubt{}, Today: table.TodayOID(), Added: map[int]AddedColumn{}}
 	// Succeeded says that the table has been dropped, so that today's columns are those of its successor, if any.
 	today := table.Today()
-	origins := b.Origins(today, !table.Succeeded())
+	origins := b.Origins(today, !table.OriginalDropped())
 	for i, c := range b.Table.Columns {
 		j := slices.IndexFunc(origins, func(o Origin) bool { return o.Existing == i || o.Added == i })
-		obsolete := j < 0 && !c.Dropped && !table.Succeeded() // another transaction dropped it, so it is not restored
+		obsolete := j < 0 && !c.Dropped && !table.OriginalDropped() // another transaction dropped it, so it is not restored
 		if obsolete || !p.dependsOn(b, i) {
 			continue
 		}
@@ -144,7 +144,7 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 		// A column counts as existing also if another transaction added it between the selected ones. Only a successor is
 		// sure to need no initial value.
 		i := origins[j].Existing
-		succeeds := i >= 0 && (table.Succeeded() || b.Table.Columns[i].Number != c.Number)
+		succeeds := i >= 0 && (table.OriginalDropped() || b.Table.Columns[i].Number != c.Number)
 		if succeeds || !b.Has(Insert) {
 			continue
 		}

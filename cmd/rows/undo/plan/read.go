@@ -121,7 +121,7 @@ func (p *planner) read(ctx context.Context) (err error) {
 	first := p.Outline.Set.First()
 	db := p.Outline.databaseAt(p.DatabaseOID, first.Start)
 	// All writes of a transaction follow its First.
-	p.Sequences, err = sequences.Read(ctx, p.Outline.Source.Pages, p.Outline.Now.Branch, db, first.First, first.Start, p.Outline.Set.Last().Start)
+	p.Sequences, err = sequences.Read(ctx, p.Outline.Source.Pages, p.Outline.Now.Branch, db, first.WritesAfter, first.Start, p.Outline.Set.Last().Start)
 	return err
 }
 

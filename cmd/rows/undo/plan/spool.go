@@ -60,8 +60,9 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 
 	// Updates that changed no value are read too. They need no undo, but masksWriter must see them.
 	s.filter = rowchange.Filter{
-		Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.history.tracer.Undos, TrustKeys: p.Options.TrustKeys, Progress: p.Options.Progress,
-		Succeeded: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
+		Lives: true, IncludeUnchanged: true, IncludeDroppedValues: true,
+		Undos: p.history.tracer.Undos, TrustKeys: p.Options.TrustKeys, Progress: p.Options.Progress,
+		MayHaveSuccessor: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
 	}
 	if p.Options.EmptyNewTables {
 		p.reloads = findReloads(p.Outline.Objects)

@@ -56,7 +56,7 @@ func (g *Guard) HasWitness(ctx context.Context, conn *pgconn.PgConn, pages *page
 	newest := g.newest
 	// First precedes all writes of a transaction, and is 0 if it began before the retained history. Start and End are
 	// those of its commit record.
-	since, ours := cmp.Or(newest.First, newest.Start), make(pg.Page, pg.BlockSize)
+	since, ours := cmp.Or(newest.WritesAfter, newest.Start), make(pg.Page, pg.BlockSize)
 	var equal, different int
 	err = pages.ChangedBlocks(ctx, now, since, files, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
 		for i := 0; i < len(blocks) && equal < enoughWitnesses; i += 1 + len(blocks)/samplesPerFile {
