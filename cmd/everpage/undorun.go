@@ -69,13 +69,6 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	var request *remedy.Request // nil for a database that is rebuilt
 	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
 		u.planning.Tables = plan.Qualify(ctx, source, set, u.planning.Tables)
-		if u.file != "" {
-			start, err := target.OldestLSN(ctx, source.Pages, set.Branch)
-			if err != nil {
-				return err
-			}
-			u.planning.HistoryStart = start
-		}
 		outline, err := plan.NewOutline(ctx, source, now, set)
 		switch {
 		case err != nil:

@@ -50,7 +50,7 @@ func (r *Resolver) WithRange(ctx context.Context, from pg.LSN, to pageapi.Positi
 func (r *Resolver) WithHistory(ctx context.Context, to pageapi.Position, read func() error) error {
 	for attempt := 1; ; attempt++ {
 		short, cancel := context.WithTimeout(ctx, r.Timeout)
-		from, err := OldestLSN(short, r.Client, to.Branch)
+		from, err := oldestLSN(short, r.Client, to.Branch)
 		cancel()
 		if err != nil {
 			return err
@@ -135,7 +135,7 @@ func (h *heldSpan) confirm(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*h.resolver.Timeout)
 	defer cancel()
 	if len(h.leases) == 0 {
-		oldest, err := OldestLSN(ctx, c, h.span.Branch)
+		oldest, err := oldestLSN(ctx, c, h.span.Branch)
 		if err == nil && h.span.From < oldest {
 			err = notKept(h.span.From, oldest)
 		}

@@ -89,7 +89,7 @@ func (r *Resolver) resolveFrom(ctx context.Context, s SpanSpec, span *rowout.Spa
 		err = checkHistorySince(ctx, c, from.Position())
 	}
 	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
-		if oldest, _ := OldestLSN(ctx, c, span.Branch); oldest != 0 { // only a hint
+		if oldest, _ := oldestLSN(ctx, c, span.Branch); oldest != 0 { // only a hint
 			err = fmt.Errorf("%w; use --from %s to begin where the history does", err, oldest)
 			if at, _ := commitTimeAt(ctx, c, span.Branch, oldest); !at.IsZero() {
 				err = fmt.Errorf("%w, at about %s", err, values.Time(pg.TimestampOf(at.Truncate(time.Second))))
@@ -127,7 +127,7 @@ func Preceding(ctx context.Context, c *pageapi.Client, next rowout.Span, since t
 
 // defaultFrom begins a span some time before its end, or where the history begins.
 func defaultFrom(ctx context.Context, c *pageapi.Client, s SpanSpec, span *rowout.Span) error {
-	oldest, err := OldestLSN(ctx, c, span.Branch)
+	oldest, err := oldestLSN(ctx, c, span.Branch)
 	span.From = min(oldest, span.To)
 	if s.Since.IsZero() && s.Length != 0 && !span.ToTime.IsZero() {
 		ahead := max(0, time.Until(span.ToTime)) // a commit in the future must not hide the recent ones
@@ -146,8 +146,8 @@ func defaultFrom(ctx context.Context, c *pageapi.Client, s SpanSpec, span *rowou
 	return err
 }
 
-// OldestLSN returns the oldest readable LSN of a lineage that garbage collection has not announced to delete.
-func OldestLSN(ctx context.Context, c *pageapi.Client, branch uint32) (pg.LSN, error) {
+// oldestLSN returns the oldest readable LSN of a lineage that garbage collection has not announced to delete.
+func oldestLSN(ctx context.Context, c *pageapi.Client, branch uint32) (pg.LSN, error) {
 	ancestors, err := ancestryOf(ctx, c, branch)
 	if err != nil {
 		return 0, err

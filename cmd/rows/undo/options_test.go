@@ -9,12 +9,10 @@ import (
 	"everpage/cmd/rows/undo/apply"
 	"everpage/cmd/rows/undo/plan"
 	"everpage/pageapi/pgcatalog"
-	"everpage/wal/pg"
 )
 
 // undoOptions are those of both stages, as on the command line.
 type undoOptions struct {
-	HistoryStart pg.LSN
 	// Of plan.Options.
 	Tables            []pgcatalog.RelName
 	Where             string
@@ -44,7 +42,6 @@ type planned struct {
 func readPlan(ctx context.Context, outline *plan.Outline, o undoOptions) (*planned, error) {
 	p, err := plan.Read(ctx, outline, plan.Options{
 		Tables:            o.Tables,
-		HistoryStart:      o.HistoryStart,
 		Where:             o.Where,
 		Related:           o.Related,
 		AddBack:           o.AddBack,

@@ -116,6 +116,9 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 		row.link = row.link.Then(v.link)
 		row.last = v
 	}
+	if len(list) > 0 {
+		row.began = list[0].removedBy
+	}
 	for i, t := range list {
 		if !t.inserts() && t.completedBy.selected {
 			err := g.queuePrint(ctx, t.old, t.removedBy.Start, func(values [][]byte) error {
@@ -208,6 +211,7 @@ type netRow struct {
 	steps       []Step
 	link        rowlife.Link // the weakest between its versions
 	first, last *rowVersion
+	began       *commitRef // that began its first transition
 	tuple       func(*rowVersion) (heap.Tuple, error)
 	previous    [][]byte // the values of the latest version so far
 	nulled      []int    // the added columns in which another transaction replaced the default by NULL
@@ -328,11 +332,23 @@ func (r *netRow) passed(t transition, values [][]byte) {
 	r.step().To = t.new.place(t.completedBy.End)
 }
 
+// canceled reports whether the row is one for Filter.OnCanceled, given its last transition.
+func (r *netRow) canceled(last transition) bool {
+	if r.began == last.completedBy {
+		return false
+	}
+	changedBack := r.step().Kind == Update && len(r.step().Changed) == 0 && !r.unwritten
+	return last.new == nil || changedBack
+}
+
 // finish emits the row, after its last transition.
 //
 // The last step determines the kind and the values of the Change. A row that one step both inserted and deleted is no
 // change.
 func (r *netRow) finish(t transition) error {
+	if r.OnCanceled != nil && r.canceled(t) {
+		r.OnCanceled(r.last.table())
+	}
 	s := r.step()
 	c := Change{Table: s.To.Table, XID: t.completedBy.XID, Steps: r.steps, Last: s.To}
 	switch {

@@ -246,6 +246,9 @@ type Filter struct {
 	IncludeDroppedValues bool
 	// MayHaveSuccessor, unless nil, reports whether another column may have taken a dropped one's name after the changes.
 	MayHaveSuccessor func(*Table, *Column) bool
+	// OnCanceled, unless nil, is called for each row that several of the transactions wrote, and that they left deleted
+	// or with its first values. Such a row may have no Change.
+	OnCanceled func(*Table)
 	// Lives makes every Change that of one row. A row that was replaced under its key then comes as a Delete and an
 	// Insert.
 	Lives bool

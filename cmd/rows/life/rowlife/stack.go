@@ -150,9 +150,8 @@ func (l *ledger) addRepetition(e *Event, columns []Column) {
 // not change.
 func (l *ledger) addUndo(e *Event, columns []Column) {
 	always := func(*Event) bool { return true }
-	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken. An update that changed
-	// no value is not that: by it, an undo only shows scripts that it counts the row as back.
-	overwrites := e.Kind == Update && !e.HasNoOpUpdate && l.removedBy(e.Undo) && !l.revertsUpdates(e)
+	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken.
+	overwrites := e.Kind == Update && l.removedBy(e.Undo) && !l.revertsUpdates(e)
 	if e.Kind != Update || overwrites {
 		l.existence = l.existence.revert(e, func(other *Event) bool { return other.Kind != e.Kind })
 	}

@@ -165,11 +165,6 @@ func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next versio
 		event.HasNoOpUpdate = len(columns) == 0
 		event.ChangedPerUpdate = [][]int{columns}
 	}
-	// An undo renews a row that is back by such an update. If that undo is selected, it has nothing to revert in the row.
-	// FollowReinsert is set by callers that follow a deleted row into any insertion with its key and equal values.
-	if event.HasNoOpUpdate && r.FollowReinsert && old.tracer.selects(commit.XID) {
-		return nil
-	}
 	if observe := old.tracer.onUpdate; observe != nil {
 		if err := observe(commit, old, next); err != nil {
 			return err

@@ -101,8 +101,9 @@
 //  4. Find and lock the table's rows (match.go), and account for writes since the plan (account.go, doubt.go).
 //  5. Reject the rows that others wrote (judge.go), that would violate constraints (constraint.go), or that would get
 //     another parent (adoption.go).
-//  6. Write the planned rows, and verify them (write.go). Give those that are back new versions (renewal.go).
+//  6. Write the planned rows, and verify them (write.go).
 //  7. Restore the other objects, advance sequences, and mark the transaction as an undo (mark.go).
+//  8. If the undo relies on other changes, record that where older scripts can see it (origin.go).
 //
 // The statements run in blocks with three scratch variables: everpage_count, everpage_again and everpage_name. They switch
 // between fixed settings and those of the database (settings.go).

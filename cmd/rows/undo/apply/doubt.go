@@ -20,10 +20,9 @@ import (
 // (joins.go).
 
 // rejectUnseen makes conflicts of the rows that would be merged or filled, but were written after the history's end.
-// Even with TrustKeys, it does not let such a row be deleted: another undo may have renewed it (renewal.go).
 func (s *step) rejectUnseen() string {
 	if s.program.plan.Options.TrustKeys && s.key != nil {
-		return s.reject(restatedReason, "SELECT n, writer FROM "+s.planned+" WHERE unseen AND action = 'd'")
+		return ""
 	}
 	why := reason{codeUnseen, "the row was written after the history's end, and may be another row with the same key"}
 	if s.key == nil {

@@ -12,7 +12,7 @@ import (
 // markReturned finds the deleted rows that the table has again, with the same values, or as a version that the
 // history has traced from such a return. In the table that lost it, an equal row without a key is only a duplicate.
 //
-// Such a row gets the action 'k', and the place and version of its counterpart t (see renewal.go). That must not be a
+// Such a row gets the action 'k', and the version of its counterpart t (see reliesOnHistory). That must not be a
 // row p that the undo updates or deletes. Without a key, equal rows count in two cases: in a successor of the table, and
 // for unselected rows that may be parents. Unselected rows that are not back leave the plan, since they are never
 // inserted.
@@ -33,8 +33,8 @@ func (s *step) markReturned() (sql string) {
 		pairs = s.pairEqual(wanted+" AND NOT s.selected", column.stable, field("s.old"))
 	}
 	if pairs != "" {
-		sql = fmt.Sprintf(`UPDATE %s k SET action = 'k', back_rel = b.rel, back_tid = b.tid, version = b.version
-    FROM (SELECT s.n, t.tableoid, t.ctid, t.xmin FROM %s WHERE %s OFFSET 0) b (n, rel, tid, version) WHERE k.n = b.n;
+		sql = fmt.Sprintf(`UPDATE %s k SET action = 'k', version = b.version
+    FROM (SELECT s.n, t.xmin FROM %s WHERE %s OFFSET 0) b (n, version) WHERE k.n = b.n;
 `, s.planned, pairs,
 			notExists(s.planned+" p", "p.action <> 'i' AND p.rel = t.tableoid AND p.tid = t.ctid"))
 		sql = s.matching(sql)

@@ -127,7 +127,6 @@ func (s *step) match() string {
 //   - same is false for a row to delete that no longer has all its new values.
 //   - untouched says that no other transaction has written the row; otherwise writer names one.
 //   - unseen says that the row has a version that the history has not shown.
-//   - back_rel and back_tid are left for markReturned.
 func (s *step) evidence() []string {
 	pending := "s.changed"
 	for _, c := range s.columns(func(c column) bool { return c.filled }) {
@@ -140,7 +139,6 @@ func (s *step) evidence() []string {
 	}
 	return []string{
 		"s.n, s.action, s.selected, s.stuck, t.tableoid AS rel, t.ctid AS tid, t.xmin AS version",
-		"NULL::pg_catalog.oid AS back_rel, NULL::pg_catalog.tid AS back_tid",
 		pending + " AS changed",
 		same + " AS same",
 		"s.writer = '0' AND " + s.untouched() + " AS untouched",

@@ -64,7 +64,7 @@ type Program struct {
 // outcome is what a run leaves for later calls, besides its report.
 type outcome struct {
 	advanced     bool                   // it advanced a sequence
-	renewedKnown bool                   // see renewsKnownRows
+	firstToRely  bool                   // it relies on changes in the history, and no run since its end has left an origin for that
 	orphans      []plan.OrphanKeys      // the keys of missing parents, for NameTransactions
 	judged       map[*step][]judgedRows // for JudgeTransactions
 	warnings     []string               // about what it left out, for a script to repeat

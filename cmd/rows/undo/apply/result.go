@@ -73,15 +73,8 @@ func (p *Program) reportWrites(db database, r *report.Report) error {
 	}
 	r.Notes = append(r.Notes, slices.Concat(notes...)...)
 	p.advanced = len(notes) > 0
-	if p.renewedKnown, err = db.holds(p.renewsKnownRows()); err != nil {
+	if p.firstToRely, err = db.holds(allOf(p.reliesOnHistory(), "NOT "+p.hasOwnNewerOrigin())); err != nil {
 		return err
-	}
-	relies, err := db.holds(p.reliesInvisibly())
-	if err != nil {
-		return err
-	}
-	if relies {
-		r.Notes = append(r.Notes, relianceNote)
 	}
 	if r.MergedCount > 0 {
 		r.Notes = append(r.Notes, mergeNote)

@@ -50,8 +50,7 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*report.Repor
 	return p.run(ctx, conn, toCommit)
 }
 
-// run executes the program, ends its transaction, and completes the report. It commits only if that is its purpose, no
-// conflict blocks it, and it has an effect: on rows, objects or sequences, or by its mark alone.
+// run executes the program, ends its transaction, and completes the report.
 func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ *report.Report, err error) {
 	r := p.newReport()
 	defer func() {
@@ -64,9 +63,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 		if err := p.execute(db, r, why); err != nil {
 			return nil, fmt.Errorf("nothing was written: %w", p.explain(ctx, conn, err))
 		}
-		// advanced says that a sequence was advanced. recordsReliance says that rows were found back or gone already,
-		// which a later undo can learn only from the mark.
-		if why != toCommit || r.Blocked() || (!r.Writes() && !p.advanced && !p.recordsReliance(r)) {
+		if !p.commits(r, why) {
 			if err := db.exec("ROLLBACK"); err != nil {
 				return nil, err
 			}
@@ -79,6 +76,15 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 	p.warnings = r.Omissions()
 	r.Convert(func(text string) string { return session.Display(ctx, conn, text) })
 	return r, nil
+}
+
+// commits reports whether a run commits. That must be its purpose, no conflict may block it, and it must have an effect:
+// on rows, objects or sequences, or by recording what it relies on.
+func (p *Program) commits(r *report.Report, why purpose) bool {
+	if why != toCommit || r.Blocked() {
+		return false
+	}
+	return r.Writes() || p.advanced || p.recordsReliance(r)
 }
 
 // execute runs the program up to its end, or up to the conflicts that stop it.
@@ -150,6 +156,11 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 		}
 		if err := p.reportWrites(db, r); err != nil {
 			return err
+		}
+		if p.commits(r, why) {
+			if err := p.leaveOriginInRun(db, r); err != nil {
+				return err
+			}
 		}
 		// Dropping the temporary tables may overflow the lock table. That must fail the rehearsal too, and not the COMMIT.
 		return db.exec("DISCARD TEMPORARY")

@@ -12,7 +12,8 @@ import (
 )
 
 // This file writes the program as a script for psql. A script can neither consult the history nor fill a report. It
-// therefore fails where writes since the plan leave a doubt (doubt.go), and tells its results with RAISE.
+// therefore fails where writes since the plan leave a doubt (doubt.go), or where another undo has outdated the plan
+// (origin.go), and tells its results with RAISE.
 
 // scriptExamples is how many rows of each table a script's messages show.
 const scriptExamples = 20
@@ -63,7 +64,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 		locked += p.announce("EXCEPTION", false, "nothing was written; rows in conflict with later changes",
 			details+" Only --apply can merge or fill the rows that are newer than a script.")
 	}
-	write := unlocked + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.refuseUnfilled()+p.refuseDeletingReturns()+p.write())
+	write := unlocked + p.refuseNewerOrigins() + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.write()+p.leaveOriginInScript())
 	if p.options.SkipConflicts {
 		write += p.announce("WARNING", false, "rows in conflict that are left alone",
 			"Their transactions may be undone only in part, so "+report.SplitRisk+". "+details)
@@ -75,7 +76,6 @@ func (p *Program) WriteScript(w io.Writer) error {
 		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
 	}
 	write += "FOR everpage_name IN " + sequences.Notes + " LOOP\n    RAISE NOTICE USING MESSAGE = everpage_name;\nEND LOOP;\n"
-	write += "IF " + p.reliesInvisibly() + " THEN\n    RAISE NOTICE USING MESSAGE = " + session.Literal(relianceNote) + ";\nEND IF;\n"
 	for _, warning := range p.warnings {
 		write += "RAISE WARNING USING MESSAGE = " + session.Literal(warning) + ";\n"
 	}

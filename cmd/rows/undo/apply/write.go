@@ -18,7 +18,7 @@ import (
 func (all steps) writeRows() string {
 	return all.createReaders() +
 		evaluating(all.join(roleTarget, (*step).markReplaced)) +
-		sqlscript.UseFixedSettings + all.refuseRowTriggers() + all.join(roleTarget, (*step).renew) + sqlscript.UseDatabasePath +
+		sqlscript.UseFixedSettings + all.refuseRowTriggers() + sqlscript.UseDatabasePath +
 		asApplication(all.inKeyOrder().join(roleTarget, func(s *step) string { return s.program.unpublished(s, s.write()) })) +
 		all.join(roleTarget, (*step).verifyValues) +
 		evaluating(all.join(roleTarget, (*step).verify))

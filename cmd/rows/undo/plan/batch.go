@@ -40,8 +40,6 @@ type Batch struct {
 	LikelyCounters []string
 	sample         updateSample // the rows in whose history that is looked for
 
-	LostRowsBefore bool // the inserted rows may be ones that an older accident removed; see losses.go
-
 	Conversion Conversion // how the rows fit today's definition of the table
 
 	// For RescueCommand: a transaction before which the table was intact, and its name at that time.

@@ -47,7 +47,6 @@
 //   - TrustKeys takes a row for the one that had its key, where the history cannot tell.
 //   - RevertDefinitions also reverts the definitions that the transactions replaced, such as those of functions.
 //   - EmptyNewTables also deletes the rows that they inserted into tables that they created, as in loading a dump.
-//   - HistoryStart is the oldest position of the history if the plan is for a script, and otherwise 0.
 //   - Bin is the directory in which pg_dump is looked for first.
 //   - Progress, unless nil, is told how many of the pages have been read.
 //

@@ -2,7 +2,6 @@ package plan
 
 import (
 	"everpage/pageapi/pgcatalog"
-	"everpage/wal/pg"
 )
 
 // Options say what is undone. Those that only concern a run, such as the treatment of conflicts, are apply.Options.
@@ -15,9 +14,6 @@ type Options struct {
 
 	RevertDefinitions bool // also revert the definitions that the transactions replaced, such as those of functions
 	EmptyNewTables    bool // also delete the rows that were inserted into the tables that the transactions created
-
-	// HistoryStart is the oldest position of the history. It is set for a script, and is 0 otherwise; see losses.go.
-	HistoryStart pg.LSN
 
 	Bin      string                  // where pg_dump is looked for first
 	Progress func(done, total int64) // of the pages to read; may be nil

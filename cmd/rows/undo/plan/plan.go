@@ -42,6 +42,7 @@ type Plan struct {
 	EarlierUndos            []*undomark.Mark // the earlier undos of selected transactions, unless they are selected themselves
 	LeavesColumnsUnreverted bool             // one of those left columns that this undo leaves too
 	LeavesColumnsUnfilled   bool             // a row that lost a column has been deleted since
+	HasCanceledChanges      bool             // a selected transaction deleted or changed back what another one wrote
 	Scope                   []pg.Oid         // the tables in which there are changes to revert, ascending; see scope.go
 
 	// What the report says.

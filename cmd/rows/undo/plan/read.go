@@ -110,9 +110,6 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err := p.checkConversions(ctx); err != nil {
 		return err
 	}
-	if err := p.findEarlierLosses(ctx); err != nil {
-		return err
-	}
 
 	// Last come the foreign keys and sequences of the time, which package apply needs around its writes.
 	if p.References, err = p.ReadReferences(ctx, p.pasts, p.Outline.Now, p.Outline.Undos); err != nil {

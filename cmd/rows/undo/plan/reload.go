@@ -139,6 +139,9 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 // the load (absence.go).
 func (s *spooler) addUnlessEqual(ctx context.Context, c rowchange.Change) error {
 	if rowpair.IsEqualPair(&c) && s.absenceInterruptedBy[lastVersion(&c)] == 0 {
+		if len(c.Absences) > 0 { // one transaction dropped the row, and another loaded it
+			s.noteCanceled(c.Table)
+		}
 		return nil
 	}
 	return s.add(ctx, c)

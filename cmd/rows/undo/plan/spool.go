@@ -73,7 +73,9 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	}
 	s.absenceInterruptedBy = map[versionID]pg.TransactionID{}
 	absences := s.newAbsenceCheck(p.Outline.Set.Last(), s.addOrHold)
-	report, err := p.Outline.netChanges(ctx, s.filter, func(c rowchange.Change) error {
+	filter := s.filter
+	filter.OnCanceled = p.noteCanceled
+	report, err := p.Outline.netChanges(ctx, filter, func(c rowchange.Change) error {
 		// A claim says that the undo of an older accident relies on a version of a row, which must then stay as it is.
 		p.claims.confirm(&c)
 		return absences.add(ctx, c)
@@ -88,6 +90,14 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 		return nil, err
 	}
 	return report, s.finish(ctx)
+}
+
+// noteCanceled sets Plan.HasCanceledChanges for a row of a table. Changes that cancel each other within one transaction do not
+// count, since no other undo can select only some of them.
+func (p *planner) noteCanceled(t *rowchange.Table) {
+	if len(p.Outline.Set.Transactions) > 1 && p.maySelect(t) {
+		p.HasCanceledChanges = true
+	}
 }
 
 // newSpooler creates the plan's file.
@@ -230,6 +240,9 @@ func (s *spooler) flush(ctx context.Context) error {
 		}
 		if r.State == rowlife.Undone && s.SelectsTable(r.change.Table) {
 			s.AlreadyUndone++
+		}
+		if r.State == rowlife.CanceledOut {
+			s.noteCanceled(r.change.Table)
 		}
 		if r.GoneAlready() {
 			s.noteLostReplacement(r)
