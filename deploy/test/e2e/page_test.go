@@ -58,7 +58,10 @@ func TestPageGetShowsWhatPageinspectShows(t *testing.T) {
 	for _, v := range s.MustSQL(t, "postgres", "select lsn, lower, upper, special, pagesize, version from page_header(get_raw_page('shown', 0))") {
 		header = v
 	}
-	got := []string{ours.LSN.String(), fmt.Sprint(ours.Lower), fmt.Sprint(ours.Upper), fmt.Sprint(ours.Special), fmt.Sprint(ours.PageSize), fmt.Sprint(ours.Version)}
+	got := []string{
+		ours.LSN.String(), fmt.Sprint(ours.Lower), fmt.Sprint(ours.Upper),
+		fmt.Sprint(ours.Special), fmt.Sprint(ours.PageSize), fmt.Sprint(ours.Version),
+	}
 	if !slices.Equal(got, header) {
 		t.Errorf("page header %v, pageinspect shows %v", got, header)
 	}
