@@ -20,17 +20,17 @@ func (p *Program) readingDeadline() time.Time {
 	return time.Now().Add(max(30*time.Second, 3*p.options.Wait))
 }
 
-// account runs after the rows are matched and locked. It reports whether the planned rows now reflect all that was
-// written since Outline.Now.
+// accountForNewWrites runs after the rows are matched and locked. It reports whether the planned rows now reflect all
+// that was written since Outline.Now.
 //
 //   - If the history does not receive the destination's commits, they cannot.
 //   - If no row or parent has been written, and another undo would have shown as conflicts, they do already.
 //   - Otherwise it waits for the history, fails if that has another undo, and matches the written rows again. If parents
 //     were written, it also reads anew which rows their keys have stood for.
-func (p *Program) account(db database) (bool, error) {
+func (p *Program) accountForNewWrites(db database) (bool, error) {
 	// restage counts the rows to delete that others have deleted since the plan. Each attempt counts anew.
 	p.goneSince = 0
-	if p.stale != "" || p.options.Forked {
+	if !p.historyFollowsDestination() {
 		return false, nil
 	}
 	written := map[*step][]int64{}
@@ -43,7 +43,7 @@ func (p *Program) account(db database) (bool, error) {
 			written[s] = numbers
 		}
 	}
-	newerParents, err := db.holds(p.newerParents())
+	newerParents, err := db.holds(p.hasNewerParents())
 	if err != nil {
 		return false, err
 	}
@@ -55,11 +55,11 @@ func (p *Program) account(db database) (bool, error) {
 		return false, err
 	}
 	if !complete {
-		p.stale = p.notReceived()
+		p.staleReason = p.commitsNotReceivedNote()
 		return false, nil
 	}
 
-	references := p.references
+	references := p.formerForeignKeys
 	states := map[*step][]plan.LaterState{}
 	err = db.whileLocked(p.readingDeadline(), func(ctx context.Context) error {
 		undos, err := p.plan.UndosUntil(ctx, now)
@@ -72,7 +72,7 @@ func (p *Program) account(db database) (bool, error) {
 			}
 		}
 		if newerParents {
-			references, err = p.plan.ReadReferences(ctx, p.pasts, now, undos)
+			references, err = p.plan.ReadReferences(ctx, p.pastCatalogs, now, undos)
 		}
 		return err
 	})
@@ -85,33 +85,31 @@ func (p *Program) account(db database) (bool, error) {
 		}
 	}
 	// A tenure is a period in which a key stood for one row. Equal staging SQL means that no tenure has changed.
-	if newerParents && stageTenures(references) != stageTenures(p.references) {
-		return true, p.replaceReferences(db, references)
+	if newerParents && stageTenures(references) != stageTenures(p.formerForeignKeys) {
+		return true, p.replaceFormerForeignKeys(db, references)
 	}
 	return true, nil
 }
 
 // writtenSince returns the numbers of the staged rows that are not where and as the plan left them. Equal rows without a
 // key are paired at will, so there it returns all or none.
-// Rows to insert have no version in the table that others could have written.
 func (s *step) writtenSince(db database) (numbers []int64, _ error) {
-	if s.role != roleTarget || (!s.Has(plan.Update) && !s.Has(plan.Delete)) {
+	if !s.writesExistingRows() {
 		return nil, nil
 	}
-	// A row is matchable if it is a selected update or delete without a refusal.
-	wanted := s.staged + " s WHERE " + matchable
+	wanted := s.staged + " s WHERE " + expectedInTable
 	found := s.planned + " WHERE NOT unseen"
 	all, err := db.holds(fmt.Sprintf("(SELECT pg_catalog.count(*) FROM %s) = (SELECT pg_catalog.count(*) FROM %s)", wanted, found))
 	if err != nil || all {
 		return nil, err
 	}
 	query := "SELECT n FROM " + wanted
-	if s.key != nil {
+	if s.hasKey() {
 		query += " EXCEPT SELECT n FROM " + found
 	}
 	err = db.fetch(query+" ORDER BY n", func(rows [][][]byte) error {
 		for _, row := range rows {
-			numbers = append(numbers, int64(integer(row[0])))
+			numbers = append(numbers, int64(parseUint(row[0])))
 		}
 		return nil
 	})
@@ -134,11 +132,13 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 			gone.Add(state.N)
 			s.program.goneSince++
 		}
-		written := s.mask(func(c column) bool { return element(state.Written, c.old) || element(state.Written, c.new) })
+		written := s.mask(func(c column) bool {
+			return elementOrZero(state.Written, c.oldIndex) || elementOrZero(state.Written, c.newIndex)
+		})
 		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.KeepsKey, state.Deleted, state.StoredAgain)
 	}
 	// A row that has been deleted does not need its dropped columns.
-	unfilled := s.mask(func(c column) bool { return !c.filled })
+	unfilled := s.mask(func(c column) bool { return !c.replacesDropped })
 	// Same says that the row still exists with its key, and Restated that others have stored all its values again.
 	update := fmt.Sprintf(`UPDATE %[1]s s SET untouched = coalesce(p.version, l.f[2]::xid), writer = coalesce(nullif(l.f[3]::xid, '0'), s.writer),
     written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit),
@@ -157,18 +157,17 @@ DELETE FROM %[1]s WHERE action = 'u' AND refusal IS NOT NULL AND bit_count(chang
 // for those that it knows of (plan/replaced.go). An application may update a row by deleting and inserting it, so
 // whoever deleted the new row may have meant the old one too.
 func (s *step) refuseReplaced(gone sqlscript.Ranges) string {
-	if s.key == nil || len(gone) == 0 || !s.Has(plan.Insert) {
+	if !s.hasKey() || len(gone) == 0 || !s.Has(plan.Insert) {
 		return ""
 	}
-	key := func(prefix string) string { return commas(each(s.columns(s.key.child.covers), field(prefix))...) }
 	return fmt.Sprintf("UPDATE %[1]s SET refusal = %[2]s WHERE action = 'i' AND (%[3]s) IN (SELECT %[4]s FROM %[1]s WHERE %[5]s);\n",
-		s.staged, replacedReason.sql(), key("old"), key("new"), gone.Has("n"))
+		s.staged, replacedReason.sql(), s.keyFields("old"), s.keyFields("new"), gone.Has("n"))
 }
 
 // mask returns the digits of a bit string with a bit for each column.
 func (s *step) mask(set func(column) bool) string {
-	digits := slices.Repeat([]byte{'0'}, len(s.now.columns))
-	for i, c := range s.now.columns {
+	digits := slices.Repeat([]byte{'0'}, len(s.dest.columns))
+	for i, c := range s.dest.columns {
 		if set(c) {
 			digits[i] = '1'
 		}
@@ -178,22 +177,22 @@ func (s *step) mask(set func(column) bool) string {
 
 func (s *step) matchAgain() string { return "DROP TABLE " + s.planned + ";\n" + s.match() }
 
-// replaceReferences replaces the former foreign keys of all steps, after the history has shown that further keys have
-// passed from one row to another. That may change which columns are carried, so all steps are matched again.
-func (p *Program) replaceReferences(db database, references []*plan.Reference) error {
+// replaceFormerForeignKeys replaces the former foreign keys of all steps, after the history has shown that further keys
+// have passed from one row to another. That may change which columns the planned rows need, so all steps are matched
+// again.
+func (p *Program) replaceFormerForeignKeys(db database, references []*plan.Reference) error {
 	if err := db.exec(sqlscript.UseFixedSettings); err != nil {
 		return err
 	}
-	p.references = references
+	p.formerForeignKeys = references
 	for _, s := range p.allSteps {
 		s.foreignKeys = slices.DeleteFunc(s.foreignKeys, func(k *constraint) bool { return k.former })
 	}
-	if err := p.addReferences(db.ctx, db.conn, p.allSteps); err != nil {
+	if err := p.addFormerForeignKeys(db.ctx, db.conn, p.allSteps); err != nil {
 		return err
 	}
 	for _, s := range p.steps {
-		// The new constraints must learn whether references with the transactions' own xmins outlast the undo.
-		p.allSteps.findAbandoned(s)
+		p.allSteps.findUnrevertedReferences(s)
 	}
-	return db.exec(sqlscript.UseDatabasePath + block(p.steps.join(roleParent, (*step).matchAgain)))
+	return db.exec(sqlscript.UseDatabasePath + block(p.steps.forStaged((*step).matchAgain)))
 }

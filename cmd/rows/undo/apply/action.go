@@ -10,8 +10,12 @@ const (
 
 // Of planned rows.
 const (
-	writesVersion  = "action NOT IN ('d', 'k')" // the undo writes a version of the row
-	removesVersion = "action NOT IN ('i', 'k')" // the undo overwrites or deletes the row's present version
-	returnsWhole   = "action IN ('i', 'k')"     // the row was deleted, and has all its old values after the undo
-	remains        = "action <> 'd'"            // the row exists after the undo
+	isAlreadyBack    = "action = 'k'" // the row was deleted, and the table has it again
+	isNotAlreadyBack = "action <> 'k'"
+	isReinsert       = "action = 'r'" // the row is updated by deleting and inserting it
+
+	writesVersion    = "action NOT IN ('d', 'k')" // the undo writes a version of the row
+	removesVersion   = "action NOT IN ('i', 'k')" // the undo overwrites or deletes the row's present version
+	isInsertedOrBack = "action IN ('i', 'k')"     // the row was deleted, and has all its old values after the undo
+	existsAfterUndo  = "action <> 'd'"            // the row exists after the undo
 )

@@ -12,12 +12,12 @@ import (
 // addBackName returns the name of a column for plan.Options.AddBack, or "" if a difference cannot be added to it exactly.
 // The row has other values by now, so it must be found by a key that does not include the column.
 func (s *step) addBackName(c column) string {
-	// base is the column's type without domains and modifiers.
-	exact := slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, c.base)
-	if !exact || c.old < 0 || c.filled || c.generated || s.key == nil || slices.Contains(s.key.child.columns, c.number) {
+	exact := slices.Contains([]string{"smallint", "integer", "bigint", "numeric"}, c.baseType)
+	foundWithoutIt := s.hasKey() && !s.inRowKey(c)
+	if !exact || !c.storedThroughout() || !foundWithoutIt {
 		return ""
 	}
-	return s.Table.String() + "." + pgcatalog.RelName{Relation: s.Table.Columns[c.old].Name}.String()
+	return s.Table.String() + "." + pgcatalog.RelName{Relation: s.Table.Columns[c.oldIndex].Name}.String()
 }
 
 // resolveAddBack marks the counters among the destination's columns. It fails for one that the plan has not found in any
@@ -33,11 +33,11 @@ func (p *Program) resolveAddBack() error {
 			if s.Table.OID != c.OID {
 				continue
 			}
-			i := slices.IndexFunc(s.now.columns, func(now column) bool { return now.old == c.Index })
-			if i < 0 || s.addBackName(s.now.columns[i]) == "" {
+			i := slices.IndexFunc(s.dest.columns, func(now column) bool { return now.oldIndex == c.Index })
+			if i < 0 || s.addBackName(s.dest.columns[i]) == "" {
 				return c.Errorf("the table must have a key, and the column must be of an integer type or numeric, and not be generated, dropped or part of the key")
 			}
-			s.now.columns[i].addBack = true
+			s.dest.columns[i].isCounter = true
 		}
 	}
 	return nil

@@ -57,9 +57,9 @@ END LOOP;
 `, mode, query)
 }
 
-// attempts returns the loop of attempts for a script: PL/pgSQL that takes locks and runs statements, until that
+// attemptLoop returns the loop of attempts for a script: PL/pgSQL that takes locks and runs statements, until that
 // succeeds. They are a block of their own, so that no cached query plan outlives the objects of a failed attempt.
-func attempts(locks tableLocks, statements string) string {
+func attemptLoop(locks tableLocks, statements string) string {
 	return fmt.Sprintf(`%sDECLARE
     everpage_message text;
     everpage_detail text;

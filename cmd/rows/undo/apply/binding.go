@@ -3,6 +3,7 @@ package apply
 import (
 	"slices"
 
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/trace/conversion"
 	"everpage/cmd/rows/undo/plan"
 )
@@ -12,18 +13,23 @@ import (
 
 // binding connects a column of the destination with those of a batch.
 type binding struct {
-	old, new  int  // the batch's columns with its values before and after the transactions; -1 if there is none
-	touched   bool // an update changed it
-	filled    bool // it succeeds a column that the transactions dropped
-	restored  bool // the program adds it, or gives it its old type back
-	retyped   bool // its type is not the one that printed the values, whatever its name
-	converted bool // its staged values may not fit, and are NULL then
-	addBack   bool // plan.Options.AddBack names it
+	oldIndex, newIndex int  // the batch's columns with its values before and after the transactions, or noColumn
+	updated            bool // an update changed it
+	replacesDropped    bool // it succeeds a column that the transactions dropped
+	restoredByDDL      bool // the program adds it, or gives it its old type back
+	typeOIDChanged     bool // its type is not the one that printed the values, whatever its name
+	mayNotFit          bool // its staged values may not fit, and are NULL then
+	isCounter          bool // plan.Options.AddBack names it
 
 	added plan.AddedColumn // zero unless the history has seen it being added
 }
 
-func (b binding) known() bool { return b.old >= 0 || b.new >= 0 }
+// noColumn is the index of a column that the batch does not have.
+const noColumn = -1
+
+func (b binding) hasOldValues() bool { return b.oldIndex >= 0 }
+func (b binding) hasNewValues() bool { return b.newIndex >= 0 }
+func (b binding) inBatch() bool      { return b.hasOldValues() || b.hasNewValues() }
 
 // bind sets the binding of each column. There are four cases:
 //
@@ -34,38 +40,49 @@ func (b binding) known() bool { return b.old >= 0 || b.new >= 0 }
 func (s *step) bind() {
 	former := s.Table.Columns
 	var today []conversion.Column
-	for _, c := range s.now.columns {
+	for _, c := range s.dest.columns {
 		today = append(today, conversion.Column{Number: c.number, Names: []string{c.name}})
 	}
 	// Origins matches columns by number within one table, and otherwise by name. Existing is the batch's column that
-	// the transactions found, and Added one that they added; either may be -1.
-	for i, origin := range s.Origins(today, !s.succeeds()) {
-		c := &s.now.columns[i]
-		c.old, c.new = origin.Existing, origin.Added
+	// the transactions found, and Added one that they added; either may be noColumn.
+	sameTable := !s.isSuccessorTable()
+	for i, origin := range s.Origins(today, sameTable) {
+		c := &s.dest.columns[i]
+		c.oldIndex, c.newIndex = origin.Existing, origin.Added
 		switch {
-		case c.old < 0:
-		case !former[c.old].Dropped:
-			c.new = c.old
-		case c.generated && former[c.old].Generated:
-			c.old = -1
+		case !c.hasOldValues():
+		case !former[c.oldIndex].Dropped:
+			c.newIndex = c.oldIndex
+		case c.generated && former[c.oldIndex].Generated:
+			c.oldIndex = noColumn
 		default:
-			c.filled = true
-			c.restored = !slices.ContainsFunc(s.found.columns, func(f column) bool { return f.number == c.number })
+			c.replacesDropped = true
+			c.restoredByDDL = !slices.ContainsFunc(s.destBeforeDDL.columns, func(f column) bool { return f.number == c.number })
 		}
-		if f := element(former, c.new); c.missing == nil && f.Added && f.Type == c.typ { // a rewrite clears attmissingval
-			c.missing = f.Missing
+		if f := elementOrZero(former, c.newIndex); c.initialValue == nil && f.Added && f.Type == c.typ { // a rewrite clears attmissingval
+			c.initialValue = f.Missing
 		}
 		// The history lists added columns by number, which holds only for the table that it saw at its end.
-		if s.now.oid == formatOID(s.Conversion.Today) {
+		if s.dest.oid == formatOID(s.Conversion.Today) {
 			c.added = s.Conversion.Added[c.number]
 		}
 		// Initial is what the existing rows got by the history's account. Unlike attmissingval, it survives a rewrite.
 		if c.added.Initial.Known {
-			c.missing = c.added.Initial.Value
+			c.initialValue = c.added.Initial.Value
 		}
-		c.touched = element(s.Updated, c.old) || element(s.Updated, c.new)
+		c.updated = elementOrZero(s.Updated, c.oldIndex) || elementOrZero(s.Updated, c.newIndex)
 	}
 }
 
-// succeeds reports whether the destination's table only has the name of the batch's.
-func (s *step) succeeds() bool { return s.now.oid != formatOID(s.Table.OID) }
+// isSuccessorTable reports whether the destination's table only has the name of the batch's.
+func (s *step) isSuccessorTable() bool { return s.dest.oid != formatOID(s.Table.OID) }
+
+// oldColumn returns the batch's column with the old values of c, or the zero column.
+func (s *step) oldColumn(c column) rowchange.Column {
+	return elementOrZero(s.Table.Columns, c.oldIndex)
+}
+
+// newColumn returns the batch's column with the new values of c, or the zero column.
+func (s *step) newColumn(c column) rowchange.Column {
+	return elementOrZero(s.Table.Columns, c.newIndex)
+}

@@ -21,7 +21,7 @@ func (p *Program) NameTransactions(ctx context.Context, r *report.Report) error 
 	if err != nil {
 		return err
 	}
-	r.ParentsDeletedBy, err = p.plan.ParentDeleters(ctx, p.orphans)
+	r.ParentsDeletedBy, err = p.plan.ParentDeleters(ctx, p.missingParentKeys)
 	return err
 }
 
@@ -31,14 +31,14 @@ const maxOrphanKeys = 100_000
 // readOrphanKeys runs after findConflicts. For each foreign key of the history, it returns the old values in the rows
 // that are in conflict for lack of a parent. NameTransactions later searches the history for those keys.
 func (p *Program) readOrphanKeys(db database) (all []plan.OrphanKeys, _ error) {
-	for _, r := range p.references {
-		s := element(p.steps, slices.IndexFunc(p.steps, func(s *step) bool { return s.Batch == r.Batch }))
+	for _, r := range p.formerForeignKeys {
+		s := elementOrZero(p.steps, slices.IndexFunc(p.steps, func(s *step) bool { return s.Batch == r.Batch }))
 		// The child's table has no step, or has lost a column of the foreign key.
-		if s == nil || s.keyColumns(r.Child) == nil {
+		if s == nil || s.referenceColumns(r.Child) == nil {
 			continue
 		}
 		query := fmt.Sprintf("SELECT DISTINCT %s FROM %s s WHERE n IN (SELECT n FROM %s WHERE step = %d AND %s) LIMIT %d",
-			commas(each(s.keyColumns(r.Child), oldVersion.value)...), s.staged, conflictsTable, s.id, codeMissingParent.listed(), maxOrphanKeys)
+			commas(each(s.referenceColumns(r.Child), oldVersion.value)...), s.staged, conflictsTable, s.id, codeMissingParent.isEntryCode(), maxOrphanKeys)
 		// Values narrows the search of the history by single columns, and Keys decides.
 		o := plan.OrphanKeys{Reference: r, Keys: map[string]bool{}, Values: map[string]bool{}}
 		err := db.fetch(query, func(rows [][][]byte) error {

@@ -7,7 +7,7 @@ import (
 	"everpage/cmd/rows/trace/reference"
 )
 
-// This file has the queries by which describe (definition.go) reads a table from the destination's catalogs. They run
+// This file has the queries by which describeTable (definition.go) reads a table from the destination's catalogs. They run
 // under the search path pg_catalog, so the names and expressions that they return are qualified SQL. $1 is replaced by
 // the table's OID. Columns that only some versions of PostgreSQL have are read through to_jsonb.
 
@@ -63,7 +63,7 @@ var columnsQuery = `SELECT attnum, attname, atttypid, attnotnull,
 	FROM pg_attribute
 		JOIN pg_type y ON y.oid = atttypid
 		LEFT JOIN (SELECT attname, min(array_to_string(attmissingval, '')) AS missing FROM pg_attribute
-			WHERE attrelid = ANY (ARRAY` + family + `) AND atthasmissing GROUP BY 1) m USING (attname)
+			WHERE attrelid = ANY (ARRAY` + tableAndPartitions + `) AND atthasmissing GROUP BY 1) m USING (attname)
 	WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped
 	ORDER BY attnum`
 
@@ -90,7 +90,7 @@ var indexesQuery = `SELECT k,
 		CROSS JOIN generate_series(1, indnkeyatts) k
 		LEFT JOIN pg_constraint e ON e.conindid = indexrelid AND e.conexclop IS NOT NULL
 		LEFT JOIN pg_attribute a ON a.attrelid = indrelid AND a.attnum = indkey[k - 1]
-	WHERE indrelid IN ` + family + ` AND (indisunique OR indisexclusion) AND indisvalid
+	WHERE indrelid IN ` + tableAndPartitions + ` AND (indisunique OR indisexclusion) AND indisvalid
 		AND NOT EXISTS (SELECT FROM pg_inherits JOIN pg_index p ON p.indexrelid = inhparent AND p.indisvalid
 			WHERE inhrelid = i.indexrelid)
 	ORDER BY NOT indisprimary, indexrelid, k`
@@ -118,7 +118,7 @@ var foreignKeysQuery = `SELECT k,
 		operator, parent_equals, collate_clause,
 		CASE WHEN NOT convalidated THEN conname END AS not_valid
 	FROM ` + reference.KeyColumns + `
-	WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN ` + family + ` OR confrelid IN ` + family + `)
+	WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN ` + tableAndPartitions + ` OR confrelid IN ` + tableAndPartitions + `)
 		AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
 	ORDER BY c.oid, k`
 
@@ -135,15 +135,15 @@ func foreignKeySide(end, oid string) string {
 
 // triggersQuery lists the triggers and rules that are enabled ALWAYS or REPLICA, and so fire for the undo.
 const triggersQuery = `SELECT 'trigger ' || quote_ident(tgname) AS description FROM pg_trigger
-		WHERE tgrelid IN ` + family + ` AND tgenabled IN ('A', 'R')
+		WHERE tgrelid IN ` + tableAndPartitions + ` AND tgenabled IN ('A', 'R')
 	UNION SELECT 'rule ' || quote_ident(rulename) FROM pg_rewrite
 		WHERE ev_class = $1 AND ev_enabled IN ('A', 'R')
 	ORDER BY 1`
 
 // Fragments of these queries. Each function takes an expression for an OID.
 
-// family is the OIDs of table $1 and its partitions.
-const family = "(SELECT $1 UNION SELECT relid::oid FROM pg_partition_tree($1))"
+// tableAndPartitions is the OIDs of table $1 and its partitions.
+const tableAndPartitions = "(SELECT $1 UNION SELECT relid::oid FROM pg_partition_tree($1))"
 
 // fromItem is the name of a table for a FROM clause. It has ONLY, unless the table is partitioned.
 func fromItem(oid string) string {

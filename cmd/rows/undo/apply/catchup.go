@@ -16,8 +16,8 @@ import (
 // standbyWait is how long a commit may take to arrive through a standby before the history counts as stale.
 const standbyWait = 5 * time.Second
 
-// notReceived is the note about a history that has turned out to be stale.
-func (p *Program) notReceived() string {
+// commitsNotReceivedNote is the note about a history that has turned out to be stale.
+func (p *Program) commitsNotReceivedNote() string {
 	return fmt.Sprintf("this server's commits did not reach the history in time, so it may lack those after LSN %s", p.plan.Outline.Now.LSN)
 }
 
@@ -39,8 +39,8 @@ func (p *Program) catchUp(db database) (now pageapi.Position, complete bool, _ e
 		var followed bool // the probe has arrived, so the history follows this server
 		var seen *snapshot
 		err := db.whileLocked(began.Add(p.options.Wait+standbyWait), func(ctx context.Context) (err error) {
-			// With a wait of 0, Await looks only once.
-			if followed, err = p.probe.Await(ctx, p.plan.Outline.Source.Pages, p.plan.Outline.Now.Branch, 0); err != nil {
+			const noWait = 0
+			if followed, err = p.probe.Await(ctx, p.plan.Outline.Source.Pages, p.plan.Outline.Now.Branch, noWait); err != nil {
 				return err
 			}
 			latest, err := p.plan.Outline.Source.Pages.Resolve(ctx, pageapi.Target{Branch: p.plan.Outline.Now.Branch})

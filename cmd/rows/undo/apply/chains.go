@@ -49,7 +49,7 @@ func (all steps) dependencies() (list []dependency) {
 		list = append(list, l.dependenciesOnParents()...)
 	}
 	for _, s := range all {
-		if s.role != roleTarget {
+		if !s.isWritten() {
 			continue
 		}
 		list = append(list, s.dependenciesOnUniqueKeys()...)
@@ -60,25 +60,25 @@ func (all steps) dependencies() (list []dependency) {
 	return list
 }
 
-// dependenciesOnParents anticipates rejectAdopted: a child gets its old reference back only if the parent gets its key back.
-// The reason depends on whether another row has that key. If none has and the foreign key is a former one, a parent that
-// the user has left out does not count.
+// dependenciesOnParents anticipates rejectChildrenOfLostParents: a child gets its old reference back only if the parent
+// gets its key back. The reason depends on whether another row has that key. If none has and the foreign key is a former
+// one, a parent that the user has left out does not count.
 func (l link) dependenciesOnParents() []dependency {
-	// A link is a foreign key from the child's step to the parent's. It restores parents if both steps add keys to it.
 	if !l.restoresParents() {
 		return nil
 	}
 	children := func(why reason, parents, holder string) dependency {
-		lost := l.to.stagedKeys(l.parent, oldVersion, opaque(allOf(l.to.lostKey(l.parent), parents)))
-		pairs := fmt.Sprintf("SELECT p.n, c.n FROM %s c JOIN %s p ON %s LEFT JOIN %s t ON %s WHERE %s", l.from.repointed(l.child),
-			lost, l.compare("p", "c", l.operators), l.parent.current(), l.compare("t", "c", l.operators), opaque(holder))
-		return dependency{l.to, l.from, why, pairs, func(sql string) string { return l.from.joining(l.parent.current(), sql) }}
+		lost := l.parentStep.stagedKeys(l.parent, oldVersion, hiddenFromPlanner(allOf(l.parentStep.lostKey(l.parent), parents)))
+		pairs := fmt.Sprintf("SELECT p.n, c.n FROM %s c JOIN %s p ON %s LEFT JOIN %s t ON %s WHERE %s", l.childStep.regainedKeys(l.child),
+			lost, l.keysMatch("p", "c"), l.parent.currentKeys(), l.keysMatch("t", "c"), hiddenFromPlanner(holder))
+		return dependency{l.parentStep, l.childStep, why, pairs, func(sql string) string { return l.childStep.tunedForJoin(l.parent.currentKeys(), sql) }}
 	}
-	adopted := children(adoptedReason(l.name), "", "t.tid IS NOT NULL")
+	const keyIsTaken, keyIsFree = "t.tid IS NOT NULL", "t.tid IS NULL"
+	adopted := children(parentKeyTakenReason(l.name), allRows, keyIsTaken)
 	if l.former {
-		return []dependency{adopted, children(rejectedParentReason(l.name), "selected", "t.tid IS NULL")}
+		return []dependency{adopted, children(rejectedParentReason(l.name), "selected", keyIsFree)}
 	}
-	return []dependency{adopted, children(missingParentReason(l.name), "", "t.tid IS NULL")}
+	return []dependency{adopted, children(missingParentReason(l.name), allRows, keyIsFree)}
 }
 
 // dependenciesOnUniqueKeys has two cases:
@@ -86,12 +86,12 @@ func (l link) dependenciesOnParents() []dependency {
 //   - A row can take a unique value only if the row that has it gives it up (rejectViolations).
 //   - A row that took the key of a deleted one is deleted only if that returns (rejectReplacements).
 func (s *step) dependenciesOnUniqueKeys() (list []dependency) {
-	for _, k := range s.now.constraints {
+	for _, k := range s.dest.constraints {
 		if k.foreign || !s.addsKeys(k.child) || !s.removesKeys(k.child) {
 			continue
 		}
-		pairs := fmt.Sprintf("SELECT %s, a.n, t.writer FROM %s", s.numberOf("t"), k.collisions(s.after(k.child), k.child.current()))
-		under := func(sql string) string { return evaluating(s.colliding(k, sql)) }
+		pairs := fmt.Sprintf("SELECT %s, a.n, t.writer FROM %s", s.numberOf("t"), k.collisions(s.keysAfterUndo(k.child), k.child.currentKeys()))
+		under := func(sql string) string { return withExpressionSettings(s.tunedForCollisions(k, sql)) }
 		list = append(list, dependency{s, s, duplicateReason(k.name), pairs, under})
 	}
 	if s.mayHaveReplacements() {
@@ -106,36 +106,36 @@ func (s *step) dependenciesOnUniqueKeys() (list []dependency) {
 //
 //   - If no planned row takes the key, all children must give up their references (rejectViolations).
 //   - If one does, it must stay planned for the sake of the unplanned children (rejectViolations).
-//   - In that case, the references that the transactions made must also be reverted (rejectAdopting).
+//   - In that case, the references that the transactions made must also be reverted (rejectParentsOfNewerChildren).
 func (all steps) dependenciesOfParents(s *step, k *constraint) (list []dependency) {
 	if !s.removesKeys(k.parent) {
 		return nil
 	}
 	// child is nil if the undo changes none of these references. A former key is not enforced, so only the last rule
 	// applies to it.
-	child := all.affecting(k.child)
-	refers := k.compare("b", "c", k.operators)
+	child := all.stepChanging(k.child)
+	refers := k.keysMatch("b", "c")
 	if child != nil && !k.former {
-		pairs := fmt.Sprintf("SELECT %s, b.n, c.writer FROM %s b JOIN %s c ON %s", child.numberOf("c"), s.vacated(k), k.child.current(), refers)
-		under := func(sql string) string { return s.joining(k.child.current(), sql) }
+		pairs := fmt.Sprintf("SELECT %s, b.n, c.writer FROM %s b JOIN %s c ON %s", child.numberOf("c"), s.vacatedKeys(k), k.child.currentKeys(), refers)
+		under := func(sql string) string { return s.tunedForJoin(k.child.currentKeys(), sql) }
 		list = append(list, dependency{child, s, referencedReason(k.name), pairs, under})
 	}
 	if !s.addsKeys(k.parent) {
 		return list
 	}
 	if !k.former {
-		pairs := fmt.Sprintf("SELECT a.n, b.n, c.writer FROM %s JOIN %s c ON %s", s.reused(k), all.unplanned(k.child), refers)
-		under := func(sql string) string { return withoutNestedLoops(s.ifReused(k, sql)) }
+		pairs := fmt.Sprintf("SELECT a.n, b.n, c.writer FROM %s JOIN %s c ON %s", s.keyHandovers(k), all.unplannedKeys(k.child), refers)
+		under := func(sql string) string { return withoutNestedLoops(s.ifKeysChangeHands(k, sql)) }
 		list = append(list, dependency{s, s, referencedReason(k.name), pairs, under})
 	}
 	if child != nil {
-		pairs := fmt.Sprintf("SELECT c.n, b.n FROM %s JOIN %s c ON %s", s.reused(k), child.madeReferences(k, ""), refers)
-		list = append(list, dependency{child, s, adoptingReason(k.name), pairs, withoutNestedLoops})
+		pairs := fmt.Sprintf("SELECT c.n, b.n FROM %s JOIN %s c ON %s", s.keyHandovers(k), child.madeReferences(k, allRows), refers)
+		list = append(list, dependency{child, s, newerChildReason(k.name), pairs, withoutNestedLoops})
 	}
 	return list
 }
 
-// numberOf is the number of the planned row at the place of a row of side.current, or NULL.
+// numberOf is the number of the planned row at the place of a row of side.currentKeys, or NULL.
 func (s *step) numberOf(alias string) string {
 	return fmt.Sprintf("(SELECT pg_catalog.min(n) FROM (SELECT n FROM %s WHERE rel = %[2]s.rel AND tid = %[2]s.tid OFFSET 0) x)", s.planned, alias)
 }

@@ -18,17 +18,14 @@ import (
 
 // check fails if a table cannot be written exactly, and notes what the user should know about it.
 func (s *step) check() error {
-	// oid is empty if the destination has neither the table nor a successor.
-	if s.now.oid == "" {
+	if !s.dest.exists() {
 		// The flag extends the rescue command that ends the refusal, so that it also restores the table's definition.
 		return plan.Refusef("%w --definition", s.refuse("table %s has been dropped since", s.Table))
-	} else if s.now.partition {
+	} else if s.dest.isPartition {
 		return s.refuse("table %s has been attached as a partition since", s.Table)
 	}
-	for _, k := range s.now.constraints {
-		// The undo checks foreign keys and deferrable constraints itself, from the batch's values. Those do not predict
-		// a generated column that was added later, or whose inputs a merge combines in a new way.
-		if s.recomputes(k, s.program.options.Merge) {
+	for _, k := range s.dest.constraints {
+		if s.hasUnpredictableGeneratedKey(k) {
 			return s.refuse("constraint %s is on a generated column whose new values cannot be checked", k.name)
 		}
 		// A temporal foreign key has PERIOD. Several parents may cover one child, which a join of keys cannot check.
@@ -36,20 +33,32 @@ func (s *step) check() error {
 			return s.refuse("the temporal foreign key %s cannot be checked", k.name)
 		}
 	}
-	// succeeds reports whether the table is a successor. In that, equal rows count as back already, even without a key.
-	if s.key == nil && s.Has(plan.Insert) && !s.succeeds() {
-		s.program.note("table %s has no key, so a script refuses to insert its rows once it has newer ones", s.now.name)
+	// In a successor, equal rows count as back already, even without a key.
+	if !s.hasKey() && s.Has(plan.Insert) && !s.isSuccessorTable() {
+		s.program.note("table %s has no key, so a script refuses to insert its rows once it has newer ones", s.dest.name)
 	}
-	if s.program.stale != "" && s.Has(plan.Insert) {
+	if s.program.historyIsStale() && s.Has(plan.Insert) {
 		s.program.note("not checked: if an undo restored these rows after the history's end and all were deleted again, they return once more")
 	}
-	for _, trigger := range s.now.triggers {
-		s.program.note("%s of table %s is enabled ALWAYS or REPLICA, and fires for the undo", trigger, s.now.name)
+	for _, trigger := range s.dest.replicaTriggers {
+		s.program.note("%s of table %s is enabled ALWAYS or REPLICA, and fires for the undo", trigger, s.dest.name)
 	}
-	if added := s.columns(func(c column) bool { return c.old < 0 && !c.generated }); len(added) > 0 && s.Has(plan.Insert) {
-		s.program.note("rows that return to table %s get what the existing rows got, or else the default, in the columns that were added since: %s", s.now.name, commas(each(added, column.quoted)...))
+	if added := s.columns(func(c column) bool { return !c.hasOldValues() && !c.generated }); len(added) > 0 && s.Has(plan.Insert) {
+		s.program.note("rows that return to table %s get what the existing rows got, or else the default, in the columns that were added since: %s", s.dest.name, commas(each(added, column.quoted)...))
 	}
 	return s.checkColumns()
+}
+
+// hasUnpredictableGeneratedKey reports whether updates may change a generated column of a constraint that the undo has
+// to check, although the batch shows no change of it: the column was added later, or a merge gives its inputs a new
+// combination.
+func (s *step) hasUnpredictableGeneratedKey(k *constraint) bool {
+	checkedByUndo := k.foreign || k.deferrable // PostgreSQL itself checks the others
+	return checkedByUndo && s.Has(plan.Update) && s.anyColumn(func(c column) bool {
+		usedBy := func(d side) bool { return s.isTableOf(d) && d.usesColumn(c) }
+		unpredictable := c.generated && !c.updated && (s.program.options.Merge || !c.hasOldValues())
+		return unpredictable && (usedBy(k.child) || usedBy(k.parent))
+	})
 }
 
 // checkColumns fails if lost values have no place in the table, and notes those that later DDL has made obsolete.
@@ -61,18 +70,19 @@ func (s *step) check() error {
 // column is a refusal if they dropped it or the table is a successor. Otherwise later work dropped it, which stays.
 func (s *step) checkColumns() error {
 	for i, f := range s.Table.Columns {
-		j := slices.IndexFunc(s.now.columns, func(c column) bool { return c.old == i || (f.Added && c.new == i) })
+		j := slices.IndexFunc(s.dest.columns, func(c column) bool { return c.oldIndex == i || (f.Added && c.newIndex == i) })
+		isMissing := j < 0
 		switch {
 		case f.Generated, !s.Updated[i] && (f.Added || !s.Has(plan.Insert)):
-		case j < 0 && (f.Dropped || s.succeeds()):
-			return s.refuse("table %s has no column %s for the lost values", s.now.name, f.Name)
-		case j < 0:
-			s.program.note("column %s of table %s has been dropped since, and is not restored", f.Name, s.now.name)
-		case s.now.columns[j].generated:
-			return s.refuse("column %s of table %s is generated now", s.now.columns[j].quoted(), s.now.name)
-		case s.now.columns[j].typ != cmp.Or(f.OldType, f.Type):
+		case isMissing && (f.Dropped || s.isSuccessorTable()):
+			return s.refuse("table %s has no column %s for the lost values", s.dest.name, f.Name)
+		case isMissing:
+			s.program.note("column %s of table %s has been dropped since, and is not restored", f.Name, s.dest.name)
+		case s.dest.columns[j].generated:
+			return s.refuse("column %s of table %s is generated now", s.dest.columns[j].quoted(), s.dest.name)
+		case s.dest.columns[j].typ != cmp.Or(f.OldType, f.Type):
 			s.program.note("column %s of table %s was of type %s, and is of type %s now; values that fit are restored unchanged",
-				f.Name, s.now.name, cmp.Or(f.OldType, f.Type), s.now.columns[j].typ)
+				f.Name, s.dest.name, cmp.Or(f.OldType, f.Type), s.dest.columns[j].typ)
 		}
 	}
 	return nil
@@ -80,7 +90,7 @@ func (s *step) checkColumns() error {
 
 // noteNamesake adds a note if another table has taken the name of the one that is written.
 func (s *step) noteNamesake(ctx context.Context, conn *pgconn.PgConn) error {
-	if s.role != roleTarget || s.tableName() == s.Table.String() {
+	if !s.isWritten() || s.tableName() == s.Table.String() {
 		return nil
 	}
 	oid, err := namesake(ctx, conn, s.Table)
@@ -94,8 +104,9 @@ func (s *step) noteNamesake(ctx context.Context, conn *pgconn.PgConn) error {
 
 // namesake returns the OID of the table that now has a table's former name, or "".
 func namesake(ctx context.Context, conn *pgconn.PgConn, t *rowchange.Table) (string, error) {
-	rows, err := session.Query(ctx, conn, fmt.Sprintf(tableQuery, 0, session.Literal(t.Schema), session.Literal(t.Name)))
-	return element(element(rows, 0), 0), err
+	const noOID = 0
+	rows, err := session.Query(ctx, conn, fmt.Sprintf(tableQuery, noOID, session.Literal(t.Schema), session.Literal(t.Name)))
+	return elementOrZero(elementOrZero(rows, 0), 0), err
 }
 
 // refuse returns the error for a table that cannot be undone exactly. Its text ends with the "everpage rescue" command

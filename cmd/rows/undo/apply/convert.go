@@ -19,29 +19,30 @@ import (
 // After a plain change from numeric to int, 5 fits and 5.5 does not. Doubts are applied in Go, by the projection that
 // turns each row of a batch into a staged row. Casts are applied in SQL.
 
-// doubt returns the refusal of the current row if it depends on a value that is older than a doubtful migration, or nil.
-// A row depends on the values that it gets back. Without a key, it also depends on those by which it is found.
+// migrationRefusal returns the refusal of the current row if it depends on a value that is older than a doubtful
+// migration, or nil. A row depends on the values that it gets back. Without a key, it also depends on those by which it
+// is found.
 //
 // Three values of each column are checked: the old one that it gets back, the initial one that a returning row gets in a
 // newer column, and the new one by which a row without a key is found.
-func (p *projection) doubt() []byte {
+func (p *projection) migrationRefusal() []byte {
 	// Doubts is keyed by the batch's columns. Each has the commit of its migration.
-	if p.role != roleTarget || p.Conversion.Doubts == nil {
+	if !p.isWritten() || p.Conversion.Doubts == nil {
 		return nil
 	}
-	for i := range p.now.columns {
-		c := &p.now.columns[i]
-		// source is the batch's column with the old value, or -1. MarkDiffers says that the row gets that value back.
-		source := p.source(c)
+	for i := range p.dest.columns {
+		c := &p.dest.columns[i]
+		source := p.oldValueIndex(c)
 		var found *conversion.Doubt
-		if p.marks[i]&plan.MarkDiffers != 0 {
+		if getsOldValueBack := p.marks[i]&plan.MarkDiffers != 0; getsOldValueBack {
 			found = p.missed(p.Conversion.Doubts[source], p.row.ValidFrom, p.olds[i])
 		}
 		if found == nil && p.row.Action == plan.Insert {
-			found = p.missedFilling(c, source >= 0)
+			hasOwnValue := source >= 0
+			found = p.missedFilling(c, hasOwnValue)
 		}
-		if found == nil && p.row.Action != plan.Insert && p.key == nil {
-			found = p.missed(p.Conversion.Doubts[c.new], p.row.ValidUntil, p.news[i])
+		if found == nil && p.row.Action != plan.Insert && !p.hasKey() {
+			found = p.missed(p.Conversion.Doubts[c.newIndex], p.row.ValidUntil, p.news[i])
 		}
 		if found != nil {
 			return misfitReason(found.Reason).text()
@@ -86,20 +87,20 @@ type casts struct {
 	unchanged   string   // the statements that forget a change if both values have the same cast
 }
 
-// convert gives the staged values the types of their columns, and refuses the rows whose old values do not fit. With
-// --where, it lists the misfits of each row for step.filter: a condition that reads one cannot be decided.
-func (s *step) convert() string {
+// convertTypes gives the staged values the types of their columns, and refuses the rows whose old values do not fit. With
+// --where, it lists the misfits of each row for step.applyWhere: a condition that reads one cannot be decided.
+func (s *step) convertTypes() string {
 	var all casts
-	// A column is sent if any staged row has a value for it. OldType is empty unless the transactions changed its type.
-	for _, c := range s.columns(s.sent) {
-		before, after := element(s.Table.Columns, c.old), element(s.Table.Columns, c.new)
+	// OldType is empty unless the transactions changed its type.
+	for _, c := range s.columns(s.isStaged) {
+		before, after := s.oldColumn(c), s.newColumn(c)
 		known := len(all.misfits)
 		all.add(s, c, "old", cmp.Or(before.OldType, before.Type))
 		all.add(s, c, "new", after.Type)
-		for _, d := range s.Conversion.Doubts[c.old] {
+		for _, d := range s.Conversion.Doubts[c.oldIndex] {
 			all.misfits = append(all.misfits, fmt.Sprintf("CASE WHEN valid_from < %d THEN %d END", s.program.plan.Offset(d.Commit.End), c.index))
 		}
-		s.now.columns[c.index].converted = len(all.misfits) > known
+		s.dest.columns[c.index].mayNotFit = len(all.misfits) > known
 	}
 	sql := all.functions
 	if s.program.plan.Options.Where != "" && len(all.misfits) > 0 {
@@ -118,14 +119,12 @@ func (s *step) convert() string {
 // add casts the old or the new value of a column, if the batch has it in another type. version is "old" or "new", and
 // from is that type, or "" if the batch has no such value.
 func (all *casts) add(s *step, c column, version, from string) {
-	// A retyped column's type has another OID than it had, even if the name is the same.
-	if from == "" || (from == c.typ && !c.retyped) {
+	if from == "" || (from == c.typ && !c.typeOIDChanged) {
 		return
 	}
 	function := fmt.Sprintf("pg_temp.everpage_%s_%d", version, c.number)
 	all.functions += sqlscript.Converter(function, from, c.typ)
-	// The text of a type such as regclass depends on the search path.
-	if c.qualified() || strings.HasPrefix(from, "reg") {
+	if c.textDependsOnSearchPath() || strings.HasPrefix(from, "reg") {
 		all.functions += "ALTER FUNCTION " + function + sqlscript.FixedClauses("search_path") + ";\n"
 	}
 	value := field(version)(c)

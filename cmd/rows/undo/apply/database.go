@@ -66,7 +66,7 @@ func (d database) commit() (pg.TransactionID, error) {
 		return 0, fmt.Errorf("COMMIT failed (%v), and the undo may or may not have taken effect; if it has, this shows it: everpage changes --xid %s",
 			explain(d.ctx, d.conn, err), xid[0][0])
 	}
-	return pg.TransactionID(integer([]byte(xid[0][0]))), nil
+	return pg.TransactionID(parseUint([]byte(xid[0][0]))), nil
 }
 
 // count counts the rows of a table for which each condition holds.
@@ -80,8 +80,8 @@ func (d database) count(table string, conditions ...string) ([]int64, error) {
 	return counts, err
 }
 
-// integer parses a number that the server has printed.
-func integer(text []byte) uint64 {
+// parseUint parses a number that the server has printed.
+func parseUint(text []byte) uint64 {
 	n, _ := strconv.ParseUint(string(text), 10, 64)
 	return n
 }

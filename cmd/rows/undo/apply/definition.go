@@ -18,15 +18,15 @@ import (
 // This file reads the definition of a table (table.go) from the destination's catalogs. The queries are kept, so that
 // the program can verify under its locks that their results have not changed.
 
-// describe reads the definition of a batch's table or of its successor. Its oid is empty if there is neither.
-func describe(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (*table, error) {
+// describeTable reads the definition of a batch's table or of its successor. If there is neither, table.exists is false.
+func describeTable(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (*table, error) {
 	db := database{ctx, conn}
-	t := &table{expired: map[pg.Oid]bool{}}
+	t := &table{expiredPartitions: map[pg.Oid]bool{}}
 	lookUp := fmt.Sprintf(tableQuery, b.Table.OID, session.Literal(b.Table.Schema), session.Literal(b.Table.Name))
 	if err := t.read(db, lookUp, t.setName); err != nil {
 		return nil, err
 	}
-	if t.oid == "" {
+	if !t.exists() {
 		return t, nil
 	}
 	for _, q := range []struct {
@@ -34,11 +34,11 @@ func describe(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (*table, 
 		add func(catalogRow)
 	}{
 		{columnsQuery, t.addColumn},
-		{partsQuery, t.addPart},
+		{catalogTypesQuery, t.addCatalogType},
 		{indexesQuery, t.addIndexKey},
 		{foreignKeysQuery, t.addForeignKey},
 		{checksQuery, t.addCheck},
-		{triggersQuery, func(r catalogRow) { t.triggers = append(t.triggers, r["description"]) }},
+		{triggersQuery, func(r catalogRow) { t.replicaTriggers = append(t.replicaTriggers, r["description"]) }},
 	} {
 		if err := t.read(db, t.withOID(q.sql), q.add); err != nil {
 			return nil, err
@@ -61,9 +61,9 @@ func (t *table) readExpired(db database, b *plan.Batch) error {
 	}
 	sameTable := t.oid == formatOID(b.Table.OID)
 	err := t.read(db, fmt.Sprintf(leavesQuery, t.oid, commas(leaves...)), func(r catalogRow) {
-		t.expired[pg.Oid(r.number("id"))] = sameTable && !r.is("succeeded")
+		t.expiredPartitions[pg.Oid(r.number("id"))] = sameTable && !r.is("succeeded")
 	})
-	if err != nil || len(t.expired) == 0 {
+	if err != nil || len(t.expiredPartitions) == 0 {
 		return err
 	}
 	return t.read(db, t.withOID(routingQuery), t.addCheck)
@@ -95,7 +95,7 @@ type catalogRow map[string]string
 
 func (r catalogRow) is(name string) bool { return r[name] == "t" }
 
-func (r catalogRow) number(name string) int { return int(integer([]byte(r[name]))) }
+func (r catalogRow) number(name string) int { return int(parseUint([]byte(r[name]))) }
 
 // numbers parses the numbers of columns, which are separated by spaces.
 func numbers(text string) (list []int) {
@@ -112,32 +112,32 @@ func (t *table) setName(r catalogRow) {
 	t.name = r["name"]
 	t.schema = r["nspname"]
 	t.relation = r["relname"]
-	t.from = r["from_item"]
-	t.partition = r.is("relispartition")
+	t.fromItem = r["from_item"]
+	t.isPartition = r.is("relispartition")
 }
 
 // addColumn adds a row of columnsQuery.
 func (t *table) addColumn(r catalogRow) {
 	c := column{
-		number:    r.number("attnum"),
-		name:      r["attname"],
-		typ:       r["type"],
-		base:      r["base"],
-		collate:   r["collate_clause"],
-		generated: r.is("generated"),
-		always:    r.is("always"),
-		typeOID:   r["atttypid"],
-		userType:  pg.Oid(r.number("atttypid")) >= pg.FirstNormalOid,
-		notNull:   r.is("attnotnull"),
-		defaulted: r.is("defaulted"),
+		number:         r.number("attnum"),
+		name:           r["attname"],
+		typ:            r["type"],
+		baseType:       r["base"],
+		collate:        r["collate_clause"],
+		generated:      r.is("generated"),
+		identityAlways: r.is("always"),
+		typeOID:        r["atttypid"],
+		userType:       pg.Oid(r.number("atttypid")) >= pg.FirstNormalOid,
+		notNull:        r.is("attnotnull"),
+		hasDefault:     r.is("defaulted"),
 	}
 	// A virtual column stores nothing to undo. Its expression is kept only so that --where can read it.
 	if expression := r["virtual_expression"]; expression != "" {
-		t.virtual = append(t.virtual, fmt.Sprintf("(%s)::%s%s AS %s", expression, c.typ, c.collate, c.quoted()))
+		t.virtualColumns = append(t.virtualColumns, fmt.Sprintf("(%s)::%s%s AS %s", expression, c.typ, c.collate, c.quoted()))
 		return
 	}
 	if r.is("has_missing") {
-		c.missing = []byte(r["missing"])
+		c.initialValue = []byte(r["missing"])
 	}
 	t.columns = append(t.columns, c)
 }
@@ -145,20 +145,20 @@ func (t *table) addColumn(r catalogRow) {
 // addCheck adds a row of checksQuery or routingQuery.
 func (t *table) addCheck(r catalogRow) {
 	// A check compares no keys. The constant lets it use the subqueries of the other constraints.
-	violating := side{root: t.oid, keys: []string{"true"}, predicate: r["violation"], columns: numbers(r["numbers"])}
-	t.checks = append(t.checks, &constraint{name: r["message"], child: violating, notValid: r["not_valid"]})
+	violating := side{rootOID: t.oid, keys: []string{"true"}, predicate: r["violation"], columns: numbers(r["numbers"])}
+	t.checks = append(t.checks, &constraint{name: r["message"], child: violating, notValidName: r["not_valid"]})
 }
 
 // addIndexKey adds a row of indexesQuery. The first key column begins a constraint.
 func (t *table) addIndexKey(r catalogRow) {
 	if r.number("k") == 1 {
 		t.constraints = append(t.constraints, &constraint{
-			name:         r["name"],
-			nullsCompare: r.is("nulls_compare"),
-			deferrable:   r.is("is_deferrable"),
-			identifies:   true,
-			sortable:     true,
-			child:        side{root: t.oid, from: r["from_item"], bound: r["bound"], predicate: r["predicate"], columns: numbers(r["numbers"])},
+			name:                r["name"],
+			nullsNotDistinct:    r.is("nulls_compare"),
+			deferrable:          r.is("is_deferrable"),
+			identifiesRows:      true,
+			usesDefaultEquality: true,
+			child:               side{rootOID: t.oid, fromItem: r["from_item"], partitionBound: r["bound"], predicate: r["predicate"], columns: numbers(r["numbers"])},
 		})
 	}
 	k := t.constraints[len(t.constraints)-1]
@@ -166,10 +166,10 @@ func (t *table) addIndexKey(r catalogRow) {
 	k.parent = k.child
 	k.operators = append(k.operators, r["operator"])
 	k.collations = append(k.collations, r["collate_clause"])
-	// An index identifies rows if it covers the whole table with plain NOT NULL columns. It is sortable if it is unique
-	// by the default equality. Both must hold for each key column.
-	k.identifies = k.identifies && r.is("identifies")
-	k.sortable = k.sortable && r.is("sortable")
+	// An index identifies rows if it covers the whole table with plain NOT NULL columns. That, like the default
+	// equality, must hold for each key column.
+	k.identifiesRows = k.identifiesRows && r.is("identifies")
+	k.usesDefaultEquality = k.usesDefaultEquality && r.is("sortable")
 }
 
 // addForeignKey adds a row of foreignKeysQuery. The first column begins a constraint.
@@ -178,11 +178,11 @@ func (t *table) addForeignKey(r catalogRow) {
 		t.constraints = append(t.constraints, &constraint{
 			name:         r["name"],
 			foreign:      true,
-			nullsCompare: r.is("nulls_compare"),
+			matchFull:    r.is("nulls_compare"),
 			temporal:     r.is("temporal"),
-			notValid:     r["not_valid"],
-			child:        side{root: r["child_root"], from: r["child_from_item"], bound: r["child_bound"], foreign: true},
-			parent:       side{root: r["parent_root"], from: r["parent_from_item"], bound: r["parent_bound"], foreign: true},
+			notValidName: r["not_valid"],
+			child:        side{rootOID: r["child_root"], fromItem: r["child_from_item"], partitionBound: r["child_bound"], foreign: true},
+			parent:       side{rootOID: r["parent_root"], fromItem: r["parent_from_item"], partitionBound: r["parent_bound"], foreign: true},
 		})
 	}
 	k := t.constraints[len(t.constraints)-1]

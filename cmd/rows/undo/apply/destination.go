@@ -12,6 +12,12 @@ import (
 // another way. Package undoguard has the tests. A probe is an empty transaction on the destination, whose arrival in
 // the history proves that.
 
+// historyIsStale reports whether the history may lack the destination's later work.
+func (p *Program) historyIsStale() bool { return p.staleReason != "" }
+
+// historyFollowsDestination reports whether the destination's new commits are expected to reach the history.
+func (p *Program) historyFollowsDestination() bool { return !p.historyIsStale() && !p.options.Forked }
+
 // indirect reports whether the server's commits can reach the history only through a standby or an archive. Slotless
 // says that Everpage neither streams from the server nor made it as a copy.
 func (p *Program) indirect() bool { return p.probe.Slotless && !p.options.Forked }
@@ -23,14 +29,13 @@ func (p *Program) indirect() bool { return p.probe.Slotless && !p.options.Forked
 //   - If it has, nothing more is needed. But if its commits pass through a standby or an archive, a probe that does not
 //     arrive soon shows that the history is stale.
 func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error {
-	// An idle program has nothing to run.
-	if p.idle() {
+	if p.nothingToRun() {
 		return nil
 	}
 	shown, wait := p.probe.Conclusive(), p.options.Wait
 	// SameAncestry says that the server has the transactions unless it is a copy or was set back. A page can settle
 	// that.
-	if p.stale != "" && p.probe.SameAncestry() {
+	if p.historyIsStale() && p.probe.SameAncestry() {
 		relations, err := p.plan.RelationsAt(ctx, p.plan.Outline.Now.LSN)
 		if err == nil {
 			shown, err = p.plan.Guard.HasWitness(ctx, conn, p.plan.Outline.Source.Pages, p.plan.Outline.Now, relations)
@@ -39,7 +44,7 @@ func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error 
 			return fmt.Errorf("nothing was written: could not compare the server's pages with the history: %w", err)
 		}
 	}
-	if shown && (p.stale != "" || !p.indirect()) {
+	if shown && (p.historyIsStale() || !p.indirect()) {
 		return nil
 	}
 	if shown {
@@ -50,17 +55,17 @@ func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error 
 	case received || err != nil:
 		return err
 	case shown:
-		p.stale = p.notReceived()
+		p.staleReason = p.commitsNotReceivedNote()
 		return nil
 	}
-	return p.plan.Guard.Unverified(p.stale != "")
+	return p.plan.Guard.Unverified(p.historyIsStale())
 }
 
 // requireLaterHistory makes a script fail on a copy of the server that forked before Outline.Now, if the script may omit
 // rows because of transactions that the copy lacks. It omits those that an earlier undo has reverted, and does not fill
 // those that were deleted since.
 func (p *Program) requireLaterHistory() string {
-	fills := func(s *step) bool { return slices.ContainsFunc(s.now.columns, func(c column) bool { return c.filled }) }
+	fills := func(s *step) bool { return s.anyColumn(func(c column) bool { return c.replacesDropped }) }
 	// EarlierUndos are the earlier undos of these transactions.
 	if len(p.plan.EarlierUndos) == 0 && !slices.ContainsFunc(p.steps, fills) {
 		return ""

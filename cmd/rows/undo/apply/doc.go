@@ -15,7 +15,7 @@
 //   - An object is anything that DDL creates. Its label, such as "table public.users", names it in reports and maps.
 //   - A step is the part of the program for one table, with all its partitions. Its rows are a plan.Batch.
 //   - A step is a target (roleTarget) if its rows are written. With roleParent, they only show what became of the
-//     parents of other rows. steps.join(role, f) concatenates the SQL of the steps with at least that role.
+//     parents of other rows. steps.forWritten concatenates the SQL of the former, and forStaged that of both.
 //   - A staged row is a row of the batch, as text in a temporary table. It has a number n, and the alias s.
 //   - A planned row is a staged one that is still to be written, with the place of the table's row t. These are in a
 //     second temporary table, which comments also call the step's plan. See step.go.
@@ -23,7 +23,7 @@
 //     planned ones to conflictsTable. Any conflict stops the undo, unless Options.SkipConflicts is set.
 //   - To merge a row that was updated since is to revert only the columns that no other transaction wrote.
 //   - A returning row is a deleted one that is inserted again. A successor is a table or column with the name of a
-//     dropped one. To fill a column is to give it the values of the dropped one.
+//     dropped one. To fill a column is to give it the values of the dropped one (column.replacesDropped).
 //   - A child refers to a parent by a foreign key. Each is a side of that constraint.
 //
 // # Options
@@ -41,31 +41,19 @@
 //
 // # Steps and columns
 //
-// step.found is the definition of the table as the destination has it, and step.now the one after objects are restored.
-// step.key is the unique index by which rows are found, or nil. A plan.Action is what the undo does, so Has(plan.Insert)
-// means that the transactions deleted rows.
+// step.dest is the destination's table, with its objects restored. A plan.Action is what the undo does, so Has(plan.Insert)
+// means that the transactions deleted rows. column.updated says that one of their updates changed the column. Its
+// initial value is the one that existing rows got when it was added.
+// Batch.ReinsertedRows lists the updated rows that were deleted and inserted again on the way.
 //
-// column.old and column.new are the indexes of the batch's columns that have its old and new values, or -1. A column is
-// touched if an update of the transactions changed it, and carried if planned rows have its value after the undo.
-// column.slot is the suffix of its fields in the temporary tables.
-// A column is restored if the program adds it or gives it its old type back. column.missing is the value that existing
-// rows got when it was added. Batch.ReinsertedRows lists the updated rows that were deleted and inserted again on the way.
-//
-// A constraint is checked by joining subqueries that return the keys of a side as k0, k1 and so on (keys.go). current
-// has the keys in the table, and before and after have those of the planned rows. A former foreign key is one that
-// existed at the time of the transactions, whether or not the destination has it.
-// A step adds keys to a side if its writes may give it new ones, and removes keys if they may take some away. A constraint
-// is tolerant if old rows may violate it, since it was NOT VALID. table.go defines the other properties of constraints.
+// A constraint is checked by joining subqueries that return the keys of a side as k0, k1 and so on (keys.go). An index has
+// two equal sides. A step adds keys to a side if its writes may give it new ones, and removes keys if they may take some
+// away. A former foreign key is one that existed at the time of the transactions, whether or not the destination has it.
 //
 // # Fields of the Program
 //
-//   - schedule has the objects that the destination lacks. before and after are the PL/pgSQL that restores them, ahead of
-//     the rows (tables and columns) and following them. before is empty if no DDL precedes the rows.
-//   - atNow and atStart are snapshots at the history's end and before the first of the transactions. precedes(xmin) tests
-//     whether another transaction wrote a row after that position.
-//   - stale is empty, or says why the history is stale. Options.Forked says that the destination has left the history.
+//   - schedule has the objects that the destination lacks.
 //   - probe is an empty transaction on the destination. Its arrival shows that the history follows that server.
-//   - revived has the foreign keys that the program restores on tables which were not dropped.
 //   - plan.Narrowed says that the user has named tables. With plan.Options.TrustKeys, a key always means the same row.
 //
 // # The temporary tables
@@ -73,9 +61,10 @@
 // Staged and planned rows have an action: 'i' to insert, 'u' to update, or 'd' to delete the row. A planned one may also
 // have 'r', to replace it by deleting and inserting it, or 'k', to keep a deleted row that is back already.
 //
-// The texts of the table's column 3 are old3 and new3 in a staged row. A planned row has before3 and after3, around the
-// undo, and revert3 says whether that column is written. rel and tid locate the table's row. writer is another
-// transaction that wrote it. A row that is not selected is never written, and is there only as a parent of others.
+// The texts of the table's column 3 are old3 and new3 in a staged row; column.slot is that suffix. A planned row has
+// before3 and after3, around the undo, and revert3 says whether that column is written. rel and tid locate the table's
+// row. writer is another transaction that wrote it. A row that is not selected is never written, and is there only as a
+// parent of others.
 //
 // A staged row with a refusal is in conflict whatever the table holds. A planned row is unseen if it was written after
 // the history's end. conflictsTable lists the rows in conflict and the merged ones, by step and n.

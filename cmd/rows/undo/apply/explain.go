@@ -13,13 +13,15 @@ import (
 
 // This file adds advice to the errors of the destination.
 
+const outOfMemory = "53200" // an SQLSTATE
+
 // explain adds the advice that depends on the program, and then the general advice. The former is how far to enlarge a
-// full lock table (53200 is out_of_memory), and which roles --settings-of could name.
+// full lock table, and which roles --settings-of could name.
 func (p *Program) explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
 	if err == nil {
 		return nil
 	}
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "53200" && strings.Contains(e.Hint, "max_locks_per_transaction") {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == outOfMemory && strings.Contains(e.Hint, "max_locks_per_transaction") {
 		e.Hint = p.lockAdvice()
 	}
 	// AskForRole changes only an error about settings in which roles differ. It runs begin again to list those roles.

@@ -26,7 +26,7 @@ const judgedRowsQuery = `SELECT pg_catalog.lower(numbers), pg_catalog.upper(numb
 FROM (
     SELECT code, writer, pg_catalog.unnest(pg_catalog.range_agg(pg_catalog.int8range(n, n + 1))) AS numbers
     FROM (
-        SELECT n, '' AS code, '0' AS writer FROM %[1]s WHERE selected AND action <> 'k'
+        SELECT n, '' AS code, '0' AS writer FROM %[1]s WHERE selected AND ` + isNotAlreadyBack + `
         UNION ALL
         SELECT n, ` + reasonCodeColumn + `, xid::pg_catalog.text FROM ` + conflictsTable + ` WHERE step = %[2]d AND NOT merged
     ) judged
@@ -44,8 +44,8 @@ func (p *Program) readJudgedRows(db database, r *report.Report) error {
 	for _, s := range p.steps {
 		err := db.fetch(fmt.Sprintf(judgedRowsQuery, s.planned, s.id), func(rows [][][]byte) error {
 			for _, row := range rows {
-				verdict := blocking.Verdict{Conflict: conflictOf(reasonCode(row[2])), Writer: pg.TransactionID(integer(row[3]))}
-				p.judged[s] = append(p.judged[s], judgedRows{int64(integer(row[0])), int64(integer(row[1])), verdict})
+				verdict := blocking.Verdict{Conflict: conflictOf(reasonCode(row[2])), Writer: pg.TransactionID(parseUint(row[3]))}
+				p.judged[s] = append(p.judged[s], judgedRows{int64(parseUint(row[0])), int64(parseUint(row[1])), verdict})
 			}
 			return nil
 		})
@@ -116,20 +116,20 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 // partial indexes and the constraints of single partitions, since package blocking evaluates no conditions.
 func (s *step) describeKeys(f *blocking.Findings) {
 	key := func(root string, columns ...int) blocking.Key {
-		return blocking.Key{Table: pg.Oid(integer([]byte(root))), Columns: columns}
+		return blocking.Key{Table: pg.Oid(parseUint([]byte(root))), Columns: columns}
 	}
-	for _, c := range s.now.columns {
-		if c.addBack {
-			f.Counters = append(f.Counters, key(s.now.oid, c.number))
+	for _, c := range s.dest.columns {
+		if c.isCounter {
+			f.Counters = append(f.Counters, key(s.dest.oid, c.number))
 		}
 	}
-	for _, k := range s.now.constraints {
-		child := key(k.child.root, k.child.columns...)
+	for _, k := range s.dest.constraints {
+		child := key(k.child.rootOID, k.child.columns...)
 		switch {
-		case k.child.root != s.now.oid, k.child.bound != "", k.child.predicate != "":
+		case !s.isTableOf(k.child), k.child.isPartition(), k.child.isPartial():
 		case k.foreign:
-			f.References = append(f.References, blocking.Reference{Child: child, Parent: key(k.parent.root, k.parent.columns...)})
-		case k.sortable: // a unique index with the default equality
+			f.References = append(f.References, blocking.Reference{Child: child, Parent: key(k.parent.rootOID, k.parent.columns...)})
+		case k.usesDefaultEquality:
 			f.Unique = append(f.Unique, child)
 		}
 	}

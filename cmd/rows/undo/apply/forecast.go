@@ -16,7 +16,8 @@ func (p *Program) forecastMerge(db database, r *report.Report) (err error) {
 	if p.options.Merge {
 		return nil
 	}
-	if err := db.exec("ROLLBACK TO everpage_matched;\n" + block(p.findConflicts(true))); err != nil {
+	const withMerge = true
+	if err := db.exec("ROLLBACK TO everpage_matched;\n" + block(p.findConflicts(withMerge))); err != nil {
 		return err
 	}
 	if r.WithMerge, err = p.countConflicts(db); err == nil {
@@ -30,7 +31,7 @@ func (p *Program) forecastMerge(db database, r *report.Report) (err error) {
 // that is not reverted. It suggests --add-back for such a column if the history shows it counting, and if no unique
 // index, exclusion constraint or foreign key of the table reads it.
 func (p *Program) countConflicts(db database) (*report.Forecast, error) {
-	counts, err := db.count(conflictsTable, "merged", "NOT merged", partlyMerged, codeUnseen.listed())
+	counts, err := db.count(conflictsTable, "merged", "NOT merged", partlyMerged, codeUnseen.isEntryCode())
 	if err != nil {
 		return nil, err
 	}
@@ -39,12 +40,12 @@ func (p *Program) countConflicts(db database) (*report.Forecast, error) {
 		"SELECT step, name, pg_catalog.count(*) FROM "+conflictsTable+", pg_catalog.unnest(unreverted) name GROUP BY 1, 2 ORDER BY 1, 2")
 	for _, row := range rows {
 		s := p.steps[slices.IndexFunc(p.steps, func(s *step) bool { return strconv.Itoa(s.id) == row[0] })]
-		u := report.Unreverted{Table: s.tableName(), Column: row[1], Rows: int64(integer([]byte(row[2])))}
+		u := report.Unreverted{Table: s.tableName(), Column: row[1], Rows: int64(parseUint([]byte(row[2])))}
 		c := s.columns(func(c column) bool { return c.name == u.Column })[0]
-		constrained := slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) })
-		// c.addBack is set if the user has named the column already. addBackName is empty if it does not qualify.
-		counts := slices.Contains(s.LikelyCounters, element(s.Table.Columns, c.old).Name)
-		if counts && !c.addBack && !constrained {
+		constrained := slices.ContainsFunc(s.dest.constraints, func(k *constraint) bool { return s.isTableOf(k.child) && k.child.usesColumn(c) })
+		// c.isCounter is set if the user has named the column already. addBackName is empty if it does not qualify.
+		counts := slices.Contains(s.LikelyCounters, s.oldColumn(c).Name)
+		if counts && !c.isCounter && !constrained {
 			u.AddBack = s.addBackName(c)
 		}
 		f.Unreverted = append(f.Unreverted, u)

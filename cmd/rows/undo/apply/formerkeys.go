@@ -20,102 +20,104 @@ import (
 // For example, the transactions dropped the foreign key of orders and deleted customer 1 with her orders, and a new
 // customer has key 1 now. No present constraint would keep her orders from returning as his.
 //
-// A reference has tenures if some of its key's values have stood for several rows; they say when each meant which. from
-// is the step of the child, and to that of the parent. A side without a root is absent.
+// A reference has tenures if some of its key's values have stood for several rows; they say when each meant which.
 
-// addReferences gives the steps the references that have tenures, or that no present foreign key stands for.
+// addFormerForeignKeys gives the steps the references that have tenures, or that no present foreign key stands for.
 //
 // A reference needs nothing if its child has no rows in the undo or still has that foreign key, its parent has no rows
-// in the undo, and it has no tenures, is not restored and has not been retargeted.
-func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all steps) error {
-	p.revived = map[string][]link{}
-	for _, r := range p.references {
+// in the undo, and it has no tenures, is not restored and its target has not changed.
+func (p *Program) addFormerForeignKeys(ctx context.Context, conn *pgconn.PgConn, all steps) error {
+	p.restoredForeignKeys = map[string][]link{}
+	for _, r := range p.formerForeignKeys {
 		// Either step is nil if its table has no batch. Leaves has the partitions that held a batch's rows.
-		from := element(all, slices.IndexFunc(all, func(o *step) bool { return o.Batch == r.Batch }))
-		to := element(all, slices.IndexFunc(all, func(o *step) bool { return o.Table.OID == r.Parent.OID || o.Leaves[r.Parent.OID] != nil }))
-		enforced := from == nil || from.hasForeignKey(from.formerSide(r.Child, nil), formatOID(r.Parent.OID))
-		if enforced && to == nil && r.Tenures == nil && !p.restores(r) && !from.refersElsewhere(r) {
+		child := elementOrZero(all, slices.IndexFunc(all, func(o *step) bool { return o.Batch == r.Batch }))
+		parent := elementOrZero(all, slices.IndexFunc(all, func(o *step) bool { return o.Table.OID == r.Parent.OID || o.Leaves[r.Parent.OID] != nil }))
+		enforced := child == nil || child.hasForeignKey(child.formerSide(r.Child, nil), formatOID(r.Parent.OID))
+		parentHasRows, keysReused := parent != nil, r.Tenures != nil
+		if enforced && !parentHasRows && !keysReused && !p.restores(r) && !child.refersElsewhere(r) {
 			continue
 		}
-		from, err := p.stepOrEmpty(ctx, conn, from, r.Child)
+		child, err := p.stepOrEmpty(ctx, conn, child, r.Child)
 		if err != nil {
 			return err
 		}
-		if to, err = p.stepOrEmpty(ctx, conn, to, r.Parent); err != nil {
+		if parent, err = p.stepOrEmpty(ctx, conn, parent, r.Parent); err != nil {
 			return err
 		}
-		if err := p.addReference(ctx, conn, r, from, to); err != nil {
+		if err := p.addFormerForeignKey(ctx, conn, r, child, parent); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addReference makes the former foreign key for a reference, unless the child has lost one of its columns. It gives that
-// to those who need it:
+// addFormerForeignKey makes the former foreign key for a reference, unless the child has lost one of its columns. It
+// gives that to those who need it:
 //
-//   - Program.revived gets a copy if the program restores the foreign key, to check the children that were never lost.
-//   - The child's step gets it if no present foreign key stands for it, if it has tenures, or if it is retargeted.
+//   - Program.restoredForeignKeys gets a copy if the program restores the foreign key, to check the children that were
+//     never lost.
+//   - The child's step gets it if no present foreign key stands for it, if it has tenures, or if its target has changed.
 //   - The parent's step gets it if no present foreign key stands for it, and both tables have rows in the undo. Only
 //     then does it keep its side parent, which links the two steps.
 //
-// unenforced keeps the parent's side even if that has no rows in the undo, so that the parents are locked and checked.
-func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *plan.Reference, from, to *step) (err error) {
-	key, equals := to.keyColumns(r.Parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.Child.Key))
+// unenforcedParent keeps the parent's side even if that has no rows in the undo, so that the parents are locked and
+// checked.
+func (p *Program) addFormerForeignKey(ctx context.Context, conn *pgconn.PgConn, r *plan.Reference, child, parent *step) (err error) {
+	key, equals := parent.referenceColumns(r.Parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.Child.Key))
 	k := &constraint{
-		name: r.Name + " of table " + from.now.name, foreign: true, former: true,
-		child: from.formerSide(r.Child, key), parent: to.formerSide(r.Parent, key),
+		name: r.Name + " of table " + child.dest.name, foreign: true, former: true,
+		child: child.formerSide(r.Child, key), parent: parent.formerSide(r.Parent, key),
 		operators: equals, parentEquals: equals, collations: make([]string, len(equals)),
 	}
-	if k.child.root == "" {
+	if !k.child.exists() {
 		return nil
 	}
-	holder := from
-	if r.Child.OID != from.Table.OID { // a partition's own foreign key
-		if holder, err = p.stepOrEmpty(ctx, conn, nil, r.Child); err != nil {
+	holder := child
+	if r.Child.OID != child.Table.OID { // a partition's own foreign key
+		if holder, err = p.emptyStep(ctx, conn, r.Child); err != nil {
 			return err
 		}
 	}
 	// If that partition still exists, the key applies only to its rows.
-	if holder != from && holder.now.oid != "" {
-		bound, err := session.Query(ctx, conn, "SELECT "+partitionBound(holder.now.oid))
+	if holder != child && holder.dest.exists() {
+		bound, err := session.Query(ctx, conn, "SELECT "+partitionBound(holder.dest.oid))
 		if err != nil {
 			return err
 		}
-		k.child.from, k.child.bound = holder.now.from, bound[0][0]
+		k.child.fromItem, k.child.partitionBound = holder.dest.fromItem, bound[0][0]
 	}
-	if err := p.findRetargeted(ctx, conn, r, link{k, from, to}); err != nil {
+	if err := p.findRetargeted(ctx, conn, r, link{k, child, parent}); err != nil {
 		return err
 	}
 	if r.Tenures != nil {
 		tenures := r.Tenures.Query(func(texts []string) []string { return comparands(texts, key) })
-		k.contested = &contestedKey{tenures: tenures, parent: k.parent, enforcedAt: p.plan.Offset(r.At)}
+		k.reusedKeys = &reusedKeys{tenures: tenures, parent: k.parent, enforcedAt: p.plan.Offset(r.At)}
 	}
 	if p.restores(r) {
 		revived := *k
 		revived.name = r.Name
-		p.revived[r.DroppedLabel] = append(p.revived[r.DroppedLabel], link{&revived, holder, to})
+		p.restoredForeignKeys[r.DroppedLabel] = append(p.restoredForeignKeys[r.DroppedLabel], link{&revived, holder, parent})
 	}
-	if from.Rows > 0 && !from.hasForeignKey(k.child, to.now.oid) {
-		k.unenforced = k.parent
+	if child.Rows > 0 && !child.hasForeignKey(k.child, parent.dest.oid) {
+		k.unenforcedParent = k.parent
 	}
-	k.parent = k.unenforced
-	if to.Rows == 0 {
+	k.parent = k.unenforcedParent
+	if parent.Rows == 0 {
 		k.parent = side{}
 	}
-	if k.unenforced.root != "" || k.contested != nil || k.retargeted {
-		from.foreignKeys = append(from.foreignKeys, k)
+	if k.unenforcedParent.exists() || k.hasReusedKeys() || k.targetChanged {
+		child.foreignKeys = append(child.foreignKeys, k)
 	}
-	if k.parent.root != "" && to != from {
-		to.foreignKeys = append(to.foreignKeys, k)
+	if k.parent.exists() && parent != child {
+		parent.foreignKeys = append(parent.foreignKeys, k)
 	}
 	return nil
 }
 
-// keyColumns returns the present columns of one end of a reference, or nil if the table lacks one.
-func (s *step) keyColumns(end *rowchange.Table) (list []column) {
+// referenceColumns returns the present columns of one end of a reference, or nil if the table lacks one.
+func (s *step) referenceColumns(end *rowchange.Table) (list []column) {
 	for _, i := range plan.KeyPositions(end, s.Table) {
-		list = append(list, s.columns(func(c column) bool { return i >= 0 && c.old == i })...)
+		list = append(list, s.columns(func(c column) bool { return i >= 0 && c.oldIndex == i })...)
 	}
 	if len(list) != len(end.Key) {
 		return nil
@@ -128,10 +130,11 @@ func (s *step) keyColumns(end *rowchange.Table) (list []column) {
 func comparands(values []string, parent []column) (list []string) {
 	for i, v := range values {
 		// parent is nil if it has lost a column of the key. Integers and UUIDs are equal exactly if their texts are.
-		if v += "::pg_catalog.text"; parent == nil || slices.Contains([]string{"smallint", "integer", "bigint", "uuid"}, parent[i].base) {
+		v += "::pg_catalog.text"
+		if parent == nil || slices.Contains([]string{"smallint", "integer", "bigint", "uuid"}, parent[i].baseType) {
 			list = append(list, v+` COLLATE "C"`)
 		} else {
-			list = append(list, "CASE WHEN "+v+" IS NOT NULL THEN ARRAY["+parent[i].typed(v)+"] END")
+			list = append(list, "CASE WHEN "+v+" IS NOT NULL THEN ARRAY["+parent[i].castFromText(v)+"] END")
 		}
 	}
 	return list
@@ -139,9 +142,9 @@ func comparands(values []string, parent []column) (list []string) {
 
 // formerSide is one end of a reference. It is the zero side if the table lacks a column.
 func (s *step) formerSide(end *rowchange.Table, parent []column) (d side) {
-	columns := s.keyColumns(end)
+	columns := s.referenceColumns(end)
 	if columns != nil {
-		d = side{root: s.now.oid, from: s.now.from, foreign: true, keys: comparands(each(columns, column.quoted), parent)}
+		d = side{rootOID: s.dest.oid, fromItem: s.dest.fromItem, foreign: true, keys: comparands(each(columns, column.quoted), parent)}
 	}
 	for _, c := range columns {
 		d.columns = append(d.columns, c.number)
@@ -153,7 +156,7 @@ func (s *step) formerSide(end *rowchange.Table, parent []column) (d side) {
 func (s *step) refersElsewhere(r *plan.Reference) bool {
 	return s != nil && slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool {
 		other := func(number int) bool { return !slices.Contains(r.Parent.KeyNumbers(), int16(number)) }
-		return k.parent.root == formatOID(r.Parent.OID) && slices.ContainsFunc(k.parent.columns, other)
+		return k.parent.rootOID == formatOID(r.Parent.OID) && slices.ContainsFunc(k.parent.columns, other)
 	})
 }
 
@@ -163,17 +166,23 @@ func (p *Program) restores(r *plan.Reference) bool {
 	return slices.Contains(p.schedule.Restored, r.DroppedLabel)
 }
 
-// stepOrEmpty returns s, or if that is nil, a step without rows that describes a table.
+// stepOrEmpty returns s, or if that is nil, an empty step.
 func (p *Program) stepOrEmpty(ctx context.Context, conn *pgconn.PgConn, s *step, t *rowchange.Table) (*step, error) {
 	if s != nil {
 		return s, nil
 	}
+	return p.emptyStep(ctx, conn, t)
+}
+
+// emptyStep returns a step without rows that describes a table.
+func (p *Program) emptyStep(ctx context.Context, conn *pgconn.PgConn, t *rowchange.Table) (*step, error) {
+	const noID = -1 // it has no temporary tables
 	b := &plan.Batch{Table: t, Leaves: map[pg.Oid]*rowchange.Table{t.OID: t}}
-	now, err := describe(ctx, conn, b)
+	now, err := describeTable(ctx, conn, b)
 	if err != nil {
 		return nil, err
 	}
-	return p.newStep(-1, b, now, now), nil
+	return p.newStep(noID, b, now, now), nil
 }
 
 // findRetargeted marks the foreign keys on the columns of a former one whose targets its tenures do not describe: the
@@ -185,22 +194,22 @@ func (p *Program) findRetargeted(ctx context.Context, conn *pgconn.PgConn, r *pl
 	if p.plan.Options.TrustKeys {
 		return nil
 	}
-	former.retargeted = keyReplaced(r, former.to)
-	for _, k := range former.from.now.constraints {
-		overlaps := k.child.root == former.child.root && slices.ContainsFunc(former.from.columns(former.child.covers), k.child.covers)
+	former.targetChanged = keyReplaced(r, former.parentStep)
+	for _, k := range former.childStep.dest.constraints {
+		overlaps := k.child.rootOID == former.child.rootOID && slices.ContainsFunc(former.childStep.columns(former.child.usesColumn), k.child.usesColumn)
 		if !k.foreign || !overlaps {
 			continue
 		}
-		if k.parent.root == former.to.now.oid {
+		if k.parent.rootOID == former.parentStep.dest.oid {
 			moved := slices.Equal(k.child.columns, former.child.columns) && !slices.Equal(k.parent.columns, former.parent.columns)
-			k.retargeted = k.retargeted || moved
+			k.targetChanged = k.targetChanged || moved
 			continue
 		}
 		oid, err := namesake(ctx, conn, r.Parent)
 		if err != nil {
 			return err
 		}
-		k.retargeted = k.retargeted || oid == k.parent.root
+		k.targetChanged = k.targetChanged || oid == k.parent.rootOID
 	}
 	return nil
 }
@@ -208,10 +217,10 @@ func (p *Program) findRetargeted(ctx context.Context, conn *pgconn.PgConn, r *pl
 // keyReplaced reports whether a column of the parent's key has a successor whose stored values cannot be compared with it.
 func keyReplaced(r *plan.Reference, parent *step) bool {
 	integers := []string{formatOID(pgtype.Int2OID), formatOID(pgtype.Int4OID), formatOID(pgtype.Int8OID)}
-	for i, c := range parent.keyColumns(r.Parent) {
+	for i, c := range parent.referenceColumns(r.Parent) {
 		former := r.ParentColumns[r.Parent.Key[i]]
 		alike := c.typeOID == former.Type || (slices.Contains(integers, c.typeOID) && slices.Contains(integers, former.Type))
-		if parent.now.oid == formatOID(r.Parent.OID) && c.number != former.Number && !c.restored && !alike {
+		if parent.dest.oid == formatOID(r.Parent.OID) && c.number != former.Number && !c.restoredByDDL && !alike {
 			return true
 		}
 	}
@@ -221,31 +230,32 @@ func keyReplaced(r *plan.Reference, parent *step) bool {
 // hasForeignKey reports whether the step has a foreign key from the columns of child to the table with the OID parent.
 func (s *step) hasForeignKey(child side, parent string) bool {
 	return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool {
-		return k.child.from == child.from && k.referenced().root == parent && slices.Equal(k.child.columns, child.columns)
+		return k.child.fromItem == child.fromItem && k.parentToCheck().rootOID == parent && slices.Equal(k.child.columns, child.columns)
 	})
 }
 
-// referenced returns the parent of a foreign key, even if it is a former one whose parent has no step. That side is
+// parentToCheck returns the parent of a foreign key, even if it is a former one whose parent has no step. That side is
 // absent if a present foreign key stands for the former one.
-func (k *constraint) referenced() side {
+func (k *constraint) parentToCheck() side {
 	if k.former {
-		return k.unenforced
+		return k.unenforcedParent
 	}
 	return k.parent
 }
 
-// findAbandoned sets abandoned in the foreign keys of a step. Children that have the xmin of a selected transaction then
-// count as newer references that stay. That is needed in three cases:
+// findUnrevertedReferences sets hasUnrevertedReferences in the foreign keys of a step. Children that have the xmin of a
+// selected transaction then count as newer references that stay. That is needed in three cases:
 //
 //   - The transactions wrote references in the child's table, which the undo does not write.
 //   - They created that table, other than by reloading it with rows that are paired with the lost ones.
 //   - They updated rows there after another transaction, whose write their xmin hides.
-func (all steps) findAbandoned(s *step) {
+func (all steps) findUnrevertedReferences(s *step) {
 	for _, k := range s.foreignKeys {
-		child := pg.Oid(integer([]byte(k.child.root)))
+		child := pg.Oid(parseUint([]byte(k.child.rootOID)))
 		created := slices.ContainsFunc(s.program.plan.Outline.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && o.OID == child })
 		// PairedReload is nil unless the table was reloaded in that way. Masked has the tables of the third case.
-		k.abandoned = slices.ContainsFunc(all, func(o *step) bool { return o.role != roleTarget && o.removesKeys(k.child) }) ||
-			(created && s.program.plan.PairedReload(child) == nil) || s.program.plan.XminHidesWriters[child]
+		leftOut := slices.ContainsFunc(all, func(o *step) bool { return !o.isWritten() && o.removesKeys(k.child) })
+		newTable := created && s.program.plan.PairedReload(child) == nil
+		k.hasUnrevertedReferences = leftOut || newTable || s.program.plan.XminHidesWriters[child]
 	}
 }

@@ -11,13 +11,14 @@ import (
 // that. But nested loops cannot simply be turned off, since a small undo must not scan a large table. So each join
 // follows one of these rules:
 //
-//   - On a row's number or TID: the temporary table has an index, so that any plan is linear (step.index).
-//   - On a key, with a table of the user: nested loops are allowed only if that is believed to be large (step.joining).
-//     An expression cannot change settings. It uses a left join, whose nested loop has the undo's rows on the outer side.
+//   - On a row's number or TID: the temporary table has an index, so that any plan is linear (step.createIndexes).
+//   - On a key, with a table of the user: nested loops are allowed only if that is believed to be large
+//     (step.tunedForJoin). An expression cannot change settings. It uses a left join, whose nested loop has the undo's
+//     rows on the outer side.
 //   - On a key, between temporary tables: there are none (withoutNestedLoops).
 //
 // The second rule relies on the planner, which therefore must not underestimate the undo's own rows. Temporary tables
-// are analyzed, and conditions on their values are opaque.
+// are analyzed, and conditions on their values are hidden from it.
 //
 // Nor may a join be repeated for each link of a chain of rows. graph.go follows those.
 
@@ -28,8 +29,8 @@ const (
 	scannedPerLookup = 4
 )
 
-// index creates an index on each of some columns of a temporary table.
-func (s *step) index(table string, columns ...string) (sql string) {
+// createIndexes creates an index on each of some columns of a temporary table.
+func (s *step) createIndexes(table string, columns ...string) (sql string) {
 	if s.Rows < fewRows {
 		return ""
 	}
@@ -39,10 +40,10 @@ func (s *step) index(table string, columns ...string) (sql string) {
 	return sql
 }
 
-// joining is for statements that join the step's rows with one table or subquery. It asks the planner for the size of
+// tunedForJoin is for statements that join the step's rows with one table or subquery. It asks the planner for the size of
 // that. If the estimate is small, the table is small or its statistics are stale, and one scan is right either way. If it
 // is large, the planner sees the true cost of a quadratic plan.
-func (s *step) joining(from, statements string) string {
+func (s *step) tunedForJoin(from, statements string) string {
 	if s.Rows < fewRows {
 		return statements
 	}
@@ -57,12 +58,13 @@ END;
 `, session.Literal("EXPLAIN (FORMAT JSON) SELECT FROM "+from+" t"), scannedPerLookup*s.Rows, statements)
 }
 
-// matching is joining for statements that look for the staged rows in their table. Without a key, they scan it anyway.
-func (s *step) matching(statements string) string {
-	if s.key == nil {
+// tunedForMatching is tunedForJoin for statements that look for the staged rows in their table. Without a key, they scan
+// it anyway.
+func (s *step) tunedForMatching(statements string) string {
+	if !s.hasKey() {
 		return withoutNestedLoops(statements)
 	}
-	return s.joining(s.now.from, statements)
+	return s.tunedForJoin(s.dest.fromItem, statements)
 }
 
 // withoutNestedLoops is for statements that have no use for an index.
@@ -73,31 +75,32 @@ func withoutNestedLoops(statements string) string {
 	return "SET LOCAL enable_nestloop = off;\n" + statements + "SET LOCAL enable_nestloop = on;\n"
 }
 
-// opaque makes the planner assume that half of the rows meet a condition. Lacking statistics, it would otherwise expect
-// one in 200 for each comparison.
-func opaque(condition string) string { return "coalesce(" + condition + ", false)" }
+// hiddenFromPlanner makes the planner assume that half of the rows meet a condition. Lacking statistics, it would
+// otherwise expect one in 200 for each comparison.
+func hiddenFromPlanner(condition string) string { return "coalesce(" + condition + ", false)" }
 
 // unmatched is a subquery for the planned rows c that no planned row p matches. For NOT EXISTS, the planner would expect
 // a single one.
 func unmatched(c, p, match string) string {
-	return fmt.Sprintf("(SELECT c.* FROM %s c LEFT JOIN %s p ON %s WHERE %s OFFSET 0)", c, p, match, opaque("p.n IS NULL"))
+	return fmt.Sprintf("(SELECT c.* FROM %s c LEFT JOIN %s p ON %s WHERE %s OFFSET 0)", c, p, match, hiddenFromPlanner("p.n IS NULL"))
 }
+
+func (k *constraint) isPlainEquality() bool { return k.usesDefaultEquality && !k.nullsNotDistinct }
 
 // collisions is a FROM clause for the rows a and t that the index of a constraint does not allow together. t is a
 // subquery on the indexed table. Unless the comparison is a plain equality, only that index can avoid trying all pairs.
 func (k *constraint) collisions(a, t string) string {
-	// sortable means unique by the default equality, and nullsCompare NULLS NOT DISTINCT.
-	match := k.compare("t", "a", k.operators)
-	if k.sortable && !k.nullsCompare {
+	match := k.keysMatch("t", "a")
+	if k.isPlainEquality() {
 		return fmt.Sprintf("%s a JOIN %s t ON %s", a, t, match)
 	}
 	return fmt.Sprintf("%s a CROSS JOIN LATERAL (SELECT * FROM %s t WHERE %s OFFSET 0) t", a, t, match)
 }
 
-// colliding is joining for statements with collisions. The second form of those needs its nested loops.
-func (s *step) colliding(k *constraint, statements string) string {
-	if k.sortable && !k.nullsCompare {
-		return s.joining(k.child.current(), statements)
+// tunedForCollisions is tunedForJoin for statements with collisions. The second form of those needs its nested loops.
+func (s *step) tunedForCollisions(k *constraint, statements string) string {
+	if k.isPlainEquality() {
+		return s.tunedForJoin(k.child.currentKeys(), statements)
 	}
 	return statements
 }

@@ -9,35 +9,34 @@ import (
 // This file decides which planned rows are written. findConflicts first judges each row by itself: it may be missing,
 // back already, or written by others (merge.go). It then checks the remaining rows together (constraint.go).
 
-// markReturned finds the deleted rows that the table has again, with the same values, or as a version that the
+// markAlreadyBack finds the deleted rows that the table has again, with the same values, or as a version that the
 // history has traced from such a return. In the table that lost it, an equal row without a key is only a duplicate.
 //
 // Such a row gets the action 'k', and the version of its counterpart t (see reliesOnHistory). That must not be a
 // row p that the undo updates or deletes. Without a key, equal rows count in two cases: in a successor of the table, and
 // for unselected rows that may be parents. Unselected rows that are not back leave the plan, since they are never
 // inserted.
-func (s *step) markReturned() (sql string) {
+func (s *step) markAlreadyBack() (sql string) {
 	if !s.Has(plan.Insert) {
 		return ""
 	}
 	wanted, pairs := "s.action = 'i'", ""
-	if s.key != nil {
-		known := s.columns(func(c column) bool { return (c.old >= 0 || c.touched) && !c.generated })
-		equal := each(known, func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
-		// untouched tests whether t has the xmin that the history last saw in the row.
-		back := anyOf(allOf(equal...), s.untouched())
-		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), opaque(back)))
-	} else if s.succeeds() {
-		pairs = s.pairEqual(wanted, column.stable, field("s.old"))
-	} else if s.program.plan.HasTableFilter() && len(s.columns(s.referenced)) > 0 {
-		pairs = s.pairEqual(wanted+" AND NOT s.selected", column.stable, field("s.old"))
+	if s.hasKey() {
+		known := s.columns(func(c column) bool { return (c.hasOldValues() || c.updated) && !c.generated })
+		equal := each(known, func(c column) string { return currentText(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
+		back := anyOf(allOf(equal...), s.hasExpectedXmin())
+		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.dest.fromItem, allOf(wanted, s.sameKey(field("s.old")), hiddenFromPlanner(back)))
+	} else if s.isSuccessorTable() {
+		pairs = s.pairEqual(wanted, column.storedThroughout, field("s.old"))
+	} else if s.program.plan.HasTableFilter() && len(s.columns(s.isReferencedKey)) > 0 {
+		pairs = s.pairEqual(wanted+" AND NOT s.selected", column.storedThroughout, field("s.old"))
 	}
 	if pairs != "" {
 		sql = fmt.Sprintf(`UPDATE %s k SET action = 'k', version = b.version
     FROM (SELECT s.n, t.xmin FROM %s WHERE %s OFFSET 0) b (n, version) WHERE k.n = b.n;
 `, s.planned, pairs,
 			notExists(s.planned+" p", "p.action <> 'i' AND p.rel = t.tableoid AND p.tid = t.ctid"))
-		sql = s.matching(sql)
+		sql = s.tunedForMatching(sql)
 	}
 	return sql + "DELETE FROM " + s.planned + " WHERE action = 'i' AND NOT selected;\n"
 }
@@ -50,7 +49,7 @@ func (s *step) rejectCoupled() string {
 		return ""
 	}
 	return fmt.Sprintf("IF (SELECT pg_catalog.count(*) FROM %s WHERE action IN ('i', 'd')) < %d THEN\n%sEND IF;\n",
-		s.planned, s.Actions[plan.Insert]+s.Actions[plan.Delete]+s.VanishedInserts, s.reject(coupledReason, selectUnblamed+s.planned+" c WHERE action IN ('i', 'd', 'k')"))
+		s.planned, s.Actions[plan.Insert]+s.Actions[plan.Delete]+s.VanishedInserts, s.reject(coupledReason, selectWithoutWriter+s.planned+" c WHERE action IN ('i', 'd', 'k')"))
 }
 
 // rejectReplacements keeps a row that took the key of one which cannot return. Applications also update rows by deleting
@@ -65,25 +64,25 @@ func (s *step) rejectReplacements() string {
 	vacant := fmt.Sprintf("SELECT %s FROM %s WHERE action = 'i' AND selected EXCEPT SELECT %s FROM %s WHERE action <> 'd'",
 		s.keyFields("old"), s.staged, s.keyFields("after"), s.planned)
 	return s.reject(replacementReason,
-		fmt.Sprintf("%s%s c WHERE action = 'd' AND (%s) IN (%s)", selectUnblamed, s.staged, s.keyFields("new"), vacant))
+		fmt.Sprintf("%s%s c WHERE action = 'd' AND (%s) IN (%s)", selectWithoutWriter, s.staged, s.keyFields("new"), vacant))
 }
 
 // mayHaveReplacements reports whether a row that the transactions inserted can have the key of one that they deleted.
 func (s *step) mayHaveReplacements() bool {
-	return s.key != nil && s.Has(plan.Insert) && s.Has(plan.Delete)
+	return s.hasKey() && s.Has(plan.Insert) && s.Has(plan.Delete)
 }
 
 // keyFields lists the texts of the step's key in a temporary table, such as "old1, old2".
 func (s *step) keyFields(prefix string) string {
-	return commas(each(s.columns(s.key.child.covers), field(prefix))...)
+	return commas(each(s.rowKeyColumns(), field(prefix))...)
 }
 
 // findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict. If several checks have
 // listed a row, a conflict replaces a merge, and only one conflict stays.
 func (p *Program) findConflicts(merge bool) string {
-	judge := p.steps.join(roleParent, func(s *step) string { return s.judge(merge) })
-	judge += p.rejectMismatchedRecords()
-	return stageTenures(p.references) + judge + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
+	judge := p.steps.forStaged(func(s *step) string { return s.judge(merge) })
+	judge += p.rejectMismatchedMigrationRecords()
+	return stageTenures(p.formerForeignKeys) + judge + p.steps.rejectAllViolations() + fmt.Sprintf(`ANALYZE %[1]s;
 DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
 `, conflictsTable) + p.narrowLargeObjects()
 }
@@ -97,7 +96,7 @@ func (s *step) judge(merge bool) string {
     INSERT INTO %[3]s SELECT %[4]d, n, false, coalesce(refusal, %[5]s), nullif(writer, '0') FROM %[2]s s
     WHERE selected AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
 END IF;
-`, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markReturned() + s.rejectUpdated(merge) + s.rejectUnseen()
+`, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markAlreadyBack() + s.rejectUpdated(merge) + s.rejectUnseen()
 }
 
 // reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame. An
@@ -110,5 +109,5 @@ SELECT pg_catalog.count(*) > 0 OR everpage_again INTO everpage_again FROM remove
 `, query, s.planned, conflictsTable, s.id, why.sql())
 }
 
-// selectUnblamed begins a query for reject that blames no transaction for the rows c.
-const selectUnblamed = "SELECT c.n, NULL::pg_catalog.xid FROM "
+// selectWithoutWriter begins a query for reject that blames no transaction for the rows c.
+const selectWithoutWriter = "SELECT c.n, NULL::pg_catalog.xid FROM "

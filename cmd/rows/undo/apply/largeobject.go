@@ -10,11 +10,12 @@ import (
 // This file stages the deleted large objects that the plan has saved, and keeps those that a row which is written
 // refers to. They are created with the other objects, after the rows.
 
-// stageLargeObjects copies the saved large objects into a temporary table, in pieces. Statements is nil if there are
-// none.
+func (p *Program) restoresLargeObjects() bool { return p.plan.Restoration.Large.Statements != nil }
+
+// stageLargeObjects copies the saved large objects into a temporary table, in pieces.
 func (p *Program) stageLargeObjects(to sink) error {
 	l := &p.plan.Restoration.Large
-	if l.Statements == nil {
+	if !p.restoresLargeObjects() {
 		return nil
 	}
 	if err := to.exec(l.Statements.Create); err != nil {
@@ -27,12 +28,12 @@ func (p *Program) stageLargeObjects(to sink) error {
 // values and array elements of each column that may hold OIDs.
 func (p *Program) narrowLargeObjects() string {
 	l := &p.plan.Restoration.Large
-	if l.Statements == nil {
+	if !p.restoresLargeObjects() {
 		return ""
 	}
-	referred := p.steps.join(roleTarget, func(s *step) (sql string) {
-		for _, c := range s.columns(s.carried()) {
-			if plan.MayHoldOIDs(new(element(s.Table.Columns, c.old))) || plan.MayHoldOIDs(new(element(s.Table.Columns, c.new))) {
+	referred := p.steps.forWritten(func(s *step) (sql string) {
+		for _, c := range s.columns(s.plannedColumns()) {
+			if plan.MayHoldOIDs(new(s.oldColumn(c))) || plan.MayHoldOIDs(new(s.newColumn(c))) {
 				sql += fmt.Sprintf(" EXCEPT SELECT pg_catalog.regexp_split_to_table(after%s, '[{,}]') FROM %s WHERE selected AND action <> 'd'", c.slot, s.planned)
 			}
 		}
@@ -44,7 +45,7 @@ func (p *Program) narrowLargeObjects() string {
 // reportLargeObjects follows narrowLargeObjects, and counts the objects by their first pieces.
 func (p *Program) reportLargeObjects(db database, r *report.Report) error {
 	l := &p.plan.Restoration.Large
-	if l.Statements == nil {
+	if !p.restoresLargeObjects() {
 		return nil
 	}
 	counts, err := db.count(l.Statements.Table, "start = 0")

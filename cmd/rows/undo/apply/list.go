@@ -15,6 +15,12 @@ import (
 // This file copies the rows that are in conflict or merged from conflictsTable into the lists of a report, each with
 // its key and in UTF-8.
 
+// The values of the column merged in conflictsTable.
+const (
+	conflictingRows = false
+	mergedRows      = true
+)
+
 // listRows fills the lists of a report. Its decoder converts texts to UTF-8, for which it may need a clone.
 func (p *Program) listRows(db database, r *report.Report) (err error) {
 	decoder := rowout.NewDecoder(db.ctx, func(fn func(*pgconn.Config) error) error {
@@ -23,12 +29,12 @@ func (p *Program) listRows(db database, r *report.Report) (err error) {
 	defer func() { err = errors.Join(err, decoder.Close(), r.Conflicts.Flush(), r.Merged.Flush()) }()
 	for _, s := range p.steps {
 		if r.ConflictCount > 0 {
-			if err := p.list(db, decoder, &r.Conflicts, s, false); err != nil {
+			if err := p.list(db, decoder, &r.Conflicts, s, conflictingRows); err != nil {
 				return err
 			}
 		}
 		if r.MergedCount > 0 {
-			if err := p.list(db, decoder, &r.Merged, s, true); err != nil {
+			if err := p.list(db, decoder, &r.Merged, s, mergedRows); err != nil {
 				return err
 			}
 		}
@@ -48,7 +54,7 @@ const (
 
 // list appends a step's merged rows, or those in conflict, until the list has Options.Limit entries.
 func (p *Program) list(db database, decoder *rowout.Decoder, l *report.List, s *step, merged bool) error {
-	columns, values := s.identity()
+	columns, values := s.identifyingColumns()
 	fields := append([]string{reasonMessageColumn, "coalesce(c.xid, '0')", reasonCodeColumn, "omitted"}, values...)
 	sql := fmt.Sprintf("SELECT %s FROM (%s) c JOIN %s s USING (n) ORDER BY first, n", commas(fields...), p.examples(s, merged), s.staged)
 	// A negative limit lists all rows.
@@ -101,8 +107,8 @@ func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, co
 			Key:     rowout.Object{Names: names, Values: v[listedKey:]},
 			Reason:  string(v[listedMessage]),
 			Code:    string(v[listedCode]),
-			XID:     pg.TransactionID(integer(v[listedXID])),
-			Omitted: int64(integer(v[listedOmitted])),
+			XID:     pg.TransactionID(parseUint(v[listedXID])),
+			Omitted: int64(parseUint(v[listedOmitted])),
 		}
 		if p.plan.Outline.Set.Contains(c.XID) { // only other transactions are blamed
 			c.XID = 0
@@ -114,14 +120,14 @@ func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, co
 	return nil
 }
 
-// identity returns the columns by which a report names a row, and their values in staged row s. Without a key, those
-// are the stable columns: the ones that the old rows had, and that are neither filled nor generated.
-func (s *step) identity() ([]column, []string) {
+// identifyingColumns returns the columns by which a report names a row, and their values in staged row s. Without a key,
+// those are the ones that the old rows had, and that are neither filled nor generated.
+func (s *step) identifyingColumns() ([]column, []string) {
 	columns := s.columns(func(c column) bool {
-		if s.key == nil {
-			return c.stable()
+		if !s.hasKey() {
+			return c.storedThroughout()
 		}
-		return s.key.child.covers(c)
+		return s.inRowKey(c)
 	})
 	return columns, each(columns, func(c column) string {
 		return fmt.Sprintf("CASE s.action WHEN 'i' THEN s.old%[1]s ELSE s.new%[1]s END", c.slot)

@@ -33,8 +33,7 @@ type sink interface {
 // begin returns the statements that start the transaction, check that the server has the undone transactions, and turn
 // triggers off.
 func (p *Program) begin() string {
-	// checkSuccessorAccess fails if a database that was created again admits all roles, unlike the dropped one.
-	checks := p.plan.Guard.SQL(p.plan.DatabaseOID, p.plan.Database) + p.checkSuccessorAccess()
+	checks := p.plan.Guard.SQL(p.plan.DatabaseOID, p.plan.Database) + p.refuseWiderDatabaseAccess()
 	// The server should notice a client that was killed, and release the locks. Not every platform can.
 	checks += `BEGIN
     SET LOCAL client_connection_check_interval = '1s';
@@ -71,9 +70,8 @@ func (p *Program) load(to sink, begin string) error {
 		if err := to.copy("COPY "+s.staged+" FROM stdin", s.stagedRows()); err != nil {
 			return err
 		}
-		// names has the step's rows of namesTable, as COPY text.
-		if len(s.names) > 0 {
-			if err := to.copy("COPY "+namesTable+" FROM stdin", bytes.NewReader(s.names)); err != nil {
+		if len(s.formerNameRows) > 0 {
+			if err := to.copy("COPY "+namesTable+" FROM stdin", bytes.NewReader(s.formerNameRows)); err != nil {
 				return err
 			}
 		}

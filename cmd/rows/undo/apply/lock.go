@@ -72,32 +72,31 @@ func (locks tableLocks) acquire() string {
 func (p *Program) tableLocks() tableLocks {
 	locks := slices.Concat(p.objectLocks(), p.refreshLocks)
 	for _, s := range p.steps {
-		locks = append(locks, tableLock{s.found.from, accessShare})
-		if s.role != roleTarget {
+		locks = append(locks, tableLock{s.destBeforeDDL.fromItem, accessShare})
+		if !s.isWritten() {
 			continue
 		}
-		locks = append(locks, tableLock{s.found.from, rowExclusive})
-		if s.excludesWriters() {
-			locks = append(locks, tableLock{s.found.from, exclusive})
+		locks = append(locks, tableLock{s.destBeforeDDL.fromItem, rowExclusive})
+		if s.needsTableLock() {
+			locks = append(locks, tableLock{s.destBeforeDDL.fromItem, exclusive})
 		}
 		for _, k := range s.foreignKeys {
 			if s.addsKeys(k.child) {
-				locks = append(locks, tableLock{k.referenced().from, rowShare})
+				locks = append(locks, tableLock{k.parentToCheck().fromItem, rowShare})
 			}
 			if s.removesKeys(k.parent) {
-				locks = append(locks, tableLock{k.child.from, accessShare})
+				locks = append(locks, tableLock{k.child.fromItem, accessShare})
 			}
 		}
 	}
 	return locks
 }
 
-// excludesWriters reports whether row locks cannot protect the step: rows without a key are paired by counting them, a
+// needsTableLock reports whether row locks cannot protect the step: rows without a key are paired by counting them, a
 // session that waited for a replaced row would take it for deleted, and nothing enforces a deferrable constraint.
-func (s *step) excludesWriters() bool {
+func (s *step) needsTableLock() bool {
 	deferred := func(k *constraint) bool { return k.deferrable && s.addsKeys(k.child) }
-	// markReplaced is empty unless an update may have to delete and insert its row.
-	return s.key == nil || s.markReplaced() != "" || slices.ContainsFunc(s.now.constraints, deferred)
+	return !s.hasKey() || s.mayUpdateByReinserting() || slices.ContainsFunc(s.dest.constraints, deferred)
 }
 
 // heldLocksQuery lists the user's relations on which this session holds up others, each with its report.Blocking. A

@@ -18,7 +18,7 @@ func (p *Program) objectLocks() (locks tableLocks) {
 	for _, rename := range p.plan.Restoration.Migrations.Renames {
 		locks = append(locks, tableLock{rename.Relation(), accessExclusive})
 	}
-	for _, t := range p.retyped {
+	for _, t := range p.restoredTypes {
 		locks = append(locks, tableLock{t.table, accessExclusive})
 	}
 	return locks

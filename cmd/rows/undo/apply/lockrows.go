@@ -14,8 +14,8 @@ import (
 // lockedExclusively tests whether no other session can write or lock the rows of a table. The attempt has listed the
 // tables that it locked so in the setting everpage.exclusive.
 func (all steps) lockedExclusively(oid string) string {
-	if slices.ContainsFunc(all, func(s *step) bool { return s.now.oid == oid && s.found.oid == "" }) {
-		return "true" // the program creates it
+	if slices.ContainsFunc(all, func(s *step) bool { return s.dest.oid == oid && s.createsTable() }) {
+		return "true"
 	}
 	return fmt.Sprintf("('%s'::pg_catalog.oid = ANY (pg_catalog.current_setting('everpage.exclusive')::pg_catalog.oid[]))", oid)
 }
@@ -29,8 +29,7 @@ const manyRows = 10_000
 //   - The rows are few. Busy ones are skipped and then named in the error, so that backOff can wait for one of them.
 //   - The rows are many. The first busy one ends the attempt, and the next attempt locks the table.
 func (s *step) lockRows(create string) string {
-	// excludesWriters says that every attempt locks the whole table, as it does for one without a key.
-	if s.role != roleTarget || s.excludesWriters() || (!s.Has(plan.Update) && !s.Has(plan.Delete)) {
+	if !s.writesExistingRows() || s.needsTableLock() {
 		return create + ";\n"
 	}
 	mode := "FOR NO KEY UPDATE"
@@ -40,10 +39,10 @@ func (s *step) lockRows(create string) string {
 	locking := create + " " + mode + " OF t NOWAIT;\n"
 	if s.Rows < manyRows {
 		skipped := fmt.Sprintf("SELECT t.tableoid AS rel, t.ctid AS tid FROM %s s JOIN %s t ON %s WHERE %s AND s.n NOT IN (SELECT n FROM %s)",
-			s.staged, s.now.from, s.sameKey(field("s.new")), matchable, s.planned)
+			s.staged, s.dest.fromItem, s.sameKey(field("s.new")), expectedInTable, s.planned)
 		locking = create + " " + mode + " OF t SKIP LOCKED;\n" + failIfBusy(skipped, mode)
 	}
-	return fmt.Sprintf("IF %s THEN\n%s;\nELSE\n%sEND IF;\n", steps{s}.lockedExclusively(s.now.oid), create, locking)
+	return fmt.Sprintf("IF %s THEN\n%s;\nELSE\n%sEND IF;\n", steps{s}.lockedExclusively(s.dest.oid), create, locking)
 }
 
 // lockParents keeps the rows to which planned rows will refer from being deleted, as the check of a foreign key would.
@@ -53,13 +52,13 @@ func (s *step) lockRows(create string) string {
 func (all steps) lockParents() (lock, check string) {
 	for _, s := range all {
 		for _, k := range s.foreignKeys {
-			// The root is empty for a former key whose parent is gone, or for which a present foreign key stands.
-			parent := k.referenced()
-			if s.role != roleTarget || parent.root == "" || !s.addsKeys(k.child) {
+			// There is none for a former key whose parent is gone, or for which a present foreign key stands.
+			parent := k.parentToCheck()
+			if !s.isWritten() || !parent.exists() || !s.addsKeys(k.child) {
 				continue
 			}
 			unlessExclusive := func(statements string) string {
-				return "IF NOT " + all.lockedExclusively(parent.root) + " THEN\n" + s.joining(parent.current(), statements) + "END IF;\n"
+				return "IF NOT " + all.lockedExclusively(parent.rootOID) + " THEN\n" + s.tunedForJoin(parent.currentKeys(), statements) + "END IF;\n"
 			}
 			lockOne, checkOne := s.lockParentsBy(k)
 			lock += unlessExclusive(lockOne)
@@ -76,12 +75,12 @@ func (s *step) lockParentsBy(k *constraint) (lock, check string) {
 	if k.former {
 		mode = "FOR SHARE" // its key may no longer have a unique index
 	}
-	parent := k.referenced()
-	children := s.plannedKeys(k.child, s.carried(), "after", remains+" AND selected")
+	parent := k.parentToCheck()
+	children := s.plannedKeys(k.child, s.plannedColumns(), "after", existsAfterUndo+" AND selected")
 	needed := fmt.Sprintf("(SELECT DISTINCT %s FROM %s c) c JOIN %s p ON %s",
-		k.child.keyNames("c"), children, parent.current(), k.compare("p", "c", k.operators))
+		k.child.keyNames("c"), children, parent.currentKeys(), k.keysMatch("p", "c"))
 	// All foreign keys share parentsTable, so an entry names the table and the columns as well as the values.
-	entry := fmt.Sprintf(`ROW(%s, %s)::pg_catalog.text COLLATE "C"`, session.Literal(fmt.Sprint(parent.from, parent.columns)), parent.keyNames("p"))
+	entry := fmt.Sprintf(`ROW(%s, %s)::pg_catalog.text COLLATE "C"`, session.Literal(fmt.Sprint(parent.fromItem, parent.columns)), parent.keyNames("p"))
 	lock = fmt.Sprintf("INSERT INTO %s SELECT %s FROM %s %s OF p SKIP LOCKED;\n", parentsTable, entry, needed, mode)
 
 	// EXCEPT takes linear time, whatever the estimates are.

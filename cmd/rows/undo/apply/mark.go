@@ -67,5 +67,5 @@ func (p *Program) mark(whole string) string {
 // idempotent reports whether conflicts would reveal that another undo of the transactions has committed. They would not
 // for counters, or for rows that return to an existing table without a key: both could be written twice.
 func (p *Program) idempotent() bool {
-	return len(p.plan.Options.AddBack) == 0 && !slices.ContainsFunc(p.steps, func(s *step) bool { return s.key == nil && s.Has(plan.Insert) && s.found.oid != "" })
+	return len(p.plan.Options.AddBack) == 0 && !slices.ContainsFunc(p.steps, func(s *step) bool { return !s.hasKey() && s.Has(plan.Insert) && !s.createsTable() })
 }

@@ -2,7 +2,6 @@ package apply
 
 import (
 	"fmt"
-	"slices"
 
 	"everpage/cmd/internal/session"
 )
@@ -26,9 +25,8 @@ import (
 func (s *step) rejectUpdated(merge bool) string {
 	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
 		"'a later transaction updated the row')"
-	// A column is reverted if it is touched and not generated.
-	filled := s.columns(func(c column) bool { return c.reverted() && c.filled })
-	updated := s.columns(func(c column) bool { return c.touched && !c.filled })
+	filled := s.columns(func(c column) bool { return c.revertible() && c.replacesDropped })
+	updated := s.columns(func(c column) bool { return c.updated && !c.replacesDropped })
 	merged := "false"
 	if merge {
 		merged = s.mergeable()
@@ -37,9 +35,9 @@ func (s *step) rejectUpdated(merge bool) string {
 	if s.program.options.WholeRows {
 		merged = allOf(merged, "pg_catalog.cardinality(unreverted) = 0")
 	}
-	written := fmt.Sprintf("SELECT *, %s AS unreverted FROM %s s WHERE action <> 'k' AND NOT %s", s.unrevertedNames(), s.planned, s.intact(updated))
+	written := fmt.Sprintf("SELECT *, %s AS unreverted FROM %s s WHERE "+isNotAlreadyBack+" AND NOT %s", s.unrevertedNames(), s.planned, s.intact(updated))
 	list := fmt.Sprintf("INSERT INTO %s SELECT %d, n, %s, %s, writer, unreverted\n    FROM (%s) s",
-		conflictsTable, s.id, merged, codeUpdated.with(message), written)
+		conflictsTable, s.id, merged, codeUpdated.withMessage(message), written)
 	sql := fmt.Sprintf(`WITH later AS (%[1]s RETURNING n, merged)
 DELETE FROM %[2]s p USING later WHERE p.n = later.n AND NOT merged AND NOT (action = 'u' AND %[3]s);
 IF FOUND THEN ANALYZE %[2]s (n, action, rel, tid); END IF;
@@ -47,14 +45,14 @@ IF FOUND THEN ANALYZE %[2]s (n, action, rel, tid); END IF;
 	if len(filled) > 0 && len(updated) > 0 {
 		sql += s.onlyFill(updated)
 	}
-	return sql + fmt.Sprintf("DELETE FROM %s WHERE action = 'u' AND NOT %s;\n", s.planned, revertsAny(s.columns(column.reverted)))
+	return sql + fmt.Sprintf("DELETE FROM %s WHERE action = 'u' AND NOT %s;\n", s.planned, revertsAny(s.columns(column.revertible)))
 }
 
 // intact tests whether a planned row needs no merge: all its changes can be reverted, and either nobody else wrote it, or
 // it is only filled. updated are the changed columns that are not filled.
 func (s *step) intact(updated []column) string {
-	noneOverwritten := "NOT " + anyOf(each(s.columns(column.reverted), overwritten)...)
-	onlyFilled := "action = 'u' AND NOT " + anyOf(each(updated, changed)...)
+	noneOverwritten := "NOT " + anyOf(each(s.columns(column.revertible), overwritten)...)
+	onlyFilled := "action = 'u' AND NOT " + anyOf(each(updated, wasChanged)...)
 	return allOf("same", "stuck IS NULL", noneOverwritten, anyOf("untouched", onlyFilled))
 }
 
@@ -64,33 +62,33 @@ func (s *step) intact(updated []column) string {
 //   - A row to delete can if the others left no value in it. That is unknown if the table has a newer column.
 //   - An update can if it reverts at least one column.
 func (s *step) mergeable() string {
-	added := slices.ContainsFunc(s.now.columns, func(c column) bool { return c.new < 0 && !c.generated && !c.restored })
+	added := s.anyColumn(func(c column) bool { return !c.hasNewValues() && !c.generated && !c.restoredByDDL })
 	return fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END",
-		!added, revertsAny(s.columns(column.reverted)))
+		!added, revertsAny(s.columns(column.revertible)))
 }
 
 // unrevertedNames is an array of the names of a planned row's columns that are overwritten or stuck.
 func (s *step) unrevertedNames() string {
 	names := each(s.columns(func(c column) bool { return !c.generated }), func(c column) string {
-		return fmt.Sprintf("CASE WHEN %s THEN %s END", anyOf(overwritten(c), marked("stuck", c)), session.Literal(c.name))
+		return fmt.Sprintf("CASE WHEN %s THEN %s END", anyOf(overwritten(c), hasColumnBit("stuck", c)), session.Literal(c.name))
 	})
 	return "pg_catalog.array_remove(" + textArray(names) + ", NULL)"
 }
 
 // onlyFill makes the rows in conflict that are still planned keep the present values of some columns.
 func (s *step) onlyFill(kept []column) string {
-	set := each(kept, func(c column) string { return fmt.Sprintf("revert%s = false, after%[1]s = %s", c.slot, printed(c)) })
+	set := each(kept, func(c column) string { return fmt.Sprintf("revert%s = false, after%[1]s = %s", c.slot, currentText(c)) })
 	return fmt.Sprintf(`UPDATE %s p SET %s FROM %s t WHERE t.tableoid = p.rel AND t.ctid = p.tid
     AND p.n IN (SELECT c.n FROM %s c WHERE c.step = %d AND NOT c.merged);
-`, s.planned, commas(set...), s.now.from, conflictsTable, s.id)
+`, s.planned, commas(set...), s.dest.fromItem, conflictsTable, s.id)
 }
 
 // overwritten tests a column of planned row s. It is empty for a column that no row reverts.
 func overwritten(c column) string {
-	if !c.reverted() {
+	if !c.revertible() {
 		return ""
 	}
-	return allOf(changed(c), "NOT revert"+c.slot)
+	return allOf(wasChanged(c), "NOT revert"+c.slot)
 }
 
 func revertsAny(columns []column) string { return anyOf(each(columns, field("revert"))...) }

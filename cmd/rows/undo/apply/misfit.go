@@ -15,11 +15,11 @@ import (
 // rejectMisfits makes conflicts of the rows that violate such a constraint.
 func (s *step) rejectMisfits() string {
 	sql := s.rejectNulls()
-	for _, k := range s.now.checks {
+	for _, k := range s.dest.checks {
 		sql += s.rejectByCheck(k)
 	}
-	for _, k := range s.now.constraints {
-		sql += s.rejectRivals(k)
+	for _, k := range s.dest.constraints {
+		sql += s.rejectDuplicatesWithinUndo(k)
 	}
 	return sql
 }
@@ -27,10 +27,9 @@ func (s *step) rejectMisfits() string {
 // rejectNulls checks NOT NULL. A returning row that has no value for a new column passes if that has a default.
 func (s *step) rejectNulls() string {
 	var cases []string
-	for _, c := range s.columns(func(c column) bool { return c.notNull && !c.generated && (c.touched || s.Has(plan.Insert)) }) {
+	for _, c := range s.columns(func(c column) bool { return c.notNull && !c.generated && (c.updated || s.Has(plan.Insert)) }) {
 		checked := "action IN ('u', 'i')"
-		// inserted says that a returning row gets a staged value in the column.
-		if !c.inserted() && c.defaulted {
+		if !c.hasValueToInsert() && c.hasDefault {
 			checked = "action = 'u'"
 		}
 		why := misfitReason("column " + c.quoted() + " is NOT NULL now")
@@ -46,37 +45,38 @@ INSERT INTO %[3]s (step, n, merged, reason) SELECT %[4]d, n, false, reason FROM 
 }
 
 // rejectByCheck evaluates a check constraint, whose side selects the rows that violate it. One that reads a generated
-// value or a default is left to PostgreSQL, and fails the whole undo. A tolerant one was NOT VALID before the
-// transactions, so old rows may violate it (suspend.go).
+// value or a default is left to PostgreSQL, and fails the whole undo. For those that exempt old rows, see suspend.go.
 func (s *step) rejectByCheck(k *constraint) string {
-	known := s.columns(func(c column) bool { return k.child.covers(c) && !c.generated && (c.inserted() || !s.Has(plan.Insert)) })
-	if !s.addsKeys(k.child) || k.tolerant || len(known) != len(k.child.columns) {
+	known := s.columns(func(c column) bool {
+		return k.child.usesColumn(c) && !c.generated && (c.hasValueToInsert() || !s.Has(plan.Insert))
+	})
+	readsUnknownValue := len(known) != len(k.child.columns)
+	if !s.addsKeys(k.child) || k.exemptsOldRows || readsUnknownValue {
 		return ""
 	}
-	return s.reject(misfitReason(k.name), selectUnblamed+s.after(k.child)+" c")
+	return s.reject(misfitReason(k.name), selectWithoutWriter+s.keysAfterUndo(k.child)+" c")
 }
 
-// rejectRivals makes conflicts of all planned rows that would have the same key in a unique index. That cannot happen
-// to rows that were in that index together, and cannot be foreseen if the key includes a default.
-// The index must be sortable, which means unique by the default equality, since PARTITION BY compares with that.
-func (s *step) rejectRivals(k *constraint) string {
+// rejectDuplicatesWithinUndo makes conflicts of all planned rows that would have the same key in a unique index. That
+// cannot happen to rows that were in that index together, and cannot be foreseen if the key includes a default. The
+// index must use the default equality, since PARTITION BY compares with that.
+func (s *step) rejectDuplicatesWithinUndo(k *constraint) string {
 	p := s.program.plan
 	// The rows were in the index together if the table had a key then, and a single transaction without DDL changed
 	// them.
 	coexisted := k == s.key && len(s.Table.Key) > 0 && len(p.Outline.Set.Transactions) == 1 && !p.RanDDL
-	defaulted := slices.ContainsFunc(s.columns(k.child.covers), func(c column) bool { return c.old < 0 && c.missing == nil })
-	if !k.sortable || !s.addsKeys(k.child) || coexisted || defaulted {
+	defaulted := slices.ContainsFunc(s.columns(k.child.usesColumn), func(c column) bool { return !c.hasOldValues() && c.initialValue == nil })
+	if !k.usesDefaultEquality || !s.addsKeys(k.child) || coexisted || defaulted {
 		return ""
 	}
 	var keys []string
 	for i, collation := range k.collations {
 		keys = append(keys, fmt.Sprintf("k%d%s", i, collation))
 	}
-	claims := fmt.Sprintf("SELECT n, pg_catalog.count(*) OVER (PARTITION BY %s) AS claims FROM %s a", commas(keys...), s.after(k.child))
-	// Without NULLS NOT DISTINCT, a key with a NULL collides with none.
-	if !k.nullsCompare {
+	claims := fmt.Sprintf("SELECT n, pg_catalog.count(*) OVER (PARTITION BY %s) AS claims FROM %s a", commas(keys...), s.keysAfterUndo(k.child))
+	if !k.nullsNotDistinct {
 		claims += " WHERE pg_catalog.num_nulls(" + k.child.keyNames("a") + ") = 0"
 	}
 	why := reason{codeDuplicate, "another row of the undo has the same key in index " + k.name}
-	return s.reject(why, selectUnblamed+"("+claims+") c WHERE claims > 1")
+	return s.reject(why, selectWithoutWriter+"("+claims+") c WHERE claims > 1")
 }

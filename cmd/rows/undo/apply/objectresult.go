@@ -29,7 +29,7 @@ func (p *Program) reportObjects(r *report.Report) {
 	}
 	r.Notes = append(r.Notes, p.schedule.Notes...)
 	altered := slices.Clone(p.plan.Outline.Objects.Altered)
-	for _, t := range p.retyped {
+	for _, t := range p.restoredTypes {
 		r.Restored = append(r.Restored, fmt.Sprintf("type %s of %s", t.Column.OldType, p.plan.Restoration.CurrentObjects[t.ID].Label))
 		altered = slices.DeleteFunc(altered, func(a *objects.Object) bool { return a.ID == t.ID })
 	}
@@ -54,7 +54,10 @@ func (p *Program) reportObjects(r *report.Report) {
 		// history's end.
 		if !p.plan.Options.RevertDefinitions && d.Obstacle == "" && d.StandsIn(p.plan.Restoration.CurrentObjects) {
 			r.Redefined = append(r.Redefined, d.Label())
-		} else if slices.Contains(r.Restored, d.Label()) && d.New.Kind != "table" && d.Old.Label == d.New.Label && d.Old.Owner == d.New.Owner {
+			continue
+		}
+		onlyDefinitionChanged := d.New.Kind != "table" && d.Old.Label == d.New.Label && d.Old.Owner == d.New.Owner
+		if slices.Contains(r.Restored, d.Label()) && onlyDefinitionChanged {
 			delete(kept, d.New.Label)
 		}
 	}
@@ -65,7 +68,7 @@ func (p *Program) reportObjects(r *report.Report) {
 		kept["any initial rows of "+label] = "even if they had been deleted, unless their whole table is restored with the extension"
 	}
 	for table, t := range p.plan.Restoration.Tables {
-		if p.keepsRecords(table) {
+		if p.keepsMigrationRecords(table) {
 			kept["the migration records in "+table.String()] = "--table reverts them"
 		} else if t.Kept > 0 {
 			kept[report.CountRows(t.Kept)+" in table "+table.String()] = "the table is new"
@@ -98,7 +101,7 @@ func (p *Program) removableRows() (rows int64) {
 // reportFailures follows the last statement of the program. It moves the objects whose statements failed from Restored
 // to LeftOut.
 func (p *Program) reportFailures(db database, r *report.Report) error {
-	if p.schedule.Before == "" { // those statements create the table of failures
+	if !p.hasFailuresTable() {
 		return nil
 	}
 	rows, err := session.Query(db.ctx, db.conn, "TABLE "+objectplan.Failures)

@@ -25,11 +25,11 @@ import (
 // irrecoverable, it refuses at once, unless Options.SkipConflicts is set. Lossy changes of column types are reverted
 // first, and large objects are restored last.
 func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (before, after string, err error) {
-	// This comes first because it removes batches: those of migration records that their tool has replaced since.
-	if err := p.keepRefilledRecords(ctx, conn); err != nil {
+	// This comes first because it removes batches.
+	if err := p.omitReplacedMigrationRecords(ctx, conn); err != nil {
 		return "", "", err
 	}
-	// Recovery is nil if nothing was destroyed, and no access has to be checked.
+	// Recovery is nil if nothing was destroyed, and no privileges have to be checked.
 	if recovery := p.plan.Restoration.Recovery; recovery != nil {
 		if p.undoneAsAWhole() { // what is missing again has been dropped since
 			// Leave out the destroyed objects and revoked privileges. Replaced definitions can still be reverted.
@@ -53,22 +53,25 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 	if err != nil {
 		return "", "", err
 	}
-	// These statements fail, even with SkipConflicts, if a migration record would return without one of its objects.
-	recorded := p.requireRecordedObjects()
+	// These statements fail, even with SkipConflicts, if a migration record would return without an object of its
+	// migration.
+	recorded := p.requireObjectsOfMigrationRecords()
 	before, after = before+recorded, after+recorded
-	// before creates the table of failures, and is empty only if after is too.
-	if before != "" && p.options.SkipConflicts {
+	if p.hasFailuresTable() && p.options.SkipConflicts {
 		after += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
-	} else if before != "" {
+	} else if p.hasFailuresTable() {
 		check := fmt.Sprintf(announceFailures, "EXCEPTION", "these objects cannot be restored",
 			"Remove the cause, or run the same command with --skip-conflicts to restore the rest.")
 		before, after = before+check, after+check
 	}
-	if p.plan.Restoration.Large.Statements != nil {
+	if p.restoresLargeObjects() {
 		after += p.plan.Restoration.Large.Statements.Restore + ";\n"
 	}
 	return retype + before, after, nil
 }
+
+// hasFailuresTable reports whether the program creates objectplan.Failures, as it does if the schedule has any statements.
+func (p *Program) hasFailuresTable() bool { return p.schedule.Before != "" }
 
 // undoneAsAWhole reports whether an earlier undo claims to have left nothing out, and the rows bear that out.
 func (p *Program) undoneAsAWhole() bool {
@@ -85,8 +88,8 @@ const announceFailures = `IF EXISTS (TABLE ` + objectplan.Failures + `) THEN
 END IF;
 `
 
-// irrecoverable lists what is known beforehand not to return: objects, large objects, the rows of subscribers, and the
-// values of dropped columns in rows that an earlier undo restored.
+// irrecoverable lists what is known beforehand not to return: objects, large objects, the rows of logical replication
+// subscribers, and the values of dropped columns in rows that an earlier undo restored.
 func (p *Program) irrecoverable() (list []report.LeftOut) {
 	for _, object := range slices.Sorted(maps.Keys(p.schedule.Irrecoverable)) {
 		list = append(list, report.LeftOut{Object: object, Reason: p.schedule.Irrecoverable[object]})
@@ -96,7 +99,7 @@ func (p *Program) irrecoverable() (list []report.LeftOut) {
 
 // restoredAll is a condition that holds after the statements of prepareObjects, unless one of them failed.
 func (p *Program) restoredAll() string {
-	if p.schedule.Before == "" { // those statements create the table of failures
+	if !p.hasFailuresTable() {
 		return "true"
 	}
 	return notExists(objectplan.Failures, "true")

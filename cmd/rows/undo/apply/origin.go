@@ -55,7 +55,7 @@ func (p *Program) selectionHash() string {
 // originIsNewer tests whether a row of origins was committed after the history's end. All transactions below Base had
 // ended there, and so had those in Seen.
 func (p *Program) originIsNewer() string {
-	return fmt.Sprintf("(xid >= %d AND NOT %s)", p.atNow.Base, p.atNow.Seen.Has("xid"))
+	return fmt.Sprintf("(xid >= %d AND NOT %s)", p.historyEnd.Base, p.historyEnd.Seen.Has("xid"))
 }
 
 // hasOwnNewerOrigin tests whether an undo of the same selection has left an origin after the history's end.

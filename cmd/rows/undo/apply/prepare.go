@@ -27,15 +27,15 @@ import (
 //  5. Outside of any transaction, read from the history what the steps need.
 func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options Options) (_ *Program, err error) {
 	p := &Program{
-		plan:       from,
-		options:    options,
-		encoding:   conn.ParameterStatus("server_encoding"),
-		pasts:      plan.NewPasts(from.Outline),
-		references: from.References,
-		atStart:    (*snapshot)(from.StartSnapshot),
-		stale:      options.Stale,
-		batches:    slices.Clone(from.Batches),
-		notes:      slices.Clone(from.Notes),
+		plan:               from,
+		options:            options,
+		encoding:           conn.ParameterStatus("server_encoding"),
+		pastCatalogs:       plan.NewPasts(from.Outline),
+		formerForeignKeys:  from.References,
+		beforeTransactions: (*snapshot)(from.StartSnapshot),
+		staleReason:        options.Stale,
+		batches:            slices.Clone(from.Batches),
+		notes:              slices.Clone(from.Notes),
 	}
 	defer func() { err = p.explain(ctx, conn, err) }()
 	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(p.encoding)); err != nil {
@@ -68,10 +68,9 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 	if err := db.exec("ROLLBACK TO everpage_found"); err != nil {
 		return nil, err
 	}
-	if p.before != "" {
-		// The trial: inspect has set p.before to the DDL that must precede the rows.
-		restore := block(p.refuseObjectTriggers() + p.before + sqlscript.UseFixedSettings)
-		if err := db.attempt(p.objectLocks(), func() error { return db.exec(restore) }); err != nil {
+	if p.ddlBeforeRows != "" {
+		trial := block(p.refuseObjectTriggers() + p.ddlBeforeRows + sqlscript.UseFixedSettings)
+		if err := db.attempt(p.objectLocks(), func() error { return db.exec(trial) }); err != nil {
 			return nil, err
 		}
 	}
@@ -95,11 +94,11 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 		return nil, err
 	}
 	for _, s := range p.steps {
-		if err := s.findTolerant(ctx); err != nil {
+		if err := s.findConstraintsExemptingOldRows(ctx); err != nil {
 			return nil, err
 		}
 		// This fails if a changed type would read the staged texts differently than they were printed.
-		if err := s.compareTypes(ctx); err != nil {
+		if err := s.checkTypeDefinitions(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -111,18 +110,17 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 
 // inspect finds out which objects the destination lacks, and describes the table of each batch as it is.
 func (p *Program) inspect(db database) (found []*table, err error) {
-	if p.before, p.after, err = p.prepareObjects(db.ctx, db.conn); err != nil {
+	if p.ddlBeforeRows, p.ddlAfterRows, err = p.prepareObjects(db.ctx, db.conn); err != nil {
 		return nil, err
 	}
-	if err := p.compareTraits(db); err != nil { // notes what differs but is not restored, such as an extension's version
+	if err := p.noteUnrestoredDifferences(db); err != nil {
 		return nil, err
 	}
-	// The grants and settings of a dropped database are added to p.after.
-	if err := p.restoreProperties(db); err != nil {
+	if err := p.restoreDatabaseProperties(db); err != nil {
 		return nil, err
 	}
 	for _, b := range p.batches {
-		t, err := describe(db.ctx, db.conn, b)
+		t, err := describeTable(db.ctx, db.conn, b)
 		if err != nil {
 			return nil, err
 		}
@@ -142,7 +140,7 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 	if err != nil {
 		return nil, err
 	}
-	p.destination = name[0][0]
+	p.databaseName = name[0][0]
 	return found, p.checkMark(db.ctx, db.conn)
 }
 
@@ -151,14 +149,14 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 func (p *Program) digestTables(db database) error {
 	for _, s := range p.steps {
 		var conditions []string
-		for _, query := range s.found.queries {
+		for _, query := range s.destBeforeDDL.queries {
 			condition, err := sqlscript.SameResult(db.ctx, db.conn, query)
 			if err != nil {
 				return err
 			}
 			conditions = append(conditions, condition)
 		}
-		p.tableChecks += stillHolds(allOf(conditions...), "table")
+		p.tableChecks += requireUnchanged(allOf(conditions...), "table")
 	}
 	return nil
 }
@@ -169,43 +167,42 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*t
 	var all steps
 	for i, b := range p.batches {
 		now := found[i]
-		if p.before != "" {
-			if now, err = describe(ctx, conn, b); err != nil {
+		if p.ddlBeforeRows != "" {
+			if now, err = describeTable(ctx, conn, b); err != nil {
 				return err
 			}
 		}
 		all = append(all, p.newStep(i, b, found[i], now))
 	}
-	if err := p.addReferences(ctx, conn, all); err != nil {
+	if err := p.addFormerForeignKeys(ctx, conn, all); err != nil {
 		return err
 	}
 	// Roles spread along foreign keys, so the former ones must have been added. Related makes the tables reached
 	// targets.
 	all.assignRoles(p.plan.Options.Related)
 	for _, s := range all {
-		if s.role != roleTarget {
+		if !s.isWritten() {
 			p.omitted = append(p.omitted, s.LeftOut(s.Rows))
 		} else if err := s.check(); err != nil {
 			return err
 		}
-		if s.role == roleNone {
+		if !s.hasStagedRows() {
 			continue
 		}
 		// A dropped table is found by its name, so two batches can lead to one table.
-		if slices.ContainsFunc(p.steps, func(other *step) bool { return other.now.oid == s.now.oid }) {
-			return s.refuse("several tables of the name %s have lost rows", s.now.name)
+		if slices.ContainsFunc(p.steps, func(other *step) bool { return other.dest.oid == s.dest.oid }) {
+			return s.refuse("several tables of the name %s have lost rows", s.dest.name)
 		}
-		all.findAbandoned(s)                              // which references of the transactions stay depends on the roles
+		all.findUnrevertedReferences(s)                   // which references of the transactions stay depends on the roles
 		if err := s.noteNamesake(ctx, conn); err != nil { // notes if another table has taken this one's name
 			return err
 		}
-		// A part is a type, such as an enum, whose texts would change their meaning with its definition.
-		if slices.ContainsFunc(s.now.columns, func(c column) bool { return len(c.parts) > 0 }) {
-			condition, err := sqlscript.SameResult(ctx, conn, s.now.typesQuery())
+		if s.anyColumn(func(c column) bool { return len(c.catalogTypes) > 0 }) {
+			condition, err := sqlscript.SameResult(ctx, conn, s.dest.typesQuery())
 			if err != nil {
 				return err
 			}
-			p.typeChecks += stillHolds(condition, "type") + s.checkNames()
+			p.typeChecks += requireUnchanged(condition, "type") + s.refuseOutdatedNames()
 		}
 		p.steps = append(p.steps, s)
 	}
@@ -213,8 +210,8 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*t
 	return nil
 }
 
-// stillHolds fails unless a check holds. object is the kind of thing that has changed in that case, such as "table".
-func stillHolds(check, object string) string {
+// requireUnchanged fails unless a check holds. object is the kind of thing that has changed in that case, such as "table".
+func requireUnchanged(check, object string) string {
 	return "IF NOT " + check + " THEN\n    " +
 		raise("the definition of a "+object+" has changed since the undo was prepared", `Run "everpage undo" again.`) + "\nEND IF;\n"
 }

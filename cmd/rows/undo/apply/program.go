@@ -23,32 +23,32 @@ type Program struct {
 	options Options
 
 	// The destination.
-	probe       undoguard.Probe // an empty transaction that Prepare committed there; see destination.go
-	destination string          // the database's name now
-	encoding    string
-	where       string // plan.Options.Where in that encoding
+	probe        undoguard.Probe // an empty transaction that Prepare committed there; see destination.go
+	databaseName string          // the database's name now
+	encoding     string
+	where        string // plan.Options.Where in that encoding
 
 	// What the program knows of the history, beyond the plan.
-	pasts      *plan.Pasts       // a cache of the system catalogs at past positions
-	references []*plan.Reference // the plan's former foreign keys, until account reads them anew
-	atStart    *snapshot         // tells which xmins are newer than the first transaction; nil unless it is needed
-	atNow      *snapshot         // tells which xmins are newer than Outline.Now
-	stale      string            // Options.Stale, or what a run has found out to that effect
-	goneSince  int64             // adds to plan.GoneAlready the rows that the last attempt found deleted since the plan
+	pastCatalogs       *plan.Pasts       // a cache of the system catalogs at past positions
+	formerForeignKeys  []*plan.Reference // the plan's former foreign keys, until accountForNewWrites reads them anew
+	beforeTransactions *snapshot         // tells which xmins are newer than the first transaction; nil unless it is needed
+	historyEnd         *snapshot         // tells which xmins are newer than Outline.Now
+	staleReason        string            // Options.Stale, or what a run has found out to that effect
+	goneSince          int64             // adds to plan.GoneAlready the rows that the last attempt found deleted since the plan
 
 	// The rows.
-	batches         []*plan.Batch      // those of the plan, without refilledRecords
-	refilledRecords []*rowchange.Table // tables whose deleted migration records do not return; see records.go
+	batches         []*plan.Batch      // those of the plan, without replacedRecords
+	replacedRecords []*rowchange.Table // tables whose deleted migration records do not return; see records.go
 	steps           steps
 	allSteps        steps // including those without a role
 
 	// The objects.
-	schedule           objectplan.Schedule // what the destination lacks of the plan's objects
-	retyped            []restoredType      // the changes of column types that are reverted
-	before, after      string              // the statements that restore objects, around the writing of rows
-	revived            map[string][]link   // restored foreign keys of tables that were not dropped, by label
-	refreshLocks       tableLocks          // of the materialized views to refresh
-	restoredProperties []string            // the labels of a dropped database's grants and settings that after restores
+	schedule                    objectplan.Schedule // what the destination lacks of the plan's objects
+	restoredTypes               []restoredType      // the changes of column types that are reverted
+	ddlBeforeRows, ddlAfterRows string              // the statements that restore objects, around the writing of rows
+	restoredForeignKeys         map[string][]link   // restored foreign keys of tables that were not dropped, by label
+	refreshLocks                tableLocks          // of the materialized views to refresh
+	restoredProperties          []string            // the labels of a dropped database's grants and settings that are restored
 
 	// Statements that fail unless the definitions are those that the program was made for.
 	tableChecks string // before it restores objects
@@ -63,12 +63,12 @@ type Program struct {
 
 // outcome is what a run leaves for later calls, besides its report.
 type outcome struct {
-	advanced     bool                   // it advanced a sequence
-	firstToRely  bool                   // it relies on changes in the history, and no run since its end has left an origin for that
-	orphans      []plan.OrphanKeys      // the keys of missing parents, for NameTransactions
-	judged       map[*step][]judgedRows // for JudgeTransactions
-	warnings     []string               // about what it left out, for a script to repeat
-	knownOrphans int64                  // the rows that NOT VALID foreign keys let return without a parent in the rehearsal
+	advancedSequence  bool                   // it advanced a sequence
+	firstToRely       bool                   // it relies on changes in the history, and no run since its end has left an origin for that
+	missingParentKeys []plan.OrphanKeys      // the keys of missing parents, for NameTransactions
+	judged            map[*step][]judgedRows // for JudgeTransactions
+	warnings          []string               // about what it left out, for a script to repeat
+	rehearsedOrphans  int64                  // the rows that NOT VALID foreign keys let return without a parent in the rehearsal
 }
 
 // note adds a note to the report, unless that has it.
@@ -78,10 +78,10 @@ func (p *Program) note(format string, args ...any) {
 	}
 }
 
-// idle reports whether there is nothing to run.
+// nothingToRun reports whether there is nothing to run.
 // If others have deleted rows that the undo would delete (foundGone), it may still have to record that in a mark.
-func (p *Program) idle() bool {
-	return len(p.steps) == 0 && p.before+p.after+p.revertRenames() == "" && !p.foundGone()
+func (p *Program) nothingToRun() bool {
+	return len(p.steps) == 0 && p.ddlBeforeRows+p.ddlAfterRows+p.revertRenames() == "" && !p.foundGone()
 }
 
 // setUp restores the objects that the rows need, converts and selects the staged rows, and locks and matches them. It
@@ -95,31 +95,31 @@ func (p *Program) idle() bool {
 //   - Otherwise the rows may need those objects, and everything is part of the attempt. Restoring a column may rewrite
 //     its table, so what the xmins tell is saved before that, and applied after it (rewrite.go).
 func (p *Program) setUp() (unlocked, locked string) {
-	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, (*step).relabel) + sqlscript.UseDatabasePath
-	rows += p.steps.join(roleParent, func(s *step) string {
-		sql := s.adoptRewrite() + s.convert()
+	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.forStaged((*step).updateEnumLabels) + sqlscript.UseDatabasePath
+	rows += p.steps.forStaged(func(s *step) string {
+		sql := s.expectXminOfRetyping() + s.convertTypes()
 		if p.where != "" && s.SelectedRows > 0 {
-			sql += s.filter(p.where)
+			sql += s.applyWhere(p.where)
 		}
-		return s.index(s.staged, "n") + sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
+		return s.createIndexes(s.staged, "n") + sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
 	})
 	if p.plan.Options.Related {
 		rows += p.steps.selectRelated()
 	}
 	lockParents, _ := p.steps.lockParents()
-	match := p.steps.join(roleParent, (*step).match) + lockParents
-	checks := p.tableChecks + p.steps.join(roleTarget, (*step).refuseRewritten)
-	if p.before == "" {
+	match := p.steps.forStaged((*step).match) + lockParents
+	checks := p.tableChecks + p.steps.forWritten((*step).refuseRewritten)
+	if p.ddlBeforeRows == "" {
 		return rows + sqlscript.UseFixedSettings + p.excludeOtherUndos(), checks + p.steps.cacheIndexes() + match
 	}
 	var save, restore string
 	for _, s := range p.steps {
-		before, after := s.keepUntouched()
+		before, after := s.carryXminsOverRewrite()
 		save += before
 		restore += after
 	}
-	objects := sqlscript.UseFixedSettings + p.before + p.steps.cacheIndexes() + sqlscript.UseFixedSettings
-	return p.excludeOtherUndos(), checks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
+	objects := sqlscript.UseFixedSettings + p.ddlBeforeRows + p.steps.cacheIndexes() + sqlscript.UseFixedSettings
+	return p.excludeOtherUndos(), checks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFilenodes() + save + objects + rows + restore + match
 }
 
 // checkSettings fails if a table that the program writes has values that depend on a setting in which roles differ. It runs
@@ -134,14 +134,14 @@ var checkSettings = sqlscript.UseFixedSettings + sqlscript.CheckWritten + sqlscr
 func (p *Program) write() string {
 	// setUp has locked the parent rows that were free. This check ends the attempt if a needed one was busy, or is new.
 	_, checkParents := p.steps.lockParents()
-	sql := checkSettings + checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +
-		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews()) +
+	sql := checkSettings + checkParents + p.withDefinitionsSuspended(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.ddlAfterRows +
+		sqlscript.UseDatabasePath + p.checkRestoredForeignKeys() + withApplicationSettings(p.refreshViews()) +
 		checkSettings
 	var tables []sequences.Table
 	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
 	for _, s := range p.steps {
-		if s.role == roleTarget {
-			tables = append(tables, sequences.Table{Name: s.now.name, Rows: s.restoredValues()})
+		if s.isWritten() {
+			tables = append(tables, sequences.Table{Name: s.dest.name, Rows: s.restoredValues()})
 		}
 		if p.plan.HasTableFilter() {
 			whole = append(whole, notExists(s.staged, "NOT selected"))

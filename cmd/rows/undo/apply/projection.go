@@ -19,26 +19,25 @@ import (
 // today's columns, and leaves out the values and rows that no statement needs.
 //
 // Each column of a row has marks. MarkDiffers says that it has an old value to get back, MarkWritten that another
-// transaction wrote it, and MarkUnrevertible that a change of it cannot be reverted. column.missing is a column's initial
-// value: the one that existing rows got when it was added.
+// transaction wrote it, and MarkUnrevertible that a change of it cannot be reverted.
 
 // stagedRows returns the batch as COPY text, arranged by the destination's columns. Of an update it has only the columns
 // that changed or that select the row.
 func (s *step) stagedRows() io.Reader {
 	p := &projection{step: s, in: s.Reader()}
-	for _, c := range s.now.columns {
-		p.always, p.parentKey = append(p.always, s.selectsBy(c)), append(p.parentKey, s.referenced(c))
+	for _, c := range s.dest.columns {
+		p.alwaysStaged, p.parentKey = append(p.alwaysStaged, s.selectsRowsBy(c)), append(p.parentKey, s.isReferencedKey(c))
 	}
-	p.olds, p.news, p.marks = make([][]byte, len(p.always)), make([][]byte, len(p.always)), make([]byte, len(p.always))
+	p.olds, p.news, p.marks = make([][]byte, len(p.alwaysStaged)), make([][]byte, len(p.alwaysStaged)), make([]byte, len(p.alwaysStaged))
 	return p
 }
 
 // projection is an io.Reader that converts the rows of a batch as they are read.
 type projection struct {
 	*step
-	in                *plan.RowReader
-	always, parentKey []bool // by column: its value is staged even if it is unchanged; children refer to it
-	out               bytes.Buffer
+	in                      *plan.RowReader
+	alwaysStaged, parentKey []bool // by column: its value is staged even if it is unchanged; children refer to it
+	out                     bytes.Buffer
 
 	// The current row, with its values and marks by the destination's columns.
 	n          int64
@@ -66,8 +65,8 @@ func (p *projection) Read(b []byte) (_ int, err error) {
 //
 //   - A returning row gets every column back, and the initial value in one that it never had. A column that another
 //     transaction wrote counts as stuck.
-//   - A filled column is expected to have its initial value, unless the transactions wrote it. It is left alone if the
-//     row is gone, or if no value was lost.
+//   - A column that replaces a dropped one is expected to have its initial value, unless the transactions wrote it. It
+//     is left alone if the row is gone, or if no value was lost.
 //
 // A target needs all inserts and deletes, and the updates with a changed or stuck column that is not generated. A step
 // that is only a parent needs the rows that may have lost a referenced key.
@@ -75,49 +74,50 @@ func (p *projection) project() (needed bool) {
 	action, marks := p.row.Action, p.row.Marks
 	// Gone says that another transaction has deleted the row since.
 	gone := p.row.State == rowlife.Gone
-	needed = action == plan.Insert || (action == plan.Delete && p.role == roleTarget)
-	for i := range p.now.columns {
-		c := &p.now.columns[i]
-		source := p.source(c)
-		before, after, mark := p.row.Old(source), p.row.New(c.new), element(marks, source)
+	needed = action == plan.Insert || (action == plan.Delete && p.isWritten())
+	for i := range p.dest.columns {
+		c := &p.dest.columns[i]
+		source := p.oldValueIndex(c)
+		before, after, mark := p.row.Old(source), p.row.New(c.newIndex), elementOrZero(marks, source)
 		switch {
 		case action == plan.Insert:
 			if source < 0 {
-				before = c.missing
+				before = c.initialValue
 			}
 			mark |= plan.MarkDiffers
 			if mark&plan.MarkWritten != 0 {
 				mark |= plan.MarkUnrevertible
 			}
-		case action == plan.Update && c.filled:
-			if c.new < 0 {
-				after = c.missing
+		case action == plan.Update && c.replacesDropped:
+			if !c.hasNewValues() {
+				after = c.initialValue
 			}
 			// A lost NULL replaces only the successor's initial value. That is unknown if a rewrite stored it.
-			mark |= element(marks, c.new) & plan.MarkWritten
-			unknownInitial := c.defaulted && c.missing == nil && after == nil && mark&plan.MarkWritten == 0
-			nothingLost := rowout.Equal(before, after) || (before == nil && !rowout.Equal(after, c.missing))
+			mark |= elementOrZero(marks, c.newIndex) & plan.MarkWritten
+			unknownInitial := c.hasDefault && c.initialValue == nil && after == nil && mark&plan.MarkWritten == 0
+			nothingLost := rowout.Equal(before, after) || (before == nil && !rowout.Equal(after, c.initialValue))
 			if gone || (nothingLost && !unknownInitial) {
 				before, mark = nil, 0
 			}
 		}
-		if action == plan.Update && mark&plan.MarkDiffers == 0 && !p.always[i] {
+		if action == plan.Update && mark&plan.MarkDiffers == 0 && !p.alwaysStaged[i] {
 			after = nil
 		}
 		if mark&(plan.MarkDiffers|plan.MarkUnrevertible) != 0 {
-			needed = needed || (p.role == roleTarget && !c.generated) || (p.role == roleParent && (p.parentKey[i] || len(p.ReinsertedRows) > 0))
+			mayHaveLostKey := p.parentKey[i] || len(p.ReinsertedRows) > 0
+			needed = needed || (p.isWritten() && !c.generated) || (p.role == roleParent && mayHaveLostKey)
 		}
 		p.olds[i], p.news[i], p.marks[i] = before, after, mark
 	}
 	return needed
 }
 
-// source returns the batch's column from which one of today's gets its old value in the current row, or -1.
-func (p *projection) source(c *column) int {
-	if element(p.row.Marks, c.new)&plan.MarkDiffers != 0 { // a successor has lost a value of its own
-		return c.new
+// oldValueIndex returns the batch's column from which one of today's gets its old value in the current row, or noColumn.
+func (p *projection) oldValueIndex(c *column) int {
+	if elementOrZero(p.row.Marks, c.newIndex)&plan.MarkDiffers != 0 { // a successor has lost a value of its own
+		return c.newIndex
 	}
-	return c.old
+	return c.oldIndex
 }
 
 // refusal returns why the row is in conflict whatever the table holds, or nil. Only a Pending row can be written, and
@@ -125,7 +125,7 @@ func (p *projection) source(c *column) int {
 func (p *projection) refusal() []byte {
 	// Leaves are the partitions that had the row's new and old versions.
 	for _, oid := range p.row.Leaves {
-		if p.now.expired[oid] { // the partition is gone, and has no successor
+		if p.dest.expiredPartitions[oid] { // the partition is gone, and has no successor
 			return misfitReason(fmt.Sprintf("partition %s has been dropped or detached since", p.Leaves[oid])).text()
 		}
 	}
@@ -134,7 +134,7 @@ func (p *projection) refusal() []byte {
 	case p.row.Fate == rowtrace.RowNotRestored && !p.UndoInsertsExplained:
 		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
 	case state == rowlife.Pending:
-		return p.doubt()
+		return p.migrationRefusal()
 	// The row is in conflict in all other states. These cases only choose the reason.
 	case p.row.Fate == rowtrace.RowRenumbered:
 		return misfitReason("a later rewrite has changed the keys of the table").text()
@@ -164,7 +164,7 @@ func (p *projection) appendLine(line []byte) []byte {
 		line = strconv.AppendInt(append(line, '\t'), n, 10)
 	}
 	var place []byte // it tells equal rows without a key apart
-	if p.key == nil {
+	if !p.hasKey() {
 		place = fmt.Appendf(nil, "(%d,%d)", p.row.TID.Block, p.row.TID.Item)
 	}
 	line = appendField(appendField(line, place), p.refusal())
@@ -179,7 +179,7 @@ func (p *projection) appendLine(line []byte) []byte {
 		}
 	}
 	for _, values := range [...][][]byte{p.olds, p.news} {
-		if p.now.packed() {
+		if p.dest.packed() {
 			for group := range slices.Chunk(values, packedWidth) {
 				line = appendField(line, sqlscript.ArrayText(group))
 			}

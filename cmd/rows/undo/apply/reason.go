@@ -65,34 +65,34 @@ func referencedReason(foreignKey string) reason {
 	return reason{codeReferenced, "a row refers to it by foreign key " + foreignKey}
 }
 
-func adoptingReason(foreignKey string) reason {
+func newerChildReason(foreignKey string) reason {
 	return reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + foreignKey}
 }
 
-func adoptedReason(foreignKey string) reason {
+func parentKeyTakenReason(foreignKey string) reason {
 	return reason{codeReusedKey, "another row has taken the key of the row that it referred to by foreign key " + foreignKey}
 }
 
 // goneReason is for a row that the table no longer has. Without a key, an updated row cannot be found either.
 func (s *step) goneReason() reason {
-	if s.key == nil {
+	if !s.hasKey() {
 		return reason{codeGone, "a later transaction deleted or updated the row"}
 	}
 	return reason{codeGone, "a later transaction deleted the row or changed its key"}
 }
 
 // sql returns the reason as an expression.
-func (r reason) sql() string { return r.code.with(session.Literal(r.message)) }
+func (r reason) sql() string { return r.code.withMessage(session.Literal(r.message)) }
 
 // text returns the reason as a value for COPY.
 func (r reason) text() []byte {
 	return sqlscript.ArrayText([][]byte{[]byte(r.code), []byte(r.message)})
 }
 
-// with returns an expression for a reason whose message is an expression.
-func (c reasonCode) with(message string) string {
+// withMessage returns an expression for a reason whose message is an expression.
+func (c reasonCode) withMessage(message string) string {
 	return "ARRAY['" + string(c) + "', " + message + "]::pg_catalog.text[]"
 }
 
-// listed tests whether an entry of conflictsTable has the code.
-func (c reasonCode) listed() string { return reasonCodeColumn + " = '" + string(c) + "'" }
+// isEntryCode tests whether an entry of conflictsTable has the code.
+func (c reasonCode) isEntryCode() string { return reasonCodeColumn + " = '" + string(c) + "'" }

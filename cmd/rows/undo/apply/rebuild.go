@@ -57,7 +57,7 @@ func (b *Rebuild) Rehearse(ctx context.Context) (*report.Report, error) {
 	if b.plan.Outline.DroppedDatabase.Rebuilt {
 		return b.report, nil
 	}
-	err := b.plan.Outline.Source.Clone(ctx, b.plan.Outline.Now, func(config *pgconn.Config) error { return b.run(ctx, config, false) })
+	err := b.plan.Outline.Source.Clone(ctx, b.plan.Outline.Now, func(config *pgconn.Config) error { return b.run(ctx, config, toRehearse) })
 	// The transaction committed only on the clone.
 	b.report.UndoXID = 0
 	return b.report, err
@@ -68,7 +68,7 @@ func (b *Rebuild) Apply(ctx context.Context, config *pgconn.Config) (*report.Rep
 	if b.plan.Outline.DroppedDatabase.Rebuilt {
 		return b.report, nil
 	}
-	return b.report, b.run(ctx, config, true)
+	return b.report, b.run(ctx, config, toCommit)
 }
 
 // maintenanceSettings keep the settings of the role and the database from getting in the way. With SQL_ASCII, names pass
@@ -91,14 +91,13 @@ func connectForMaintenance(ctx context.Context, config *pgconn.Config) (database
 }
 
 // run builds the database and commits. If the build fails, it drops the unfinished database, even after ctx is canceled.
-// verify is false on a clone, which is known to have the history.
-func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) error {
+func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, why purpose) error {
 	db, err := connectForMaintenance(ctx, config)
 	if err != nil {
 		return err
 	}
 	defer db.conn.Close(ctx)
-	if err := b.claim(db, verify); err != nil {
+	if err := b.claim(db, why); err != nil {
 		return explain(ctx, db.conn, err)
 	}
 	if err := b.build(db, config); err != nil {
@@ -106,7 +105,7 @@ func (b *Rebuild) run(ctx context.Context, config *pgconn.Config, verify bool) e
 		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 		defer cancel()
 		db.ctx = cleanup
-		if db.conn.TxStatus() != 'I' {
+		if inTransaction := db.conn.TxStatus() != 'I'; inTransaction {
 			_ = db.exec("ROLLBACK") // if the session is lost, the next step fails too
 		}
 		if removeLeftover(db, b.plan.Outline.DroppedDatabase) != nil {
@@ -130,18 +129,18 @@ func (b *Rebuild) begin() string {
 // claim checks the server, and keeps other runs in the same database away until the session ends.
 //
 // The role must be a superuser, the name must be free, and the drop must have committed on this server. If the server
-// cannot show that itself and verify is set, the probe, an empty transaction, must arrive in the history.
-func (b *Rebuild) claim(db database, verify bool) error {
+// cannot show that itself, the probe must arrive in the history. The clone of a rehearsal is known to have that history.
+func (b *Rebuild) claim(db database, why purpose) error {
 	d := b.plan.Outline.DroppedDatabase
-	// With the database 0, the guard's checks may run in any database.
+	const anyDatabase, noName = 0, ""
 	checks := failIf("NOT current_setting('is_superuser')::boolean", "only a superuser can restore a dropped database", "Connect as one.") +
-		b.plan.Guard.SQL(0, "") +
+		b.plan.Guard.SQL(anyDatabase, noName) +
 		fmt.Sprintf("BEGIN\nPERFORM pg_advisory_lock(hashtext('%s'));\nEXCEPTION WHEN lock_not_available THEN %s\nEND;\n", d.InterimName(),
 			raise("another undo is restoring this database", "Wait until it has finished.")) +
 		failIf("EXISTS (SELECT FROM pg_database WHERE datname = "+session.Literal(d.Name)+")",
 			"database "+d.Name+" has been created since the end of the history that the undo has read", undoguard.ExtendHistory)
 	probe, err := b.plan.Guard.SendProbe(db.ctx, db.conn, b.begin()+";\n"+block(checks))
-	if err != nil || !verify || probe.Conclusive() {
+	if err != nil || why == toRehearse || probe.Conclusive() {
 		return err
 	}
 	received, err := probe.Await(db.ctx, b.plan.Outline.Source.Pages, b.plan.Outline.Now.Branch, b.options.Wait)
@@ -171,7 +170,7 @@ func (b *Rebuild) build(db database, config *pgconn.Config) error {
 	}
 	config = config.Copy()
 	config.Database = interim
-	oid, err := b.fill(db.ctx, config)
+	oid, err := b.copyContents(db.ctx, config)
 	if err != nil {
 		return err
 	}

@@ -20,9 +20,9 @@ import (
 // This file copies the contents of a dropped database from a clone into the empty database that rebuild.go has created,
 // with pg_dump and pg_restore.
 
-// fill copies the dropped database from a clone of the last position at which it was intact, and returns the OID of the
-// copy. The copying transaction is marked as a partial undo, so that it is not taken for an accident.
-func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ error) {
+// copyContents copies the dropped database from a clone of the last position at which it was intact, and returns the OID
+// of the copy. The copying transaction is marked as a partial undo, so that it is not taken for an accident.
+func (b *Rebuild) copyContents(ctx context.Context, to *pgconn.Config) (oid string, _ error) {
 	at := pageapi.Position{Branch: b.plan.Outline.Now.Branch, LSN: b.plan.Outline.DroppedDatabase.Drop.Start}
 	cluster, err := b.plan.Outline.Catalogs().Cluster(ctx, at.LSN)
 	if err != nil {
@@ -57,7 +57,8 @@ func (b *Rebuild) fill(ctx context.Context, to *pgconn.Config) (oid string, _ er
 		if err := b.compareExtensions(ctx, from, db.conn); err != nil {
 			return err
 		}
-		if err := db.exec(b.begin() + ";\n" + b.mark(false) + ";\n" + sqlscript.UseDatabaseOutput); err != nil {
+		const wholeUndo = false
+		if err := db.exec(b.begin() + ";\n" + b.mark(wholeUndo) + ";\n" + sqlscript.UseDatabaseOutput); err != nil {
 			return err
 		}
 		return dumper.CopyDatabase(ctx, db.conn, old.Encoding)
@@ -121,14 +122,15 @@ func (b *Rebuild) describeContents(ctx context.Context, config *pgconn.Config) e
 	if err != nil {
 		return err
 	}
+	hasPublications, hasTimescale, extensionTables := facts[0][0] == "t", facts[0][1] == "t", facts[0][2]
 	r := b.report
-	if facts[0][0] == "t" {
+	if hasPublications {
 		r.Notes = append(r.Notes, "logical replication slots were dropped with the database, so its subscribers must be set up again")
 	}
-	if facts[0][1] == "t" {
+	if hasTimescale {
 		return errors.New("extension timescaledb needs its own steps around pg_restore")
 	}
-	if members := session.Display(ctx, conn, facts[0][2]); members != "" {
+	if members := session.Display(ctx, conn, extensionTables); members != "" {
 		r.Notes = append(r.Notes, "these tables of extensions get their initial rows, and those that pg_dump writes: "+members)
 	}
 	invalid, err := objectplan.InvalidIndexes(ctx, conn)

@@ -21,16 +21,16 @@ import (
 // its record. If the undo keeps the rollback's DDL, the plan may withhold the record, which then stays deleted. With
 // plan.Options.RevertDefinitions, it may also revert the rollback's renames. rollback.go checks the other records.
 
-// keepRefilledRecords takes the deleted records out of the program where a migration tool has replaced them.
-func (p *Program) keepRefilledRecords(ctx context.Context, conn *pgconn.PgConn) error {
+// omitReplacedMigrationRecords takes the deleted records out of the program where a migration tool has replaced them.
+func (p *Program) omitReplacedMigrationRecords(ctx context.Context, conn *pgconn.PgConn) error {
 	var written []*plan.Batch
 	for _, b := range p.batches {
-		refilled, err := p.hasRefilledRecords(ctx, conn, b)
+		refilled, err := p.hasReplacedRecords(ctx, conn, b)
 		if err != nil {
 			return err
 		}
 		if refilled {
-			p.refilledRecords = append(p.refilledRecords, b.Table)
+			p.replacedRecords = append(p.replacedRecords, b.Table)
 		} else {
 			written = append(written, b)
 		}
@@ -39,31 +39,31 @@ func (p *Program) keepRefilledRecords(ctx context.Context, conn *pgconn.PgConn) 
 	return nil
 }
 
-// hasRefilledRecords reports whether a batch has migration records whose place other records have taken. A table that
+// hasReplacedRecords reports whether a batch has migration records whose place other records have taken. A table that
 // lists all migrations has room for both, unless it was created again.
-func (p *Program) hasRefilledRecords(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (bool, error) {
+func (p *Program) hasReplacedRecords(ctx context.Context, conn *pgconn.PgConn, b *plan.Batch) (bool, error) {
 	kind := p.plan.Restoration.Tables[b.Table].Records
 	if kind == migration.NoRecords {
 		return false, nil
 	}
-	now, err := describe(ctx, conn, b)
+	now, err := describeTable(ctx, conn, b)
 	if err != nil {
 		return false, err
 	}
-	// oid is empty if the table is missing. RecordsHistory has a row for each migration; the other kinds hold the
+	// RecordsHistory has a row for each migration; the other kinds hold the
 	// current version or a lock.
-	if now.oid == "" || (kind == migration.RecordsHistory && now.oid == formatOID(b.Table.OID)) {
+	if !now.exists() || (kind == migration.RecordsHistory && now.oid == formatOID(b.Table.OID)) {
 		return false, nil
 	}
-	rows, err := session.Query(ctx, conn, "SELECT FROM "+now.from+" LIMIT 1")
+	rows, err := session.Query(ctx, conn, "SELECT FROM "+now.fromItem+" LIMIT 1")
 	return len(rows) > 0, err
 }
 
-// keepsRecords reports whether the undo leaves changes to the migration records of a table as they are.
-func (p *Program) keepsRecords(table *rowchange.Table) bool {
+// keepsMigrationRecords reports whether the undo leaves changes to the migration records of a table as they are.
+func (p *Program) keepsMigrationRecords(table *rowchange.Table) bool {
 	t := p.plan.Restoration.Tables[table]
 	// Kept counts the changes that the plan does not revert.
-	return t.Records != migration.NoRecords && (t.Kept > 0 || slices.Contains(p.refilledRecords, table))
+	return t.Records != migration.NoRecords && (t.Kept > 0 || slices.Contains(p.replacedRecords, table))
 }
 
 // revertRenames returns the last DDL of the program. All statements before it use the present names.
@@ -117,7 +117,7 @@ func (p *Program) reportMigrations(r *report.Report, kept map[string]string) {
 			"yourself and repeat the undo, or name the table of the records with --table")
 	}
 	for _, table := range p.plan.Restoration.VersionTables() {
-		if p.keepsRecords(table) && len(r.Restored)+len(p.steps) > 0 {
+		if p.keepsMigrationRecords(table) && len(r.Restored)+len(p.steps) > 0 {
 			r.Notes = append(r.Notes, "the migration version in "+table.String()+" stays, which is right after an upgrade; "+
 				"after a downgrade, which the history may not tell from one, also undo that table with --table")
 		}

@@ -12,9 +12,9 @@ import (
 // This file concerns a database that was dropped and created again. Its objects and rows return like those of dropped
 // tables. What remains are the grants and settings of the database itself.
 
-// checkSuccessorAccess fails if PUBLIC may connect to the new database, but could not connect to the dropped one. The
+// refuseWiderDatabaseAccess fails if PUBLIC may connect to the new database, but could not connect to the dropped one. The
 // restored rows could otherwise get more readers than they had.
-func (p *Program) checkSuccessorAccess() string {
+func (p *Program) refuseWiderDatabaseAccess() string {
 	// The plan has this property only for a dropped database to which PUBLIC could not connect.
 	if len(p.plan.Properties.Of(plan.PropertyPrivate)) == 0 {
 		return ""
@@ -24,8 +24,8 @@ func (p *Program) checkSuccessorAccess() string {
 		fmt.Sprintf("Run REVOKE CONNECT ON DATABASE %s FROM PUBLIC, and try again. The undo restores the other grants.", pgx.Identifier{p.plan.Database}.Sanitize()))
 }
 
-// restoreProperties adds the grants and settings that a successor lacks to the program.
-func (p *Program) restoreProperties(db database) error {
+// restoreDatabaseProperties adds the grants and settings that a successor lacks to the program.
+func (p *Program) restoreDatabaseProperties(db database) error {
 	if p.undoneAsAWhole() { // an earlier undo restored them, so what is missing has been removed since
 		return nil
 	}
@@ -39,7 +39,7 @@ func (p *Program) restoreProperties(db database) error {
 		case p.plan.HasTableFilter():
 			p.omitted = append(p.omitted, report.LeftOut{Object: lost.Label, Reason: report.NotSelected})
 		default:
-			p.after += "IF (" + lost.Present + ") IS NOT TRUE THEN\n" + lost.Statement(p.plan.Database) + ";\nEND IF;\n"
+			p.ddlAfterRows += "IF (" + lost.Present + ") IS NOT TRUE THEN\n" + lost.Statement(p.plan.Database) + ";\nEND IF;\n"
 			p.restoredProperties = append(p.restoredProperties, lost.Label)
 		}
 	}

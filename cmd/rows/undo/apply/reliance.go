@@ -23,15 +23,15 @@ func (p *Program) relies() string { return p.reliesWhere("true") }
 // reliesOnHistory is like relies, but ignores the rows that are back in a version from after the history's end. An
 // earlier run of the same undo may have written those.
 func (p *Program) reliesOnHistory() string {
-	return p.reliesWhere(p.atNow.precedes("version") + " IS NOT TRUE")
+	return p.reliesWhere(p.historyEnd.isNewer("version") + " IS NOT TRUE")
 }
 
 // reliesWhere is like relies, but counts a planned row that is back only if it meets a condition.
 func (p *Program) reliesWhere(condition string) string {
 	tests := []string{fmt.Sprint(p.foundGone() || p.plan.LeavesColumnsUnfilled || p.omitsColumn())}
 	for _, s := range p.steps {
-		if s.role == roleTarget {
-			tests = append(tests, "EXISTS (SELECT FROM "+s.planned+" WHERE action = 'k' AND selected AND "+condition+")")
+		if s.isWritten() {
+			tests = append(tests, "EXISTS (SELECT FROM "+s.planned+" WHERE "+isAlreadyBack+" AND selected AND "+condition+")")
 		}
 	}
 	return anyOf(tests...)
@@ -42,14 +42,14 @@ func (p *Program) foundGone() bool { return p.plan.GoneAlready > 0 || p.goneSinc
 
 // omitsColumn reports whether a step that is written omits a column.
 func (p *Program) omitsColumn() bool {
-	return slices.ContainsFunc(p.steps, func(s *step) bool { return s.role == roleTarget && s.omitsColumn() })
+	return slices.ContainsFunc(p.steps, func(s *step) bool { return s.isWritten() && s.omitsColumn() })
 }
 
 // omitsColumn reports whether the step has old values for a column that the table no longer has.
 func (s *step) omitsColumn() bool {
 	for i, old := range s.Table.Columns {
 		lost := !old.Added && !old.Generated && (s.Updated[i] || s.Has(plan.Insert))
-		if lost && !slices.ContainsFunc(s.now.columns, func(c column) bool { return c.old == i }) {
+		if lost && !s.anyColumn(func(c column) bool { return c.oldIndex == i }) {
 			return true
 		}
 	}
@@ -63,7 +63,7 @@ func (p *Program) recordsReliance(r *report.Report) bool {
 	// The report adds the rows that this run found back to those that the plan knew to be undone.
 	foundBack := r.AlreadyUndone > p.plan.AlreadyUndone
 	onlyOmitted := p.omitsColumn() && r.ConflictCount == 0
-	mayRepeat := (p.stale != "" || p.options.Forked) && !p.firstToRely
+	mayRepeat := !p.historyFollowsDestination() && !p.firstToRely
 	if (!foundBack && !p.foundGone() && !onlyOmitted) || mayRepeat {
 		return false
 	}
@@ -96,7 +96,7 @@ func (p *Program) refuseOtherUndos(db database) error {
 	if len(p.plan.Scope) == 0 {
 		return nil
 	}
-	if p.stale != "" || p.options.Forked {
+	if !p.historyFollowsDestination() {
 		return db.exec(block(p.refuseNewerOrigins()))
 	}
 	// catchUp waits for the history to receive the destination's commits. complete says that it has.
@@ -105,7 +105,7 @@ func (p *Program) refuseOtherUndos(db database) error {
 		return err
 	}
 	if !complete {
-		p.stale = p.notReceived()
+		p.staleReason = p.commitsNotReceivedNote()
 		return db.exec(block(p.refuseNewerOrigins()))
 	}
 	return db.whileLocked(p.readingDeadline(), func(ctx context.Context) error { return p.plan.RefuseOtherUndos(ctx, now) })

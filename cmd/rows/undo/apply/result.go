@@ -18,7 +18,7 @@ const mergeNote = "the history shows only changed values: if a later update of a
 
 // newReport returns what is known before the program runs.
 func (p *Program) newReport() *report.Report {
-	r := report.New(cmp.Or(p.destination, p.plan.Database), len(p.plan.Outline.Set.Transactions))
+	r := report.New(cmp.Or(p.databaseName, p.plan.Database), len(p.plan.Outline.Set.Transactions))
 	r.AlreadyUndone = p.plan.AlreadyUndone
 	r.SkippedXIDs = p.options.Staying.SkippedXIDs
 	r.SkippedTables = slices.Clone(p.options.Staying.SkippedTables)
@@ -27,8 +27,8 @@ func (p *Program) newReport() *report.Report {
 	r.Unreadable = append(r.Unreadable, p.plan.Unreadable...)
 	r.LeftOut = append(append(r.LeftOut, p.plan.LeftOut...), p.omitted...)
 	r.Restored = append(r.Restored, p.restoredProperties...)
-	if p.stale != "" {
-		r.Notes = append(r.Notes, p.stale)
+	if p.historyIsStale() {
+		r.Notes = append(r.Notes, p.staleReason)
 	}
 	p.reportObjects(r)
 	return r
@@ -72,7 +72,7 @@ func (p *Program) reportWrites(db database, r *report.Report) error {
 		return err
 	}
 	r.Notes = append(r.Notes, slices.Concat(notes...)...)
-	p.advanced = len(notes) > 0
+	p.advancedSequence = len(notes) > 0
 	if p.firstToRely, err = db.holds(allOf(p.reliesOnHistory(), "NOT "+p.hasOwnNewerOrigin())); err != nil {
 		return err
 	}
@@ -113,10 +113,10 @@ func (p *Program) noteUnwritten(r *report.Report) {
 
 // addTotal counts a step's rows that are written, that are back already, and that are not selected.
 func (d database) addTotal(r *report.Report, s *step) error {
-	if s.role != roleTarget {
+	if !s.isWritten() {
 		return nil
 	}
-	counts, err := d.count(s.planned, "action = 'i'", "action = 'u'", "action = 'd'", "action = 'k' AND selected")
+	counts, err := d.count(s.planned, "action = 'i'", "action = 'u'", "action = 'd'", isAlreadyBack+" AND selected")
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (d database) addRemedies(r *report.Report, s *step) error {
 	if r.ConflictCount == 0 {
 		return nil
 	}
-	counts, err := d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), codeMisfit.listed(), "NOT merged")
+	counts, err := d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), codeMisfit.isEntryCode(), "NOT merged")
 	if err != nil {
 		return err
 	}

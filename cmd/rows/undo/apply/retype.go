@@ -23,8 +23,8 @@ type restoredType struct {
 	table string // its name at the destination, as SQL
 }
 
-// restoreTypes returns the statements that revert the lossy changes of type, and sets p.retyped. That affects all rows,
-// so the whole table must be selected, and no other transaction may have written any of them.
+// restoreTypes returns the statements that revert the lossy changes of type, and sets p.restoredTypes. That affects all
+// rows, so the whole table must be selected, and no other transaction may have written any of them.
 func (p *Program) restoreTypes(ctx context.Context, conn *pgconn.PgConn) (sql string, _ error) {
 	for _, b := range p.batches {
 		statements, err := p.restoreTypesOf(database{ctx, conn}, b)
@@ -36,7 +36,7 @@ func (p *Program) restoreTypes(ctx context.Context, conn *pgconn.PgConn) (sql st
 	if sql == "" {
 		return "", nil
 	}
-	return createPrinters() + evaluating(sql) + sqlscript.UseFixedSettings, nil
+	return createPrinters() + withExpressionSettings(sql) + sqlscript.UseFixedSettings, nil
 }
 
 // restoreTypesOf is restoreTypes for one table. It considers the columns that the transactions altered, and that still
@@ -47,15 +47,15 @@ func (p *Program) restoreTypesOf(db database, b *plan.Batch) (string, error) {
 	if len(retypings) == 0 || p.plan.Options.Where != "" || !p.plan.SelectsTable(b.Table) {
 		return "", nil
 	}
-	now, err := describe(db.ctx, db.conn, b)
+	now, err := describeTable(db.ctx, db.conn, b)
 	if err != nil {
 		return "", err
 	}
 	var clauses []string
-	unwritten := notExists(now.name, "xmin NOT IN "+p.members())
+	unwritten := notExists(now.name, "xmin NOT IN "+p.undoneXIDs())
 	for _, name := range slices.Sorted(maps.Keys(retypings)) {
 		t := retypings[name]
-		c := element(now.filter(func(c column) bool { return c.number == int(t.ID.Column) }), 0)
+		c := elementOrZero(now.filter(func(c column) bool { return c.number == int(t.ID.Column) }), 0)
 		altered := slices.ContainsFunc(p.plan.Outline.Objects.Altered, func(a *objects.Object) bool { return a.ID == t.ID })
 		// Restoration.CurrentObjects has the objects at the history's end. Column.Type is the type after the transactions.
 		stands := p.plan.Restoration.CurrentObjects[t.ID] != nil && c.typ == t.Column.Type
@@ -67,7 +67,7 @@ func (p *Program) restoreTypesOf(db database, b *plan.Batch) (string, error) {
 			return "", err
 		}
 		if clause != "" {
-			p.retyped = append(p.retyped, restoredType{t, now.name})
+			p.restoredTypes = append(p.restoredTypes, restoredType{t, now.name})
 			clauses = append(clauses, clause)
 		}
 	}
@@ -75,7 +75,7 @@ func (p *Program) restoreTypesOf(db database, b *plan.Batch) (string, error) {
 		return "", nil
 	}
 	hint := "This recovers the table as it was: " + b.RescueCommand()
-	return stillHolds(unwritten, "table or a row") + fmt.Sprintf(`BEGIN
+	return requireUnchanged(unwritten, "table or a row") + fmt.Sprintf(`BEGIN
     ALTER TABLE %s %s;
 EXCEPTION
     WHEN lock_not_available THEN RAISE;
@@ -113,20 +113,20 @@ WHERE y.oid = pg_catalog.to_regtype(%s)::oid
 		return "", nil
 	}
 	typ := t.Column.OldType
-	if rows[0][0] == "t" {
+	if keepsCollation := rows[0][0] == "t"; keepsCollation {
 		typ += c.collate
 	}
 	text := fmt.Sprintf("CASE pg_catalog.num_nulls(%[1]s) WHEN 0 THEN %[2]s(%[1]s) END", c.quoted(), printFunction)
 	return fmt.Sprintf("ALTER %s TYPE %s USING (%s)::%s", c.quoted(), typ, text, t.Column.OldType), nil
 }
 
-// adoptRewrite marks the columns whose types are restored. That rewrites the table and gives all rows one new xmin, so
-// it returns the statement that makes the staged rows expect this xmin.
-func (s *step) adoptRewrite() (sql string) {
-	for i, c := range s.now.columns {
-		if slices.ContainsFunc(s.program.retyped, func(t restoredType) bool { return t.ID.OID == s.Table.OID && int(t.ID.Column) == c.number }) {
-			s.now.columns[i].restored = true
-			sql = fmt.Sprintf("UPDATE %s SET untouched = (SELECT xmin FROM %s LIMIT 1);\n", s.staged, s.now.from)
+// expectXminOfRetyping marks the columns whose types are restored. That rewrites the table and gives all rows one new
+// xmin, so it returns the statement that makes the staged rows expect this xmin.
+func (s *step) expectXminOfRetyping() (sql string) {
+	for i, c := range s.dest.columns {
+		if slices.ContainsFunc(s.program.restoredTypes, func(t restoredType) bool { return t.ID.OID == s.Table.OID && int(t.ID.Column) == c.number }) {
+			s.dest.columns[i].restoredByDDL = true
+			sql = fmt.Sprintf("UPDATE %s SET untouched = (SELECT xmin FROM %s LIMIT 1);\n", s.staged, s.dest.fromItem)
 		}
 	}
 	return sql

@@ -19,10 +19,13 @@ const (
 	roleTarget             // its selected rows are written
 )
 
+func (s *step) isWritten() bool     { return s.role == roleTarget }
+func (s *step) hasStagedRows() bool { return s.role != roleNone }
+
 // link is a foreign key between the tables of two steps.
 type link struct {
 	*constraint
-	from, to *step // the child and the parent
+	childStep, parentStep *step
 }
 
 // links returns the foreign keys of which both tables have steps.
@@ -31,10 +34,10 @@ func (all steps) links() (links []link) {
 		for _, k := range s.foreignKeys {
 			// Both steps list a foreign key, so it is taken from the child's. A former key has no parent here if that
 			// has no rows in the undo, or if a present key stands for it.
-			if k.parent.root == "" || k.child.root != s.now.oid {
+			if !k.parent.exists() || !s.isTableOf(k.child) {
 				continue
 			}
-			if i := slices.IndexFunc(all, func(s *step) bool { return s.now.oid == k.parent.root }); i >= 0 {
+			if i := slices.IndexFunc(all, func(s *step) bool { return s.dest.oid == k.parent.rootOID }); i >= 0 {
 				links = append(links, link{k, s, all[i]})
 			}
 		}
@@ -48,8 +51,8 @@ func (all steps) links() (links []link) {
 //   - Without it, those ancestors become parents.
 func (all steps) assignRoles(related bool) {
 	links := all.links()
-	down := func(l link) (*step, bool) { return l.from, l.to.role != roleNone }
-	up := func(l link) (*step, bool) { return l.to, l.from.role != roleNone && l.restoresParents() }
+	down := func(l link) (*step, bool) { return l.childStep, l.parentStep.hasStagedRows() }
+	up := func(l link) (*step, bool) { return l.parentStep, l.childStep.hasStagedRows() && l.restoresParents() }
 	if related {
 		spread(links, roleTarget, down)
 		spread(links, roleTarget, up)
@@ -74,5 +77,5 @@ func spread(links []link, r role, follow func(link) (next *step, reached bool)) 
 
 // restoresParents reports whether the undo returns references together with rows that they referred to.
 func (l link) restoresParents() bool {
-	return l.from.addsKeys(l.child) && l.to.addsKeys(l.parent)
+	return l.childStep.addsKeys(l.child) && l.parentStep.addsKeys(l.parent)
 }

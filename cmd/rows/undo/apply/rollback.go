@@ -28,7 +28,7 @@ type rollback struct {
 	mismatches []string // the labels of what is known to stay as the rollback left it
 }
 
-// rollbacks needs p.schedule and p.retyped.
+// rollbacks needs p.schedule and p.restoredTypes.
 func (p *Program) rollbacks() (list []rollback) {
 	restoration := p.plan.Restoration
 	for i, returning := range restoration.Migrations.Returning {
@@ -61,11 +61,12 @@ func (p *Program) returnsWithType(o *objects.Object) bool {
 	net := p.plan.Outline.Objects
 	// Former lacks the altered objects that were created again. o.Whole is the table of which o is a part.
 	rebuilt := net.Former[o.ID] == nil && slices.ContainsFunc(net.Altered, func(a *objects.Object) bool { return a.ID == o.ID })
-	return slices.ContainsFunc(p.retyped, func(t restoredType) bool { return t.ID == o.ID || (rebuilt && t.ID.OID == o.Whole.OID) })
+	return slices.ContainsFunc(p.restoredTypes, func(t restoredType) bool { return t.ID == o.ID || (rebuilt && t.ID.OID == o.Whole.OID) })
 }
 
-// rejectMismatchedRecords makes conflicts of the records that would not match the schema, unless they are back already.
-func (p *Program) rejectMismatchedRecords() (sql string) {
+// rejectMismatchedMigrationRecords makes conflicts of the records that would not match the schema, unless they are back
+// already.
+func (p *Program) rejectMismatchedMigrationRecords() (sql string) {
 	if p.plan.HasTableFilter() { // the user has named the table of the records
 		return ""
 	}
@@ -80,22 +81,21 @@ func (p *Program) rejectMismatchedRecords() (sql string) {
 		}
 		why := reason{codeMigration, "the migration record does not match the schema while these stay as its rollback left them: " + report.Abridge(r.mismatches)}
 		s := p.steps[i]
-		sql += s.reject(why, fmt.Sprintf("%s%s c WHERE action <> 'k' AND n IN (%s)", selectUnblamed, s.planned, commas(numbers...)))
+		sql += s.reject(why, fmt.Sprintf("%s%s c WHERE "+isNotAlreadyBack+" AND n IN (%s)", selectWithoutWriter, s.planned, commas(numbers...)))
 	}
 	return sql
 }
 
-// requireRecordedObjects returns PL/pgSQL that fails if a returning record needs an object whose statement has failed.
-// The label of a failure may have a prefix, as in "NOT NULL of column ...".
-func (p *Program) requireRecordedObjects() string {
+// requireObjectsOfMigrationRecords returns PL/pgSQL that fails if a returning record needs an object whose statement has
+// failed. The label of a failure may have a prefix, as in "NOT NULL of column ...".
+func (p *Program) requireObjectsOfMigrationRecords() string {
 	var needed []string
 	for _, r := range p.rollbacks() {
 		if len(r.mismatches) == 0 {
 			needed = append(needed, r.lost...)
 		}
 	}
-	// Without schedule.Before, there is no table of failures.
-	if len(needed) == 0 || p.schedule.Before == "" || p.plan.HasTableFilter() {
+	if len(needed) == 0 || !p.hasFailuresTable() || p.plan.HasTableFilter() {
 		return ""
 	}
 	return fmt.Sprintf(`FOR everpage_name IN SELECT object || ': ' || reason FROM %s, unnest(ARRAY[%s]) label

@@ -23,7 +23,7 @@ const (
 )
 
 // Stale returns Options.Stale, or what the last run has found out to that effect.
-func (p *Program) Stale() string { return p.stale }
+func (p *Program) Stale() string { return p.staleReason }
 
 // Forecast is like Apply, but rolls back before it writes a row.
 func (p *Program) Forecast(ctx context.Context, conn *pgconn.PgConn) (*report.Report, error) {
@@ -58,7 +58,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 			r.Close()
 		}
 	}()
-	if !p.idle() {
+	if !p.nothingToRun() {
 		db := database{ctx, conn}
 		if err := p.execute(db, r, why); err != nil {
 			return nil, fmt.Errorf("nothing was written: %w", p.explain(ctx, conn, err))
@@ -84,7 +84,7 @@ func (p *Program) commits(r *report.Report, why purpose) bool {
 	if why != toCommit || r.Blocked() {
 		return false
 	}
-	return r.Writes() || p.advanced || p.recordsReliance(r)
+	return r.Writes() || p.advancedSequence || p.recordsReliance(r)
 }
 
 // execute runs the program up to its end, or up to the conflicts that stop it.
@@ -107,23 +107,24 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 		}
 	}
 	return db.attempt(p.tableLocks(), func() error {
-		// The statements are made anew, since account may have replaced the former foreign keys in an earlier attempt.
+		// The statements are made anew, since accountForNewWrites may have replaced the former foreign keys in an
+		// earlier attempt.
 		_, locked := p.setUp()
 		if err := db.exec(block(locked)); err != nil {
 			return err
 		}
 		var doubts string
 		if why != toRehearse { // no other session writes on the clone of a rehearsal
-			accounted, err := p.account(db)
+			accounted, err := p.accountForNewWrites(db)
 			if err != nil {
 				return err
 			}
 			if !accounted {
-				doubts = p.refuseDoubts()
+				doubts = p.refuseUnaccountedWrites()
 			}
 		}
-		// Forget what earlier attempts found. knownOrphans comes from the rehearsal, and stays.
-		p.outcome = outcome{knownOrphans: p.knownOrphans}
+		// Forget what earlier attempts found.
+		p.outcome = outcome{rehearsedOrphans: p.rehearsedOrphans}
 		r.Close()
 		*r = *p.newReport()
 		if err := db.exec("SAVEPOINT everpage_matched;\n" + block(p.findConflicts(p.options.Merge))); err != nil {
@@ -135,7 +136,7 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 		// Blocked says that there are conflicts, and that they are not skipped.
 		if r.Blocked() {
 			var err error
-			if p.orphans, err = p.readOrphanKeys(db); err != nil {
+			if p.missingParentKeys, err = p.readOrphanKeys(db); err != nil {
 				return err
 			}
 			return p.forecastMerge(db, r)
@@ -149,7 +150,7 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 			if err != nil {
 				return err
 			}
-			p.knownOrphans = int64(integer([]byte(orphans[0][0])))
+			p.rehearsedOrphans = int64(parseUint([]byte(orphans[0][0])))
 		}
 		if err := db.exec("RELEASE everpage_matched;\n" + block(doubts+p.write())); err != nil {
 			return err

@@ -26,8 +26,8 @@ func (p *Program) announce(level string, merged bool, message, hint string) stri
 	}
 	var lines []string
 	for _, s := range p.steps {
-		columns, values := s.identity()
-		prefix := fmt.Sprintf("%s (%s) = ", s.now.name, commas(each(columns, column.quoted)...))
+		columns, values := s.identifyingColumns()
+		prefix := fmt.Sprintf("%s (%s) = ", s.dest.name, commas(each(columns, column.quoted)...))
 		lines = append(lines, fmt.Sprintf(`(SELECT pg_catalog.concat(%s, pg_catalog.to_json(%s), ': ', c.`+reasonMessageColumn+`, ' (transaction '::pg_catalog.text || c.xid::pg_catalog.text || ')')
         FROM %s c JOIN %s s USING (n) WHERE c.step = %d AND c.merged = %t ORDER BY n LIMIT %d)`,
 			session.Literal(prefix), textArray(values), conflictsTable, s.staged, s.id, merged, scriptExamples))
@@ -46,7 +46,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 	s := script{bufio.NewWriterSize(w, 1<<16)}
 	what := p.plan.Subject()
 	fmt.Fprintf(s.w, "-- Written by everpage undo, for %s. Run it with: psql -X -f FILE DATABASE\n\\set ON_ERROR_STOP on\n\\set QUIET on\n\\set SHOW_CONTEXT never\n", what)
-	if p.idle() {
+	if p.nothingToRun() {
 		return s.w.Flush()
 	}
 	// The script fails on a server that shows no sign of this history, or that forked before work which the plan counts
@@ -56,21 +56,21 @@ func (p *Program) WriteScript(w io.Writer) error {
 	}
 	const details = `Run "everpage undo" again for all details.`
 	unlocked, locked := p.setUp()
-	if p.stale == "" { // a script that runs twice should say so, and not report conflicts
-		locked += p.steps.join(roleTarget, (*step).refuseWrittenCounters)
+	if !p.historyIsStale() { // a script that runs twice should say so, and not report conflicts
+		locked += p.steps.forWritten((*step).refuseWrittenCounters)
 	}
 	locked += p.findConflicts(p.options.Merge)
 	if !p.options.SkipConflicts {
-		locked += p.announce("EXCEPTION", false, "nothing was written; rows in conflict with later changes",
+		locked += p.announce("EXCEPTION", conflictingRows, "nothing was written; rows in conflict with later changes",
 			details+" Only --apply can merge or fill the rows that are newer than a script.")
 	}
-	write := unlocked + p.refuseNewerOrigins() + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.write()+p.leaveOriginInScript())
+	write := unlocked + p.refuseNewerOrigins() + attemptLoop(p.tableLocks(), locked+p.refuseUnaccountedWrites()+p.write()+p.leaveOriginInScript())
 	if p.options.SkipConflicts {
-		write += p.announce("WARNING", false, "rows in conflict that are left alone",
+		write += p.announce("WARNING", conflictingRows, "rows in conflict that are left alone",
 			"Their transactions may be undone only in part, so "+report.SplitRisk+". "+details)
 	}
 	if p.options.Merge {
-		write += p.announce("NOTICE", true, "rows that are merged with later changes", details)
+		write += p.announce("NOTICE", mergedRows, "rows that are merged with later changes", details)
 	}
 	for _, note := range p.newReport().Notes {
 		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"

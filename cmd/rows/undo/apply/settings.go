@@ -23,16 +23,17 @@ import (
 // path to the fixed settings, and UseDatabaseOutput also its time zone and output formats. This file has the wrappers
 // that switch, and the functions that convert values under any settings.
 
-// evaluating wraps statements that contain the expressions of checks, indexes or partitions, and print no value.
-func evaluating(statements string) string {
+// withExpressionSettings wraps statements that contain the expressions of checks, indexes or partitions, and print no
+// value.
+func withExpressionSettings(statements string) string {
 	if statements == "" {
 		return ""
 	}
 	return sqlscript.UseDatabaseOutput + statements + sqlscript.UseDatabasePath
 }
 
-// asApplication wraps statements for which PostgreSQL evaluates the user's expressions.
-func asApplication(statements string) string {
+// withApplicationSettings wraps statements for which PostgreSQL evaluates the user's expressions.
+func withApplicationSettings(statements string) string {
 	if statements == "" {
 		return ""
 	}
@@ -70,42 +71,43 @@ func createPrinters() string {
 		fmt.Sprintf(create, printFunction, output+sqlscript.FixedClauses("lc_monetary", "quote_all_identifiers", "search_path"))
 }
 
-// printedAnywhere is the text of a column of row t as under the fixed settings, whichever settings are in effect.
-func printedAnywhere(c column) string {
+// currentTextUnderAnySettings is the text of a column of row t as under the fixed settings, whichever settings are in
+// effect.
+func currentTextUnderAnySettings(c column) string {
 	switch {
-	case plainTypes[c.base] != "":
-		return printed(c)
-	case formattedTypes[c.base] != "":
-		return printedBy(formatFunction, c)
+	case plainTypes[c.baseType] != "":
+		return currentText(c)
+	case formattedTypes[c.baseType] != "":
+		return currentTextBy(formatFunction, c)
 	}
-	return printedBy(printFunction, c)
+	return currentTextBy(printFunction, c)
 }
 
 // commonType returns the name in pg_catalog of a type that is read alike under all settings, and "" for others.
-func (c column) commonType() string { return plainTypes[c.base] + formattedTypes[c.base] }
+func (c column) commonType() string { return plainTypes[c.baseType] + formattedTypes[c.baseType] }
 
 // reader names the temporary function that converts a text to the column's base type.
 func (c column) reader() string {
-	return fmt.Sprintf("pg_temp.everpage_read_%.8x", sha256.Sum256([]byte(c.base)))
+	return fmt.Sprintf("pg_temp.everpage_read_%.8x", sha256.Sum256([]byte(c.baseType)))
 }
 
-// typedAnywhere converts a text expression to the column's base type, whichever settings are in effect.
-func (c column) typedAnywhere(text string) string {
+// castUnderAnySettings converts a text expression to the column's base type, whichever settings are in effect.
+func (c column) castUnderAnySettings(text string) string {
 	if c.commonType() != "" {
 		return text + "::pg_catalog." + c.commonType()
 	}
 	return c.reader() + "(" + text + ")"
 }
 
-// createReaders creates the functions of typedAnywhere.
+// createReaders creates the functions of castUnderAnySettings.
 func (all steps) createReaders() string {
 	clauses := sqlscript.FixedClauses("array_nulls", "lc_monetary", "xmloption") + " SET search_path FROM CURRENT"
 	var statements []string
 	for _, s := range all {
-		for _, c := range s.columns(s.carried()) {
-			if s.role == roleTarget && c.commonType() == "" {
+		for _, c := range s.columns(s.plannedColumns()) {
+			if s.isWritten() && c.commonType() == "" {
 				statements = append(statements, fmt.Sprintf("CREATE OR REPLACE FUNCTION %s(text) RETURNS %s LANGUAGE sql STABLE STRICT%s AS %s;\n",
-					c.reader(), c.base, clauses, session.Literal("SELECT $1::"+c.base)))
+					c.reader(), c.baseType, clauses, session.Literal("SELECT $1::"+c.baseType)))
 			}
 		}
 	}
@@ -117,5 +119,5 @@ func (all steps) createReaders() string {
 // with their functions inlined and their constants folded. If matching loaded them first, the writes would compute
 // index entries with constants from the fixed settings.
 func (all steps) cacheIndexes() string {
-	return asApplication(all.join(roleTarget, func(s *step) string { return "PERFORM FROM " + s.now.from + " LIMIT 0;\n" }))
+	return withApplicationSettings(all.forWritten(func(s *step) string { return "PERFORM FROM " + s.dest.fromItem + " LIMIT 0;\n" }))
 }

@@ -22,24 +22,24 @@ func (p *Program) snapshotAt(ctx context.Context, lsn pg.LSN) (*snapshot, error)
 	return (*snapshot)(s), err
 }
 
-// readSnapshots sets atNow. It sets atStart if referenced keys may pass from one row to another, because newerChildren
-// then needs it.
+// readSnapshots sets historyEnd. It sets beforeTransactions if referenced keys may pass from one row to another, because
+// newerChildren then needs it.
 func (p *Program) readSnapshots(ctx context.Context) (err error) {
-	if p.atNow, err = p.snapshotAt(ctx, p.plan.Outline.Now.LSN); err != nil {
+	if p.historyEnd, err = p.snapshotAt(ctx, p.plan.Outline.Now.LSN); err != nil {
 		return err
 	}
 	reusesKeys := func(s *step) bool {
-		return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.addsKeys(k.parent) && s.removesKeys(k.parent) })
+		return slices.ContainsFunc(s.foreignKeys, s.keysMayChangeHands)
 	}
-	// The plan supplies atStart unless it has only one transaction.
-	if p.atStart == nil && slices.ContainsFunc(p.steps, reusesKeys) {
-		p.atStart, err = p.snapshotAt(ctx, p.plan.Outline.Set.First().Start)
+	// The plan supplies beforeTransactions unless it has only one transaction.
+	if p.beforeTransactions == nil && slices.ContainsFunc(p.steps, reusesKeys) {
+		p.beforeTransactions, err = p.snapshotAt(ctx, p.plan.Outline.Set.First().Start)
 	}
 	return err
 }
 
-// members is a subquery for the IDs of the selected transactions and their subtransactions.
-func (p *Program) members() string {
+// undoneXIDs is a subquery for the IDs of the selected transactions and their subtransactions.
+func (p *Program) undoneXIDs() string {
 	var xids []string
 	for _, t := range p.plan.Outline.Set.Transactions {
 		for _, xid := range append(slices.Clone(t.Subtransactions), t.XID) {
@@ -49,12 +49,12 @@ func (p *Program) members() string {
 	return "(SELECT pg_catalog.unnest('{" + commas(xids...) + "}'::pg_catalog.xid[]))"
 }
 
-// precedes tests whether an xmin is that of another transaction, which committed after the snapshot. Otherwise the
+// isNewer tests whether an xmin is that of another transaction, which committed after the snapshot. Otherwise the
 // result is false or NULL.
 //
 // The xmin is widened to the first 64-bit ID from Base on. That of a frozen row may then lie in the future, for which
 // pg_xact_status would fail. An ID whose status is no longer kept counts as committed.
-func (s *snapshot) precedes(xmin string) string {
+func (s *snapshot) isNewer(xmin string) string {
 	full := fmt.Sprintf("(((%s::pg_catalog.text::bigint - %d) & %d) + %[2]d)", xmin, s.Base, int64(math.MaxUint32))
 	return fmt.Sprintf(`(CASE WHEN %s < (SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint) AND NOT %s
     THEN coalesce(pg_catalog.pg_xact_status(%[1]s::pg_catalog.text::pg_catalog.xid8) = 'committed', true) END)`, full, s.Seen.Has(full))
@@ -70,5 +70,5 @@ func (s *snapshot) lacksCommitBefore(bound string) string {
 		from = r[1]
 	}
 	return fmt.Sprintf("EXISTS (SELECT FROM (VALUES %s(%d, %s)) g (a, b), pg_catalog.generate_series(a::bigint, least(b, %[3]s)::bigint - 1) x WHERE %s)",
-		gaps, from, bound, s.precedes("x"))
+		gaps, from, bound, s.isNewer("x"))
 }

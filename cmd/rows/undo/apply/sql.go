@@ -21,6 +21,9 @@ func raise(message, hint string) string { return sqlscript.Raise(message, hint) 
 
 func commas(items ...string) string { return strings.Join(items, ", ") }
 
+// allRows is the empty condition, for a function that passes it to allOf.
+const allRows = ""
+
 // allOf joins conditions with AND. It ignores empty ones.
 func allOf(conditions ...string) string { return joinConditions(conditions, " AND ", "true") }
 

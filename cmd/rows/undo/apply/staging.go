@@ -72,11 +72,11 @@ func (s *step) stagingColumns() string {
 		"place tid, refusal text[], changed varbit, written varbit, stuck varbit",
 	}
 	typ := " text"
-	if s.now.packed() {
+	if s.dest.packed() {
 		typ += "[]"
 	}
 	for _, prefix := range []string{"old", "new"} {
-		names, _ := s.now.pack(prefix, func(column) bool { return true }, column.quoted)
+		names, _ := s.dest.pack(prefix, func(column) bool { return true }, column.quoted)
 		for _, name := range names {
 			list = append(list, name+typ+` COLLATE "C"`)
 		}
@@ -84,18 +84,18 @@ func (s *step) stagingColumns() string {
 	return commas(list...)
 }
 
-// selectsBy reports whether rows are found, filtered or related to others by a column. Its value is then staged even
+// selectsRowsBy reports whether rows are found, filtered or related to others by a column. Its value is then staged even
 // where an update left it unchanged. A row without a key is found by all columns, and --where and --related may read
 // any.
-func (s *step) selectsBy(c column) bool {
-	if options := &s.program.plan.Options; s.key == nil || options.Where != "" || options.Related {
+func (s *step) selectsRowsBy(c column) bool {
+	if options := &s.program.plan.Options; !s.hasKey() || options.Where != "" || options.Related {
 		return true
 	}
-	return slices.Contains(s.key.child.columns, c.number) || s.referenced(c) ||
-		slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.needs(k.child, c) })
+	return s.inRowKey(c) || s.isReferencedKey(c) ||
+		slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.checksNeed(k.child, c) })
 }
 
-// sent reports whether any staged row has a value of a column from the history.
-func (s *step) sent(c column) bool {
-	return c.known() && (s.Has(plan.Insert) || s.Has(plan.Delete) || c.touched || s.selectsBy(c))
+// isStaged reports whether any staged row has a value of a column from the history.
+func (s *step) isStaged(c column) bool {
+	return c.inBatch() && (s.Has(plan.Insert) || s.Has(plan.Delete) || c.updated || s.selectsRowsBy(c))
 }

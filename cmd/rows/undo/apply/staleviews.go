@@ -49,8 +49,8 @@ type readingView struct {
 func (p *Program) findReadingViews(db database) (views []readingView, _ error) {
 	var written []string
 	for _, s := range p.steps {
-		if s.role == roleTarget && s.found.oid != "" {
-			written = append(written, s.found.oid)
+		if s.isWritten() && !s.createsTable() {
+			written = append(written, s.destBeforeDDL.oid)
 		}
 	}
 	// Refreshed has the views that the undo refreshes. Listing them here also keeps them out of the result.
@@ -96,7 +96,7 @@ func (p *Program) noteStaleViews(ctx context.Context, views []readingView) error
 	for _, v := range views {
 		old := before[v.oid]
 		// A stale history cannot rule out a later refresh.
-		filled := old == nil || old.File.Rel != v.file || p.stale != ""
+		filled := old == nil || old.File.Rel != v.file || p.historyIsStale()
 		if !filled {
 			err := outline.Source.Pages.ChangedBlocks(ctx, outline.Now, start, []pg.RelFileLocator{old.File}, func(pg.RelFileLocator, []pg.BlockNumber) error {
 				filled = true

@@ -32,10 +32,11 @@ func differingTraits(ctx context.Context, conn *pgconn.PgConn, t plan.Traits, re
 	return notes, nil
 }
 
-// compareTraits adds those notes to the program. It runs after prepareObjects, which decides whose types are restored.
-func (p *Program) compareTraits(db database) error {
+// noteUnrestoredDifferences adds those notes to the program. It runs after prepareObjects, which decides whose types are
+// restored.
+func (p *Program) noteUnrestoredDifferences(db database) error {
 	var retyped []string
-	for _, t := range p.retyped {
+	for _, t := range p.restoredTypes {
 		// This must match the label that the query of plan.Traits gives a column's type.
 		retyped = append(retyped, "the type of "+p.plan.Restoration.CurrentObjects[t.ID].Label)
 	}

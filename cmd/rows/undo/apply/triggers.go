@@ -44,7 +44,7 @@ END LOOP;
 // treeOf is a subquery for the OIDs of a table and its partitions.
 func treeOf(from string) string {
 	name := session.Literal(strings.TrimPrefix(from, "ONLY "))
-	return strings.ReplaceAll(family, "$1", "to_regclass("+name+")::oid")
+	return strings.ReplaceAll(tableAndPartitions, "$1", "to_regclass("+name+")::oid")
 }
 
 // firedBy is a query for the enabled triggers and rules of a table that some events fire. events is an expression that
@@ -63,23 +63,23 @@ func cascadesFrom(from string) string {
 }
 
 // refuseRowTriggers fails if triggers are on, and the planned writes would fire a trigger or rule, or cascade. It
-// follows markReplaced. No remaining row refers to a key that the plans remove for good, so a foreign key can only
+// follows markReinserts. No remaining row refers to a key that the plans remove for good, so a foreign key can only
 // cascade if keys change hands or a row is replaced.
 func (all steps) refuseRowTriggers() string {
 	var queries []string
 	for _, s := range all {
-		if s.role != roleTarget {
+		if !s.isWritten() {
 			continue
 		}
 		update := onUpdate
-		if s.now.partitioned() { // a row may move
+		if s.dest.partitioned() { // a row may move
 			update |= onInsert | onDelete
 		}
 		events := fmt.Sprintf("(SELECT bit_or(CASE action WHEN 'i' THEN %d WHEN 'd' THEN %d WHEN 'r' THEN %d WHEN 'u' THEN %d END) FROM %s)",
 			onInsert, onDelete, onInsert|onDelete, update, s.planned)
-		rekeys := slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.foreign && s.addsKeys(k.parent) && s.removesKeys(k.parent) })
-		queries = append(queries, firedBy(s.now.name, events),
-			fmt.Sprintf("%s AND (%t OR EXISTS (SELECT FROM %s WHERE action = 'r'))", cascadesFrom(s.now.name), rekeys, s.planned))
+		rekeys := slices.ContainsFunc(s.dest.constraints, func(k *constraint) bool { return k.foreign && s.keysMayChangeHands(k) })
+		queries = append(queries, firedBy(s.dest.name, events),
+			fmt.Sprintf("%s AND (%t OR EXISTS (SELECT FROM %s WHERE "+isReinsert+"))", cascadesFrom(s.dest.name), rekeys, s.planned))
 	}
 	return refuseFiring(queries)
 }
@@ -109,10 +109,10 @@ var (
 func (all steps) inKeyOrder() (sorted steps) {
 	earlier := map[*step]steps{}
 	for _, l := range all.links() {
-		if l.to.addsKeys(l.parent) {
-			earlier[l.from] = append(earlier[l.from], l.to)
-		} else if l.to.removesKeys(l.parent) {
-			earlier[l.to] = append(earlier[l.to], l.from)
+		if l.parentStep.addsKeys(l.parent) {
+			earlier[l.childStep] = append(earlier[l.childStep], l.parentStep)
+		} else if l.parentStep.removesKeys(l.parent) {
+			earlier[l.parentStep] = append(earlier[l.parentStep], l.childStep)
 		}
 	}
 	visited := map[*step]bool{}

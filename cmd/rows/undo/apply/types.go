@@ -15,29 +15,29 @@ import (
 // regclass stands for an OID, and the fields of a composite value are told apart by position. This file compares those
 // catalogs as they were at the transaction with what they are when the program runs.
 //
-// A composite type whose fields have changed refuses the undo. Names are only collected here, in step.names. The program
-// checks the staged values against them when it runs (typenames.go).
+// A composite type whose fields have changed refuses the undo. Names are only collected here, in step.formerNameRows.
+// The program checks the staged values against them when it runs (typenames.go).
 
-// part is a type with such a text, which a column has or contains.
-type part struct {
-	oid, name string
-	kind      string // pg_type.typtype
-	whole     bool   // it is the column's type, apart from domains
-	relation  string // of a composite type: its OID in pg_class
-	fields    string // of a composite type: " number:type:modifier" for each
-	names     string // of a composite type: " name" for each
-	typname   string
+// catalogType is a type with such a text, which a column has or contains.
+type catalogType struct {
+	oid, name    string
+	kind         string // pg_type.typtype
+	isColumnType bool   // it is the column's type, apart from domains
+	relation     string // of a composite type: its OID in pg_class
+	fields       string // of a composite type: " number:type:modifier" for each
+	names        string // of a composite type: " name" for each
+	typname      string
 }
 
-// Values of part.kind.
+// Values of catalogType.kind.
 const (
 	compositeKind = "c"
 	enumKind      = "e"
 )
 
-// partsQuery lists the parts of the columns of table $1. It descends through domains, arrays, composite types and
+// catalogTypesQuery lists those types in the columns of table $1. It descends through domains, arrays, composite types and
 // ranges. The labels and attributes are there only so that a change of them changes the result.
-const partsQuery = `WITH RECURSIVE t(number, id, whole) AS (
+const catalogTypesQuery = `WITH RECURSIVE t(number, id, whole) AS (
 		SELECT attnum, atttypid, true FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped
 		UNION SELECT number, part, whole AND typtype = 'd' FROM t JOIN pg_type y ON y.oid = id, LATERAL (
 			VALUES (typbasetype), (typelem)
@@ -56,26 +56,26 @@ const partsQuery = `WITH RECURSIVE t(number, id, whole) AS (
 		OR (typnamespace = 'pg_catalog'::regnamespace AND (typname LIKE 'reg%' OR typname = 'aclitem'))
 	ORDER BY 1, 2`
 
-// typesQuery is partsQuery without OIDs, which differ between runs for restored types.
+// typesQuery is catalogTypesQuery without OIDs, which differ between runs for restored types.
 func (t *table) typesQuery() string {
-	return "SELECT number, name, labels, attributes FROM (" + strings.ReplaceAll(partsQuery, "$1", session.Literal(t.name)+"::regclass") + ") p"
+	return "SELECT number, name, labels, attributes FROM (" + strings.ReplaceAll(catalogTypesQuery, "$1", session.Literal(t.name)+"::regclass") + ") p"
 }
 
-// addPart adds a row of partsQuery.
-func (t *table) addPart(r catalogRow) {
+// addCatalogType adds a row of catalogTypesQuery.
+func (t *table) addCatalogType(r catalogRow) {
 	i := slices.IndexFunc(t.columns, func(c column) bool { return c.number == r.number("number") })
 	if i < 0 {
 		return // the column is virtual
 	}
-	t.columns[i].parts = append(t.columns[i].parts, part{
-		oid:      r["id"],
-		name:     r["name"],
-		kind:     r["typtype"],
-		whole:    r.is("whole"),
-		relation: r["typrelid"],
-		fields:   r["fields"],
-		names:    r["field_names"],
-		typname:  r["typname"],
+	t.columns[i].catalogTypes = append(t.columns[i].catalogTypes, catalogType{
+		oid:          r["id"],
+		name:         r["name"],
+		kind:         r["typtype"],
+		isColumnType: r.is("whole"),
+		relation:     r["typrelid"],
+		fields:       r["fields"],
+		names:        r["field_names"],
+		typname:      r["typname"],
 	})
 }
 
@@ -85,7 +85,7 @@ func nameCatalogOf(oid pg.Oid, relation, name, parent string) plan.NameCatalog {
 
 // The catalogs of names. aliasTypes has those that each built-in type prints from.
 var (
-	labels     = nameCatalogOf(3501, "pg_enum", "enumlabel", "enumtypid")
+	enumLabels = nameCatalogOf(3501, "pg_enum", "enumlabel", "enumtypid")
 	schemas    = nameCatalogOf(2615, "pg_namespace", "nspname", "oid")
 	roles      = nameCatalogOf(1260, "pg_roles", "rolname", "oid")
 	classes    = nameCatalogOf(1259, "pg_class", "relname", "relnamespace")
@@ -110,21 +110,21 @@ var (
 )
 
 // catalogs returns those whose names can appear in the type's text.
-func (p part) catalogs() []plan.NameCatalog {
+func (p catalogType) catalogs() []plan.NameCatalog {
 	if p.kind == enumKind {
-		return []plan.NameCatalog{labels}
+		return []plan.NameCatalog{enumLabels}
 	}
 	return aliasTypes[p.name]
 }
 
-// qualified reports whether a column's output depends on the search path.
-func (c column) qualified() bool {
-	return slices.ContainsFunc(c.parts, func(p part) bool { return slices.Contains(p.catalogs(), schemas) })
+// textDependsOnSearchPath reports whether a column's output depends on the search path.
+func (c column) textDependsOnSearchPath() bool {
+	return slices.ContainsFunc(c.catalogTypes, func(p catalogType) bool { return slices.Contains(p.catalogs(), schemas) })
 }
 
 // sameFields reports whether a composite type had the fields that it has now. A successor is compared with the relations
 // that had its name, by the names of their fields.
-func sameFields(then *plan.Past, now part) (bool, error) {
+func sameFields(then *plan.Past, now catalogType) (bool, error) {
 	if now.kind != compositeKind {
 		return true, nil
 	}
@@ -147,7 +147,7 @@ func sameFields(then *plan.Past, now part) (bool, error) {
 	return true, nil
 }
 
-// describeFields returns part.fields and part.names for a composite type of the past.
+// describeFields returns catalogType.fields and catalogType.names for a composite type of the past.
 func describeFields(columns []plan.FormerColumn) (fields, names string) {
 	for _, c := range columns {
 		fields += fmt.Sprintf(" %d:%s:%d", c.Number, c.Type, c.Modifier)
@@ -156,19 +156,19 @@ func describeFields(columns []plan.FormerColumn) (fields, names string) {
 	return fields, names
 }
 
-// compareTypes fails if a staged text would be read differently than it was printed, and sets s.names. Values were
-// printed before the first commit or after the last, so it looks at the catalogs of both positions.
-func (s *step) compareTypes(ctx context.Context) error {
+// checkTypeDefinitions fails if a staged text would be read differently than it was printed, and sets s.formerNameRows.
+// Values were printed before the first commit or after the last, so it looks at the catalogs of both positions.
+func (s *step) checkTypeDefinitions(ctx context.Context) error {
 	outline := s.program.plan.Outline
 	listed := listedNames{}
-	// A column is sent if any staged row has a value for it. A userType is not built in, and may have been replaced.
-	for _, c := range s.columns(func(c column) bool { return s.sent(c) && (c.userType || len(c.parts) > 0) }) {
+	// A userType is not built in, and may have been replaced.
+	for _, c := range s.columns(func(c column) bool { return s.isStaged(c) && (c.userType || len(c.catalogTypes) > 0) }) {
 		for _, lsn := range []pg.LSN{outline.Set.First().Start, outline.LastPrinted()} {
-			then, err := s.program.pasts.At(ctx, lsn, s.Table.DatabaseOID)
+			then, err := s.program.pastCatalogs.At(ctx, lsn, s.Table.DatabaseOID)
 			if err != nil {
 				return err
 			}
-			if err := s.compareType(c, then, listed); err != nil {
+			if err := s.checkTypeDefinition(c, then, listed); err != nil {
 				return err
 			}
 		}
@@ -176,21 +176,21 @@ func (s *step) compareTypes(ctx context.Context) error {
 	return nil
 }
 
-// compareType is compareTypes for one column and position. It also marks the column as retyped if its type had another
-// OID, so that its values are converted even if the type's name is the same.
-func (s *step) compareType(c column, then *plan.Past, listed listedNames) error {
+// checkTypeDefinition is checkTypeDefinitions for one column and position. It also sets typeOIDChanged, so that the
+// values are converted even if the type's name is the same.
+func (s *step) checkTypeDefinition(c column, then *plan.Past, listed listedNames) error {
 	for _, f := range then.Columns[formatOID(s.Table.OID)] {
-		if f.Number == element(s.Table.Columns, c.old).Number && f.Type != c.typeOID {
-			s.now.columns[c.index].retyped = true
+		if f.Number == s.oldColumn(c).Number && f.Type != c.typeOID {
+			s.dest.columns[c.index].typeOIDChanged = true
 		}
 	}
-	for _, p := range c.parts {
+	for _, p := range c.catalogTypes {
 		same, err := sameFields(then, p)
 		if err != nil {
 			return err
 		}
 		if !same {
-			return s.refuse("column %s of table %s has values of type %s, whose attributes have changed since", c.quoted(), s.now.name, p.name)
+			return s.refuse("column %s of table %s has values of type %s, whose attributes have changed since", c.quoted(), s.dest.name, p.name)
 		}
 		if err := s.listNames(c, p, then, listed); err != nil {
 			return err
@@ -199,7 +199,7 @@ func (s *step) compareType(c column, then *plan.Past, listed listedNames) error 
 	return nil
 }
 
-// listedNames has the last name of each object in step.names.
+// listedNames has the last name of each object in step.formerNameRows.
 type listedNames map[namedObject]plan.FormerName
 
 type namedObject struct {
@@ -207,9 +207,9 @@ type namedObject struct {
 	oid     string
 }
 
-// listNames adds the names that a part of a column could contain to s.names. An enum value must have had one label at
-// both positions, or else relabel could not tell what a text meant.
-func (s *step) listNames(c column, p part, then *plan.Past, listed listedNames) error {
+// listNames adds the names that a type in a column could contain to s.formerNameRows. An enum value must have had one
+// label at both positions, or else updateEnumLabels could not tell what a text meant.
+func (s *step) listNames(c column, p catalogType, then *plan.Past, listed listedNames) error {
 	for _, catalog := range p.catalogs() {
 		names, err := then.NamesIn(catalog)
 		if err != nil {
@@ -218,17 +218,17 @@ func (s *step) listNames(c column, p part, then *plan.Past, listed listedNames) 
 		for _, n := range names {
 			object := namedObject{catalog.OID, n.OID}
 			earlier, known := listed[object]
-			ofOtherEnum := catalog == labels && n.Parent != p.oid
+			ofOtherEnum := catalog == enumLabels && n.Parent != p.oid
 			if earlier == n || ofOtherEnum {
 				continue
 			}
-			if known && catalog == labels {
-				return s.refuse("it renamed a label of type %s, which column %s of table %s has", p.name, c.quoted(), s.now.name)
+			if known && catalog == enumLabels {
+				return s.refuse("it renamed a label of type %s, which column %s of table %s has", p.name, c.quoted(), s.dest.name)
 			}
 			listed[object] = n
-			s.names = fmt.Appendf(s.names, "%d\t%d\t%s\t%s", s.id, catalog.OID, n.OID, n.Parent)
-			s.names = appendField(s.names, []byte(n.Name))
-			s.names = append(s.names, '\n')
+			s.formerNameRows = fmt.Appendf(s.formerNameRows, "%d\t%d\t%s\t%s", s.id, catalog.OID, n.OID, n.Parent)
+			s.formerNameRows = appendField(s.formerNameRows, []byte(n.Name))
+			s.formerNameRows = append(s.formerNameRows, '\n')
 		}
 	}
 	return nil
