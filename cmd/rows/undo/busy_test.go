@@ -83,15 +83,21 @@ func (s stage) apply(plan *planned, conn *pgconn.PgConn) error {
 	return errors.Join(report.Print(&text), errors.New(text.String()))
 }
 
-// script returns a function that runs the plan's script.
-func (s stage) script(plan *planned) func() error {
+func (s stage) scriptText(plan *planned) string {
 	s.Helper()
 	program, err := plan.Prepare(s.Context(), s.connect(""))
 	s.must(err)
 	var script strings.Builder
 	s.must(program.WriteScript(&script))
+	return script.String()
+}
+
+// script returns a function that runs the plan's script.
+func (s stage) script(plan *planned) func() error {
+	s.Helper()
+	script := s.scriptText(plan)
 	return func() error {
-		_, err := s.Primary.Psql(s.Context(), recording.Database, "set lock_timeout = '5min';\n"+script.String(), nil)
+		_, err := s.Primary.Psql(s.Context(), recording.Database, "set lock_timeout = '5min';\n"+script, nil)
 		return err
 	}
 }

@@ -3,9 +3,9 @@ package undo_test
 import (
 	"fmt"
 	"regexp"
-	"strings"
 	"testing"
 
+	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 )
 
@@ -36,6 +36,28 @@ func TestOutdatedScripts_Slow(t *testing.T) {
 			r.Primary.MustSQL(t, recording.Database, "select pg_replication_origin_drop(roname) from pg_replication_origin")
 			r.Commit("drop schema public cascade; create schema public;" + tablesLikeT())
 			test(stage{t, r})
+		})
+	}
+}
+
+func TestOriginsSurvivePromotion_Slow(t *testing.T) {
+	for _, major := range []int{14, 19} {
+		t.Run(fmt.Sprint(major), func(t *testing.T) {
+			s := stage{t, recording.NewOf(t, major, "", tablesLikeT())}
+			older := s.Commit("insert into t values (4, 4)")
+			script := s.scriptText(s.plan(undoOptions{}, s.Commit("delete from t where id = 4")))
+			standby, err := s.Primary.Standby(t.Context(), "standby", pgtest.Config{})
+			s.must(err)
+			defer standby.Close()
+
+			relying := s.script(s.plan(undoOptions{}, older))
+			s.must(relying())
+			s.must(relying()) // replaces the origin
+			s.wantRows(originCount, "(1)")
+			s.must(standby.WaitTrue(t.Context(), "select exists (select from pg_replication_origin where split_part(roname, '_', 4) = '2')"))
+			standby.MustSQL(t, recording.Database, "select pg_promote()")
+			_, err = standby.Psql(t.Context(), recording.Database, script, nil)
+			s.wantError(err, outdated)
 		})
 	}
 }
@@ -147,12 +169,9 @@ func (s stage) testRoleWithoutOrigins() {
 	s.Commit(`create role "a clerk"; grant usage on schema public to "a clerk"; grant all on t to "a clerk"`)
 
 	// From its second run on, an ordinary script finds its rows back.
-	program, err := s.plan(undoOptions{}, s.Commit("delete from t")).Prepare(s.Context(), s.connect(""))
-	s.must(err)
-	var script strings.Builder
-	s.must(program.WriteScript(&script))
+	script := s.scriptText(s.plan(undoOptions{}, s.Commit("delete from t")))
 	for range 3 {
-		_, err := s.Primary.Psql(s.Context(), recording.Database, asClerk+"\n"+script.String(), nil)
+		_, err := s.Primary.Psql(s.Context(), recording.Database, asClerk+"\n"+script, nil)
 		s.must(err)
 	}
 
@@ -182,7 +201,10 @@ func (s stage) testOriginsAreBounded() {
 	accident := s.goneAlready(4)
 	early := s.script(s.plan(undoOptions{}, accident))
 	applyUndo(s.T, s.Recording, undoOptions{}, s.goneAlready(5).XID)
-	applyUndo(s.T, s.Recording, undoOptions{}, s.goneAlready(6).XID)
+	second, _ := applyUndo(s.T, s.Recording, undoOptions{}, s.goneAlready(6).XID)
+	if s.plan(undoOptions{}, recording.Commit{XID: second.UndoXID}).RanDDL {
+		s.Error("an origin counts as DDL")
+	}
 	late := s.script(s.plan(undoOptions{}, accident))
 	for range 3 {
 		s.must(late())

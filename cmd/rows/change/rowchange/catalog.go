@@ -37,6 +37,7 @@ const (
 	pgLargeobjectMetadata pg.Oid = 2995
 	pgStatisticExtData    pg.Oid = 3429
 	pgEnum                pg.Oid = 3501
+	pgReplicationOrigin   pg.Oid = 6000
 )
 
 // firstColumn is the offset of a catalog row's first column, which is usually the OID of what the row describes.

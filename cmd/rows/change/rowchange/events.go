@@ -117,7 +117,7 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 			c.comparedSharedCatalogs[r.Oid] = true
 		}
 		switch r.Oid {
-		case pgDepend, pgShdepend, pgStatistic, pgStatisticExtData:
+		case pgDepend, pgShdepend, pgStatistic, pgStatisticExtData, pgReplicationOrigin:
 			continue // not DDL, or never changed alone
 		case pgType, pgAttrdef, pgConstraint, pgInherits, pgClass:
 			if defined {

@@ -332,13 +332,19 @@ func (r *netRow) passed(t transition, values [][]byte) {
 	r.step().To = t.new.place(t.completedBy.End)
 }
 
-// canceled reports whether the row is one for Filter.OnCanceled, given its last transition.
-func (r *netRow) canceled(last transition) bool {
-	if r.began == last.completedBy {
-		return false
+// reportCanceled calls Filter.OnCanceled if that applies to the row, given its last transition.
+func (r *netRow) reportCanceled(last transition) {
+	if r.OnCanceled == nil || r.began == last.completedBy {
+		return
 	}
-	changedBack := r.step().Kind == Update && len(r.step().Changed) == 0 && !r.unwritten
-	return last.new == nil || changedBack
+	if last.new == nil || r.changedBack() {
+		r.OnCanceled(r.last.table())
+	}
+}
+
+// changedBack reports whether the latest step wrote the row, and left its values as they were.
+func (r *netRow) changedBack() bool {
+	return r.step().Kind == Update && len(r.step().Changed) == 0 && !r.unwritten
 }
 
 // finish emits the row, after its last transition.
@@ -346,9 +352,7 @@ func (r *netRow) canceled(last transition) bool {
 // The last step determines the kind and the values of the Change. A row that one step both inserted and deleted is no
 // change.
 func (r *netRow) finish(t transition) error {
-	if r.OnCanceled != nil && r.canceled(t) {
-		r.OnCanceled(r.last.table())
-	}
+	r.reportCanceled(t)
 	s := r.step()
 	c := Change{Table: s.To.Table, XID: t.completedBy.XID, Steps: r.steps, Last: s.To}
 	switch {

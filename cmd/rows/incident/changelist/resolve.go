@@ -332,7 +332,7 @@ func eventOf(note *pageapi.NotableTransaction, old, now *pgcatalog.Named) rowcha
 
 var (
 	// incidentalCatalogs change without DDL, or only together with others.
-	incidentalCatalogs = []string{"pg_statistic", "pg_statistic_ext_data", "pg_depend", "pg_shdepend", "pg_largeobject_metadata"}
+	incidentalCatalogs = []string{"pg_statistic", "pg_statistic_ext_data", "pg_depend", "pg_shdepend", "pg_largeobject_metadata", "pg_replication_origin"}
 	// relationCatalogs describe relations, so the events of those cover them.
 	relationCatalogs = []string{
 		"pg_class", "pg_attribute", "pg_type", "pg_attrdef", "pg_constraint", "pg_index", "pg_sequence", "pg_inherits",
