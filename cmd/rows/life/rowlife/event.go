@@ -31,22 +31,24 @@ type Event struct {
 	Changed  []int            // the indexes of the columns whose values it changed
 	// HasNoOpUpdate says that an update of another transaction changed no value, not even in a column that was added later.
 	HasNoOpUpdate bool
-	// ChangedPerUpdate has the distinct sets of columns that single updates of other transactions changed. It omits the updates that
-	// also changed a column which was added later.
+	// ChangedPerUpdate has the distinct sets of columns that single updates of other transactions changed. It omits the
+	// updates that also changed a column which was added later.
 	ChangedPerUpdate [][]int
-	// IdentityUnknown says that the link is unknown: a deleted row may live on, and any other may be another row from here on.
+	// IdentityUnknown says that the link is unknown: a deleted row may live on, and any other may be another row from
+	// here on.
 	IdentityUnknown bool
 
 	// Old and New are the row as text, by column. They are known up to the last selected event.
 	Old, New [][]byte
-	// OldHashes and After are hashes of the values. An event that an undo names needs Before, and an undo needs After.
+	// OldHashes is set if an undo names the event, and NewHashes if it is an undo. Both have a hash for each column.
 	OldHashes, NewHashes []uint64
 }
 
 // Absorb combines the event with the next one if both are updates of other transactions and have the same label. A row
 // that is often written thus takes little memory.
 func (e *Event) Absorb(next Event) bool {
-	if e.Kind != Update || next.Kind != Update || e.Selected || next.Selected || e.IdentityUnknown != next.IdentityUnknown || !e.Label.Equal(next.Label) {
+	updatesOfOthers := e.Kind == Update && next.Kind == Update && !e.Selected && !next.Selected
+	if !updatesOfOthers || e.IdentityUnknown != next.IdentityUnknown || !e.Label.Equal(next.Label) {
 		return false
 	}
 	e.XID = next.XID
@@ -65,6 +67,13 @@ func (e *Event) Absorb(next Event) bool {
 	}
 	return true
 }
+
+// isUnselectedUndo reports whether the event can cancel others. A selected undo is reverted like any other write.
+func (e *Event) isUnselectedUndo() bool { return e.IsUndo() && !e.Selected }
+
+// followsLastSelected relies on the fact that only the events up to the last selected one have values. It is for events
+// that changed columns.
+func (e *Event) followsLastSelected() bool { return e.New == nil }
 
 func (e *Event) namedBy(undo *undomark.Mark) bool { return slices.Contains(e.UndoneBy, undo) }
 

@@ -11,9 +11,7 @@ import (
 // This file reduces a life to what an undo has yet to do to the row. It reads the stacks of stack.go, in which a write
 // stands unless an earlier undo has canceled it. A selected write is buried if another transaction's lies on top of it.
 //
-// An event is Selected if it is to be undone. Its Undo is its mark if it is an undo itself, and UndoneBy has the later
-// undos that name its transaction. An undo is Standing unless it has been undone as a whole. A selected undo is
-// reverted like any other write, and cancels nothing. An event is Doubtful if the row may be another one from there on.
+// An undo is Standing unless it has been undone as a whole.
 
 // Column has the properties of a column that matter to Fold.
 type Column struct {
@@ -54,8 +52,19 @@ type Reversal struct {
 	OverwrittenByUndo bool
 	// Writer is the last other transaction that wrote the row after a remaining change, or 0.
 	Writer pg.TransactionID
-	// The values in Old were those of the row at positions from From through Until.
+	// The values in Old were those of the row at positions from ValidFrom through ValidUntil.
 	ValidFrom, ValidUntil pg.LSN
+}
+
+// HasRemainingWrite reports whether the row has a selected write that nothing has canceled.
+func (r *Reversal) HasRemainingWrite() bool { return r.ValidFrom != 0 }
+
+// HasOtherWriter reports whether Writer is set.
+func (r *Reversal) HasOtherWriter() bool { return r.Writer != 0 }
+
+// NeedsUndo reports whether the row is to be written, or else is in conflict.
+func (r *Reversal) NeedsUndo() bool {
+	return r.State != Undone && r.State != CanceledOut && !r.GoneAlready()
 }
 
 // GoneAlready reports whether the undo would delete a row that another transaction has deleted. It needs no undo.
@@ -65,7 +74,7 @@ func (r *Reversal) GoneAlready() bool { return r.Kind == Insert && r.State == Go
 // that the row's latest version has the key that it had at the last selected event.
 //
 // It folds the row's existence, and then each column. Nothing is left to do if the selected transactions both inserted
-// and deleted the row, if its insertion has been canceled, or if no selected write remains, which leaves From at 0.
+// and deleted the row, if its insertion has been canceled, or if no selected write remains.
 // Otherwise the remaining change is an insertion, a deletion or an update, and state looks for a conflict.
 func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	f := &folding{ledger: newLedger(life, columns), life: life, properties: columns}
@@ -84,10 +93,11 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	// The only updates in existence are by undos of releases before 0.5, which removed an inserted row by overwriting
 	// it with the deleted one whose key it had taken.
 	f.OverwrittenByUndo = slices.ContainsFunc(f.existence, func(w *write) bool { return w.Kind == Update && w.Undo.Standing })
+	insertionCanceled := !inserted && life[0].Kind == Insert
 	switch {
-	case inserted && deleted, !inserted && life[0].Kind == Insert, f.ValidFrom == 0:
+	case inserted && deleted, insertionCanceled, !f.HasRemainingWrite():
 		f.State = CanceledOut
-		if slices.ContainsFunc(life, func(e Event) bool { return e.Undo != nil && !e.Selected }) {
+		if slices.ContainsFunc(life, func(e Event) bool { return e.isUnselectedUndo() }) {
 			f.State = Undone
 		}
 		return f.Reversal
@@ -102,8 +112,7 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	return f.Reversal
 }
 
-// folding is one call of Fold. The ledger has its stacks, oldest write first: existence has the insertions and
-// deletions, doubts has the events after which the row's identity is unknown, and columns has one for each column.
+// folding is one call of Fold.
 type folding struct {
 	Reversal
 	*ledger
@@ -132,7 +141,7 @@ func (f *folding) start() {
 
 // noteRemaining records that something of a selected event has yet to be undone.
 func (f *folding) noteRemaining(e *Event) {
-	if f.ValidFrom == 0 || e.At < f.ValidFrom {
+	if !f.HasRemainingWrite() || e.At < f.ValidFrom {
 		f.ValidFrom = e.At
 	}
 	f.ValidUntil = max(f.ValidUntil, e.At)
@@ -143,7 +152,7 @@ func (f *folding) noteRemaining(e *Event) {
 //
 // For a column that began as 100, with X, Y and Z selected:
 //
-//	other: 7    later, so the column is Written
+//	other: 7    later, so the column is WrittenByOthers
 //	Z: 2        New is 2
 //	Y: 1        Old is 5, the value before this write
 //	other: 5    the rest begins here
@@ -179,10 +188,10 @@ func (f *folding) foldColumn(i int, inserted bool) {
 	for n > 0 && rest[n-1].Selected {
 		n--
 	}
-	// A later write does not keep a counter or a dropped column from being restored, so those are not settled here.
+	restorableBelowLaterWrite := f.properties[i].Counter || f.properties[i].Dropped
 	switch top := rest[n:]; {
 	case len(top) == 0:
-	case overwritten && !f.properties[i].Counter && !f.properties[i].Dropped && f.mergedWithout(top):
+	case overwritten && !restorableBelowLaterWrite && f.mergedWithout(top):
 		f.ReportedEarlier = append(f.ReportedEarlier, i)
 	case f.properties[i].Dropped || !equal(top[0].Old[i], f.New[i]):
 		f.Old[i] = top[0].Old[i]
@@ -192,9 +201,10 @@ func (f *folding) foldColumn(i int, inserted bool) {
 }
 
 // isLater reports whether a write to a column follows the last selected event, or goes to the column's successor.
-// Events have Old and New only up to the last selected one. A successor is a column with the name of a dropped one.
+// A successor is a column with the name of a dropped one.
 func (f *folding) isLater(w *write, column int) bool {
-	return w.New == nil || (!w.Selected && f.properties[column].Dropped)
+	writesSuccessor := !w.Selected && f.properties[column].Dropped
+	return w.followsLastSelected() || writesSuccessor
 }
 
 // foldBuried accounts for the selected writes in a stack whose top is another transaction's write. There are three cases:
@@ -228,7 +238,7 @@ func (f *folding) foldBuried(i int, writes stack) {
 // dropped column even if it skips the rest of the row, so that does not count.
 func (f *folding) mergedWithout(writes stack) bool {
 	return slices.ContainsFunc(f.life, func(e Event) bool {
-		if e.Undo == nil || e.Selected || e.IdentityUnknown || !e.Undo.Standing {
+		if !e.isUnselectedUndo() || e.IdentityUnknown || !e.Undo.Standing {
 			return false
 		}
 		merged := e.Kind == Insert || slices.ContainsFunc(e.Changed, func(i int) bool { return !f.properties[i].Dropped })
@@ -254,8 +264,7 @@ func (f *folding) lastWriter() pg.TransactionID {
 	return 0
 }
 
-// stands reports whether anything remains of an event. An update that changed no value counts until it is undone. A
-// write is effective unless an undo has canceled it, and neutral if it is an undo's that only canceled others.
+// stands reports whether anything remains of an event. An update that changed no value counts until it is undone.
 func (f *folding) stands(e *Event) bool {
 	has := func(s stack) bool {
 		return slices.ContainsFunc(s, func(w *write) bool { return w.Event == e && w.inEffect() && !w.onlyCancels })
@@ -263,7 +272,7 @@ func (f *folding) stands(e *Event) bool {
 	if e.Kind != Update || len(e.Changed) > 0 || e.IdentityUnknown {
 		return has(f.existence) || has(f.unknownLinks) || slices.ContainsFunc(e.Changed, func(i int) bool { return has(f.columns[i]) })
 	}
-	return e.Undo == nil && !e.isUndoneIn(f.life)
+	return !e.IsUndo() && !e.isUndoneIn(f.life)
 }
 
 // state judges a row that has a remaining change. If another transaction has deleted it, there are three cases:
@@ -271,7 +280,7 @@ func (f *folding) stands(e *Event) bool {
 //   - The selected transactions inserted it, and an undo names both but no return. That had nothing to write, and it is Undone.
 //   - It is absent now, and Gone.
 //   - It has returned. If the selected transactions deleted it too, it is back as they found it. Otherwise the return has
-//     StoredAgain what they wrote.
+//     stored what they wrote, and it is StoredAgain.
 func (f *folding) state(sameKey bool) State {
 	if len(f.unknownLinks.standing()) > 0 {
 		return Unidentified
@@ -295,13 +304,12 @@ func (f *folding) state(sameKey bool) State {
 			return StoredAgain
 		}
 	}
-	// restated says that another transaction's update, which changed no value, stands. Its author may want the row.
-	if f.Kind == Insert && f.hasNoOpUpdate {
+	if f.Kind == Insert && f.hasNoOpUpdate { // its author may want the row
 		return StoredAgain
 	}
 	for i, written := range f.WrittenByOthers {
 		// Once an undo has written the key, New need not be the key that sameKey refers to.
-		undone := slices.ContainsFunc(f.columns[i], func(w *write) bool { return w.Undo != nil })
+		undone := slices.ContainsFunc(f.columns[i], func(w *write) bool { return w.IsUndo() })
 		if written && f.properties[i].Key && (!sameKey || undone) {
 			return Rekeyed
 		}
@@ -312,7 +320,7 @@ func (f *folding) state(sameKey bool) State {
 // restoresEqualRow reports whether an event is an insertion by an undo that names the row's own insertion. Such an undo
 // never brings this row back, so it has restored an older one with equal values, which must stay.
 func (f *folding) restoresEqualRow(e Event) bool {
-	return e.Kind == Insert && !e.Selected && e.Undo != nil && e.Undo.Standing && slices.Contains(f.life[0].UndoneBy, e.Undo)
+	return e.Kind == Insert && e.isUnselectedUndo() && e.Undo.Standing && slices.Contains(f.life[0].UndoneBy, e.Undo)
 }
 
 func equal(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }

@@ -42,9 +42,9 @@ func StampOf(name, typ string) Stamp {
 	return NoStamp
 }
 
-// MayRepeatSelected reports whether one of the event's updates may repeat a selected statement. It may if it changed no value, or
-// if it changed a stamp, and otherwise only generated columns and those that selected reports as changed before it. An
-// event may combine several updates: HasNoOpUpdate says that one changed no value, and Updates has the columns of each.
+// MayRepeatSelected reports whether one of the event's updates may repeat a selected statement. It may if it changed no
+// value, or if it changed a stamp, and otherwise only generated columns and those that selected reports as changed
+// before it.
 func (e *Event) MayRepeatSelected(columns []Column, selected func(column int) bool) bool {
 	isStamp := func(i int) bool {
 		return columns[i].Stamp == AlwaysStamp || (columns[i].Stamp == StampIfSelected && selected(i))

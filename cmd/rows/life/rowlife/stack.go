@@ -9,12 +9,8 @@ import (
 // This file turns a life into a ledger: a stack of writes for each element of the row. An element is a column, or the
 // row's existence. An undo pops nothing. It marks writes as canceled, so that they count again if it is undone itself:
 //
-//	X: credit = 0, U: undo of X             X is canceled, U is neutral, and no write stands
+//	X: credit = 0, U: undo of X             X is canceled, U only cancels, and no write stands
 //	X: credit = 0, U: undo of X, undo of U  U is canceled, so X stands again
-//
-// An event's Undo is nil unless an undo wrote it. Changed lists the columns whose values differ, and Before and After
-// have hashes of all values, or are nil if they were not needed. Doubtful says that its link is unknown, and HasNoOpUpdate
-// that it has an update which changed no value.
 //
 // An undo names the transactions that it was to revert. It is whole if it left nothing out, and otherwise partial.
 
@@ -43,8 +39,8 @@ func (s stack) standing() (list stack) {
 
 // revertibleBy returns the writes that an undo can revert, newest first: those that it names, down to one that it does not.
 //
-// It looks past canceled writes, and past neutral ones that the undo does not name. But if the undo reverts an earlier
-// undo, the writes which that had canceled are revived, and count like any other.
+// It looks past canceled writes, and past those that only cancel and that the undo does not name. But if the undo
+// reverts an earlier undo, the writes which that had canceled are revived, and count like any other.
 func (s stack) revertibleBy(undo *undomark.Mark) (list stack) {
 	for _, w := range slices.Backward(s) {
 		revived := w.canceledBy != nil && slices.Contains(list, w.canceledBy)
@@ -102,14 +98,14 @@ func newLedger(life []Event, columns []Column) *ledger {
 	for i := range life {
 		e := &life[i]
 		// A partial undo that may have written another row proves nothing about this one.
-		if e.Undo != nil && !e.Selected && (e.Undo.Whole || !e.IdentityUnknown) {
+		if e.isUnselectedUndo() && (e.Undo.Whole || !e.IdentityUnknown) {
 			l.addUndo(e, columns)
 		} else {
 			l.addWrite(e)
 		}
 		// An update may repeat a selected statement if it changed nothing, or a stamp and otherwise only generated
-		// columns and those that selected events had changed. It is withdrawn if a standing undo has taken it back.
-		if e.Undo == nil && e.MayRepeatSelected(columns, l.hasSelected) && !e.isUndoneIn(life) {
+		// columns and those that selected events had changed.
+		if !e.IsUndo() && e.MayRepeatSelected(columns, l.hasSelected) && !e.isUndoneIn(life) {
 			l.addRepetition(e, columns)
 		}
 	}
@@ -133,9 +129,9 @@ func (l *ledger) addWrite(e *Event) {
 	}
 }
 
-// addRepetition enters an update that MayRepeatSelected. Its author may have wanted some column to have the value that it had
-// already, and nothing shows which, so it counts as a write on top of all standing ones. It cannot have meant a value that
-// was lost with its column.
+// addRepetition enters an update that MayRepeatSelected. Its author may have wanted some column to have the value that
+// it had already, and nothing shows which, so it counts as a write on top of all standing ones. It cannot have meant a
+// value that was lost with its column.
 func (l *ledger) addRepetition(e *Event, columns []Column) {
 	l.hasNoOpUpdate = l.hasNoOpUpdate || e.HasNoOpUpdate
 	for i, s := range l.columns {
@@ -145,9 +141,9 @@ func (l *ledger) addRepetition(e *Event, columns []Column) {
 	}
 }
 
-// addUndo enters an event of an earlier undo: first for the row's existence, then for its doubts, then for each column.
-// An undo that deleted the row, or that left nothing out, has also dealt with the selected writes to columns that it did
-// not change.
+// addUndo enters an event of an earlier undo: first for the row's existence, then for its unknown links, then for each
+// column. An undo that deleted the row, or that left nothing out, has also dealt with the selected writes to columns
+// that it did not change.
 func (l *ledger) addUndo(e *Event, columns []Column) {
 	always := func(*Event) bool { return true }
 	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken.

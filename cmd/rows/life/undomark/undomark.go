@@ -132,8 +132,8 @@ func Read(ctx context.Context, pages *pageapi.Client, now pageapi.Position, afte
 	if after >= now.LSN {
 		return &Marks{}, nil
 	}
-	// The last argument is a minimum number of rows. Transactions with a mark are listed whatever it is.
-	notable, err := pages.Notable(ctx, now, after, math.MaxInt64)
+	const minRows = math.MaxInt64 // transactions with a mark are listed whatever their size
+	notable, err := pages.Notable(ctx, now, after, minRows)
 	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
 		return &Marks{}, nil
 	} else if err != nil {
@@ -185,6 +185,9 @@ type Label struct {
 	Undo     *Mark   // its own mark, or nil
 	UndoneBy []*Mark // the later ones that name it, in commit order
 }
+
+// IsUndo reports whether the transaction is an undo itself.
+func (l Label) IsUndo() bool { return l.Undo != nil }
 
 // Equal reports whether all undos treat two transactions alike.
 func (l Label) Equal(other Label) bool {

@@ -62,6 +62,9 @@ func (x *arrivalIndex) cover(wanted map[uint64]bool, read func(*arrivalIndex) er
 
 func (x *arrivalIndex) wants(identity uint64) bool { return x.wanted == nil || x.wanted[identity] }
 
+// all returns the arrivals with an identity.
+func (x *arrivalIndex) all(identity uint64) []arrival { return x.from(identity, 0) }
+
 // from returns the arrivals with an identity, from an order on.
 func (x *arrivalIndex) from(identity, order uint64) []arrival {
 	start, _ := slices.BinarySearchFunc(x.list, arrival{identity: identity, order: order}, arrival.compare)

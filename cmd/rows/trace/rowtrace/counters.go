@@ -36,7 +36,7 @@ func (t *Tracer) Counters(ctx context.Context, rows []rowchange.Place) ([]string
 	sample := &updateSample{byColumn: map[string][]counting.Update{}}
 	reader := &Tracer{Pages: t.Pages, From: t.Selected.First().Start, Until: t.Until, DatabaseAt: t.DatabaseAt}
 	reader.onUpdate = func(commit mvcc.Commit, old, next version) error {
-		if t.Undos.Label(commit).Undo != nil {
+		if t.isUndo(commit) {
 			return nil
 		}
 		return sample.add(ctx, counting.Update{Commit: commit.End, Selected: t.selects(commit.XID)}, old, next)

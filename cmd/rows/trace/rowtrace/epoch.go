@@ -43,9 +43,9 @@ type epoch struct {
 	initial           *tabledef.Table          // the definition at the start of span; nil before beganWithout
 	changedBlocks     []pg.BlockNumber         // the blocks written since Tracer.From; nil before listChangedBlocks
 	listedFrom        pg.LSN                   // before the first write of any commit since then; 0 if that is unknown
-	blocksWithInserts []pg.BlockNumber         // those of changed that may have got new rows; nil before listBlocksWithInserts
+	blocksWithInserts []pg.BlockNumber         // those of changedBlocks that may have got new rows; nil before listBlocksWithInserts
 	tracedRows        int                      // how many rows have been followed in it
-	rebuild           *pageread.Rebuild        // how its rows passed into next; nil before examine
+	rebuild           *pageread.Rebuild        // how its rows passed into next; nil before examineRebuild
 	copies            *arrivalIndex            // the tuples at the start
 	inserted          map[string]*arrivalIndex // the inserted tuples, for each list of identifying columns
 }
@@ -167,10 +167,14 @@ func (t *Tracer) tableOrSuccessor(ctx context.Context, table *rowchange.Table, a
 			r = c.Relations[successor.Oid]
 		}
 	}
-	if r == nil || r.Kind == 'p' || pageread.WhyUnreadable(r) != "" {
+	if r == nil || !hasReadableFile(r) {
 		return nil, nil
 	}
 	return r, nil
+}
+
+func hasReadableFile(r *pgcatalog.Relation) bool {
+	return r.Kind != pageread.PartitionedTable && pageread.WhyUnreadable(r) == ""
 }
 
 // namesake returns the table that has the name of another, or nil.
@@ -243,12 +247,22 @@ func (e *epoch) bindColumns() {
 	}
 }
 
+// isFinal reports whether the epoch lasts until the end of the history.
+func (e *epoch) isFinal() bool { return e.Until == e.tracer.Until.LSN }
+
+// mayHaveChanged reports whether a block may have been written since Tracer.From. Before listChangedBlocks, any may.
+func (e *epoch) mayHaveChanged(block pg.BlockNumber) bool {
+	_, listed := slices.BinarySearch(e.changedBlocks, block)
+	return listed || e.changedBlocks == nil
+}
+
 // span is the part of the epoch from Tracer.From on.
 func (e *epoch) span() mvcc.Range {
 	return mvcc.Range{After: max(e.After, e.tracer.From), Until: e.Until}
 }
 
-// listChangedBlocks sets e.changedBlocks, once. Its cost grows with the table or with the range's WAL, whichever is smaller.
+// listChangedBlocks sets e.changedBlocks, once. Its cost grows with the table or with the range's WAL, whichever is
+// smaller.
 //
 // A transaction that commits after Tracer.From may have written its rows earlier, so the list begins at the first write
 // of the oldest such transaction. If the history does not reach back that far, all blocks count as changed.

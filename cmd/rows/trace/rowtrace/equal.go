@@ -14,6 +14,8 @@ import (
 // An attribute is a column of the relation in one epoch. Its index is its attnum - 1, and it is Hidden if it is dropped
 // or virtual.
 
+const firstAttribute = 0
+
 // equals reports whether the stored values prove that a later version equals this one, from the attribute at an index on.
 // A value whose type has changed must have kept its canonical form. Columns that were added after this version was
 // written say nothing about the row, and neither do those that the later one has lost.
@@ -21,8 +23,9 @@ func (v version) equals(ctx context.Context, next version, from int) (bool, erro
 	return v.equalsIn(ctx, next, from, v.ColumnCount())
 }
 
-// equalsReinserted is equals for a version that was inserted after this one was deleted. It must also have this one's values in
-// the columns that other transactions have dropped since Tracer.From: those may be all that tells the two rows apart.
+// equalsReinserted is equals for a version that was inserted after this one was deleted. It must also have this one's
+// values in the columns that other transactions have dropped since Tracer.From: those may be all that tells the two
+// rows apart.
 func (v version) equalsReinserted(ctx context.Context, next version) (bool, error) {
 	olds, err := v.stored(ctx)
 	if err != nil {
@@ -47,7 +50,7 @@ func (v version) equalsReinserted(ctx context.Context, next version) (bool, erro
 			return false, nil
 		}
 	}
-	return v.equals(ctx, next, 0)
+	return v.equals(ctx, next, firstAttribute)
 }
 
 // beganWithout reports whether the attribute at an index was dropped already when the epoch's span began.

@@ -12,11 +12,11 @@ import (
 )
 
 // This file tells a rescue whether the rows of one position, Tracer.From, still hold their keys at the end of the
-// history. A holder is a version that had a key. To identify it is to trace it to the end; its life is 0 if its row holds
-// the key there. A leaf is a table or partition that stores rows.
+// history. A holder is a version that had a key. It has FinalLife if its row holds the key at the end. A leaf is a table or
+// partition that stores rows.
 //
 // It is the search of Tenures for a single position. Each key has one holder there, so the holders need not be collected
-// and grouped, and are identified in batches as they are read.
+// and grouped, and are traced in batches as they are read.
 
 // Outcome says whether a row still holds the key that it had.
 type Outcome int
@@ -55,8 +55,7 @@ func (t *Tracer) Holders(ctx context.Context, table *rowchange.Table, only map[p
 	}
 	for i, leaf := range s.leaves {
 		e := s.timelines[i].at(t.From)
-		// A leaf has no epoch here if it did not exist or nothing has happened in it. One that joined became a
-		// partition later.
+		// A leaf has no epoch here if it did not exist or nothing has happened in it.
 		if e == nil || leaf.attachedLater {
 			continue
 		}
@@ -76,7 +75,6 @@ func (s *keySearch) streamHolders(ctx context.Context, e *epoch, wanted func(hea
 	defer fail(nil)
 	var batch []holder
 	// scan skips unchanged blocks, unless the leaf has left its table: DETACH removes all keys without a write.
-	// s.finalHolders has the tuple that holds each key at the end.
 	err := s.scan(ctx, e, s.From, s.detached[e.table], func(h holder) {
 		untouched := s.finalHolders[h.key] == h.tupleAt
 		if untouched || !wanted(h.TID) {
@@ -114,7 +112,7 @@ func (s *keySearch) reportHolders(ctx context.Context, holders []holder, fn func
 		r := &traces[i]
 		found := Holder{Leaf: h.epoch.table.OID, TID: h.TID}
 		found.Outcome = s.outcome(h, r, final.Relations[found.Leaf] == nil)
-		if h.life == 0 {
+		if h.life == FinalLife {
 			found.Latest = r.Xmin
 		}
 		if found.Outcome != KeyVacated {
@@ -127,22 +125,22 @@ func (s *keySearch) reportHolders(ctx context.Context, holders []holder, fn func
 	return nil
 }
 
-// outcome sums up the trace of an identified holder. A trace loses its row where that moves to another partition, or
+// outcome sums up the trace of a holder. A trace loses its row where that moves to another partition, or
 // passes a rebuild that cannot be followed. An equal row that appears afterwards does not prove where the lost one
-// went. KeepsKey says that the trace itself leads to the key's current holder. Life 0 is also given to a removed row
-// that merely equals that holder. An event's Undo is nil unless an undo wrote it.
+// went. KeepsKey says that the trace itself leads to the key's current holder. FinalLife is also given to a removed row
+// that merely equals that holder.
 func (s *keySearch) outcome(h holder, r *Trace, leafDropped bool) Outcome {
 	detached := s.detached[h.epoch.table]
 	removed := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete })
 	lost := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Delete && e.IdentityUnknown })
 	moved := r.Fate == RowLost && r.last.Tuple != nil && pageread.MovedAway(r.last.Tuple)
-	reinserted := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Insert && e.Undo == nil })
+	reinserted := slices.ContainsFunc(r.Events, func(e rowlife.Event) bool { return e.Kind == rowlife.Insert && !e.IsUndo() })
 	switch {
-	case h.life == 0 && !detached && !reinserted && r.KeepsKey(h.epoch.table):
+	case h.life == FinalLife && !detached && !reinserted && r.KeepsKey(h.epoch.table):
 		return KeyKept
-	case h.life == 0 && (removed || detached):
+	case h.life == FinalLife && (removed || detached):
 		return KeyRegained
-	case h.life == 0:
+	case h.life == FinalLife:
 		return KeyKept
 	case moved:
 		return KeyChanged

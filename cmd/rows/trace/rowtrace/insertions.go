@@ -23,6 +23,8 @@ type insertions struct {
 	files   map[pg.RelFileLocator]bool
 }
 
+func (n *insertions) mayInclude(file pg.RelFileLocator) bool { return n.unknown || n.files[file] }
+
 // readInsertions lists the files into which commits inserted rows, once.
 func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
 	if t.insertions != nil {
@@ -30,14 +32,15 @@ func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
 	}
 	// WriteRates covers the small transactions, and Notable the large ones and those with DDL. Gaps are ranges without
 	// notes, and a Partial note may lack writes.
-	rates, err := t.Pages.WriteRates(ctx, t.Until, t.From, 1)
+	const intervals, minRows = 1, 0
+	rates, err := t.Pages.WriteRates(ctx, t.Until, t.From, intervals)
 	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
 		t.insertions = &insertions{unknown: true}
 		return t.insertions, nil
 	} else if err != nil {
 		return nil, err
 	}
-	notable, err := t.Pages.Notable(ctx, t.Until, t.From, 0)
+	notable, err := t.Pages.Notable(ctx, t.Until, t.From, minRows)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +68,7 @@ func (e *epoch) mayHaveInsertions(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return n.unknown || n.files[e.relation.File], nil
+	return n.mayInclude(e.relation.File), nil
 }
 
 // indexInsertions fills an index with the rows that commits inserted, as they were at those commits.
@@ -82,7 +85,7 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 		return err
 	}
 	notes, err := e.tracer.readInsertions(ctx)
-	if err != nil || (!notes.unknown && !notes.files[e.relation.File]) {
+	if err != nil || !notes.mayInclude(e.relation.File) {
 		return err
 	}
 	if err := e.listBlocksWithInserts(ctx); err != nil {
@@ -94,10 +97,10 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	noFetch := func(heap.ToastPointer) ([]byte, error) { return nil, errExternal }
 	scan, err := e.versionScan(ctx, e.span(), func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
 		return slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool {
-			if t.Infomask()&pageread.HeapUpdated != 0 {
+			if writtenByUpdate(t.Tuple) {
 				return true
 			}
-			identity, err := e.version(t, 0).identityWith(ctx, key, noFetch)
+			identity, err := e.inlineVersion(t).identityWith(ctx, key, noFetch)
 			rekeyed := pageread.HasSuccessor(t.TID, t.Tuple) && t.Infomask2()&heap.KeysUpdated != 0
 			return err == nil && !x.wants(identity) && !rekeyed
 		}), nil
@@ -105,9 +108,10 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	if err != nil {
 		return err
 	}
-	// Born is zero if the tuple did not commit in the span. Seen is the last LSN at which it was found on its page.
 	return scan(e.blocksWithInserts, func(v *mvcc.Version) error {
-		if v.Born.End == 0 || v.Seen < v.Born.End { // a speculative insertion may vanish before its transaction commits
+		committedInSpan := v.Born.End != 0
+		leftPageBeforeCommit := v.Seen < v.Born.End // as a speculative insertion may
+		if !committedInSpan || leftPageBeforeCommit {
 			return nil
 		}
 		final, err := e.atCommit(ctx, v)
@@ -153,7 +157,7 @@ func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
 	if rebuild.Passage == rowlife.Copied && len(rebuild.Inserted) == 0 {
 		return nil
 	}
-	if rebuild.Passage == rowlife.Renumbered && e.tracer.Undos.Label(e.Began).Undo == nil {
+	if rebuild.Passage == rowlife.Renumbered && !e.tracer.isUndo(e.Began) {
 		return nil
 	}
 	m, err := e.tracer.moment(ctx, e.After)
@@ -169,11 +173,8 @@ func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
 }
 
 // atCommit returns the version of an inserted row that its transaction committed, whose Tuple is nil if there is none.
-//
-// Born and Died are the commits that added and removed a version. If they are equal, the transaction went on to update or
-// delete the row.
 func (e *epoch) atCommit(ctx context.Context, v *mvcc.Version) (version, error) {
-	if v.Died != v.Born {
+	if !removedByOwnTransaction(v) {
 		return e.version(v.Tuple, v.Born.End), nil
 	}
 	m, err := e.tracer.moment(ctx, v.Born.End)

@@ -20,8 +20,9 @@ import (
 // leaf is a table or partition that stores rows of the referenced table, with the columns of that table.
 type leaf struct {
 	*rowchange.Table
-	existsAt                pg.LSN // a position at which it exists
-	attachedLater, detached bool   // it was no leaf at From; it exists at Until, but is no longer one
+	existsAt      pg.LSN // a position at which it exists
+	attachedLater bool   // it was no leaf at From
+	detached      bool   // it exists at Until, but is no longer a leaf
 }
 
 // findLeaves sets s.leaves from the catalogs at four positions: where the referenced table is described, both ends of the
@@ -42,7 +43,6 @@ func (s *keySearch) findLeaves(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		// s.holder returns the relation that stands for a leaf at a position: itself, its successor, or nil.
 		for _, l := range s.leaves {
 			if holder, err := s.tableOrSuccessor(ctx, l.Table, at); err != nil {
 				return err
@@ -57,7 +57,8 @@ func (s *keySearch) findLeaves(ctx context.Context) error {
 			return err
 		}
 		for _, t := range tables {
-			s.leaves = append(s.leaves, leaf{Table: t, existsAt: at, attachedLater: !first[t.OID], detached: final.Relations[t.OID] != nil && !last[t.OID]})
+			detached := final.Relations[t.OID] != nil && !last[t.OID]
+			s.leaves = append(s.leaves, leaf{Table: t, existsAt: at, attachedLater: !first[t.OID], detached: detached})
 		}
 	}
 	return nil
@@ -68,7 +69,7 @@ func (s *keySearch) leavesIn(c pageread.Catalog) map[pg.Oid]bool {
 	leaves := map[pg.Oid]bool{}
 	root := cmp.Or(c.Relations[s.Parent.OID], namesake(c, s.Parent))
 	for oid, r := range c.Relations {
-		if r.Kind != 'r' || pageread.WhyUnreadable(r) != "" {
+		if r.Kind != pageread.OrdinaryTable || pageread.WhyUnreadable(r) != "" {
 			continue
 		}
 		for ; r != nil; r = c.Relations[r.Parent] {

@@ -67,10 +67,10 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 // isBack reports whether a row that the selected transactions deleted needs no undo, because others have inserted it
 // again. It must exist under its key, by a return that is proven and that no selected transaction made. A return equals
 // the version that was deleted, so that must also be the version which the undo would restore, and no column may have
-// been lost with it. MayContinueAsInsert says that a selected transaction may have made the return. A trace with no more events
-// than steps found none.
+// been lost with it.
 func (r *Trace) isBack(c *rowchange.Change) bool {
-	if !r.KeepsKey(c.Table) || len(r.Events) == len(c.Steps) || r.MayContinueAsInsert || r.returnUnproven {
+	hasLaterEvents := len(r.Events) != len(c.Steps)
+	if !r.KeepsKey(c.Table) || !hasLaterEvents || r.MayContinueAsInsert || r.returnUnproven {
 		return false
 	}
 	first := c.Steps[0].From
@@ -103,8 +103,8 @@ func (t *Tracer) locate(ctx context.Context, p rowchange.Place) (*version, error
 	return &version{epoch: e, Tuple: p.Tuple, TID: p.TID, at: p.At}, nil
 }
 
-// hashSteps sets the hashes by which rowlife tells whether an undo restored a value: Before in each event that an undo
-// names, and After in each event of an undo. It collects the versions first, to read them in batches.
+// hashSteps sets the hashes by which rowlife tells whether an undo restored a value: OldHashes in each event that an undo
+// names, and NewHashes in each event of an undo. It collects the versions first, to read them in batches.
 func (t *Tracer) hashSteps(ctx context.Context, changes []rowchange.Change, traces []Trace) (err error) {
 	var places []rowchange.Place
 	var results []*[]uint64
@@ -114,7 +114,7 @@ func (t *Tracer) hashSteps(ctx context.Context, changes []rowchange.Change, trac
 				places = append(places, s.From)
 				results = append(results, &traces[i].Events[j].OldHashes)
 			}
-			if s.Undo != nil {
+			if s.IsUndo() {
 				places = append(places, s.To)
 				results = append(results, &traces[i].Events[j].NewHashes)
 			}

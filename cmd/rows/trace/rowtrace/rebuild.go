@@ -82,7 +82,7 @@ func (e *epoch) mayBeOutlived(ctx context.Context) (bool, error) {
 		root := namesake(final, e.table.Top())
 		return root != nil && root.Oid != e.table.Top().OID, nil
 	}
-	if r.Kind == 'p' || pageread.WhyUnreadable(r) != "" {
+	if !hasReadableFile(r) {
 		return true, nil
 	}
 	size, err := t.lineage().Blocks(ctx, pg.RelFork{RelFileLocator: r.File}, t.Until.LSN)
@@ -90,7 +90,7 @@ func (e *epoch) mayBeOutlived(ctx context.Context) (bool, error) {
 }
 
 // leave continues traces in their copies, or ends them. A renumbering also concerns the rows that are deleted already,
-// because their keys now mean other rows. If a selected transaction renumbered them, they are MayContinueAsInsert: they may live on
+// because their keys now mean other rows. If a selected transaction renumbered them, they may live on
 // among the rows that it seems to have inserted.
 func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 	rebuild, err := e.examineRebuild(ctx)
@@ -98,7 +98,7 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 		return err
 	}
 	commit := e.ending()
-	renumbered := rebuild.Passage == rowlife.Renumbered && e.tracer.Undos.Label(commit).Undo == nil // an undo restores old keys
+	renumbered := rebuild.Passage == rowlife.Renumbered && !e.tracer.isUndo(commit) // an undo restores old keys
 	var present []*Trace
 	for _, r := range traces {
 		switch {
@@ -111,7 +111,8 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: commit.XID, At: commit.Start, IdentityUnknown: true})
 		}
 	}
-	if len(present) > 0 && e.next != nil && (rebuild.Passage == rowlife.Copied || rebuild.Passage == rowlife.Opaque) {
+	mayHaveCopies := rebuild.Passage == rowlife.Copied || rebuild.Passage == rowlife.Opaque
+	if len(present) > 0 && e.next != nil && mayHaveCopies {
 		if err := e.findCopies(ctx, present); err != nil {
 			return err
 		}
@@ -136,17 +137,16 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 	if err != nil {
 		return err
 	}
-	// With nil for its last argument, identityWith hashes TOASTed values by their sizes, without reading them.
 	identities, wanted := make([]uint64, len(traces)), map[uint64]bool{}
 	for i, r := range traces {
-		if identities[i], err = r.last.identityWith(ctx, key, nil); err != nil {
+		if identities[i], err = r.last.identityWithoutDetoasting(ctx, key); err != nil {
 			return err
 		}
 		wanted[identities[i]] = true
 	}
 	next.copies, err = next.copies.cover(wanted, func(x *arrivalIndex) error {
 		return m.EachVisible(ctx, next.relation.File, func(tid heap.TID, t heap.Tuple) error {
-			identity, err := version{next, t, tid, m.LSN}.identityWith(ctx, key, nil)
+			identity, err := version{next, t, tid, m.LSN}.identityWithoutDetoasting(ctx, key)
 			if x.wants(identity) {
 				x.list = append(x.list, arrival{identity, uint64(t.Xmin()), tid})
 			}
@@ -161,7 +161,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 	for i, r := range traces {
 		candidates := next.copies.from(identities[i], uint64(r.Xmin))
 		if len(candidates) == 0 || candidates[0].order != uint64(r.Xmin) {
-			candidates = next.copies.from(identities[i], 0)
+			candidates = next.copies.all(identities[i])
 		}
 		if a, ok := next.copies.take(candidates, e.sharesKey(next)); ok {
 			paired = append(paired, r)
@@ -178,7 +178,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 		}
 		equal := len(written) == 0
 		if equal && passage == rowlife.Opaque && e.sharesKey(next) { // without a key, the undo compares whole rows itself
-			if equal, err = r.last.equals(ctx, found, 0); err != nil {
+			if equal, err = r.last.equals(ctx, found, firstAttribute); err != nil {
 				return err
 			}
 		}
@@ -189,8 +189,7 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 		if err != nil {
 			return err
 		}
-		// Reloaded says that the table was dropped and created again, so even equal rows were written anew. An event
-		// Restates its row if it stored the same values again.
+		// Reloaded says that the table was dropped and created again, so even equal rows were written anew.
 		unchanged := len(columns)+len(written) == 0
 		if unchanged && !e.rebuild.Reloaded && !e.rebuild.Updated.Has(found.TID) {
 			return nil

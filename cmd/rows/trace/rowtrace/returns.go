@@ -55,7 +55,7 @@ func (r *Trace) undosOfDeletion() (undos []*undomark.Mark) {
 				undos = append(undos, undo)
 			}
 		}
-		if e.Undo == nil {
+		if !e.IsUndo() {
 			break
 		}
 	}
@@ -66,21 +66,22 @@ func (r *Trace) undosOfDeletion() (undos []*undomark.Mark) {
 // deleting and inserting them.
 func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
 	deletion := r.deletion()
-	if deletion.Undo != nil {
+	if deletion.IsUndo() {
 		undos = append(undos, deletion.Undo)
 	}
 	return slices.DeleteFunc(append(undos, r.undosOfDeletion()...), func(m *undomark.Mark) bool { return m.End < e.After || m.End > e.Until })
 }
 
-// acceptsEqual reports whether the row may return in the second way, by any insertion with equal values. Without a key it
-// may only with FollowKeylessReinsert, unless an undo deleted it. With one, it may if the caller has set FollowReinsert, or if the trace
-// continues a selected change and it was no undo that deleted the row. FollowKeylessReinsert is set for rows that the undo
-// would delete. Among the lives of selected changes, FollowReinsert is set only for the rows that those deleted.
+// acceptsEqual reports whether the row may return in the second way, by any insertion with equal values. Without a key
+// it may only with FollowKeylessReinsert, unless an undo deleted it. With one, it may if the caller has set
+// FollowReinsert, or if the trace continues a selected change and it was no undo that deleted the row.
+// FollowKeylessReinsert is set for rows that the undo would delete. Among the lives of selected changes, FollowReinsert
+// is set only for the rows that those deleted.
 func (r *Trace) acceptsEqual() bool {
 	if len(r.last.table.Key) == 0 {
-		return r.FollowKeylessReinsert && r.deletion().Undo == nil
+		return r.FollowKeylessReinsert && !r.deletion().IsUndo()
 	}
-	return r.FollowReinsert || (r.last.tracer.Selected != nil && r.deletion().Undo == nil)
+	return r.FollowReinsert || (r.last.tracer.continuesSelected() && !r.deletion().IsUndo())
 }
 
 // findReturns moves the traces of the deleted rows that return in the epoch, and returns those.
@@ -163,7 +164,7 @@ func (e *epoch) tryCandidates(ctx context.Context, searches []*search, index *ar
 				return err
 			}
 			commit := index.commits[s.found.at]
-			if e.tracer.Undos.Label(commit).Undo == nil {
+			if !e.tracer.isUndo(commit) {
 				contents[s.candidates[0]] = combine(hashes, compared)
 			}
 			s.candidates = s.candidates[1:]
@@ -207,8 +208,7 @@ func (e *epoch) startSearches(ctx context.Context, traces []*Trace) (searches []
 			if undo == deletion.Undo {
 				life = life[:len(life)-1]
 			}
-			// Before has the hashes of the deleted version. The result is nil if the undo also reverts the row's
-			// insertion.
+			// The result is nil if the undo also reverts the row's insertion.
 			if expected := rowlife.RestoredHashes(life, deletion.OldHashes, undo); expected != nil {
 				s.expected[undo] = expected
 			}
@@ -254,10 +254,11 @@ func (s *search) takeEqual(index *arrivalIndex, equal []arrival) {
 	t := s.last.tracer
 	for ; len(equal) > 0; equal = index.from(equal[0].identity, equal[0].order+1) {
 		commit := index.commits[pg.LSN(equal[0].order)]
-		if t.selects(commit.XID) || t.Undos.Label(commit).Undo != nil {
+		if t.selects(commit.XID) || t.isUndo(commit) {
 			continue
 		}
-		if a, ok := index.take(equal, false); ok {
+		const keyed = false
+		if a, ok := index.take(equal, keyed); ok {
 			s.candidates = []arrival{a}
 			return
 		}
@@ -265,8 +266,8 @@ func (s *search) takeEqual(index *arrivalIndex, equal []arrival) {
 }
 
 // try continues the trace in the version that was found, if that is its row. What selected transactions inserted has a
-// life of its own, which only the trace of a row that they deleted may join. No trace joins it in a Paired partition
-// tree, where the caller has matched the deleted rows with the inserted ones.
+// life of its own, which only the trace of a row that they deleted may join. No trace joins it in PairedTrees,
+// where the caller has matched the deleted rows with the inserted ones.
 func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) error {
 	t := s.found.tracer
 	if t.selects(commit.XID) && (!s.FollowReinsert || slices.Contains(t.PairedTrees, t.tree)) {
@@ -292,7 +293,7 @@ func (s *search) acceptRestored(ctx context.Context, commit mvcc.Commit, undo *u
 		return err
 	}
 	if undo != deletion.Undo {
-		return s.record(ctx, commit, event, version{}, s.found)
+		return s.record(ctx, commit, event, absentVersion, s.found)
 	}
 	// The undo itself deleted the row, which is how it updates some.
 	event.Kind = rowlife.Update
@@ -318,8 +319,8 @@ func (s *search) tryEqual(ctx context.Context, commit mvcc.Commit) error {
 	if err != nil {
 		return err
 	}
-	// An unproven return never counts as RowBack. A restated row is in conflict, so its trace ignores later selected
-	// updates. With TrustKeys, the user vouches that a key always means the same row.
+	// An unproven return never counts as RowBack. A row that others reinserted is in conflict, so its trace ignores
+	// later selected updates. With TrustKeys, the user vouches that a key always means the same row.
 	s.returnUnproven = s.returnUnproven || !proven
 	s.reinsertedByOthers = !s.FollowReinsert
 	equal := proven || s.found.tracer.TrustKeys
@@ -332,7 +333,7 @@ func (s *search) tryEqual(ctx context.Context, commit mvcc.Commit) error {
 	if err := s.resume(ctx, commit); err != nil {
 		return err
 	}
-	return s.record(ctx, commit, event, version{}, s.found)
+	return s.record(ctx, commit, event, absentVersion, s.found)
 }
 
 // resume makes the version that was found the last of the trace.

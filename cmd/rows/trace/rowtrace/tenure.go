@@ -18,12 +18,15 @@ import (
 // A holder is a version that had a key, and a key is contested if it may have had holders of more than one row.
 // tenurescan.go collects the holders, and tenurelives.go finds out which of them are one row.
 
+// FinalLife is the Life of the row that holds a key at Tracer.Until.
+const FinalLife = 0
+
 // Tenure says which life held a key: after the previous tenure of that key, and through Until.
 type Tenure struct {
 	Key   [][]byte             // detoasted
 	Types []tabledef.Attribute // of Key
 	Until pg.LSN
-	// Life is 0 for the row that holds the key at Tracer.Until. Other numbers are equal for the tenures of one row.
+	// Life is equal for the tenures of one row.
 	Life      int
 	DeletedBy pg.TransactionID // 0 unless the row is known to be deleted at Tracer.Until
 }
@@ -54,7 +57,7 @@ type holder struct {
 	key   uint64 // a hash of its bitwise columns; only the server can compare the others
 	until pg.LSN
 	tupleAt
-	life      int // as in Tenure; identify sets it and deletedBy
+	life      int // as in Tenure; assignLives sets it and deletedBy
 	deletedBy pg.TransactionID
 }
 
@@ -88,9 +91,9 @@ func (t *Tracer) Tenures(ctx context.Context, search KeySearch, fn func(Tenure) 
 		return err
 	}
 	for i, leaf := range s.leaves {
-		// s.finalHolders is empty if no row can have taken a key since From.
-		// At a single position each key has one holder.
-		if s.Last == t.From && len(s.finalHolders) == 0 && !s.IncludeVacated && !s.untraceable[leaf.Table] {
+		oneHolderPerKey := s.Last == t.From // the search covers a single position
+		keysMayBeTaken := len(s.finalHolders) > 0
+		if oneHolderPerKey && !keysMayBeTaken && !s.IncludeVacated && !s.untraceable[leaf.Table] {
 			continue
 		}
 		for _, e := range s.timelines[i] {
@@ -132,9 +135,10 @@ func byKey(holders []holder) iter.Seq[[]holder] {
 	}
 }
 
-// keepContested removes the keys that only one tuple has held, unless that has given up its key and either IncludeVacated is set
-// or its leaf is doubtful. A tuple that several scans found is kept once, with its last position. The holders of each key
-// end up together and oldest first, and the keys in the physical order of their first holders.
+// keepContested removes the keys that only one tuple has held, unless that has given up its key and either
+// IncludeVacated is set or its leaf is untraceable. A tuple that several scans found is kept once, with its last
+// position. The holders of each key end up together and oldest first, and the keys in the physical order of their first
+// holders.
 func (s *keySearch) keepContested() {
 	physical := func(a, b holder) int {
 		return cmp.Or(cmp.Compare(a.epoch.relation.File.Rel, b.epoch.relation.File.Rel), cmp.Compare(a.TID.Block, b.TID.Block),
@@ -165,7 +169,7 @@ func (h *holder) version() *version { return &version{epoch: h.epoch, TID: h.TID
 func report(ctx context.Context, holders []holder, fn func(Tenure) error) error {
 	var listed []holder
 	for group := range byKey(holders) {
-		if slices.ContainsFunc(group, func(h holder) bool { return h.life != 0 }) {
+		if slices.ContainsFunc(group, func(h holder) bool { return h.life != FinalLife }) {
 			listed = append(listed, group...)
 		}
 	}

@@ -6,17 +6,16 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
-	"everpage/cmd/rows/read/pageread"
 )
 
-// This file decides which holders of a key are versions of one row. A holder is a version that had the key. Each is traced
-// to the end of the history, and gets the number of its life: 0 if its row holds the key there. Two holders get the same
-// number if their traces meet, at the version that was first deleted or at the last one.
+// This file decides which holders of a key are versions of one row. A holder is a version that had the key. Each is
+// traced to the end of the history, and gets the number of its life: FinalLife if its row holds the key there. Two
+// holders get the same number if their traces meet, at the version that was first deleted or at the last one.
 
-// assignLives sets the lives of holders, and returns their traces. The holders of a key must be adjacent, oldest first. Each
-// gets the first of these that applies:
+// assignLives sets the lives of holders, and returns their traces. The holders of a key must be adjacent, oldest first.
+// Each gets the first of these that applies:
 //
-//   - 0, if its row holds the key at the end, and its partition has not been detached.
+//   - FinalLife, if its row holds the key at the end, and its partition has not been detached.
 //   - The life of an earlier holder whose trace reached the version with which this row was first deleted.
 //   - The life of one whose trace reached this row's last version, if no link on the way there is in doubt.
 //   - A new number.
@@ -24,7 +23,6 @@ func (s *keySearch) assignLives(ctx context.Context, holders []holder) ([]Trace,
 	traces := make([]Trace, len(holders))
 	byTable := map[*rowchange.Table][]*Trace{}
 	for i, h := range holders {
-		// With FollowReinsert, a deleted row continues in any later insertion of its key with equal values.
 		traces[i] = Trace{TID: h.TID, Xmin: h.Xmin, At: h.until, FollowReinsert: true}
 		byTable[h.epoch.table] = append(byTable[h.epoch.table], &traces[i])
 	}
@@ -45,18 +43,16 @@ func (s *keySearch) assignLives(ctx context.Context, holders []holder) ([]Trace,
 		if !known && certain {
 			life, known = lives[r.lastTuple()]
 		}
-		if keeps := r.KeepsKey(h.epoch.table) && !s.detached[h.epoch.table]; keeps || !known {
-			life = 0
-			if !keeps {
-				life = i + 1
-			}
+		if r.KeepsKey(h.epoch.table) && !s.detached[h.epoch.table] {
+			life = FinalLife
+		} else if !known {
+			life = i + 1
 		}
 		h.life = life
 		if r.Fate == RowDeleted {
 			h.deletedBy = r.deletion().XID
 		}
-		// r.first is zero if the row was never deleted, and r.position() is its last version.
-		if r.firstDeleted.epoch != nil {
+		if r.wasEverDeleted() {
 			lives[r.firstDeleted] = life
 		}
 		if certain {
@@ -69,18 +65,16 @@ func (s *keySearch) assignLives(ctx context.Context, holders []holder) ([]Trace,
 // acceptEqual recognizes the returns that no trace follows: into another partition, and with the values that the row had
 // when it was referred to. The row that holds the key must never have been updated, or an undo might change it again.
 //
-// It compares each holder that was deleted or detached with the row that holds the key now, and gives it life 0 if they
+// It compares each holder that was deleted or detached with the row that holds the key now, and gives it FinalLife if they
 // are equal. It does not if the current row may be a copy from an earlier epoch.
 func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []Trace) error {
 	var open []int
 	var versions []*version
 	for i := range holders {
 		h := &holders[i]
-		// s.finalHolders has the tuple that holds each key at the end, and s.detached the detached partitions. An epoch begins
-		// without copies if the previous one ended as Removed, as by TRUNCATE.
 		now, held := s.finalHolders[h.key]
 		deleted := traces[i].Fate == RowDeleted || s.detached[h.epoch.table]
-		if h.life == 0 || !held || !deleted || (now.epoch.previous != nil && now.epoch.previous.rebuild.Passage != rowlife.Removed) {
+		if h.life == FinalLife || !held || !deleted || now.epoch.mayBeginWithCopies() {
 			continue
 		}
 		open = append(open, i)
@@ -95,12 +89,17 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 		if err != nil {
 			return err
 		}
-		if now.Infomask()&pageread.HeapUpdated == 0 && rowlife.Decide(rowlife.Removed, equal).Continues() {
-			holders[i].life = 0
+		if !writtenByUpdate(now.Tuple) && rowlife.Decide(rowlife.Removed, equal).Continues() {
+			holders[i].life = FinalLife
 			holders[i].deletedBy = 0
 		}
 	}
 	return nil
+}
+
+// mayBeginWithCopies is false for a first epoch, and after TRUNCATE. The previous rebuild must have been examined.
+func (e *epoch) mayBeginWithCopies() bool {
+	return e.previous != nil && e.previous.rebuild.Passage != rowlife.Removed
 }
 
 // hasValuesOf compares a version with an old one of a row, and in newer columns with the last one, if that was read.

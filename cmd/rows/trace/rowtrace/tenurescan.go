@@ -39,8 +39,7 @@ func (s *keySearch) readTimelines(ctx context.Context) error {
 			if err := e.listChangedBlocks(ctx); err != nil {
 				return err
 			}
-			// e.changedBlocks has the blocks written since From. A partition that joined or left the table moves keys without
-			// a write.
+			// Attaching or detaching a partition moves keys without a write.
 			if e.spansTimeline() && len(e.changedBlocks) == 0 && !leaf.attachedLater && !leaf.detached {
 				continue
 			}
@@ -53,7 +52,7 @@ func (s *keySearch) readTimelines(ctx context.Context) error {
 			}
 			s.bitwiseColumns = slices.DeleteFunc(s.bitwiseColumns, func(i int) bool { return !first.comparable(e, i) || !e.attributes[i].Bitwise() })
 			s.timelines[i] = append(s.timelines[i], e)
-			if e.Until == s.Until.LSN {
+			if e.isFinal() {
 				continue
 			}
 			rebuild, err := e.examineRebuild(ctx)
@@ -68,7 +67,7 @@ func (s *keySearch) readTimelines(ctx context.Context) error {
 
 // spansTimeline reports whether the epoch is the whole timeline.
 func (e *epoch) spansTimeline() bool {
-	return e.After <= e.tracer.From && e.Until == e.tracer.Until.LSN
+	return e.After <= e.tracer.From && e.isFinal()
 }
 
 // readCurrent finds the rows at Until that may have taken their keys since From.
@@ -101,12 +100,11 @@ func (s *keySearch) readHolders(ctx context.Context, e *epoch) error {
 			return err
 		}
 	}
-	// A transaction may update a row several times, and give up its key with a version that only it has seen, which was
-	// Born and Died in one commit. The holder is then the version from before that transaction, which the second scan
-	// finds.
+	// A transaction may update a row several times, and give up its key with a version that only it has seen.
+	// The holder is then the version from before that transaction, which the second scan finds.
 	released := map[uint64][]mvcc.Commit{}
-	err := s.scanVersions(ctx, e, window, true, func(v *mvcc.Version, h holder) {
-		if v.Born == v.Died {
+	err := s.scanVersions(ctx, e, window, gaveUpKey, func(v *mvcc.Version, h holder) {
+		if removedByOwnTransaction(v) {
 			released[h.key] = append(released[h.key], v.Died)
 		} else {
 			add(h)
@@ -115,27 +113,28 @@ func (s *keySearch) readHolders(ctx context.Context, e *epoch) error {
 	if err != nil || len(released) == 0 {
 		return err
 	}
-	return s.scanVersions(ctx, e, window, false, func(v *mvcc.Version, h holder) {
-		if v.Born != v.Died && slices.Contains(released[h.key], v.Died) {
+	anyTuple := func(mvcc.Tuple) bool { return true }
+	return s.scanVersions(ctx, e, window, anyTuple, func(v *mvcc.Version, h holder) {
+		if !removedByOwnTransaction(v) && slices.Contains(released[h.key], v.Died) {
 			add(h)
 		}
 	})
 }
 
-// scanVersions passes on the wanted versions that were removed in a range. With keysUpdated, it passes on only those that
-// have HEAP_KEYS_UPDATED.
-func (s *keySearch) scanVersions(ctx context.Context, e *epoch, r mvcc.Range, keysUpdated bool, fn func(*mvcc.Version, holder)) error {
+func gaveUpKey(t mvcc.Tuple) bool { return t.Infomask2()&heap.KeysUpdated != 0 }
+
+// scanVersions passes on the wanted versions that were removed in a range, and whose tuples match.
+func (s *keySearch) scanVersions(ctx context.Context, e *epoch, r mvcc.Range, matches func(mvcc.Tuple) bool, fn func(*mvcc.Version, holder)) error {
 	scan, err := e.versionScan(ctx, r, func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
 		return slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool {
-			return (keysUpdated && t.Infomask2()&heap.KeysUpdated == 0) || !s.wants(ctx, e.version(t, 0))
+			return !matches(t) || !s.wants(ctx, e.inlineVersion(t))
 		}), nil
 	})
 	if err != nil {
 		return err
 	}
 	return scan(e.changedBlocks, func(v *mvcc.Version) error {
-		// Died is the commit that removed the version, or zero if it outlives the range.
-		if v.Died.End == 0 {
+		if !wasRemoved(v) {
 			return nil
 		}
 		h, err := s.holderOf(ctx, e.version(v.Tuple, v.Died.Start))
@@ -155,7 +154,6 @@ func (s *keySearch) scan(ctx context.Context, e *epoch, at pg.LSN, whole bool, f
 	if err != nil {
 		return err
 	}
-	// e.finalBlockCount is the number of blocks at the end of the epoch.
 	truncated := pageread.BlockRange(e.finalBlockCount, size) // by VACUUM
 	blocks := slices.Concat(pageread.Below(e.changedBlocks, min(size, e.finalBlockCount)), truncated)
 	if whole || !e.spansTimeline() {

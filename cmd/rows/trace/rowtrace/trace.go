@@ -40,13 +40,13 @@ type Trace struct {
 	// FollowReinsert continues the trace of a deleted row in any later insertion with its key and equal values. Without it,
 	// that holds only for the lives of selected changes, and other rows return only through an undo. See acceptsEqual.
 	FollowReinsert bool
-	// FollowKeylessReinsert does the same in a table without a key. An equal row may only be a duplicate there, so this is for rows
-	// whose return is a conflict, and whose absence is none.
+	// FollowKeylessReinsert does the same in a table without a key. An equal row may only be a duplicate there, so this
+	// is for rows whose return is a conflict, and whose absence is none.
 	FollowKeylessReinsert bool
 
 	Fate Fate
-	// MayContinueAsInsert says that after the row was deleted, a selected transaction inserted it again, or renumbered its table and
-	// so may have. What follows is then among the selected changes, as the life of an inserted row.
+	// MayContinueAsInsert says that after the row was deleted, a selected transaction inserted it again, or renumbered
+	// its table and so may have. What follows is then among the selected changes, as the life of an inserted row.
 	MayContinueAsInsert bool
 	// Events are appended to. Their columns are those of the traced table, where a dropped one stands for its successor.
 	Events []rowlife.Event
@@ -77,7 +77,8 @@ type Tracer struct {
 	// Selected, unless nil, are the transactions whose changes the traces continue. See Lives.
 	Selected  *rowchange.Set
 	TrustKeys bool // the user vouches that a key means the same row before and after a rebuild
-	// PairedTrees are the partition trees in which the caller has found all rows that the selected transactions inserted again.
+	// PairedTrees are the partition trees in which the caller has found all rows that the selected transactions
+	// inserted again.
 	PairedTrees []pg.Oid
 	// DatabaseAt, unless nil, returns the database that stands for another at an LSN.
 	DatabaseAt func(pg.Oid, pg.LSN) pg.Oid
@@ -93,6 +94,11 @@ type Tracer struct {
 	timelines       map[*rowchange.Table]epochs
 	accounts        map[*undomark.Mark]*account
 }
+
+// continuesSelected reports whether the traces continue the changes of the selected transactions, as in Lives.
+func (t *Tracer) continuesSelected() bool { return t.Selected != nil }
+
+func (t *Tracer) isUndo(commit mvcc.Commit) bool { return t.Undos.Label(commit).IsUndo() }
 
 func (t *Tracer) selects(xid pg.TransactionID) bool {
 	return t.Selected != nil && t.Selected.Contains(xid)
@@ -164,7 +170,7 @@ func (e *epoch) advance(ctx context.Context, traces []*Trace) error {
 		}
 		absent = nil
 	}
-	if e.Until == e.tracer.Until.LSN {
+	if e.isFinal() {
 		return nil
 	}
 	return e.leave(ctx, reached)
@@ -172,7 +178,11 @@ func (e *epoch) advance(ctx context.Context, traces []*Trace) error {
 
 func (r *Trace) exists() bool { return r.Fate < RowDeleted }
 
-// record appends the event of a commit. old or next is zero if the row was absent.
+func (r *Trace) wasEverDeleted() bool { return r.firstDeleted.epoch != nil }
+
+func (r *Trace) wasEverRekeyed() bool { return r.originalKey != 0 }
+
+// record appends the event of a commit. old or next may be absentVersion.
 //
 // Values are hashed only for an undo and for an event that one names, so that rowlife can tell whether the undo restored
 // them.
@@ -185,16 +195,16 @@ func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event,
 	e.IdentityUnknown = e.IdentityUnknown || (e.Kind == rowlife.Update && tracer.selects(commit.XID))
 	r.visit(e, old)
 	r.visit(e, next)
-	if e.Undo != nil && next.epoch != nil {
+	if e.IsUndo() && !next.isAbsent() {
 		if e.NewHashes, err = next.hashes(ctx); err != nil {
 			return err
 		}
 	}
-	// Absorb combines consecutive updates of other transactions. The combined event keeps the first one's Before.
+	// Absorb combines consecutive updates of other transactions. The combined event keeps the first one's OldHashes.
 	if n := len(r.Events); n > 0 && r.Events[n-1].Absorb(e) {
 		return nil
 	}
-	if (e.Undo != nil || len(e.UndoneBy) > 0) && old.epoch != nil {
+	if (e.IsUndo() || len(e.UndoneBy) > 0) && !old.isAbsent() {
 		if e.OldHashes, err = old.hashes(ctx); err != nil {
 			return err
 		}
@@ -214,7 +224,7 @@ func (r *Trace) recordRemoval(ctx context.Context, commit mvcc.Commit, departure
 	r.At = commit.End
 	r.last.at = commit.Start
 	r.firstDeleted = cmp.Or(r.firstDeleted, r.lastTuple())
-	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, IdentityUnknown: departure.Doubtful()}, r.last, version{})
+	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, IdentityUnknown: departure.Doubtful()}, r.last, absentVersion)
 }
 
 func (r *Trace) lastTuple() tupleAt {
@@ -231,12 +241,12 @@ func (r *Trace) move(ctx context.Context, old, next version) ([]int, error) {
 	r.TID, r.Xmin, r.At = next.TID, next.Xmin(), next.at
 	r.Fate = RowExists
 	key := old.identifyingColumns(next.epoch)
-	if r.originalKey == 0 && slices.ContainsFunc(columns, func(i int) bool { return slices.Contains(key, i) }) {
+	if !r.wasEverRekeyed() && slices.ContainsFunc(columns, func(i int) bool { return slices.Contains(key, i) }) {
 		if r.originalKey, err = old.identity(ctx, key); err != nil {
 			return nil, err
 		}
 	}
-	if r.originalKey == 0 {
+	if !r.wasEverRekeyed() {
 		return columns, nil
 	}
 	now, err := next.identity(ctx, key)

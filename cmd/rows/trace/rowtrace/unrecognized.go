@@ -38,17 +38,16 @@ func (t *Tracer) accountOf(undo *undomark.Mark) *account {
 	return t.accounts[undo]
 }
 
-// countAsInsertedBy records that an undo inserted a version, or moved it to another partition. undo may be nil. Only the tracer
-// of Lives, which has Selected, keeps accounts.
+// countAsInsertedBy records that an undo inserted a version, or moved it to another partition. undo may be nil.
 func (v version) countAsInsertedBy(undo *undomark.Mark) {
-	if undo != nil && v.tracer.Selected != nil {
+	if undo != nil && v.tracer.continuesSelected() {
 		id := fileTuple{v.relation.File.Rel, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}}
 		v.tracer.accountOf(undo).explained[id] = struct{}{}
 	}
 }
 
-// UndoInsertsExplained follows the last call of Lives for a partition tree. It reports whether the rows with the fate RowNotRestored
-// are known to be absent.
+// UndoInsertsExplained follows the last call of Lives for a partition tree. It reports whether the rows with the fate
+// RowNotRestored are known to be absent.
 func (t *Tracer) UndoInsertsExplained() bool {
 	for _, a := range t.accounts {
 		if a.inserted != nil && *a.inserted > int64(len(a.explained)) {

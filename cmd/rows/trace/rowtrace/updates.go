@@ -60,22 +60,20 @@ func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace,
 			return nil, err
 		}
 	}
-	final := e.Until == e.tracer.Until.LSN
-	// e.changedBlocks is nil until it has been listed. Until then, any block may have changed.
-	var doubtful []*Trace
+	final := e.isFinal()
+	var toRead []*Trace
 	var tids []heap.TID
 	for _, r := range traces {
 		r.last = version{epoch: e}
-		_, changed := slices.BinarySearch(e.changedBlocks, r.TID.Block)
 		if r.TID.Block >= e.finalBlockCount {
 			open = append(open, r)
-		} else if changed || e.changedBlocks == nil || !final {
-			doubtful = append(doubtful, r)
+		} else if e.mayHaveChanged(r.TID.Block) || !final {
+			toRead = append(toRead, r)
 			tids = append(tids, r.TID)
 		}
 	}
 	err := e.readTuples(ctx, e.end, tids, func(i int, v version) error {
-		if r := doubtful[i]; v.Tuple == nil || v.Xmin() != r.Xmin {
+		if r := toRead[i]; v.Tuple == nil || v.Xmin() != r.Xmin {
 			open = append(open, r)
 		} else if !final {
 			r.last = v.clone()
@@ -106,8 +104,7 @@ func (e *epoch) followBatch(ctx context.Context, traces []*Trace) error {
 	return nil
 }
 
-// followWindow advances traces by the commits in a range. A version's Died is the commit that updated or deleted it, and
-// is zero if it outlives the range.
+// followWindow advances traces by the commits in a range. A version's Died is the commit that updated or deleted it.
 func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace) error {
 	versions, err := e.readChains(ctx, r, traces)
 	if err != nil {
@@ -125,7 +122,7 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 		}
 		t.At = r.Until
 		t.last = e.version(v.Tuple, r.Until)
-		if v.Died.End == 0 {
+		if !wasRemoved(v) {
 			continue
 		}
 		departure := rowlife.Removed
@@ -141,14 +138,13 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 }
 
 // update advances a trace by one UPDATE. If that changed no value, not even in a column that was added after the trace
-// began, its event Restates the row.
+// began, it is a no-op update.
 func (r *Trace) update(ctx context.Context, commit mvcc.Commit, old, next version) error {
 	// columns are the changed ones among those that the traced table has.
 	columns, err := r.move(ctx, old, next)
 	if err != nil {
 		return err
 	}
-	// restated says that others have deleted a selected version of the row and inserted it again.
 	if r.reinsertedByOthers && old.tracer.selects(commit.XID) { // that begins another life, and this one is in conflict already
 		return nil
 	}
@@ -187,7 +183,7 @@ func (e *epoch) readChains(ctx context.Context, r mvcc.Range, traces []*Trace) (
 		heads[i] = pageread.TupleID{TID: t.TID, Xmin: t.Xmin}
 	}
 	// A chain has only its first tuple and tuples that an UPDATE wrote.
-	unrelated := func(t mvcc.Tuple) bool { return t.Infomask()&pageread.HeapUpdated == 0 && !starts.Has(t.TID) }
+	unrelated := func(t mvcc.Tuple) bool { return !writtenByUpdate(t.Tuple) && !starts.Has(t.TID) }
 	scan, err := e.versionScan(ctx, r, withinMemory(r, unrelated))
 	if err != nil {
 		return nil, err
@@ -237,7 +233,7 @@ func withinMemory(window mvcc.Range, skip func(mvcc.Tuple) bool) mvcc.Filter {
 
 // updated reports whether a commit has replaced a version by another in the same file.
 func updated(v *mvcc.Version) bool {
-	return v != nil && v.Died.End != 0 && pageread.HasSuccessor(v.TID, v.Tuple.Tuple)
+	return v != nil && wasRemoved(v) && pageread.HasSuccessor(v.TID, v.Tuple.Tuple)
 }
 
 func successorOf(v *mvcc.Version) pageread.TupleID {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
@@ -24,6 +25,22 @@ type version struct {
 }
 
 func (e *epoch) version(t mvcc.Tuple, at pg.LSN) version { return version{e, t.Tuple, t.TID, at} }
+
+// inlineVersion has no LSN, so its TOASTed values must not be fetched.
+func (e *epoch) inlineVersion(t mvcc.Tuple) version { return e.version(t, 0) }
+
+// absentVersion stands for a row before its insertion, or after its deletion.
+var absentVersion version
+
+func (v version) isAbsent() bool { return v.epoch == nil }
+
+// wasRemoved reports whether a commit within the scanned range updated or deleted a version.
+func wasRemoved(v *mvcc.Version) bool { return v.Died.End != 0 }
+
+// removedByOwnTransaction takes a version that was added or removed within the scanned range.
+func removedByOwnTransaction(v *mvcc.Version) bool { return v.Born == v.Died }
+
+func writtenByUpdate(t heap.Tuple) bool { return t.Infomask()&pageread.HeapUpdated != 0 }
 
 func (v version) clone() version {
 	v.Tuple = slices.Clone(v.Tuple)
@@ -169,6 +186,11 @@ func combine(hashes []uint64, columns []int) (sum uint64) {
 // identity combines the hashes of some columns.
 func (v version) identity(ctx context.Context, columns []int) (uint64, error) {
 	return v.identityWith(ctx, columns, v.fetcher(ctx))
+}
+
+// identityWithoutDetoasting is identity with TOASTed values hashed by their sizes.
+func (v version) identityWithoutDetoasting(ctx context.Context, columns []int) (uint64, error) {
+	return v.identityWith(ctx, columns, nil)
 }
 
 // identityWith is identity with another way to read TOASTed values. If fetch is nil, only their sizes are hashed.

@@ -55,7 +55,7 @@ func (t *Tracer) Visits(ctx context.Context, set *rowchange.Set, changes []rowch
 
 // visit passes on one side of an event, unless the row was absent on that side.
 func (r *Trace) visit(e rowlife.Event, v version) {
-	if r.onVisit != nil && v.epoch != nil {
+	if r.onVisit != nil && !v.isAbsent() {
 		r.onVisit(Visit{e.XID, e.IdentityUnknown, v.relation.Oid, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}})
 	}
 }

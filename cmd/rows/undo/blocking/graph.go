@@ -12,8 +12,6 @@ import (
 // state that it shares with the older ones, which find there whether they are blocked: in a sharedRow for each row
 // (rows.go), and in the keyState for unique and foreign keys (keys.go).
 //
-// Findings.Rows has a verdict for each row that the undo would write (NoConflict) or that is in conflict. Undone has the
-// transactions that an earlier undo claims to have reverted whole, and Restored those whose objects this undo restores.
 // A write's Old is nil for an insertion, and its New for a deletion.
 
 // Verdicts are those on the selected transactions. The lists are in commit order.
@@ -41,7 +39,8 @@ func Judge(xids []pg.TransactionID, f *Findings, read func(func(rowchange.Writte
 	}
 	for id, verdict := range f.Rows {
 		if !g.added[id] {
-			g.transaction(id.XID).charge(verdict, true)
+			const affected = true // its only known writer answers for any conflict
+			g.transaction(id.XID).charge(verdict, affected)
 		}
 	}
 

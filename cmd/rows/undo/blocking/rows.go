@@ -71,7 +71,7 @@ func (w rowWrite) keep() {
 }
 
 // blocked reports whether the later writes that stay keep this one from being reverted. Without a merge, any of them
-// does. A merge needs an update of which no column has been overwritten, in a row that is not sealed.
+// does. A merge needs an update of which no column has been overwritten, in a row that can be merged.
 func (w rowWrite) blocked(merge bool) bool {
 	r := w.row
 	if !r.written || w.changesNothing() {

@@ -5,6 +5,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/trace/rowtrace"
 )
 
@@ -25,7 +26,8 @@ type absenceCheck struct {
 func (s *spooler) newAbsenceCheck(last *rowchange.Transaction, next func(context.Context, rowchange.Change) error) *absenceCheck {
 	until := s.Outline.Now
 	until.LSN = last.Start
-	return &absenceCheck{spooler: s, next: next, tracer: s.newTracer(s.Outline.Set.First().Start, until, nil)}
+	var noUndos *undomark.Marks
+	return &absenceCheck{spooler: s, next: next, tracer: s.newTracer(s.Outline.Set.First().Start, until, noUndos)}
 }
 
 // add takes the next change. An inserted row is deleted in any case, and one without a key cannot be known to have returned.
@@ -76,14 +78,17 @@ func (a *absenceCheck) flush(ctx context.Context) error {
 	return nil
 }
 
-// applyInterruption makes a conflict of a row whose absence was interrupted. Its key counts as stuck, so that the row is
-// planned even if no value differs.
+func (s *spooler) hasInterruptedAbsence(c *rowchange.Change) bool {
+	return s.absenceInterruptedBy[lastVersion(c)] != 0
+}
+
+// applyInterruption makes a conflict of a row whose absence was interrupted. Its key counts as unrevertible, so that
+// the row is planned even if no value differs.
 func (s *spooler) applyInterruption(r *resolved) {
 	writer := s.absenceInterruptedBy[lastVersion(r.change)]
 	if writer == 0 || (r.State != rowlife.Pending && r.State != rowlife.CanceledOut) {
 		return
 	}
-	// StoredAgain is the conflict of a row whose values others have stored again.
 	r.State = rowlife.StoredAgain
 	r.Writer = writer
 	r.Unrevertible = make([]bool, len(r.change.Table.Columns))

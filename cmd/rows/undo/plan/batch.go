@@ -24,19 +24,19 @@ type Batch struct {
 
 	ReinsertedRows sqlscript.Ranges // the numbers of the updates whose rows were deleted and inserted again on the way
 
-	// HasUntracedKeyChanges says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any
-	// inserted one. Undoing only some of those could lose or duplicate rows.
+	// HasUntracedKeyChanges says that the transactions gave rows other keys without a trace, so that any deleted row
+	// may live on as any inserted one. Undoing only some of those could lose or duplicate rows.
 	HasUntracedKeyChanges bool
-	// VanishedInserts counts the rows that the transactions inserted, that others wrote or deleted, and that are gone; also
-	// those that an earlier undo has updated into deleted ones. They are not in the batch, so if it is Coupled, its
-	// inserts and deletes can no longer all be undone.
+	// VanishedInserts counts the rows that the transactions inserted, that others wrote or deleted, and that are gone;
+	// also those that an earlier undo has updated into deleted ones. They are not in the batch, so if it
+	// HasUntracedKeyChanges, its inserts and deletes can no longer all be undone.
 	VanishedInserts int64
-	// UndoInsertsExplained says that the deleted rows which were not found among the inserts of an earlier undo are known to be
-	// absent. Otherwise they may be back already, and are conflicts.
+	// UndoInsertsExplained says that the deleted rows which were not found among the inserts of an earlier undo are
+	// known to be absent. Otherwise they may be back already, and are conflicts.
 	UndoInsertsExplained bool
 
-	// LikelyCounters has the names of the columns that the history shows counting. It is read only if a merge would leave a number
-	// unreverted.
+	// LikelyCounters has the names of the columns that the history shows counting. It is read only if a merge would
+	// leave a number unreverted.
 	LikelyCounters []string
 	sample         updateSample // the rows in whose history that is looked for
 
@@ -54,14 +54,22 @@ type Batch struct {
 	start, end int64 // in the file
 }
 
-// matchingColumn returns the index in a leaf of column i of its partition tree, or -1. A partition that the transactions
-// dropped or created has missed some of their DDL.
-func matchingColumn(leaf, top *rowchange.Table, i int) int {
-	c, own := &top.Columns[i], leaf.Columns
-	if leaf == top || (len(own) == len(top.Columns) && own[i].Name == c.Name) {
-		return i
+// tableColumn is a column of one table of a partition tree.
+type tableColumn struct {
+	table *rowchange.Table
+	index int
+}
+
+func columnOf(table *rowchange.Table, index int) tableColumn { return tableColumn{table, index} }
+
+// indexIn returns the column's index in another table of the tree, or -1. A partition that the transactions dropped or
+// created has missed some of their DDL.
+func (t tableColumn) indexIn(other *rowchange.Table) int {
+	c := &t.table.Columns[t.index]
+	if other == t.table || (len(other.Columns) == len(t.table.Columns) && other.Columns[t.index].Name == c.Name) {
+		return t.index
 	}
-	return slices.IndexFunc(own, func(o rowchange.Column) bool { return o.Name == c.Name || o.Name == c.OldName })
+	return slices.IndexFunc(other.Columns, func(o rowchange.Column) bool { return o.Name == c.Name || o.Name == c.OldName })
 }
 
 // Has reports whether any row has an action.

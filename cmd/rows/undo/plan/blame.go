@@ -48,12 +48,11 @@ func (p *Plan) ParentDeleters(ctx context.Context, orphans []OrphanKeys) ([]pg.T
 	deleters := map[pg.TransactionID]bool{}
 	for _, o := range orphans {
 		wanted := func(value []byte) bool { return o.Values[string(value)] }
-		// Vacated includes the keys that no other row has taken since. DeletedBy is 0 unless the row is known to be
-		// deleted.
 		search := rowtrace.KeySearch{Parent: o.Parent, At: o.At, Last: p.Outline.Set.Last().Start, Wanted: wanted, IncludeVacated: true}
 		err := tracer.Tenures(ctx, search, func(t rowtrace.Tenure) error {
 			key, printed := t.Texts()
-			if printed && o.Keys[string(sqlscript.ArrayText(key))] && t.DeletedBy != 0 && !p.Outline.Set.Contains(t.DeletedBy) {
+			deletedByOthers := t.DeletedBy != 0 && !p.Outline.Set.Contains(t.DeletedBy)
+			if printed && o.Keys[string(sqlscript.ArrayText(key))] && deletedByOthers {
 				deleters[t.DeletedBy] = true
 			}
 			return nil

@@ -17,8 +17,6 @@ import (
 //
 // A search has two passes: addWritten collects the rows of Y, and addLost looks up those of X. Later, while the plan's
 // own changes are read, confirm and applyClaim see each of them.
-//
-// olderUndo embeds its mark. Its field found has the selected transactions that committed before it, which are Y.
 
 // claim says that an older undo may have counted an inserted row as the return of a deleted one.
 type claim struct {
@@ -64,7 +62,8 @@ func (p *planner) newClaimSearch(u *olderUndo) (*claimSearch, error) {
 // always returns, and to remove them is why it was selected.
 func (s *claimSearch) addWritten(c rowchange.Change) error {
 	first, top := c.Steps[0], c.Table.Top()
-	if c.New == nil || top.Materialized || s.plan.Outline.Undos.Of(first.XID) != nil {
+	deleted := c.New == nil
+	if deleted || top.Materialized || s.plan.Outline.Undos.Of(first.XID) != nil {
 		return nil
 	}
 	if first.Kind == rowchange.Update {
@@ -136,7 +135,8 @@ func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed
 	}
 	// XID is the last transaction that wrote the row, and At is the start of the first one's commit.
 	updated := s.undo.selectedBefore.Of(inserted.XID).Start != inserted.Steps[0].At
-	if link.Breaks() && !link.Unknown() && !updated && !s.undo.Whole {
+	knownToDiffer := link.Breaks() && !link.Unknown()
+	if knownToDiffer && !updated && !s.undo.Whole {
 		return
 	}
 	if id := lastVersion(inserted); !s.plan.claims[id].certain {
@@ -154,7 +154,7 @@ func (all claims) confirm(c *rowchange.Change) {
 }
 
 // applyClaim keeps a claimed row as it is. It counts as undone if it was inserted and the claim is certain, and is in
-// conflict otherwise. A claim also overrides StoredAgain, the conflict of a row whose values others have stored again.
+// conflict otherwise.
 func (s *spooler) applyClaim(r *resolved) {
 	c, claimed := s.claims[lastVersion(r.change)]
 	if !claimed || r.Kind == rowchange.Delete || (r.State != rowlife.Pending && r.State != rowlife.StoredAgain) {

@@ -22,7 +22,7 @@ func (p *Plan) OnClone(ctx context.Context, fn func(*pgconn.PgConn) error) error
 			return err
 		}
 		defer conn.Close(ctx)
-		if p.DatabaseOID == 0 {
+		if !p.hasDatabase() {
 			return fn(conn)
 		}
 		name, err := session.Query(ctx, conn, "SELECT datname FROM pg_database WHERE oid = $1::oid", formatOID(p.DatabaseOID))

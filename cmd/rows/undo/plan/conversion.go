@@ -33,8 +33,8 @@ type AddedColumn struct {
 	Doubts  []conversion.Doubt
 }
 
-// Origin tells where one of today's columns comes from. Both members are indexes of Batch.Table.Columns, or -1. A column
-// has both if the transactions dropped a column, and added another of its name.
+// Origin tells where one of today's columns comes from. Both members are indexes of Batch.Table.Columns, or
+// conversion.NoMatch. A column has both if the transactions dropped a column, and added another of its name.
 type Origin struct {
 	Existing int // a column that the transactions found
 	Added    int // a column that they added
@@ -82,7 +82,6 @@ func (p *planner) checkConversions(ctx context.Context) (err error) {
 		return err
 	}
 	for _, b := range p.Batches {
-		// Selected counts the rows that Options.Tables selects.
 		if b.SelectedRows == 0 && !p.Options.Related {
 			continue
 		}
@@ -127,12 +126,13 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 		return err
 	}
 	b.Conversion = Conversion{Doubts: map[int][]conversion.Doubt{}, Today: table.TodayOID(), Added: map[int]AddedColumn{}}
-	// Succeeded says that the table has been dropped, so that today's columns are those of its successor, if any.
 	today := table.Today()
-	origins := b.Origins(today, !table.OriginalDropped())
+	sameTable := !table.OriginalDropped()
+	origins := b.Origins(today, sameTable)
 	for i, c := range b.Table.Columns {
 		j := slices.IndexFunc(origins, func(o Origin) bool { return o.Existing == i || o.Added == i })
-		obsolete := j < 0 && !c.Dropped && !table.OriginalDropped() // another transaction dropped it, so it is not restored
+		existsToday := j >= 0
+		obsolete := !existsToday && !c.Dropped && !table.OriginalDropped() // another transaction dropped it, so it is not restored
 		if obsolete || !p.dependsOn(b, i) {
 			continue
 		}
@@ -144,8 +144,8 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 		// A column counts as existing also if another transaction added it between the selected ones. Only a successor is
 		// sure to need no initial value.
 		i := origins[j].Existing
-		succeeds := i >= 0 && (table.OriginalDropped() || b.Table.Columns[i].Number != c.Number)
-		if succeeds || !b.Has(Insert) {
+		isSuccessor := i != conversion.NoMatch && (table.OriginalDropped() || b.Table.Columns[i].Number != c.Number)
+		if isSuccessor || !b.Has(Insert) {
 			continue
 		}
 		initial, doubts, err := table.Initial(ctx, c.Number)

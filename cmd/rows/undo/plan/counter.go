@@ -28,6 +28,8 @@ type Counter struct {
 	Index int    // in its Columns
 }
 
+func (c *Counter) isFound() bool { return c.OID != 0 }
+
 // Errorf returns the error for a counter that cannot be used.
 func (c *Counter) Errorf(format string, args ...any) error {
 	return pageapi.Errorf(pageapi.Invalid, "cannot use --add-back %s: %s", rowout.Escape(c.text), fmt.Sprintf(format, args...))
@@ -51,8 +53,9 @@ func (h *history) parseCounters(ctx context.Context) error {
 
 	// Only the gaps matter here: the ranges of WAL that an older release ingested, whose marks may be missing. A gap
 	// ends at At. If one reaches Now, this undo's mark would be lost. An earlier gap hides no --add-back, since this check
-	// refused it at the time. The rates are unused, so one interval suffices.
-	rates, err := p.Outline.Source.Pages.WriteRates(ctx, p.Outline.Now, p.Outline.Set.Last().Start, 1)
+	// refused it at the time.
+	const intervals = 1
+	rates, err := p.Outline.Source.Pages.WriteRates(ctx, p.Outline.Now, p.Outline.Set.Last().Start, intervals)
 	if err == nil && slices.ContainsFunc(rates.Gaps, func(gap pageapi.LSNRange) bool { return gap.At >= p.Outline.Now.LSN }) {
 		return h.plan.Counters[0].Errorf("an older release ingested the latest WAL and does not record undos, so a difference could be added twice; upgrade all nodes")
 	}
@@ -60,8 +63,7 @@ func (h *history) parseCounters(ctx context.Context) error {
 }
 
 // findCounters looks up the counters in the current table. The user's names are in UTF-8, so those of the table are
-// converted, which may take a clone. It sets h.addBack to their names. A counter's OID is 0 until some table has
-// matched it.
+// converted, which may take a clone. It sets h.addBack to their names.
 func (h *history) findCounters(ctx context.Context) (err error) {
 	h.addBack = nil
 	if len(h.plan.Counters) == 0 {
@@ -77,10 +79,11 @@ func (h *history) findCounters(ctx context.Context) (err error) {
 	}
 	for _, c := range h.plan.Counters {
 		for i, column := range h.table.Columns {
-			if c.table != text(h.table.Name) || (c.schema != "" && c.schema != text(h.table.Schema)) || c.column != text(column.Name) || column.Added {
+			inTable := c.table == text(h.table.Name) && (c.schema == "" || c.schema == text(h.table.Schema))
+			if !inTable || c.column != text(column.Name) || column.Added {
 				continue
 			}
-			if c.OID != 0 {
+			if c.isFound() {
 				err = c.Errorf("several tables have this name; add the schema")
 			}
 			c.OID = h.table.OID

@@ -30,13 +30,9 @@
 //     of both times: some are Added or Dropped, and OldType is set if a type changed. Key is empty without a key.
 //   - A resolved row is what remains to be undone of a change. Its State is Pending if that can be done, and Undone or CanceledOut
 //     if nothing remains. Any other is a conflict, unless the row is gone already: inserted, and deleted by others.
-//   - Its old values were in use from From through Until, and Writer is the last other transaction that wrote it. A column
-//     is Written if another changed it afterwards, and Stuck if it has a change that the old value does not revert.
 //   - Outline.Objects has what the transactions Destroyed, Created and Altered, and in DDL those that may have run any. An
-//     Internal object comes and goes with another. Outline.DroppedDatabase is a database that they dropped, or nil.
+//     Internal object comes and goes with another.
 //   - A mark Covers the transactions that it names, and Concerns the tables in which it had changes to revert.
-//   - A plan is Narrowed if the user has named tables. Options.Related extends those along foreign keys. With
-//     Options.TrustKeys, the user vouches that a key always means the same row. Plan.DatabaseOID is 0 if nothing is selected.
 //
 // # Options
 //

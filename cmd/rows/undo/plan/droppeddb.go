@@ -32,9 +32,14 @@ type DroppedDatabase struct {
 	LeftOut []report.LeftOut // the other shared objects that the transactions dropped
 }
 
+func (d *DroppedDatabase) isRefused() bool { return d.refusal != "" }
+
+// sharedCatalogs takes the place of a database's OID for catalogs such as pg_database.
+const sharedCatalogs pg.Oid = 0
+
 // Rebuilds reports whether the undo is a Rebuild, and not a Plan.
 func (o *Outline) Rebuilds() bool {
-	return o.DroppedDatabase != nil && (o.DroppedDatabase.Successor == 0 || o.DroppedDatabase.Rebuilt)
+	return o.dropsDatabase() && (o.DroppedDatabase.Successor == 0 || o.DroppedDatabase.Rebuilt)
 }
 
 // findDroppedDatabase sets Outline.DroppedDatabase if the transactions dropped a database.
@@ -96,7 +101,7 @@ func (o *Outline) beingDropped(ctx context.Context, at pg.LSN) (damaged bool, _ 
 		return false, err
 	}
 	var oid, limit pg.Oid
-	shared := tabledef.Open(ctx, o.Catalogs(), at, 0)
+	shared := tabledef.Open(ctx, o.Catalogs(), at, sharedCatalogs)
 	shared.Each(ctx, pgDatabase, tabledef.Fields{"oid": tabledef.Int(&oid), "datconnlimit": tabledef.Int(&limit)}, func() {
 		if oid == o.DroppedDatabase.OID {
 			damaged = limit == invalidLimit || names[oid] == ""
@@ -151,8 +156,8 @@ func (o *Outline) findSuccessor(ctx context.Context) (err error) {
 func (o *Outline) findLater(ctx context.Context) error {
 	d := o.DroppedDatabase
 
-	// The database that each transaction wrote, by the end of its commit; 0 if it wrote only shared catalogs.
-	written := map[pg.LSN]pg.Oid{d.Drop.End: 0}
+	// The database that each transaction wrote, by the end of its commit.
+	written := map[pg.LSN]pg.Oid{d.Drop.End: sharedCatalogs}
 	end := pageapi.Position{Branch: o.Set.Branch, LSN: o.Set.Last().End}
 	_, err := o.Source.Pages.Writes(ctx, end, o.Set.First().Start, func(c pageapi.CommitWrites) error {
 		if o.Set.Contains(c.XID) {
@@ -163,8 +168,9 @@ func (o *Outline) findLater(ctx context.Context) error {
 	d.Later = &rowchange.Set{Branch: o.Set.Branch}
 	for _, t := range o.Set.Transactions {
 		db, known := written[t.End]
+		outsideDrop := t.End <= d.Drop.Start || t.End >= d.Drop.End
 		switch {
-		case known && db == 0 && (t.End <= d.Drop.Start || t.End >= d.Drop.End):
+		case known && db == sharedCatalogs && outsideDrop:
 		case known && db == d.Successor && t.End > d.Drop.End:
 			d.Later.Transactions = append(d.Later.Transactions, t)
 		default:
@@ -179,7 +185,7 @@ func (o *Outline) findLater(ctx context.Context) error {
 // template.
 func (o *Outline) checkSuccessor(ctx context.Context) error {
 	d := o.DroppedDatabase
-	if o.Rebuilds() || d.refusal != "" {
+	if o.Rebuilds() || d.isRefused() {
 		return nil
 	}
 	old, err := o.CatalogOf(ctx, d.OID, d.Drop.Start)
@@ -202,7 +208,7 @@ func (o *Outline) checkSuccessor(ctx context.Context) error {
 		d.refusal = "the database that has its name has another encoding" + remedy
 	case old.Database != now.Database:
 		d.refusal = "it was renamed before it was dropped"
-	case d.refusal == "":
+	case !d.isRefused():
 		o.refillObjects, err = objects.CompareSuccession(ctx, o.Source, d.Succession, o.Now.LSN)
 	}
 	return err

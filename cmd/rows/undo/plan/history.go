@@ -52,13 +52,16 @@ type resolved struct {
 	trace  *rowtrace.Trace // up to Outline.Now
 }
 
-// mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
-// A rewrite or a move between partitions hid its next version (Unknown), or one of them may have inserted it again (Resumed).
-func (r *resolved) mayLiveOn() bool { return r.change.Link.Unknown() || r.trace.MayContinueAsInsert }
+// mayContinueAsInsert reports whether a deleted row may be among those that the selected transactions seem to have
+// inserted.
+func (r *resolved) mayContinueAsInsert() bool {
+	nextVersionUnknown := r.change.Link.Unknown() // after a rewrite or a move between partitions
+	return nextVersionUnknown || r.trace.MayContinueAsInsert
+}
 
-// resolve returns what remains to be undone of each change. The changes are of one partition tree, and there is at least
-// one. A column is settled if an earlier undo has merged the row without it. That is no conflict again, but keeps this
-// undo from being whole.
+// resolve returns what remains to be undone of each change. The changes are of one partition tree, and there is at
+// least one. A column is ReportedEarlier if an earlier undo has merged the row without it. That is no conflict again,
+// but keeps this undo from being whole.
 func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]resolved, error) {
 	if top := changes[0].Table.Top(); h.table == nil || idOf(h.table) != idOf(top) {
 		h.table = top

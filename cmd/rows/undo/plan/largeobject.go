@@ -60,7 +60,7 @@ func (p *planner) addLargeObjectCandidates(value []byte) {
 // readLargeObjects copies the deleted objects among the candidates into a temporary file.
 func (p *planner) readLargeObjects(ctx context.Context) error {
 	l := &p.Restoration.Large
-	if len(p.largeObjectCandidates) == 0 || p.DatabaseOID == 0 {
+	if len(p.largeObjectCandidates) == 0 || !p.hasDatabase() {
 		return nil
 	}
 
@@ -68,7 +68,7 @@ func (p *planner) readLargeObjects(ctx context.Context) error {
 	var oid pg.Oid
 	existing := tabledef.Open(ctx, p.Outline.Catalogs(), p.Outline.Now.LSN, p.DatabaseOID)
 	existing.Each(ctx, pgLargeobjectMetadata, tabledef.Fields{"oid": tabledef.Int(&oid)}, func() {
-		// Unless handled is set, review treats changes of large objects like those of any table that cannot be read.
+		// Unless anyReferenced is set, review treats changes of large objects like those of any table that cannot be read.
 		l.anyReferenced = l.anyReferenced || p.largeObjectCandidates[oid]
 		delete(p.largeObjectCandidates, oid)
 	})
@@ -121,7 +121,7 @@ func chooseClones(intact map[pg.Oid]mvcc.Range) (clones map[pg.LSN][]string, los
 
 // findDeleted returns the positions at which the referred objects were intact.
 func (p *planner) findDeleted(ctx context.Context) (map[pg.Oid]mvcc.Range, error) {
-	if p.Outline.DroppedDatabase == nil {
+	if !p.Outline.dropsDatabase() {
 		return p.Outline.Source.DeletedLargeObjects(ctx, p.Outline.Set, p.Outline.Now.LSN, p.DatabaseOID, p.largeObjectCandidates)
 	}
 	intact, err := p.droppedLargeObjects(ctx)

@@ -73,9 +73,9 @@ func (p *planner) restoresObjects() bool {
 	return p.Outline.Objects.Restores() || len(p.Restoration.reverted) > 0
 }
 
-// readDefinitions sets Restoration.Recovery, which has the definitions as pg_dump prints them on the clone. If no object is to
-// be restored, it only has the checks of who can read the returning rows. To revert definitions takes a second clone, of
-// Now: each reversion fails unless the destination still has the definition that this one shows.
+// readDefinitions sets Restoration.Recovery, which has the definitions as pg_dump prints them on the clone. If no
+// object is to be restored, it only has the checks of who can read the returning rows. To revert definitions takes a
+// second clone, of Now: each reversion fails unless the destination still has the definition that this one shows.
 func (p *planner) readDefinitions(ctx context.Context) (err error) {
 	o, d := p.Restoration, p.Outline.Objects
 	loss := objectplan.Loss{Difference: d, Now: o.CurrentObjects, Reverted: o.reverted, Related: p.Options.Related, SomeRows: p.Options.Where != ""}
@@ -148,17 +148,16 @@ func (p *planner) completeObjects(ctx context.Context) error {
 	return p.readLargeObjects(ctx)
 }
 
-// needsNoRowsOfDropped reports whether a table is one that the transactions dropped, and whose rows are reported as lost
-// or need not be read.
-func (p *planner) needsNoRowsOfDropped(table string) bool {
+// isDroppedUnloggedForeignOrView reports whether a table is one that the transactions dropped, and whose rows are
+// reported as lost or need not be read.
+func (p *planner) isDroppedUnloggedForeignOrView(table string) bool {
 	return slices.ContainsFunc(p.Outline.Objects.Destroyed, func(d *objects.Object) bool {
 		return (d.Label == "table "+table && d.Irrecoverable == objects.Unlogged) || d.Label == "foreign table "+table ||
 			d.Label == "materialized view "+table
 	})
 }
 
-// mayWrite reports whether the undo may write rows of a batch. Selected counts those that Options.Tables selects; only
-// the destination knows which others are related.
+// mayWrite reports whether the undo may write rows of a batch. Only the destination knows which rows are related.
 func (p *Plan) mayWrite(b *Batch) bool {
 	return b.SelectedRows > 0 || (p.Options.Related && b.Rows > 0)
 }

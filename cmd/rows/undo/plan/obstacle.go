@@ -22,7 +22,7 @@ type Obstacle struct {
 // Obstacle returns the first obstacle that the catalogs show, or nil if only the rows can tell whether the undo
 // succeeds.
 func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
-	if o.DroppedDatabase != nil {
+	if o.dropsDatabase() {
 		return o.databaseObstacle(ctx)
 	}
 	// Both databaseOf and Objects.DatabaseOID are 0 if they do not know the database, so max takes the one that does.
@@ -96,7 +96,7 @@ func (o *Outline) reversionObstacle(ctx context.Context) (*Obstacle, error) {
 // databaseObstacle is Obstacle for a dropped database.
 func (o *Outline) databaseObstacle(ctx context.Context) (*Obstacle, error) {
 	d := o.DroppedDatabase
-	if d.refusal != "" {
+	if d.isRefused() {
 		return &Obstacle{Reason: "undo cannot restore database " + d.Name + ": " + d.refusal}, nil
 	}
 	// A successor is refilled as if all objects had been dropped in it. Without one, the database is copied from a

@@ -9,6 +9,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/undo/report"
 	"everpage/pageapi"
@@ -31,7 +32,7 @@ import (
 type olderUndo struct {
 	*undomark.Mark
 	selectedBefore *rowchange.Set     // the selected transactions that committed before it
-	olderXIDs      []pg.TransactionID // the unselected transactions that it names, and that precede the last of found
+	olderXIDs      []pg.TransactionID // the unselected transactions that it names, and that precede the last of selectedBefore
 	expired        bool               // some of them are no longer in the history
 	namesSelected  bool               // it names selected transactions too
 
@@ -228,8 +229,7 @@ func (p *planner) eachChange(ctx context.Context, set *rowchange.Set, fn func(ro
 		if err != nil {
 			return err
 		}
-		// refill is set if a dropped database has a successor that can take its rows.
-		if other.DroppedDatabase != nil && other.refillObjects == nil { // it was built again, without regard to any later rows
+		if other.dropsDatabase() && !other.canRefillSuccessor() { // it was built again, without regard to any later rows
 			return nil
 		}
 		o = other.asRefill()
@@ -263,10 +263,10 @@ func (p *planner) absentColumns(ctx context.Context, u *olderUndo) (absent []*ob
 		if table == nil || !u.Concerns(column.OID) {
 			continue
 		}
-		// Inserted has an entry for each file that the undo wrote, even if that is 0. It is nil if the files are
-		// unknown.
+		// Inserted has an entry for each file that the undo wrote, even if that is 0.
 		_, wroteTable := u.Inserted[table.File]
-		leftOut := !u.Whole && u.Inserted != nil && !wroteTable && table.Kind != 'p'
+		writesKnown := u.Inserted != nil && table.Kind != pageread.PartitionedTable
+		leftOut := !u.Whole && writesKnown && !wroteTable
 		present := slices.ContainsFunc(then.Columns[formatOID(column.OID)], func(c FormerColumn) bool {
 			return c.Number == int(column.Column) || c.Name == column.Name
 		})
@@ -278,7 +278,7 @@ func (p *planner) absentColumns(ctx context.Context, u *olderUndo) (absent []*ob
 }
 
 // lostValue reports whether a change removed or replaced a value of a column. The OID of a column object is that of its
-// table, and Column is its attnum. position maps an index of the top to one of the leaf.
+// table, and Column is its attnum.
 func lostValue(c *rowchange.Change, column *objects.Object) bool {
 	table := c.Table
 	if table.OID != column.OID {
@@ -288,6 +288,6 @@ func lostValue(c *rowchange.Change, column *objects.Object) bool {
 	if c.Kind == rowchange.Insert || table.OID != column.OID || i < 0 || table.Columns[i].Generated || table.Columns[i].Added {
 		return false
 	}
-	i = matchingColumn(c.Table, table, i)
+	i = columnOf(table, i).indexIn(c.Table)
 	return !rowout.Equal(elementOrZero(c.Old, i), elementOrZero(c.New, i))
 }

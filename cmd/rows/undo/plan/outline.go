@@ -38,6 +38,11 @@ func NewOutline(ctx context.Context, source *rowchange.Source, now pageapi.Posit
 	return o, o.findDroppedDatabase(ctx)
 }
 
+func (o *Outline) dropsDatabase() bool { return o.DroppedDatabase != nil }
+
+// canRefillSuccessor reports whether a dropped database has a successor that can take its rows.
+func (o *Outline) canRefillSuccessor() bool { return o.refillObjects != nil }
+
 // XIDs lists the transactions in the order of their commits.
 func (o *Outline) XIDs() (xids []pg.TransactionID) {
 	for _, t := range o.Set.Transactions {

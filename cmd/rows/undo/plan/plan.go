@@ -67,6 +67,9 @@ func (p *Plan) Empty() bool {
 	return !slices.ContainsFunc(p.Batches, func(b *Batch) bool { return b.SelectedRows > 0 })
 }
 
+// hasDatabase is false until a selected table, row or object has shown in which database the undo runs.
+func (p *Plan) hasDatabase() bool { return p.DatabaseOID != 0 }
+
 // Close removes the temporary files.
 func (p *Plan) Close() error {
 	p.Restoration.Large.file.Close()

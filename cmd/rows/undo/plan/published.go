@@ -29,8 +29,8 @@ func (p *Plan) Publications(b *Batch) (names []string) {
 	return slices.Compact(names)
 }
 
-// findDiverged lists in Restoration.DivergedOnSubscribers the published leaves that the undo writes, and that were not merely
-// dropped.
+// findDiverged lists in Restoration.DivergedOnSubscribers the published leaves that the undo writes, and that were not
+// merely dropped.
 func (p *planner) findDiverged(ctx context.Context) error {
 	if p.Restoration.Recovery == nil || len(p.Restoration.Recovery.Publications) == 0 {
 		return nil

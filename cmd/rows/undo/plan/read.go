@@ -52,7 +52,7 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if p.Guard, err = p.Outline.newGuard(ctx); err != nil {
 		return err
 	}
-	if p.Outline.DroppedDatabase != nil {
+	if p.Outline.dropsDatabase() {
 		if err := p.beginRefill(ctx); err != nil {
 			return err
 		}
@@ -89,7 +89,7 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err := p.completeObjects(ctx); err != nil {
 		return err
 	}
-	if err := p.review(changes); err != nil || p.DatabaseOID == 0 {
+	if err := p.review(changes); err != nil || !p.hasDatabase() {
 		return err
 	}
 	p.refreshSuccessors()
@@ -137,13 +137,11 @@ func (p *planner) review(changes *rowchange.Report) error {
 	had := func(t *rowchange.Table, kinds ...rowchange.EventKind) bool {
 		return slices.ContainsFunc(changes.Events, func(e rowchange.Event) bool { return e.OID == t.OID && slices.Contains(kinds, e.Kind) })
 	}
-	// handled says that a removed value referred to a large object. needsNoRowsOfDropped accepts the dropped relations that
-	// were unlogged, foreign or materialized views.
 	for _, u := range changes.Unreadable {
 		switch {
 		case strings.HasPrefix(u.Table, "pg_catalog.pg_largeobject") && p.Restoration.Large.anyReferenced:
 			p.note("deleted large objects are restored if a restored row refers to them; other changes to large objects stay")
-		case p.needsNoRowsOfDropped(u.Table):
+		case p.isDroppedUnloggedForeignOrView(u.Table):
 		case p.selectsName(u.Table):
 			return p.refuseUnreadable(u.Table, u.Reason)
 		default:
@@ -180,10 +178,10 @@ func (p *planner) review(changes *rowchange.Report) error {
 // useDatabase sets the database in which the undo runs, and fails if that is a second one. A dropped database is
 // ignored, since its successor stands for it.
 func (p *planner) useDatabase(oid pg.Oid, name string) error {
-	if p.Outline.DroppedDatabase != nil && oid == p.Outline.DroppedDatabase.OID {
+	if p.Outline.dropsDatabase() && oid == p.Outline.DroppedDatabase.OID {
 		return nil
 	}
-	if p.DatabaseOID != 0 && p.DatabaseOID != oid {
+	if p.hasDatabase() && p.DatabaseOID != oid {
 		return fmt.Errorf("the transactions changed databases %q and %q, which one transaction cannot undo: run the command once for each database",
 			p.Database, name)
 	}

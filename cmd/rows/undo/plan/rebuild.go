@@ -27,7 +27,7 @@ type Rebuild struct {
 func ReadRebuild(ctx context.Context, outline *Outline, options Options) (_ *Rebuild, err error) {
 	r := &Rebuild{Outline: outline, Options: options}
 	switch d := outline.DroppedDatabase; {
-	case d.refusal != "":
+	case d.isRefused():
 		return nil, outline.RefuseDatabase(d.refusal)
 	case d.Rebuilt:
 		return r, nil

@@ -55,7 +55,7 @@ func (p *planner) keepsRecord(c *rowchange.Change) bool {
 // Options.RevertDefinitions, it also sets Restoration.Revertible, so that the report can say what that option would do.
 func (p *planner) decideMigrations(ctx context.Context) error {
 	o, net := p.Restoration, p.Outline.Objects
-	if p.Outline.DroppedDatabase != nil {
+	if p.Outline.dropsDatabase() {
 		return nil
 	}
 	selection := migration.Selection{Source: p.Outline.Source, Set: p.Outline.Set, Net: net, Now: o.CurrentObjects, Until: p.Outline.Now.LSN}
@@ -72,7 +72,8 @@ func (p *planner) decideMigrations(ctx context.Context) error {
 	o.Migrations = decide(p.Options.RevertDefinitions)
 	o.RecordRows = make([][]int64, len(o.Migrations.Returning))
 	if !p.Options.RevertDefinitions {
-		o.Revertible = decide(true).Renames
+		const revert = true
+		o.Revertible = decide(revert).Renames
 	}
 	if len(o.Migrations.Renames) == 0 {
 		return nil

@@ -33,6 +33,8 @@ type Reference struct {
 	Tenures       *reference.Tenures // of the parent's key; nil if each value has always meant one row
 }
 
+func (r *Reference) wasDropped() bool { return r.DroppedLabel != "" }
+
 // ReadReferences returns the foreign keys that concern the plan, with the tenures of their keys up to a position.
 //
 // It looks at the catalogs before the first and before the last transaction. A foreign key concerns the plan if its
@@ -47,7 +49,7 @@ func (p *Plan) ReadReferences(ctx context.Context, pasts *Pasts, until pageapi.P
 		}
 		found = append(found, list...)
 	}
-	found = slices.DeleteFunc(found, func(r *Reference) bool { return r.Batch == nil && r.DroppedLabel == "" })
+	found = slices.DeleteFunc(found, func(r *Reference) bool { return r.Batch == nil && !r.wasDropped() })
 	byPeriod := map[mvcc.Range][]*Reference{}
 	for _, r := range found {
 		for _, period := range p.tenurePeriods(r, until.LSN) {

@@ -13,14 +13,14 @@ import (
 // This file plans a refill: the undo of a DROP DATABASE after which another database has got the name.
 //
 // The dropped database and its successor count as one database, in which the drop destroyed every object. The plan is
-// then that for dropped tables. It knows the database by the successor's OID, and databaseAt translates that for earlier
-// positions. Dropped.Drop is the dropping transaction, with its Start moved back to where the database was still intact.
-// Dropped.Later has the selected transactions that wrote in the successor.
+// then that for dropped tables. It knows the database by the successor's OID, and databaseAt translates that for
+// earlier positions. DroppedDatabase.Drop is the dropping transaction, with its Start moved back to where the database
+// was still intact. DroppedDatabase.Later has the selected transactions that wrote in the successor.
 
 // asRefill returns a copy of the outline in which the two databases are one. Without a successor to refill, it returns
 // o.
 func (o *Outline) asRefill() *Outline {
-	if o.refillObjects == nil {
+	if !o.canRefillSuccessor() {
 		return o
 	}
 	view := *o
@@ -54,7 +54,7 @@ func (o *Outline) LastPrinted() pg.LSN {
 // beginRefill turns the plan of a dropped database into that of its successor.
 func (p *planner) beginRefill(ctx context.Context) (err error) {
 	d := p.Outline.DroppedDatabase
-	if p.Outline.refillObjects == nil {
+	if !p.Outline.canRefillSuccessor() {
 		return p.Outline.RefuseDatabase(d.refusal)
 	}
 	if p.Properties, err = p.Outline.readProperties(ctx); err != nil {

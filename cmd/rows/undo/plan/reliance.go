@@ -24,8 +24,7 @@ import (
 //
 // If a row of X cannot be traced, every row of its table may be that row.
 //
-// In an olderUndo, found is Y, undid is X, and met has the encounters. A step's From and To are the versions that it
-// removed and added. A visit is Doubtful if the row cannot be told from others from there on.
+// Y is olderUndo.selectedBefore. A step's From and To are the versions that it removed and added.
 
 // sharedRows are the rows that both X and Y wrote, by the tuples of Y's writes.
 type sharedRows struct {
@@ -109,7 +108,7 @@ func (s *sharedRowSearch) flush(ctx context.Context) error {
 	return err
 }
 
-// applyReliance judges the selected steps that remain to be undone in a row: those from r.From through r.Until.
+// applyReliance judges the selected steps that remain to be undone in a row.
 func (s *spooler) applyReliance(r *resolved) {
 	if r.State != rowlife.Pending {
 		return

@@ -138,7 +138,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 // addUnlessEqual plans a change of a pairing. An equal pair needs no undo, unless others had the row between the drop and
 // the load (absence.go).
 func (s *spooler) addUnlessEqual(ctx context.Context, c rowchange.Change) error {
-	if rowpair.IsEqualPair(&c) && s.absenceInterruptedBy[lastVersion(&c)] == 0 {
+	if rowpair.IsEqualPair(&c) && !s.hasInterruptedAbsence(&c) {
 		if len(c.Absences) > 0 { // one transaction dropped the row, and another loaded it
 			s.noteCanceled(c.Table)
 		}

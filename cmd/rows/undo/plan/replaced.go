@@ -36,7 +36,7 @@ func (s *spooler) noteLostReplacement(r *resolved) {
 	if len(b.Table.Key) == 0 {
 		return
 	}
-	key := b.hashKey(func(i int) []byte { return elementOrZero(r.New, matchingColumn(r.change.Table, b.Table, i)) })
+	key := b.hashKey(func(i int) []byte { return elementOrZero(r.New, columnOf(b.Table, i).indexIn(r.change.Table)) })
 	if inserted := s.Offset(r.ValidUntil); inserted >= b.lostReplacements[key].inserted {
 		b.lostReplacements[key] = lostReplacement{inserted, r.Writer}
 	}

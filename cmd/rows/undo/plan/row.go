@@ -54,6 +54,9 @@ type Row struct {
 	values [][]byte // the old and the new text of each column
 }
 
+// leafOfNewVersion returns the table or partition in which the transactions left the row.
+func (r *Row) leafOfNewVersion() pg.Oid { return r.Leaves[0] }
+
 // Old returns the text that a column gets back. It is nil for NULL, for column -1, and without MarkDiffers.
 func (r *Row) Old(column int) []byte { return elementOrZero(r.values, 2*column) }
 

@@ -16,7 +16,7 @@ import (
 
 // findScope sets Plan.Scope. It follows spool.
 func (p *planner) findScope(ctx context.Context) error {
-	if p.DatabaseOID == 0 {
+	if !p.hasDatabase() {
 		return nil
 	}
 	scope := map[pg.Oid]bool{}
@@ -66,7 +66,7 @@ func (p *Plan) catalogAt(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.C
 // table to a scope, so that of an undo which names selected transactions proves nothing.
 func (p *planner) inScope(ctx context.Context, u *olderUndo, t *rowchange.Table) (bool, error) {
 	top := t.Top()
-	// overlaps says that it names selected transactions. Its mark may list the table under the OID of a namesake.
+	// Its mark may list the table under the OID of a namesake.
 	if u.namesSelected || u.Concerns(top.OID) {
 		return true, nil
 	}

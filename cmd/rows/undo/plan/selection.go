@@ -26,17 +26,17 @@ func nameOf(r *pgcatalog.Relation) string {
 
 // SelectsTable reports whether Options.Tables includes a table or partition, or is empty.
 func (p *Plan) SelectsTable(t *rowchange.Table) bool {
-	return p.selected == nil || p.selected[idOf(t)] != ""
+	return !p.HasTableFilter() || p.selected[idOf(t)] != ""
 }
 
 // selectsName is SelectsTable for a name with its schema.
 func (p *Plan) selectsName(name string) bool {
-	return p.selected == nil || slices.Contains(slices.Collect(maps.Values(p.selected)), name)
+	return !p.HasTableFilter() || slices.Contains(slices.Collect(maps.Values(p.selected)), name)
 }
 
 // selects reports whether a table of the plan's database is selected.
 func (p *Plan) selects(oid pg.Oid) bool {
-	return p.selected == nil || p.selected[tableID{p.DatabaseOID, oid}] != ""
+	return !p.HasTableFilter() || p.selected[tableID{p.DatabaseOID, oid}] != ""
 }
 
 // lookUpTables sets Plan.selected.

@@ -54,9 +54,7 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 		if row.Action == Insert || row.State != rowlife.Pending {
 			continue
 		}
-		// Leaves[0] has the row's new version. FollowReinsert continues a deleted row in an equal one that is inserted under
-		// its key, and FollowKeylessReinsert does so in a table without a key.
-		leaf := b.Leaves[row.Leaves[0]]
+		leaf := b.Leaves[row.leafOfNewVersion()]
 		leaves[i] = leaf
 		traces[i] = &rowtrace.Trace{At: p.Outline.Now.LSN, FollowReinsert: true, FollowKeylessReinsert: row.Action == Delete}
 		traces[i].TID, traces[i].Xmin = row.TID, row.Xmin
@@ -65,7 +63,8 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 	tracer := &rowtrace.Tracer{Pages: p.Outline.Source.Pages, From: p.Outline.Now.LSN, Until: until, TrustKeys: p.Options.TrustKeys}
 	columns := map[*rowchange.Table][]rowlife.Column{}
 	for leaf, list := range byLeaf {
-		columns[leaf] = describeColumns(leaf, nil)
+		var noCounters []string
+		columns[leaf] = describeColumns(leaf, noCounters)
 		if err := tracer.Follow(ctx, leaf, list); err != nil {
 			return nil, fmt.Errorf("could not read the latest changes of table %s: %w", rowout.Escape(leaf.String()), err)
 		}
@@ -79,16 +78,16 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 }
 
 // set fills the state from a finished trace. As in rowlife.Fold, an update that may repeat the accident has written all
-// columns. The row is StoredAgain if it was deleted and has returned, or if it is to be deleted and an update changed nothing.
+// columns. The row is StoredAgain if it was deleted and has returned, or if it is to be deleted and an update changed
+// nothing.
 func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table, columns []rowlife.Column) {
 	s.KeepsKey = t.KeepsKey(leaf)
 	s.Deleted = t.Fate == rowtrace.RowDeleted
 	s.GoneAlready = s.Deleted && s.action == Delete && !rowlife.HasUnknownLink(t.Events, len(leaf.Columns))
 	s.Xmin = t.Xmin
-	// Either mark says that the transactions changed the column. Marks are by column of the top, and events by column
-	// of the leaf; position(a, b, i) is the index in a of column i of b.
+	// Either mark says that the transactions changed the column.
 	selected := func(column int) bool {
-		return elementOrZero(s.marks, matchingColumn(top, leaf, column))&(MarkDiffers|MarkUnrevertible) != 0
+		return elementOrZero(s.marks, columnOf(leaf, column).indexIn(top))&(MarkDiffers|MarkUnrevertible) != 0
 	}
 	for _, e := range t.Events {
 		repeats := e.MayRepeatSelected(columns, selected)
@@ -98,7 +97,7 @@ func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table, columns 
 		}
 		for i, column := range top.Columns {
 			restated := repeats && !column.Dropped && !column.Added
-			s.Written[i] = s.Written[i] || restated || slices.Contains(e.Changed, matchingColumn(leaf, top, i))
+			s.Written[i] = s.Written[i] || restated || slices.Contains(e.Changed, columnOf(top, i).indexIn(leaf))
 		}
 	}
 }

@@ -92,8 +92,8 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	return report, s.finish(ctx)
 }
 
-// noteCanceled sets Plan.HasCanceledChanges for a row of a table. Changes that cancel each other within one transaction do not
-// count, since no other undo can select only some of them.
+// noteCanceled sets Plan.HasCanceledChanges for a row of a table. Changes that cancel each other within one transaction
+// do not count, since no other undo can select only some of them.
 func (p *planner) noteCanceled(t *rowchange.Table) {
 	if len(p.Outline.Set.Transactions) > 1 && p.maySelect(t) {
 		p.HasCanceledChanges = true
@@ -135,7 +135,7 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	if s.masksWriter(&c) {
 		s.XminHidesWriters[top.OID] = true
 	}
-	if !s.filter.Differs(&c) && s.absenceInterruptedBy[lastVersion(&c)] == 0 {
+	if !s.filter.Differs(&c) && !s.hasInterruptedAbsence(&c) {
 		return nil
 	}
 	nextTable := s.current == nil || idOf(s.current.Table) != idOf(top)
@@ -223,7 +223,6 @@ func (s *spooler) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// UndoInsertsExplained says that the rows which an earlier undo did not restore are known to be absent.
 	s.current.UndoInsertsExplained = s.history.tracer.UndoInsertsExplained()
 	for i := range rows {
 		r := &rows[i]
@@ -232,7 +231,7 @@ func (s *spooler) flush(ctx context.Context) error {
 		s.applyInterruption(r)
 		s.applyClaim(r)
 		s.applyReliance(r)
-		if r.State != rowlife.Undone && r.State != rowlife.CanceledOut && !r.GoneAlready() {
+		if r.NeedsUndo() {
 			if err := s.write(r); err != nil {
 				return err
 			}
@@ -252,9 +251,9 @@ func (s *spooler) flush(ctx context.Context) error {
 		}
 		// Others have had a hand in this row. If it may be a deleted row under another key, to restore that could
 		// duplicate it or revert their work; see Batch.HasUntracedKeyChanges.
-		if r.OverwrittenByUndo || (r.ValidFrom != 0 && r.Writer != 0) {
+		if r.OverwrittenByUndo || (r.HasRemainingWrite() && r.HasOtherWriter()) {
 			s.current.VanishedInserts++
-			s.current.HasUntracedKeyChanges = s.current.HasUntracedKeyChanges || r.OverwrittenByUndo || r.mayLiveOn()
+			s.current.HasUntracedKeyChanges = s.current.HasUntracedKeyChanges || r.OverwrittenByUndo || r.mayContinueAsInsert()
 		}
 	}
 	s.pending = s.pending[:0]
@@ -272,7 +271,7 @@ func (s *spooler) write(r *resolved) error {
 	case rowchange.Delete:
 		action = Insert
 	}
-	if lost, err := s.setValues(r, action); err != nil || !lost {
+	if needsUndo, err := s.setValues(r, action); err != nil || !needsUndo {
 		return err
 	}
 	selected := s.SelectsTable(c.Table) || s.SelectsTable(b.Table)
@@ -292,9 +291,7 @@ func (s *spooler) write(r *resolved) error {
 	if action == Update && c.Link.Returned() {
 		b.ReinsertedRows.Add(b.Rows)
 	}
-	// A batch is coupled if a deleted row may live on as an inserted one. Those are then undone all together or not at
-	// all.
-	b.HasUntracedKeyChanges = b.HasUntracedKeyChanges || (action == Insert && r.mayLiveOn())
+	b.HasUntracedKeyChanges = b.HasUntracedKeyChanges || (action == Insert && r.mayContinueAsInsert())
 
 	// Moved is nil unless another partition or table had the old values.
 	former := cmp.Or(c.Moved, c.Table)
@@ -320,15 +317,15 @@ func (s *spooler) write(r *resolved) error {
 //   - for Insert, every column;
 //   - for Update, those that changed or were dropped;
 //   - for Delete, none.
-func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
+func (s *spooler) setValues(r *resolved, action Action) (needsUndo bool, _ error) {
 	b, leaf := s.current, r.change.Table
 	fields, marks := s.fields[:valuesField], s.fields[marksField][:0]
-	lost = action != Update
+	needsUndo = action != Update
 	for i, c := range b.Table.Columns {
-		// j is the column's index in the leaf, or negative if that lacks it. Missing is what ADD COLUMN gave existing
-		// rows.
-		j := matchingColumn(leaf, b.Table, i)
-		if j < 0 && !c.Added && action != Delete {
+		// Missing is what ADD COLUMN gave existing rows.
+		j := columnOf(b.Table, i).indexIn(leaf)
+		leafLacksColumn := j < 0
+		if leafLacksColumn && !c.Added && action != Delete {
 			return false, s.Refuse(b, "%s lacks column %s of its table", rowout.Escape(leaf.String()), rowout.Escape(c.Name))
 		}
 		before, after, mark := elementOrZero(r.Old, j), elementOrZero(r.New, j), byte(0)
@@ -346,7 +343,7 @@ func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
 		if elementOrZero(r.Unrevertible, j) {
 			mark |= MarkUnrevertible
 		}
-		lost = lost || mark != 0
+		needsUndo = needsUndo || mark != 0
 		if elementOrZero(r.WrittenByOthers, j) {
 			mark |= MarkWritten
 		}
@@ -355,7 +352,7 @@ func (s *spooler) setValues(r *resolved, action Action) (lost bool, _ error) {
 	}
 	fields[marksField] = marks
 	s.fields = fields
-	return lost, nil
+	return needsUndo, nil
 }
 
 // Offset returns a position as the temporary tables have it: counted from the start of the first selected commit.

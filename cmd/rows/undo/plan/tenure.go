@@ -29,11 +29,12 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 	columns := map[*Batch][]int{}      // whose old values are references
 	for _, r := range references {
 		b := r.Batch
-		// Dropped is the label of a dropped foreign key; any other has a batch. Returned has the updated rows that were
-		// deleted and inserted again on the way, so even their unchanged references may have got another parent.
-		if r.DroppedLabel == "" {
+		// A foreign key that was not dropped has a batch. In reinserted rows, even unchanged references may have got
+		// another parent.
+		if !r.wasDropped() {
 			positions := KeyPositions(r.Child, b.Table)
-			if !b.Has(Insert) && len(b.ReinsertedRows) == 0 && !slices.ContainsFunc(positions, func(i int) bool { return elementOrZero(b.Updated, i) }) {
+			updatesKey := slices.ContainsFunc(positions, func(i int) bool { return elementOrZero(b.Updated, i) })
+			if !b.Has(Insert) && len(b.ReinsertedRows) == 0 && !updatesKey {
 				continue
 			}
 			columns[b] = append(columns[b], positions...)
@@ -52,8 +53,11 @@ func (p *Plan) readTenures(ctx context.Context, tracer *rowtrace.Tracer, referen
 	for _, group := range byKey {
 		first := group[0]
 		clamp := func(at pg.LSN) pg.LSN { return min(max(at, tracer.From), tracer.Until.LSN) }
-		search := rowtrace.KeySearch{Parent: first.Parent, At: clamp(first.At), Last: clamp(p.Outline.Set.Last().Start), Wanted: wanted, IncludeVacated: first.NotValid}
-		if slices.ContainsFunc(group, func(r *Reference) bool { return r.DroppedLabel != "" }) {
+		search := rowtrace.KeySearch{
+			Parent: first.Parent, At: clamp(first.At), Last: clamp(p.Outline.Set.Last().Start),
+			Wanted: wanted, IncludeVacated: first.NotValid,
+		}
+		if slices.ContainsFunc(group, (*Reference).wasDropped) {
 			search.Wanted = nil
 		}
 		tenures, err := reader.Read(ctx, search)

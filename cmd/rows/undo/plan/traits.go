@@ -79,7 +79,7 @@ func (p *Plan) readLostTraits(ctx context.Context, conn *pgconn.PgConn) (Traits,
 		switch {
 		case o.Kind == "extension":
 			extensions = append(extensions, o.Name)
-		case o.Kind == "table" && (p.Options.EmptyNewTables || p.Outline.DroppedDatabase != nil):
+		case o.Kind == "table" && (p.Options.EmptyNewTables || p.Outline.dropsDatabase()):
 			tables = append(tables, o.Schema+"."+o.Name)
 		}
 	}

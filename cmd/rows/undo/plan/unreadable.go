@@ -9,6 +9,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/read/pageread"
 )
 
 // This file finds the tables whose changes the history cannot show: unlogged and foreign ones, and those of other
@@ -33,11 +34,11 @@ func (p *planner) findUnreadable(ctx context.Context) error {
 		r := relations[oid]
 		u := rowout.Unreadable{Database: p.Database, Table: nameOf(r)}
 		switch {
-		case r.Kind == 'f':
+		case r.Kind == pageread.ForeignTable:
 			u.Reason = "it is a foreign table"
-		case r.Kind != 'r' || r.Persistence == 't':
+		case r.Kind != pageread.OrdinaryTable || r.Persistence == pageread.Temporary:
 			continue
-		case r.Persistence == 'u':
+		case r.Persistence == pageread.Unlogged:
 			u.Reason = "it is unlogged"
 		case r.Method != heapMethod:
 			u.Reason = "its access method is not heap"

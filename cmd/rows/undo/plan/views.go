@@ -14,9 +14,8 @@ import (
 // refreshSuccessors adds to Plan.ViewsToRefresh the materialized views that have the names of dropped ones. A load or a new
 // database has created them again, from the rows that the undo replaces. Their batches have only an OID.
 func (p *planner) refreshSuccessors() {
-	// The loaded rows are replaced only with EmptyNewTables, which deletes the rows of the tables that the transactions
-	// created, or after a dropped database.
-	if !p.Options.EmptyNewTables && p.Outline.DroppedDatabase == nil {
+	replacesLoadedRows := p.Options.EmptyNewTables || p.Outline.dropsDatabase()
+	if !replacesLoadedRows {
 		return
 	}
 	var views []*objects.Object

@@ -68,10 +68,11 @@ type stuck struct {
 func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error) {
 	refused.SkipTransactions = false
 	refused.Running.Limit = 0 // a trial lists no rows
-	s := &search{runner: r, refused: refused}
+	s := &search{runner: r, how: rehearsing, refused: refused}
+	historyLacksLatestWork := refused.Running.Stale != "" || refused.Running.Forked
 	switch {
-	case r.Destination == nil: // a rehearsal
-	case refused.Running.Stale != "" || refused.Running.Forked:
+	case r.onlyRehearses():
+	case historyLacksLatestWork:
 		s.how = forecasting
 		s.NeedsDestination = true
 	default:
@@ -143,7 +144,7 @@ func (r *Runner) ForSettings(ctx context.Context, refused Request, cause *sqlscr
 	if err != nil {
 		return Advice{}, err
 	}
-	s.conclude(ctx, proposal{Request: refused}, nil, cause, "")
+	s.conclude(ctx, proposal{Request: refused}, nil, cause, noWarning)
 	return s.Advice, ctx.Err()
 }
 
@@ -162,12 +163,13 @@ func (s *search) resolve(ctx context.Context, queue []proposal) (remaining []stu
 		s.tried = append(s.tried, s.name(p))
 		o, err := s.runner.run(ctx, p.Request, s.how)
 		if err != nil || !o.Blocked() {
-			s.conclude(ctx, p, o, err, "")
+			s.conclude(ctx, p, o, err, noWarning)
 			continue
 		}
 		next := p.next(o.Report)
 		queue = append(queue, next...)
-		if !slices.ContainsFunc(next, func(n proposal) bool { return len(n.premises) == len(p.premises) }) {
+		addsNoPremise := func(n proposal) bool { return len(n.premises) == len(p.premises) }
+		if !slices.ContainsFunc(next, addsNoPremise) {
 			remaining = append(remaining, stuck{p, o})
 		}
 	}
@@ -180,11 +182,11 @@ func (s *search) skipTransactions(ctx context.Context, p stuck) {
 	p.SkipTransactions = true
 	if p.outcome.PartlyMerged > 0 {
 		o, err := s.runner.run(ctx, p.Request, s.how)
-		s.conclude(ctx, p.proposal, o, err, "")
+		s.conclude(ctx, p.proposal, o, err, noWarning)
 		return
 	}
 	o, err := s.runner.skipTransactions(ctx, p.outcome, s.how)
-	s.conclude(ctx, p.proposal, o, err, "")
+	s.conclude(ctx, p.proposal, o, err, noWarning)
 }
 
 // skipConflicts tries a proposal with --skip-conflicts, unless that would leave nothing to write.
@@ -201,6 +203,8 @@ func (s *search) skipConflicts(ctx context.Context, p stuck) {
 	o, err := s.runner.run(ctx, p.Request, s.how)
 	s.conclude(ctx, p.proposal, o, err, report.UndoneInPart(verdicts.Split))
 }
+
+const noWarning = ""
 
 // conclude records the result of a trial: an error as a failure, and a success that writes something as an offer with
 // the given warning. If the error asks for a role, the trial is repeated under the settings of each candidate.

@@ -65,6 +65,8 @@ type Runner struct {
 	reports []*report.Report // of all runs, for Close
 }
 
+func (r *Runner) onlyRehearses() bool { return r.Destination == nil }
+
 // keptPlan is a plan with what it was read for.
 type keptPlan struct {
 	*plan.Plan
@@ -94,7 +96,7 @@ const (
 // Run applies a request, or without a destination rehearses it. If the outcome is Blocked, it describes the whole selection.
 func (r *Runner) Run(ctx context.Context, request Request) (*Outcome, error) {
 	how := rehearsing
-	if r.Destination != nil {
+	if !r.onlyRehearses() {
 		how = applying
 	}
 	o, err := r.run(ctx, request, how)
@@ -161,7 +163,8 @@ func (r *Runner) runOnce(ctx context.Context, request Request, how mode) (*Outco
 		return o, p.OnClone(ctx, execute)
 	}
 	err = execute(r.Destination)
-	if err != nil && r.Destination.TxStatus() != 'I' {
+	const idle = 'I' // outside of a transaction
+	if err != nil && r.Destination.TxStatus() != idle {
 		_ = session.Exec(ctx, r.Destination, "ROLLBACK") // releases the locks; a session that is lost has none
 	}
 	return o, err
