@@ -132,6 +132,9 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 				return err
 			}
 		}
+		if t.inserts() && t.deletes() { // no version is printed, so finish is never called
+			row.reportCanceled(t)
+		}
 		if t.deletes() {
 			break
 		}
@@ -337,8 +340,8 @@ func (r *netRow) reportCanceled(last transition) {
 	if r.OnCanceled == nil || r.began == last.completedBy {
 		return
 	}
-	if last.new == nil || r.changedBack() {
-		r.OnCanceled(r.last.table())
+	if last.deletes() || r.changedBack() {
+		r.OnCanceled()
 	}
 }
 

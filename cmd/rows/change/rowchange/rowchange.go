@@ -248,7 +248,7 @@ type Filter struct {
 	MayHaveSuccessor func(*Table, *Column) bool
 	// OnCanceled, unless nil, is called for each row that several of the transactions wrote, and that they left deleted
 	// or with its first values. Such a row may have no Change.
-	OnCanceled func(*Table)
+	OnCanceled func()
 	// Lives makes every Change that of one row. A row that was replaced under its key then comes as a Delete and an
 	// Insert.
 	Lives bool

@@ -140,7 +140,7 @@ func (s *spooler) addReload(ctx context.Context, r *reload, p *rowpair.Pairing) 
 func (s *spooler) addUnlessEqual(ctx context.Context, c rowchange.Change) error {
 	if rowpair.IsEqualPair(&c) && !s.hasInterruptedAbsence(&c) {
 		if len(c.Absences) > 0 { // one transaction dropped the row, and another loaded it
-			s.noteCanceled(c.Table)
+			s.noteCanceled()
 		}
 		return nil
 	}

@@ -92,12 +92,10 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	return report, s.finish(ctx)
 }
 
-// noteCanceled sets Plan.HasCanceledChanges for a row of a table. Changes that cancel each other within one transaction
-// do not count, since no other undo can select only some of them.
-func (p *planner) noteCanceled(t *rowchange.Table) {
-	if len(p.Outline.Set.Transactions) > 1 && p.maySelect(t) {
-		p.HasCanceledChanges = true
-	}
+// noteCanceled sets Plan.HasCanceledChanges. Changes that cancel each other within one transaction do not count, since no
+// other undo can select only some of them. Those in any table do, as for inScope.
+func (p *planner) noteCanceled() {
+	p.HasCanceledChanges = len(p.Outline.Set.Transactions) > 1
 }
 
 // newSpooler creates the plan's file.
@@ -241,7 +239,7 @@ func (s *spooler) flush(ctx context.Context) error {
 			s.AlreadyUndone++
 		}
 		if r.State == rowlife.CanceledOut {
-			s.noteCanceled(r.change.Table)
+			s.noteCanceled()
 		}
 		if r.GoneAlready() {
 			s.noteLostReplacement(r)
