@@ -89,6 +89,15 @@ func TestRecordsNeedTheirDDL_Slow(t *testing.T) {
 			s.Errorf("the error is %v", err)
 		}
 	})
+	const child = "; create table c (id int constraint f references t); insert into c values (1)"
+	run("foreign key to a reused key", history+child, "{1}", func(s stage) {
+		xids := s.commitEach("alter table c drop constraint f; delete from t where id = 1;"+unrecord, "insert into t values (1, 9)")
+		u := undo(s, xids[:1])
+		u.Running.SkipConflicts = true
+		if _, err := u.runner.Run(s.Context(), u.Request); !strings.Contains(fmt.Sprint(err), "would return without") {
+			s.Errorf("the error is %v", err)
+		}
+	})
 	run("skipped DDL", history, "{1}", func(s stage) {
 		xids := s.commitEach("drop index u; update t set n = 5 where id = 1", unrecord, "delete from t where id = 2", "update t set n = 6")
 		u := undo(s, xids[:3])
@@ -116,6 +125,18 @@ func TestRecordsNeedTheirDDL_Slow(t *testing.T) {
 			s.Errorf("the notes are %q", o.Notes)
 		}
 	})
+}
+
+func TestObjectsBesideAnUndoneTransaction_Slow(t *testing.T) {
+	s := newObjectScene(t, "create table t (id int primary key); insert into t values (1); create view v as table t")
+	want := s.definitions(t)
+	deleted := s.Commit("delete from t").XID
+	dropped := s.Commit("drop view v").XID
+	applyUndo(t, s.Recording, undoOptions{Bin: s.bin}, deleted)
+	_, text := applyUndo(t, s.Recording, undoOptions{Bin: s.bin}, deleted, dropped)
+	if s.definitions(t) != want {
+		t.Errorf("the view has not returned:\n%s", text)
+	}
 }
 
 func TestViewsThatKeptTheDamage_Slow(t *testing.T) {

@@ -120,8 +120,8 @@ func (s *step) writtenSince(db database) (numbers []int64, _ error) {
 // the xmin to expect, its last writer and the columns that were written. It gets a refusal if it has lost its key, or
 // was written again with the same values. It is removed if nothing remains to be undone.
 //
-// The states travel as one text. l.f[1] to l.f[7] are the fields of one: N, Xmin, Writer, Written, Same, Deleted and
-// Restated. p is the planned row, but only in a table that the program has rewritten, where the row's present xmin
+// The states travel as one text. l.f[1] to l.f[7] are the fields of one: N, Xmin, Writer, Written, KeepsKey, Deleted and
+// StoredAgain. p is the planned row, but only in a table that the program has rewritten, where the row's present xmin
 // stands for the history's.
 func (s *step) restage(db database, states []plan.LaterState) error {
 	var list strings.Builder
@@ -139,7 +139,7 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 	}
 	// A row that has been deleted does not need its dropped columns.
 	unfilled := s.mask(func(c column) bool { return !c.replacesDropped })
-	// Same says that the row still exists with its key, and Restated that others have stored all its values again.
+	// StoredAgain says that others have stored all values of the row again.
 	update := fmt.Sprintf(`UPDATE %[1]s s SET untouched = coalesce(p.version, l.f[2]::xid), writer = coalesce(nullif(l.f[3]::xid, '0'), s.writer),
     written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit),
     refusal = CASE WHEN NOT l.f[5]::boolean THEN %[2]s WHEN l.f[7]::boolean THEN %[7]s END,

@@ -54,7 +54,7 @@
 //
 //   - schedule has the objects that the destination lacks.
 //   - probe is an empty transaction on the destination. Its arrival shows that the history follows that server.
-//   - plan.Narrowed says that the user has named tables. With plan.Options.TrustKeys, a key always means the same row.
+//   - With plan.Options.TrustKeys, a key always means the same row.
 //
 // # The temporary tables
 //

@@ -81,7 +81,7 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 		}
 		return v, nil
 	}
-	// SelectsAll says that neither --table nor --where leaves out rows of a table. Undone has the transactions that an
+	// SelectsAll says that neither --table nor --where leaves out rows of a table. AlreadyUndone has transactions that an
 	// earlier undo claims to have reverted whole.
 	f := &blocking.Findings{
 		Rows:               map[rowchange.RowID]blocking.Verdict{},

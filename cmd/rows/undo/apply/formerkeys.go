@@ -253,7 +253,7 @@ func (all steps) findUnrevertedReferences(s *step) {
 	for _, k := range s.foreignKeys {
 		child := pg.Oid(parseUint([]byte(k.child.rootOID)))
 		created := slices.ContainsFunc(s.program.plan.Outline.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && o.OID == child })
-		// PairedReload is nil unless the table was reloaded in that way. Masked has the tables of the third case.
+		// PairedReload is nil unless the table was reloaded in that way. XminHidesWriters is the third case.
 		leftOut := slices.ContainsFunc(all, func(o *step) bool { return !o.isWritten() && o.removesKeys(k.child) })
 		newTable := created && s.program.plan.PairedReload(child) == nil
 		k.hasUnrevertedReferences = leftOut || newTable || s.program.plan.XminHidesWriters[child]

@@ -44,7 +44,7 @@ func (s *step) markAlreadyBack() (sql string) {
 // rejectCoupled makes conflicts of all inserts and deletes of a coupled batch, unless the plan has all of them. In such
 // a batch any deleted row may live on as any inserted one, so undoing only some could lose or duplicate rows.
 func (s *step) rejectCoupled() string {
-	// Vanished counts the rows that are not staged, and that others wrote. Any such row leaves the plan incomplete.
+	// VanishedInserts are rows that others wrote, and are not staged. Any such row leaves the plan incomplete.
 	if !s.HasUntracedKeyChanges || s.Actions[plan.Delete]+s.VanishedInserts == 0 {
 		return ""
 	}

@@ -187,7 +187,7 @@ func (s *step) lostKey(d side) string {
 }
 
 // regainsKey tests whether a row of the plan gets its old key back: a column of the key is reverted, the row was
-// deleted, or it was deleted and inserted again on the way (Returned).
+// deleted, or it was deleted and inserted again on the way.
 func (s *step) regainsKey(d side) string {
 	reverts := each(s.columns(func(c column) bool { return c.updated && d.usesColumn(c) }), field("revert"))
 	return anyOf(append(reverts, isInsertedOrBack, s.ReinsertedRows.Has("n"))...)

@@ -73,11 +73,11 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 // hasFailuresTable reports whether the program creates objectplan.Failures, as it does if the schedule has any statements.
 func (p *Program) hasFailuresTable() bool { return p.schedule.Before != "" }
 
-// undoneAsAWhole reports whether an earlier undo claims to have left nothing out, and the rows bear that out.
+// undoneAsAWhole reports whether earlier undos claim to have left nothing out, and the rows bear that out.
 func (p *Program) undoneAsAWhole() bool {
-	_, whole := p.plan.Outline.Undos.UndoneBy(p.plan.Outline.Set.First().XID, p.plan.Outline.Set.First().End)
+	hasRows := slices.ContainsFunc(p.batches, func(b *plan.Batch) bool { return b.Rows > 0 })
 	// AlreadyUndone counts the rows that the plan omits because an undo has reverted them.
-	return whole && p.plan.AlreadyUndone > 0 && !slices.ContainsFunc(p.batches, func(b *plan.Batch) bool { return b.Rows > 0 })
+	return p.plan.Outline.AllMarkedUndone() && p.plan.AlreadyUndone > 0 && !hasRows
 }
 
 // announceFailures raises a message that lists the objects whose statements failed, if there are any. It takes a level,

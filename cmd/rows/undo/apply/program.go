@@ -135,8 +135,10 @@ func (p *Program) write() string {
 	// setUp has locked the parent rows that were free. This check ends the attempt if a needed one was busy, or is new.
 	_, checkParents := p.steps.lockParents()
 	sql := checkSettings + checkParents + p.withDefinitionsSuspended(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.ddlAfterRows +
-		sqlscript.UseDatabasePath + p.checkRestoredForeignKeys() + withApplicationSettings(p.refreshViews()) +
-		checkSettings
+		sqlscript.UseDatabasePath + p.checkRestoredForeignKeys()
+	// That check may have dropped a foreign key which a migration record needs.
+	sql += sqlscript.UseFixedSettings + p.requireObjectsOfMigrationRecords() + sqlscript.UseDatabasePath
+	sql += withApplicationSettings(p.refreshViews()) + checkSettings
 	var tables []sequences.Table
 	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
 	for _, s := range p.steps {

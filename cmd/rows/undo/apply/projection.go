@@ -130,7 +130,7 @@ func (p *projection) refusal() []byte {
 		}
 	}
 	switch state := p.row.State; {
-	// That the row was not found among an earlier undo's inserts proves its absence only if the batch is Accounted.
+	// That the row was not found among an earlier undo's inserts proves its absence only if all those are explained.
 	case p.row.Fate == rowtrace.RowNotRestored && !p.UndoInsertsExplained:
 		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
 	case state == rowlife.Pending:

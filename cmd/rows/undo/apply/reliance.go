@@ -68,7 +68,7 @@ func (p *Program) recordsReliance(r *report.Report) bool {
 		return false
 	}
 	// EarlierUndos are the marks of earlier undos of the transactions, which are Standing unless undone themselves.
-	// Unreverted says that this undo leaves columns that one of them left too. Scope lists the tables with changes to
+	// LeavesColumnsUnreverted is about columns that one of them left too. Scope lists the tables with changes to
 	// revert.
 	whole := r.ConflictCount == 0 && len(r.LeftOut) == 0 && !p.plan.LeavesColumnsUnreverted
 	return !slices.ContainsFunc(p.plan.EarlierUndos, func(m *undomark.Mark) bool {

@@ -86,14 +86,12 @@ func (p *Program) reportWrites(db database, r *report.Report) error {
 // noteUnwritten ends a run. It notes the rows that needed no undo, and explains a run with neither writes nor conflicts.
 // Only one that has left nothing out may say that the transactions had no effect.
 func (p *Program) noteUnwritten(r *report.Report) {
-	last := p.plan.Outline.Set.Last()
-	_, undone := p.plan.Outline.Undos.UndoneBy(last.XID, last.End)
 	idle := !r.Writes() && r.ConflictCount == 0
 	gone := p.plan.GoneAlready + p.goneSince
 	switch {
 	case idle && len(r.SkippedXIDs) > 0:
 		r.Notes = append(r.Notes, "there is nothing to undo, apart from the transactions that stay")
-	case idle && (r.AlreadyUndone > 0 || undone):
+	case idle && (r.AlreadyUndone > 0 || p.plan.Outline.AllMarkedUndone()):
 		r.Notes = append(r.Notes, report.NoteUndone)
 		r.Kept = []string{} // the restored objects would count as created again
 	case r.AlreadyUndone > 0:

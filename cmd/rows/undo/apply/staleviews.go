@@ -53,7 +53,7 @@ func (p *Program) findReadingViews(db database) (views []readingView, _ error) {
 			written = append(written, s.destBeforeDDL.oid)
 		}
 	}
-	// Refreshed has the views that the undo refreshes. Listing them here also keeps them out of the result.
+	// Listing the views that the undo refreshes also keeps them out of the result.
 	for _, b := range p.plan.ViewsToRefresh {
 		written = append(written, formatOID(b.Table.OID))
 	}

@@ -63,7 +63,7 @@ func (p *Program) newStep(id int, b *plan.Batch, found, now *table) *step {
 	name := func(kind string) string { return fmt.Sprintf("pg_temp.everpage_%s_%d", kind, id) }
 	s := &step{Batch: b, program: p, id: id, destBeforeDDL: found, dest: now, staged: name("staged"), planned: name("plan"), written: name("written")}
 	s.bind()
-	// Selected counts the rows that --table selects, or all without it. assignRoles may give other steps a role later.
+	// SelectedRows counts the rows that --table selects, or all without it. assignRoles may give other steps a role later.
 	if b.SelectedRows > 0 {
 		s.role = roleTarget
 	}

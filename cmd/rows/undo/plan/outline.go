@@ -51,6 +51,16 @@ func (o *Outline) XIDs() (xids []pg.TransactionID) {
 	return xids
 }
 
+// AllMarkedUndone reports whether, for each of the transactions, an earlier undo claims to have left nothing out.
+func (o *Outline) AllMarkedUndone() bool {
+	for _, t := range o.Set.Transactions {
+		if _, whole := o.Undos.UndoneBy(t.XID, t.End); !whole {
+			return false
+		}
+	}
+	return true
+}
+
 // newGuard returns the check that a destination's own history contains the transactions.
 func (o *Outline) newGuard(ctx context.Context) (*undoguard.Guard, error) {
 	state, err := o.Source.Pages.State(ctx, o.Now)
