@@ -14,6 +14,16 @@ import (
 // This file orders the tables of a batch so that parents are filled before their children. Tables whose foreign keys form
 // a cycle have no such order, and are filled together.
 
+// ancestorsQuery returns table $1, and those of the tables $2 to which foreign keys lead from it or from its partitions.
+const ancestorsQuery = `
+	WITH RECURSIVE up (id) AS (
+	    SELECT $1::oid
+	    UNION
+	    SELECT confrelid FROM up
+	    JOIN pg_constraint ON conrelid = id OR id IN (SELECT relid FROM pg_partition_ancestors(conrelid))
+	    WHERE confrelid = ANY ($2::oid[]))
+	TABLE up`
+
 // groupByForeignKeys puts tables that refer to each other into one group, after the groups that they refer to.
 //
 // One table needs another if foreign keys within the batch lead to it, in any number of steps. If teams and users refer
@@ -25,8 +35,7 @@ func groupByForeignKeys(ctx context.Context, from *source, jobs []*job) (groups 
 	}
 	ancestors := map[*job][]string{} // including the table itself
 	for _, j := range jobs {
-		ancestors[j], err = firstColumn(session.Query(ctx, from.conn, `WITH RECURSIVE up (id) AS (SELECT $1::oid
-			UNION SELECT confrelid FROM up JOIN pg_constraint ON conrelid = id WHERE confrelid = ANY ($2::oid[])) TABLE up`, j.table.oid, "{"+strings.Join(oids, ",")+"}"))
+		ancestors[j], err = firstColumn(session.Query(ctx, from.conn, ancestorsQuery, j.table.oid, "{"+strings.Join(oids, ",")+"}"))
 		if err != nil {
 			return nil, err
 		}

@@ -26,7 +26,8 @@ type foreignKey struct {
 func (k foreignKey) batchFillsParent() bool { return k.parentJob != nil }
 
 // outgoingKeysQuery has a row for each foreign key of table $1 that uses only some columns, whose names it
-// takes. It leaves out the copies that a foreign key has for the partitions of its parent.
+// takes. It leaves out the copies that a foreign key has for the partitions of its parent. A foreign key of a single
+// partition counts as one of the whole table, which can only add conflicts.
 //
 // A row has the constraint's OID, the parent's OID, and whether this role can read all rows of the parent.
 const outgoingKeysQuery = `
@@ -34,7 +35,7 @@ const outgoingKeysQuery = `
 	       has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid)
 	FROM pg_constraint k
 	JOIN pg_class c ON c.oid = confrelid
-	WHERE conrelid = $1::oid
+	WHERE (conrelid = $1::oid OR (conparentid = 0 AND conrelid IN (SELECT relid FROM pg_partition_tree($1::oid))))
 	  AND conkey <@ ARRAY(SELECT attnum FROM pg_attribute WHERE attrelid = conrelid AND attname = ANY (ARRAY[%s]::name[]))
 	  AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = k.conparentid AND conrelid = k.conrelid)
 	ORDER BY k.oid`

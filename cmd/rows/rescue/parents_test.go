@@ -29,3 +29,18 @@ func TestKeysThatIgnoreCase_Slow(t *testing.T) {
 		}
 	}
 }
+
+func TestForeignKeyOfOnePartition_Slow(t *testing.T) {
+	r := recording.New(t, `create table p (id int primary key, name text); insert into p values (1, 'ann'), (2, 'bob');
+		create table c (id int primary key, p int) partition by list (id);
+		create table leaf partition of c (p references p) default; insert into c values (1, 1), (2, 2)`,
+		"create database past template postgres")
+	r.Commit("delete from c where id = 2; delete from p where id = 2")
+	succeed(t, rescueFrom(t, r, "past", "append", "public.c", "public.p"))
+
+	r.Commit("delete from c where id = 1; delete from p where id = 1")
+	r.Commit("insert into p values (1, 'cy')")
+	if err := rescueFrom(t, r, "past", "append", "public.c"); !strings.Contains(fmt.Sprint(err), "1 rescued rows of") {
+		t.Errorf("the error is %v", err)
+	}
+}

@@ -59,6 +59,7 @@ func (a *appender) formerPublications(ctx context.Context) ([]string, error) {
 			former = append(former, row[1])
 		}
 	}
+	slices.Sort(former)
 	return former, nil
 }
 
