@@ -48,11 +48,15 @@ func (s stage) exec(conn *pgconn.PgConn, sql string) {
 	s.must(conn.Exec(s.Context(), sql).Close())
 }
 
-func (s stage) plan(o undoOptions, accident recording.Commit) *planned {
+func (s stage) plan(o undoOptions, accidents ...recording.Commit) *planned {
 	s.Helper()
+	var xids []pg.TransactionID
+	for _, accident := range accidents {
+		xids = append(xids, accident.XID)
+	}
 	now := s.Commit("select pg_logical_emit_message(true, 'test', '')").Position
 	source := &rowchange.Source{Pages: s.Pages, Clone: s.Clone}
-	set, err := source.Select(s.Context(), rowchange.Selection{Branch: now.Branch, XIDs: []pg.TransactionID{accident.XID}})
+	set, err := source.Select(s.Context(), rowchange.Selection{Branch: now.Branch, XIDs: xids})
 	s.must(err)
 	outline, err := plan.NewOutline(s.Context(), source, now, set)
 	s.must(err)

@@ -3,16 +3,19 @@ package undo_test
 import (
 	"fmt"
 	"regexp"
+	"strings"
 	"testing"
 
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
+	"everpage/pageapi/pgcatalog"
 )
 
-// In these tests, the script for a newer accident is written, an older accident is undone, and then the script runs.
+// In these tests, a script is written or a history ends, an undo commits, and then the older plan runs.
 
 const (
-	outdated    = "another undo has run in this database"
+	outdated    = "another undo has run since"
+	repeated    = "has already inserted rows"
 	originCount = "(select count(*) from pg_replication_origin) origins"
 )
 
@@ -31,6 +34,10 @@ func TestOutdatedScripts_Slow(t *testing.T) {
 		"column":   stage.testScriptForDroppedColumn,
 		"unfilled": stage.testScriptForUnfilledRows,
 		"gone":     stage.testScriptForGoneRows,
+		"again":    stage.testScriptAfterRowsAreDeletedAgain,
+		"part":     stage.testScriptAfterUndoOfPart,
+		"continue": stage.testStaleUndoContinues,
+		"together": stage.testConcurrentOrigins,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r.Primary.MustSQL(t, recording.Database, "select pg_replication_origin_drop(roname) from pg_replication_origin")
@@ -52,9 +59,9 @@ func TestOriginsSurvivePromotion_Slow(t *testing.T) {
 
 			relying := s.script(s.plan(undoOptions{}, older))
 			s.must(relying())
-			s.must(relying()) // replaces the origin
+			s.must(relying()) // leaves no second origin
 			s.wantRows(originCount, "(1)")
-			s.must(standby.WaitTrue(t.Context(), "select exists (select from pg_replication_origin where split_part(roname, '_', 4) = '2')"))
+			s.must(standby.WaitTrue(t.Context(), "select exists (select from pg_replication_origin)"))
 			standby.MustSQL(t, recording.Database, "select pg_promote()")
 			_, err = standby.Psql(t.Context(), recording.Database, script, nil)
 			s.wantError(err, outdated)
@@ -120,12 +127,13 @@ func (s stage) testScriptAfterUndoOfReload() {
 	s.wantError(script(), outdated)
 }
 
-// Neither the application's work nor an ordinary undo stops a script.
+// Neither the application's work nor an undo in another table stops a script.
 func (s stage) testScriptsOnBusyTable() {
 	s.Commit("delete from t where id = 3")
 	script := s.script(s.plan(undoOptions{}, s.Commit("insert into t values (5, 5)")))
 	s.Commit("insert into t values (6, 6)")
-	const raise = "update t set v = v + 1 where id = 1"
+	s.Commit("create table other (id int primary key, v int); insert into other values (1, 1)")
+	const raise = "update other set v = v + 1"
 	applyUndo(s.T, s.Recording, undoOptions{}, s.Commit(raise).XID, s.Commit(raise).XID)
 	s.must(script())
 
@@ -133,7 +141,7 @@ func (s stage) testScriptsOnBusyTable() {
 	s.Commit("insert into t values (7)")
 	s.must(script())
 	s.wantRows("t", "(1,10) (2,20) (6,6) (7,)")
-	s.wantRows(originCount, "(0)")
+	s.wantRows(originCount, "(3)")
 }
 
 // followHint runs the statement that an error suggests, given its first word.
@@ -189,28 +197,84 @@ func (s stage) testRoleWithoutOrigins() {
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }
 
-// goneAlready commits an accident whose undo relies on a later deletion.
-func (s stage) goneAlready(id int) recording.Commit {
-	accident := s.Commit(fmt.Sprintf("insert into t values (%d)", id))
-	s.Commit(fmt.Sprint("delete from t where id = ", id))
-	return accident
-}
+// fillOrigins adds as many origins as a database keeps, of old undos in no table.
+const fillOrigins = `select pg_replication_origin_create(format('everpage_undo_%s_%s_0123456789abcdef_3_{}_{}', oid, serial))
+	from pg_database, generate_series(101, 116) serial where datname = current_database()`
 
 func (s stage) testOriginsAreBounded() {
 	s.Commit("select pg_replication_origin_create(concat('everpage_undo_', oid, '_1_foreign')) from pg_database where datname = current_database()")
-	accident := s.goneAlready(4)
+	s.Commit("create table other (id int primary key)")
+	accident := s.Commit("delete from t")
 	early := s.script(s.plan(undoOptions{}, accident))
-	applyUndo(s.T, s.Recording, undoOptions{}, s.goneAlready(5).XID)
-	second, _ := applyUndo(s.T, s.Recording, undoOptions{}, s.goneAlready(6).XID)
+	applyUndo(s.T, s.Recording, undoOptions{}, s.Commit("insert into other values (1)").XID)
+	late := s.script(s.plan(undoOptions{}, accident))
+
+	// The next undo displaces only the origin of the first.
+	s.Commit(fillOrigins + " and serial > 101")
+	second, _ := applyUndo(s.T, s.Recording, undoOptions{}, s.Commit("insert into other values (2)").XID)
 	if s.plan(undoOptions{}, recording.Commit{XID: second.UndoXID}).RanDDL {
 		s.Error("an origin counts as DDL")
 	}
-	late := s.script(s.plan(undoOptions{}, accident))
-	for range 3 {
-		s.must(late())
-	}
 	s.wantError(early(), outdated)
-	s.wantRows("(select split_part(roname, '_', 4) from pg_replication_origin) serials", "(1) (2) (5)")
+	s.must(late())
+	s.wantRows(originCount, "(18)") // with the summary and the foreign one
+}
+
+// The first script has replaced origins, and commits only when the second waits for it.
+func (s stage) testConcurrentOrigins() {
+	s.Commit("create table other (id int primary key);" + fillOrigins)
+	first := s.scriptText(s.plan(undoOptions{}, s.Commit("insert into other values (1)")))
+	first = strings.Replace(first, "\nCOMMIT;", "\nSET lock_timeout = 0; SELECT pg_advisory_xact_lock(1); COMMIT;", 1)
+	second := s.script(s.plan(undoOptions{}, s.Commit("delete from t")))
+	gate := s.connect("select pg_advisory_lock(1)")
+	firstDone := s.untilWaiting(func() error {
+		_, err := s.Primary.Psql(s.Context(), recording.Database, first, nil)
+		return err
+	})
+	secondDone := s.untilWaiting(second)
+	s.must(s.Primary.WaitTrue(s.Context(), "select count(*) = 2 from pg_locks where not granted"))
+	s.exec(gate, "select pg_advisory_unlock(1)")
+	s.must(<-firstDone)
+	s.must(<-secondDone)
+	s.wantRows(originCount, "(17)")
+}
+
+func (s stage) testScriptAfterRowsAreDeletedAgain() {
+	script := s.script(s.plan(undoOptions{}, s.Commit("delete from t where id < 3")))
+	s.must(script())
+	s.must(script())
+	s.wantRows(originCount, "(1)")
+	s.Commit("delete from t where id < 3")
+	s.wantError(script(), repeated)
+	s.wantRows("t", "(3,)")
+}
+
+func (s stage) testScriptAfterUndoOfPart() {
+	deletion := s.Commit("delete from t where id < 3")
+	script := s.script(s.plan(undoOptions{}, deletion, s.Commit("update t set v = 0")))
+	applyUndo(s.T, s.Recording, undoOptions{}, deletion.XID)
+	s.Commit("delete from t where id < 3")
+	s.wantError(script(), outdated)
+	s.wantRows("t", "(3,0)")
+}
+
+func (s stage) testStaleUndoContinues() {
+	s.Commit("alter table t add w int; create table other (id int primary key); insert into other values (1)")
+	accident := s.Commit("delete from other; delete from t where id = 3; update t set v = 0")
+	s.Commit("update t set w = 1 where id = 1")
+	const stale = "the history ends"
+	skip := s.plan(undoOptions{Stale: stale, Tables: []pgcatalog.RelName{{Relation: "t"}}, SkipConflicts: true}, accident)
+	other := s.plan(undoOptions{Stale: stale, Tables: []pgcatalog.RelName{{Relation: "other"}}}, accident)
+	// The row that the first part updates is a conflict, since the history lacks that undo.
+	merge := s.plan(undoOptions{Stale: stale, Merge: true, SkipConflicts: true}, accident)
+	for _, part := range []*planned{skip, other, merge} {
+		s.must(s.apply(part, s.connect("")))
+	}
+	s.wantRows("t", "(1,10,1) (2,20,) (3,,)")
+	s.wantRows("other", "(1)")
+
+	s.Commit("delete from other")
+	s.wantError(s.apply(other, s.connect("")), repeated)
 }
 
 func (s stage) testScriptForDroppedColumn() {
@@ -248,17 +312,19 @@ func (s stage) testScriptForGoneRows() {
 	script := s.script(s.plan(undoOptions{}, newer))
 	applyUndo(s.T, s.Recording, undoOptions{}, older.XID)
 	s.wantError(script(), outdated)
+	_, text := tryUndo(s.T, s.Recording, undoOptions{}, newer.XID)
+	s.wantText(text, fmt.Sprintf("--xid %d,%d", older.XID, newer.XID))
 	applyUndo(s.T, s.Recording, undoOptions{}, older.XID, newer.XID)
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }
 
-// Here it is the script that relies on a deletion. The undo of that leaves no origin, so the row remains for a new plan.
+// Here it is the script that relies on a deletion.
 func (s stage) testRelyingScriptAfterOrdinaryUndo() {
 	older := s.Commit("insert into t values (4, 4)")
 	newer := s.Commit("delete from t where id = 4")
 	script := s.script(s.plan(undoOptions{}, older))
 	applyUndo(s.T, s.Recording, undoOptions{}, newer.XID)
-	s.must(script())
+	s.wantError(script(), outdated)
 	applyUndo(s.T, s.Recording, undoOptions{}, older.XID)
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }

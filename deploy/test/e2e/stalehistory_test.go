@@ -112,6 +112,8 @@ func TestUndoFromDetachedHistory_Slow(t *testing.T) {
 	s.wantRows("log", "(1,10,0) (2,20,0)")
 	s.commit("update log set w = 1")
 	undo(keyless, 1, "If it has not run, add --trust-keys")
+	undo(keyless, 1, "has already inserted rows", "--trust-keys")
+	s.primary.MustSQL(t, "postgres", "select pg_replication_origin_drop(roname) from pg_replication_origin")
 	undo(keyless, 0, "2 rows written", "--trust-keys")
 	undo(unchained, 1, "may be another row")
 	undo(unchained, 0, "f_id_fkey", "--trust-keys")

@@ -80,6 +80,7 @@ func (s ancestryScene) script(what string, d deletion, uri string, allowed bool)
 		}
 		if written { // or else the next run would refuse to insert it again
 			mustQuery(s.T, uri, "delete from log where ctid = (select ctid from log order by age(xmin) limit 1)")
+			mustQuery(s.T, uri, "select count(pg_replication_origin_drop(roname)) from pg_replication_origin")
 		}
 	}
 }

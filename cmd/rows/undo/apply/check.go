@@ -38,7 +38,8 @@ func (s *step) check() error {
 		s.program.note("table %s has no key, so a script refuses to insert its rows once it has newer ones", s.dest.name)
 	}
 	if s.program.historyIsStale() && s.Has(plan.Insert) {
-		s.program.note("not checked: if an undo restored these rows after the history's end and all were deleted again, they return once more")
+		s.program.note("not checked: if an undo without a replication origin restored these rows after the history's end " +
+			"and all were deleted again, they return once more")
 	}
 	for _, trigger := range s.dest.replicaTriggers {
 		s.program.note("%s of table %s is enabled ALWAYS or REPLICA, and fires for the undo", trigger, s.dest.name)

@@ -92,7 +92,7 @@
 //     another parent (adoption.go).
 //  6. Write the planned rows, and verify them (write.go).
 //  7. Restore the other objects, advance sequences, and mark the transaction as an undo (mark.go).
-//  8. If the undo relies on other changes, record that where older scripts can see it (origin.go).
+//  8. Record the undo where older scripts can see it (origin.go).
 //
 // The statements run in blocks with three scratch variables: everpage_count, everpage_again and everpage_name. They switch
 // between fixed settings and those of the database (settings.go).

@@ -32,7 +32,7 @@ func (s *step) rejectUnseen() string {
 
 // refuseUnaccountedWrites follows findConflicts. It fails if the undo may have run already, or a parent may be another row.
 func (p *Program) refuseUnaccountedWrites() string {
-	sql := p.steps.forWritten((*step).refuseWrittenCounters) + p.refuseReturned()
+	sql := p.steps.forWritten((*step).refuseWrittenCounters) + p.refuseReturned() + p.refuseFillingAgain()
 	if p.plan.Options.TrustKeys {
 		return sql
 	}

@@ -119,9 +119,20 @@ func (s *spooler) applyReliance(r *resolved) {
 			if remains && step.At < u.End && s.reliesOn(u, step) {
 				r.State = rowlife.ReliedOn
 				r.Writer = u.XID
+				s.noteReliance(u)
 			}
 		}
 	}
+}
+
+// noteReliance names the selection in which the changes that an older undo relies on are no conflicts.
+func (s *spooler) noteReliance(u *olderUndo) {
+	if u.noted {
+		return
+	}
+	u.noted = true
+	s.note("the undo in transaction %d relies on selected changes; to include the older transactions that it undid, select %s",
+		u.XID, xidFlag(slices.Concat(s.Outline.XIDs(), u.olderXIDs)))
 }
 
 // reliesOn reports whether an older undo may rely on a step of Y, by the table at the top of this file. If Y is another
