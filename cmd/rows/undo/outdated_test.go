@@ -69,6 +69,31 @@ func TestOriginsSurvivePromotion_Slow(t *testing.T) {
 	}
 }
 
+func TestScriptsOnAnEarlierFork_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, tablesLikeT())}
+	deleted := s.Commit("delete from t where id = 1")
+	inserted := s.Commit("insert into t values (4, 4), (5, 5)")
+	fork, err := s.Primary.Standby(t.Context(), "standby", pgtest.Config{})
+	s.must(err)
+	defer fork.Close()
+	fork.MustSQL(t, recording.Database, "select pg_promote()")
+	run := func(script string) error {
+		_, err := fork.Psql(t.Context(), recording.Database, script, nil)
+		return err
+	}
+
+	// The primary uses the transaction IDs that the fork's undo will have.
+	s.Primary.MustSQL(t, recording.Database, "do $$ begin for i in 1..100 loop perform txid_current(); commit; end loop; end $$", "select pg_switch_wal()")
+	s.Commit("delete from t where id = 4")
+	const forked = "forked before the script"
+	s.wantError(run(s.scriptText(s.plan(undoOptions{}, inserted))), forked)
+
+	script := s.scriptText(s.plan(undoOptions{}, deleted))
+	s.must(run(script))
+	fork.MustSQL(t, recording.Database, "delete from t where id = 1")
+	s.wantError(run(script), forked)
+}
+
 // withDump returns the options for an undo that restores objects.
 func (s stage) withDump() undoOptions {
 	return undoOptions{Bin: s.Primary.MustSQL(s, recording.Database, "select setting from pg_config where name = 'BINDIR'")[0][0]}

@@ -61,14 +61,17 @@ func (p *Program) confirmServer(ctx context.Context, conn *pgconn.PgConn) error 
 	return p.plan.Guard.Unverified(p.historyIsStale())
 }
 
-// requireLaterHistory makes a script fail on a copy of the server that forked before Outline.Now, if the script may omit
-// rows because of transactions that the copy lacks. It omits those that an earlier undo has reverted, and does not fill
-// those that were deleted since.
+// requireLaterHistory makes a script fail on a copy of the server that forked before Outline.Now, in two cases:
+//
+//   - The script may omit rows because of transactions that the copy lacks. It omits those that an earlier undo has
+//     reverted, and neither deletes nor fills those that were deleted since.
+//   - The copy has the origin of an undo in the script's tables (origin.go). It reuses the history's transaction IDs, so
+//     nothing tells whether the plan knows that undo.
 func (p *Program) requireLaterHistory() string {
+	require := p.plan.Guard.RequireHistoryUntil(p.plan.Outline.Now.LSN)
 	fills := func(s *step) bool { return s.anyColumn(func(c column) bool { return c.replacesDropped }) }
-	// EarlierUndos are the earlier undos of these transactions.
-	if len(p.plan.EarlierUndos) == 0 && !slices.ContainsFunc(p.steps, fills) {
-		return ""
+	if len(p.plan.EarlierUndos) > 0 || p.foundGone() || slices.ContainsFunc(p.steps, fills) {
+		return require
 	}
-	return p.plan.Guard.RequireHistoryUntil(p.plan.Outline.Now.LSN)
+	return "IF EXISTS (SELECT FROM " + origins + " WHERE " + shareTable("scope", p.originScope()) + ") THEN\n" + require + "END IF;\n"
 }
