@@ -218,7 +218,7 @@ func (s stage) testPartlyMerged() {
 	u.Running.Merge = true
 	advice, err := u.runner.ForConflicts(s.Context(), u.run())
 	s.must(err)
-	s.wantOffers(advice, "") // only without --skip-transactions
+	s.wantOffers(advice, ", with a warning") // only without --skip-transactions
 }
 
 // Page 1 is written within the history, and page 2 after its end.

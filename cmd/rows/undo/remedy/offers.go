@@ -207,7 +207,8 @@ func (s *search) skipConflicts(ctx context.Context, p stuck) {
 const noWarning = ""
 
 // conclude records the result of a trial: an error as a failure, and a success that writes something as an offer with
-// the given warning. If the error asks for a role, the trial is repeated under the settings of each candidate.
+// the given warning, or else that of a partial merge. If the error asks for a role, the trial is repeated under the
+// settings of each candidate.
 func (s *search) conclude(ctx context.Context, p proposal, o *Outcome, err error, warning string) {
 	needed, asksForRole := errors.AsType[*sqlscript.RoleNeeded](err)
 	switch {
@@ -221,6 +222,7 @@ func (s *search) conclude(ctx context.Context, p proposal, o *Outcome, err error
 	case err != nil:
 		s.fail(p, err)
 	case !o.Blocked() && o.Writes():
+		warning = cmp.Or(warning, o.MergedInPart())
 		offer := Offer{Offer: report.Offer{Flags: s.addedFlags(p), Premises: p.premises, Effect: o.Effect(), Warning: warning}}
 		if p.Set != s.refused.Set {
 			offer.Wider = p.Set

@@ -52,6 +52,19 @@ func UndoneInPart(xids []pg.TransactionID) string {
 	return "skipping the conflicts undoes " + Describe(xids) + " only in part, so " + SplitRisk
 }
 
+// MergedInPart returns the warning about rows that a merge reverts in part, or "" if there are none. It names the columns,
+// since only the user can tell a stamp from a pointer to a row that the undo deletes.
+func (p Partial) MergedInPart() string {
+	if p.PartlyMerged == 0 {
+		return ""
+	}
+	var columns []string
+	for _, u := range p.Unreverted {
+		columns = append(columns, u.Table+"."+u.Column)
+	}
+	return "the merge does not revert " + Abridge(columns) + " in all rows, so values that belong together may no longer agree"
+}
+
 // Effect says what an undo does that is not Blocked, such as "undoes 4 rows, and leaves 3 alone".
 func (r *Report) Effect() string {
 	text := "undoes " + CountRows(r.Rows())
