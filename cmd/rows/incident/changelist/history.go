@@ -45,6 +45,7 @@ type history struct {
 	lookups  int                                  // how often catalogs were opened in this period
 	files    map[pg.RelFileLocator]episode.Effect // without a verb; empty for catalogs and TOAST
 	tables   map[string]string                    // a table of each family
+	sizes
 }
 
 // Previous implements episode.History. No lease protects the history before the span, so that may end at any time. Each
@@ -79,6 +80,7 @@ func isUnreadable(err error) bool {
 // If there is nothing to add, or it is unreadable, the period is the span alone. If even the span's rates are corrupt,
 // the search goes on with its notes, and the list says so.
 func (h *history) latestPeriod(ctx context.Context) (*episode.Period, error) {
+	h.sizes = sizes{named: map[string][]*pgcatalog.Named{}, families: map[string][]*pgcatalog.Named{}}
 	span := h.list.Span
 	h.earliest = span
 	p, err := h.notesBefore(ctx, span.ToTime.Add(-day))
@@ -97,6 +99,9 @@ func (h *history) latestPeriod(ctx context.Context) (*episode.Period, error) {
 	}
 	for i := range h.notes {
 		p.Notes = append(p.Notes, h.notes[i].shape())
+		for _, relation := range h.notes[i].relations {
+			h.addName(relation)
+		}
 	}
 	return p, nil
 }
@@ -185,7 +190,7 @@ func (h *history) addRates(ctx context.Context, p *episode.Period, from, to pg.L
 // An undo counts if it is still in effect and reverted at least minJob transactions. Rates do not identify
 // transactions, so without these extents an undone job would be a precedent that makes its repetition look routine.
 func (h *history) undoneJobs(ctx context.Context, from, to pg.LSN) (jobs []episode.Bucket, _ error) {
-	const minJob = 30
+	const minJob = 30 // a shorter run does not stand out
 	for _, m := range h.marks.All {
 		if !m.Standing || len(m.Undoes) < minJob || m.End <= from || m.End > to {
 			continue
@@ -230,6 +235,8 @@ func (h *history) effectOn(ctx context.Context, file pg.RelFileLocator, at pg.LS
 	if named != nil && !isToast(named) && !isCatalog(named) {
 		e = episode.Effect{Activity: episode.Activity{Database: named.Database, Family: familyOf(parentOf(named))}, Object: named.String(), Rows: 1}
 		h.tables[e.Family] = cmp.Or(h.tables[e.Family], parentOf(named))
+		h.families[e.Family] = append(h.families[e.Family], named)
+		h.addName(named)
 	}
 	h.files[file] = e
 	return e, nil

@@ -240,9 +240,6 @@ func (f *findings) caveats(e *episode.Episode) (notes []string) {
 	case e.Normal >= 0.05, e.Estimated:
 		notes = append(notes, "routine transactions look like its small ones, so the selection may be inexact; check its rows")
 	}
-	if e.Loose && !e.Load {
-		notes = append(notes, "only their times connect these transactions; if some were intended, select the others by --xid")
-	}
 	if len(e.LeftOut) > 0 {
 		var names []string
 		for _, a := range e.LeftOut {

@@ -2,13 +2,14 @@ package episode
 
 import (
 	"cmp"
+	"context"
 	"maps"
-	"math"
 	"slices"
+
+	"everpage/wal/pg"
 )
 
-// This file turns the steps that group.go has chosen into an Episode, and weighs it. The weight expresses every kind of
-// loss as a number of rows, so that a dropped table can be ranked against a mass update.
+// This file turns groups of departures into episodes, counts what they lost, and names the work around them.
 
 // Episode is transactions that depart from routine together, and may be an accident.
 type Episode struct {
@@ -16,40 +17,28 @@ type Episode struct {
 	Database string
 	Members  []*Transaction     // in commit order
 	Counts   map[Activity]int64 // how many effects of the members have each activity
-	Worst    Verb               // the most harmful thing that it did to an object that it had not created
-	Weight   float64            // of what it destroyed, in rows
-	Modified int64              // rows that it updated or deleted, at least
 	Load     bool               // it created and filled tables, as a dump does
+	Job      bool               // it repeats one shape, or several in turn
 	Run      *Run               // its largest run of small transactions, if it is a job
+
+	// These leave out the objects that it created itself.
+	Worst    Verb  // the most harmful thing that it did
+	Modified int64 // the rows that it updated or deleted, at least
+	Lost     int64 // Modified, and the rows of the tables that it dropped or truncated, or whose columns it dropped or retyped
 
 	// These tell how far the members may differ from the accident.
 	Known     bool       // the database's routine is known
-	Job       bool       // it has many transactions alike
 	Cut       bool       // the job may have begun before the span
-	Loose     bool       // its steps are too far apart to show that one program ran them
 	Estimated bool       // routine transactions of the same shape surround it
 	Normal    float64    // the estimated number of routine transactions among the members
-	LeftOut   []Activity // of nearby transactions that may belong to it
+	LeftOut   []Activity // of nearby transactions that are in no episode, but may belong to it
 
-	inserted int64 // rows that large transactions added to old tables
+	destroyed map[string]pg.LSN // for each object whose rows count as lost, an LSN at which it still had them
+	standsOut bool              // it is to be listed
 }
 
-// What losses weigh, in rows.
-const (
-	minorWeight      = 1    // a dropped index or constraint
-	loadWeight       = 50   // a loaded dump
-	definitionWeight = 100  // a replaced definition, or a changed column type
-	tableWeight      = 1000 // the minimum for a truncation, or a dropped table or column
-	databaseWeight   = 1e12 // a dropped database, which outranks everything else
-)
-
-// compareEpisodes puts episodes that are in effect before undone ones, then orders them by the power of ten of their
-// weights, descending, and then puts later ones first. The factor 1.0001 keeps rounding from demoting an exact power of
-// ten.
-func compareEpisodes(a, b *Episode) int {
-	magnitude := func(e *Episode) float64 { return math.Floor(math.Log10(e.Weight * 1.0001)) }
-	return cmp.Or(cmp.Compare(a.Members[0].Standing, b.Members[0].Standing), cmp.Compare(magnitude(b), magnitude(a)), cmp.Compare(b.End, a.End))
-}
+// InEffect reports whether the episode has not been undone.
+func (e *Episode) InEffect() bool { return e.Members[0].Standing == InEffect }
 
 // Doubtful reports whether only the catalogs can tell if the episode destroyed anything.
 func (e *Episode) Doubtful() bool {
@@ -64,145 +53,161 @@ func (e *Episode) addMember(t *Transaction) {
 	}
 }
 
-// newEpisode describes some steps of a chain. Its weight is 0 if they are no accident.
-func (f *finder) newEpisode(c *chain, steps []departure) *Episode {
-	e := &Episode{Database: c.steps[0].database(), Counts: map[Activity]int64{}, Known: c.known}
-	s := scale{finder: f, Episode: e, dropped: map[string]bool{}, filled: map[string]int64{}}
-	for i, d := range steps {
-		s.stepwise = s.stepwise || !d.has(func(v Verb) bool { return v != Insert })
-		// A pause is expected within a job. Between other steps, it suggests that they may be unrelated.
-		if i > 0 && !(d.job && steps[i-1].job) && d.began.Sub(steps[i-1].Time) > shortPause {
-			e.Loose = true
+// episodes groups the departures, and returns the groups that stand out, in the order of their first commits.
+func (f *finder) episodes() (found []*Episode) {
+	for _, departures := range f.partition() {
+		scripts, others := f.findScripts(f.findJobs(departures))
+		for _, g := range others {
+			found = append(found, f.newEpisode(g))
 		}
+		for _, s := range scripts {
+			found = append(found, f.episodesOf(s)...)
+		}
+	}
+	found = slices.DeleteFunc(found, func(e *Episode) bool { return !e.standsOut })
+	slices.SortFunc(found, func(a, b *Episode) int { return cmp.Compare(a.Start, b.Start) })
+	return found
+}
+
+// partition divides the departures into lists that no episode crosses. Each is in commit order, in one database, and
+// either undone or in effect. An undo and the drop of a database begin a new list. Undos themselves are in none.
+func (f *finder) partition() [][]*departure {
+	type key struct {
+		database string
+		standing Standing
+		breaks   int
+	}
+	lists := map[key][]*departure{}
+	breaks := map[string]int{}
+	const anyDatabase = "" // of an undo that wrote nothing
+	for _, d := range f.inOrder() {
+		database := d.database()
+		if d.Standing == Undo || d.has(func(v Verb) bool { return v == DropDatabase }) {
+			breaks[database]++
+		}
+		if d.Standing != Undo {
+			k := key{database, d.Standing, breaks[database] + breaks[anyDatabase]}
+			lists[k] = append(lists[k], d)
+		}
+	}
+	return slices.Collect(maps.Values(lists))
+}
+
+// episodesOf returns the episode of a script's harm, with two exceptions:
+//
+//   - In an unknown database, the objects that the script created may be the real ones, so their loss is an episode too.
+//   - A dump in the wrong database destroys nothing. Its harm is what it adds, so all its steps are the episode.
+func (f *finder) episodesOf(s *script) []*Episode {
+	harm, scratch := s.parts()
+	e := f.newEpisode(harm)
+	if !s.known {
+		return []*Episode{e, f.newEpisode(scratch)}
+	}
+	whole := f.newEpisode(&s.group)
+	if !e.standsOut || (e.Doubtful() && whole.Load) {
+		return []*Episode{whole}
+	}
+	return []*Episode{e}
+}
+
+// newEpisode describes a group, which may be empty. The episode stands out if it has harmful DDL, a mass change, a
+// load, a job from a suspect run, or a notable step. Mass inserts count only in a known database.
+func (f *finder) newEpisode(g *group) *Episode {
+	if g.Count == 0 {
+		return &Episode{}
+	}
+	slices.SortFunc(g.steps, compareDepartures)
+	e := &Episode{Database: g.steps[0].database(), Counts: map[Activity]int64{}, Job: g.job, destroyed: map[string]pg.LSN{}}
+	e.Known = f.knows(e.Database, g.First)
+	created := map[string]bool{}
+	for _, d := range g.steps {
 		e.addMember(d.Transaction)
-		e.Job = e.Job || d.job
-		e.Cut = e.Cut || d.cut
+		e.standsOut = e.standsOut || d.notable
 		for _, effect := range d.Effects {
-			s.weigh(effect)
+			if effect.Verb == Create {
+				created[effect.Object] = true
+			} else if !created[effect.Object] {
+				f.addEffect(e, d.Transaction, effect)
+			}
 		}
-		if d.run == nil {
-			continue
-		}
-		// normal is the share of routine commits in the step's run, and edges says that they blur its ends. A run with
-		// a loop is no burst by itself, and only accompanies a job.
-		e.Normal += d.run.normal
-		e.Estimated = e.Estimated || d.run.edges
-		if d.job && d.run.loop == nil && (e.Run == nil || d.run.Count > e.Run.Count) {
-			e.Run = &d.run.Run
+		if g.job && d.run != nil {
+			e.addRunMember(d.run)
 		}
 	}
-	// A few modified rows count as a loss only in the table that the user named.
-	if e.Modified >= MassRows || (c.known && s.inDamaged) {
-		e.Weight += s.rows
-	}
-	e.Load = s.isLoad()
-	if e.Load {
-		e.Weight = max(e.Weight, loadWeight)
-	}
-	if e.Job && f.fills(e.Bucket, len(steps)) { // only the shortness of the history keeps it from being routine
-		e.Weight = min(e.Weight, minorWeight)
-	}
+	e.Load = len(created) > 0 && f.isLoad(e)
+	e.Cut = e.Job && f.beganEarlier(e)
+	e.standsOut = e.standsOut || e.Worst.isDDL() || e.Modified >= MassRows || e.Load || e.Run != nil
 	return e
 }
 
-// scale weighs the effects of an episode, in order.
-type scale struct {
-	*finder
-	*Episode
-	dropped   map[string]bool  // the objects that the episode has dropped or truncated
-	filled    map[string]int64 // the rows inserted into each object that the episode has created
-	rows      float64          // the weight of the modified rows
-	inDamaged bool             // it modified the table that the user named
-	stepwise  bool             // a step only inserted
-	migration bool             // a migration tool recorded it
-}
-
-// weigh adds an effect to the episode. Nothing is lost in an object that the episode itself created, so for such an
-// object it only tracks the inserted rows, which isLoad needs.
-func (s *scale) weigh(e Effect) {
-	if _, own := s.filled[e.Object]; own {
-		switch e.Verb {
-		case Insert:
-			s.filled[e.Object] += e.Rows
-		case Drop:
-			s.filled[e.Object] = 0
-		}
-		return
+func (f *finder) addEffect(e *Episode, t *Transaction, effect Effect) {
+	if effect.Verb.harms() {
+		e.Worst = max(e.Worst, effect.Verb)
 	}
-	if e.Verb.harms() {
-		s.Worst = max(s.Worst, e.Verb)
-	}
-	s.migration = s.migration || (!e.Verb.isDDL() && s.isRecord(e.Family))
-	switch e.Verb {
-	case Create:
-		s.filled[e.Object] = 0
+	switch effect.Verb {
 	case Insert:
-		if e.Rows >= MassRows {
-			s.inserted += e.Rows
-		}
+		e.standsOut = e.standsOut || (e.Known && effect.Rows >= MassRows)
 	case Update, Delete:
-		s.weighRows(e)
-	case DropMinor:
-		s.Weight = max(s.Weight, minorWeight)
-	case Redefine, Retype:
-		s.Weight = max(s.Weight, definitionWeight)
-	case Truncate, Drop:
-		s.dropped[e.Object] = true
-		s.Weight += float64(max(e.Rows, tableWeight))
-	case DropDatabase:
-		s.Weight = databaseWeight
+		e.Modified += effect.Rows
+		e.standsOut = e.standsOut || (e.Known && f.damaged[effect.Family])
+	case Retype, Truncate, Drop:
+		e.destroyed[effect.Object] = cmp.Or(e.destroyed[effect.Object], t.Start)
+	case DropDatabase: // its files go before the commit
+		e.destroyed[effect.Object] = t.First
 	}
 }
 
-// weighRows adds an update or a delete. newEpisode decides whether the sum counts toward the weight.
-func (s *scale) weighRows(e Effect) {
-	s.Modified += e.Rows
-	s.inDamaged = s.inDamaged || s.damaged[e.Family]
-	if e.Verb == Delete && s.levels[e.Activity] > 0 && e.Rows >= MassRows {
-		s.rows += float64(e.Rows) / 20 // the application deletes such rows all the time
-	} else {
-		s.rows += float64(e.Rows)
+func (e *Episode) addRunMember(p *runPart) {
+	e.Normal += p.routineShare
+	e.Estimated = e.Estimated || p.blurred
+	if (p.purpose == suspect || p.purpose == refill) && (e.Run == nil || p.Count > e.Run.Count) {
+		e.Run = &p.Run
 	}
 }
 
-// isLoad reports whether the episode looks like the load of a dump. It must have put at least MassRows rows into tables
-// that it created, and must not be a recorded migration. Then there are two cases:
-//
-//   - It replaced something: it dropped a database, or filled a table of a name that it had dropped.
-//   - In a known database, and without losing a table or a column's values, it filled more than three tables, or at
-//     least two if a step did nothing but insert. A few tables that were created with their rows are copies or reports.
-func (s *scale) isLoad() bool {
-	var tables, rows int64
-	replaces := s.Worst == DropDatabase
-	for object, n := range s.filled {
-		if n > 0 {
-			tables++
-			rows += n
-			replaces = replaces || s.dropped[object]
+// beganEarlier reports whether a job seems to continue one from before the span.
+func (f *finder) beganEarlier(e *Episode) bool {
+	if e.Run != nil {
+		return e.Run.Start < f.Span.Start
+	}
+	precedes := func(t sized) bool { return t.End <= f.Span.Start && e.Distance(t.bucket()) <= maxJobPause }
+	return e.Members[0].hasEffect(func(effect Effect) bool { return slices.ContainsFunc(f.counted[effect.Activity], precedes) })
+}
+
+func (f *finder) countLoss(ctx context.Context, e *Episode) error {
+	e.Lost = e.Modified
+	for _, object := range slices.Sorted(maps.Keys(e.destroyed)) {
+		rows, err := f.History.TableRows(ctx, object, e.destroyed[object])
+		if err != nil {
+			return err
 		}
+		e.Lost += rows
 	}
-	return rows >= MassRows && !s.migration && (replaces || (s.Known && (tables > 3 || (tables > 1 && s.stepwise)) && s.Worst < Retype))
+	return nil
 }
 
-// noteHiddenBatches completes e.LeftOut with the activities of which the episode may lack some batches. It examines
-// those that occur at least three times among the members. A batch may be missing in two cases:
+// noteLeftOut completes e.LeftOut with the activities in which routine may hide a part of the episode:
 //
-//   - A counted transaction with the activity committed during the episode, but was judged routine.
-//   - The members with the activity are as many as the counted ones, yet small transactions have it at about that time.
-func (f *finder) noteHiddenBatches(e *Episode) {
-	for _, a := range slices.SortedFunc(maps.Keys(e.Counts), compareActivities) {
-		if a.Verb.isDDL() || e.Counts[a] < 3 {
+//   - It truncated a table, and small transactions inserted into that at about the same time.
+//   - It is a job, and a counted transaction with one of its activities committed meanwhile, but was judged routine.
+//   - It is a job of counted transactions, and small ones have the same activity, as its last batch might.
+func (f *finder) noteLeftOut(e *Episode) {
+	for a, members := range e.Counts {
+		if refill := a.with(Insert); a.Verb == Truncate && e.Counts[refill] == 0 && f.small[refill].near(e.Bucket, stall).End > e.End {
+			e.LeftOut = append(e.LeftOut, refill)
+		}
+		if !e.Job || members < minRepeats {
 			continue
 		}
-		var large int64
+		var counted int64
 		hidden := false
 		for _, t := range f.counted[a] {
 			if e.includes(t.Transaction) {
-				large++
+				counted++
 				hidden = hidden || f.routine[t.End]
 			}
 		}
-		if hidden || (large == e.Counts[a] && f.small[a].near(e.Bucket, longPause).Count > 0) {
+		if hidden || (counted == members && f.small[a].near(e.Bucket, stall).Count > 0) {
 			e.LeftOut = append(e.LeftOut, a)
 		}
 	}

@@ -3,6 +3,7 @@ package episode
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -37,6 +38,8 @@ func (v Verb) isDDL() bool { return v >= Create }
 
 // harms reports whether the verb may destroy data or a definition.
 func (v Verb) harms() bool { return v != Insert && v != Create && v != Alter }
+
+func (v Verb) leavesEmpty() bool { return v == Create || v == Truncate }
 
 // Activity is one kind of write to a family of objects, such as the partitions of a table.
 type Activity struct {
@@ -87,19 +90,35 @@ func (t *Transaction) database() (name string) {
 	return name
 }
 
-func (t *Transaction) has(test func(Verb) bool) bool {
-	return slices.ContainsFunc(t.Effects, func(e Effect) bool { return test(e.Verb) })
+func (t *Transaction) hasEffect(test func(Effect) bool) bool {
+	return slices.ContainsFunc(t.Effects, test)
 }
 
-// rows returns the number of rows that the transaction inserted, updated or deleted.
-func (t *Transaction) rows() (n int64) {
+func (t *Transaction) has(test func(Verb) bool) bool {
+	return t.hasEffect(func(e Effect) bool { return test(e.Verb) })
+}
+
+func (t *Transaction) does(a Activity) bool {
+	return t.hasEffect(func(e Effect) bool { return e.Activity == a })
+}
+
+// covers reports whether t has all activities of o.
+func (t *Transaction) covers(o *Transaction) bool {
+	return !o.hasEffect(func(e Effect) bool { return !t.does(e.Activity) })
+}
+
+func (t *Transaction) onlyInserts() bool { return !t.has(func(v Verb) bool { return v != Insert }) }
+
+func (t *Transaction) rowsOf(verb Verb) (n int64) {
 	for _, e := range t.Effects {
-		if !e.Verb.isDDL() {
+		if e.Verb == verb {
 			n += e.Rows
 		}
 	}
 	return n
 }
+
+func (t *Transaction) rows() int64 { return t.rowsOf(Insert) + t.rowsOf(Update) + t.rowsOf(Delete) }
 
 func (t *Transaction) bucket() Bucket { return Bucket{1, t.Start, t.End, t.Time, t.Time} }
 
@@ -128,6 +147,8 @@ func (b Bucket) Distance(o Bucket) time.Duration {
 
 func (b Bucket) duration() time.Duration { return b.Last.Sub(b.First) }
 
+func (b Bucket) overlaps(o Bucket) bool { return b.Start < o.End && o.Start < b.End }
+
 // includes reports whether t committed within the bucket's extent, whether or not the bucket counts it.
 func (b Bucket) includes(t *Transaction) bool { return b.Start < t.End && t.End <= b.End }
 
@@ -140,10 +161,23 @@ type Period struct {
 	Undone []Bucket              // the extents of the jobs that its undos reverted
 }
 
+// RowVersion is the life of a heap tuple within a range of the history.
+type RowVersion struct {
+	Born pg.LSN // the end of the commit that wrote it, or 0 if that precedes the range
+	Died pg.LSN // the end of the commit that updated or deleted it, or Never
+}
+
+// Never is later than any commit.
+const Never pg.LSN = math.MaxUint64
+
 // History is the past of one lineage, that is, of one unforked line of WAL.
 type History interface {
 	// Previous returns the period before those that it has returned, or nil. The first one includes the searched span.
 	Previous(ctx context.Context) (*Period, error)
 	// Commits calls fn for the commits that end in (after, until], in order, until it returns false. It counts no rows.
 	Commits(ctx context.Context, after, until pg.LSN, fn func(Transaction) bool) error
+	// TableRows returns about how many rows a table or a database had at an LSN, or 0 if that is unknown.
+	TableRows(ctx context.Context, object string, at pg.LSN) (int64, error)
+	// RowVersions returns those that were visible at any LSN of a range, if the family is one small table.
+	RowVersions(ctx context.Context, family string, from, until pg.LSN) ([]RowVersion, error)
 }

@@ -8,11 +8,26 @@ import (
 )
 
 // This file builds the norm from the periods that a search has read, and answers the search's two questions about it:
-// whether a counted transaction departs from routine (burstOf), and which runs of small transactions do
+// whether a counted transaction departs from routine (departs), and which runs of small transactions do
 // (smallDepartures). Both build a series and apply the rules of routine.go to it.
 
 // Intervals is the number of buckets into which a History should divide a day.
 const Intervals = 256
+
+// A database is known after so much traffic. Setting one up or trying it out stays below at least one of these.
+const (
+	knownAfter     = 30 * time.Minute
+	knownWrites    = 200
+	knownIntervals = 20
+)
+
+const (
+	minWidth     = 100 * time.Millisecond // shorter intervals would show only how processes were scheduled
+	clockMargin  = time.Minute            // commit times are not quite in WAL order, so the span's start is inexact
+	shrinkFactor = 2                      // the rows of a queue may take so many more transactions to delete than to insert
+	gaugeQuorum  = 2                      // tables must agree on raised traffic, since one may be the audit log of a job
+	maxGauges    = 3                      // so that the quorum is a majority
+)
 
 // norm is the series of all activities in the known history.
 type norm struct {
@@ -57,11 +72,11 @@ func isSmall(t *Transaction) bool { return !t.has(Verb.isDDL) && t.rows() < Mass
 func newNorm(s *Search, periods []*Period) *norm {
 	n := &norm{
 		grid:  grid{from: periods[len(periods)-1].From, to: s.Span.Last},
-		since: s.Span.First.Add(-time.Minute),
+		since: s.Span.First.Add(-clockMargin),
 		small: map[Activity]series{}, levels: map[Activity]float64{}, traffic: map[string]series{}, load: map[string]map[int64]float64{},
 		counted: map[Activity][]sized{}, judged: map[sizeClass]series{},
 	}
-	n.width = max(min(n.length(), day)/Intervals, 100*time.Millisecond)
+	n.width = max(min(n.length(), day)/Intervals, minWidth)
 	for _, p := range periods {
 		n.width = max(n.width, p.Width)
 		n.undone = append(n.undone, p.Undone...)
@@ -111,8 +126,10 @@ func (n *norm) addCounted(t *Transaction) {
 
 // shrinks reports whether an activity deletes from a table far more often than anything inserts.
 func (n *norm) shrinks(a Activity) bool {
-	return a.Verb == Delete && n.small[a.with(Insert)].total().Count < n.small[a].total().Count/2
+	return a.Verb == Delete && n.small[a.with(Insert)].total().Count < n.small[a].total().Count/shrinkFactor
 }
+
+func (n *norm) isSteady(a Activity) bool { return n.levels[a] > 0 }
 
 // steady returns the activities that have a level, the highest first.
 func (n *norm) steady() (list []Activity) {
@@ -139,7 +156,7 @@ func (n *norm) measureLoad() {
 	gauges := map[string]int{}
 	for _, a := range n.steady() {
 		level := n.levels[a]
-		if a.Verb != Insert || level < 1 || gauges[a.Database] == 3 {
+		if a.Verb != Insert || level < 1 || gauges[a.Database] == maxGauges {
 			continue
 		}
 		gauges[a.Database]++
@@ -152,10 +169,9 @@ func (n *norm) measureLoad() {
 		n.load[database] = map[int64]float64{}
 	}
 	for c, list := range factors {
-		majority := max(gauges[c.database]/2+1, 2) // a single table may be the audit log of a job
-		if len(list) >= majority {
+		if len(list) >= gaugeQuorum {
 			slices.Sort(list)
-			n.load[c.database][c.interval] = list[len(list)-majority]
+			n.load[c.database][c.interval] = list[len(list)-gaugeQuorum]
 		}
 	}
 }
@@ -168,43 +184,28 @@ func (n *norm) knows(database string, at time.Time) bool {
 			break
 		}
 		before.add(b)
-		if occasions >= 20 && before.Count >= 200 && before.duration() >= 30*time.Minute {
+		if occasions >= knownIntervals && before.Count >= knownWrites && before.duration() >= knownAfter {
 			return true
 		}
 	}
 	return false
 }
 
-// burstOf returns the departing burst that a counted transaction belongs to. ok is false if the transaction is routine.
-// Minor effects, such as the entry in a job's log, do not decide.
-//
-// The transaction departs if any other effect does. The caller recognizes a job by the burst's count, so the result is
-// the burst with the most transactions. It is empty if only DDL departs. Undos and undone transactions are never
-// routine.
-func (n *norm) burstOf(t *Transaction) (largest Bucket, ok bool) {
+// departs reports whether any major effect of a counted transaction is not routine. Minor ones, such as the entry in a
+// job's log, do not decide. Undos and undone transactions are never routine.
+func (n *norm) departs(t *Transaction) bool {
 	if t.Standing != InEffect {
-		return t.bucket(), true
+		return true
 	}
 	major := int64(MassRows)
 	if !t.has(Verb.isDDL) {
 		major = min(major, t.rows()/int64(len(t.Effects)))
 	}
-	for _, e := range t.Effects {
-		if !e.Verb.isDDL() && e.Rows < major {
-			continue
-		}
-		if e.Rows < similarity*MassRows && n.small[e.Activity].missingFrom(t) { // a purge that is usually just too small for a note
-			continue
-		}
-		b := n.departuresLike(e).of(t)
-		ok = ok || b.Count > 0
-		if b.Count == 0 || e.Verb.isDDL() {
-			continue
-		}
-		e.Rows = min(e.Rows, MassRows) // the other steps of its job may be far smaller
-		largest = slices.MaxFunc([]Bucket{largest, b, n.departuresLike(e).of(t)}, func(a, b Bucket) int { return cmp.Compare(a.Count, b.Count) })
-	}
-	return largest, ok
+	return t.hasEffect(func(e Effect) bool {
+		minor := !e.Verb.isDDL() && e.Rows < major
+		usuallySmall := e.Rows < similarity*MassRows && n.small[e.Activity].missingFrom(t) // as a purge of 90 rows
+		return !minor && !usuallySmall && n.departuresLike(e).includes(t)
+	})
 }
 
 // departuresLike returns the departing bursts among the counted transactions that have e's activity and at least about
@@ -224,7 +225,8 @@ func (n *norm) departuresLike(e Effect) series {
 		}
 	}
 	s := n.series(buckets)
-	large := class.least >= MassRows/2 // or else many of its precedents were too small to be counted
+	const wellCounted = MassRows / 2 // below this, many precedents were too small to be counted
+	large := class.least >= wellCounted
 	n.judged[class] = n.departures(n.bursts(s, n.level(s, true), n.load[e.Database]), n.since, precedentsNeeded(e.Verb, large))
 	if len(n.judged[class]) == 0 && n.length() < shortHistory {
 		n.judged[class] = series{s.total()}
@@ -241,7 +243,7 @@ func (n *norm) smallDepartures(a Activity) series {
 	s := n.small[a]
 	bursts := n.bursts(s, n.levels[a], n.load[a.Database])
 	for i, b := range bursts {
-		bursts[i].undone = slices.ContainsFunc(n.undone, func(u Bucket) bool { return u.Start < b.End && b.Start < u.End })
+		bursts[i].undone = slices.ContainsFunc(n.undone, func(u Bucket) bool { return u.overlaps(b.Bucket) })
 	}
 	found := n.departures(bursts, n.since, precedentsNeeded(a.Verb, false))
 	if len(found) == 0 && n.shrinks(a) && n.length() < shortHistory {
@@ -257,8 +259,8 @@ func (n *norm) servesQueue(a Activity, b Bucket) bool {
 	if a.Verb == Insert || len(inserts) == 0 {
 		return false
 	}
-	// Deletes keep pace with the inserts of the same time, within a factor of 1.5.
-	if inserted := inserts.near(b, 0).Count; a.Verb == Delete && 3*inserted > 2*b.Count && 2*inserted < 3*b.Count {
+	// Deletes keep pace with the inserts of the same time.
+	if ratio := float64(inserts.near(b, 0).Count) / float64(b.Count); a.Verb == Delete && 1/swing < ratio && ratio < swing {
 		return true
 	}
 	// A backlog is what was inserted while the activity, which is otherwise steady, had stopped.
@@ -268,5 +270,5 @@ func (n *norm) servesQueue(a Activity, b Bucket) bool {
 	}
 	waiting := inserts.near(Bucket{First: s[i-1].Last, Last: b.Last}, 0).Count
 	perInsert := float64(s.total().Count-b.Count) / float64(max(inserts.total().Count-waiting, 1))
-	return float64(b.Count) < 1.5*perInsert*float64(waiting)
+	return float64(b.Count) < swing*perInsert*float64(waiting)
 }

@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"everpage/wal/pg"
 )
 
 // This file decides which parts of one series are routine. norm.go takes each series through three steps:
@@ -14,14 +16,42 @@ import (
 //  3. grid.departures keeps the bursts that lack precedents. A precedent is another burst of the series, earlier or
 //     later, that is not much smaller and was not undone.
 
-const (
-	day = 24 * time.Hour
+const day = 24 * time.Hour
 
-	steadyFor    = 4 * time.Hour     // work that goes on for so long is routine
-	recurringFor = 110 * time.Minute // and so are bursts over so long a time, such as three hourly ones
-	maxJobPause  = 15 * time.Minute  // between the parts of one job
-	shortHistory = 10 * time.Minute  // a single job can fill it
-	similarity   = 4                 // sizes within this factor are alike
+// What is steady.
+const (
+	steadyFor    = 4 * time.Hour    // a day; office hours last longer, and an accident is noticed sooner
+	shortHistory = 10 * time.Minute // a single job can fill it
+	minOccasions = 5                // fewer intervals or bursts show no habit
+	idleAfter    = 2 * maxJobPause  // work that resumes later is a new occasion, and not the same job
+	idleParts    = 8                // in a short history, a pause of one such part of it is idle too
+	startParts   = 10               // work that began in the first such part of the history may be older than that
+)
+
+// What is a burst.
+const (
+	swing       = 1.5 // traffic varies by this factor within its busy hours
+	burstFactor = 3.0 // and does not reach this one without a cause
+	deviations  = 3   // a Poisson count exceeds so many standard deviations in about one interval of 700
+	similarity  = 4   // the sizes of one job's runs differ by up to this factor, as between Sunday and Monday
+)
+
+// What recurs.
+const (
+	recurringFor  = 110 * time.Minute // three hourly bursts extend over this, even if the first was late
+	scheduleDrift = 20 * time.Minute  // a nightly job may wait so long for the one before it
+	timerDrift    = 5 * time.Minute   // a timer fires at most so late,
+	timerParts    = 20                // and at most one such part of its period
+	turnParts     = 50                // the same where timing alone excuses a mass change
+	fewBursts     = 3                 // among more, one matches a time of day by chance
+)
+
+// How many bursts at any times make another one routine. The more it would hide, the more it takes.
+const (
+	minPrecedents        = 2  // one may be the same mistake
+	massPrecedents       = 4  // for mass updates and deletes, of which a week has a few by hand
+	dropPrecedents       = 8  // more than one for each day of a week
+	definitionPrecedents = 50 // all functions are one family, so deployments must not suffice
 )
 
 // series is the nonempty intervals of an activity, in WAL order.
@@ -34,12 +64,13 @@ func (s series) total() (sum Bucket) {
 	return sum
 }
 
-// of returns the bucket that includes a transaction, or an empty one.
-func (s series) of(t *Transaction) Bucket {
-	if i := slices.IndexFunc(s, func(b Bucket) bool { return b.includes(t) }); i >= 0 {
-		return s[i]
-	}
-	return Bucket{}
+func (s series) includes(t *Transaction) bool {
+	return slices.ContainsFunc(s, func(b Bucket) bool { return b.includes(t) })
+}
+
+// after sums the intervals that end after an LSN.
+func (s series) after(lsn pg.LSN) Bucket {
+	return slices.DeleteFunc(slices.Clone(s), func(b Bucket) bool { return b.End <= lsn }).total()
 }
 
 // near sums the intervals within a margin of a bucket.
@@ -81,38 +112,38 @@ func (g grid) series(buckets []Bucket) (s series) {
 // all sums the work, and occasions is the number of its parts. The work must extend over half of the history, and must
 // have begun soon after the history did, as measured by the history's length and by the work's own pace.
 func (g grid) fills(all Bucket, occasions int) bool {
-	if occasions < 5 || all.duration() < max(g.length()/2, shortPause) {
+	if occasions < minOccasions || all.duration() < max(g.length()/2, programPause) {
 		return false
 	}
 	delay := all.First.Sub(g.from)
 	if g.length() < shortHistory {
-		return delay <= min(g.length()/10, 10*all.duration()/time.Duration(all.Count))
+		return delay <= min(g.length()/startParts, outlierFactor*all.duration()/time.Duration(all.Count))
 	}
-	return delay <= max(g.length()/10, 2*all.duration()/time.Duration(occasions))
+	return delay <= max(g.length()/startParts, slackGaps*all.duration()/time.Duration(occasions))
 }
 
-// level returns the transactions in an interval of a series' busy hours, or 0 if the series is not steady. A suspect
+// level returns the transactions in an interval of a series' busy hours, or 0 if the series is not steady. A destructive
 // series is not its own norm merely because it takes up most of a short history.
 //
 // A series is steady if it is active, counting short pauses, for the busy time: four hours for each day of history, but
 // at least four hours, and at most half of the history. The level is then the highest count that remains after the
 // busiest intervals, worth that time, are set aside. A shorter accident therefore cannot set the level. A sparse series
 // has too few intervals for that, and its level is the share of its active intervals that have a commit.
-func (g grid) level(s series, suspect bool) float64 {
+func (g grid) level(s series, destructive bool) float64 {
 	var active time.Duration
 	counts := make([]int64, len(s))
 	for i, b := range s {
 		counts[i] = b.Count
 		active += b.duration()
-		if i > 0 && b.Distance(s[i-1]) <= min(2*maxJobPause, g.length()/8) {
+		if i > 0 && b.Distance(s[i-1]) <= min(idleAfter, g.length()/idleParts) {
 			active += b.Distance(s[i-1])
 		}
 	}
-	busy := min(max(steadyFor, g.length()/6), g.length()/2)
-	if active < busy || len(s) < 5 {
+	busy := min(max(steadyFor, g.length()/(day/steadyFor)), g.length()/2)
+	if active < busy || len(s) < minOccasions {
 		return 0
 	}
-	if suspect && active < steadyFor && !g.fills(s.total(), len(s)) {
+	if destructive && active < steadyFor && !g.fills(s.total(), len(s)) {
 		return 0
 	}
 	slices.Sort(counts)
@@ -139,20 +170,20 @@ type burst struct {
 func (g grid) bursts(s series, level float64, load map[int64]float64) (found []burst) {
 	for _, b := range s {
 		expected := level * max(1, load[g.interval(b)])
-		raised := 1.5*expected + 3*math.Sqrt(expected)
+		raised := swing*expected + deviations*math.Sqrt(expected)
 		if level > 0 {
 			raised++
 		}
 		if float64(b.Count) <= raised {
 			continue
 		}
-		if len(found) == 0 || found[len(found)-1].Distance(b) > max(g.width, shortPause) {
+		if len(found) == 0 || found[len(found)-1].Distance(b) > max(g.width, programPause) {
 			found = append(found, burst{})
 		}
 		last := &found[len(found)-1]
 		last.add(b)
 		last.excess += float64(b.Count) - expected
-		last.distinct = last.distinct || float64(b.Count) > 2*raised
+		last.distinct = last.distinct || float64(b.Count) > raised*burstFactor/swing
 	}
 	return found
 }
@@ -165,7 +196,7 @@ func daysApart(a, b Bucket) bool {
 	}
 	a.First = a.First.Add(days)
 	a.Last = a.Last.Add(days)
-	return a.Distance(b) <= 20*time.Minute || (a.First.Sub(b.First).Abs()-time.Hour).Abs() <= 5*time.Minute
+	return a.Distance(b) <= scheduleDrift || (a.First.Sub(b.First).Abs()-time.Hour).Abs() <= timerDrift
 }
 
 // scheduled reports whether a burst repeats those of other days. One match among many irregular bursts is chance, and a single
@@ -179,7 +210,7 @@ func scheduled(b Bucket, alike series) bool {
 			matches++
 		}
 	}
-	return matches >= 2 || (matches == 1 && len(alike) <= 3)
+	return matches >= minPrecedents || (matches == 1 && len(alike) <= fewBursts)
 }
 
 // periodic reports whether a burst and two others are equally spaced.
@@ -188,24 +219,23 @@ func periodic(b Bucket, others series) bool {
 		times := []time.Time{others[i-1].First, others[i].First, b.First}
 		slices.SortFunc(times, time.Time.Compare)
 		period := times[1].Sub(times[0])
-		if (times[2].Sub(times[1]) - period).Abs() <= min(period/20, 5*time.Minute) {
+		if (times[2].Sub(times[1]) - period).Abs() <= min(period/timerParts, timerDrift) {
 			return true
 		}
 	}
 	return false
 }
 
-// precedentsNeeded returns how many irregular bursts make another one routine. The more it would hide, the more it takes.
 func precedentsNeeded(verb Verb, large bool) int {
 	switch {
-	case verb == Redefine: // most such objects share a family
-		return 50
+	case verb == Redefine:
+		return definitionPrecedents
 	case verb.isDDL() && verb.harms():
-		return 8
+		return dropPrecedents
 	case large && verb.harms():
-		return 4
+		return massPrecedents
 	}
-	return 2
+	return minPrecedents
 }
 
 // recurs reports whether a burst is routine, given all bursts of its series. There are three ways to be routine:
@@ -230,14 +260,14 @@ func (g grid) recurs(b burst, all []burst, needed int) bool {
 		}
 	}
 	precedents := alike
-	if recent < 3 {
+	if recent < fewBursts {
 		precedents = slices.DeleteFunc(slices.Clone(alike), func(o Bucket) bool { return scheduled(o, alike) })
 	}
 	// The other parts of an interrupted job are no precedents, unless the job has always run.
 	whole := precedents.total()
 	whole.add(b.Bucket)
-	distant := len(slices.DeleteFunc(slices.Clone(precedents), func(o Bucket) bool { return o.Distance(b.Bucket) < 2*maxJobPause }))
-	if whole.duration() >= recurringFor && (distant >= needed || (distant >= 2 && periodic(b.Bucket, precedents))) {
+	distant := len(slices.DeleteFunc(slices.Clone(precedents), func(o Bucket) bool { return o.Distance(b.Bucket) < idleAfter }))
+	if whole.duration() >= recurringFor && (distant >= needed || (distant >= minPrecedents && periodic(b.Bucket, precedents))) {
 		return true
 	}
 	always := whole.duration() < recurringFor && g.fills(whole, len(precedents)+1)
@@ -260,12 +290,12 @@ func (g grid) departures(all []burst, since time.Time, precedents int) (found se
 }
 
 // missingFrom reports whether a transaction took the turn of a series that runs by a timer. That is so if the two
-// buckets before it are single commits at least a minute apart, and it follows after the same time, within 2 percent.
+// buckets before it are single commits at least a minute apart, and it follows after the same time.
 func (s series) missingFrom(t *Transaction) bool {
 	next, _ := slices.BinarySearchFunc(s, t, func(b Bucket, t *Transaction) int { return cmp.Compare(b.Start, t.Start) })
 	if next < 2 || s[next-1].Count+s[next-2].Count > 2 {
 		return false
 	}
 	period := s[next-1].Last.Sub(s[next-2].Last)
-	return period >= time.Minute && (t.Time.Sub(s[next-1].Last)-period).Abs() <= period/50
+	return period >= time.Minute && (t.Time.Sub(s[next-1].Last)-period).Abs() <= period/turnParts
 }

@@ -1,16 +1,19 @@
 package episode
 
 import (
+	"fmt"
+	"slices"
 	"testing"
 	"time"
 )
 
 // bad adds a transaction of the accident.
 func (w *world) bad(at time.Duration, effects ...Effect) {
-	w.commits = append(w.commits, commit{at, effects, accident})
+	w.commits = append(w.commits, commit{at: at, effects: effects, label: accident})
 }
 
-// Each case adds to eight days of steady requests. The suggestion must be exactly its accident, or nothing.
+// Each case adds to eight days of steady requests. Its accident must be exactly one candidate. Without an accident there
+// must be none.
 func TestRules(t *testing.T) {
 	const end, noon = 8 * day, 7*day + 12*hour
 	drop, mass := does(Drop, "invoices", 10), does(Update, "prices", 5000)
@@ -64,11 +67,70 @@ func TestRules(t *testing.T) {
 				w.bad(noon+time.Duration(n)*25*second, does(Update, "log", 4000/share/share))
 			}
 		},
-		"short loops over three tables": func(w *world) {
+		"a loop over three tables": func(w *world) {
 			for n := range time.Duration(120) {
-				w.bad(noon+n*200*ms, does(Update, []string{"a", "b", "c"}[n/40], 1))
+				w.bad(noon+n*200*ms, does(Update, []string{"a", "b", "c"}[n%3], 1))
 			}
 		},
+		"a job that is cleared and started again": func(w *world) {
+			w.every(minute, noon-2*hour, noon, does(Update, "prices", 100))
+			w.bad(noon, mass)
+			w.every(minute, noon+minute, noon+5*minute, does(Update, "prices", 100))
+		},
+		"page views that begin after it": func(w *world) {
+			w.bad(noon, does(Update, "prices", 200))
+			w.every(50*ms, noon+ms, noon+3*second, does(Update, "prices", 1))
+		},
+		"a repair by hand": func(w *world) {
+			w.bad(noon, mass)
+			w.commit(noon+second, mass)
+		},
+		"a loop and the loop that repairs it": func(w *world) {
+			w.every(10*ms, noon+minute, noon+minute+2*second, does(Update, "prices", 1))
+			w.label = accident
+			w.every(10*ms, noon, noon+2*second, does(Update, "prices", 1))
+		},
+		"an intended update just before a drop": func(w *world) {
+			w.commit(noon-second, mass)
+			w.bad(noon, drop)
+		},
+		"a migration that converts a column": func(w *world) {
+			w.bad(noon, does(DropMinor, "prices", 0))
+			w.bad(noon+second, mass)
+			w.bad(noon+2*second, does(Drop, "prices", 5000))
+		},
+		"a truncation and its test load": func(w *world) {
+			w.bad(noon, does(Truncate, "prices", 5000), does(Truncate, "units", 20))
+			w.bad(noon+second, does(Insert, "prices", 600))
+			w.bad(noon+2*second, does(Insert, "units", 3))
+		},
+		"a test load that resembles routine": func(w *world) {
+			w.every(10*minute, 7*minute, end, does(Insert, "prices", 600))
+			w.commit(noon, does(Truncate, "prices", 5000))
+			w.bad(noon+second, does(Insert, "prices", 600))
+		},
+		"a test load row by row": func(w *world) {
+			w.commit(noon+minute, does(Truncate, "sessions", 5000))
+			w.label = accident
+			w.every(ms, noon+minute+ms, noon+minute+600*ms, does(Insert, "sessions", 1))
+		},
+		"a bulk edit of 60 records": func(w *world) {
+			edit := []Effect{does(Update, "tickets", 1), does(Insert, "journals", 1)}
+			w.every(minute, 30*second, end, edit...)
+			w.label = accident
+			w.every(50*ms, noon, noon+3*second, edit...)
+		},
+		"a small table that is edited all day": func(w *world) {
+			w.every(minute, 30*second, end, does(Update, "plans", 1))
+			w.bad(noon, does(Update, "plans", 7))
+		},
+		"a small table, row by row": func(w *world) {
+			w.label = accident
+			w.every(second, noon, noon+8*second, does(Update, "plans", 1))
+		},
+		"half of a small table":                  func(w *world) { w.commit(noon, does(Update, "plans", 6)) },
+		"a small table that is refreshed daily":  func(w *world) { w.every(day, hour, end, does(Update, "plans", 12)) },
+		"a small table that is refreshed hourly": func(w *world) { w.every(hour, 0, end, does(Update, "plans", 12)) },
 		"a mass update after two unrelated ones": func(w *world) {
 			w.commit(noon-7*hour, does(Update, "prices", 500))
 			w.commit(noon-2*hour, does(Update, "prices", 500))
@@ -120,9 +182,28 @@ func TestRules(t *testing.T) {
 		w := newWorld(0, end)
 		w.every(2*minute, 0, end, does(Insert, "sessions", 1))
 		w.every(5*minute, second, end, does(Delete, "sessions", 1))
+		w.sizes = map[string]int64{"plans": 12}
 		history(w)
-		if v := w.search(t); !v.exact() {
-			t.Errorf("%s: found %d, missed %d, good work %d", name, v.found, v.missed, v.good[""])
+		candidates := w.search(t)
+		if c := w.choose(candidates); !c.exact() || len(c.chosen) != min(1, len(candidates)) {
+			t.Errorf("%s: %d candidates; %s", name, len(candidates), c)
 		}
+	}
+}
+
+// No candidate is left out, and a plain count of rows orders them.
+func TestLargestLossIsFirst(t *testing.T) {
+	w := newWorld(0, day)
+	w.commit(hour, does(Truncate, "a", 700), does(Drop, "a", 700), does(Delete, "b", 5))
+	w.commit(2*hour, does(Update, "c", 704))
+	for n := range time.Duration(30) {
+		w.commit(3*hour+n*minute, does(Drop, fmt.Sprint("empty", n), 0))
+	}
+	var lost []int64
+	for _, e := range w.search(t) {
+		lost = append(lost, e.Lost)
+	}
+	if !slices.Equal(lost, append([]int64{705, 704}, make([]int64, 30)...)) {
+		t.Errorf("the losses are %v", lost)
 	}
 }

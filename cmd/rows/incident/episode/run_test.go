@@ -34,13 +34,17 @@ func TestRunIsSeparatedFromNormalTraffic(t *testing.T) {
 		for _, p := range c.job {
 			w.every(p.gap, p.from, p.to, does(Delete, "t", 1))
 		}
-		v := w.search(t)
-		if v.missed > 0 || v.good[""] > 60 || (c.job == nil && v.suggested != nil) {
-			t.Errorf("%s: %d of the job are missed, and %d others selected", name, v.missed, v.good[""])
-		} else if v.suggested != nil {
-			if wrong := int(v.suggested.Normal) - v.good[""]; max(wrong, -wrong) > 3 {
-				t.Errorf("%s: %d others are selected, but the estimate is %.1f", name, v.good[""], v.suggested.Normal)
-			}
+		candidates := w.search(t)
+		v := w.choose(candidates)
+		if v.missed > 0 || v.good[""] > 60 || len(candidates) > len(v.chosen) || len(candidates) > len(c.job) {
+			t.Errorf("%s: %d candidates; %s", name, len(candidates), v)
+		}
+		estimate := 0.0
+		for _, e := range v.chosen {
+			estimate += e.Normal
+		}
+		if wrong := int(estimate) - v.good[""]; max(wrong, -wrong) > 3 {
+			t.Errorf("%s: %d others are selected, but the estimate is %.1f", name, v.good[""], estimate)
 		}
 	}
 }
@@ -68,8 +72,8 @@ func TestPartOfJobIsReported(t *testing.T) {
 				w.commit(at, does(Delete, "t", 1))
 			}
 		}
-		v := w.search(t)
-		if v.found < 990 || v.missed > 20 || (!v.exact() && !v.suggested.Estimated && v.suggested.Known) {
+		v := w.choose(w.search(t))
+		if v.found < 990 || v.missed > 20 || (!v.exact() && !v.chosen[0].Estimated && v.chosen[0].Known) {
 			t.Errorf("seed %d (%s, normal gap %s): found %d, missed %d, others %d", seed, w.to, normalGap, v.found, v.missed, v.good[""])
 		}
 	}

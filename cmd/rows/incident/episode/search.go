@@ -30,7 +30,7 @@ type Search struct {
 
 // Result is what a Search finds.
 type Result struct {
-	Episodes []*Episode      // the possible accidents, the likeliest first and the undone ones last
+	Episodes []*Episode      // all of them: the undone ones last, and otherwise the largest loss first
 	Runs     []Run           // unusual runs that are in no episode, the longest first
 	Routine  map[pg.LSN]bool // the notes of routine transactions, by the ends of their commit records
 	Steady   []Activity      // those of small transactions, the most frequent first
@@ -46,9 +46,6 @@ type Run struct {
 // Nearby is the time within which other losses may be parts of the same accident, although they are not selected.
 const Nearby = 5 * time.Minute
 
-// maxEpisodes bounds the cost of a search.
-const maxEpisodes = 16
-
 // finder is a Search with the history that it has read so far.
 type finder struct {
 	*Search
@@ -57,26 +54,46 @@ type finder struct {
 	routine map[pg.LSN]bool         // those of them that are routine
 	damaged map[string]bool         // the families of OfTable
 
-	departed []departure // the others, and after addSmall the members of runs
-	runs     []Run       // the unusual runs that reach into the span, the largest first
+	departed  map[pg.LSN]*departure // the other notes, and later the small transactions that depart
+	runs      []Run                 // those that reach into the span, the largest first
+	rewriting map[Run]bool          // the runs that rewrote most of a small table
 }
 
 // departure is a transaction that is not routine.
 type departure struct {
 	*Transaction
-	began time.Time // its commit time, unless findBeginnings has found an earlier time
-	job   bool      // it is one of many alike
-	cut   bool      // its job began before the span
-	run   *runPart  // the run in which it was found; nil if it departs by itself
+	began           time.Time // its commit time, unless findBeginnings has found an earlier time
+	run             *runPart  // the run in which it was found, if any
+	notable         bool      // it rewrote a small table or refilled an emptied one, so it stands out whatever its size
+	likeApplication bool      // it refilled a table as the application might, so it is no step of a script
 }
 
-// minJob is the number of transactions from which a burst is a job.
-const minJob = 10
+func compareDepartures(a, b *departure) int { return cmp.Compare(a.End, b.End) }
+
+// pauseAfter returns how long after a time the departure began. If the clock went back, it returns by how much.
+func (d *departure) pauseAfter(last time.Time) time.Duration {
+	return max(d.began.Sub(last), last.Sub(d.Time))
+}
+
+// depart returns the departure of a transaction, and adds it if there is none yet.
+func (f *finder) depart(t *Transaction) *departure {
+	d := f.departed[t.End]
+	if d == nil {
+		d = &departure{Transaction: t, began: t.Time}
+		f.departed[t.End] = d
+		delete(f.routine, t.End)
+	}
+	return d
+}
+
+func (f *finder) inOrder() []*departure {
+	return slices.SortedFunc(maps.Values(f.departed), compareDepartures)
+}
 
 // learn reads the history backward, and judges the span against it. Older history is costly, and serves to explain
-// departures as routine. So learn stops after the first or the second period if nothing remains unexplained. Otherwise
-// it reads all periods, and judges once more.
+// departures as routine. So learn reads the week only if the day before the span leaves something unexplained.
 func (s *Search) learn(ctx context.Context) (*finder, error) {
+	const withDayBefore = 2 // periods
 	var periods []*Period
 	for {
 		p, err := s.History.Previous(ctx)
@@ -87,7 +104,7 @@ func (s *Search) learn(ctx context.Context) (*finder, error) {
 			return s.judge(periods), nil
 		}
 		periods = append(periods, p)
-		if len(periods) > 2 {
+		if len(periods) != withDayBefore {
 			continue
 		}
 		if f := s.judge(periods); !f.unexplained() {
@@ -96,8 +113,7 @@ func (s *Search) learn(ctx context.Context) (*finder, error) {
 	}
 }
 
-// Find runs the search. It forms episodes twice: first from the counted transactions alone, which tells where to look
-// for small ones, and then from both.
+// Find runs the search.
 func (s *Search) Find(ctx context.Context) (*Result, error) {
 	f, err := s.learn(ctx)
 	if err != nil {
@@ -106,25 +122,41 @@ func (s *Search) Find(ctx context.Context) (*Result, error) {
 	if err := f.findBeginnings(ctx); err != nil {
 		return nil, err
 	}
-	if err := f.addSmall(ctx, f.episodes(nil)); err != nil {
+	if err := f.findRewrites(ctx); err != nil {
 		return nil, err
 	}
-	r := &Result{Episodes: f.episodes(s.Wanted), Routine: f.routine, Steady: f.steady(), Known: f.length()}
-	for _, e := range r.Episodes {
+	if err := f.addSmall(ctx); err != nil {
+		return nil, err
+	}
+	r := &Result{Episodes: f.episodes(), Routine: f.routine, Steady: f.steady(), Known: f.length()}
+	if s.Wanted != nil {
+		r.Episodes = slices.DeleteFunc(r.Episodes, func(e *Episode) bool { return !slices.ContainsFunc(e.Members, s.Wanted) })
+	}
+	for _, e := range slices.Backward(r.Episodes) { // the History may count only the first tables exactly
 		if err := f.addSmallLoads(ctx, e); err != nil {
+			return nil, err
+		}
+		if err := f.countLoss(ctx, e); err != nil {
 			return nil, err
 		}
 	}
 	f.reportOtherRuns(r)
 	for _, e := range r.Episodes {
-		f.noteHiddenBatches(e)
+		f.noteLeftOut(e)
 	}
+	slices.SortFunc(r.Episodes, func(a, b *Episode) int {
+		return cmp.Or(cmp.Compare(a.Members[0].Standing, b.Members[0].Standing), cmp.Compare(b.Lost, a.Lost), cmp.Compare(b.End, a.End))
+	})
 	return r, nil
 }
 
 // judge divides the notes of the span into routine and departures, and finds the unusual runs.
 func (s *Search) judge(periods []*Period) *finder {
-	f := &finder{Search: s, norm: newNorm(s, periods), notes: map[pg.LSN]*Transaction{}, routine: map[pg.LSN]bool{}, damaged: map[string]bool{}}
+	const requestRows = 10 // a request rarely writes so many rows of one table
+	f := &finder{
+		Search: s, norm: newNorm(s, periods), notes: map[pg.LSN]*Transaction{}, routine: map[pg.LSN]bool{},
+		damaged: map[string]bool{}, departed: map[pg.LSN]*departure{}, rewriting: map[Run]bool{},
+	}
 	for _, t := range periods[0].Notes {
 		if s.Span.includes(t) && (t.Standing == Undo || !isSmall(t)) {
 			f.judgeCounted(t)
@@ -134,7 +166,7 @@ func (s *Search) judge(periods []*Period) *finder {
 		for _, e := range t.Effects {
 			f.damaged[e.Family] = true
 		}
-		if !isSmall(t) || (t.rows() >= minJob && f.knows(t.database(), t.Time)) {
+		if !isSmall(t) || (t.rows() >= requestRows && f.knows(t.database(), t.Time)) {
 			f.judgeCounted(t)
 		}
 	}
@@ -149,33 +181,50 @@ func (s *Search) judge(periods []*Period) *finder {
 	return f
 }
 
-// judgeCounted records a transaction as routine or as a departure. In a known database, half as many transactions
-// suffice to make its burst a job.
 func (f *finder) judgeCounted(t *Transaction) {
 	f.notes[t.End] = t
-	b, departs := f.burstOf(t)
-	if !departs {
+	if f.departs(t) {
+		f.depart(t)
+	} else {
 		f.routine[t.End] = true
-		return
 	}
-	job := b.Count >= minJob || (b.Count >= minJob/2 && f.knows(t.database(), t.Time))
-	f.departed = append(f.departed, departure{Transaction: t, began: t.Time, job: job, cut: job && b.Start < f.Span.Start})
+}
+
+// addRefills makes departures of the mass inserts that soon follow an episode into the tables that it truncated. After
+// that they may be a test load or a repair, even if such inserts are routine.
+func (f *finder) addRefills(episodes []*Episode) {
+	for _, e := range episodes {
+		for a := range e.Counts {
+			if a.Verb != Truncate || !e.InEffect() {
+				continue
+			}
+			for _, t := range f.counted[a.with(Insert)] {
+				if t.End > e.Start && t.size >= MassRows && t.onlyInserts() && e.Distance(t.bucket()) <= Nearby {
+					routine := f.routine[t.End]
+					d := f.depart(t.Transaction)
+					d.notable = true
+					d.likeApplication = d.likeApplication || routine
+				}
+			}
+		}
+	}
 }
 
 // unexplained reports whether the span has a departure or a run that is worth reading more history for.
 func (f *finder) unexplained() bool {
-	return slices.ContainsFunc(f.departed, func(d departure) bool { return d.Standing == InEffect }) ||
+	return slices.ContainsFunc(f.inOrder(), func(d *departure) bool { return d.Standing == InEffect }) ||
 		slices.ContainsFunc(f.runs, func(r Run) bool { return r.Count >= minListedRun || f.damaged[r.Family] })
 }
 
 // findBeginnings dates long transactions by the first commit after their first write, so that a slow step of a migration
 // does not pass for a pause.
 func (f *finder) findBeginnings(ctx context.Context) error {
-	const long = 1 << 20 // bytes of WAL
-	for i := 1; i < len(f.departed); i++ {
-		d := &f.departed[i]
+	const long = 1 << 20 // bytes of WAL; less is written too quickly to be worth a request
+	departed := f.inOrder()
+	for i := 1; i < len(departed); i++ {
+		d := departed[i]
 		// First is the LSN of the transaction's first write, and Start that of its commit record.
-		if d.First < f.departed[i-1].End || d.Start-d.First < long || d.Time.Sub(f.departed[i-1].Time) <= shortPause {
+		if d.First < departed[i-1].End || d.Start-d.First < long || d.Time.Sub(departed[i-1].Time) <= programPause {
 			continue
 		}
 		err := f.History.Commits(ctx, d.First, d.End, func(t Transaction) bool {
@@ -189,24 +238,28 @@ func (f *finder) findBeginnings(ctx context.Context) error {
 	return nil
 }
 
-// reportOtherRuns handles the runs that no episode covers. An episode covers a run if they overlap in time, and it has
-// at least half of the run's excess. Any other run is listed in the result if it is large enough. In a known database,
-// it also goes into LeftOut of the episodes near it.
+// reportOtherRuns handles the runs of which the episodes lack most. Such a run is listed in the result if it is large
+// enough. In a known database, it also goes into LeftOut of the episodes near it.
 func (f *finder) reportOtherRuns(result *Result) {
 	for _, r := range f.runs {
-		if slices.ContainsFunc(result.Episodes, func(e *Episode) bool { return e.Distance(r.Bucket) == 0 && 2*e.Counts[r.Activity] >= f.excess(r) }) {
+		var taken int64
+		for _, e := range result.Episodes {
+			if e.Distance(r.Bucket) == 0 {
+				taken += e.Counts[r.Activity]
+			}
+		}
+		if taken >= f.excess(r)-taken {
 			continue
 		}
-		known := f.knows(r.Database, r.First)
-		if r.Count >= MassRows || (known && r.Count >= minListedRun) {
+		if f.isLong(r) {
 			result.Runs = append(result.Runs, r)
 		}
 		reach := Nearby
 		if r.Verb == Insert {
-			reach = longPause
+			reach = stall
 		}
 		for _, e := range result.Episodes {
-			if known && !f.isRecord(r.Family) && e.Database == r.Database && e.Distance(r.Bucket) <= reach {
+			if e.Known && !f.isRecord(r.Family) && e.Database == r.Database && e.Distance(r.Bucket) <= reach {
 				e.LeftOut = append(e.LeftOut, r.Activity)
 			}
 		}

@@ -1,6 +1,7 @@
 package episode
 
 import (
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -8,30 +9,34 @@ import (
 )
 
 // This file separates the transactions of a run from routine ones that have the same activity, as when a script deletes
-// orders while customers cancel some too. finder.addSmall calls it with a runPart, which has all commits with that
+// orders while customers cancel some too. finder.addRuns calls it with a runPart, which has all commits with that
 // activity in a window around the run. There are two kinds of evidence: a job's commits are denser in time than routine
 // ones, and they may have another shape, which here means the families and verbs of all their effects.
 
+const (
+	inStepFactor  = 2      // the tables of one loop differ by less than this in their commits and their duration
+	significant   = 12     // the logarithm of a likelihood ratio that chance reaches once in 160,000 tries
+	maxJobRate    = 10_000 // commits per second; one session achieves no more
+	rareGap       = 0.02   // of the usual gap; only this share of routine commits follow another so closely
+	chanceCommits = 3      // one request may commit so often, however rare it is
+)
+
 // separate returns the commits that belong to a run, and may overwrite p.commits. There are four cases:
 //
-//   - The run was read only because it may be part of the job p.loop. See alternating.
+//   - The run was read only because it may be part of p.job. See alternating.
 //   - The activity does not occur otherwise, or is on a migration tool's table. All commits in or next to the run
 //     belong.
 //   - The run is too short for statistics. Its commits belong unless the activity is steady.
-//   - Otherwise the commits in dense segments belong, without the shapes that are about as frequent outside them.
-//
-// Routine commits of the job's own shape cannot be removed. p.normal receives their estimated share of the result, and
-// p.edges whether they make its ends uncertain.
+//   - Otherwise the commits in dense segments belong, without those of routine shapes.
 func (f *finder) separate(p *runPart) []*Transaction {
 	rate := f.usualRate(p.Run)
-	if p.loop != nil {
-		return p.alternating(rate, f.rush(p.Run))
-	}
-	if rate == 0 || f.isRecord(p.Family) {
-		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return p.Distance(t.bucket()) > shortPause })
-	}
-	if p.Count < minJob { // too few to have a rate
-		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return f.levels[p.Activity] > 0 || !p.includes(t) })
+	switch {
+	case p.purpose == ofJob:
+		return f.alternating(p, rate)
+	case rate == 0, f.isRecord(p.Family):
+		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return p.Distance(t.bucket()) > programPause })
+	case p.Count < minSample:
+		return slices.DeleteFunc(p.commits, func(t *Transaction) bool { return f.isSteady(p.Activity) || !p.includes(t) })
 	}
 	var dense []*Transaction
 	var inside time.Duration
@@ -39,47 +44,52 @@ func (f *finder) separate(p *runPart) []*Transaction {
 		dense = append(dense, segment...)
 		inside += segment[len(segment)-1].Time.Sub(segment[0].Time)
 	}
-	all := countShapes(p.commits)
-	within := countShapes(dense)
-	// ratio converts a count outside the segments into the count that is to be expected inside them.
+	return f.withoutRoutineShapes(p, dense, inside, rate)
+}
+
+// withoutRoutineShapes filters some commits of p, which took the time inside. rate is the activity's usual number of
+// commits per second. A shape is routine if it is a minority, routine explains its number, and all its activities
+// occur at other times too.
+//
+// Routine commits of the job's own shape cannot be removed. p.routineShare and p.blurred tell of them.
+func (f *finder) withoutRoutineShapes(p *runPart, commits []*Transaction, inside time.Duration, rate float64) []*Transaction {
+	// ratio converts a count outside that time into the count that is to be expected inside it.
 	ratio := inside.Seconds() / max(p.window.duration()-inside, f.width).Seconds()
-	usual := map[string]bool{}
-	var outside, inseparable float64 // the commits outside the segments, and those of them with a member's shape
-	for shape, n := range all {
-		others := n - within[shape]
-		outside += others
-		// A usual shape repeats outside, is at most about three times as frequent inside, and is a minority there.
-		usual[shape] = others >= 3 && within[shape] <= 3*others*ratio+3 && 2*within[shape] < float64(len(dense))
-		if !usual[shape] && within[shape] > 0 {
-			inseparable += others
+	expected := rate * inside.Seconds()
+	all := splitByShape(p.commits)
+	var members []*Transaction
+	var alikeOutside float64
+	for shape, within := range splitByShape(commits) {
+		outside := float64(len(all[shape]) - len(within))
+		minority := len(within)*similarity < len(commits)
+		explained := float64(len(within)) <= burstFactor*max(expected, outside*ratio)+chanceCommits
+		novel := within[0].hasEffect(func(e Effect) bool { return f.usualRate(Run{e.Activity, p.Bucket}) == 0 })
+		if !minority || !explained || novel {
+			members = append(members, within...)
+			alikeOutside += outside
 		}
 	}
-	members := slices.DeleteFunc(dense, func(t *Transaction) bool { return usual[shapeOf(t)] })
-	// Estimate the routine members from the surrounding commits if there are enough, and otherwise from the usual rate.
-	normal := rate * inside.Seconds()
-	if outside >= minJob {
-		normal = inseparable * ratio
+	// The surrounding commits give a better estimate than the usual rate, if there are enough.
+	sampled := len(p.commits)-len(commits) >= minSample
+	if sampled {
+		expected = alikeOutside * ratio
 	}
-	p.normal = normal / float64(max(len(members), 1))
-	p.edges = inseparable > 0 || outside < minJob
+	p.routineShare = expected / float64(max(len(members), 1))
+	p.blurred = alikeOutside > 0 || !sampled || len(members) < len(commits)
 	return members
 }
 
-// alternating returns the commits during the job p.loop if they seem to be part of it, and otherwise nil. rate is the
-// activity's usual number of commits per second, and rush is the number that raised traffic explains.
+// alternating returns the commits during p.job if they seem to be part of it, and otherwise nil.
 //
-// The small ones must be ten times as many as expected from that rate or from the rate around the job, plus three times
-// the rush. If the job has no counted transactions with the activity, they must also keep step with it: they must
-// number half of its deletes, and extend over half of its time.
-func (p *runPart) alternating(rate, rush float64) []*Transaction {
-	// The job's pace is three of its average gaps, and at least a second. p.commits reach about readMargin beyond each
-	// end.
-	job := p.loop
+// The small ones must be far more than the usual rate, the rate around the job and a rush of traffic explain. If the job
+// lacks their activity so far, they must also keep step with it.
+func (f *finder) alternating(p *runPart, rate float64) []*Transaction {
+	job := p.job
 	var during []*Transaction
 	var extent Bucket
 	small := 0
 	for _, t := range p.commits {
-		if job.Distance(t.bucket()) <= job.pace() {
+		if job.Distance(t.bucket()) <= job.slack() {
 			during = append(during, t)
 			extent.add(t.bucket())
 			if isSmall(t) {
@@ -88,14 +98,14 @@ func (p *runPart) alternating(rate, rush float64) []*Transaction {
 		}
 	}
 	around := float64(len(p.commits)-len(during)) / (2 * readMargin).Seconds()
-	expected := max(rate, around) * (job.duration() + 2*job.pace()).Seconds()
-	inStep := extent.Count >= max(minJob, job.deletes/2) && extent.duration() >= job.duration()/2
-	if small == 0 || float64(small) < 10*expected+3*rush || (job.counts[p.Activity] == 0 && !inStep) {
+	inside := job.duration() + 2*job.slack()
+	explained := outlierFactor*max(rate, around)*inside.Seconds() + burstFactor*f.rush(p.Run)
+	rounds := slices.Max(slices.Collect(maps.Values(job.Counts)))
+	inStep := extent.Count >= max(minSample, rounds/similarity) && extent.duration() >= job.duration()/inStepFactor
+	if float64(small) <= explained || (job.Counts[p.Activity] == 0 && !inStep) {
 		return nil
 	}
-	p.normal = expected / float64(small)
-	p.edges = true
-	return during
+	return f.withoutRoutineShapes(p, during, inside, rate)
 }
 
 // rush returns the transactions that raised traffic added to the intervals of a run.
@@ -134,21 +144,21 @@ func shapeOf(t *Transaction) string {
 	return shape.String()
 }
 
-func countShapes(list []*Transaction) map[string]float64 {
-	counts := map[string]float64{}
+func splitByShape(list []*Transaction) map[string][]*Transaction {
+	shapes := map[string][]*Transaction{}
 	for _, t := range list {
-		counts[shapeOf(t)]++
+		shape := shapeOf(t)
+		shapes[shape] = append(shapes[shape], t)
 	}
-	return counts
+	return shapes
 }
 
 // denseSegments returns the parts of a list that a Poisson process of the given rate does not explain. It takes the
 // likeliest one, and then searches what lies before and after it for the slower phases of the job.
 func denseSegments(list []*Transaction, rate float64) [][]*Transaction {
-	const significant = 12 // the logarithm of a likelihood ratio
 	var best segment
-	// The job's rate is unknown, so try 3, 9, 27, ... times the usual one, up to 10,000 commits per second.
-	for factor := 3.0; factor*rate < 10_000 || factor == 3; factor *= 3 {
+	// The job's rate is unknown, so try ever higher multiples of the usual one.
+	for factor := burstFactor; factor*rate < maxJobRate || factor == burstFactor; factor *= burstFactor {
 		if s := likeliestSegment(list, rate, factor); s.score > best.score {
 			best = s
 		}
@@ -158,7 +168,7 @@ func denseSegments(list []*Transaction, rate float64) [][]*Transaction {
 	}
 	// A job can stall. Commits that follow each other far closer than usual ones do still belong to it.
 	follows := func(i int) bool {
-		return list[i].Time.Sub(list[i-1].Time).Seconds() < min(0.02/rate, longPause.Seconds())
+		return list[i].Time.Sub(list[i-1].Time).Seconds() < min(rareGap/rate, stall.Seconds())
 	}
 	for best.from > 0 && follows(best.from) {
 		best.from--
@@ -190,7 +200,7 @@ func likeliestSegment(list []*Transaction, rate, factor float64) (best segment) 
 		current.to = i + 1
 		if current.score <= 0 {
 			current = segment{from: i}
-		} else if current.score > best.score && current.to-current.from >= minJob/2 {
+		} else if current.score > best.score && current.to-current.from >= minSlowRepeats {
 			best = current
 		}
 	}

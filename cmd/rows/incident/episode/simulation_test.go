@@ -1,54 +1,13 @@
 package episode
 
 import (
-	"flag"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
-	"testing"
 	"time"
 )
 
-var (
-	firstSeed = flag.Uint64("first-seed", 0, "of TestDaysOfWork")
-	runs      = flag.Uint64("runs", 26, "of TestDaysOfWork")
-)
-
-// TestDaysOfWork generates two to eight days of ordinary work. Every second history has an accident on its last day.
-func TestDaysOfWork(t *testing.T) {
-	var accidents, exact, mixed, mistaken float64
-	kinds := slices.Sorted(maps.Keys(accidentKinds))
-	for seed := *firstSeed; seed < *firstSeed+*runs; seed++ {
-		w := newShop(seed)
-		kind := "no accident"
-		if seed%2 == 0 {
-			kind = kinds[seed/2%uint64(len(kinds))]
-			w.label = accident
-			w.now = w.to - w.duration(hour, 23*hour)
-			accidentKinds[kind](w)
-			accidents++
-		}
-		v := w.search(t)
-		switch {
-		case v.exact() && v.found > 0:
-			exact++
-		case len(v.good) > 0 && v.found > 0:
-			mixed++
-		case len(v.good) > 0:
-			mistaken++
-		}
-		if !v.exact() {
-			t.Logf("seed %d, %s: found %d, missed %d, good work %v, with a note: %t", seed, kind, v.found, v.missed, v.good, v.hasCaveat())
-		}
-	}
-	all := float64(*runs)
-	t.Logf("exact in %.1f %% of the accidents; good work alone in %.1f %% of all runs, and beside the accident in %.1f %%",
-		100*exact/accidents, 100*mistaken/all, 100*mixed/all)
-	if exact < 0.9*accidents-math.Sqrt(accidents)/2 || mistaken+mixed > 0.02*all+math.Sqrt(all)/4 { // the aims, with room for a small sample
-		t.Error("an aim is missed")
-	}
-}
+// This file generates the histories of TestDaysOfWork.
 
 // shop is an application with its ordinary work.
 type shop struct {
@@ -60,6 +19,13 @@ type shop struct {
 const shopTables = 20
 
 func (w *shop) table() string { return fmt.Sprint("t", w.IntN(shopTables)) }
+
+// begin starts a kind of work. Tables have few columns, so unrelated work often changes the same one.
+func (w *shop) begin(label string) {
+	const columns = 5
+	w.label = label
+	w.column = fmt.Sprint("c", w.IntN(columns))
+}
 
 func (w *shop) instant(within time.Duration) time.Duration {
 	return time.Duration(w.Int64N(int64(within)))
@@ -110,16 +76,18 @@ func newShop(seed uint64) *shop {
 	w.addPurges()
 	w.addNightlyJobs()
 	w.addMigrations()
+	w.addIntendedLosses()
 	return w
 }
 
 // addRequests adds shapes that occur from every few seconds to every few days.
 func (w *shop) addRequests() {
-	w.label = "request"
+	w.begin("request")
 	login := []Effect{does(Update, "t0", 1), does(Insert, "sessions", 1)}
 	w.requests(w.duration(10*second, minute), func(at time.Duration) { w.commit(at, login...) })
 	w.requests(5*minute, func(at time.Duration) { w.commit(at, does(Delete, "sessions", 1)) })
 	for range 40 {
+		w.begin("request")
 		var shape []Effect
 		for _, table := range w.Perm(shopTables)[:1+w.IntN(3)] {
 			shape = append(shape, does([]Verb{Insert, Insert, Update, Update, Delete}[w.IntN(5)], fmt.Sprint("t", table), w.between(1, 5)))
@@ -129,14 +97,14 @@ func (w *shop) addRequests() {
 			w.every(20*ms, at, at+20*ms*time.Duration(w.between(1, repeats)), shape...)
 		})
 	}
-	w.label = "large request"
+	w.begin("large request")
 	bulk := does(Verb(w.IntN(3)), w.table(), w.between(100, 2000))
 	w.requests(w.duration(10*minute, 2*hour), func(at time.Duration) { w.commit(at, does(bulk.Verb, bulk.Object, w.about(bulk.Rows, 0.7))) })
 }
 
 // addQueue adds a queue whose workers are down once.
 func (w *shop) addQueue() {
-	w.label = "queue"
+	w.begin("queue")
 	down := w.to - w.instant(3*day)
 	up := down + w.duration(10*minute, 3*hour)
 	var free time.Duration
@@ -159,7 +127,7 @@ func (w *shop) batches(gap time.Duration, e Effect, size int64) {
 }
 
 func (w *shop) addPurges() {
-	w.label = "purge"
+	w.begin("purge")
 	for _, table := range []string{"sessions", w.table()} {
 		rows, size := w.between(50, 20_000), []int64{1000, math.MaxInt32}[w.IntN(2)]
 		period := []time.Duration{5 * minute, 15 * minute, hour, hour, 6 * hour, day}[w.IntN(6)]
@@ -170,21 +138,21 @@ func (w *shop) addPurges() {
 }
 
 func (w *shop) addNightlyJobs() {
-	w.label = "nightly update"
+	w.begin("nightly update")
 	mass := does(Update, w.table(), w.between(200, 100_000))
 	w.timer(day, func() { w.step(second, does(Update, mass.Object, w.about(mass.Rows, 0.3)), does(Insert, "job_log", 1)) })
 
-	w.label = "nightly loop"
+	w.begin("nightly loop")
 	loop, gap := does(Verb(w.IntN(3)), w.table(), w.between(100, 2000)), w.duration(2*ms, second)
 	w.timer(day, func() { w.batches(gap, does(loop.Verb, loop.Object, w.about(loop.Rows, 0.3)), 1) })
 
-	w.label = "report"
+	w.begin("report")
 	w.timer([]time.Duration{hour, day}[w.IntN(2)], func() {
 		w.step(second, does(Truncate, "report", 5000))
 		w.step(10*second, does(Insert, "report", w.about(5000, 0.1)))
 	})
 
-	w.label = "partition maintenance"
+	w.begin("partition maintenance")
 	w.timer(day, func() {
 		w.step(100*ms, partition(Create, w.now/day+3), does(Alter, "events", 0))
 		w.step(100*ms, partition(Drop, w.now/day-30), does(Alter, "events", 0))
@@ -197,7 +165,7 @@ func partition(verb Verb, n time.Duration) Effect {
 
 // addMigrations adds about two deployments a day that destroy nothing, and rebuilds of tables through scratch tables.
 func (w *shop) addMigrations() {
-	w.label = "migration"
+	w.begin("migration")
 	for w.now = w.from + w.gap(12*hour); w.now < w.to; w.now += w.gap(12 * hour) {
 		for range w.between(1, 5) {
 			fresh := fmt.Sprint("new", w.Int())
@@ -220,6 +188,57 @@ func (w *shop) addMigrations() {
 				w.step(second, does(Drop, fresh, 100_000))
 			}
 		}
+	}
+}
+
+// addIntendedLosses adds about one backfill, drop or correction a day. They have the shapes of accidents.
+func (w *shop) addIntendedLosses() {
+	for w.now = w.from + w.gap(day); w.now < w.to; w.now += w.gap(day) {
+		w.begin("intended")
+		table := w.table()
+		switch w.IntN(5) {
+		case 0:
+			w.step(second, does(Alter, table, 0), does(Insert, "migrations", 1))
+			w.step(second, does(Update, table, w.between(100, 1e6)))
+		case 1:
+			w.batches(w.duration(50*ms, minute), does(Update, table, w.between(5000, 100_000)), 1000)
+		case 2:
+			w.batches(w.duration(ms, 300*ms), does(Update, table, w.between(100, 5000)), 1)
+		case 3:
+			w.step(second, does(Drop, table, w.between(1, 1e6)), does(Insert, "migrations", 1))
+		case 4:
+			w.step(second, does(Update+Verb(w.IntN(2)), table, w.between(10, 10_000)))
+		}
+	}
+}
+
+// addAccident adds one on the last day. After every third, somebody repairs its first loss by hand: in the same table
+// and column, and between ten seconds and half an hour later.
+func (w *shop) addAccident(kind string) {
+	w.begin(accident)
+	w.now = w.to - w.duration(hour, 23*hour)
+	first := len(w.commits)
+	accidentKinds[kind](w)
+	if w.IntN(3) > 0 {
+		return
+	}
+	steps := slices.Clone(w.commits[first:])
+	loss := steps[0].effects[0]
+	rows := max(1, loss.Rows*int64(len(steps)))
+	w.label = "repair"
+	w.now += w.duration(10*second, 30*minute)
+	switch loss.Verb {
+	case Update: // by one statement, or by the corrected job
+		w.batches(20*ms, does(Update, loss.Object, rows), []int64{rows, loss.Rows}[w.IntN(2)])
+	case Delete, Truncate:
+		w.step(0, does(Insert, loss.Object, max(rows, w.between(1, 5000))))
+	case Drop:
+		w.step(0, does(Create, loss.Object, 0))
+		w.step(10*second, does(Insert, loss.Object, loss.Rows))
+	case Redefine:
+		w.step(0, loss)
+	case Create:
+		w.step(0, does(Drop, loss.Object, 1000))
 	}
 }
 

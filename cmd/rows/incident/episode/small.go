@@ -11,194 +11,169 @@ import (
 )
 
 // This file finds the small transactions of episodes, such as those of a script that deletes one row at a time. The
-// norm has only their rates, so single commits must be read. finder.addSmall does that in three steps:
-//
-//  1. partsToRead chooses the runs that are worth reading. A core is what stands out by itself: a suspect run, or an
-//     episode of counted transactions. Other runs are read only if they may belong to a core.
-//  2. read fetches the commits in and around those runs.
-//  3. separate (separate.go) removes the routine ones, and the rest become departures.
-//
-// A loop is a job that writes several tables in turn, such as one that deletes an order's items and then the order.
+// norm has only their rates, so single commits must be read. finder.addSmall chooses the runs that are worth reading,
+// reads the commits in and around them, and makes departures of those that separate.go tells from routine.
 
 const (
-	minListedRun = 30              // the number of transactions from which a run is notable by itself
-	readMargin   = 2 * time.Minute // the least distance up to which the intervals around a run are read too
-	maxSuspects  = 32              // the most runs that become cores
+	minListedRun = 30              // transactions; one request or one person's clicks make fewer
+	minSample    = 10              // fewer transactions have no rate to speak of
+	readMargin   = 2 * time.Minute // so much is read around a run, to see the usual traffic
+	maxSuspects  = 64              // runs; bounds the commits that one search reads
+)
+
+// purpose is the reason for reading a run.
+type purpose int
+
+const (
+	suspect  purpose = iota // it may be an accident by itself
+	ofJob                   // it may be the small batches of a job, or another table of its loop
+	ofScript                // it may be steps of a migration or a load
+	refill                  // it filled an emptied table, but may be the application's work
 )
 
 // runPart is a run whose commits are read.
 type runPart struct {
 	Run
+	purpose purpose
+	job     *Episode       // for ofJob
 	window  Bucket         // the run with its neighboring intervals
 	commits []*Transaction // those of the window with the activity
-	loop    *core          // if the run is no burst by itself: the job with which it may alternate
-	normal  float64        // the estimated share of routine transactions among those that were taken
-	edges   bool           // steady traffic has the same activity, so the ends are estimates
+
+	routineShare float64 // the estimated share of routine transactions among those that were taken
+	blurred      bool    // other traffic has the same shape, so the ends are estimates
 }
 
-// isSuspect reports whether a run may be an accident by itself. Updates that set in look like a workload that starts. They
-// are suspect only if they came and went amid other traffic, in few tables.
+// isLong reports whether a run has enough transactions to be worth a mention.
+func (f *finder) isLong(r Run) bool {
+	return r.Count >= MassRows || (r.Count >= minListedRun && f.knows(r.Database, r.First))
+}
+
+// isSuspect reports whether a run may be an accident by itself. New updates that go on are a workload that has started.
+// In an unknown database, so are those that came first, or that wrote several tables.
 func (f *finder) isSuspect(r Run) bool {
 	known := f.knows(r.Database, r.First)
 	switch {
 	case r.Verb == Insert:
 		return false
-	case known && f.damaged[r.Family]:
+	case f.rewriting[r], known && f.damaged[r.Family]:
 		return true
-	case r.Count < minListedRun, r.Count < MassRows && !known:
+	case !f.isLong(r):
 		return false
 	case r.Verb == Delete:
 		return true
+	case known:
+		return f.hasEnded(r) || f.isSteady(r.Activity)
 	}
-	// Count the families, including r's, that had a run of updates of at least half its size at the same time.
-	updated := 0
-	for _, o := range f.runs {
-		if o.Database == r.Database && o.Verb == Update && o.Distance(r.Bucket) == 0 && 2*o.Count >= r.Count {
-			updated++
-		}
-	}
-	if known {
-		return updated <= 2 && (f.hasEnded(r) || f.levels[r.Activity] > 0)
-	}
-	return updated == 1 && f.hasEnded(r) && r.First.Sub(f.traffic[r.Database][0].First) > shortPause
+	severalTables := slices.ContainsFunc(f.runs, func(o Run) bool {
+		return o != r && o.Database == r.Database && o.Verb == Update && o.overlaps(r.Bucket) && o.Count*inStepFactor >= r.Count
+	})
+	return !severalTables && f.hasEnded(r) && r.First.Sub(f.traffic[r.Database][0].First) > programPause
 }
 
-// hasEnded reports whether the database's traffic went on after a run for longer than ten of the run's average gaps.
+// hasEnded reports whether the database's traffic went on after a run for far longer than the run's average gap.
 func (f *finder) hasEnded(r Run) bool {
-	return f.traffic[r.Database].total().Last.Sub(r.Last) > max(shortPause, 10*r.duration()/time.Duration(r.Count))
+	return f.traffic[r.Database].total().Last.Sub(r.Last) > max(programPause, outlierFactor*r.duration()/time.Duration(r.Count))
 }
 
-// core is the part of a possible accident that stands out by itself.
-type core struct {
-	Bucket
-	database string
-	deletes  int64              // the most transactions that deleted from one family
-	counts   map[Activity]int64 // Episode.Counts; nil if the core is a run
-}
-
-// accompanies reports whether a run may be another part of the same accident. In an unknown database every shape is
-// unusual, so there that holds only for the other tables of a loop of deletes.
-func (f *finder) accompanies(r Run, c core) bool {
-	if r.Database != c.database || r.Distance(c.Bucket) > longPause {
-		return false
-	}
-	// Amid steady traffic, the ends of a run are known only to within an interval.
-	margin := longPause
-	if f.levels[r.Activity] > 0 {
-		margin += f.width
-	}
-	within := c.First.Sub(r.First) <= margin && r.Last.Sub(c.Last) <= margin
-	if f.knows(c.database, c.First) {
-		return within || r.Verb == Delete || (c.counts[r.Activity] > 0 && f.hasEnded(r))
-	}
-	return within && r.Verb == Delete && r.Count >= minJob && c.deletes >= 3
-}
-
-// partsToRead returns the suspect runs, and the runs that accompany those or the episodes of counted transactions.
-func (f *finder) partsToRead(episodes []*Episode) (parts []*runPart) {
-	var cores []core
-	var others []Run
+// addSmall adds the transactions of runs to the departures: first those of the suspect runs, and then those that
+// complete an episode.
+func (f *finder) addSmall(ctx context.Context) error {
+	var suspects, rest []*runPart
 	for _, r := range f.runs {
-		if len(parts) == maxSuspects || !f.isSuspect(r) {
-			others = append(others, r)
-			continue
-		}
-		parts = append(parts, &runPart{Run: r})
-		cores = append(cores, core{Bucket: r.Bucket, database: r.Database})
-		if r.Verb == Delete {
-			cores[len(cores)-1].deletes = r.Count
+		if len(suspects) < maxSuspects && f.isSuspect(r) {
+			suspects = append(suspects, &runPart{Run: r, purpose: suspect})
 		}
 	}
+	if err := f.addRuns(ctx, suspects); err != nil {
+		return err
+	}
+	episodes := f.episodes()
+	f.addRefills(episodes)
+	activities := slices.SortedFunc(maps.Keys(f.small), compareActivities)
 	for _, e := range episodes {
-		c := core{Bucket: e.Bucket, database: e.Database, counts: e.Counts}
-		for a, n := range e.Counts {
-			if a.Verb == Delete {
-				c.deletes = max(c.deletes, n)
-			}
-		}
-		cores = append(cores, c)
-		parts = append(parts, f.deletedRecords(e)...)
-	}
-	for _, r := range others {
-		if slices.ContainsFunc(cores, func(c core) bool { return f.accompanies(r, c) }) {
-			parts = append(parts, &runPart{Run: r})
+		if e.Job {
+			rest = append(rest, f.partsOfJob(e, activities)...)
+		} else if e.Worst.isDDL() || e.Load {
+			rest = append(rest, f.partsOfScript(e, activities)...)
 		}
 	}
-	for i := range cores {
-		parts = append(parts, f.hiddenParts(&cores[i], parts)...)
-	}
-	return parts
+	rest = slices.DeleteFunc(rest, func(p *runPart) bool {
+		return slices.ContainsFunc(suspects, func(s *runPart) bool { return s.Activity == p.Activity && s.overlaps(p.Bucket) })
+	})
+	return f.addRuns(ctx, rest)
 }
 
-// hiddenParts returns the activities in which routine may hide a part of a job: its small batches, and the other tables
-// of a loop of deletes. They are too few to stand out in an interval, but may do so during the job.
-func (f *finder) hiddenParts(c *core, known []*runPart) (parts []*runPart) {
-	if !f.knows(c.database, c.First) {
-		return nil
-	}
-	for _, a := range slices.SortedFunc(maps.Keys(f.small), compareActivities) {
-		batched := c.counts[a] >= 3 && a.Verb != Insert
-		looped := c.deletes >= 3 && a.Verb == Delete && a.Database == c.database
-		if (!batched && !looped) || slices.ContainsFunc(known, func(p *runPart) bool { return p.Activity == a && p.Distance(c.Bucket) == 0 }) {
+// partsOfJob returns where more of a job may be: in its small batches, in the other tables of a loop of deletes, and in
+// the runs beside it. In an unknown database every shape is unusual, so there only the runs of such a loop count.
+func (f *finder) partsOfJob(e *Episode, activities []Activity) (parts []*runPart) {
+	for _, a := range activities {
+		if a.Database != e.Database {
 			continue
 		}
-		if b := f.small[a].near(c.Bucket, c.pace()); b.Count > 0 {
-			parts = append(parts, &runPart{Run: Run{a, b}, loop: c})
-		}
-	}
-	return parts
-}
-
-// pace is the time before and after a core in which more transactions of the same job are to be expected.
-func (c *core) pace() time.Duration { return max(time.Second, 3*c.duration()/time.Duration(c.Count)) }
-
-// deletedRecords returns the deletions from tables of migration tools around an episode's DDL. Django deletes a record
-// after each migration that it reverses. Without those, it would try to create the restored tables again.
-func (f *finder) deletedRecords(e *Episode) (parts []*runPart) {
-	for a, s := range f.small {
-		if !e.Worst.isDDL() || a.Database != e.Database || a.Verb != Delete || !f.isRecord(a.Family) {
+		b := f.small[a].near(e.Bucket, e.slack())
+		if b.Count == 0 || (e.Run != nil && b.Count <= e.Counts[a]) { // the job has them all
 			continue
 		}
-		if b := s.near(e.Bucket, shortPause); b.Count > 0 {
-			parts = append(parts, &runPart{Run: Run{a, b}})
+		batches := a.Verb.harms() && e.Counts[a] >= minRepeats
+		loop := a.Verb == Delete && e.Worst == Delete
+		unusual := e.Counts[a] == 0 && slices.ContainsFunc(f.runs, func(r Run) bool { return r.Activity == a && r.overlaps(e.Bucket) })
+		if (e.Known && (batches || loop || unusual)) || (loop && !f.isSteady(a)) {
+			parts = append(parts, &runPart{Run: Run{a, b}, purpose: ofJob, job: e})
 		}
 	}
 	return parts
 }
 
-// addSmall adds the transactions of runs to the departures.
-func (f *finder) addSmall(ctx context.Context, episodes []*Episode) error {
-	parts := f.partsToRead(episodes)
+// partsOfScript returns where more of a script may be:
+//
+//   - In the table of a migration tool. Django deletes a record after each migration that it reverses. Without those
+//     records, it would try to create the restored tables again.
+//   - In the runs of inserts that begin soon after it has emptied their tables. They are its own only if the
+//     application is known not to insert there, and if they do not go on.
+func (f *finder) partsOfScript(e *Episode, activities []Activity) (parts []*runPart) {
+	for _, a := range activities {
+		if a.Database != e.Database || !f.isRecord(a.Family) {
+			continue
+		}
+		if b := f.small[a].near(e.Bucket, programPause); b.Count > 0 && (a.Verb == Delete || (e.Known && a.Verb == Update) || (e.Known && e.Load)) {
+			parts = append(parts, &runPart{Run: Run{a, b}, purpose: ofScript})
+		}
+	}
+	for _, r := range f.runs {
+		truncated := e.Counts[r.with(Truncate)] > 0
+		if r.Verb != Insert || r.End < e.Start || e.Distance(r.Bucket) > Nearby || (!truncated && e.Counts[r.with(Create)] == 0) {
+			continue
+		}
+		follows := r.Start > e.Start && e.Distance(r.Bucket) <= programPause
+		if follows && e.Known && !f.isSteady(r.Activity) && (r.duration() <= programPause || f.hasEnded(r)) {
+			parts = append(parts, &runPart{Run: r, purpose: ofScript})
+		} else if truncated && e.InEffect() && f.isLong(r) && (e.Known || r.Start > e.Start) {
+			parts = append(parts, &runPart{Run: r, purpose: refill})
+		}
+	}
+	return parts
+}
+
+// addRuns reads runs, and makes departures of their members. One transaction can be in the runs of several activities,
+// and belongs to the first: deletes come first, then updates. If those explain most of a later run, that is the work of
+// their triggers, and its rest is not theirs.
+func (f *finder) addRuns(ctx context.Context, parts []*runPart) error {
 	if err := f.read(ctx, parts); err != nil {
 		return err
 	}
-	// index finds a commit in f.departed, since one transaction can be in the runs of several activities.
-	index := map[pg.LSN]int{}
-	for i, d := range f.departed {
-		index[d.End] = i
-	}
-	// Deletes come first, then updates. A run that those mostly explain is the work of their triggers, and its rest is not.
 	slices.SortStableFunc(parts, func(a, b *runPart) int { return cmp.Compare(b.Verb, a.Verb) })
 	for _, p := range parts {
 		members := f.separate(p)
-		explained := 0
-		for _, t := range members {
-			if i, ok := index[t.End]; ok && f.departed[i].run != nil && f.departed[i].run.Verb > p.Verb {
-				explained++
-			}
-		}
-		if 3*explained > 2*len(members) {
+		rest := slices.DeleteFunc(members, func(t *Transaction) bool { return f.departed[t.End] != nil && f.departed[t.End].run != nil })
+		if explained := len(members) - len(rest); explained > len(rest) && len(rest) < minSample {
 			continue
 		}
-		job := p.loop != nil || (p.Count >= minJob && !f.isRecord(p.Family))
-		for _, t := range members {
-			if i, ok := index[t.End]; ok {
-				f.departed[i].job = f.departed[i].job || job
-				continue
+		for _, t := range rest {
+			d := f.depart(t)
+			d.run = p
+			if p.purpose == refill && isSmall(t) {
+				d.likeApplication = true
 			}
-			index[t.End] = len(f.departed)
-			delete(f.routine, t.End) // one of the job's cascades had a usual size
-			f.departed = append(f.departed, departure{Transaction: t, began: t.Time, job: job, cut: job && p.loop == nil && p.Start < f.Span.Start, run: p})
 		}
 	}
 	return nil
@@ -212,7 +187,7 @@ func (f *finder) read(ctx context.Context, parts []*runPart) error {
 		p.window = f.small[p.Activity].near(p.Bucket, max(f.width/2, readMargin))
 		p.window.add(p.Bucket)
 		for _, t := range f.counted[p.Activity] {
-			if p.Distance(t.bucket()) <= shortPause {
+			if p.Distance(t.bucket()) <= programPause {
 				p.window.add(t.bucket())
 			}
 		}
@@ -280,7 +255,7 @@ func (f *finder) addSmallLoads(ctx context.Context, e *Episode) error {
 			return true
 		}
 		table := t.Effects[0].Object
-		if created, ok := empty[table]; ok && created < t.End && len(candidates[table]) < 2 {
+		if created, ok := empty[table]; ok && f.departed[t.End] == nil && created < t.End && len(candidates[table]) <= 1 {
 			candidates[table] = append(candidates[table], cmp.Or(f.notes[t.End], new(t)))
 		}
 		return true

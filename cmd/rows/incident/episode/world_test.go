@@ -2,6 +2,7 @@ package episode
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -21,13 +22,16 @@ type world struct {
 	from, to time.Duration // since origin
 	commits  []commit
 	label    string // of the commits that are being added
+	column   string // that their updates change
 	unread   time.Duration
+	sizes    map[string]int64 // the rows of the small tables
 }
 
 type commit struct {
 	at      time.Duration
 	effects []Effect
 	label   string
+	column  string
 }
 
 const accident, undone = "accident", "undone"
@@ -42,7 +46,7 @@ func does(verb Verb, table string, rows int64) Effect {
 
 func (w *world) commit(at time.Duration, effects ...Effect) {
 	if w.from <= at && at <= w.to {
-		w.commits = append(w.commits, commit{at, effects, w.label})
+		w.commits = append(w.commits, commit{at, effects, w.label, w.column})
 	}
 }
 
@@ -124,21 +128,33 @@ func (w *world) Commits(_ context.Context, after, until pg.LSN, fn func(Transact
 	return nil
 }
 
-// verdict compares the suggestion for the last day with the accident.
-type verdict struct {
-	suggested     *Episode
-	found, missed int            // of the accident's transactions
-	good          map[string]int // the other members, by label
+// TableRows returns the size that the DDL at an LSN was generated with.
+func (w *world) TableRows(_ context.Context, object string, at pg.LSN) (int64, error) {
+	effects := w.commits[at].effects
+	return effects[slices.IndexFunc(effects, func(e Effect) bool { return e.Object == object })].Rows, nil
 }
 
-func (v verdict) exact() bool { return v.missed == 0 && len(v.good) == 0 }
-
-func (v verdict) hasCaveat() bool {
-	e := v.suggested
-	return e != nil && (e.Estimated || !e.Known || len(e.LeftOut) > 0)
+// RowVersions lets the updates of a small table go through its rows in turn.
+func (w *world) RowVersions(_ context.Context, family string, from, until pg.LSN) ([]RowVersion, error) {
+	all := slices.Repeat([]RowVersion{{Died: Never}}, int(w.sizes[family]))
+	oldest := 0
+	for n := from; n < until && len(all) > 0; n++ {
+		for _, e := range w.commits[n].effects {
+			if e.Family != family || e.Verb != Update {
+				continue
+			}
+			for range e.Rows {
+				all[oldest].Died = n + 1
+				all = append(all, RowVersion{Born: n + 1, Died: Never})
+				oldest++
+			}
+		}
+	}
+	return all, nil
 }
 
-func (w *world) search(t *testing.T) verdict {
+// search returns the candidates of the last day.
+func (w *world) search(t *testing.T) []*Episode {
 	slices.SortFunc(w.commits, func(a, b commit) int { return int(a.at - b.at) })
 	w.unread = w.to + 1
 	from := max(w.from, w.unread-day)
@@ -148,23 +164,48 @@ func (w *world) search(t *testing.T) verdict {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := verdict{good: map[string]int{}}
-	for _, c := range w.commits {
+	return result.Episodes
+}
+
+// choice is the candidates that have a part of the accident, compared with that.
+type choice struct {
+	chosen        []*Episode
+	found, missed int            // of the accident's transactions
+	good          map[string]int // the other members, by label
+}
+
+func (c choice) exact() bool { return c.missed == 0 && len(c.good) == 0 }
+
+func (c choice) String() string {
+	return fmt.Sprintf("found %d in %d candidates, missed %d, good work %v", c.found, len(c.chosen), c.missed, c.good)
+}
+
+// accident returns the IDs of its transactions.
+func (w *world) accident() (xids []pg.TransactionID) {
+	for n, c := range w.commits {
 		if c.label == accident {
-			v.missed++
+			xids = append(xids, uint32(n))
 		}
 	}
-	if len(result.Episodes) == 0 {
-		return v
-	}
-	v.suggested = result.Episodes[0]
-	for _, m := range v.suggested.Members {
-		if label := w.commits[m.XID].label; label == accident {
-			v.found++
-			v.missed--
-		} else {
-			v.good[label]++
+	return xids
+}
+
+func (w *world) choose(candidates []*Episode) choice {
+	c := choice{good: map[string]int{}}
+	isBad := func(t *Transaction) bool { return w.commits[t.XID].label == accident }
+	for _, e := range candidates {
+		if !slices.ContainsFunc(e.Members, isBad) {
+			continue
+		}
+		c.chosen = append(c.chosen, e)
+		for _, m := range e.Members {
+			if isBad(m) {
+				c.found++
+			} else {
+				c.good[w.commits[m.XID].label]++
+			}
 		}
 	}
-	return v
+	c.missed = len(w.accident()) - c.found
+	return c
 }

@@ -1,0 +1,159 @@
+package episode
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"everpage/wal/pg"
+)
+
+// This file finds rewrites: small transactions, or runs of them, that updated or deleted most rows of a small table.
+// Nodes do not count so few rows, so the evidence is the row versions in the table's pages.
+
+const (
+	maxExaminedTables = 200  // each costs a request for its size
+	maxExaminedWrites = 3000 // of all small tables together; each costs a version of a page
+	maxWritesPerRow   = 2    // a run that writes the same rows more often maintains counters
+)
+
+// versions is those of one table's rows.
+type versions []RowVersion
+
+// rewritten returns how many of the rows that existed before some commits were updated or deleted by their end, and
+// whether those are most rows.
+func (all versions) rewritten(b Bucket) (rows int64, most bool) {
+	var kept int64
+	for _, v := range all {
+		switch {
+		case v.Born > b.Start, v.Died <= b.Start:
+		case v.Died <= b.End:
+			rows++
+		default:
+			kept++
+		}
+	}
+	return rows, rows > kept
+}
+
+// rewrites returns the single commits that rewrote most rows, with the number of those.
+func (all versions) rewrites() map[pg.LSN]int64 {
+	found := map[pg.LSN]int64{}
+	for _, v := range all {
+		if v.Died != Never {
+			found[v.Died]++
+		}
+	}
+	maps.DeleteFunc(found, func(commit pg.LSN, _ int64) bool {
+		_, most := all.rewritten(Bucket{Start: commit - 1, End: commit})
+		return !most
+	})
+	return found
+}
+
+// findRewrites examines the tables with small updates or deletes, the least busy first. It adds single rewrites to the
+// departures, and runs that rewrote a table to f.rewriting.
+func (f *finder) findRewrites(ctx context.Context) error {
+	writes := map[string]Bucket{} // in the span, by family
+	for a, s := range f.small {
+		if b := s.after(f.Span.Start); b.Count > 0 && a.Verb.harms() && !f.isRecord(a.Family) {
+			sum := writes[a.Family]
+			sum.add(b)
+			writes[a.Family] = sum
+		}
+	}
+	families := slices.SortedFunc(maps.Keys(writes), func(a, b string) int {
+		return cmp.Or(cmp.Compare(writes[a].Count, writes[b].Count), cmp.Compare(a, b))
+	})
+	budget := int64(maxExaminedWrites)
+	for _, family := range families[:min(len(families), maxExaminedTables)] {
+		b := writes[family]
+		if b.Count > budget {
+			break
+		}
+		all, err := f.History.RowVersions(ctx, family, max(b.Start, f.Span.Start), b.End)
+		if err != nil {
+			return err
+		}
+		if len(all) == 0 {
+			continue
+		}
+		budget -= b.Count
+		if err := f.examine(ctx, family, all); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// examine finds the rewrites of one small table. If they are many, as in a short queue, they are its normal use.
+func (f *finder) examine(ctx context.Context, family string, all versions) error {
+	singles := all.rewrites()
+	if len(singles) > massPrecedents {
+		return nil
+	}
+	for _, r := range f.runs {
+		if r.Family != family || !r.Verb.harms() || r.Count < minRepeats {
+			continue
+		}
+		rows, most := all.rewritten(r.Bucket)
+		for commit, n := range singles {
+			if r.Start < commit && commit <= r.End && n > rows-n { // the others of the run only surround it
+				most = false
+			}
+		}
+		f.rewriting[r] = most && r.Count <= maxWritesPerRow*rows
+	}
+	var commits []Transaction
+	for end := range singles {
+		err := f.History.Commits(ctx, end-1, end, func(t Transaction) bool {
+			commits = append(commits, t)
+			return false
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, t := range commits {
+		if err := f.addRewrite(ctx, t, family, singles[t.End]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addRewrite makes a departure of a commit that rewrote a table, unless it is routine:
+//
+//   - It is counted, and has been judged so.
+//   - It wrote one row, as any request does, and nothing shows that to be unusual for the table.
+//   - The table was also rewritten at that time on the day before.
+func (f *finder) addRewrite(ctx context.Context, t Transaction, family string, rows int64) error {
+	if d := f.departed[t.End]; d != nil {
+		d.notable = true
+		return nil
+	}
+	i := slices.IndexFunc(t.Effects, func(e Effect) bool { return e.Family == family && e.Verb.harms() })
+	if i < 0 || f.routine[t.End] {
+		return nil
+	}
+	a := t.Effects[i].Activity
+	unusual := f.knows(a.Database, t.Time) && slices.ContainsFunc(f.runs, func(r Run) bool { return r.Activity == a && r.includes(&t) })
+	if rows == 1 && !unusual {
+		return nil
+	}
+	dayBefore := t.Time.Add(-day)
+	if b := f.small[a].near(Bucket{First: dayBefore, Last: dayBefore}, scheduleDrift); b.Count > 0 {
+		earlier, err := f.History.RowVersions(ctx, family, b.Start, b.End)
+		if err != nil {
+			return err
+		}
+		if len(versions(earlier).rewrites()) > 0 {
+			return nil
+		}
+	}
+	t.Effects = slices.Clone(t.Effects)
+	t.Effects[i].Rows = rows
+	f.depart(&t).notable = true
+	return nil
+}
