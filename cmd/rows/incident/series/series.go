@@ -33,6 +33,9 @@ func (w Write) String() string {
 	return [...]string{Insert: "insert into ", Update: "update ", Delete: "delete from "}[w.Kind] + w.Table
 }
 
+// largeRows is the number of rows from which the nodes count those of a transaction.
+const largeRows = 100
+
 // Commit is a committed transaction.
 type Commit struct {
 	XID        pg.TransactionID
@@ -40,7 +43,7 @@ type Commit struct {
 	Start, End pg.LSN // of its commit record
 	Time       time.Time
 	DDL        bool  // such a transaction belongs to no series
-	Rows       int64 // 0 for a small transaction, whose rows the nodes do not count
+	Rows       int64 // 0 for a small transaction, which has fewer than largeRows
 	Writes     []Write
 }
 
