@@ -48,6 +48,9 @@ The columns must identify at most one row at a time. If a B-tree index begins wi
 pages that had the row are read; otherwise all pages of the table are. Write values as in SQL, but
 without quotes. Times in values are UTC unless they have a zone. The command starts a private clone.
 
+The output ends with an "everpage changes --xid" for each kind of change. That shows the whole
+transaction, and whether it is one of a series.
+
 ` + momentHelp,
 		Example: `  everpage row history orders id=42
   everpage row history shop.public.order_items order_id=42 line=1 --from '1 hour ago'

@@ -22,14 +22,16 @@ import (
 const selectionHelp = `--from with --touching selects the transactions of a span that changed a table; --kind and
 --matching narrow that. They are selected whole, with their cascades and the work of their triggers.
 An undo is selected only by --xid. If nothing is selected, the exit code is 3. --episode takes the
-code that "everpage changes" prints for many transactions, and always selects exactly those.`
+code that "everpage changes" prints for many transactions, and always selects exactly those.
+--xid and --episode can be repeated and combined.`
 
 // selectionFlags select transactions by ID, or by what they did in a span.
 type selectionFlags struct {
 	changelist.Selection // pinned: a command that repeats it selects the same transactions
 	span                 spanFlags
 	xids                 []string
-	code                 changelist.Code
+	episodes             []string
+	codes                []changelist.Code
 	touching             []pgcatalog.RelName
 }
 
@@ -54,7 +56,7 @@ func (s *selectionFlags) flags(f *pflag.FlagSet, fromDefault string) {
 	}
 	s.span.flags(f, fromDefault)
 	list(&s.xids, "xid", "select the transaction with this `ID`")
-	f.StringVar(&s.Episode, "episode", "", "select the transactions for which \"everpage changes\" printed this `code`")
+	list(&s.episodes, "episode", "select the transactions for which \"everpage changes\" printed this `code`")
 	list(&s.Touching, "touching", "select the transactions of the span that changed this `table`")
 	list(&s.Kinds, "kind", "select by the `kind` of change: insert, update, delete, truncate or drop; the last two need no --touching")
 	f.StringVar(&s.Matching, "matching", "", "with --touching: select by an SQL `condition` that a changed row met before or after its change")
@@ -63,22 +65,24 @@ func (s *selectionFlags) flags(f *pflag.FlagSet, fromDefault string) {
 
 func (s *selectionFlags) bySpan() bool { return len(s.Touching)+len(s.Kinds) > 0 }
 
-func (s *selectionFlags) byID() bool { return len(s.xids) > 0 || s.Episode != "" }
+func (s *selectionFlags) byID() bool { return len(s.xids)+len(s.episodes) > 0 }
 
 // parse validates the flags.
 func (s *selectionFlags) parse() (err error) {
 	switch {
 	case len(s.xids) > 0 && (s.span.From+s.span.To+s.Matching != "" || s.bySpan()):
 		return usageError{errors.New("--xid cannot be used with --from, --to, --touching, --kind or --matching")}
-	case s.Episode != "" && (s.span.From+s.span.To+s.Matching != "" || s.bySpan()):
+	case len(s.episodes) > 0 && (s.span.From+s.span.To+s.Matching != "" || s.bySpan()):
 		return usageError{errors.New("--episode cannot be used with --from, --to, --touching, --kind or --matching")}
 	case s.Matching != "" && len(s.Touching) == 0:
 		return usageError{errors.New("--matching requires --touching")}
 	}
-	if s.Episode != "" {
-		if s.code, err = changelist.ParseCode(s.Episode); err != nil {
-			return usageError{fmt.Errorf("invalid --episode %q: %w", s.Episode, err)}
+	for _, text := range splitCommas(s.episodes) {
+		code, err := changelist.ParseCode(text)
+		if err != nil {
+			return usageError{fmt.Errorf("invalid --episode %q: %w", text, err)}
 		}
+		s.codes = append(s.codes, code)
 	}
 	s.Kinds = splitCommas(s.Kinds)
 	for _, kind := range s.Kinds {
@@ -137,7 +141,7 @@ func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *targe
 		if err != nil {
 			return relation.WithCode(err)
 		}
-		if s.Episode != "" {
+		if len(s.codes) > 0 {
 			if err := s.pinEpisode(ctx, source.Pages, set); err != nil {
 				return err
 			}
@@ -148,38 +152,43 @@ func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *targe
 	if s.bySpan() {
 		return targets.WithSpan(ctx, s.span.SpanSpec, read, nil)
 	}
-	if s.Episode != "" {
-		if err := s.addEpisode(ctx, source.Pages, lineage); err != nil {
+	for _, code := range s.codes {
+		if err := s.addEpisode(ctx, source.Pages, lineage, code); err != nil {
 			return err
 		}
 	}
 	return read(rowout.Span{Branch: lineage})
 }
 
-// addEpisode adds the transactions of --episode to those of --xid.
-func (s *selectionFlags) addEpisode(ctx context.Context, pages *pageapi.Client, lineage uint32) error {
+// addEpisode adds the transactions of one --episode to those of --xid.
+func (s *selectionFlags) addEpisode(ctx context.Context, pages *pageapi.Client, lineage uint32, code changelist.Code) error {
 	_, now, err := pages.Catalogs(ctx, pageapi.Position{Branch: lineage})
 	if err != nil {
 		return err
 	}
-	if now.LSN < s.code.End() {
+	if now.LSN < code.End() {
 		return changelist.ErrOtherHistory
 	}
-	xids, err := s.code.XIDs(ctx, pages, now.Branch)
+	xids, err := code.XIDs(ctx, pages, now.Branch)
 	s.XIDs = append(s.XIDs, xids...)
 	return err
 }
 
-// pinEpisode makes the selection's code stand for the whole set, including the transactions of --xid.
+// pinEpisode gives the selection one code for the whole set: the transactions of each --episode and of --xid.
 func (s *selectionFlags) pinEpisode(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) error {
-	if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return t.End == s.code.End() }) {
-		return changelist.ErrOtherHistory // the IDs have wrapped around since
+	for _, code := range s.codes {
+		if !slices.ContainsFunc(set.Transactions, func(t *rowchange.Transaction) bool { return t.End == code.End() }) {
+			return changelist.ErrOtherHistory // the IDs have wrapped around since
+		}
 	}
-	s.Episode = s.code.String()
-	if len(s.xids) == 0 {
+	if len(s.codes) == 1 && len(s.xids) == 0 {
+		s.Episode = s.codes[0].String()
 		return nil
 	}
 	all, err := changelist.SelectionOf(ctx, pages, set)
-	s.Episode = all.Episode
-	return err
+	if err != nil {
+		return err
+	}
+	s.Episode, s.XIDs = all.Episode, all.XIDs
+	return nil
 }

@@ -41,14 +41,21 @@ type shownVersion struct {
 	Kind Kind             `json:"kind"`
 	Row  rowout.Object    `json:"row"`
 	Note string           `json:"note,omitempty"`
+	Show string           `json:"show,omitempty"` // the command that shows its transaction
 }
 
-// Print writes the newest versions that o.Limit allows. flags are appended to the command that it suggests.
+// Print writes the newest versions that o.Limit allows. flags are appended to the commands that it suggests.
 func (h *History) Print(w io.Writer, span rowout.Span, o rowout.Options, flags string) error {
 	r, err := h.decode(span, o.Decoder)
 	if err != nil {
 		return err
 	}
+	for i, v := range r.Versions {
+		if v.LSN != 0 {
+			r.Versions[i].Show = fmt.Sprint("everpage changes --xid ", v.XID, flags)
+		}
+	}
+	leads := leadsOf(r.Versions)
 	// DefaultLimit means that the user gave no --limit. JSON and CSV then have all versions.
 	if o.Limit == rowout.DefaultLimit && o.Format == rowout.Terminal {
 		o.Limit = terminalLimit
@@ -67,7 +74,8 @@ func (h *History) Print(w io.Writer, span rowout.Span, o rowout.Options, flags s
 	case rowout.CSV:
 		err = r.printCSV(out, o)
 	default:
-		err = r.printTable(out, h.Key, previous, flags)
+		err = r.printTable(out, h.Key, previous)
+		printLeads(out, leads)
 	}
 	return errors.Join(err, out.Flush())
 }
@@ -138,8 +146,8 @@ func (r *report) printCSV(w io.Writer, o rowout.Options) error {
 }
 
 // printTable writes the report for a terminal. previous is the row before the first version that is shown, if the limit
-// omitted any. It ends with the command that shows the whole of the last transaction.
-func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object, flags string) error {
+// omitted any.
+func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object) error {
 	var conditions []string
 	for _, k := range key {
 		conditions = append(conditions, k.Column+"="+k.Value)
@@ -152,14 +160,13 @@ func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object
 		fmt.Fprintf(w, "(the newest %d of %d versions; use --limit, -o csv or -o json for more)\n", len(r.Versions), r.Total)
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	var last pg.TransactionID
 	for i, v := range r.Versions {
 		if i == 0 {
 			fmt.Fprintln(t, "TIME\tXID\tKIND\tROW")
 		}
 		at, xid := "-", "-"
 		if v.LSN != 0 {
-			at, xid, last = values.Time(pg.TimestampOf(v.Time)), fmt.Sprint(v.XID), v.XID
+			at, xid = values.Time(pg.TimestampOf(v.Time)), fmt.Sprint(v.XID)
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", at, xid, v.Kind, v.describe(previous))
 		previous = v.Row
@@ -172,9 +179,6 @@ func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object
 	}
 	for _, note := range r.Notes {
 		fmt.Fprintln(w, "note:", rowout.Escape(note))
-	}
-	if last != 0 {
-		fmt.Fprintf(w, "\nNext:\n  everpage changes --xid %d%s\n", last, rowout.Escape(flags))
 	}
 	return nil
 }

@@ -46,7 +46,7 @@ func (c *chain) addOthers(ctx context.Context, s *Series) error {
 	}
 	slices.SortStableFunc(n.tallies, func(a, b *tally) int { return len(b.during) - len(a.during) })
 	for _, t := range n.tallies {
-		group := Group{Shape: *t.shape, Alike: t.shape == c.model.shape}
+		group := Group{Shape: *t.shape, Alike: t.shape == c.model.shape, Recurs: len(t.around) > 0}
 		confined := n.isConfined(t)
 		frequent := len(t.during) >= min(minRepeats, len(c.members))
 		var leftOut []Commit

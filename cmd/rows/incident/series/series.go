@@ -81,6 +81,7 @@ const (
 type Group struct {
 	Shape   Shape
 	Alike   bool     // it is the shape of the series
+	Recurs  bool     // it also occurs in the surroundings
 	Commits []Commit // in commit order
 }
 
