@@ -67,6 +67,8 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 		if err != nil {
 			return err
 		}
+		around := searchAround(ctx, g, advisor, set)
+		defer around.stop()
 		incident := advisor.OfSet(ctx, f.Selection, set)
 		messages, notes, err := changelist.Messages(ctx, pool.Pages, end)
 		if err != nil {
@@ -91,7 +93,10 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 			report.Notes = slices.Concat(set.Notes, report.Notes, notes)
 			return w.FinishReport(report, incident.Suggest(report, len(tables) > 0)...)
 		}
-		return relation.WithCode(err)
+		if err != nil {
+			return relation.WithCode(err)
+		}
+		return around.addTo(w, report)
 	})
 	if err == nil {
 		err = finish()

@@ -2,7 +2,6 @@ package rowout
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/json"
 	"fmt"
 )
@@ -74,16 +73,9 @@ func (*jsonFormat) table(*Table) error { return nil }
 // open begins the object with the fields of f.head, and opens the array of rows.
 func (f *jsonFormat) open() error {
 	f.opened = true
-	var head bytes.Buffer
-	if len(f.head) > 0 {
-		if err := json.Indent(&head, f.head, "", "  "); err != nil {
-			return err
-		}
-	}
 	f.out.WriteString("{")
-	if fields, ok := bytes.CutSuffix(bytes.TrimSpace(head.Bytes()), []byte("\n}")); ok {
-		f.out.Write(fields[1:])
-		f.out.WriteString(",")
+	if err := writeFields(f.out, f.head); err != nil {
+		return err
 	}
 	_, err := f.out.WriteString("\n  \"rows\": [")
 	return err
@@ -144,7 +136,11 @@ func (f *jsonFormat) finish(r report) error {
 	} else if err := f.open(); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(f.out, "],%s\n", tail[1:])
+	f.out.WriteString("],")
+	if err := writeFields(f.out, r.supplement.Fields); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(f.out, "%s\n", tail[1:])
 	return err
 }
 

@@ -145,6 +145,8 @@ type format interface {
 // report is everything but the rows.
 type report struct {
 	Summary
+	supplement Supplement
+
 	totals  []Total
 	omitted int64
 }
@@ -164,6 +166,8 @@ type Writer struct {
 	source, decoded *Table   // the table of the last row, as given and in UTF-8
 	total           int      // its index in totals
 	old, new        [][]byte // buffers for the decoded values
+
+	supplement Supplement
 }
 
 // NewWriter returns a Writer that prints to w.
@@ -242,7 +246,7 @@ func (w *Writer) Totals() []Total { return w.totals }
 // Finish completes the output. If a table is unreadable, the output says so and Finish returns an error.
 func (w *Writer) Finish(s Summary) error {
 	s.Notes = append(s.Notes[:len(s.Notes):len(s.Notes)], w.decoder.Notes()...)
-	if err := w.format.finish(report{Summary: s, totals: w.totals, omitted: w.omitted}); err != nil {
+	if err := w.format.finish(report{Summary: s, supplement: w.supplement, totals: w.totals, omitted: w.omitted}); err != nil {
 		return err
 	}
 	if err := w.out.Flush(); err != nil {

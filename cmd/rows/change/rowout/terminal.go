@@ -164,6 +164,7 @@ func (f *terminalFormat) finish(r report) error {
 		fmt.Fprintln(f.out)
 	}
 	printRemarks(f.out, r.Summary)
+	r.supplement.printLines(f.out)
 	if len(r.Next) > 0 {
 		fmt.Fprintln(f.out, "\nNext:")
 	}
