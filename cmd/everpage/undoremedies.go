@@ -120,7 +120,7 @@ func describeOffer(offer report.Offer) string {
 		lines = append(lines, rowout.Escape(premise))
 	}
 	if offer.Warning != "" {
-		lines = append(lines, "WARNING: "+offer.Warning+".")
+		lines = append(lines, "WARNING: "+rowout.Escape(offer.Warning)+".")
 	}
 	return strings.Join(lines, "\n")
 }
