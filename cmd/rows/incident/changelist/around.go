@@ -1,6 +1,7 @@
 package changelist
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +49,7 @@ type Work struct {
 	First     time.Time `json:"first_time,omitzero"`
 	Last      time.Time `json:"last_time,omitzero"`
 	Selection Selection `json:"selection,omitzero"`
+	Span      Selection `json:"span,omitzero"` // a wider selection, for --matching to narrow
 	Show      string    `json:"show,omitempty"`
 	Notes     []string  `json:"notes,omitempty"`
 }
@@ -111,7 +113,7 @@ func (a *Advisor) fillAround(ctx context.Context, r *Around, t *rowchange.Transa
 	case series.Alone:
 		r.alone = !seed.DDL
 	case series.Found:
-		if err := a.addSeries(ctx, r, found); err != nil {
+		if err := a.addSeries(ctx, r, found, stored.Database); err != nil {
 			return err
 		}
 	case series.Endless:
@@ -146,13 +148,19 @@ func (a *Advisor) newWork(ctx context.Context, commits []series.Commit) (*Work, 
 
 func (w *Work) period() string { return "from " + toSecond(w.First) + " to " + toSecond(w.Last) }
 
-func (a *Advisor) addSeries(ctx context.Context, r *Around, s *series.Series) error {
+func (a *Advisor) addSeries(ctx context.Context, r *Around, s *series.Series, database string) error {
 	members, err := a.newWork(ctx, s.Members)
 	if err != nil {
 		return err
 	}
 	members.Summary = fmt.Sprintf("It is one of a series of %d transactions %s: %s", members.Count, members.period(), pg.Text(s.Shape.String()))
 	members.Notes = seriesNotes(s)
+	if s.Recurs {
+		members.Span = spanOfSeries(s, database)
+		members.Notes = append(members.Notes,
+			"such transactions also occur before or after the series, so it may include intended ones, or be only a part of the job",
+			fmt.Sprintf("to select by values instead, use %s --matching CONDITION", members.Span))
+	}
 	r.Series = members
 	if len(s.Companions) == 0 {
 		return nil
@@ -161,12 +169,19 @@ func (a *Advisor) addSeries(ctx context.Context, r *Around, s *series.Series) er
 	if err != nil {
 		return err
 	}
-	all.Summary = fmt.Sprintf("With %d more that began and ended with the series: %s", all.Count-members.Count, describeGroups(s.Companions))
+	all.Summary = fmt.Sprintf("With %d more that began and ended with the series: %s", all.Count-members.Count, describeGroups(s.Companions, s.Shape))
 	if slices.ContainsFunc(s.Companions, func(g series.Group) bool { return g.Recurs }) {
 		all.Notes = append(all.Notes, "some of those also occur at other times, so this may include the application's own work")
 	}
 	r.WithCompanions = all
 	return nil
+}
+
+// spanOfSeries selects all transactions in the time of a series that share its most destructive write.
+func spanOfSeries(s *series.Series, database string) Selection {
+	w := slices.MaxFunc(s.Shape.Writes, func(a, b series.Write) int { return cmp.Compare(a.Kind, b.Kind) })
+	kind, _, _ := strings.Cut(w.String(), " ")
+	return Selection{From: s.From, To: s.To, Touching: []string{FullName(database, w.Table)}, Kinds: []string{kind}}
 }
 
 // seriesNotes says how a series may differ from an accident.
@@ -180,32 +195,26 @@ func seriesNotes(s *series.Series) (notes []string) {
 	if s.Crowded {
 		notes = append(notes, "too many other transactions ran meanwhile to tell whether some belong to the series")
 	}
-	var others []series.Group
-	for _, g := range s.LeftOut {
-		if !g.Alike {
-			others = append(others, g)
-			continue
-		}
-		const format = "this leaves out %d with the same columns but another pace or size, such as transaction %d; check that the series has none of that work"
-		notes = append(notes, fmt.Sprintf(format, len(g.Commits), g.Commits[0].XID))
+	if len(s.Variants) > 0 {
+		notes = append(notes, "this includes: "+describeGroups(s.Variants, s.Shape))
 	}
-	if len(others) > 0 {
-		notes = append(notes, "this leaves out other writes to its tables in that time: "+describeGroups(others))
+	if len(s.LeftOut) > 0 {
+		notes = append(notes, "this leaves out: "+describeGroups(s.LeftOut, s.Shape))
 	}
 	return notes
 }
 
-func describeGroups(groups []series.Group) string {
+func describeGroups(groups []series.Group, known series.Shape) string {
 	var phrases []string
 	for _, g := range groups[:min(len(groups), groupsNamed)] {
 		which := fmt.Sprint("transaction ", g.Commits[0].XID)
 		if len(g.Commits) > 1 {
 			which = fmt.Sprintf("%d transactions such as %d", len(g.Commits), g.Commits[0].XID)
 		}
-		phrases = append(phrases, pg.Text(g.Shape.String())+" in "+which)
+		phrases = append(phrases, pg.Text(g.Shape.Beside(known))+" in "+which)
 	}
 	if len(groups) > groupsNamed {
-		phrases = append(phrases, fmt.Sprintf("and %d more", len(groups)-groupsNamed))
+		phrases = append(phrases, fmt.Sprintf("and %d more kinds", len(groups)-groupsNamed))
 	}
 	return strings.Join(phrases, "; ")
 }

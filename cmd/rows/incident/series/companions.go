@@ -21,8 +21,9 @@ const (
 
 // tally is the commits of one shape that are no members.
 type tally struct {
-	shape          *Shape
-	during, around []Commit
+	shape  *Shape
+	during []Commit
+	around int // in the surroundings
 }
 
 // census is the tallies of a chain.
@@ -33,41 +34,74 @@ type census struct {
 	surroundings time.Duration // how much of them was read
 }
 
-// addOthers sets the companions of a series and what it leaves out. A shape that is confined to the series becomes:
-//
-//   - members, if it is the seed's, or if only the size differs and they are frequent or the job's last batch;
-//   - companions, if it is frequent or resembles that of the series.
-//
-// Any other shape is named as left out if it shares a write with the series. So are alike commits in the surroundings.
+// role is what the commits of a shape are to a series.
+type role int
+
+const (
+	unrelated role = iota
+	leftOut
+	companion
+	member
+)
+
+// addOthers completes a series with the commits that are not like its model.
 func (c *chain) addOthers(ctx context.Context, s *Series) error {
 	n := &census{chain: c, byShape: map[*Shape]*tally{}}
 	if err := n.count(ctx); err != nil {
 		return err
 	}
+	s.Recurs = slices.ContainsFunc(n.tallies, func(t *tally) bool { return t.around > 0 && t.shape.isVariantOf(c.model.shape) })
 	slices.SortStableFunc(n.tallies, func(a, b *tally) int { return len(b.during) - len(a.during) })
 	for _, t := range n.tallies {
-		group := Group{Shape: *t.shape, Alike: t.shape == c.model.shape, Recurs: len(t.around) > 0}
-		confined := n.isConfined(t)
-		frequent := len(t.during) >= min(minRepeats, len(c.members))
-		var leftOut []Commit
-		switch {
-		case confined && group.Alike && (frequent || c.isLastBatch(t.during)), confined && !group.Alike && t.shape == c.seed.shape:
+		if len(t.during) == 0 {
+			continue
+		}
+		group := Group{Shape: *t.shape, Recurs: t.around > 0, Commits: t.during}
+		switch n.roleOf(t, s.Recurs) {
+		case member:
 			s.Members = append(s.Members, t.during...)
-		case confined && (frequent || t.shape.resembles(c.model.shape)):
-			group.Commits = slices.SortedFunc(slices.Values(t.during), compareCommits)
+			if t.shape != c.model.shape {
+				s.Variants = append(s.Variants, group)
+			}
+		case companion:
 			s.Companions = append(s.Companions, group)
-		case t.shape.sharesWrite(c.model.shape):
-			leftOut = t.during
-		}
-		if group.Alike {
-			leftOut = slices.Concat(leftOut, t.around)
-		}
-		if len(leftOut) > 0 {
-			group.Commits = slices.SortedFunc(slices.Values(leftOut), compareCommits)
+		case leftOut:
 			s.LeftOut = append(s.LeftOut, group)
 		}
 	}
 	return nil
+}
+
+// roleOf judges a shape that occurs during the series. recurs says that the surroundings have work like the series.
+//
+// A shape that is not confined is the application's, and is named only if it shares a write with the series. Of a confined
+// shape, the commits are:
+//
+//   - left out, if the application's own are probably among them;
+//   - members, if only their size differs and they are frequent or the job's last batch;
+//   - members, if they are the seed's shape, or a variant of work that nothing else does;
+//   - companions, if they are frequent or resemble the series.
+func (n *census) roleOf(t *tally, recurs bool) role {
+	model := n.model.shape
+	frequent := len(t.during) >= min(minRepeats, len(n.members))
+	expected := n.expected(t)
+	// A few commits in a short time have a high rate by chance.
+	confined := t.around == 0 || (len(t.during) >= minRepeats && float64(len(t.during)) >= confinedRatio*expected)
+	switch {
+	case !confined:
+	case expected >= 1:
+		return leftOut
+	case t.shape == model && (frequent || n.isLastBatch(t.during)):
+		return member
+	case t.shape != model && (t.shape == n.seed.shape || (t.shape.isVariantOf(model) && !recurs)):
+		return member
+	case frequent, t.shape.resembles(model):
+		return companion
+	}
+	if t.shape.sharesWrite(model) {
+		return leftOut
+	}
+	return unrelated
 }
 
 // isLastBatch reports whether commits are a single smaller one that follows the chain.
@@ -75,14 +109,12 @@ func (c *chain) isLastBatch(commits []Commit) bool {
 	return len(commits) == 1 && commits[0].Rows < c.model.Rows && commits[0].End > c.last.member.End
 }
 
-func (n *census) isConfined(t *tally) bool {
-	if len(t.around) == 0 {
-		return true
+// expected returns how many commits of a shape the time of the series would have at their rate in the surroundings.
+func (n *census) expected(t *tally) float64 {
+	if t.around == 0 {
+		return 0
 	}
-	rateDuring := float64(len(t.during)) / (n.duration() + 2*n.pause()).Seconds()
-	rateAround := float64(len(t.around)) / n.surroundings.Seconds()
-	// A few commits in a short time have a high rate by chance.
-	return len(t.during) >= minRepeats && rateDuring >= confinedRatio*rateAround
+	return float64(t.around) * (n.duration() + 2*n.pause()).Seconds() / n.surroundings.Seconds()
 }
 
 // count fills the tallies.
@@ -106,7 +138,7 @@ func (n *census) count(ctx context.Context) error {
 			if err != nil {
 				return false, err
 			}
-			t.around = append(t.around, e.Commit)
+			t.around++
 			farthest = e
 			return true, nil
 		})

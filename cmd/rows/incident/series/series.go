@@ -80,7 +80,6 @@ const (
 // Group is transactions of one shape.
 type Group struct {
 	Shape   Shape
-	Alike   bool     // it is the shape of the series
 	Recurs  bool     // it also occurs in the surroundings
 	Commits []Commit // in commit order
 }
@@ -95,9 +94,14 @@ type Series struct {
 	// These say that the history ends within Pause of the first or of the last member.
 	OpenStart, OpenEnd bool
 
-	Companions []Group // the largest first
-	LeftOut    []Group // the others that share a write with the series
-	Crowded    bool    // there were too many other commits to find those two
+	From, To pg.LSN // around the commits in the time of the series, with the pause at each end
+
+	// The largest group comes first in each list.
+	Variants   []Group // the members that have another shape
+	Companions []Group
+	LeftOut    []Group // others in the time of the series that may belong to it
+	Recurs     bool    // its shape or a variant also occurs in the surroundings
+	Crowded    bool    // there were too many other commits to find out these four
 }
 
 // WithCompanions returns the members and the companions in commit order.
@@ -156,11 +160,11 @@ func (l *timeline) seriesOf(ctx context.Context, model *entry) (*Series, error) 
 	case err != nil:
 		return &Series{Outcome: Endless, Shape: *model.shape}, nil
 	}
-	s := &Series{Outcome: Found, Shape: *model.shape, Pause: c.pause()}
+	s := &Series{Outcome: Found, Shape: *model.shape, Pause: c.pause(), From: c.first.examined.Start, To: c.last.examined.End}
 	s.OpenStart = l.endsWithin(c.first.member, Earlier, s.Pause)
 	s.OpenEnd = l.endsWithin(c.last.member, Later, s.Pause)
-	for member := range c.members {
-		s.Members = append(s.Members, member.Commit)
+	for e := range c.members {
+		s.Members = append(s.Members, e.Commit)
 	}
 	err = c.addOthers(ctx, s)
 	s.Crowded = errors.Is(err, ErrLimit)

@@ -12,15 +12,6 @@ import (
 
 const ms, second, minute = time.Millisecond, time.Second, time.Minute
 
-// role is what a search must make of a transaction.
-type role int
-
-const (
-	unrelated role = iota
-	member
-	companion
-)
-
 // work is transactions at equal gaps. Its shape has words such as "+inserted", "-deleted" and "updated.column".
 type work struct {
 	role      role
@@ -101,13 +92,15 @@ func TestFind(t *testing.T) {
 		open    bool
 	}{
 		"amid other columns":    {[]work{job, views}, Found, 1, false},
-		"amid slower edits":     {[]work{job, {unrelated, -130 * second, 20 * second, 15, 0, job.shape}}, Found, 1, false},
+		"amid slower edits":     {[]work{job, {unrelated, -130 * second, 20 * second, 15, 0, job.shape}}, Found, 0, false},
 		"all of the history":    {[]work{job}, Found, 0, true},
 		"a stall":               {[]work{job, views, {member, 10 * second, 20 * ms, 30, 0, job.shape}}, Found, 1, false},
-		"a second run":          {[]work{job, {unrelated, minute, 20 * ms, 60, 0, job.shape}}, Found, 1, false},
+		"a second run":          {[]work{job, {unrelated, minute, 20 * ms, 60, 0, job.shape}}, Found, 0, false},
 		"several for a record":  {[]work{job, views, {companion, 5 * ms, 20 * ms, 60, 0, "+mails"}}, Found, 1, false},
-		"a variant":             {[]work{job, views, {companion, 5 * ms, 0, 1, 0, job.shape + " t.closed"}}, Found, 1, false},
-		"from a variant":        {[]work{{member, 5 * ms, 0, 1, 0, job.shape + " t.closed"}, job}, Found, 0, true},
+		"another column":        {[]work{job, views, {companion, 5 * ms, 0, 1, 0, job.shape + " t.closed"}}, Found, 1, false},
+		"from the odd one":      {[]work{{member, 5 * ms, 0, 1, 0, job.shape + " t.closed"}, job}, Found, 0, true},
+		"an optional table":     {[]work{{member, 0, 20 * ms, 60, 0, "-a -b -c"}, {member, -20 * ms, 0, 1, 0, "-a -b -c +d"}}, Found, 0, true},
+		"shared with requests":  {[]work{job, {unrelated, 5 * ms, 20 * ms, 60, 0, "+mails"}, {unrelated, -minute, second, 120, 0, "+mails"}}, Found, 1, false},
 		"batches":               {[]work{batches, lastBatch}, Found, 0, true},
 		"from the last batch":   {[]work{lastBatch, batches}, Found, 0, true},
 		"batches amid requests": {[]work{batches, {unrelated, -30 * minute, 10 * second, 400, 0, "-t"}}, Found, 1, false},

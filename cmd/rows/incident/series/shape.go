@@ -12,6 +12,10 @@ import (
 // that rewrites what a whole job wrote is not one of them.
 const sizeRatio = 10
 
+// variantRatio is how many writes a variant must share for each one that differs. So many rarely coincide unless the same
+// code made them.
+const variantRatio = 2
+
 // Shape is what a transaction wrote. Both lists are sorted.
 type Shape struct {
 	Writes  []Write
@@ -48,6 +52,35 @@ func (s *Shape) resembles(o *Shape) bool {
 	shared := countShared(s.Writes, o.Writes) + countShared(s.Columns, o.Columns)
 	different := len(s.Writes) + len(s.Columns) + len(o.Writes) + len(o.Columns) - 2*shared
 	return shared > different
+}
+
+// isVariantOf reports whether two shapes change the same columns, and differ at most in a few of many writes.
+func (s *Shape) isVariantOf(o *Shape) bool {
+	shared := countShared(s.Writes, o.Writes)
+	different := len(s.Writes) + len(o.Writes) - 2*shared
+	return shared > variantRatio*different && slices.Equal(s.Columns, o.Columns)
+}
+
+// Beside describes a shape for a reader who knows another, as in "the same with insert into mails".
+func (s Shape) Beside(known Shape) string {
+	if !s.isVariantOf(&known) {
+		return s.String()
+	}
+	text := "the same"
+	if added := s.without(known); len(added.Writes) > 0 {
+		text += " with " + added.String()
+	}
+	if missing := known.without(s); len(missing.Writes) > 0 {
+		text += " without " + missing.String()
+	}
+	if slices.Equal(s.Writes, known.Writes) {
+		text += " at another size or pace"
+	}
+	return text
+}
+
+func (s Shape) without(o Shape) Shape {
+	return Shape{Writes: slices.DeleteFunc(slices.Clone(s.Writes), func(w Write) bool { return slices.Contains(o.Writes, w) })}
 }
 
 func countShared[T comparable](a, b []T) (n int) {

@@ -27,6 +27,8 @@ const (
 
 // Stored is the History of a lineage, as seen from one seed. Undos and the commits of other databases have no writes in it.
 type Stored struct {
+	Database string // the name of the seed's, which the names of tables omit
+
 	pages      *pageapi.Client
 	now        pageapi.Position
 	oldest     pg.LSN
@@ -214,6 +216,7 @@ func (s *Stored) tableOf(ctx context.Context, file pg.RelFileLocator, at pg.LSN)
 	if named.Partition {
 		t.name = named.Of
 	}
+	s.Database = named.Database
 	t.name = strings.TrimPrefix(t.name, pgcatalog.RelName{Relation: named.Database}.String()+".")
 	s.tables[file] = t
 	return t, nil
