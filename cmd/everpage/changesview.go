@@ -13,6 +13,7 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/rows/change/neteffect"
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/changelist"
@@ -85,13 +86,20 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 			return err
 		}
 		options.OneTable = len(tables) > 0
+		options.HasEffect = true
 		w = rowout.NewWriter(cmd.OutOrStdout(), options)
 		progress, stop := showDiffProgress(g, new(atomic.Int64))
 		defer stop()
-		report, err := source.NetChanges(ctx, set, rowchange.Filter{Tables: plan.Qualify(ctx, source, set, tables), Progress: progress}, w.WriteChange)
+		query := neteffect.Query{
+			Source: source, Set: set, Filter: rowchange.Filter{Tables: plan.Qualify(ctx, source, set, tables), Progress: progress},
+			Undoable: incident.State == changelist.Open && incident.Command != "", Now: advisor.Now,
+		}
+		report, effect, err := query.Run(ctx, w.WriteChange)
 		finish = func() error {
 			report.Notes = slices.Concat(set.Notes, report.Notes, notes)
-			return w.FinishReport(report, incident.Suggest(report, len(tables) > 0)...)
+			summary := incident.Suggest(report, len(tables) > 0)
+			summary.Effect = effect
+			return w.FinishSummary(report, summary)
 		}
 		if err != nil {
 			return relation.WithCode(err)

@@ -11,7 +11,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// wantOutline looks for a text in the flags and the obstacle. Their source cannot start a clone.
+// wantOutline looks for a text in the loaded rows, the flags and the obstacle. Their source cannot start a clone.
 func wantOutline(t *testing.T, r *recording.Recording, now recording.Commit, want string, xids ...pg.TransactionID) {
 	t.Helper()
 	source := &rowchange.Source{Pages: r.Pages}
@@ -19,8 +19,17 @@ func wantOutline(t *testing.T, r *recording.Recording, now recording.Commit, wan
 	succeed(t, err)
 	outline, err := plan.NewOutline(t.Context(), source, now.Position, set)
 	succeed(t, err)
-	flags, err := outline.Flags(t.Context())
+	reverts, err := outline.RevertsDefinitions(t.Context())
 	succeed(t, err)
+	load, err := outline.Load(t.Context())
+	succeed(t, err)
+	var flags []string
+	if load.Rows > 0 {
+		flags = append(flags, fmt.Sprint(load.Rows, " loaded"))
+	}
+	if reverts {
+		flags = append(flags, "--revert-definitions")
+	}
 	obstacle, err := outline.Obstacle(t.Context())
 	succeed(t, err)
 	if got := fmt.Sprint(flags, obstacle); !strings.Contains(got, want) {
@@ -43,7 +52,7 @@ func TestOutlineOfDroppedDatabase(t *testing.T) {
 	create := run("postgres", "create database app")
 	seed := run("app", threeRows)
 	wantOutline(t, r, now, "[] <nil>", drop)
-	wantOutline(t, r, now, "[--empty-new-tables] <nil>", drop, create, seed)
+	wantOutline(t, r, now, "[3 loaded] <nil>", drop, create, seed)
 	run("app", "create unlogged table cache ()")
 	again := run("postgres", "drop database app (force)")
 	wantOutline(t, r, now, "not in the WAL true", again)

@@ -94,7 +94,7 @@ func TestEmptiedNewTables_Slow(t *testing.T) {
 	}
 	now := r.Commit("insert into t values (3)")
 	wantOutline(t, r, now, "[] <nil>", load[0], load[3])
-	wantOutline(t, r, now, "[--empty-new-tables] <nil>", load...)
+	wantOutline(t, r, now, "[4 loaded] <nil>", load...)
 	if report, text := applyUndo(t, r, undoOptions{}, load...); report.Writes() || report.InNewTables != 4 {
 		t.Fatal(text)
 	}

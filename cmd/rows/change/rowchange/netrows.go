@@ -134,6 +134,9 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 		}
 		if t.inserts() && t.deletes() { // no version is printed, so finish is never called
 			row.reportCanceled(t)
+			if t.removedBy != t.completedBy {
+				g.report.Unchanged++
+			}
 		}
 		if t.deletes() {
 			break
@@ -397,6 +400,9 @@ func (r *netRow) finish(t transition) error {
 		if err := r.attachTuples(&c); err != nil {
 			return err
 		}
+	}
+	if r.first.block.file == r.last.block.file { // or else a rewrite may only have copied it
+		r.countIfUnchanged(&c)
 	}
 	return r.emit(c)
 }

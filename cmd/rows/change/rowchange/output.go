@@ -76,6 +76,13 @@ func successor(columns []Column, dropped int) int {
 	return slices.IndexFunc(columns, func(c Column) bool { return !c.Dropped && (c.Name == d.Name || c.Name == d.OldName) })
 }
 
+// countIfUnchanged adds a row to Report.Unchanged if updates wrote it, and it has lost nothing, not even a column.
+func (o *output) countIfUnchanged(c *Change) {
+	if !c.Unwritten && !(Filter{IncludeDroppedValues: true}).wanted(c) {
+		o.report.Unchanged++
+	}
+}
+
 // emit counts a wanted change, and passes it to the caller.
 func (o *output) emit(change Change) error {
 	if !o.wanted(&change) {

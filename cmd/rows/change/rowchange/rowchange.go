@@ -232,6 +232,9 @@ type Report struct {
 	Events     []Event
 	Unreadable []Unreadable // if there are any, the answer is incomplete
 	Notes      []string
+	// Unchanged counts the written rows that end as they began: updates left them with their first values, or one
+	// transaction inserted them and another deleted them.
+	Unchanged int64
 }
 
 // Filter selects tables. The zero value selects those of all databases.

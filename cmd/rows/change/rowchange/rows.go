@@ -251,6 +251,7 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 			return err
 		}
 		change.OldXmin, change.NewXmin, change.Unwritten = oldRows.Xmin, newRows.Xmin, olds[i] == news[i]
+		c.countIfUnchanged(&change)
 		if err := c.emit(change); err != nil {
 			return err
 		}

@@ -40,14 +40,23 @@ func (d *Decoder) Event(e rowchange.Event) (event Event, err error) {
 }
 
 // FinishReport is Finish for a report of package rowchange. next are the commands to paste.
-func (w *Writer) FinishReport(r *rowchange.Report, next ...string) (err error) {
+func (w *Writer) FinishReport(r *rowchange.Report, next ...string) error {
+	return w.FinishSummary(r, Summary{Next: next})
+}
+
+// FinishSummary adds a report of package rowchange to a summary, decodes the summary's effect, and calls Finish.
+func (w *Writer) FinishSummary(r *rowchange.Report, s Summary) (err error) {
+	if s.Effect != nil {
+		if err := s.Effect.Decode(w.decoder); err != nil {
+			return w.Abort(err)
+		}
+	}
 	decode := func(encoding, text string) string {
 		if err == nil {
 			text, err = w.decoder.Text(encoding, text)
 		}
 		return text
 	}
-	s := Summary{Next: next}
 	for _, e := range r.Events {
 		event, err := w.decoder.Event(e)
 		if err != nil {

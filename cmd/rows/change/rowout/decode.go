@@ -32,18 +32,32 @@ func NewDecoder(ctx context.Context, onServer func(func(*pgconn.Config) error) e
 				return "", false, fmt.Errorf("could not start a server to convert text from %s: %w", encoding, err)
 			}
 		}
-		result := conn.ExecParams(ctx, "SELECT pg_catalog.convert($1, $2, 'UTF8')",
-			[][]byte{[]byte(character), []byte(encoding)}, nil, []int16{1, 0}, []int16{1}).Read()
-		// untranslatable_character, character_not_in_repertoire, and undefined_function for a missing conversion
-		if e, ok := errors.AsType[*pgconn.PgError](result.Err); ok && slices.Contains([]string{"22P05", "22021", "42883"}, e.Code) {
-			return "", false, nil
-		}
-		if result.Err != nil {
-			return "", false, fmt.Errorf("could not convert text from %s: %w", encoding, result.Err)
-		}
-		return string(result.Rows[0][0]), true, nil
+		return convert(ctx, conn, encoding, character)
 	}
 	return d
+}
+
+// NewSessionDecoder returns a Decoder that uses a session outside of a transaction. It need not be closed.
+func NewSessionDecoder(ctx context.Context, conn *pgconn.PgConn) *Decoder {
+	return &Decoder{
+		convert: func(encoding, character string) (string, bool, error) { return convert(ctx, conn, encoding, character) },
+		stop:    func() error { return nil },
+		known:   map[[2]string]string{},
+	}
+}
+
+// convert returns a character in UTF-8, and whether it has an equivalent there.
+func convert(ctx context.Context, conn *pgconn.PgConn, encoding, character string) (text string, ok bool, err error) {
+	result := conn.ExecParams(ctx, "SELECT pg_catalog.convert($1, $2, 'UTF8')",
+		[][]byte{[]byte(character), []byte(encoding)}, nil, []int16{1, 0}, []int16{1}).Read()
+	// untranslatable_character, character_not_in_repertoire, and undefined_function for a missing conversion
+	if e, ok := errors.AsType[*pgconn.PgError](result.Err); ok && slices.Contains([]string{"22P05", "22021", "42883"}, e.Code) {
+		return "", false, nil
+	}
+	if result.Err != nil {
+		return "", false, fmt.Errorf("could not convert text from %s: %w", encoding, result.Err)
+	}
+	return string(result.Rows[0][0]), true, nil
 }
 
 // holdConnection keeps a server and a connection to it until stop is called.
@@ -117,7 +131,7 @@ func (d *Decoder) table(t *Table) (_ *Table, err error) {
 // bytes converts text, and returns it uncopied if it is ASCII or already valid. Text that should be UTF-8 only has its
 // invalid bytes escaped. Any other encoding is converted one character at a time.
 func (d *Decoder) bytes(encoding string, text []byte) ([]byte, error) {
-	unicode := encoding == "UTF8" || encoding == "SQL_ASCII" || encoding == "" // the last two as far as they are valid
+	unicode := isReadAsUTF8(encoding)
 	if unicode && utf8.Valid(text) || !slices.ContainsFunc(text, func(b byte) bool { return b >= utf8.RuneSelf }) {
 		return text, nil
 	}
@@ -184,4 +198,9 @@ func characterLength(encoding string, first byte) int {
 		return 3
 	}
 	return 2
+}
+
+// isReadAsUTF8 also holds for text without a known encoding, which is taken for UTF-8 as far as it is valid.
+func isReadAsUTF8(encoding string) bool {
+	return encoding == "UTF8" || encoding == "SQL_ASCII" || encoding == ""
 }

@@ -5,6 +5,9 @@
 // three formats. Finish adds the Summary: events such as a TRUNCATE, tables that could not be read, notes, and commands
 // to paste.
 //
+// An Effect sums rows up: the columns that change, three examples for each table, and warnings. Packages neteffect and
+// apply fill it.
+//
 // For example, an update of 500 rows appears on a terminal as one total and twenty rows, whose changed values read "100
 // -> 0". JSON and CSV have all 500.
 package rowout

@@ -127,7 +127,11 @@ func (f *jsonFormat) finish(r report) error {
 		Events     []Event      `json:"events"`
 		Notes      []string     `json:"notes"`
 		Unreadable []Unreadable `json:"unreadable"`
-	}{r.omitted, append([]Total{}, r.totals...), append([]Event{}, r.Events...), append([]string{}, r.Notes...), append([]Unreadable{}, r.Unreadable...)}, "", "  ")
+		Effect     *Effect      `json:"net_effect,omitempty"`
+	}{
+		r.omitted, append([]Total{}, r.totals...), append([]Event{}, r.Events...),
+		append([]string{}, r.Notes...), append([]Unreadable{}, r.Unreadable...), r.Effect,
+	}, "", "  ")
 	if err != nil {
 		return err
 	}

@@ -108,6 +108,15 @@ type Summary struct {
 	Notes      []string
 	Unreadable []Unreadable
 	Next       []string // commands to paste; terminals only
+	Choices    []string // sentences about flags that the user may add to the last command; terminals only
+	Effect     *Effect  // nil if the command shows none
+}
+
+func (s Summary) effect() Effect {
+	if s.Effect == nil {
+		return Effect{}
+	}
+	return *s.Effect
 }
 
 // DefaultLimit as Options.Limit prints twenty rows to a terminal, and all rows in the other formats.
@@ -120,6 +129,8 @@ type Options struct {
 	Format Format
 	// Limit is the number of rows to print, or DefaultLimit. Totals count all rows.
 	Limit int64
+	// HasEffect says that the Summary will have an Effect. With DefaultLimit, a terminal then shows only its examples.
+	HasEffect bool
 	// Title is the first line on a terminal.
 	Title string
 	// Head is a JSON object, whose fields precede the rows in JSON.
@@ -180,8 +191,11 @@ func NewWriter(w io.Writer, o Options) *Writer {
 	case CSV:
 		r.format = &csvFormat{out: NewCSV(r.out, o.ProtectFormulas, o.Messages), wide: o.OneTable, messages: o.Messages}
 	default:
-		r.format = &terminalFormat{out: r.out, title: o.Title}
-		if o.Limit == DefaultLimit {
+		examplesOnly := o.HasEffect && o.Limit == DefaultLimit
+		r.format = &terminalFormat{out: r.out, title: o.Title, examplesOnly: examplesOnly}
+		if examplesOnly {
+			r.left = 0
+		} else if o.Limit == DefaultLimit {
 			r.left = terminalRows
 		}
 	}

@@ -42,50 +42,18 @@ const (
 	valueContext = 15 // of them, those before the first difference between two long values
 )
 
+const replacedLabel = "(replaced under its key)"
+
 var quoted = strings.NewReplacer(`\`, `\\`, `'`, `''`)
 
 // Value shows a UTF-8 value on a terminal: NULL, a number, or quoted text. Dots outside the quotes mark where a long
 // value is cut.
-func Value(value []byte) string { return excerpt(value, 0) }
-
-// excerpt shows a value from an offset.
-func excerpt(value []byte, from int) string {
-	switch {
-	case value == nil:
-		return "NULL"
-	case from == 0 && len(value) <= valueWidth && number.Match(value):
-		return string(value)
-	}
-	to := from
-	for range valueWidth {
-		_, n := utf8.DecodeRune(value[to:])
-		to += n
-	}
-	text := "'" + Escape(quoted.Replace(string(value[from:to]))) + "'"
-	if from > 0 {
-		text = "..." + text
-	}
-	if to < len(value) {
-		text += "..."
-	}
-	return text
-}
+func Value(value []byte) string { return clip("UTF8", value, 0).String() }
 
 // Transition shows "old -> new". Of long values it shows the part where they begin to differ.
 func Transition(before, after []byte) string {
-	from := 0
-	for from < len(before) && from < len(after) && before[from] == after[from] {
-		from++
-	}
-	if utf8.RuneCount(before[:from]) < valueWidth-valueContext || max(utf8.RuneCount(before), utf8.RuneCount(after)) <= valueWidth {
-		from = 0
-	}
-	for i := 0; i < valueContext && from > 0; i++ {
-		for from--; from > 0 && !utf8.RuneStart(before[from]); {
-			from--
-		}
-	}
-	return excerpt(before, from) + " -> " + excerpt(after, from)
+	from := nearDifference("UTF8", before, after)
+	return clip("UTF8", before, from).String() + " -> " + clip("UTF8", after, from).String()
 }
 
 // Equal reports whether two values are the same. NULL is not the empty string.
@@ -97,6 +65,8 @@ type terminalFormat struct {
 	title   string
 	current *Table
 	rows    bytes.Buffer
+
+	examplesOnly bool // the examples of the net effect take the place of the rows
 }
 
 func (*terminalFormat) table(*Table) error { return nil }
@@ -129,7 +99,7 @@ func (f *terminalFormat) row(r Row) error {
 	}
 	parts := slices.DeleteFunc([]string{string(r.Kind), strings.Join(same, ", "), strings.Join(changed, ", ")}, func(s string) bool { return s == "" })
 	if r.Replaced {
-		parts = append(parts, "(replaced under its key)")
+		parts = append(parts, replacedLabel)
 	}
 	fmt.Fprintf(&f.rows, "  %s\n", strings.Join(parts, "  "))
 	return nil
@@ -156,15 +126,15 @@ func (f *terminalFormat) finish(r report) error {
 	default:
 		fmt.Fprintln(f.out, "No rows changed.")
 	}
-	f.out.Write(f.rows.Bytes())
-	if r.omitted > 0 {
-		fmt.Fprintf(f.out, "(%s not shown; use --limit, -o csv or -o json)\n", countRows(r.omitted))
-	}
-	if len(r.Events)+len(r.Notes)+len(r.Unreadable) > 0 {
+	f.printRows(r)
+	if len(r.Events)+len(r.Notes)+len(r.Unreadable)+len(r.effect().Warnings())+len(r.Choices) > 0 {
 		fmt.Fprintln(f.out)
 	}
 	printRemarks(f.out, r.Summary)
 	r.supplement.printLines(f.out)
+	for _, choice := range r.Choices {
+		fmt.Fprintln(f.out, "choice:", Escape(choice))
+	}
 	if len(r.Next) > 0 {
 		fmt.Fprintln(f.out, "\nNext:")
 	}
@@ -172,6 +142,23 @@ func (f *terminalFormat) finish(r report) error {
 		fmt.Fprintln(f.out, " ", Escape(command))
 	}
 	return nil
+}
+
+// printRows writes either the examples of the net effect, or its columns and the held rows. A dropped column alone has
+// no rows to hold.
+func (f *terminalFormat) printRows(r report) {
+	if f.examplesOnly || len(r.totals) == 0 {
+		r.effect().Print(f.out)
+		if slices.ContainsFunc(r.effect().Tables, func(t *TableEffect) bool { return t.Rows > ExampleRows }) && r.omitted > 0 {
+			fmt.Fprintln(f.out, "(for more rows, use --limit, -o csv or -o json)")
+		}
+		return
+	}
+	r.effect().printColumns(f.out)
+	f.out.Write(f.rows.Bytes())
+	if r.omitted > 0 {
+		fmt.Fprintf(f.out, "(%s not shown; use --limit, -o csv or -o json)\n", countRows(r.omitted))
+	}
 }
 
 // abort prints nothing: totals of some rows would mislead.
@@ -187,6 +174,7 @@ func printRemarks(w io.Writer, s Summary) {
 	for _, note := range s.Notes {
 		fmt.Fprintln(w, "note:", Escape(note))
 	}
+	s.effect().PrintWarnings(w)
 }
 
 func countRows(n int64) string {

@@ -3,10 +3,12 @@ package changelist
 import (
 	"context"
 	"fmt"
-	"strings"
+	"slices"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/report"
 )
 
 // This file chooses the command that reverts an incident.
@@ -20,83 +22,106 @@ type Choice struct {
 	Command     string `json:"command"`
 }
 
-// Suggest returns the commands to print below a report of the incident's rows, if there is anything to undo, and adds
-// notes to the report. filtered says that the report shows only some of the tables, whereas an undo reverts all.
-func (i *Incident) Suggest(report *rowchange.Report, filtered bool) []string {
+const (
+	revertDefinitions = "--revert-definitions"
+	emptyNewTables    = "--empty-new-tables"
+)
+
+// Suggest returns the choices and the command to print below a report of the incident's rows, if there is anything to
+// undo, and adds notes to the report. filtered says that the report shows only some of the tables, whereas an undo
+// reverts all.
+func (i *Incident) Suggest(report *rowchange.Report, filtered bool) (s rowout.Summary) {
 	if i.Command == "" {
-		return nil
+		return s
 	}
 	if i.objects != nil && !filtered {
 		report.Notes = append(report.Notes, i.objects.Alterations...)
 	}
-	var commands []string
-	if len(report.Tables) > 0 || (i.objects != nil && i.objects.Restores()) {
-		commands = append(commands, i.Command)
-	}
-	// An incident that has a command but no outline is Refused, so i.objects is not nil here.
-	if i.State != Refused && len(i.objects.Redefined) > 0 {
-		commands = append(commands, i.Command+" "+revertDefinitions)
-	}
-	if len(commands) == 0 {
-		return nil
+	reverts := slices.Contains(i.Flags, revertDefinitions)
+	restores := i.Rebuilds || (i.objects != nil && i.objects.Restores())
+	if len(report.Tables) == 0 && !restores && !reverts {
+		return s
 	}
 	report.Notes = append(report.Notes, i.notes...)
-	if filtered && i.State != Refused {
+	s.Next = []string{i.Command}
+	if i.State == Refused {
+		return s
+	}
+	if filtered {
 		report.Notes = append(report.Notes, "the undo also reverts any changes to other tables, such as cascades")
 	}
-	return commands
+	// Only a Refused incident lacks an outline, so i.objects is not nil here.
+	if len(i.objects.Redefined) > 0 && !reverts {
+		s.Choices = append(s.Choices, "the undo keeps the replaced definitions; to revert them too, add "+revertDefinitions)
+	}
+	for _, choice := range i.Choices {
+		s.Choices = append(s.Choices, choice.Description)
+	}
+	return s
 }
 
-// advise derives an incident's command from the outline of its undo. An undo that cannot be outlined would fail, so the
-// error becomes the incident's note.
-//
-// Undos and undone transactions get no command. If the outline has an obstacle that --skip-conflicts gets past, the
-// command has that flag. With any other obstacle, it creates a clone of the database from before the first member
-// instead.
+// advise sets the status, the objects, the command and the choices of an incident. They depend only on its transactions,
+// so a list and a view agree. An undo that cannot be outlined would fail, so the error becomes the incident's note.
 func (a *Advisor) advise(ctx context.Context, i *Incident) {
-	flags, obstacle, err := a.outline(ctx, i)
-	if err != nil {
-		obstacle = &plan.Obstacle{Reason: "could not plan the undo: " + err.Error()}
-	}
-	command := strings.Join(append([]string{"everpage undo", i.Selection.String()}, flags...), " ")
-	switch {
-	case i.settled():
-	case obstacle == nil:
-		i.Command = command + a.Flags
-		i.Flags = flags
-	case obstacle.Skippable:
-		i.Command = command + " --skip-conflicts" + a.Flags
-		i.Flags = flags
-		i.addNotes(obstacle.Reason)
-	default:
-		i.State = Refused
-		i.Command = fmt.Sprint("everpage clone create before-accident --before --xid ", i.members[0].XID, a.Flags)
-		i.addNotes(obstacle.Reason)
+	if err := a.chooseCommand(ctx, i); err != nil {
+		a.refuse(i, "could not plan the undo: "+err.Error())
 	}
 }
 
-// outline sets the status and the objects of an incident, and returns the flags for its undo. A migration that destroyed
-// data keeps its new tables and definitions, which the application may need by now; the undo's report offers the flags.
-func (a *Advisor) outline(ctx context.Context, i *Incident) (flags []string, _ *plan.Obstacle, _ error) {
+// refuse gives an incident that undo cannot revert a command that clones the database from before it.
+func (a *Advisor) refuse(i *Incident, reason string) {
+	i.State = Refused
+	i.Command = fmt.Sprint("everpage clone create before-accident --before --xid ", i.members[0].XID, a.Flags)
+	i.addNotes(reason)
+}
+
+// chooseCommand does the work of advise. Undos and undone transactions get no command. If the outline has an obstacle
+// that --skip-conflicts gets past, the command has that flag.
+func (a *Advisor) chooseCommand(ctx context.Context, i *Incident) error {
 	outline, err := plan.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
 	if err != nil {
-		return nil, nil, err
+		return err
 	}
 	i.Status = statusOf(outline.Undos, i.members...)
 	i.objects = outline.Objects
 	i.Rebuilds = outline.Rebuilds()
-	// An episode is Doubtful if only the catalogs can tell whether it destroyed anything.
-	switch e := i.episode; {
-	case e == nil:
-	case e.Load: // a loaded dump
-		if flags, err = outline.Flags(ctx); err != nil {
-			return nil, nil, err
-		}
-	case e.Doubtful() && len(i.objects.Redefined) > 0: // replaced definitions may be its only harm
-		flags = []string{revertDefinitions}
+	if i.settled() {
+		return nil
 	}
 	obstacle, err := outline.Obstacle(ctx)
-	return flags, obstacle, err
-}
+	if err != nil {
+		return err
+	}
+	if obstacle != nil && !obstacle.Skippable {
+		a.refuse(i, obstacle.Reason)
+		return nil
+	}
+	reverts, err := outline.RevertsDefinitions(ctx)
+	if err != nil {
+		return err
+	}
+	load, err := outline.Load(ctx)
+	if err != nil {
+		return err
+	}
 
-const revertDefinitions = "--revert-definitions"
+	command := "everpage undo " + i.Selection.String()
+	if reverts {
+		i.Flags = []string{revertDefinitions}
+		command += " " + revertDefinitions
+	}
+	if obstacle != nil {
+		i.addNotes(obstacle.Reason)
+		command += " --skip-conflicts"
+	}
+	i.Command = command + a.Flags
+	if load.Rows > 0 {
+		flags := emptyNewTables
+		if load.Redefines && !reverts {
+			flags += " " + revertDefinitions
+		}
+		description := fmt.Sprintf("the undo keeps about %s loaded into new tables; to delete them, add %s", report.CountRows(load.Rows), flags)
+		i.Choices = []Choice{{Flag: emptyNewTables, Rows: load.Rows, Description: description, Command: command + " " + flags + a.Flags}}
+	}
+	return nil
+}

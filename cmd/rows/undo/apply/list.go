@@ -123,13 +123,15 @@ func (p *Program) addToList(decoder *rowout.Decoder, l *report.List, s *step, co
 // identifyingColumns returns the columns by which a report names a row, and their values in staged row s. Without a key,
 // those are the ones that the old rows had, and that are neither filled nor generated.
 func (s *step) identifyingColumns() ([]column, []string) {
-	columns := s.columns(func(c column) bool {
-		if !s.hasKey() {
-			return c.storedThroughout()
-		}
-		return s.inRowKey(c)
-	})
+	columns := s.columns(s.identifiesRowsBy)
 	return columns, each(columns, func(c column) string {
 		return fmt.Sprintf("CASE s.action WHEN 'i' THEN s.old%[1]s ELSE s.new%[1]s END", c.slot)
 	})
+}
+
+func (s *step) identifiesRowsBy(c column) bool {
+	if !s.hasKey() {
+		return c.storedThroughout()
+	}
+	return s.inRowKey(c)
 }

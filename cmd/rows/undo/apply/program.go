@@ -55,8 +55,9 @@ type Program struct {
 	typeChecks  string // after that
 
 	// For the report.
-	notes   []string         // including those of the plan
-	omitted []report.LeftOut // tables that are not written
+	notes      []string             // including those of the plan
+	omitted    []report.LeftOut     // tables that are not written
+	duplicates map[*step]duplicates // the returning rows that their tables contain already
 
 	outcome
 }

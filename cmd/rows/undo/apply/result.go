@@ -23,6 +23,7 @@ func (p *Program) newReport() *report.Report {
 	r.SkippedXIDs = p.options.Staying.SkippedXIDs
 	r.SkippedTables = slices.Clone(p.options.Staying.SkippedTables)
 	r.SelectedTables = append(r.SelectedTables, p.plan.Wrote...)
+	r.NetEffect = p.newEffect()
 	r.Notes = append(r.Notes, p.notes...)
 	r.Unreadable = append(r.Unreadable, p.plan.Unreadable...)
 	r.LeftOut = append(append(r.LeftOut, p.plan.LeftOut...), p.omitted...)
@@ -109,18 +110,23 @@ func (p *Program) noteUnwritten(r *report.Report) {
 	}
 }
 
-// addTotal counts a step's rows that are written, that are back already, and that are not selected.
+// addTotal counts a step's rows that are written, that are back already, and that are not selected. It also adds
+// their net effect.
 func (d database) addTotal(r *report.Report, s *step) error {
 	if !s.isWritten() {
 		return nil
 	}
-	counts, err := d.count(s.planned, "action = 'i'", "action = 'u'", "action = 'd'", isAlreadyBack+" AND selected")
+	conditions := []string{"action = 'i'", "action = 'u'", "action = 'd'", isAlreadyBack + " AND selected"}
+	counts, err := d.count(s.planned, slices.Concat(conditions, s.effectConditions())...)
 	if err != nil {
 		return err
 	}
 	total := rowout.Total{Database: r.Database, Table: s.tableName(), Inserted: counts[0], Updated: counts[1], Deleted: counts[2]}
 	if total.Inserted+total.Updated+total.Deleted > 0 {
 		r.Tables = append(r.Tables, total)
+		if err := s.addEffect(d, &r.NetEffect, total, counts[len(conditions):]); err != nil {
+			return err
+		}
 	}
 	r.AlreadyUndone += counts[3]
 	if s.program.plan.HasTableFilter() {

@@ -73,8 +73,9 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 	}
 	p.noteUnwritten(r)
 	// A script that is written after this run repeats these.
-	p.warnings = r.Omissions()
+	p.warnings = append(r.Omissions(), r.NetEffect.Warnings()...)
 	r.Convert(func(text string) string { return session.Display(ctx, conn, text) })
+	decodeEffect(database{ctx, conn}, r)
 	return r, nil
 }
 
@@ -94,6 +95,9 @@ func (p *Program) commits(r *report.Report, why purpose) bool {
 // savepoint everpage_matched lets a blocked run judge the same rows again as a merge.
 func (p *Program) execute(db database, r *report.Report, why purpose) error {
 	if err := p.load(db, p.begin()); err != nil {
+		return err
+	}
+	if err := p.findDuplicates(db); err != nil {
 		return err
 	}
 	unlocked, _ := p.setUp()

@@ -7,61 +7,103 @@ import (
 	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
-// This file finds the flags that "everpage changes" adds to the undo that it suggests. By default, an undo keeps the
-// rows that were loaded into new tables, and the definitions that were replaced.
+// This file decides whether the undo that "everpage changes" suggests has --revert-definitions. By default, an undo keeps
+// the definitions that were replaced. The decision depends on the transactions alone, and starts no clone.
 
-// Flags returns the flags without which "everpage undo" would keep a part of the transactions' work. It starts no clone.
-func (o *Outline) Flags(ctx context.Context) (flags []string, _ error) {
+// massRows is the number of updated or deleted rows from which a transaction counts as having destroyed data. Nodes note
+// the counts of such transactions, and the bookkeeping of a migration tool stays below it.
+const massRows = 100
+
+// RevertsDefinitions reports whether the suggested undo has Options.RevertDefinitions. It has in two cases:
+//
+//   - The transactions rolled a migration back, whose record would otherwise not match the schema.
+//   - They replaced definitions, and that may be their only harm, or they did so in loading a dump.
+//
+// A migration that destroyed data keeps its definitions, which the application may need by now.
+func (o *Outline) RevertsDefinitions(ctx context.Context) (bool, error) {
+	needed, err := o.rollbackNeedsReverting(ctx)
+	if err != nil || needed {
+		return needed, err
+	}
 	// A dropped database and its successor count as one. Any other outline stays as it is.
-	o = o.asRefill()
-	filled, err := o.fillsNewTables(ctx)
+	d := o.asRefill().Objects
+	switch {
+	case len(d.Redefined) == 0:
+		return false, nil
+	case len(findReloads(d)) > 0:
+		return true, nil
+	case dropsData(d):
+		return false, nil
+	}
+	counts, err := o.notedCounts(ctx)
+	if err != nil {
+		return false, err
+	}
+	var overwritten int64
+	for _, c := range counts {
+		if c.File.Rel >= pg.FirstNormalOid {
+			overwritten += c.Updated + c.Deleted
+		}
+	}
+	return overwritten < massRows, nil
+}
+
+// dropsData reports whether a table was dropped, or a column without its relation, which may be a view.
+func dropsData(d *objects.Difference) bool {
+	destroyed := map[objects.ID]bool{}
+	for _, o := range d.Destroyed {
+		destroyed[o.ID] = true
+	}
+	return slices.ContainsFunc(d.Destroyed, func(o *objects.Object) bool {
+		return o.Kind == "table" || (o.Kind == "column" && !destroyed[o.Whole])
+	})
+}
+
+// rollbackNeedsReverting reports whether Options.RevertDefinitions lets more migration records return with their schema.
+func (o *Outline) rollbackNeedsReverting(ctx context.Context) (bool, error) {
+	d := o.Objects
+	if o.dropsDatabase() || len(d.Altered)+len(d.Redefined) == 0 {
+		return false, nil
+	}
+	databases, err := pgcatalog.DatabaseNames(ctx, o.Catalogs(), o.Now.LSN)
+	if err != nil || databases[d.DatabaseOID] == "" {
+		return false, err
+	}
+	now, err := objects.Read(ctx, o.Catalogs(), o.Now.LSN, d.DatabaseOID)
+	if err != nil {
+		return false, err
+	}
+	rollbacks, err := migration.Selection{Source: o.Source, Set: o.Set, Net: d, Now: now, Until: o.Now.LSN}.FindRollbacks(ctx)
+	if err != nil {
+		return false, err
+	}
+	matching := func(s migration.Situation) (records int) {
+		for _, r := range migration.Decide(rollbacks, s).Returning {
+			if len(r.Lasting) == 0 {
+				records++
+			}
+		}
+		return records
+	}
+	return matching(migration.Situation{Net: d, Now: now, Revert: true}) > matching(migration.Situation{Net: d, Now: now}), nil
+}
+
+// notedCounts returns the tuples that the transactions wrote, as far as nodes have counted them: for those with DDL or
+// with massRows.
+func (o *Outline) notedCounts(ctx context.Context) (counts []pageapi.FileCount, _ error) {
+	end := pageapi.Position{Branch: o.Set.Branch, LSN: o.Set.Last().End}
+	notes, err := o.Source.Pages.Notable(ctx, end, o.Set.First().Start, massRows)
 	if err != nil {
 		return nil, err
 	}
-	if filled {
-		flags = append(flags, "--empty-new-tables")
-	}
-	// If new tables are emptied, the defaults, policies and triggers of successors can be reverted too.
-	if len(o.Objects.Revertible(filled)) > 0 {
-		flags = append(flags, "--revert-definitions")
-	}
-	return flags, nil
-}
-
-// fillsNewTables reports whether the transactions inserted rows into a table that they created, and that still exists.
-//
-// The tables of migration tools do not count. It reads no rows, but only the history's record of which files each commit
-// wrote. The first file of a table is named after its OID, and a rewrite gives it another.
-func (o *Outline) fillsNewTables(ctx context.Context) (filled bool, _ error) {
-	tables := slices.DeleteFunc(slices.Clone(o.Objects.Created), func(t *objects.Object) bool {
-		return t.Kind != "table" || t.Internal || migration.IsTable(t.Name)
-	})
-	if len(tables) == 0 {
-		return false, nil
-	}
-	end := pageapi.Position{Branch: o.Set.Branch, LSN: o.Set.Last().End}
-	then, err := o.relationsIn(ctx, o.Objects.DatabaseOID, end.LSN)
-	if err != nil {
-		return false, err
-	}
-	now, err := o.relationsIn(ctx, o.Objects.DatabaseOID, o.Now.LSN)
-	if err != nil {
-		return false, err
-	}
-	files := map[pg.Oid]bool{}
-	for _, t := range tables {
-		if then[t.OID] != nil && now[t.OID] != nil {
-			files[t.OID] = true // its first file
-			files[then[t.OID].File.Rel] = true
+	for _, t := range notes.Transactions {
+		if o.Set.Contains(t.XID) {
+			counts = append(counts, t.Files...)
 		}
 	}
-	fills := func(f pageapi.FileWrites) bool { return f.Kinds&pageapi.Inserts != 0 && files[f.File.Rel] }
-	_, err = o.Source.Pages.Writes(ctx, end, o.Set.First().Start, func(c pageapi.CommitWrites) error {
-		filled = filled || (o.Set.Contains(c.XID) && slices.ContainsFunc(c.Files, fills))
-		return nil
-	})
-	return filled, err
+	return counts, nil
 }

@@ -13,7 +13,7 @@ import (
 // This file forecasts from an outline alone whether an undo would be refused, so that "everpage changes" does not
 // suggest a command that fails.
 
-// Obstacle is a reason why the undo of a whole set, with its Flags, would be refused.
+// Obstacle is a reason why the suggested undo of a whole set would be refused.
 type Obstacle struct {
 	Reason    string // in the database's encoding
 	Skippable bool   // SkipConflicts restores other objects; otherwise only a clone has the data
@@ -63,17 +63,19 @@ func (o *Outline) objectObstacle(ctx context.Context, db pg.Oid) (*Obstacle, err
 			return &Obstacle{Reason: "undo cannot restore " + lost.Gaps[0].Label + ": " + lost.Gaps[0].Reason, Skippable: true}, nil
 		}
 	}
-	return o.reversionObstacle(ctx)
-}
-
-// reversionObstacle returns why a replaced definition cannot be reverted, or nil.
-func (o *Outline) reversionObstacle(ctx context.Context) (*Obstacle, error) {
-	filled, err := o.fillsNewTables(ctx)
-	if err != nil {
+	obstacle, err := o.reversionObstacle(ctx, o.Objects.Redefined)
+	if err != nil || obstacle == nil {
 		return nil, err
 	}
-	// Flags adds --empty-new-tables if filled is set, which makes the definitions of successors revertible too.
-	reverted := o.Objects.Revertible(filled)
+	reverts, err := o.RevertsDefinitions(ctx)
+	if err != nil || !reverts {
+		return nil, err
+	}
+	return obstacle, nil
+}
+
+// reversionObstacle returns why one of some replaced definitions cannot be reverted, or nil.
+func (o *Outline) reversionObstacle(ctx context.Context, reverted []objects.Redefinition) (*Obstacle, error) {
 	if len(reverted) == 0 {
 		return nil, nil
 	}

@@ -47,6 +47,7 @@ type Plan struct {
 
 	// What the report says.
 	Wrote         []rowout.Total // by the transactions, whatever is selected
+	Unchanged     int64          // the rows that they wrote, and that end as they began
 	AlreadyUndone int64          // rows
 	GoneAlready   int64          // inserted rows that others have deleted
 	LeftOut       []report.LeftOut

@@ -133,6 +133,7 @@ func (p *planner) read(ctx context.Context) (err error) {
 //   - or else kept in Plan.Batches.
 func (p *planner) review(changes *rowchange.Report) error {
 	p.Notes = append(p.Notes, changes.Notes...)
+	p.Unchanged = changes.Unchanged
 	p.RanDDL = slices.ContainsFunc(changes.Events, func(e rowchange.Event) bool { return e.Kind != rowchange.Truncated })
 	had := func(t *rowchange.Table, kinds ...rowchange.EventKind) bool {
 		return slices.ContainsFunc(changes.Events, func(e rowchange.Event) bool { return e.OID == t.OID && slices.Contains(kinds, e.Kind) })

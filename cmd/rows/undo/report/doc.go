@@ -19,6 +19,9 @@
 //	TABLE         INSERTED  UPDATED  DELETED
 //	public.users  0         1        0
 //
+//	shop.public.users: changes credit (1 row)
+//	  update  id=1  credit: 0 -> 100
+//
 //	Rows in conflict that are left alone: 1
 //	  public.users id=2: a later transaction updated the row (transaction 760)
 package report

@@ -17,6 +17,7 @@ type Report struct {
 	SelectedTables   []rowout.Total   `json:"selected_tables"` // the net changes of the transactions
 	// Tables counts the rows that are written. If there are conflicts, it is what SkipConflicts writes.
 	Tables        []rowout.Total `json:"tables"`
+	NetEffect     rowout.Effect  `json:"net_effect"` // of the rows in Tables
 	ConflictCount int64          `json:"conflict_count"`
 	MergedCount   int64          `json:"merged_count"`
 	Partial
@@ -113,7 +114,7 @@ func (r *Report) Close() {
 func (r *Report) Blocked() bool { return r.ConflictCount > r.Skipped }
 
 // Convert passes the texts of the report through display, which converts them from the database's encoding to UTF-8. The
-// rows in Conflicts and Merged are in UTF-8 already.
+// rows in Conflicts and Merged are in UTF-8 already, and NetEffect has its own Decode.
 func (r *Report) Convert(display func(string) string) {
 	texts := []*string{&r.Database}
 	for _, list := range [][]string{r.Notes, r.Restored, r.Kept, r.Rescue, r.Redefined} {

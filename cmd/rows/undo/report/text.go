@@ -35,6 +35,7 @@ func (r *Report) Print(w io.Writer) error {
 		}
 	}
 	if !r.Blocked() {
+		r.NetEffect.Print(b)
 		printItems(b, "Restored", r.Restored)
 	}
 	printItems(b, "Kept", r.Kept)

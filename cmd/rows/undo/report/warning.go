@@ -58,7 +58,7 @@ func (r *Report) Omissions() (sentences []string) {
 	return sentences
 }
 
-// PrintWarning says so if the undo is or may be incomplete.
+// PrintWarning says so if the undo is or may be incomplete, or if its net effect is suspicious.
 func (r *Report) PrintWarning(w io.Writer) {
 	for _, sentence := range r.Omissions() {
 		fmt.Fprintln(w, "WARNING:", rowout.Escape(sentence))
@@ -66,6 +66,7 @@ func (r *Report) PrintWarning(w io.Writer) {
 	if len(r.Unreadable) > 0 {
 		fmt.Fprintf(w, "WARNING: %s\nHINT: %s\n", rowout.Escape(Incomplete(r.Unreadable)), IncompleteHint)
 	}
+	r.NetEffect.PrintWarnings(w)
 }
 
 // The texts of the warning about unreadable tables.

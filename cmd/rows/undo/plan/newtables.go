@@ -1,0 +1,104 @@
+package plan
+
+import (
+	"context"
+	"slices"
+
+	"everpage/cmd/rows/read/pageread"
+	"everpage/cmd/rows/schema/migration"
+	"everpage/cmd/rows/schema/objects"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// This file estimates without a clone what --empty-new-tables would delete, so that "everpage changes" can offer that flag.
+
+// Load describes the rows that the transactions inserted into tables that they created.
+type Load struct {
+	Rows int64 // an estimate; 0 if there are none
+	// Redefines says that an undo which deletes them can also revert definitions, including the defaults, policies and
+	// triggers of tables that were created again.
+	Redefines bool
+}
+
+// Load takes the rows of a table from the nodes' counts. One that only small transactions filled has none, and is read.
+func (o *Outline) Load(ctx context.Context) (load Load, _ error) {
+	// A dropped database and its successor count as one. Any other outline stays as it is.
+	o = o.asRefill()
+	tables, err := o.filledTables(ctx)
+	if err != nil || len(tables) == 0 {
+		return load, err
+	}
+	counts, err := o.notedCounts(ctx)
+	if err != nil {
+		return load, err
+	}
+	inserted := map[pg.Oid]int64{} // by file
+	for _, c := range counts {
+		inserted[c.File.Rel] += c.Inserted - c.Deleted
+	}
+	end, err := pageread.Open(ctx, o.Source.Pages, o.Set.Branch, o.Set.Last().End)
+	if err != nil {
+		return load, err
+	}
+	for _, t := range tables {
+		if rows := max(inserted[t.Oid], inserted[t.File.Rel]); rows > 0 {
+			load.Rows += rows
+			continue
+		}
+		err := end.EachVisible(ctx, t.File, func(heap.TID, heap.Tuple) error {
+			load.Rows++
+			return nil
+		})
+		if err != nil {
+			return load, err
+		}
+	}
+	const emptied = true
+	revertible := o.Objects.Revertible(emptied)
+	obstacle, err := o.reversionObstacle(ctx, revertible)
+	load.Redefines = len(revertible) > 0 && obstacle == nil
+	return load, err
+}
+
+// filledTables returns the tables that the transactions created and inserted rows into, and that still exist.
+//
+// The tables of migration tools do not count. It reads no rows, but only the history's record of which files each commit
+// wrote. The first file of a table is named after its OID, and a rewrite gives it another.
+func (o *Outline) filledTables(ctx context.Context) (filled []*pgcatalog.Relation, _ error) {
+	created := slices.DeleteFunc(slices.Clone(o.Objects.Created), func(t *objects.Object) bool {
+		return t.Kind != "table" || t.Internal || migration.IsTable(t.Name)
+	})
+	if len(created) == 0 {
+		return nil, nil
+	}
+	end := pageapi.Position{Branch: o.Set.Branch, LSN: o.Set.Last().End}
+	then, err := o.relationsIn(ctx, o.Objects.DatabaseOID, end.LSN)
+	if err != nil {
+		return nil, err
+	}
+	now, err := o.relationsIn(ctx, o.Objects.DatabaseOID, o.Now.LSN)
+	if err != nil {
+		return nil, err
+	}
+	insertedInto := map[pg.Oid]bool{} // by file
+	_, err = o.Source.Pages.Writes(ctx, end, o.Set.First().Start, func(c pageapi.CommitWrites) error {
+		for _, f := range c.Files {
+			if f.Kinds&pageapi.Inserts != 0 && o.Set.Contains(c.XID) {
+				insertedInto[f.File.Rel] = true
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range created {
+		if r := then[t.OID]; r != nil && now[t.OID] != nil && (insertedInto[r.Oid] || insertedInto[r.File.Rel]) {
+			filled = append(filled, r)
+		}
+	}
+	return filled, nil
+}
