@@ -37,9 +37,15 @@ func RowsOf(rec *wal.Record) (n RowCounts) {
 
 // InsertedRelation returns the OID of the relation whose row a record of pg_class inserts, or 0 if it cannot tell.
 func InsertedRelation(rec *wal.Record) (rel pg.Oid, temporary bool) {
+	rel, persistence, _ := InsertedClass(rec)
+	return rel, persistence == 't'
+}
+
+// InsertedClass is InsertedRelation with the row's relpersistence and relkind.
+func InsertedClass(rec *wal.Record) (rel pg.Oid, persistence, kind byte) {
 	b := rec.Block(0)
 	if rec.Rmgr != wal.RmHeap || rec.Info&heapOpMask != heapInsert || b == nil {
-		return 0, false
+		return 0, 0, 0
 	}
 	// The data is xl_heap_header, which ends with t_hoff, and then the tuple without its fixed header.
 	const header, fixed = 5, 23
@@ -55,10 +61,11 @@ func InsertedRelation(rec *wal.Record) (rel pg.Oid, temporary bool) {
 	if rec.Major >= 18 { // which added relallfrozen
 		relpersistence += 4
 	}
-	if len(row) <= relpersistence {
-		return 0, false
+	relkind := relpersistence + 1
+	if len(row) <= relkind {
+		return 0, 0, 0
 	}
-	return binary.LittleEndian.Uint32(row), row[relpersistence] == 't'
+	return binary.LittleEndian.Uint32(row), row[relpersistence], row[relkind]
 }
 
 // NewTupleBytes returns bytes that include the values that a heap insertion wrote or an update changed, or nil.
