@@ -36,11 +36,12 @@ func newChanges(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "changes [TABLE] [--from T] [--to T] [--touching TABLE] | changes [TABLE] --xid X",
 		Short: "List what transactions did, or the rows that they changed",
-		Long: `Without arguments, list the unusual transactions among those with DDL or many rows, and print the
-command that undoes the likeliest accident. Work that recurs, also in the week before the span, is
-routine: it takes one line, and is never suggested. All that departs from routine close together in
-one database is an episode, which one command selects. The output fits one screen; --limit, -o csv
-and -o json list routine transactions too. A row that a transaction updated twice counts twice.
+		Long: `Without arguments, list the candidates for an accident: unusual transactions, grouped into jobs,
+migrations and loads. One candidate is printed with its undo. Of several, up to five are listed by
+time, the latest and the largest among them, each with the command that shows its values and its
+undo. A table, --from and --to narrow them. Work that recurs, also in the week before the span, is
+routine and takes one line; --limit, -o csv and -o json list its large transactions too. A row that
+was updated twice counts twice, and "at least" marks totals whose rows were not all counted.
 
 With a table, list every transaction that changed it or its partitions, however small.
 
@@ -184,7 +185,11 @@ func (f *changesFlags) annotate(cmd *cobra.Command, g *globals, client *pageapi.
 		return err
 	}
 	defer showElapsed(g, "searching for accidents")()
-	if err := advisor.Annotate(cmd.Context(), list, g.output == "json"); err != nil {
+	reader := changelist.Person
+	if g.output == "json" {
+		reader = changelist.Program
+	}
+	if err := advisor.Annotate(cmd.Context(), list, reader); err != nil {
 		return err
 	}
 	f.limit(cmd, g, list)

@@ -37,7 +37,8 @@ func (b *bench) job(ctx context.Context) error {
 		return err
 	}
 	find, undo := ten.find.Median/r.find.Median, ten.undo.Median/r.undo.Median
-	b.report.add("finding ten times as many", "≤ 12×", find <= 12, find, "among ten times as many others; the ratio is to the time above", ten.find, ten.findAgain)
+	b.report.add("finding ten times as many", "≤ 2 s", ten.find.Median <= 2, find,
+		"among ten times as many others; the ratio is to the time above", ten.find, ten.findAgain)
 	b.report.add("undoing ten times as many", "≤ 12×", undo <= 12, undo, "", ten.undo, ten.byHand, ten.peak)
 	return nil
 }

@@ -210,7 +210,7 @@ func (r *rowsRun) underLoad(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.measure(ctx, "transactions that stand out", 2, fmt.Sprintf("`changes` over %.0f MB of WAL, which %d small transactions wrote",
+	r.measure(ctx, "transactions that stand out", 1, fmt.Sprintf("`changes` over %.0f MB of WAL, which %d small transactions wrote",
 		float64(end-start)/1e6, r.rounds*roundTransactions), listTransactions(append(r.listed, ddl)...), measured{})
 	r.measure(ctx, "a transaction of 1,000 rows under that WAL", 2, "the same transaction and baseline as above", r.small, r.byHand)
 	r.measure(ctx, "a transaction of 1,000 rows amid that WAL", 0, "it stays open during the last tenth of the load, which writes to the same table", long, measured{})

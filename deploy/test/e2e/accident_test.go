@@ -82,6 +82,7 @@ type accidentRound struct {
 
 	byScript bool
 	narrow   string          // flags that the user adds to the printed command
+	choice   string          // a flag that deletes rows, which changes must offer and the user takes
 	remedies []string        // if a conflict is expected: flags of the printed commands to follow, by preference
 	kept     []string        // what the report must list as kept
 	lost     *generatedTable // if a refusal is expected: the table whose amounts were rounded
@@ -182,14 +183,37 @@ func (r *accidentRound) runScript(name string) {
 	}
 }
 
-// suggestion returns the undo command that changes prints for a span, if any.
+// suggestion returns the undo command to which changes leads for a span, if any.
 func (r *accidentRound) suggestion(from, to pg.LSN) string {
 	line := fmt.Sprintf("everpage changes --from %s --to %s", from, to)
 	if branch := r.node.SourceName(); branch != "" {
 		line += " --branch " + branch
 	}
-	_, next, _ := strings.Cut(r.mustShell(line), "\nNext")
-	return regexp.MustCompile(`everpage undo .*`).FindString(next)
+	return r.follow(r.mustShell(line))
+}
+
+// follow returns the undo that a list of changes prints. If it has only candidates, the user views them all together.
+func (r *accidentRound) follow(screen string) string {
+	undo := regexp.MustCompile(`(?m)^  (everpage undo .*)`)
+	candidates := regexp.MustCompile(`(?m)^  everpage changes (--(?:xid|episode) \S+).*`).FindAllStringSubmatch(screen, -1)
+	if len(candidates) > 1 && undo.MatchString(screen) {
+		r.Errorf("changes prints an undo beside several candidates:\n%s", screen)
+	}
+	if len(candidates) > 0 && !undo.MatchString(screen) {
+		view := candidates[0][0]
+		for _, other := range candidates[1:] {
+			view += " " + other[1]
+		}
+		screen = r.mustShell(view)
+	}
+	command := strings.TrimSpace(undo.FindString(screen))
+	if command == "" || r.choice == "" {
+		return command
+	}
+	if _, choices, _ := strings.Cut(screen, "\nchoice: "); !strings.Contains(choices, r.choice) || strings.Contains(command, r.choice) {
+		r.Errorf("%s is not a separate choice:\n%s", r.choice, screen)
+	}
+	return command + " " + r.choice
 }
 
 type accidentReport struct {

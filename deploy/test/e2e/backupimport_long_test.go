@@ -292,6 +292,9 @@ func (f *backupFixture) undoAccident() {
 	streams := f.logged("replication connection")
 	_, next, _ := strings.Cut(f.mustShell(f.guide("everpage changes", "0/16B3740", f.imported.Oldest.String())), "\nNext")
 	command := regexp.MustCompile(`everpage undo .*`).FindString(next)
+	if command == "" { // of several candidates, the user knows the time
+		command = f.suggestion(f.from, f.to)
+	}
 	if command == "" {
 		f.Fatal("changes suggests no undo")
 	}

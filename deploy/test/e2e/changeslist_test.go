@@ -140,7 +140,7 @@ func testChangesList(t *testing.T, s *pgtest.Server) {
 		t.Errorf("with --limit 2, changes lists %q", got)
 	}
 	text := n.Must(t, "changes", "--limit", "50")
-	for _, part := range []string{"postgres.public.orders: 40000 deleted", "orders (retype column n)", `drop table postgres.public."Old orders"`, "Next:"} {
+	for _, part := range []string{"postgres.public.orders: 40000 deleted", "orders (retype column n)", `drop table postgres.public."Old orders"`, "candidates"} {
 		if !strings.Contains(text, part) {
 			t.Errorf("the output lacks %q:\n%s", part, text)
 		}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -49,6 +48,7 @@ func TestAccidentsAmongRoutine(t *testing.T) {
 	s.repair("a replaced function", s.suggestedUndo())
 
 	s.loadForeignDump()
+	s.choice = "--empty-new-tables"
 	s.pass(time.Hour)
 	s.repair("a dump in the wrong database", s.suggestedUndo())
 }
@@ -195,7 +195,7 @@ func (s *routineShop) loadForeignDump() {
 	s.runScript("library.sql")
 }
 
-// suggestedUndo returns the undo that changes prints without arguments, if any. The output must fit one screen.
+// suggestedUndo returns the undo to which changes leads without arguments, if any. The output must fit one screen.
 func (s *routineShop) suggestedUndo() string {
 	s.position()
 	out := s.mustShell("everpage changes")
@@ -207,7 +207,7 @@ func (s *routineShop) suggestedUndo() string {
 			s.Errorf("a line has more than 120 columns: %s", line)
 		}
 	}
-	command := regexp.MustCompile(`everpage undo .*`).FindString(out)
+	command := s.follow(out)
 	if command == "" && !strings.Contains(out, "Nothing stands out as an accident.") {
 		s.Fatalf("changes neither suggests an undo nor finds all well:\n%s", out)
 	}

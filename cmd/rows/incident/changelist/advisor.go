@@ -89,9 +89,20 @@ type Incident struct {
 
 	Rebuilds bool `json:"rebuilds,omitempty"` // the undo builds a dropped database, which no script can do
 
+	// Only the incidents of a List have these.
+	Show             string     `json:"show,omitempty"` // the command that shows its rows
+	LastTime         time.Time  `json:"last_time,omitzero"`
+	LostRows         int64      `json:"lost_rows,omitempty"` // updated, deleted, or in a table or column that was lost
+	Tables           []*Share   `json:"tables,omitempty"`
+	AtLeast          bool       `json:"at_least,omitempty"` // it may have written more than Tables says
+	Neighbors        []Neighbor `json:"neighbors,omitempty"`
+	OmittedNeighbors int        `json:"omitted_neighbors,omitempty"` // those that the list leaves out
+	caveats          []string   // the notes on how exact the selection is
+	repaired         string     // earlier work that it may have repaired
+
 	notes   []string
 	members []*rowchange.Transaction // in commit order
-	episode *episode.Episode         // nil for the user's own selection, and for a run that is not suggested
+	episode *episode.Episode         // nil for the user's own selection, and for a run that is in no episode
 	objects *objects.Difference      // what the members did to definitions; nil without an outline
 }
 

@@ -32,14 +32,20 @@ type List struct {
 
 	// Advisor.Annotate sets these.
 	Runs      []*Incident `json:"runs"`      // in order of time, including those that resemble normal work
-	Incidents []*Incident `json:"incidents"` // the likeliest accident first
-	Next      []string    `json:"next"`      // the commands for that one
+	Incidents []*Incident `json:"incidents"` // the largest loss first, and the undone ones last
+	Next      []string    `json:"next"`      // the commands of the first incident
 	Routine   []string    `json:"routine"`   // phrases for the work that recurs
+
+	OmittedIncidents int         `json:"omitted_incidents,omitempty"` // the candidates that Incidents lacks
+	candidates       []*Incident // all of them; only those among Incidents are complete
+	unlisted         int         // their members that are neither in Transactions nor Omitted
 
 	ofTable bool          // OfTable made the list
 	noted   []Transaction // all that have notes, whatever their sizes
 	known   time.Duration // the length of the history that shows what is routine
 	fitted  bool          // FitScreen was called, so long lines are clipped
+
+	paragraphLines int // the most lines of a summary, if the list is fitted
 }
 
 // Transaction is a committed transaction.
@@ -57,6 +63,7 @@ type Transaction struct {
 	Status
 
 	first       pg.LSN                      // of its first write, if that is known
+	oneTable    bool                        // its rows were counted in one table alone
 	marked      bool                        // it has the mark of an undo
 	relations   map[string]*pgcatalog.Named // those of Events and Tables, by their full names
 	catalogHarm episode.Verb                // see harmOf
@@ -135,6 +142,7 @@ func OfTable(span rowout.Span, h *rowchange.TableHistory, decoder *rowout.Decode
 	l.ofTable = true
 	for _, a := range h.Transactions {
 		t := newTransaction(a.XID, a.Time, a.Start, a.End)
+		t.oneTable = true
 		for _, e := range a.Events {
 			event, err := decoder.Event(e)
 			if err != nil {
@@ -205,7 +213,7 @@ func (l *List) Limit(n int) {
 		return
 	}
 	// Each ranking has indexes into l.Transactions, the most important first.
-	var suggested, losses, largest, latest, routine []int
+	var ofIncidents, losses, largest, latest, routine []int
 	modified := make([]int64, len(l.Transactions))
 	for i, t := range slices.Backward(l.Transactions) {
 		if t.Routine {
@@ -226,18 +234,11 @@ func (l *List) Limit(n int) {
 	worst := slices.Concat(largest, losses, latest)
 	for _, incident := range l.Incidents {
 		if at := slices.IndexFunc(worst, func(i int) bool { return incident.includes(l.Transactions[i].Commit) }); at >= 0 {
-			suggested = append(suggested, worst[at])
+			ofIncidents = append(ofIncidents, worst[at])
 		}
 	}
 	latest = append(latest, routine...)
-	keep := map[int]bool{}
-	for rank := 0; len(keep) < n; rank++ {
-		for _, ranking := range [][]int{suggested, losses, largest, latest} {
-			if rank < len(ranking) && len(keep) < n {
-				keep[ranking[rank]] = true
-			}
-		}
-	}
+	keep := takeInTurn(n, ofIncidents, losses, largest, latest)
 	kept := make([]Transaction, 0, n)
 	for i, t := range l.Transactions {
 		if keep[i] {

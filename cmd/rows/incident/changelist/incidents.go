@@ -7,7 +7,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/incident/episode"
@@ -17,15 +18,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file runs the search of package episode for a list, and turns the episodes into incidents with summaries,
-// commands and caveats. "everpage changes" calls Advisor.Annotate. The node's alert on unusual transactions needs only
-// Advisor.MarkRoutine.
+// This file runs the search of package episode for a list, and describes its episodes as incidents, and its routine in
+// phrases. The node's alert on unusual transactions needs only Advisor.MarkRoutine.
 
 // findings is the episodes of a list's span.
 type findings struct {
 	*history
 	*episode.Result
 	described map[pg.LSN]*Transaction // the transactions whose rows are counted, by the ends of their commit records
+	allNotes  []*episode.Transaction  // those with notes in all the history that was read
 }
 
 // search finds the episodes in a list's span, and sets Status and Routine of the list's transactions.
@@ -52,7 +53,7 @@ func (a *Advisor) search(ctx context.Context, l *List) (*findings, error) {
 		t.Status = statusOf(marks, t.member(l.Branch))
 		f.described[t.Commit] = t
 	}
-	search := episode.Search{History: h, Span: episode.Bucket{Start: l.From, End: l.To, First: l.FromTime, Last: l.ToTime}, IsRecord: isMigrationTable}
+	search := episode.Search{History: f, Span: episode.Bucket{Start: l.From, End: l.To, First: l.FromTime, Last: l.ToTime}, IsRecord: isMigrationTable}
 	for i := range l.Transactions {
 		t := &l.Transactions[i]
 		t.Status = statusOf(marks, t.member(l.Branch))
@@ -73,50 +74,10 @@ func (a *Advisor) search(ctx context.Context, l *List) (*findings, error) {
 	return f, nil
 }
 
-// MarkRoutine labels the undos and the routine of a list, and suggests nothing.
+// MarkRoutine labels the undos and the routine of a list.
 func (a *Advisor) MarkRoutine(ctx context.Context, l *List) error {
 	_, err := a.search(ctx, l)
 	return err
-}
-
-// Annotate labels a list as MarkRoutine does, and adds its runs, its incidents and the commands for the first of those.
-// Unless all is set, it stops after a few incidents, since an outline with DDL reads the catalogs whole.
-func (a *Advisor) Annotate(ctx context.Context, l *List, all bool) error {
-	const maxIncidents = 10
-	f, err := a.search(ctx, l)
-	if err != nil {
-		return err
-	}
-	// The likeliest episodes come first, and the undone ones, which are no longer InEffect, last.
-	for _, e := range f.Episodes {
-		if len(l.Incidents) == maxIncidents || (!all && (len(l.Incidents) == incidentsShown || e.Members[0].Standing != episode.InEffect)) {
-			break
-		}
-		i, err := f.incident(ctx, e)
-		if err != nil {
-			return err
-		}
-		if i.isHarmless() {
-			continue
-		}
-		l.Incidents = append(l.Incidents, i)
-		if i.Kind == "run" {
-			l.Runs = append(l.Runs, i)
-		}
-	}
-	for _, i := range l.Incidents {
-		i.noteNeighbors(l.Incidents)
-	}
-	f.addOtherRuns(l)
-	l.Routine = f.routine(l)
-	l.known = f.Known
-	if len(l.Incidents) > 0 && l.Incidents[0].Command != "" {
-		if i := l.Incidents[0]; i.State != Refused {
-			l.Next = append(l.Next, "everpage changes "+i.Selection.String()+a.Flags)
-		}
-		l.Next = append(l.Next, l.Incidents[0].Command)
-	}
-	return ctx.Err()
 }
 
 // kindOf returns the value of Incident.Kind for an episode.
@@ -137,68 +98,73 @@ func kindOf(e *episode.Episode) string {
 	return "change"
 }
 
-// incident makes the incident of an episode. Its summary adds up the events and rows of the described members. The rows
-// of the other members were never counted, so it gives the number of their writes by activity.
-func (f *findings) incident(ctx context.Context, e *episode.Episode) (_ *Incident, err error) {
-	i := &Incident{Kind: kindOf(e), Time: e.First, Database: e.Database, Count: e.Count, episode: e}
-	sum := &Transaction{}
-	uncounted := map[episode.Activity]int64{}
+// newIncident returns what an episode tells by itself. complete adds the rest.
+func (f *findings) newIncident(e *episode.Episode) *Incident {
+	i := &Incident{Kind: kindOf(e), Time: e.First, LastTime: e.Last, Database: e.Database, Count: e.Count, LostRows: e.Lost, episode: e}
 	for _, m := range e.Members {
 		t := f.described[m.End]
-		// Plain says that the member ran no DDL, which spares the outline a comparison of the catalogs.
 		i.members = append(i.members, &rowchange.Transaction{
 			XID: m.XID, Branch: f.list.Branch, Start: m.Start, End: m.End, Time: pg.TimestampOf(m.Time),
-			KnownWithoutDDL: t == nil || (len(t.Events) == 0 && !t.Partial),
+			KnownWithoutDDL: t == nil || (len(t.Events) == 0 && !t.Partial), // spares the outline a comparison of the catalogs
 		})
-		if t == nil {
-			for _, effect := range m.Effects {
-				uncounted[effect.Activity]++
-			}
-			continue
-		}
-		sum.Events = append(sum.Events, t.Events...)
-		for _, c := range t.Tables {
-			sum.add(c)
-		}
 	}
-	if i.Selection, err = SelectionOf(ctx, f.Source.Pages, &rowchange.Set{Branch: f.list.Branch, Transactions: i.members}); err != nil {
-		return nil, err
+	return i
+}
+
+// complete adds the totals, the commands, the summary and the notes of an incident that is to be listed. Without withUndo,
+// it makes an outline only if the events do not tell which objects changed.
+func (f *findings) complete(ctx context.Context, i *Incident, withUndo bool) error {
+	e := i.episode
+	events := f.addTotals(i)
+	var reads errgroup.Group // with empty caches, both mostly wait for the disk
+	reads.Go(func() error { return f.addSizes(ctx, i) })
+	if !e.InEffect() || !e.Doubtful() { // a doubtful candidate got its commands when it was examined
+		reads.Go(func() error { return f.addCommands(ctx, i, withUndo || slices.ContainsFunc(events, isVague)) })
 	}
-	// If the run's activity accounts for all members, the JSON gives its span and table beside the code, in place of
-	// the IDs.
-	if i.Kind == "run" && i.Selection.Episode != "" && e.Counts[e.Run.Activity] >= e.Count { // for programs that know no codes
-		code := i.Selection.Episode
-		i.Selection = f.spanOf(episode.Run{Activity: e.Run.Activity, Bucket: e.Bucket})
-		i.Selection.Episode = code
+	if err := reads.Wait(); err != nil {
+		return err
 	}
-	f.advise(ctx, i)
-	// advise has set i.objects to what the members did to definitions, unless the outline failed.
-	if i.objects != nil {
-		sum.Objects = i.objects.Describe()
-		if i.Kind == "change" && e.Worst != episode.Retype && len(objects.Labels(i.objects.Destroyed)) > 0 {
-			i.Kind = "drop"
-		}
+	if i.objects != nil && i.Kind == "change" && e.Worst != episode.Retype && len(objects.Labels(i.objects.Destroyed)) > 0 {
+		i.Kind = "drop"
 	}
-	i.Summary = strings.Join(abridge(slices.Concat(sum.phrases(), describeCounts(uncounted))), "; ")
+	i.Summary = i.summarize(events)
 	// Neither gets an undo: a Refused incident cannot be reverted, and a settled one is undone or is itself an undo.
-	if i.State != Refused && !i.settled() {
-		i.addNotes(f.caveats(e)...)
+	if i.State == Refused || i.settled() {
+		return nil
 	}
-	return i, nil
+	i.caveats = f.caveats(e)
+	i.repaired = f.repairedLoss(e)
+	i.addNotes(i.caveats...)
+	i.addNotes(f.doubts(i)...)
+	return nil
+}
+
+// addCommands sets an incident's selection, its status and the command that shows it. withUndo adds an outline, which
+// yields the undo and what the members did to definitions.
+func (f *findings) addCommands(ctx context.Context, i *Incident, withUndo bool) error {
+	selection, err := SelectionOf(ctx, f.Source.Pages, &rowchange.Set{Branch: f.list.Branch, Transactions: i.members})
+	if err != nil {
+		return err
+	}
+	i.Selection = selection
+	// If the run's activity accounts for all members, the JSON gives its span and table beside the code, in place of
+	// the IDs, for programs that know no codes.
+	if e := i.episode; i.Kind == "run" && selection.Episode != "" && e.Counts[e.Run.Activity] >= e.Count {
+		i.Selection = f.spanOf(episode.Run{Activity: e.Run.Activity, Bucket: e.Bucket})
+		i.Selection.Episode = selection.Episode
+	}
+	i.Show = "everpage changes " + i.Selection.String() + f.Flags
+	if withUndo {
+		f.advise(ctx, i)
+	} else {
+		i.Status = statusOf(f.marks, i.members...)
+	}
+	return nil
 }
 
 func (i *Incident) includes(commit pg.LSN) bool {
 	_, found := slices.BinarySearchFunc(i.members, commit, func(t *rowchange.Transaction, at pg.LSN) int { return cmp.Compare(t.End, at) })
 	return found
-}
-
-// isHarmless reports whether the outline has cleared DDL that might have replaced a definition, such as a GRANT. An
-// episode is Doubtful if such DDL is its only sign of harm.
-func (i *Incident) isHarmless() bool {
-	if i.objects == nil || !i.episode.Doubtful() {
-		return false
-	}
-	return len(objects.Labels(i.objects.Destroyed))+len(i.objects.Revoked)+len(i.objects.Redefined) == 0
 }
 
 var verbPhrases = map[episode.Verb]string{episode.Insert: "insert into", episode.Update: "update", episode.Delete: "delete from"}
@@ -231,61 +197,16 @@ func (f *findings) spanOf(r episode.Run) Selection {
 	return Selection{From: max(r.Start, f.list.From), To: r.End, Touching: []string{cmp.Or(f.tables[r.Family], r.Family)}, Kinds: []string{kind}}
 }
 
-// caveats describes how the members of an episode may differ from an accident.
-func (f *findings) caveats(e *episode.Episode) (notes []string) {
-	switch {
-	// e.Normal estimates how many members are routine transactions.
-	case e.Normal >= 0.5 && e.Run != nil:
-		notes = append(notes, fmt.Sprintf("this also selects about %.0f routine transactions that look alike; --touching with --matching can exclude them", e.Normal))
-	case e.Normal >= 0.05, e.Estimated:
-		notes = append(notes, "routine transactions look like its small ones, so the selection may be inexact; check its rows")
-	}
-	if len(e.LeftOut) > 0 {
-		var names []string
-		for _, a := range e.LeftOut {
-			names = append(names, describeActivity(a))
-		}
-		notes = append(notes, "this leaves out transactions that may belong to it: "+strings.Join(abridge(names), ", "))
-	}
-	// A job may still be running if it has been silent for at most three of its average gaps.
-	pause := max(5*time.Second, 3*e.Last.Sub(e.First)/time.Duration(e.Count))
-	switch {
-	case e.Cut:
-		notes = append(notes, "the job may have begun before the searched span; an earlier --from finds all of it")
-	case e.Job && f.list.ToTime.Sub(e.Last) <= pause:
-		notes = append(notes, "the job lasts to the end of the searched span, so it may still be running")
-	}
-	switch {
-	case !e.Known:
-		notes = append(notes, "the history is too short to tell routine, so this may be intended, or lack small transactions")
-	case f.Known-f.list.ToTime.Sub(e.First) < day: // f.Known is the length of the history that was read
-		notes = append(notes, "less than a day of history precedes it, so it may be a daily job")
-	}
-	return notes
-}
-
-// noteNeighbors says if other incidents may be parts of the same accident.
-func (i *Incident) noteNeighbors(all []*Incident) {
-	var near []string
-	for _, o := range all {
-		if o != i && o.Database == i.Database && !o.settled() && o.episode.Distance(i.episode.Bucket) <= episode.Nearby {
-			near = append(near, o.Selection.String())
-		}
-	}
-	if len(near) > 0 && !i.settled() {
-		i.addNotes("this leaves out other losses within five minutes of it: " + strings.Join(abridge(near), ", "))
-	}
-}
-
-// addOtherRuns lists the unusual runs that are not suggested.
+// addOtherRuns lists the unusual runs that are in no episode.
 func (f *findings) addOtherRuns(l *List) {
-	const maxRuns = 5
+	const maxRuns = 5 // more do not fit into their one line of a screen
 	for _, r := range f.Runs {
 		if len(l.Runs) >= maxRuns || (l.ofTable && l.index(r.End) < 0) {
 			continue
 		}
 		run := &Incident{Kind: "run", Time: r.First.UTC(), Database: r.Database, Count: r.Count, Selection: f.spanOf(r), Status: Status{State: Open}}
 		run.Summary = describeCounts(map[episode.Activity]int64{r.Activity: r.Count})[0]
+		run.Show = "everpage changes " + run.Selection.String() + f.Flags
 		run.Command = "everpage undo " + run.Selection.String() + f.Flags
 		run.addNotes("this may be normal work, and the ends of the run are estimates")
 		l.Runs = append(l.Runs, run)

@@ -32,17 +32,40 @@ func FullName(database, table string) string {
 
 // phrases describes what a transaction did, with a phrase for each event and table, such as "shop.public.orders: 8000
 // deleted".
-//
-// t.Objects, if it is set, describes the DDL more precisely, and replaces all events but truncations and rewrites. Its
-// phrases from the first "create" on go last, so that abridging the result keeps the losses.
 func (t *Transaction) phrases() []string {
-	created := slices.IndexFunc(t.Objects, func(phrase string) bool { return strings.HasPrefix(phrase, "create ") })
-	if created < 0 {
-		created = len(t.Objects)
+	var writes []string
+	for _, c := range t.Tables {
+		writes = append(writes, FullName(c.Database, c.Table)+": "+describeRows(c, t.Partial))
 	}
-	phrases := slices.Clone(t.Objects[:created])
-	for _, e := range t.Events {
-		if len(t.Objects) > 0 && e.Kind != string(rowchange.Truncated) && e.Kind != string(rowchange.Rewritten) {
+	return arrangePhrases(t.Objects, t.Events, writes)
+}
+
+// describeRows returns, for example, "at least 5 updated, 3 deleted".
+func describeRows(c rowout.Total, atLeast bool) string {
+	var counts []string
+	for i, n := range []int64{c.Inserted, c.Updated, c.Deleted} {
+		if n > 0 {
+			counts = append(counts, fmt.Sprint(n, " ", []string{"inserted", "updated", "deleted"}[i]))
+		}
+	}
+	if atLeast {
+		return "at least " + strings.Join(counts, ", ")
+	}
+	return strings.Join(counts, ", ")
+}
+
+// arrangePhrases puts phrases for DDL around those for writes.
+//
+// objects, unless it is empty, describes the DDL more precisely, and replaces all events but truncations and rewrites. Its
+// phrases from the first "create" on go last, so that abridging the result keeps the losses.
+func arrangePhrases(objects []string, events []Event, writes []string) []string {
+	created := slices.IndexFunc(objects, func(phrase string) bool { return strings.HasPrefix(phrase, "create ") })
+	if created < 0 {
+		created = len(objects)
+	}
+	phrases := slices.Clone(objects[:created])
+	for _, e := range events {
+		if len(objects) > 0 && e.Kind != string(rowchange.Truncated) && e.Kind != string(rowchange.Rewritten) {
 			continue
 		}
 		what := strings.TrimSpace(e.Kind + " " + e.Object)
@@ -51,16 +74,7 @@ func (t *Transaction) phrases() []string {
 		}
 		phrases = append(phrases, what+" "+FullName(e.Database, e.Table)+e.ColumnList())
 	}
-	for _, c := range t.Tables {
-		var counts []string
-		for i, n := range []int64{c.Inserted, c.Updated, c.Deleted} {
-			if n > 0 {
-				counts = append(counts, fmt.Sprint(n, " ", []string{"inserted", "updated", "deleted"}[i]))
-			}
-		}
-		phrases = append(phrases, FullName(c.Database, c.Table)+": "+strings.Join(counts, ", "))
-	}
-	return append(phrases, t.Objects[created:]...)
+	return slices.Concat(phrases, writes, objects[created:])
 }
 
 // lines returns the lines of a transaction in the terminal's table: its abridged phrases, and its labels.

@@ -35,12 +35,20 @@ func TestRecordedNotable(t *testing.T) {
 	}
 
 	// A temporary table hides no other DDL.
-	start := r.Commit("create type mood as enum ('ok')")
-	hidden := r.Commit("create temp table x (id serial primary key); drop type mood")
-	span = rowout.Span{Branch: drop.Branch, From: start.LSN, To: hidden.LSN}
-	list, err = changelist.Notable(t.Context(), r.Pages, span, changelist.MinRows, func(int, int) {})
-	if err != nil || len(list.Transactions) != 1 || !strings.Contains(fmt.Sprint(list.Transactions[0].Events), "pg_type") {
-		t.Errorf("beside a temporary table, the list is %+v, %v", list, err)
+	r.Commit("create type mood as enum ('ok'); create domain a int; create domain b int; create domain c int constraint k check (true)")
+	for _, c := range []struct{ sql, catalog string }{
+		{"create temp table x (id serial primary key); drop type mood", "pg_type"},
+		{"create temp table y (id serial primary key); drop domain a", "pg_type"},
+		{"create temp table z (id serial primary key, doc text) on commit drop; drop domain b", "pg_type"},
+		{"create temp table v (); alter domain c set default 1", "pg_type"},
+		{"create temp table w (); alter domain c drop constraint k", "pg_constraint"},
+	} {
+		start := r.Commit("select pg_logical_emit_message(true, 'flush', '')")
+		span = rowout.Span{Branch: drop.Branch, From: start.LSN, To: r.Commit(c.sql).LSN}
+		list, err = changelist.Notable(t.Context(), r.Pages, span, changelist.MinRows, func(int, int) {})
+		if err != nil || len(list.Transactions) != 1 || !strings.Contains(fmt.Sprint(list.Transactions[0].Events), c.catalog) {
+			t.Errorf("%s: the list is %+v, %v", c.sql, list, err)
+		}
 	}
 
 	// A transaction determines the database of a name.
@@ -71,7 +79,7 @@ func TestRecordedIncidents(t *testing.T) {
 	end := r.Start
 	for _, c := range []struct {
 		statements    []string
-		command, text string // the end of the suggestion, in which "!" stands for the selection of the accident
+		command, text string // the end of the undo of the only candidate, in which "!" stands for its selection
 	}{
 		{[]string{"!alter table users drop phone, add phone text, alter n type bigint"}, "undo !", "(retype column n, drop column phone, add column phone)"},
 		{[]string{
@@ -80,10 +88,10 @@ func TestRecordedIncidents(t *testing.T) {
 		}, "undo !", "drop table public.a; drop table public.b"},
 		{[]string{"!create or replace function f() returns int return 2"}, "undo ! --revert-definitions", "alter function public.f (definition)"},
 		{[]string{"grant select on users to public", "alter table a rename to renamed", "reindex table concurrently users"}, "", "(was table public.a)"},
-		{[]string{"create table safety_copy as table users", "!" + mass, "!drop function f", "!drop type e"}, "undo !", "function public.f"},
+		{[]string{"create table safety_copy as table users", "!" + mass, "!drop function f", "!drop type e"}, "", "function public.f"},
 		{[]string{"!drop view v", "!truncate d"}, "undo !", "drop view public.v; truncate table postgres.public.d"},
 		{[]string{"!alter table renamed enable row level security", "!drop table renamed"}, "undo !", "alter table public.renamed (row security)"},
-		{[]string{"!" + mass, "create table scratch ()", "drop table scratch"}, "undo !", "within five minutes of it: --xid $2"},
+		{[]string{"!" + mass, "create table scratch ()", "drop table scratch"}, "", "2 candidates"},
 		{[]string{"drop table c", fmt.Sprintf(mark, "whole $0"), "!truncate d", "!truncate queue"}, "undo !", "(undone by transaction $1)"},
 		{[]string{mass, mass + ";" + fmt.Sprintf(mark, "whole $0")}, "", "(undo of transaction $0)"},
 		{[]string{"!" + mass, mass + ";" + fmt.Sprintf(mark, "part $0")}, "undo !", "(partly undone by transaction $1)"},
@@ -91,8 +99,8 @@ func TestRecordedIncidents(t *testing.T) {
 		{[]string{"!drop table u, d"}, "undo ! --skip-conflicts", "unlogged"},
 		{[]string{loop("insert into queue values (i); commit; delete from queue")}, "", "too short to tell"},
 		{[]string{loop("update users set n = i where id = 1")}, "", "everpage row history"},
-		{[]string{loop("delete from users where id = i; commit; update users set n = i where id = 600")}, "undo !", "from postgres.public.users (200 times)"},
-		{[]string{loop("delete from users where id = 200 + i; update users set n = 0 where i = 50 and id > 500")}, "undo !", "accident: 200 transactions"},
+		{[]string{loop("delete from users where id = i; commit; update users set n = i where id = 600")}, "undo !", "users: at least 200 deleted"},
+		{[]string{loop("delete from users where id = 200 + i; update users set n = 0 where i = 50 and id > 500")}, "undo !", ": 200 transactions"},
 	} {
 		span := rowout.Span{Branch: end.Branch, From: end.LSN, FromTime: time.Now()}
 		var xids []string
@@ -120,17 +128,27 @@ func TestRecordedIncidents(t *testing.T) {
 			t.Fatal(err)
 		}
 		advisor := changelist.Advisor{Source: &rowchange.Source{Pages: r.Pages}, Now: end}
-		if err := advisor.Annotate(t.Context(), list, false); err != nil {
+		if err := advisor.Annotate(t.Context(), list, changelist.Person); err != nil {
 			t.Fatal(c.statements, err)
 		}
 		advisor.NameObjects(t.Context(), list)
 		text := printed(t, list)
-		if len(list.Next) > 0 {
+		if len(list.Incidents) == 1 {
 			xids = append(xids, "!", list.Incidents[0].Selection.String())
-			checkSelection(t, r, list.Incidents[0], accident)
+		}
+		var offered []uint32 // the members of the candidates that begin with a part of the accident
+		for _, i := range list.Incidents {
+			checkSelection(t, r, i)
+			if slices.Contains(accident, i.XIDs()[0]) {
+				offered = append(offered, i.XIDs()...)
+			}
+		}
+		slices.Sort(offered)
+		if !slices.Equal(offered, accident) {
+			t.Errorf("after %q, the candidates have %v, and the accident is %v", c.statements, offered, accident)
 		}
 		expand := strings.NewReplacer(xids...).Replace
-		if !strings.HasSuffix(text, expand(c.command)) || !strings.Contains(text, expand(c.text)) || (c.command == "" && len(list.Next) > 0) {
+		if !strings.HasSuffix(text, expand(c.command)) || !strings.Contains(text, expand(c.text)) || (c.command == "" && strings.Contains(text, "everpage undo")) {
 			t.Errorf("after %q, want %q and %q in\n%s", c.statements, expand(c.text), expand(c.command), text)
 		}
 	}
@@ -157,8 +175,8 @@ func printed(t *testing.T, list *changelist.List) string {
 	return strings.Join(strings.Fields(full.String()), " ")
 }
 
-// checkSelection compares what an incident's command selects with its members, and with the accident if that is known.
-func checkSelection(t *testing.T, r *recording.Recording, i *changelist.Incident, accident []uint32) {
+// checkSelection compares what an incident's command selects with its members.
+func checkSelection(t *testing.T, r *recording.Recording, i *changelist.Incident) {
 	selected := i.Selection.XIDs
 	if i.Selection.Episode != "" {
 		code, err := changelist.ParseCode(i.Selection.Episode)
@@ -169,8 +187,8 @@ func checkSelection(t *testing.T, r *recording.Recording, i *changelist.Incident
 			t.Fatal(err)
 		}
 	}
-	if !slices.Equal(selected, i.XIDs()) || (accident != nil && !slices.Equal(selected, accident)) {
-		t.Errorf("%s selects %v; the members are %v, and the accident is %v", i.Selection, selected, i.XIDs(), accident)
+	if !slices.Equal(selected, i.XIDs()) {
+		t.Errorf("%s selects %v; the members are %v", i.Selection, selected, i.XIDs())
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"everpage/cmd/rows/change/rowout"
@@ -14,36 +13,61 @@ import (
 // This file lays out a list for a terminal. "everpage changes" calls FitScreen before Print unless the user gives
 // --limit.
 
+// The size of a screen leaves room for the prompts in a terminal of 24 lines.
 const (
-	screenLines    = 20
-	screenColumns  = 120
-	incidentsShown = 3 // the likeliest accident, and two less likely ones
+	screenLines   = 20
+	screenColumns = 120
+
+	maxParagraphLines = 3 // of a candidate's summary, so that its notes and commands fit too
+	minOfTable        = 5 // transactions that the list of one table keeps, since they are what the user asked for
 )
 
-// FitScreen omits routine, and as many other transactions as it takes for Print to fill at most one screen. It can be called
-// again after their descriptions have changed.
+// FitScreen shortens the list until Print fills one screen. It omits routine, then other transactions, and then the ends of
+// summaries. Candidates and their notes stay in any case. It can be called again after descriptions have changed.
 func (l *List) FitScreen() {
 	l.fitted = true
-	// The list of one table ("everpage changes TABLE") keeps its routine.
+	l.paragraphLines = maxParagraphLines
+	least := minOfTable
 	if !l.ofTable {
+		least = 0
 		l.Transactions = slices.DeleteFunc(l.Transactions, func(t Transaction) bool { return t.Routine })
+		l.dropRepetitions()
 	}
 	l.Limit(screenLines)
-	for len(l.Transactions) > 0 && len(l.layout("")) > screenLines {
+	for len(l.Transactions) > least && len(l.layout("")) > screenLines {
 		l.Limit(len(l.Transactions) - 1)
+	}
+	for l.paragraphLines > 1 && len(l.layout("")) > screenLines {
+		l.paragraphLines--
 	}
 }
 
-// Print writes the list for a terminal, with the suggestion last.
+// dropRepetitions leaves to the table only the transactions of no candidate, if there are several.
+func (l *List) dropRepetitions() {
+	if len(l.candidates) < 2 {
+		return
+	}
+	before := len(l.Transactions)
+	l.Transactions = slices.DeleteFunc(l.Transactions, func(t Transaction) bool {
+		return slices.ContainsFunc(l.candidates, func(i *Incident) bool { return i.includes(t.Commit) })
+	})
+	l.unlisted += before - len(l.Transactions)
+}
+
+// Print writes the list for a terminal, with the candidates last.
 func (l *List) Print(w io.Writer, title string) error {
 	_, err := io.WriteString(w, strings.Join(l.layout(title), "\n")+"\n")
 	return err
 }
 
 // layout returns all lines of the output: the title, the table of transactions, a line each for the routine and for the
-// runs that belong to no episode, the less likely incidents, the remarks, and the conclusion.
+// runs that belong to no episode, the remarks, and the conclusion.
 func (l *List) layout(title string) []string {
-	lines := []string{l.clip(fmt.Sprintf("%s %s: %d", rowout.Escape(title), l.Span, len(l.Transactions)+l.Omitted))}
+	count := len(l.Transactions) + l.Omitted
+	if l.fitted && !l.ofTable { // the title is then about unusual transactions of any size
+		count += l.unlisted
+	}
+	lines := []string{l.clip(fmt.Sprintf("%s %s: %d", rowout.Escape(title), l.Span, count))}
 	lines = append(lines, l.table()...)
 	if l.Omitted > 0 {
 		lines = append(lines, fmt.Sprintf("(%d not shown; use --limit, --from and --to, -o csv or -o json)", l.Omitted))
@@ -60,12 +84,6 @@ func (l *List) layout(title string) []string {
 	if len(runs) > 0 {
 		lines = append(lines, l.clip("New, but like normal work: "+rowout.Escape(strings.Join(runs, "; "))))
 	}
-	for n, i := range l.Incidents {
-		// The first incident is in the conclusion. A settled one is undone, or is itself an undo.
-		if n > 0 && n < incidentsShown && !i.settled() {
-			lines = append(lines, l.clip(fmt.Sprintf("Less likely (%s): %s", i.Selection, rowout.Escape(i.Summary))))
-		}
-	}
 	for _, remark := range l.remarks() {
 		lines = append(lines, wrap(remark)...)
 	}
@@ -79,12 +97,16 @@ func (l *List) table() (lines []string) {
 		timeWidth = max(timeWidth, len(toSecond(t.Time)))
 		xidWidth = max(xidWidth, len(fmt.Sprint(t.XID)))
 	}
+	heading := "CHANGES"
+	if l.fitted && !l.ofTable && len(l.candidates) > 1 {
+		heading = "CHANGES OTHER THAN THE CANDIDATES"
+	}
 	add := func(at, xid, text string) {
 		lines = append(lines, l.clip(fmt.Sprintf("%-*s  %-*s  %s", timeWidth, at, xidWidth, xid, rowout.Escape(text))))
 	}
 	for n, t := range l.Transactions {
 		if n == 0 {
-			add("TIME", "XID", "CHANGES")
+			add("TIME", "XID", heading)
 		}
 		at, xid := toSecond(t.Time), fmt.Sprint(t.XID)
 		for _, text := range t.lines() {
@@ -95,37 +117,14 @@ func (l *List) table() (lines []string) {
 	return lines
 }
 
-// conclusion is the suggestion, or the ways to look further. A command is never shortened.
-func (l *List) conclusion() (lines []string) {
-	// l.Next has the commands for the likeliest accident. l.known is the length of the history that was read.
-	if len(l.Next) == 0 {
-		verdict := "Nothing stands out as an accident."
-		if l.known < time.Hour {
-			verdict = "Nothing stands out as an accident, but the history is too short to tell what is routine."
-		}
-		look := `"everpage changes TABLE" lists small transactions too.`
-		if l.ofTable {
-			look = `"everpage changes --xid XID" shows the rows of a transaction, and the command that undoes it.`
-		}
-		return []string{verdict, look, `"everpage row history TABLE COLUMN=VALUE" and "everpage diff TABLE --from TIME" show what happened to rows.`}
+// paragraph escapes and wraps a text, and clips its end if the list is to fit a screen.
+func (l *List) paragraph(text string) []string {
+	lines := wrap(rowout.Escape(text))
+	if !l.fitted || len(lines) <= l.paragraphLines {
+		return lines
 	}
-	i := l.Incidents[0]
-	summary := i.Summary
-	if i.Count > 1 {
-		summary = fmt.Sprintf("%d transactions from %s: %s", i.Count, toSecond(i.Time), summary)
-	}
-	lines = wrap("The likeliest accident: " + rowout.Escape(summary))
-	if l.fitted && len(lines) > 3 {
-		lines = append(lines[:2], l.clip(lines[2]+lines[3]))
-	}
-	for _, note := range i.notes {
-		lines = append(lines, wrap("note: "+rowout.Escape(note))...)
-	}
-	lines = append(lines, "Next:")
-	for _, command := range l.Next {
-		lines = append(lines, "  "+rowout.Escape(command))
-	}
-	return lines
+	last := l.paragraphLines - 1
+	return append(lines[:last], l.clip(lines[last]+" "+strings.TrimSpace(lines[last+1])))
 }
 
 // clip shortens a line to the screen's width, if the list is to fit one.
