@@ -141,10 +141,14 @@ func harmOf(written []catalogWrite, hasRelations bool) episode.Verb {
 				harm = episode.Redefine
 			}
 		case "pg_type", "pg_namespace", "pg_extension":
-			if dropped {
+			if dropped || (w.Updated > 0 && !hasRelations) { // an update may revoke a privilege
 				harm = episode.Redefine
 			}
-		case "pg_class": // row security and privileges are stored there alone
+		case "pg_database", "pg_default_acl", "pg_foreign_server", "pg_foreign_data_wrapper":
+			if w.Updated > 0 { // likewise
+				harm = episode.Redefine
+			}
+		case "pg_class", "pg_attribute": // row security and privileges are stored there alone
 			if len(written) == 1 {
 				harm = episode.Redefine
 			}
