@@ -38,6 +38,7 @@ var otherPages = map[string]string{
 	"rescue-without-history": "TestWithoutHistory_Slow in cmd/rows/rescue",
 
 	"sort-order":   "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
+	"series":       "TestSeries_Slow",
 	"tutorial":     "TestTutorial_Slow",
 	"install":      "make package-test and the tests of deploy/test/package",
 	"import":       "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",

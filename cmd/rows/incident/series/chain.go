@@ -31,6 +31,7 @@ type chain struct {
 	model       *entry
 	members     map[*entry]bool
 	first, last end
+	probed      bool
 }
 
 // end is one end of a chain.
@@ -98,6 +99,12 @@ func (c *chain) keepPace(ctx context.Context) error {
 		}
 		if alike {
 			c.add(at, e)
+		}
+		if len(c.members) >= probeAfter && !c.probed {
+			c.probed = true
+			if err := c.probe(ctx); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

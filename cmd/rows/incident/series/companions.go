@@ -80,7 +80,7 @@ func (c *chain) addOthers(ctx context.Context, s *Series) error {
 //   - left out, if the application's own are probably among them;
 //   - members, if only their size differs and they are frequent or the job's last batch;
 //   - members, if they are the seed's shape, or a variant of work that nothing else does;
-//   - companions, if they are frequent or resemble the series.
+//   - companions, if they are frequent, or resemble such work.
 func (n *census) roleOf(t *tally, recurs bool) role {
 	model := n.model.shape
 	frequent := len(t.during) >= min(minRepeats, len(n.members))
@@ -95,7 +95,7 @@ func (n *census) roleOf(t *tally, recurs bool) role {
 		return member
 	case t.shape != model && (t.shape == n.seed.shape || (t.shape.isVariantOf(model) && !recurs)):
 		return member
-	case frequent, t.shape.resembles(model):
+	case frequent, t.shape.resembles(model) && !recurs:
 		return companion
 	}
 	if t.shape.sharesWrite(model) {

@@ -175,8 +175,10 @@ func (l *timeline) seriesOf(ctx context.Context, model *entry) (*Series, error) 
 	return s, nil
 }
 
-// resembling returns the nearest commit that resembles the seed without being alike or smaller, or nil.
+// resembling returns the nearest commit that resembles the seed without being alike or smaller, or nil. It tries one
+// batch of those that share a write.
 func (l *timeline) resembling(ctx context.Context, d Direction) (found *entry, _ error) {
+	tried := 0
 	err := l.walkNear(ctx, l.seed, d, maxPause, func(e *entry) (bool, error) {
 		if e.Rows < l.seed.Rows || !e.writes.sharesWrite(l.seed.writes) {
 			return true, nil
@@ -187,7 +189,8 @@ func (l *timeline) resembling(ctx context.Context, d Direction) (found *entry, _
 		if e.shape.resembles(l.seed.shape) && !e.isLike(l.seed) {
 			found = e
 		}
-		return found == nil, nil
+		tried++
+		return found == nil && tried < minBatch, nil
 	})
 	return found, err
 }

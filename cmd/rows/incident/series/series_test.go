@@ -91,22 +91,23 @@ func TestFind(t *testing.T) {
 		leftOut int // groups
 		open    bool
 	}{
-		"amid other columns":    {[]work{job, views}, Found, 1, false},
-		"amid slower edits":     {[]work{job, {unrelated, -130 * second, 20 * second, 15, 0, job.shape}}, Found, 0, false},
-		"all of the history":    {[]work{job}, Found, 0, true},
-		"a stall":               {[]work{job, views, {member, 10 * second, 20 * ms, 30, 0, job.shape}}, Found, 1, false},
-		"a second run":          {[]work{job, {unrelated, minute, 20 * ms, 60, 0, job.shape}}, Found, 0, false},
-		"several for a record":  {[]work{job, views, {companion, 5 * ms, 20 * ms, 60, 0, "+mails"}}, Found, 1, false},
-		"another column":        {[]work{job, views, {companion, 5 * ms, 0, 1, 0, job.shape + " t.closed"}}, Found, 1, false},
-		"from the odd one":      {[]work{{member, 5 * ms, 0, 1, 0, job.shape + " t.closed"}, job}, Found, 0, true},
-		"an optional table":     {[]work{{member, 0, 20 * ms, 60, 0, "-a -b -c"}, {member, -20 * ms, 0, 1, 0, "-a -b -c +d"}}, Found, 0, true},
-		"shared with requests":  {[]work{job, {unrelated, 5 * ms, 20 * ms, 60, 0, "+mails"}, {unrelated, -minute, second, 120, 0, "+mails"}}, Found, 1, false},
-		"batches":               {[]work{batches, lastBatch}, Found, 0, true},
-		"from the last batch":   {[]work{lastBatch, batches}, Found, 0, true},
-		"batches amid requests": {[]work{batches, {unrelated, -30 * minute, 10 * second, 400, 0, "-t"}}, Found, 1, false},
-		"a mass update":         {[]work{{unrelated, 0, 0, 1, 12_000, "t.a"}, {unrelated, -9 * minute, minute, 20, 100, "t.a"}}, Alone, 0, false},
-		"alone in a busy table": {[]work{{unrelated, 0, 0, 1, 0, "t.status"}, busy}, Alone, 0, false},
-		"a busy application":    {[]work{busy}, Endless, 0, false},
+		"amid other columns":         {[]work{job, views}, Found, 1, false},
+		"amid slower edits":          {[]work{job, {unrelated, -130 * second, 20 * second, 15, 0, job.shape}}, Found, 0, false},
+		"all of the history":         {[]work{job}, Found, 0, true},
+		"a stall":                    {[]work{job, views, {member, 10 * second, 20 * ms, 30, 0, job.shape}}, Found, 1, false},
+		"a second run":               {[]work{job, {unrelated, minute, 20 * ms, 60, 0, job.shape}}, Found, 0, false},
+		"several for a record":       {[]work{job, views, {companion, 5 * ms, 20 * ms, 60, 0, "+mails"}}, Found, 1, false},
+		"another column":             {[]work{job, views, {companion, 5 * ms, 0, 1, 0, job.shape + " t.closed"}}, Found, 1, false},
+		"from the odd one":           {[]work{{member, 5 * ms, 0, 1, 0, job.shape + " t.closed"}, job}, Found, 0, true},
+		"an optional table":          {[]work{{member, 0, 20 * ms, 60, 0, "-a -b -c"}, {member, -20 * ms, 0, 1, 0, "-a -b -c +d"}}, Found, 0, true},
+		"shared with requests":       {[]work{job, {unrelated, 5 * ms, 20 * ms, 60, 0, "+mails"}, {unrelated, -minute, second, 120, 0, "+mails"}}, Found, 1, false},
+		"a long job in a busy table": {[]work{{member, 0, ms, 6000, 0, "t.status"}, busy}, Found, 1, false},
+		"batches":                    {[]work{batches, lastBatch}, Found, 0, true},
+		"from the last batch":        {[]work{lastBatch, batches}, Found, 0, true},
+		"batches amid requests":      {[]work{batches, {unrelated, -30 * minute, 10 * second, 400, 0, "-t"}}, Found, 1, false},
+		"a mass update":              {[]work{{unrelated, 0, 0, 1, 12_000, "t.a"}, {unrelated, -9 * minute, minute, 20, 100, "t.a"}}, Alone, 0, false},
+		"alone in a busy table":      {[]work{{unrelated, 0, 0, 1, 0, "t.status"}, busy}, Alone, 0, false},
+		"a busy application":         {[]work{busy}, Endless, 0, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newScript(c.works)
@@ -127,7 +128,7 @@ func TestFind(t *testing.T) {
 				if want := h.filter(func(w *work) bool { return w.role != unrelated }); !slices.EqualFunc(s.WithCompanions(), want, same) {
 					t.Errorf("from %d: %d with companions, want %d", seed.XID, len(s.WithCompanions()), len(want))
 				}
-				if h.compared > maxCompared+maxBatch || (c.outcome == Alone && h.compared > 4*nearCompared) {
+				if c.outcome != Found && h.compared > 2*nearCompared {
 					t.Errorf("from %d: compared %d commits", seed.XID, h.compared)
 				}
 			}

@@ -2,6 +2,7 @@ package series
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 )
@@ -63,7 +64,12 @@ func (s *Shape) isVariantOf(o *Shape) bool {
 
 // Beside describes a shape for a reader who knows another, as in "the same with insert into mails".
 func (s Shape) Beside(known Shape) string {
-	if !s.isVariantOf(&known) {
+	const writesNamed = 3 // so that several shapes fit a sentence
+	switch {
+	case s.isVariantOf(&known):
+	case len(s.Writes) > writesNamed:
+		return fmt.Sprintf("%s and %d more", Shape{s.Writes[:writesNamed], s.Columns}, len(s.Writes)-writesNamed)
+	default:
 		return s.String()
 	}
 	text := "the same"

@@ -16,7 +16,7 @@ const (
 
 	// These bound a look at the neighbors, which every view of a transaction pays for.
 	nearListed   = 20_000
-	nearCompared = 500
+	nearCompared = 300
 
 	// Commits are compared in batches, since neighbors share pages. The batches grow with the search.
 	minBatch = 16
@@ -154,7 +154,7 @@ func (l *timeline) compare(ctx context.Context, d Direction, entries ...*entry) 
 
 // batchFrom returns an entry and the next listed ones that may be like it, in commit order.
 func (l *timeline) batchFrom(first *entry, d Direction) (batch []*entry) {
-	size := min(max(l.compared/2, minBatch), maxBatch)
+	size := min(max(l.compared/4, minBatch), maxBatch)
 	for e := first; e != nil && len(batch) < size; e = l.beside(e, d) {
 		if e.shape == nil && e.writes == first.writes && similarSize(e, first) {
 			batch = append(batch, e)
