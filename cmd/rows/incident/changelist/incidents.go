@@ -34,6 +34,10 @@ type findings struct {
 // For the list of one table, it also reads the notes of the whole span, and keeps only the episodes that have a member
 // in the list. The list's transactions without notes go to the search as evidence of their own.
 func (a *Advisor) search(ctx context.Context, l *List) (*findings, error) {
+	return a.searchBy(ctx, l, (*episode.Search).Find)
+}
+
+func (a *Advisor) searchBy(ctx context.Context, l *List, find func(*episode.Search, context.Context) (*episode.Result, error)) (*findings, error) {
 	marks, err := undomark.Read(ctx, a.Source.Pages, a.Now, l.From)
 	if err != nil {
 		return nil, err
@@ -65,7 +69,7 @@ func (a *Advisor) search(ctx context.Context, l *List) (*findings, error) {
 	if l.ofTable {
 		search.Wanted = func(t *episode.Transaction) bool { return l.index(t.End) >= 0 }
 	}
-	if f.Result, err = search.Find(ctx); err != nil {
+	if f.Result, err = find(&search, ctx); err != nil {
 		return nil, err
 	}
 	for i := range l.Transactions {
@@ -76,7 +80,7 @@ func (a *Advisor) search(ctx context.Context, l *List) (*findings, error) {
 
 // MarkRoutine labels the undos and the routine of a list.
 func (a *Advisor) MarkRoutine(ctx context.Context, l *List) error {
-	_, err := a.search(ctx, l)
+	_, err := a.searchBy(ctx, l, (*episode.Search).FindRoutine)
 	return err
 }
 

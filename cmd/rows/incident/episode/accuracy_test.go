@@ -74,7 +74,7 @@ func firstScreen(largest []*Episode) (listed []*Episode) {
 }
 
 // offeredFor returns the selections that "changes --xid" prints: the transaction's series, with and without companions,
-// or else the transaction alone. If it is counted or DDL is near, its candidate is printed too.
+// or else the transaction alone. If it is counted or DDL is near, its candidate is printed too, unless that is a run.
 func (w *world) offeredFor(t *testing.T, xid pg.TransactionID, candidates []*Episode) (selections [][]pg.TransactionID) {
 	seed := w.seriesCommit(int(xid))
 	found, err := rowseries.Find(t.Context(), w, seed)
@@ -97,7 +97,7 @@ func (w *world) offeredFor(t *testing.T, xid pg.TransactionID, candidates []*Epi
 		for _, m := range e.Members {
 			xids = append(xids, m.XID)
 		}
-		if slices.Contains(xids, xid) && len(xids) > 1 && (seed.Rows > 0 || !e.Job) {
+		if slices.Contains(xids, xid) && len(xids) > 1 && e.Run == nil && (seed.Rows > 0 || !e.Job) {
 			selections = append(selections, xids)
 		}
 	}

@@ -18,7 +18,7 @@ type Episode struct {
 	Members  []*Transaction     // in commit order
 	Counts   map[Activity]int64 // how many effects of the members have each activity
 	Load     bool               // it created and filled tables, as a dump does
-	Job      bool               // it repeats one shape, or several in turn
+	Job      bool               // it is or includes a job
 	Run      *Run               // its largest run of small transactions, if it is a job
 
 	// These leave out the objects that it created itself.
@@ -34,7 +34,7 @@ type Episode struct {
 	LeftOut   []Activity // of nearby transactions that are in no episode, but may belong to it
 
 	destroyed map[string]pg.LSN // for each object whose rows count as lost, an LSN at which it still had them
-	standsOut bool              // it is to be listed
+	byRows    bool              // it stands out by the rows that it wrote, whatever its DDL did
 }
 
 // InEffect reports whether the episode has not been undone.
@@ -42,8 +42,10 @@ func (e *Episode) InEffect() bool { return e.Members[0].Standing == InEffect }
 
 // Doubtful reports whether only the catalogs can tell if the episode destroyed anything.
 func (e *Episode) Doubtful() bool {
-	return (e.Worst == DropMinor || e.Worst == Redefine) && e.Modified < MassRows && !e.Load
+	return (e.Worst == DropMinor || e.Worst == Redefine) && !e.byRows
 }
+
+func (e *Episode) standsOut() bool { return e.byRows || e.Worst.isDDL() }
 
 func (e *Episode) addMember(t *Transaction) {
 	e.Members = append(e.Members, t)
@@ -64,7 +66,7 @@ func (f *finder) episodes() (found []*Episode) {
 			found = append(found, f.episodesOf(s)...)
 		}
 	}
-	found = slices.DeleteFunc(found, func(e *Episode) bool { return !e.standsOut })
+	found = slices.DeleteFunc(found, func(e *Episode) bool { return !e.standsOut() })
 	slices.SortFunc(found, func(a, b *Episode) int { return cmp.Compare(a.Start, b.Start) })
 	return found
 }
@@ -104,7 +106,7 @@ func (f *finder) episodesOf(s *script) []*Episode {
 		return []*Episode{e, f.newEpisode(scratch)}
 	}
 	whole := f.newEpisode(&s.group)
-	if !e.standsOut || (e.Doubtful() && whole.Load) {
+	if !e.standsOut() || (whole.Load && e.Worst < Retype && e.Modified < MassRows) {
 		return []*Episode{whole}
 	}
 	return []*Episode{e}
@@ -117,12 +119,12 @@ func (f *finder) newEpisode(g *group) *Episode {
 		return &Episode{}
 	}
 	slices.SortFunc(g.steps, compareDepartures)
-	e := &Episode{Database: g.steps[0].database(), Counts: map[Activity]int64{}, Job: g.job, destroyed: map[string]pg.LSN{}}
+	e := &Episode{Database: g.steps[0].database(), Counts: map[Activity]int64{}, destroyed: map[string]pg.LSN{}}
 	e.Known = f.knows(e.Database, g.First)
 	created := map[string]bool{}
 	for _, d := range g.steps {
 		e.addMember(d.Transaction)
-		e.standsOut = e.standsOut || d.notable
+		e.byRows = e.byRows || d.notable
 		for _, effect := range d.Effects {
 			if effect.Verb == Create {
 				created[effect.Object] = true
@@ -130,13 +132,14 @@ func (f *finder) newEpisode(g *group) *Episode {
 				f.addEffect(e, d.Transaction, effect)
 			}
 		}
-		if g.job && d.run != nil {
+		e.Job = e.Job || d.inJob
+		if d.inJob && d.run != nil {
 			e.addRunMember(d.run)
 		}
 	}
 	e.Load = len(created) > 0 && f.isLoad(e)
 	e.Cut = e.Job && f.beganEarlier(e)
-	e.standsOut = e.standsOut || e.Worst.isDDL() || e.Modified >= MassRows || e.Load || e.Run != nil
+	e.byRows = e.byRows || e.Modified >= MassRows || e.Load || e.Run != nil
 	return e
 }
 
@@ -146,10 +149,10 @@ func (f *finder) addEffect(e *Episode, t *Transaction, effect Effect) {
 	}
 	switch effect.Verb {
 	case Insert:
-		e.standsOut = e.standsOut || (e.Known && effect.Rows >= MassRows)
+		e.byRows = e.byRows || (e.Known && effect.Rows >= MassRows)
 	case Update, Delete:
 		e.Modified += effect.Rows
-		e.standsOut = e.standsOut || (e.Known && f.damaged[effect.Family])
+		e.byRows = e.byRows || (e.Known && f.damaged[effect.Family])
 	case Retype, Truncate, Drop:
 		e.destroyed[effect.Object] = cmp.Or(e.destroyed[effect.Object], t.Start)
 	case DropDatabase: // its files go before the commit

@@ -24,7 +24,6 @@ const (
 type group struct {
 	Bucket
 	steps []*departure
-	job   bool
 }
 
 func newGroup(steps ...*departure) *group {
@@ -52,8 +51,11 @@ func (f *finder) findJobs(departures []*departure) []*group {
 		batches, alone := withoutOutliers(alike.steps)
 		for _, g := range splitAtPauses(batches) {
 			fast := g.duration() <= programPause*time.Duration(g.Count-1)
-			g.job = g.Count >= minSlowRepeats || (fast && g.Count >= minRepeats)
-			if !g.job {
+			isJob := g.Count >= minSlowRepeats || (fast && g.Count >= minRepeats)
+			for _, d := range g.steps {
+				d.inJob = isJob
+			}
+			if !isJob {
 				alone = append(alone, g.steps...)
 			} else if i := slices.IndexFunc(jobs, g.alternatesWith); i >= 0 {
 				jobs[i].append(g.steps...)

@@ -99,6 +99,11 @@ func TestRules(t *testing.T) {
 			w.bad(noon+second, mass)
 			w.bad(noon+2*second, does(Drop, "prices", 5000))
 		},
+		"a loop right after a new column": func(w *world) {
+			w.commit(noon, does(Alter, "prices", 0))
+			w.label = accident
+			w.every(50*ms, noon+second, noon+4*second, does(Update, "prices", 1))
+		},
 		"a truncation and its test load": func(w *world) {
 			w.bad(noon, does(Truncate, "prices", 5000), does(Truncate, "units", 20))
 			w.bad(noon+second, does(Insert, "prices", 600))
@@ -172,6 +177,11 @@ func TestRules(t *testing.T) {
 		"maintenance in a database without history": func(w *world) {
 			w.bad(noon, Effect{Activity{"new", "t", Truncate}, "t", 0})
 			w.commit(noon+second, Effect{Activity{"new", "t", Alter}, "t", 0})
+		},
+		"a short loop of deletes in a database without history": func(w *world) {
+			w.every(second, noon-minute, noon+minute, Effect{Activity{"new", "t", Insert}, "t", 1})
+			w.label = accident
+			w.every(ms, noon, noon+40*ms, Effect{Activity{"new", "u", Delete}, "u", 1})
 		},
 		"another database": func(w *world) {
 			w.bad(noon, drop)

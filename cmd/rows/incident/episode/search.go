@@ -64,6 +64,7 @@ type departure struct {
 	*Transaction
 	began           time.Time // its commit time, unless findBeginnings has found an earlier time
 	run             *runPart  // the run in which it was found, if any
+	inJob           bool      // findJobs has put it into one
 	notable         bool      // it rewrote a small table or refilled an emptied one, so it stands out whatever its size
 	likeApplication bool      // it refilled a table as the application might, so it is no step of a script
 }
@@ -111,6 +112,18 @@ func (s *Search) learn(ctx context.Context) (*finder, error) {
 			return f, nil
 		}
 	}
+}
+
+// FindRoutine sets only Result.Routine, for which it reads no pages of tables.
+func (s *Search) FindRoutine(ctx context.Context) (*Result, error) {
+	f, err := s.learn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := f.addSmall(ctx); err != nil {
+		return nil, err
+	}
+	return &Result{Routine: f.routine}, nil
 }
 
 // Find runs the search.

@@ -43,9 +43,14 @@ type runPart struct {
 	blurred      bool    // other traffic has the same shape, so the ends are estimates
 }
 
-// isLong reports whether a run has enough transactions to be worth a mention.
+// isLong reports whether a run has enough transactions to be worth a mention. In an unknown database that takes more,
+// except for deletes that came and went.
 func (f *finder) isLong(r Run) bool {
-	return r.Count >= MassRows || (r.Count >= minListedRun && f.knows(r.Database, r.First))
+	if r.Count < minListedRun {
+		return false
+	}
+	passingDeletes := r.Verb == Delete && !f.isSteady(r.Activity) && f.hasEnded(r)
+	return r.Count >= MassRows || passingDeletes || f.knows(r.Database, r.First)
 }
 
 // isSuspect reports whether a run may be an accident by itself. New updates that go on are a workload that has started.
@@ -93,7 +98,8 @@ func (f *finder) addSmall(ctx context.Context) error {
 	for _, e := range episodes {
 		if e.Job {
 			rest = append(rest, f.partsOfJob(e, activities)...)
-		} else if e.Worst.isDDL() || e.Load {
+		}
+		if e.Worst.isDDL() || e.Load {
 			rest = append(rest, f.partsOfScript(e, activities)...)
 		}
 	}
@@ -111,7 +117,9 @@ func (f *finder) partsOfJob(e *Episode, activities []Activity) (parts []*runPart
 			continue
 		}
 		b := f.small[a].near(e.Bucket, e.slack())
-		if b.Count == 0 || (e.Run != nil && b.Count <= e.Counts[a]) { // the job has them all
+		usual := f.levels[a] * e.duration().Seconds() / f.width.Seconds()
+		complete := e.Run != nil && b.Count <= e.Counts[a]
+		if complete || float64(b.Count) <= outlierFactor*usual { // reading the commits would add nothing
 			continue
 		}
 		batches := a.Verb.harms() && e.Counts[a] >= minRepeats
@@ -135,7 +143,9 @@ func (f *finder) partsOfScript(e *Episode, activities []Activity) (parts []*runP
 		if a.Database != e.Database || !f.isRecord(a.Family) {
 			continue
 		}
-		if b := f.small[a].near(e.Bucket, programPause); b.Count > 0 && (a.Verb == Delete || (e.Known && a.Verb == Update) || (e.Known && e.Load)) {
+		reverses := a.Verb == Delete || (e.Known && a.Verb == Update)
+		refutesLoad := e.Known && e.Load
+		if b := f.small[a].near(e.Bucket, programPause); b.Count > 0 && (reverses || refutesLoad) {
 			parts = append(parts, &runPart{Run: Run{a, b}, purpose: ofScript})
 		}
 	}
