@@ -270,70 +270,66 @@ func TestConsoleInAnIncident(t *testing.T) {
 
 // The first page lists accidents of each kind, and the way back that it offers works.
 func TestConsoleListsIncidents(t *testing.T) {
-	in := newIncident(t, 6*time.Hour)
-	catchUp := func() {
-		xid := in.primary.MustSQL(t, "shop", "select pg_current_xact_id()::xid")[0][0]
-		eventually(t, func() (bool, string) {
-			r := in.node.Run(t.Context(), "lsn", "--xid", xid)
-			return r.Code == 0, r.Stderr
-		})
-	}
+	in := newIncident(t, 7*time.Hour)
 	in.nextHour(t)
 	in.primary.MustSQL(t, "postgres", "create database reports")
 	in.primary.MustSQL(t, "reports", "create table monthly as select generate_series(1, 50) n")
 	in.primary.MustSQL(t, "shop", "create table users (id int primary key)", "insert into users select generate_series(1, 6000)",
-		"set synchronous_commit = off", "do $$ begin for i in 1..5000 loop delete from users where id = i; commit; end loop; end $$")
+		"create table tags (id int primary key)", "insert into tags select generate_series(1, 600)")
+	in.loop(t, 5000, "delete from users where id = i")
+	in.nextHour(t)
+	in.loop(t, 500, "delete from tags where id = i")
 	in.nextHour(t)
 	in.primary.MustSQL(t, "postgres", "drop database reports")
 	in.nextHour(t)
 	in.primary.MustSQL(t, "shop", "create or replace function tax() returns int return 0")
-	catchUp()
+	in.catchUp(t)
 	in.node.Must(t, "backup", "now")
-	itemOf := func(name string) string {
-		ranking := []string{"reports", "users", "coupons", "orders", "tax"}
-		return fmt.Sprintf(".incidents > ul > li:nth-child(%d)", slices.Index(ranking, name)+1)
-	}
 	t.Setenv("EVERPAGE_SERVER", in.node.Address()) // which the shell that runs a copied command may lack
 	link, stop := startConsole(t, in.node, "--endpoint", "sql.example:6432", "--source", "default")
 	defer stop()
 	b := openBrowser(t)
-	downloads := b.allowDownloads()
 	b.do(chromedp.Navigate(link))
-	b.shows(".verdict", "5 possible accidents")
-	b.shows(itemOf("orders"), "everpage undo --xid "+in.update)
-	b.shows(itemOf("coupons"), "everpage undo --xid "+in.drop)
-	b.shows(itemOf("users"), "5,000 transactions", "everpage undo --episode ")
-	b.shows(itemOf("reports"), "reports", "everpage undo --xid ")
-	b.shows(itemOf("tax"), "--revert-definitions")
-	b.shows(".incidents .routine", "Left out as routine", "scores")
-	for _, line := range get[[]string](b, `[...document.querySelectorAll('.incidents code')].map((c) => c.textContent)`) {
-		if strings.Count(line, "--source") > 1 || strings.Count(line, "--server") != 1 {
-			t.Errorf("a flag is missing or repeated: %s", line)
-		}
+	b.shows(".verdict", "6 possible accidents")
+	for n, word := range []string{"tax", "reports", "tags", "users", "coupons", "orders"} {
+		b.shows(fmt.Sprintf(".candidates > li:nth-child(%d)", n+1), word)
 	}
-	if get[bool](b, `!!document.querySelector('main img, .incidents > ul > li:first-child .undo')`) {
-		t.Error("a name was not treated as text, or a script is offered for DROP DATABASE")
+	b.shows(b.candidate("users"), "5,000 transactions")
+	b.shows(".incidents .routine", "Left out as routine", "scores")
+	b.lacks(".incidents", "everpage undo")
+	if get[bool](b, `!!document.querySelector('main img')`) {
+		t.Error("a name was not treated as text")
 	}
 	b.picture("incidents")
 
-	for _, item := range []string{itemOf("users"), itemOf("coupons"), itemOf("tax")} {
-		b.do(chromedp.Click(item + " .undo"))
-		b.shows(item, "The undo script is ready")
-		if out, err := in.primary.Psql(t.Context(), "shop", downloaded(t, downloads, text(b, item+" a[download]")), nil); err != nil {
-			t.Fatal(err, out)
-		}
+	b.do(chromedp.Click(b.candidate("reports") + " h3 a"))
+	b.shows(".summary .command", "everpage undo --xid ")
+	if line := text(b, ".summary code"); strings.Count(line, "--source") > 1 || strings.Count(line, "--server") != 1 {
+		t.Errorf("a flag is missing or repeated: %s", line)
 	}
+	if !get[bool](b, `document.querySelector('.undo').disabled`) {
+		t.Error("a script is offered for DROP DATABASE")
+	}
+
+	b.visit("accidents")
+	b.do(chromedp.Click(b.candidate("tax") + " h3 a"))
+	b.shows(".actions .command", "--revert-definitions")
+	in.applyUndo(b)
+	b.picture("incidents-definition")
+
+	// Two episodes and a transaction are undone by one script.
+	b.visit("accidents")
+	for _, word := range []string{"users", "tags", "coupons"} {
+		b.do(chromedp.Click(b.candidate(word) + " input"))
+	}
+	b.do(chromedp.Click(".together"))
+	b.shows("h1", "5,501 transactions")
+	in.applyUndo(b)
 	b.picture("incidents-scripts")
-	const requests = `performance.getEntriesByType('resource').map((r) => r.name).filter((name) => name.includes('episode='))`
-	if got := get[[]string](b, requests); len(got) != 1 || strings.Contains(got[0], "touching=") {
-		t.Errorf("the script of the job was requested as %q, want its episode alone", got)
-	}
-	got := in.primary.MustSQL(t, "shop", "select tax(), (select count(*) from users), (select count(*) from coupons), count(*) from "+oddTable)[0]
-	if want := []string{"19", "6000", "2", "4"}; !slices.Equal(got, want) {
-		t.Errorf("after the scripts the tables have %q rows, want %q", got, want)
-	}
-	catchUp()
-	b.do(chromedp.Reload())
+	in.want(t, "select tax(), (select count(*) from users), (select count(*) from tags), (select count(*) from coupons), count(*) from "+oddTable,
+		"19", "6000", "600", "2", "4")
+	in.catchUp(t)
+	b.visit("overview")
 	b.shows(".verdict", "2 possible accidents")
 	b.shows(".incidents", "Undone by")
 	b.picture("incidents-undone")
@@ -392,6 +388,9 @@ func incomplete(t *testing.T, b *browser, in *incident) {
 	if got := text(b, ".notable"); strings.Contains(got, "No transaction") {
 		t.Errorf("an incomplete list reads as empty: %s", got)
 	}
+	b.visit("accidents")
+	b.shows(".incidents", "incomplete")
+	b.lacks(".incidents", "Nothing stands out")
 	b.do(chromedp.Navigate(strings.Split(link, "#")[0] + "#transaction?xid=" + in.update))
 	b.shows(".summary", "incomplete", "Could not read shop.public.cart")
 	if got := text(b, ".summary"); strings.Contains(got, "No changed rows") {

@@ -34,7 +34,7 @@ func TestViewsThatStartClonesNeedTheToken(t *testing.T) {
 		t.Errorf("ran %q", args)
 		return nil
 	})
-	for _, path := range []string{"/view/rows?xid=7", "/view/script?xid=7"} {
+	for _, path := range []string{"/view/rows?xid=7", "/view/script?xid=7", "/view/row?table=t&key=id%3D1", "/view/writers?table=t"} {
 		v.want(http.StatusNotFound, "GET", path, "")
 		stranger := *v
 		stranger.token = ""

@@ -11,6 +11,7 @@ type view struct {
 	command   []string
 	flags     []string // that the page may set
 	arguments []string // that it has to give, in this order
+	repeated  string   // a last argument, which it may give any number of times
 	effect    effect
 	output    output
 }
@@ -53,13 +54,18 @@ var views = map[string]view{
 	"versions":  {command: []string{"page", "history"}, flags: []string{"lsn", "branch", "limit"}, arguments: []string{"rel", "block"}},
 	"page":      {command: []string{"page", "get"}, flags: moment, arguments: []string{"rel", "block"}},
 	"bytes":     {command: []string{"page", "get", "--format=raw"}, flags: moment, arguments: []string{"rel", "block"}, output: printsBytes},
-	"changes":   {command: []string{"changes", "--limit=200"}, flags: []string{"from", "branch"}},
-	"rows":      {command: []string{"changes"}, flags: []string{"xid", "branch", "limit"}, effect: startsClones},
+	"changes":   {command: []string{"changes", "--limit=200"}, flags: []string{"from", "to", "branch"}},
+	"writers":   {command: []string{"changes", "--limit=200"}, flags: []string{"from", "to"}, arguments: []string{"table"}, effect: startsClones},
+	"rows":      {command: []string{"changes"}, flags: []string{"xid", "episode", "branch", "limit"}, effect: startsClones},
+	"row": {
+		command: []string{"row", "history"}, flags: []string{"from", "to", "limit"},
+		arguments: []string{"table"}, repeated: "key", effect: startsClones,
+	},
 	// undo refuses --into and --apply together with --file, even if they come from the environment or a file.
 	"script": {
 		command: []string{"undo", "--limit=20"},
 		flags: []string{
-			"episode", "xid", "from", "to", "touching", "kind", "branch", "table",
+			"episode", "xid", "branch", "table",
 			"merge", "add-back", "skip-transactions", "skip-conflicts", "empty-new-tables", "revert-definitions",
 			"trust-keys", "settings-of",
 		},
@@ -79,7 +85,8 @@ func (v view) args(given url.Values) ([]string, error) {
 		}
 	}
 	for name := range given {
-		if !slices.Contains(flags, name) && !slices.Contains(v.arguments, name) {
+		isRepeated := v.repeated != "" && name == v.repeated
+		if !slices.Contains(flags, name) && !slices.Contains(v.arguments, name) && !isRepeated {
 			return nil, fmt.Errorf("%s: unknown field", name)
 		}
 	}
@@ -90,5 +97,5 @@ func (v view) args(given url.Values) ([]string, error) {
 		}
 		args = append(args, given.Get(a))
 	}
-	return args, nil
+	return append(args, given[v.repeated]...), nil
 }

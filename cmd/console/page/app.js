@@ -1,13 +1,15 @@
 import { ask, command, enter, h, imply, put, sentence, source, sourceLink, zone } from './dom.js';
+import accidents from './accidents.js';
 import branches from './branches.js';
 import overview from './overview.js';
 import pages from './pages.js';
 import relations from './relations.js';
+import row from './row.js';
 import sources, { live } from './sources.js';
 import time from './time.js';
 import transaction from './transaction.js';
 
-const views = { sources, branches, overview, time, pages, relations, transaction };
+const views = { sources, branches, overview, accidents, row, time, pages, relations, transaction };
 const view = document.getElementById('view');
 const trouble = document.getElementById('trouble');
 let leave = new AbortController();
@@ -70,7 +72,7 @@ let several = false; // the cluster has other sources than the default one
 
 // A transaction or an LSN means nothing in another source, so only the view is kept.
 chooser.addEventListener('change', () => {
-  const link = sourceLink(chooser.value, location.hash.match(/^#(time|pages|relations)/)?.[1] ?? 'overview');
+  const link = sourceLink(chooser.value, location.hash.match(/^#(accidents|row|time|pages|relations)/)?.[1] ?? 'overview');
   chooser.value = source; // the browser may keep this page for its Back button
   location.assign(link);
 });
@@ -99,7 +101,7 @@ function show() {
   leave = new AbortController();
   const { signal } = leave;
   for (const a of document.querySelectorAll('header nav a')) {
-    if (a.hash === `#${chosen === 'transaction' ? 'time' : chosen}`) a.setAttribute('aria-current', 'page');
+    if (a.hash === `#${chosen === 'transaction' ? 'accidents' : chosen}`) a.setAttribute('aria-current', 'page');
     else a.removeAttribute('aria-current');
   }
   wrong.clear();

@@ -1,9 +1,21 @@
 // The parts of the output of "everpage changes" and "everpage undo" that several views show.
-import { count, h, problem, sentence } from './dom.js';
+import { count, h, linkTo, moment, problem, sentence } from './dom.js';
 
 export const transactionLink = (xid, branch) => `#transaction?xid=${xid}${branch ? `&branch=${branch}` : ''}`;
 
-const identifier = (name) => (/^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
+// selectionFields returns the flags for the "selection" of an incident. The fields beside an episode may select other
+// transactions too.
+export const selectionFields = ({ episode, xids }) => (episode ? { episode } : { xid: xids.join(',') });
+
+export const selectionLink = (selection, branch) => linkTo('transaction', { ...selectionFields(selection), branch });
+
+// searched names the span of an answer.
+export function searched(found, branch) {
+  const end = (time, lsn) => (time && !time.startsWith('0001') ? h('span', { title: lsn }, moment(time)) : lsn);
+  return [`Searched ${branch ? `lineage ${branch} ` : ''}from `, end(found.from_time, found.from_lsn), ' to ', end(found.to_time, found.to_lsn), '. '];
+}
+
+export const identifier = (name) => (/^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
 
 // fullName qualifies a table with its database, as the commands accept it. Either may be missing.
 export const fullName = ({ database, table }) => [database && identifier(database), table].filter(Boolean).join('.');

@@ -105,6 +105,10 @@ export function quote(text) {
   return `$'${text.replace(/['\\]/g, octal).replace(invisible, octal)}'`;
 }
 
+// flagWords writes fields as the flags of a command. A field is a text, true for a flag without a value, or a list of those.
+export const flagWords = (fields) => Object.entries(fields)
+  .flatMap(([flag, values]) => [values].flat().filter(Boolean).map((v) => (v === true ? `--${flag}` : `--${flag} ${quote(v)}`))).join(' ');
+
 export const problem = (...children) => h('div', { class: 'problem', role: 'alert' }, children);
 
 // table makes a table that scrolls, also by keyboard. label names it for screen readers.
@@ -128,7 +132,7 @@ export function working(what, cancel) {
 // they have them. The suggestions of a view lack those that the console's environment sets.
 export function command(line) {
   if (!line.startsWith('everpage ')) return verbatim(line);
-  const words = line.replace(/'[^']*'/g, '').split(/[ =]/);
+  const words = line.replace(/\\.|'[^']*'|"[^"]*"/g, '').split(/[ =]/); // quoted text is no flag
   const wanted = source && !aboutCluster.test(line) ? [`--source ${quote(source)}`, ...flags] : flags;
   return verbatim([line, ...wanted.filter((flag) => !words.includes(flag.split(' ')[0]))].join(' '));
 }
@@ -178,9 +182,16 @@ export async function enter() {
   flags = session.flags.match(flagWithValue) ?? [];
 }
 
+// encode makes a query string of fields, each of which is a value or a list. It omits the empty ones.
+function encode(fields) {
+  const pairs = Object.entries(fields).flatMap(([field, values]) => [values].flat().map((v) => [field, v]));
+  return new URLSearchParams(pairs.filter(([, v]) => v !== '' && v != null));
+}
+
+export const linkTo = (view, fields) => `#${view}?${encode(fields)}`;
+
 export async function call(name, fields, options) {
-  const pairs = Object.entries({ source, ...fields }).flatMap(([field, values]) => [values].flat().map((v) => [field, v]));
-  const query = new URLSearchParams(pairs.filter(([, v]) => v !== '' && v != null));
+  const query = encode({ source, ...fields });
   let response;
   try {
     response = await fetch(`/view/${name}?${query}`, options);

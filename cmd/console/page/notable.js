@@ -1,6 +1,6 @@
 // The transactions that stand out: marks on the time line, and a table of the same.
 import { askWhole, command, count, h, moment, problem, put, seconds, sentence, stamp, table, working } from './dom.js';
-import { happenings, lines, missing, notes, partial, routineOf, status, totalOf, transactionLink } from './changes.js';
+import { happenings, lines, missing, notes, partial, routineOf, searched, status, totalOf, transactionLink } from './changes.js';
 
 const manyRows = 100; // as for "everpage changes"
 const markSize = 24; // pixels
@@ -117,9 +117,8 @@ export function notable({ signal, report }) {
 function summary(found, branch) {
   const total = found.transactions.length + (found.omitted ?? 0);
   const cut = found.omitted > 0 && !found.transactions.some((t) => t.routine); // the limit omits routine first
-  const end = (time, lsn) => (time && !time.startsWith('0001') ? h('span', { title: lsn }, moment(time)) : lsn);
   return [
-    h('p', { class: 'quiet' }, `Searched ${branch ? `lineage ${branch} ` : ''}from `, end(found.from_time, found.from_lsn), ' to ', end(found.to_time, found.to_lsn), '. ',
+    h('p', { class: 'quiet' }, searched(found, branch),
       (total > 0 || !partial(found)) && `${total ? count(total, 'transaction') : 'No transaction'} ran DDL or wrote at least ${manyRows} rows.`,
       cut && ` ${found.transactions.length} of the latest and largest are listed. To list all:`),
     cut && command(`everpage changes --from ${found.from_lsn} --to ${found.to_lsn}${branch ? ` --branch ${branch}` : ''} -o csv --protect-formulas`),

@@ -1,6 +1,6 @@
 // Overview: is history safe, how far is each link behind, and what needs attention.
 import { act, ask, command, count, h, lsn, moment, put, s, seconds, sentence, size, span } from './dom.js';
-import { incidents } from './incidents.js';
+import { recentAccidents } from './accidents.js';
 
 const urgent = ['sources', 'archive', 'damage', 'slots', 'primary', 'mounts', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'duties', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
 const kept = 120; // seconds that the chart shows
@@ -15,7 +15,7 @@ export default function overview(root, { every, signal }) {
   const shards = h('div');
   const check = h('button', { type: 'button', onclick: () => examine() }, 'Check again');
   const alarm = h('p');
-  const latest = incidents(signal, (open) => put(alarm, open,
+  const latest = recentAccidents(signal, (open) => put(alarm, open,
     open > 0 && [sign('wait'), `${count(open, 'possible accident')} to review below`]));
   const recent = h('div', { hidden: true }, latest.section); // until there is a history
   root.append(

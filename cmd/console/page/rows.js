@@ -18,9 +18,10 @@ export function value(text) {
 
 // A column that the transaction added or dropped is in only one of a row's versions.
 const get = (version, column) => (version && Object.hasOwn(version, column) ? version[column] : undefined);
-const differs = (row, column) => row.kind === 'update' && get(row.old, column) !== get(row.new, column);
+export const differs = (row, column) => row.kind === 'update' && get(row.old, column) !== get(row.new, column);
 
-function cell(row, column) {
+// cell shows one column of a change { kind, old, new }.
+export function cell(row, column) {
   const [before, after] = [get(row.old, column), get(row.new, column)];
   if (row.kind !== 'update') return h('td', {}, (before !== undefined && value(before)) || (after !== undefined && value(after)));
   if (before === after) return h('td', {}, before !== undefined && value(before));

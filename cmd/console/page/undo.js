@@ -1,33 +1,59 @@
 // The undo script of some transactions. The console only downloads it; running it is up to the user.
-import { acting, call, command, count, h, problem, put, quote, sentence, table, working } from './dom.js';
+import { acting, call, command, count, flagWords, h, problem, put, quote, sentence, table, working } from './dom.js';
 import { fullName, lines, nameOf, notes, totalOf, transactionLink } from './changes.js';
+import { netEffect, warnings } from './effect.js';
 import { value } from './rows.js';
 
 const objectsShown = 50;
+const codeInFileName = 24; // characters of an episode's code, which can be longer than a file's name
 
-// undo returns the elements "form" and "outcome" for a selection as "everpage changes" prints it. offer adapts the form
-// to that command's output.
-export function undo(selection, branch, signal) {
+// undo returns the elements "form" and "outcome" for the transactions that the lists { xid, episode } select. offer adapts
+// the form to the output of "everpage changes" for them.
+//
+// A choice is a flag that makes the undo do more, such as deleting rows. Only the user's check mark adds it.
+export function undo(selected, branch, signal) {
   let tables = [];
-  let extras = []; // the flags of the suggested command
+  let incident = {};
   const which = h('select', { 'aria-label': 'Tables to undo', hidden: true });
+  const choices = h('div', { class: 'optional' });
   const button = h('button', { class: 'undo' }, 'Download the undo script');
-  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1], extras }); } }, which, button);
+  const line = h('div');
+  const form = h('form', { onsubmit: (e) => { e.preventDefault(); run(chosen()); }, onchange: () => { discard(); refresh(); } },
+    choices, h('div', { class: 'start' }, which, button), line);
   const outcome = h('div', { class: 'outcome', 'aria-live': 'polite' });
+
+  const boxes = () => [...choices.querySelectorAll('input')];
+  // A box's value is its flags, and its name is the first of them.
+  const addChoice = (flags, action) => {
+    if (boxes().some((box) => box.name === flags[0])) return;
+    choices.append(h('label', {}, h('input', { type: 'checkbox', name: flags[0], value: flags.join(' '), autocomplete: 'off' }),
+      h('span', {}, `Also ${action} `, h('code', {}, flags.join(' ')))));
+  };
+  const offerDeletion = (choice) => {
+    const action = `delete about ${count(choice.rows, 'row')}${choice.flag === '--empty-new-tables' ? ' from the new tables' : ''}`;
+    const reverts = hasFlag(choice, '--revert-definitions') && !hasFlag(incident, '--revert-definitions');
+    if (reverts) addChoice([choice.flag, '--revert-definitions'], `${action}, and revert the replaced definitions`);
+    else addChoice([choice.flag], action);
+  };
+  const chosen = () => {
+    const checked = boxes().filter((box) => box.checked).flatMap((box) => box.value.split(' '));
+    const extras = [...new Set([...incident.flags ?? [], ...checked])];
+    if (hasFlag(incident, '--skip-conflicts')) extras.push('--skip-conflicts');
+    return { table: tables[which.selectedIndex - 1], extras };
+  };
+  const refresh = () => {
+    button.disabled = incident.state === 'undone' || incident.rebuilds || (incident.state === 'refused' && which.selectedIndex === 0);
+    const text = `everpage undo ${flagWords(flagsOf(chosen()))}`;
+    put(line, [text, button.disabled], !button.disabled && incident.command && command(text));
+  };
   const offer = (found) => {
-    const incident = found.incidents?.[0] ?? {};
+    incident = found.incidents?.[0] ?? {};
     tables = found.tables;
-    extras = incident.flags ?? [];
-    if (/^[^']* --skip-conflicts/.test(incident.command ?? '')) extras = [...extras, '--skip-conflicts'];
+    incident.choices?.forEach(offerDeletion);
     put(which, tables.map(fullName), () => [h('option', {}, 'All tables'), tables.map((t) => h('option', {}, fullName(t)))]);
     which.hidden = tables.length === 0 || tables.length + found.events.length + found.unreadable.length < 2;
-    which.onchange = () => { button.disabled = incident.state === 'undone' || incident.rebuilds || (incident.state === 'refused' && which.selectedIndex === 0); };
-    which.onchange();
+    refresh();
   };
-
-  // The fields beside an episode may select other transactions too.
-  const selected = selection.episode ? { episode: selection.episode }
-    : { xid: selection.xids?.join(','), from: selection.from_lsn, to: selection.to_lsn, touching: selection.touching, kind: selection.kinds };
 
   // A way is { table, extras }, where an extra is "--flag" or "--flag=value". flagsOf returns the flags of "everpage undo" for it.
   const flagsOf = (way) => {
@@ -35,11 +61,10 @@ export function undo(selection, branch, signal) {
     for (const [name, text] of way.extras.map(splitFlag)) flags[name] = [...flags[name] ?? [], text ?? true];
     return flags;
   };
-  const fileOf = (way) => `${['undo', selection.xids?.[0] ?? selection.from_lsn?.replace('/', '-'),
+  const fileOf = (way) => `${['undo', selected.xid[0]?.split(',')[0] ?? selected.episode[0].slice(0, codeInFileName),
     way.table && `table-${tables.findIndex((t) => fullName(t) === fullName(way.table)) + 1}`,
     ...new Set(way.extras.map((flag) => splitFlag(flag)[0]))].filter(Boolean).join('-')}.sql`;
-  const lineOf = (way) => command(['everpage undo', ...Object.entries({ ...flagsOf(way), file: fileOf(way) })
-    .flatMap(([flag, values]) => [values].flat().filter(Boolean).map((v) => (v === true ? `--${flag}` : `--${flag} ${quote(v)}`)))].join(' '));
+  const lineOf = (way) => command(`everpage undo ${flagWords({ ...flagsOf(way), file: fileOf(way) })}`);
   const show = (...children) => outcome.replaceChildren(h('section', {}, children));
 
   let running;
@@ -47,21 +72,27 @@ export function undo(selection, branch, signal) {
   const forget = () => address && URL.revokeObjectURL(address);
   signal.addEventListener('abort', forget);
 
-  const run = async (way) => {
+  // discard ends a rehearsal and removes its result, which no longer matches the form.
+  const discard = () => {
     running?.abort();
     forget();
+    outcome.replaceChildren();
+  };
+
+  const run = async (way) => {
+    discard();
     const mine = new AbortController();
     const stop = AbortSignal.any([signal, mine.signal]);
     running = mine;
-    show(working('Rehearsing the undo on a clone of the latest state', () => { mine.abort(); outcome.replaceChildren(); }));
+    show(working('Rehearsing the undo on a clone of the latest state', discard));
     try {
-      const fields = { merge: false, 'skip-conflicts': false, ...flagsOf(way), branch: branch || 'main' }; // whatever the environment says
+      const fields = { merge: false, 'skip-conflicts': false, 'empty-new-tables': false, ...flagsOf(way), branch: branch || 'main' }; // whatever the environment says
       const parts = await (await call('script', fields, acting(stop))).formData(); // fails unless all of it arrives
       if (stop.aborted) return;
       const report = JSON.parse(parts.get('report'));
       if (report.conflict_count > report.skipped) show(blocked(report, way));
       else if (!parts.has('script')) show(h('h2', {}, 'No script was written'), omissions(report), notes(report), h('p', {}, 'The command failed after the rehearsal. For the reason, run:'), lineOf(way));
-      else if (written(report) + report.restored.length === 0) show(h('h2', {}, 'The undo would write no rows'), omissions(report), unknown(report), affected(report), notes(report), wider(report, way));
+      else if (written(report) + report.restored.length === 0) show(h('h2', {}, 'The undo would write no rows'), warnings(report), omissions(report), unknown(report), affected(report), notes(report), wider(report, way));
       else download(report, way, parts.get('script'));
     } catch (e) {
       if (stop.aborted) return;
@@ -74,21 +105,25 @@ export function undo(selection, branch, signal) {
     const link = h('a', { href: address, download: fileOf(way) }, fileOf(way));
     show(h('h2', {}, 'The undo script is ready'),
       h('p', {}, 'Downloaded ', link, `. In a rehearsal on a clone it wrote ${count(written(report), 'row')}. The primary has not been changed.`),
-      omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
+      warnings(report), omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
+      netEffect(report, h('h3', {}, 'Net effect of the undo')),
       h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
       command(`psql -X -f ${fileOf(way)} ${quote(connection(report.database))}`),
       objects('Restored', report.restored), objects('Kept', report.kept), affected(report), notes(report), wider(report, way));
     link.click();
   };
 
-  const choice = (label, text, next) => h('div', { class: 'way' }, h('p', {}, text),
+  const alternative = (label, text, next) => h('div', { class: 'way' }, h('p', {}, text),
     h('p', {}, h('button', { type: 'button', onclick: () => run(next) }, label)), lineOf(next));
 
-  // wider offers the flags that would undo more.
+  // wider points to the choices that would undo more, and adds those that only the rehearsal has found.
   const wider = (report, way) => {
-    const add = (flag, text) => !way.extras.includes(flag) && choice(`Download with ${flag}`, text, { ...way, extras: [...way.extras, flag] });
-    return [report.redefined?.length > 0 && add('--revert-definitions', `Also revert ${count(report.redefined.length, 'replaced definition')}.`),
-      report.in_new_tables > 0 && add('--empty-new-tables', `Also delete ${count(report.in_new_tables, 'row')} from the new tables.`)];
+    const remaining = [
+      report.redefined?.length > 0 && { flag: '--revert-definitions', action: `revert ${count(report.redefined.length, 'replaced definition')}` },
+      report.in_new_tables > 0 && { flag: '--empty-new-tables', action: `delete ${count(report.in_new_tables, 'row')} from the new tables` },
+    ].filter((c) => c && !way.extras.includes(c.flag));
+    for (const { flag, action } of remaining) addChoice([flag], action);
+    return remaining.map(({ flag, action }) => h('p', {}, `To also ${action}, check ${flag} above and download again.`));
   };
 
   // offered presents a command that the rehearsal has found to succeed.
@@ -96,7 +131,7 @@ export function undo(selection, branch, signal) {
     const text = [[`This ${found.effect}.`, ...found.premises ?? []].join(' '), found.warning && h('strong', {}, ` Warning: ${found.warning}.`)];
     const kept = way.extras.filter((flag) => flag !== '--skip-transactions');
     const label = found.flags ? `Download with ${found.flags.join(' ')}` : 'Download without --skip-transactions';
-    return choice(label, text, { ...way, extras: [...kept, ...found.flags ?? []] });
+    return alternative(label, text, { ...way, extras: [...kept, ...found.flags ?? []] });
   };
 
   const blocked = (report, way) => {
@@ -124,6 +159,9 @@ export function undo(selection, branch, signal) {
   ];
   return { form, outcome, offer };
 }
+
+// hasFlag reports whether the command of an incident or a choice has a flag. Such flags precede any quoted text.
+const hasFlag = (suggestion, flag) => (suggestion.command ?? '').split("'")[0].split(' ').includes(flag);
 
 // splitFlag returns the name of "--name=value", and its value if it has one.
 const splitFlag = (flag) => flag.match(/^--([^=]+)(?:=(.*))?$/s).slice(1);

@@ -349,7 +349,7 @@ var shares = []share{
 		slice: []string{"-year-steps=10"},
 	},
 	{
-		name: "console", suite: "console", minutes: 5, covers: []string{"cmd/console", "cmd/everpage"},
+		name: "console", suite: "console", minutes: 6, covers: []string{"cmd/console", "cmd/everpage"},
 		setup:    "deploy/test/console/tools.sh",
 		packages: []string{"cmd/console"},
 		tests: []string{
@@ -359,6 +359,7 @@ var shares = []share{
 			"TestConsoleWithOtherRoles",
 			"TestConsoleInAnIncident",
 			"TestConsoleListsIncidents",
+			"TestConsoleShowsTheEvidence",
 			"TestConsoleWithSources",
 			"TestConsoleListsBranches",
 		},
