@@ -132,7 +132,7 @@ func (d *Decoder) table(t *Table) (_ *Table, err error) {
 // invalid bytes escaped. Any other encoding is converted one character at a time.
 func (d *Decoder) bytes(encoding string, text []byte) ([]byte, error) {
 	unicode := isReadAsUTF8(encoding)
-	if unicode && utf8.Valid(text) || !slices.ContainsFunc(text, func(b byte) bool { return b >= utf8.RuneSelf }) {
+	if (unicode && utf8.Valid(text)) || !slices.ContainsFunc(text, func(b byte) bool { return b >= utf8.RuneSelf }) {
 		return text, nil
 	}
 	out := make([]byte, 0, 2*len(text))

@@ -127,11 +127,14 @@ func (f *terminalFormat) finish(r report) error {
 		fmt.Fprintln(f.out, "No rows changed.")
 	}
 	f.printRows(r)
-	if len(r.Events)+len(r.Notes)+len(r.Unreadable)+len(r.effect().Warnings())+len(r.Choices) > 0 {
+	if len(r.Events)+len(r.Notes)+len(r.Unreadable)+len(r.effect().Warnings()) > 0 {
 		fmt.Fprintln(f.out)
 	}
 	printRemarks(f.out, r.Summary)
 	r.supplement.printLines(f.out)
+	if len(r.Choices) > 0 {
+		fmt.Fprintln(f.out)
+	}
 	for _, choice := range r.Choices {
 		fmt.Fprintln(f.out, "choice:", Escape(choice))
 	}
