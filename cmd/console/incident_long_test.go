@@ -290,8 +290,8 @@ func TestConsoleListsIncidents(t *testing.T) {
 	defer stop()
 	b := openBrowser(t)
 	b.do(chromedp.Navigate(link))
-	b.shows(".verdict", "6 possible accidents")
-	for n, word := range []string{"tax", "reports", "tags", "users", "coupons", "orders"} {
+	b.shows(".verdict", "7 possible accidents")
+	for n, word := range []string{"tax", "reports", "tags", "users", "coupons", "4 updated", "orders"} {
 		b.shows(fmt.Sprintf(".candidates > li:nth-child(%d)", n+1), word)
 	}
 	b.shows(b.candidate("users"), "5,000 transactions")
@@ -330,7 +330,7 @@ func TestConsoleListsIncidents(t *testing.T) {
 		"19", "6000", "600", "2", "4")
 	in.catchUp(t)
 	b.visit("overview")
-	b.shows(".verdict", "2 possible accidents")
+	b.shows(".verdict", "3 possible accidents")
 	b.shows(".incidents", "Undone by")
 	b.picture("incidents-undone")
 

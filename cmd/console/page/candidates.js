@@ -39,7 +39,7 @@ function markOf({ kind, state }) {
 const heading = (incident, branch, box) => [
   h('h3', {}, box, h('i', { class: `kind ${markOf(incident)}`, 'aria-hidden': 'true' }),
     h('a', { href: selectionLink(incident.selection, branch) }, h('bdi', {}, incident.summary))),
-  h('p', { class: 'quiet' }, moment(incident.time), incident.transaction_count > 1 && incident.last_time && [' to ', moment(incident.last_time)],
+  h('p', { class: 'quiet' }, moment(incident.time), seconds(incident.last_time) - seconds(incident.time) >= 1 && [' to ', moment(incident.last_time)],
     incident.database && [' · database ', h('bdi', {}, incident.database)], ' · ',
     incident.selection.xids?.length === 1 ? `transaction ${incident.selection.xids[0]}` : count(incident.transaction_count, 'transaction')),
   status(incident, branch),
