@@ -133,6 +133,10 @@ var shares = []share{
 		tests: []string{"TestAccidentsAmongRoutine"},
 	},
 	{
+		name: "mediawiki", suite: "rows", minutes: 4, covers: rowCode,
+		tests: []string{"TestAccidentsInMediaWiki"},
+	},
+	{
 		name: "undo-load", suite: "rows", minutes: 3, covers: rowCode,
 		tests: []string{"TestUndoUnderLoad"},
 		slice: []string{"-undo-rounds=15"},
