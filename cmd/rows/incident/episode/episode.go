@@ -202,18 +202,16 @@ func (f *finder) noteLeftOut(e *Episode) {
 		if !e.Job || members < minRepeats {
 			continue
 		}
-		var counted int64
-		hidden := false
-		for _, t := range f.counted[a] {
-			if e.includes(t.Transaction) {
-				counted++
-				hidden = hidden || f.routine[t.End]
-			}
-		}
-		if hidden || (counted == members && f.small[a].near(e.Bucket, stall).Count > 0) {
+		counted := f.countedDuring(e, a)
+		hidden := slices.ContainsFunc(counted, func(t sized) bool { return f.routine[t.End] })
+		if hidden || (int64(len(counted)) == members && f.small[a].near(e.Bucket, stall).Count > 0) {
 			e.LeftOut = append(e.LeftOut, a)
 		}
 	}
 	slices.SortFunc(e.LeftOut, compareActivities)
 	e.LeftOut = slices.Compact(e.LeftOut)
+}
+
+func (f *finder) countedDuring(e *Episode, a Activity) []sized {
+	return slices.DeleteFunc(slices.Clone(f.counted[a]), func(t sized) bool { return !e.includes(t.Transaction) })
 }

@@ -104,6 +104,12 @@ func TestRules(t *testing.T) {
 			w.label = accident
 			w.every(50*ms, noon+second, noon+4*second, does(Update, "prices", 1))
 		},
+		"a loop in which a few batches are small": func(w *world) {
+			for n := range time.Duration(40) {
+				w.bad(noon+n*second, does(Delete, "items", []int64{150, 200, 60}[n%3]))
+				w.bad(noon+n*second+ms, does(Delete, "orders", 1))
+			}
+		},
 		"a truncation and its test load": func(w *world) {
 			w.bad(noon, does(Truncate, "prices", 5000), does(Truncate, "units", 20))
 			w.bad(noon+second, does(Insert, "prices", 600))

@@ -55,6 +55,7 @@ type finder struct {
 	damaged map[string]bool         // the families of OfTable
 
 	departed  map[pg.LSN]*departure // the other notes, and later the small transactions that depart
+	sequence  []*departure          // the same, nearly in order, which makes sorting cheap
 	runs      []Run                 // those that reach into the span, the largest first
 	rewriting map[Run]bool          // the runs that rewrote most of a small table
 }
@@ -82,13 +83,15 @@ func (f *finder) depart(t *Transaction) *departure {
 	if d == nil {
 		d = &departure{Transaction: t, began: t.Time}
 		f.departed[t.End] = d
+		f.sequence = append(f.sequence, d)
 		delete(f.routine, t.End)
 	}
 	return d
 }
 
 func (f *finder) inOrder() []*departure {
-	return slices.SortedFunc(maps.Values(f.departed), compareDepartures)
+	slices.SortFunc(f.sequence, compareDepartures)
+	return f.sequence
 }
 
 // learn reads the history backward, and judges the span against it. Older history is costly, and serves to explain

@@ -118,7 +118,7 @@ func (f *finder) partsOfJob(e *Episode, activities []Activity) (parts []*runPart
 		}
 		b := f.small[a].near(e.Bucket, e.slack())
 		usual := f.levels[a] * e.duration().Seconds() / f.width.Seconds()
-		complete := e.Run != nil && b.Count <= e.Counts[a]
+		complete := b.Count <= e.Counts[a]-int64(len(f.countedDuring(e, a)))
 		if complete || float64(b.Count) <= outlierFactor*usual { // reading the commits would add nothing
 			continue
 		}
