@@ -9,6 +9,7 @@ import (
 
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/episode"
+	"everpage/cmd/rows/undo/report"
 )
 
 // This file writes the last part of a terminal's output: the candidates, or the ways to look further. A command is on a
@@ -113,11 +114,11 @@ func neighborhoods(listed []*Incident) (phrases []string) {
 // headline is an incident's summary, with the sizes that this does not tell.
 func (i *Incident) headline() string {
 	text := i.Summary
+	if i.episode.Worst >= episode.Truncate && i.LostRows > 0 {
+		text = fmt.Sprintf("about %s affected; %s", report.CountRows(i.LostRows), text)
+	}
 	if i.Count > 1 {
 		text = fmt.Sprintf("%d transactions: %s", i.Count, text)
-	}
-	if worst := i.episode.Worst; (worst == episode.Truncate || worst == episode.Drop) && i.LostRows > 0 {
-		text += fmt.Sprintf(" (about %d rows affected)", i.LostRows)
 	}
 	return text
 }
