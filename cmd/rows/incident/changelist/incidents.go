@@ -137,7 +137,7 @@ func (f *findings) complete(ctx context.Context, i *Incident, withUndo bool) err
 		return nil
 	}
 	i.caveats = f.caveats(e)
-	i.repaired = f.repairedLoss(e)
+	i.repaired = f.repairedLoss(i)
 	i.addNotes(i.caveats...)
 	i.addNotes(f.doubts(i)...)
 	return nil

@@ -85,8 +85,9 @@ var repairs = map[episode.Verb]episode.Verb{
 
 // repairedLoss describes earlier work that a candidate may have repaired, or returns "". That is an unusual run, or the
 // latest mass change or loss of a table, if the candidate has the kind of write that makes up for it.
-func (f *findings) repairedLoss(e *episode.Episode) string {
-	if e.Worst >= episode.Retype { // it has a loss of its own
+func (f *findings) repairedLoss(i *Incident) string {
+	e := i.episode
+	if sum := i.sum(); e.Worst >= episode.Retype || sum.Deleted > sum.Inserted { // it has a loss of its own
 		return ""
 	}
 	makesUpFor := func(loss episode.Activity) bool {

@@ -122,19 +122,24 @@ func (f *findings) addSizes(ctx context.Context, i *Incident) error {
 	return nil
 }
 
-// summarize describes the DDL and the writes of an incident. With several tables, their sum comes before them, so that
-// it outlasts the shortening of a long summary.
-func (i *Incident) summarize(events []Event) string {
-	var writes []string
-	var sum rowout.Total
+func (i *Incident) sum() (sum rowout.Total) {
 	for _, s := range i.Tables {
-		writes = append(writes, s.phrase())
 		sum.Inserted += s.Inserted
 		sum.Updated += s.Updated
 		sum.Deleted += s.Deleted
 	}
+	return sum
+}
+
+// summarize describes the DDL and the writes of an incident. With several tables, their sum comes before them, so that
+// it outlasts the shortening of a long summary.
+func (i *Incident) summarize(events []Event) string {
+	var writes []string
+	for _, s := range i.Tables {
+		writes = append(writes, s.phrase())
+	}
 	if len(i.Tables) > 1 {
-		writes = slices.Insert(writes, 0, fmt.Sprintf("%s in %d tables", describeRows(sum, i.AtLeast), len(i.Tables)))
+		writes = slices.Insert(writes, 0, fmt.Sprintf("%s in %d tables", describeRows(i.sum(), i.AtLeast), len(i.Tables)))
 	}
 	var objects []string
 	if i.objects != nil {
