@@ -21,20 +21,25 @@ const (
 // versions is those of one table's rows.
 type versions []RowVersion
 
-// rewritten returns how many of the rows that existed before some commits were updated or deleted by their end, and
-// whether those are most rows.
+// rewritten returns how many of the rows that existed before some commits were updated or deleted by them, at least, and
+// whether those are most rows. If more commits than b.Count wrote in that time, the largest may be other work.
 func (all versions) rewritten(b Bucket) (rows int64, most bool) {
-	var kept int64
+	var existed int64
+	byCommit := map[pg.LSN]int64{}
 	for _, v := range all {
-		switch {
-		case v.Born > b.Start, v.Died <= b.Start:
-		case v.Died <= b.End:
-			rows++
-		default:
-			kept++
+		if v.Born > b.Start || v.Died <= b.Start {
+			continue
+		}
+		existed++
+		if v.Died <= b.End {
+			byCommit[v.Died]++
 		}
 	}
-	return rows, rows > kept
+	sizes := slices.Sorted(maps.Values(byCommit))
+	for _, n := range sizes[:min(int64(len(sizes)), b.Count)] {
+		rows += n
+	}
+	return rows, rows > existed-rows
 }
 
 // rewrites returns the single commits that rewrote most rows, with the number of those.
@@ -46,7 +51,7 @@ func (all versions) rewrites() map[pg.LSN]int64 {
 		}
 	}
 	maps.DeleteFunc(found, func(commit pg.LSN, _ int64) bool {
-		_, most := all.rewritten(Bucket{Start: commit - 1, End: commit})
+		_, most := all.rewritten(Bucket{Count: 1, Start: commit - 1, End: commit})
 		return !most
 	})
 	return found
