@@ -69,7 +69,8 @@ func (a *wikiAdmin) loseHistories() {
 	}
 	candidates := a.lastMatch(list, `(?s)candidates, by time(.*)`)
 	for _, c := range regexp.MustCompile(`(?ms)^\d\. ([\d-]+ [\d:]+).*?^  (everpage changes [^\n]*)`).FindAllStringSubmatch(candidates, -1) {
-		if at, show := c[1], c[2]; start <= at && at <= end {
+		at, show := c[1], c[2]
+		if start <= at && at <= end {
 			a.undoShown(show)
 			a.wantRepaired(wikiNotes)
 			return
