@@ -35,7 +35,7 @@ type Offer struct {
 // Advice is the result of a search.
 type Advice struct {
 	// Offers begins with those that resolve all conflicts, and goes on to those that split transactions. See also
-	// provenFirst.
+	// safestFirst.
 	Offers []Offer
 	// Failures has a sentence for each error that kept a proposal from being offered.
 	Failures []string
@@ -119,22 +119,28 @@ func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 	for _, p := range remaining {
 		s.skipConflicts(ctx, p)
 	}
-	s.Offers = provenFirst(s.Offers)
+	s.Offers = safestFirst(s.Offers)
 	return s.Advice, ctx.Err()
 }
 
-// provenFirst moves the offers that add --trust-keys to the end. They succeed even where the keys belong to other rows, and
-// a user in a hurry runs the first command.
-func provenFirst(offers []Offer) []Offer {
-	var proven, trusting []Offer
+// safestFirst orders offers for a user in a hurry, who runs the first command. Two flags succeed even where they do harm:
+// --trust-keys if the keys belong to other rows, and --empty-new-tables if the loaded rows are wanted.
+func safestFirst(offers []Offer) []Offer {
+	offers = moveToEnd(offers, "--trust-keys")
+	return moveToEnd(offers, "--empty-new-tables")
+}
+
+// moveToEnd puts the offers that add a flag after the others, and otherwise keeps their order.
+func moveToEnd(offers []Offer, flag string) []Offer {
+	var without, with []Offer
 	for _, offer := range offers {
-		if slices.Contains(offer.Flags, "--trust-keys") {
-			trusting = append(trusting, offer)
+		if slices.Contains(offer.Flags, flag) {
+			with = append(with, offer)
 		} else {
-			proven = append(proven, offer)
+			without = append(without, offer)
 		}
 	}
-	return append(proven, trusting...)
+	return append(without, with...)
 }
 
 // ForSettings finds the offers for a request that has failed because roles differ in a setting, such as the time zone,
