@@ -76,4 +76,9 @@ func TestSuggestedFlags_Slow(t *testing.T) {
 		commit := r.Commit(c[0])
 		wantOutline(t, r, commit, c[1], commit.XID)
 	}
+
+	// Nodes count the rows of only the first of these.
+	created := r.Commit("create table loaded as select 0 n")
+	filled := r.Commit("insert into loaded select generate_series(1, 90)")
+	wantOutline(t, r, filled, "[91 loaded] <nil>", created.XID, filled.XID)
 }

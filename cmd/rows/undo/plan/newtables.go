@@ -23,7 +23,26 @@ type Load struct {
 	Redefines bool
 }
 
-// Load takes the rows of a table from the nodes' counts. One that only small transactions filled has none, and is read.
+// maxUncounted is the share of a table's rows that an estimate may miss. It spares reading a large table for the sake of
+// a few small transactions, such as a last batch.
+const maxUncounted = 0.1
+
+// filledTable is a table that the transactions created and inserted rows into.
+type filledTable struct {
+	*pgcatalog.Relation
+	commits int64 // that inserted, summed over its first and its last file
+}
+
+// sumOverFiles adds the numbers for a table's first file, which is named after its OID, and for its last one.
+func sumOverFiles(byFile map[pg.Oid]int64, t *pgcatalog.Relation) int64 {
+	if t.File.Rel == t.Oid {
+		return byFile[t.Oid]
+	}
+	return byFile[t.Oid] + byFile[t.File.Rel]
+}
+
+// Load takes the rows of a table from the nodes' counts. Those lack small transactions, so a table is read if such
+// transactions may have filled a good part of it.
 func (o *Outline) Load(ctx context.Context) (load Load, _ error) {
 	// A dropped database and its successor count as one. Any other outline stays as it is.
 	o = o.asRefill()
@@ -36,15 +55,21 @@ func (o *Outline) Load(ctx context.Context) (load Load, _ error) {
 		return load, err
 	}
 	inserted := map[pg.Oid]int64{} // by file
+	countedCommits := map[pg.Oid]int64{}
 	for _, c := range counts {
 		inserted[c.File.Rel] += c.Inserted - c.Deleted
+		if c.Inserted > 0 {
+			countedCommits[c.File.Rel]++
+		}
 	}
 	end, err := pageread.Open(ctx, o.Source.Pages, o.Set.Branch, o.Set.Last().End)
 	if err != nil {
 		return load, err
 	}
 	for _, t := range tables {
-		if rows := max(inserted[t.Oid], inserted[t.File.Rel]); rows > 0 {
+		rows := max(inserted[t.Oid], inserted[t.File.Rel])
+		smallCommits := t.commits - sumOverFiles(countedCommits, t.Relation)
+		if rows > 0 && float64(smallCommits*massRows) <= maxUncounted*float64(rows) {
 			load.Rows += rows
 			continue
 		}
@@ -67,7 +92,7 @@ func (o *Outline) Load(ctx context.Context) (load Load, _ error) {
 //
 // The tables of migration tools do not count. It reads no rows, but only the history's record of which files each commit
 // wrote. The first file of a table is named after its OID, and a rewrite gives it another.
-func (o *Outline) filledTables(ctx context.Context) (filled []*pgcatalog.Relation, _ error) {
+func (o *Outline) filledTables(ctx context.Context) (filled []filledTable, _ error) {
 	created := slices.DeleteFunc(slices.Clone(o.Objects.Created), func(t *objects.Object) bool {
 		return t.Kind != "table" || t.Internal || migration.IsTable(t.Name)
 	})
@@ -83,11 +108,11 @@ func (o *Outline) filledTables(ctx context.Context) (filled []*pgcatalog.Relatio
 	if err != nil {
 		return nil, err
 	}
-	insertedInto := map[pg.Oid]bool{} // by file
+	commits := map[pg.Oid]int64{} // that inserted, by file
 	_, err = o.Source.Pages.Writes(ctx, end, o.Set.First().Start, func(c pageapi.CommitWrites) error {
 		for _, f := range c.Files {
 			if f.Kinds&pageapi.Inserts != 0 && o.Set.Contains(c.XID) {
-				insertedInto[f.File.Rel] = true
+				commits[f.File.Rel]++
 			}
 		}
 		return nil
@@ -96,8 +121,12 @@ func (o *Outline) filledTables(ctx context.Context) (filled []*pgcatalog.Relatio
 		return nil, err
 	}
 	for _, t := range created {
-		if r := then[t.OID]; r != nil && now[t.OID] != nil && (insertedInto[r.Oid] || insertedInto[r.File.Rel]) {
-			filled = append(filled, r)
+		r := then[t.OID]
+		if r == nil || now[t.OID] == nil {
+			continue
+		}
+		if n := sumOverFiles(commits, r); n > 0 {
+			filled = append(filled, filledTable{r, n})
 		}
 	}
 	return filled, nil
