@@ -82,7 +82,7 @@ func (a *Advisor) Around(ctx context.Context, t *rowchange.Transaction) *Around 
 	err := a.fillAround(ctx, r, t)
 	switch {
 	case err == nil:
-	case ctx.Err() != nil:
+	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		r.Failures = append(r.Failures, fmt.Sprintf("the search for transactions that belong to this one was stopped after %s", aroundTimeout))
 	default:
 		r.Failures = append(r.Failures, "could not search for transactions that belong to this one: "+err.Error())
