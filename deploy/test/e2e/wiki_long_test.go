@@ -21,6 +21,7 @@ import (
 func TestAccidentsInMediaWiki(t *testing.T) {
 	a := newWikiAdmin(t)
 	a.loseHistories()
+	a.loseAuthors()
 	a.deleteArticles()
 	a.rewriteArticles()
 }
@@ -77,6 +78,17 @@ func (a *wikiAdmin) loseHistories() {
 		}
 	}
 	a.Fatalf("no candidate has a time from %s to %s", start, end)
+}
+
+// loseAuthors gives all edits of an author to another account. The administrator knows the table, and that the authors
+// were right a moment ago. The intended run of the same script is a candidate too.
+func (a *wikiAdmin) loseAuthors() {
+	a.wiki.Run("maintenance/reassignEdits.php", "Author", "Old account")
+	a.noticeDamage(wikiGuides.size + wikiRecipes.size + wikiNotes.size)
+
+	list := a.enter("everpage changes mediawiki.revision")
+	a.undoShown(a.lastMatch(list, `(?m)^  (everpage changes --.*)`))
+	a.wantRepaired(wikiNotes)
 }
 
 // deleteArticles deletes the wrong list of articles. The administrator misses one of them. MediaWiki deletes each
