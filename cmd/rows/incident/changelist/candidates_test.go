@@ -72,9 +72,10 @@ func (l *timeline) wantScreen(undos int, texts ...string) {
 
 func TestRecordedCandidates_Slow(t *testing.T) {
 	var schema []string
-	for _, table := range strings.Fields("a b c d e f g") {
+	for _, table := range strings.Fields("a b c d e f g h job busy") {
 		schema = append(schema, "create table "+table+" as select generate_series(1, 1000) id, 0 n")
 	}
+	schema = append(schema, "create table tiny as select generate_series(1, 3) n")
 	l := &timeline{Recording: recording.New(t, schema...), t: t}
 	l.span = rowout.Span{Branch: l.Start.Branch, ToTime: time.Now().Truncate(time.Second)}
 	if err := l.Primary.FreezeClock(t.Context(), l.span.ToTime); err != nil {
@@ -101,7 +102,7 @@ func TestRecordedCandidates_Slow(t *testing.T) {
 		later = append(later, l.commit(fmt.Sprintf("delete from %s where id <= %d", table, 100+n)))
 	}
 	l.commit("grant select on a to public")
-	l.wantScreen(0, "7 candidates", show(accident), show(repair), show(later[2]), show(later[3]), show(later[4]), "2 left out")
+	l.wantScreen(0, "5 of 7 candidates", show(accident), show(repair), show(later[2]), show(later[3]), show(later[4]), "2 left out")
 	list := l.list(changelist.Program)
 	var losses []int64
 	for _, i := range list.Incidents {
@@ -118,9 +119,29 @@ func TestRecordedCandidates_Slow(t *testing.T) {
 	l.commit("insert into g values (0)")
 	l.beginSpan()
 	l.Primary.MustSQL(t, recording.Database, `do $$begin for i in 1..200 loop
-		delete from g where id = i; update b set n = 1 where i = 50; commit; end loop; end$$`)
+		delete from g where id = i; update h set n = 1 where i = 50 and id > 100; commit; end loop; end$$`)
 	l.commit("insert into g values (0)")
-	l.wantScreen(1, ": 200 TIME", "at least 900 updated, 200 deleted in 2 tables", "b: 900 updated", "g: at least 200 deleted")
+	l.wantScreen(1, ": 200 TIME", "at least 900 updated, 200 deleted in 2 tables", "h: 900 updated", "g: at least 200 deleted")
+
+	// The accident before the span may have no transaction with a note.
+	loop := func(body string) {
+		l.Primary.MustSQL(t, recording.Database, "do $$begin for i in 1..150 loop "+body+"; commit; end loop; end$$")
+		l.commit("insert into g values (0)")
+	}
+	loop("update job set n = 1 where id = i")
+	l.beginSpan()
+	repair = l.commit("update job set n = 0")
+	l.wantScreen(0, "repair by hand after 150 transactions", show(repair))
+
+	accident = l.commit("update tiny set n = -n")
+	l.beginSpan()
+	repair = l.commit("update tiny set n = -n")
+	l.wantScreen(0, fmt.Sprint("repair by hand after transaction ", accident), show(repair))
+
+	// Updates of two tables pass for a workload here, but a command leads to each.
+	l.beginSpan()
+	loop("insert into e values (i); update busy set n = 1 where id = i; commit; update f set n = i where id = 500")
+	l.wantScreen(0, "like normal work: update", "everpage changes --from", "public.busy --kind update")
 
 	for _, privilege := range []string{"connect on database postgres", "usage on schema public"} {
 		l.beginSpan()

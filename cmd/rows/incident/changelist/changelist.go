@@ -39,6 +39,8 @@ type List struct {
 	OmittedIncidents int         `json:"omitted_incidents,omitempty"` // the candidates that Incidents lacks
 	candidates       []*Incident // all of them; only those among Incidents are complete
 	unlisted         int         // their members that are neither in Transactions nor Omitted
+	otherRuns        []*Incident // those of Runs that are in no episode, the most harmful first
+	runCommands      []string    // show those of otherRuns that update or delete
 
 	ofTable bool          // OfTable made the list
 	noted   []Transaction // all that have notes, whatever their sizes

@@ -68,7 +68,11 @@ func (l *List) severalCandidates() []string {
 	listed := slices.Clone(l.Incidents[:len(l.candidates)-l.OmittedIncidents]) // without the undone ones
 	slices.SortFunc(listed, func(a, b *Incident) int { return cmp.Compare(a.episode.Start, b.episode.Start) })
 
-	lines := []string{fmt.Sprintf("%d candidates, by time. Each command shows the values of one, and its undo:", len(l.candidates))}
+	count := fmt.Sprint(len(listed))
+	if l.OmittedIncidents > 0 {
+		count += fmt.Sprint(" of ", len(l.candidates))
+	}
+	lines := []string{count + " candidates, by time. Each command shows the values of one, and its undo:"}
 	for n, i := range listed {
 		lines = append(lines, l.paragraph(fmt.Sprintf("%d. %s  %s", n+1, toSecond(i.Time), i.headline()))...)
 		if notes := slices.Concat(i.Labels(), i.caveats); len(notes) > 0 {

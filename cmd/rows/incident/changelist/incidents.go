@@ -138,6 +138,13 @@ func (f *findings) complete(ctx context.Context, i *Incident, withUndo bool) err
 	}
 	i.caveats = f.caveats(e)
 	i.repaired = f.repairedLoss(i)
+	if i.repaired == "" && len(f.list.candidates) == 1 {
+		earlier, err := f.earlierCandidate(ctx, e)
+		if err != nil {
+			return err
+		}
+		i.repaired = earlier
+	}
 	i.addNotes(i.caveats...)
 	i.addNotes(f.doubts(i)...)
 	return nil
@@ -205,7 +212,7 @@ func (f *findings) spanOf(r episode.Run) Selection {
 func (f *findings) addOtherRuns(l *List) {
 	const maxRuns = 5 // more do not fit into their one line of a screen
 	for _, r := range f.Runs {
-		if len(l.Runs) >= maxRuns || (l.ofTable && l.index(r.End) < 0) {
+		if len(l.otherRuns) >= maxRuns || (l.ofTable && l.index(r.End) < 0) {
 			continue
 		}
 		run := &Incident{Kind: "run", Time: r.First.UTC(), Database: r.Database, Count: r.Count, Selection: f.spanOf(r), Status: Status{State: Open}}
@@ -214,6 +221,10 @@ func (f *findings) addOtherRuns(l *List) {
 		run.Command = "everpage undo " + run.Selection.String() + f.Flags
 		run.addNotes("this may be normal work, and the ends of the run are estimates")
 		l.Runs = append(l.Runs, run)
+		l.otherRuns = append(l.otherRuns, run)
+		if r.Verb != episode.Insert {
+			l.runCommands = append(l.runCommands, run.Show)
+		}
 	}
 	slices.SortStableFunc(l.Runs, func(a, b *Incident) int { return a.Time.Compare(b.Time) })
 }

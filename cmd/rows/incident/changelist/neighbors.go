@@ -66,6 +66,58 @@ func (l *List) findNeighbors() {
 	}
 }
 
+// earlierCandidate describes the latest candidate in one of an episode's tables that began before the span, and at most a
+// day before the episode. It returns "" if there is none.
+func (f *findings) earlierCandidate(ctx context.Context, e *episode.Episode) (string, error) {
+	since := e.First.Add(-day)
+	if since.Before(f.earliest.FromTime) { // older history is missing, or too costly to read
+		since = f.earliest.FromTime
+	}
+	tables := relationsOf(e)
+	if len(tables) == 0 || f.earliest.From >= f.list.From || !since.Before(f.list.FromTime) {
+		return "", nil
+	}
+	candidates, err := f.candidatesSince(ctx, since, func(t *episode.Transaction) bool {
+		return t.End <= f.list.From && slices.ContainsFunc(t.Effects, func(effect episode.Effect) bool { return tables[effect.Object] })
+	})
+	if err != nil && !isUnreadable(err) { // no lease protects the history before the span
+		return "", err
+	}
+	if len(candidates) == 0 {
+		return "", nil
+	}
+	latest := byTime(candidates)[len(candidates)-1]
+	if latest.Count == 1 {
+		return fmt.Sprintf("transaction %d of %s", latest.members[0].XID, toSecond(latest.Time)), nil
+	}
+	return fmt.Sprintf("%d transactions from %s", latest.Count, toSecond(latest.Time)), nil
+}
+
+// candidatesSince repeats the search from an earlier time, and returns the candidates that have a wanted member. The end
+// of the span stays, since only later traffic shows that a job has ended.
+func (f *findings) candidatesSince(ctx context.Context, since time.Time, wanted func(*episode.Transaction) bool) ([]*Incident, error) {
+	before, err := f.Preceding(ctx, f.Source.Pages, f.list.Span, since)
+	if err != nil {
+		return nil, err
+	}
+	wider, err := Notable(ctx, f.Source.Pages, before, MinRows, func(int, int) {})
+	if err != nil {
+		return nil, err
+	}
+	wider.To = f.list.To
+	wider.ToTime = f.list.ToTime
+	wider.noted = append(wider.noted, f.notes...)
+	wider.Transactions = append(wider.Transactions, f.list.Transactions...)
+	found, err := f.searchBy(ctx, wider, func(s *episode.Search, ctx context.Context) (*episode.Result, error) {
+		s.Wanted = wanted
+		return s.Find(ctx)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return found.candidates(ctx)
+}
+
 // Previous implements episode.History, and keeps the transactions with notes for repairedLoss.
 func (f *findings) Previous(ctx context.Context) (*episode.Period, error) {
 	p, err := f.history.Previous(ctx)
@@ -84,7 +136,8 @@ var repairs = map[episode.Verb]episode.Verb{
 }
 
 // repairedLoss describes earlier work that a candidate may have repaired, or returns "". That is an unusual run, or the
-// latest mass change or loss of a table, if the candidate has the kind of write that makes up for it.
+// latest mass change or loss of a table, if the candidate has the kind of write that makes up for it. Unlike
+// earlierCandidate, it finds losses that do not stand out, and reads nothing.
 func (f *findings) repairedLoss(i *Incident) string {
 	e := i.episode
 	if sum := i.sum(); e.Worst >= episode.Retype || sum.Deleted > sum.Inserted { // it has a loss of its own

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"everpage/cmd/rows/change/rowout"
+	"everpage/cmd/rows/incident/episode"
 )
 
 // This file lays out a list for a terminal. "everpage changes" calls FitScreen before Print unless the user gives
@@ -22,8 +23,10 @@ const (
 	minOfTable        = 5 // transactions that the list of one table keeps, since they are what the user asked for
 )
 
-// FitScreen shortens the list until Print fills one screen. It omits routine, then other transactions, and then the ends of
-// summaries. Candidates and their notes stay in any case. It can be called again after descriptions have changed.
+// FitScreen shortens the list until Print fills one screen. It omits routine, then other transactions, the ends of
+// summaries, and the commands of all runs but one. Candidates and their notes stay in any case.
+//
+// It can be called again after descriptions have changed.
 func (l *List) FitScreen() {
 	l.fitted = true
 	l.paragraphLines = maxParagraphLines
@@ -39,6 +42,9 @@ func (l *List) FitScreen() {
 	}
 	for l.paragraphLines > 1 && len(l.layout("")) > screenLines {
 		l.paragraphLines--
+	}
+	for len(l.runCommands) > 1 && len(l.layout("")) > screenLines {
+		l.runCommands = l.runCommands[:len(l.runCommands)-1]
 	}
 }
 
@@ -61,7 +67,7 @@ func (l *List) Print(w io.Writer, title string) error {
 }
 
 // layout returns all lines of the output: the title, the table of transactions, a line each for the routine and for the
-// runs that belong to no episode, the remarks, and the conclusion.
+// runs that belong to no episode, the commands of those, the remarks, and the conclusion.
 func (l *List) layout(title string) []string {
 	count := len(l.Transactions) + l.Omitted
 	if l.fitted && !l.ofTable { // the title is then about unusual transactions of any size
@@ -73,16 +79,24 @@ func (l *List) layout(title string) []string {
 		lines = append(lines, fmt.Sprintf("(%d not shown; use --limit, --from and --to, -o csv or -o json)", l.Omitted))
 	}
 	if len(l.Routine) > 0 {
-		lines = append(lines, l.clip("Routine: "+rowout.Escape(strings.Join(l.Routine, "; "))))
+		label := "Routine: "
+		if l.known < episode.ShortHistory {
+			label = "Frequent: "
+		}
+		lines = append(lines, l.clip(label+rowout.Escape(strings.Join(l.Routine, "; "))))
 	}
 	var runs []string
-	for _, run := range l.Runs {
-		if run.episode == nil {
-			runs = append(runs, run.Summary)
-		}
+	for _, run := range l.otherRuns {
+		runs = append(runs, run.Summary)
 	}
 	if len(runs) > 0 {
 		lines = append(lines, l.clip("New, but like normal work: "+rowout.Escape(strings.Join(runs, "; "))))
+	}
+	for _, command := range l.runCommands {
+		lines = append(lines, commandLine(command))
+	}
+	if len(l.runCommands) > 0 {
+		lines = append(lines, `note: --touching selects the normal work of that time too; "everpage row history" can tell a job from it`)
 	}
 	for _, remark := range l.remarks() {
 		lines = append(lines, wrap(remark)...)

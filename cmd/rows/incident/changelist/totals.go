@@ -9,6 +9,7 @@ import (
 
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/episode"
+	"everpage/cmd/rows/undo/report"
 )
 
 // This file adds up what the members of an incident did. Nodes count rows only for transactions with notes. Of any other
@@ -29,7 +30,7 @@ func (s *Share) modified() int64 { return s.Updated + s.Deleted }
 func (s *Share) phrase() string {
 	phrase := s.name() + ": " + describeRows(s.Total, s.AtLeast)
 	if s.TableRows > 0 {
-		phrase += fmt.Sprintf(" (of about %d rows)", s.TableRows)
+		phrase += fmt.Sprintf(" (of about %s)", report.CountRows(s.TableRows))
 	}
 	return phrase
 }

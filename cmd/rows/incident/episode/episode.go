@@ -193,7 +193,7 @@ func (f *finder) countLoss(ctx context.Context, e *Episode) error {
 //
 //   - It truncated a table, and small transactions inserted into that at about the same time.
 //   - It is a job, and a counted transaction with one of its activities committed meanwhile, but was judged routine.
-//   - It is a job of counted transactions, and small ones have the same activity, as its last batch might.
+//   - It is a job of counted transactions, and other, small ones have the same activity, as its last batch might.
 func (f *finder) noteLeftOut(e *Episode) {
 	for a, members := range e.Counts {
 		if refill := a.with(Insert); a.Verb == Truncate && e.Counts[refill] == 0 && f.small[refill].near(e.Bucket, stall).End > e.End {
@@ -204,7 +204,13 @@ func (f *finder) noteLeftOut(e *Episode) {
 		}
 		counted := f.countedDuring(e, a)
 		hidden := slices.ContainsFunc(counted, func(t sized) bool { return f.routine[t.End] })
-		if hidden || (int64(len(counted)) == members && f.small[a].near(e.Bucket, stall).Count > 0) {
+		others := f.small[a].near(e.Bucket, stall).Count
+		for _, t := range counted {
+			if isSmall(t.Transaction) { // it is of Search.OfTable, and the rates have it too
+				others--
+			}
+		}
+		if hidden || (int64(len(counted)) == members && others > 0) {
 			e.LeftOut = append(e.LeftOut, a)
 		}
 	}

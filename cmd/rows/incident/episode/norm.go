@@ -211,7 +211,7 @@ func (n *norm) departs(t *Transaction) bool {
 // departuresLike returns the departing bursts among the counted transactions that have e's activity and at least about
 // a quarter of its size. Regular deletes of 200 rows are thus no precedent for one of 50,000.
 //
-// A history shorter than shortHistory proves nothing to be routine, so there the whole series departs if no part does.
+// A history shorter than ShortHistory proves nothing to be routine, so there the whole series departs if no part does.
 func (n *norm) departuresLike(e Effect) series {
 	rounded := math.Exp2(math.Floor(2*math.Log2(float64(max(e.size(), 1)))) / 2) // down to a power of sqrt(2), so that there are few classes
 	class := sizeClass{e.Activity, int64(rounded / similarity)}
@@ -228,7 +228,7 @@ func (n *norm) departuresLike(e Effect) series {
 	const wellCounted = MassRows / 2 // below this, many precedents were too small to be counted
 	large := class.least >= wellCounted
 	n.judged[class] = n.departures(n.bursts(s, n.level(s, true), n.load[e.Database]), n.since, precedentsNeeded(e.Verb, large))
-	if len(n.judged[class]) == 0 && n.length() < shortHistory {
+	if len(n.judged[class]) == 0 && n.length() < ShortHistory {
 		n.judged[class] = series{s.total()}
 	}
 	return n.judged[class]
@@ -246,7 +246,7 @@ func (n *norm) smallDepartures(a Activity) series {
 		bursts[i].undone = slices.ContainsFunc(n.undone, func(u Bucket) bool { return u.overlaps(b.Bucket) })
 	}
 	found := n.departures(bursts, n.since, precedentsNeeded(a.Verb, false))
-	if len(found) == 0 && n.shrinks(a) && n.length() < shortHistory {
+	if len(found) == 0 && n.shrinks(a) && n.length() < ShortHistory {
 		n.levels[a] = 0
 		return series{s.total()}
 	}

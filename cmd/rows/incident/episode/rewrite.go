@@ -71,25 +71,37 @@ func (f *finder) findRewrites(ctx context.Context) error {
 	families := slices.SortedFunc(maps.Keys(writes), func(a, b string) int {
 		return cmp.Or(cmp.Compare(writes[a].Count, writes[b].Count), cmp.Compare(a, b))
 	})
-	budget := int64(maxExaminedWrites)
 	for _, family := range families[:min(len(families), maxExaminedTables)] {
 		b := writes[family]
-		if b.Count > budget {
-			break
-		}
-		all, err := f.History.RowVersions(ctx, family, max(b.Start, f.Span.Start), b.End)
+		b.Start = max(b.Start, f.Span.Start)
+		all, err := f.readVersions(ctx, family, b)
 		if err != nil {
 			return err
 		}
 		if len(all) == 0 {
 			continue
 		}
-		budget -= b.Count
 		if err := f.examine(ctx, family, all); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// readVersions returns the row versions of a table during some writes. It returns none if the table is not small, or if
+// the search would exceed maxExaminedWrites.
+func (f *finder) readVersions(ctx context.Context, family string, writes Bucket) (versions, error) {
+	if writes.Count == 0 || f.examined+writes.Count > maxExaminedWrites {
+		return nil, nil
+	}
+	all, err := f.History.RowVersions(ctx, family, writes.Start, writes.End)
+	if err != nil {
+		return nil, err
+	}
+	if len(all) > 0 {
+		f.examined += writes.Count
+	}
+	return all, nil
 }
 
 // examine finds the rewrites of one small table. If they are many, as in a short queue, they are its normal use.
@@ -132,7 +144,7 @@ func (f *finder) examine(ctx context.Context, family string, all versions) error
 //
 //   - It is counted, and has been judged so.
 //   - It wrote one row, as any request does, and nothing shows that to be unusual for the table.
-//   - The table was also rewritten at that time on the day before.
+//   - The table is seen to have been rewritten at that time on the day before.
 func (f *finder) addRewrite(ctx context.Context, t Transaction, family string, rows int64) error {
 	if d := f.departed[t.End]; d != nil {
 		d.notable = true
@@ -148,14 +160,12 @@ func (f *finder) addRewrite(ctx context.Context, t Transaction, family string, r
 		return nil
 	}
 	dayBefore := t.Time.Add(-day)
-	if b := f.small[a].near(Bucket{First: dayBefore, Last: dayBefore}, scheduleDrift); b.Count > 0 {
-		earlier, err := f.History.RowVersions(ctx, family, b.Start, b.End)
-		if err != nil {
-			return err
-		}
-		if len(versions(earlier).rewrites()) > 0 {
-			return nil
-		}
+	earlier, err := f.readVersions(ctx, family, f.small[a].near(Bucket{First: dayBefore, Last: dayBefore}, scheduleDrift))
+	if err != nil {
+		return err
+	}
+	if len(earlier.rewrites()) > 0 {
+		return nil
 	}
 	t.Effects = slices.Clone(t.Effects)
 	t.Effects[i].Rows = rows

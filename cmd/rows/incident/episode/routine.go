@@ -18,14 +18,16 @@ import (
 
 const day = 24 * time.Hour
 
+// ShortHistory is the length below which a history proves nothing to be routine, since a single job can fill it.
+const ShortHistory = 10 * time.Minute
+
 // What is steady.
 const (
-	steadyFor    = 4 * time.Hour    // a day; office hours last longer, and an accident is noticed sooner
-	shortHistory = 10 * time.Minute // a single job can fill it
-	minOccasions = 5                // fewer intervals or bursts show no habit
-	idleAfter    = 2 * maxJobPause  // work that resumes later is a new occasion, and not the same job
-	idleParts    = 8                // in a short history, a pause of one such part of it is idle too
-	startParts   = 10               // work that began in the first such part of the history may be older than that
+	steadyFor    = 4 * time.Hour   // a day; office hours last longer, and an accident is noticed sooner
+	minOccasions = 5               // fewer intervals or bursts show no habit
+	idleAfter    = 2 * maxJobPause // work that resumes later is a new occasion, and not the same job
+	idleParts    = 8               // in a short history, a pause of one such part of it is idle too
+	startParts   = 10              // work that began in the first such part of the history may be older than that
 )
 
 // What is a burst.
@@ -116,7 +118,7 @@ func (g grid) fills(all Bucket, occasions int) bool {
 		return false
 	}
 	delay := all.First.Sub(g.from)
-	if g.length() < shortHistory {
+	if g.length() < ShortHistory {
 		return delay <= min(g.length()/startParts, outlierFactor*all.duration()/time.Duration(all.Count))
 	}
 	return delay <= max(g.length()/startParts, slackGaps*all.duration()/time.Duration(occasions))

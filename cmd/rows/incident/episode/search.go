@@ -31,7 +31,7 @@ type Search struct {
 // Result is what a Search finds.
 type Result struct {
 	Episodes []*Episode      // all of them: the undone ones last, and otherwise the largest loss first
-	Runs     []Run           // unusual runs that are in no episode, the longest first
+	Runs     []Run           // unusual runs that are in no episode, the longest first, and inserts last
 	Routine  map[pg.LSN]bool // the notes of routine transactions, by the ends of their commit records
 	Steady   []Activity      // those of small transactions, the most frequent first
 	Known    time.Duration   // the length of the history that was read
@@ -58,6 +58,7 @@ type finder struct {
 	sequence  []*departure          // the same, nearly in order, which makes sorting cheap
 	runs      []Run                 // those that reach into the span, the largest first
 	rewriting map[Run]bool          // the runs that rewrote most of a small table
+	examined  int64                 // the writes to small tables whose row versions were read
 }
 
 // departure is a transaction that is not routine.
@@ -255,7 +256,7 @@ func (f *finder) findBeginnings(ctx context.Context) error {
 }
 
 // reportOtherRuns handles the runs of which the episodes lack most. Such a run is listed in the result if it is large
-// enough. In a known database, it also goes into LeftOut of the episodes near it.
+// enough. In a known database, it also goes into LeftOut of the episodes that it accompanies.
 func (f *finder) reportOtherRuns(result *Result) {
 	for _, r := range f.runs {
 		var taken int64
@@ -268,18 +269,44 @@ func (f *finder) reportOtherRuns(result *Result) {
 			continue
 		}
 		if f.isLong(r) {
-			result.Runs = append(result.Runs, r)
-		}
-		reach := Nearby
-		if r.Verb == Insert {
-			reach = stall
+			result.Runs = append(result.Runs, f.asListed(r))
 		}
 		for _, e := range result.Episodes {
-			if e.Known && !f.isRecord(r.Family) && e.Database == r.Database && e.Distance(r.Bucket) <= reach {
+			if e.Known && !f.isRecord(r.Family) && e.Database == r.Database && r.accompanies(e) {
 				e.LeftOut = append(e.LeftOut, r.Activity)
 			}
 		}
 	}
+	slices.SortStableFunc(result.Runs, func(a, b Run) int { return cmp.Compare(b.harmful(), a.harmful()) })
+}
+
+// harmful returns the number of a run's transactions that updated or deleted.
+func (r Run) harmful() int64 {
+	if r.Verb.harms() {
+		return r.Count
+	}
+	return 0
+}
+
+// accompanies reports whether a run began with an episode, or does harm nearby in the same way. That it merely goes on at
+// the time says nothing.
+func (r Run) accompanies(e *Episode) bool {
+	if r.Verb.harms() && e.Counts[r.Activity] > 0 {
+		return e.Distance(r.Bucket) <= Nearby
+	}
+	return e.Distance(Bucket{First: r.First, Last: r.First}) <= stall
+}
+
+// asListed returns a run with all the span's intervals of its activity between its ends. In a short history, the level
+// may be a slower part of the same job, so there the run has the whole span.
+func (f *finder) asListed(r Run) Run {
+	listed := Run{Activity: r.Activity}
+	for _, b := range f.small[r.Activity] {
+		if b.End > f.Span.Start && (b.overlaps(r.Bucket) || f.length() < ShortHistory) {
+			listed.add(b)
+		}
+	}
+	return listed
 }
 
 // excess estimates the transactions of a run that are not steady traffic.

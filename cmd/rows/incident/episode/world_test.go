@@ -25,6 +25,8 @@ type world struct {
 	column   string // that their updates change
 	unread   time.Duration
 	sizes    map[string]int64 // the rows of the small tables
+	examined int              // the writes that RowVersions has read
+	named    string           // the table in which the user saw damage
 }
 
 type commit struct {
@@ -143,6 +145,7 @@ func (w *world) RowVersions(_ context.Context, family string, from, until pg.LSN
 			if e.Family != family || e.Verb != Update {
 				continue
 			}
+			w.examined++
 			for range e.Rows {
 				all[oldest].Died = n + 1
 				all = append(all, RowVersion{Born: n + 1, Died: Never})
@@ -154,17 +157,24 @@ func (w *world) RowVersions(_ context.Context, family string, from, until pg.LSN
 }
 
 // search returns the candidates of the last day.
-func (w *world) search(t *testing.T) []*Episode {
+func (w *world) search(t *testing.T) []*Episode { return w.find(t).Episodes }
+
+func (w *world) find(t *testing.T) *Result {
 	slices.SortFunc(w.commits, func(a, b commit) int { return int(a.at - b.at) })
 	w.unread = w.to + 1
 	from := max(w.from, w.unread-day)
 	span := Bucket{Start: pg.LSN(w.position(from)), End: pg.LSN(len(w.commits)), First: origin.Add(from), Last: origin.Add(w.to)}
 	search := Search{History: w, Span: span, IsRecord: func(family string) bool { return family == "migrations" }}
+	for n := int(span.Start); n < len(w.commits) && w.named != ""; n++ {
+		if c := w.transaction(n); isSmall(&c) && c.Effects[0].Family == w.named {
+			search.OfTable = append(search.OfTable, &c)
+		}
+	}
 	result, err := search.Find(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	return result.Episodes
+	return result
 }
 
 // choice is the candidates that have a part of the accident, compared with that.
