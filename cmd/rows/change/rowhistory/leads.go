@@ -25,10 +25,10 @@ type lead struct {
 
 // leadsOf returns the leads in the order of their latest versions.
 func leadsOf(versions []shownVersion) (leads []lead) {
-	var previous rowout.Object
+	var previous shownVersion
 	for _, v := range versions {
 		l := lead{change: v.kindOfChange(previous), versions: 1, show: v.Show}
-		previous = v.Row
+		previous = v
 		if l.show == "" {
 			continue
 		}
@@ -41,10 +41,10 @@ func leadsOf(versions []shownVersion) (leads []lead) {
 	return leads
 }
 
-func (v *shownVersion) kindOfChange(previous rowout.Object) string {
+func (v *shownVersion) kindOfChange(previous shownVersion) string {
 	var changed []string
 	for i, name := range v.Row.Names {
-		if j := slices.Index(previous.Names, name); j < 0 || !rowout.Equal(previous.Values[j], v.Row.Values[i]) {
+		if j := slices.Index(previous.numbers, v.numbers[i]); j < 0 || !rowout.Equal(previous.Row.Values[j], v.Row.Values[i]) {
 			changed = append(changed, name)
 		}
 	}

@@ -42,6 +42,8 @@ type shownVersion struct {
 	Row  rowout.Object    `json:"row"`
 	Note string           `json:"note,omitempty"`
 	Show string           `json:"show,omitempty"` // the command that shows its transaction
+
+	numbers []int // of the columns in Row
 }
 
 // Print writes the newest versions that o.Limit allows. flags are appended to the commands that it suggests.
@@ -60,10 +62,10 @@ func (h *History) Print(w io.Writer, span rowout.Span, o rowout.Options, flags s
 	if o.Limit == rowout.DefaultLimit && o.Format == rowout.Terminal {
 		o.Limit = terminalLimit
 	}
-	var previous rowout.Object
+	var previous shownVersion
 	if o.Limit != rowout.DefaultLimit && o.Limit < int64(r.Total) {
 		omitted := r.Total - int(o.Limit)
-		previous, r.Versions = r.Versions[omitted-1].Row, r.Versions[omitted:]
+		previous, r.Versions = r.Versions[omitted-1], r.Versions[omitted:]
 	}
 	out := bufio.NewWriter(w)
 	switch o.Format {
@@ -72,7 +74,7 @@ func (h *History) Print(w io.Writer, span rowout.Span, o rowout.Options, flags s
 		e.SetIndent("", "  ")
 		err = e.Encode(r)
 	case rowout.CSV:
-		err = r.printCSV(out, o)
+		return r.printCSV(out, o)
 	default:
 		err = r.printTable(out, h.Key, previous)
 		printLeads(out, leads)
@@ -93,7 +95,7 @@ func (h *History) decode(span rowout.Span, d *rowout.Decoder) (r *report, err er
 		Total: len(h.Versions), Versions: []shownVersion{}, Notes: append([]string{}, h.Notes...),
 	}
 	for _, v := range h.Versions {
-		shown := shownVersion{XID: v.Commit.XID, LSN: v.Commit.End, Kind: v.Kind, Note: text(v.Note)}
+		shown := shownVersion{XID: v.Commit.XID, LSN: v.Commit.End, Kind: v.Kind, Note: text(v.Note), numbers: v.Numbers}
 		if v.Commit.End != 0 {
 			shown.Time = v.Commit.Time.Time().UTC()
 		}
@@ -110,8 +112,9 @@ func (h *History) decode(span rowout.Span, d *rowout.Decoder) (r *report, err er
 	return r, err
 }
 
-// printCSV writes a field for each column that the table had in any version.
-func (r *report) printCSV(w io.Writer, o rowout.Options) error {
+// printCSV writes a field for each column that the table had in any version. Messages follow the last line, since both
+// may go to one terminal.
+func (r *report) printCSV(w *bufio.Writer, o rowout.Options) error {
 	header := []string{"xid", "time", "commit_lsn", "kind", "note"}
 	for _, v := range r.Versions {
 		for _, name := range v.Row.Names {
@@ -120,7 +123,8 @@ func (r *report) printCSV(w io.Writer, o rowout.Options) error {
 			}
 		}
 	}
-	csv := rowout.NewCSV(w, o.ProtectFormulas, o.Messages)
+	var warnings strings.Builder
+	csv := rowout.NewCSV(w, o.ProtectFormulas, &warnings)
 	if err := csv.Strings(header...); err != nil {
 		return err
 	}
@@ -139,15 +143,19 @@ func (r *report) printCSV(w io.Writer, o rowout.Options) error {
 			return err
 		}
 	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	fmt.Fprint(o.Messages, warnings.String())
 	for _, note := range r.Notes {
 		fmt.Fprintln(o.Messages, "note:", rowout.Escape(note))
 	}
 	return nil
 }
 
-// printTable writes the report for a terminal. previous is the row before the first version that is shown, if the limit
+// printTable writes the report for a terminal. previous is the version before the first that is shown, if the limit
 // omitted any.
-func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object) error {
+func (r *report) printTable(w io.Writer, key []Condition, previous shownVersion) error {
 	var conditions []string
 	for _, k := range key {
 		conditions = append(conditions, k.Column+"="+k.Value)
@@ -169,7 +177,7 @@ func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object
 			at, xid = values.Time(pg.TimestampOf(v.Time)), fmt.Sprint(v.XID)
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", at, xid, v.Kind, v.describe(previous))
-		previous = v.Row
+		previous = v
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -184,23 +192,27 @@ func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object
 }
 
 // describe shows a whole row, or how it differs from the previous version.
-func (v *shownVersion) describe(previous rowout.Object) string {
+func (v *shownVersion) describe(previous shownVersion) string {
 	var parts []string
 	difference := v.Kind == Update || v.Kind == Rewritten
 	for i, name := range v.Row.Names {
 		value := v.Row.Values[i]
-		switch j := slices.Index(previous.Names, name); {
+		j := slices.Index(previous.numbers, v.numbers[i])
+		if difference && j >= 0 && previous.Row.Names[j] != name {
+			parts = append(parts, rowout.Escape(previous.Row.Names[j]+" renamed to "+name))
+		}
+		switch {
 		case !difference:
 			parts = append(parts, rowout.Escape(name)+"="+rowout.Value(value))
 		case j < 0:
 			parts = append(parts, rowout.Escape(name)+": (added) -> "+rowout.Value(value))
-		case !rowout.Equal(previous.Values[j], value):
-			parts = append(parts, rowout.Escape(name)+": "+rowout.Transition(previous.Values[j], value))
+		case !rowout.Equal(previous.Row.Values[j], value):
+			parts = append(parts, rowout.Escape(name)+": "+rowout.Transition(previous.Row.Values[j], value))
 		}
 	}
-	for j, name := range previous.Names {
-		if difference && !slices.Contains(v.Row.Names, name) {
-			parts = append(parts, rowout.Escape(name)+": "+rowout.Value(previous.Values[j])+" -> (dropped)")
+	for j, name := range previous.Row.Names {
+		if difference && !slices.Contains(v.numbers, previous.numbers[j]) {
+			parts = append(parts, rowout.Escape(name)+": "+rowout.Value(previous.Row.Values[j])+" -> (dropped)")
 		}
 	}
 	text := strings.Join(parts, ", ")

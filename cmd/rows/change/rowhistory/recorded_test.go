@@ -3,10 +3,12 @@ package rowhistory_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowhistory"
+	"everpage/cmd/rows/change/rowout"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
@@ -56,6 +58,7 @@ func TestKeyPassesToAnotherRow(t *testing.T) {
 	for _, step := range [][2]string{
 		{"update t set v = 1; update t set v = 2", ""},
 		{"update t set v = 3; cluster t using t_pkey", ""},
+		{"alter table t rename v to w", "the table's columns changed"},
 		{"alter table t alter id type int using 3 - id", doubtful},
 		{"delete from t; insert into t values (1, 4)", taken},
 		{"truncate t; insert into t values (1, 5)", taken},
@@ -77,5 +80,14 @@ func TestKeyPassesToAnotherRow(t *testing.T) {
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("the notes are %q, want %q", got, want)
+	}
+
+	h.Notes = []string{"last"}
+	for format, phrase := range map[rowout.Format]string{rowout.Terminal: "rewritten  v renamed to w  (", rowout.CSV: ",6\nnote: last\n"} {
+		var out strings.Builder
+		options := rowout.Options{Format: format, Limit: rowout.DefaultLimit, Decoder: rowout.NewDecoder(t.Context(), nil), Messages: &out}
+		if err := h.Print(&out, rowout.Span{}, options, ""); err != nil || !strings.Contains(out.String(), phrase) {
+			t.Errorf("want %q in\n%s\nerror: %v", phrase, &out, err)
+		}
 	}
 }

@@ -57,6 +57,7 @@ type Version struct {
 	Kind    Kind
 	Commit  pageapi.Commit // zero for Existing, and for a Delete by DROP DATABASE
 	Columns []string       // that the table had then
+	Numbers []int          // of those columns; a rename keeps them
 	Values  [][]byte       // as in rowchange.Change
 	Note    string
 }

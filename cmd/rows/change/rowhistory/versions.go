@@ -27,7 +27,11 @@ type state struct {
 }
 
 func (s state) version(kind Kind, commit mvcc.Commit, note string) Version {
-	return Version{Kind: kind, Commit: pageapi.Commit(commit), Columns: s.period.columnNames(), Values: s.tuple.text, Note: note}
+	v := Version{Kind: kind, Commit: pageapi.Commit(commit), Columns: s.period.columnNames(), Values: s.tuple.text, Note: note}
+	for _, c := range s.period.columns {
+		v.Numbers = append(v.Numbers, c.Number)
+	}
+	return v
 }
 
 // versions turns the tuples of all periods into versions.
