@@ -1,12 +1,15 @@
 package changelist
 
 import (
+	"bytes"
 	"cmp"
+	"compress/flate"
 	"context"
 	"encoding/base32"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -34,7 +37,19 @@ type Code struct {
 	checksum uint32   // of the members' IDs
 }
 
-const codeVersion = 1
+// The versions of a code.
+const (
+	plainCode      = 1
+	compressedCode = 2 // the varints are compressed with DEFLATE
+)
+
+const (
+	// maxPlainBytes is the size of the varints up to which a code fits on a line. Members that alternate with other commits
+	// of their class take two runs each, and Linux limits an argument to 128 KiB.
+	maxPlainBytes = 64
+	// maxInflatedBytes bounds the memory for reading a code. It allows for millions of runs.
+	maxInflatedBytes = 16 << 20
+)
 
 // codeEncoding omits i, l, o and u, as Crockford's base 32 does.
 var codeEncoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
@@ -42,11 +57,44 @@ var codeEncoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPa
 // String encodes, in base 32: the version, the members' checksum, varints for the span's start, its length and the
 // runs, and 16 bits of a CRC of all that.
 func (c Code) String() string {
-	b := binary.BigEndian.AppendUint32([]byte{codeVersion}, c.checksum)
+	var varints []byte
 	for _, n := range append([]uint64{uint64(c.from), uint64(c.to - c.from)}, c.runs...) {
-		b = binary.AppendUvarint(b, n)
+		varints = binary.AppendUvarint(varints, n)
 	}
+	if len(varints) > maxPlainBytes && len(varints) <= maxInflatedBytes {
+		if compressed := deflate(varints); len(compressed) < len(varints) {
+			return sealCode(compressedCode, c.checksum, compressed)
+		}
+	}
+	return sealCode(plainCode, c.checksum, varints)
+}
+
+// sealCode puts a body between the header and the CRC, and encodes them.
+func sealCode(version byte, checksum uint32, body []byte) string {
+	b := binary.BigEndian.AppendUint32([]byte{version}, checksum)
+	b = append(b, body...)
 	return codeEncoding.EncodeToString(binary.BigEndian.AppendUint16(b, uint16(crc32.ChecksumIEEE(b))))
+}
+
+// deflate cannot fail, since the level is valid and the output is in memory.
+func deflate(data []byte) []byte {
+	var out bytes.Buffer
+	w, _ := flate.NewWriter(&out, flate.DefaultCompression)
+	w.Write(data)
+	w.Close()
+	return out.Bytes()
+}
+
+// varintsOf returns the varints in the body of a code.
+func varintsOf(version byte, body []byte) (_ []byte, ok bool) {
+	switch version {
+	case plainCode:
+		return body, true
+	case compressedCode:
+		varints, err := io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(body)), maxInflatedBytes+1))
+		return varints, err == nil && len(varints) <= maxInflatedBytes
+	}
+	return nil, false
 }
 
 // ParseCode is the inverse of Code.String. It detects mistyped and truncated codes.
@@ -58,8 +106,19 @@ func ParseCode(text string) (Code, error) {
 	if err != nil || len(b) < header+trailer {
 		return Code{}, invalid
 	}
+	version := b[0]
+	checksum := binary.BigEndian.Uint32(b[1:])
+	body := b[header : len(b)-trailer]
+	// This checks the CRC. The body is not compressed again, since another release of Go may compress differently.
+	if sealCode(version, checksum, body) != text {
+		return Code{}, invalid
+	}
+	varints, ok := varintsOf(version, body)
+	if !ok {
+		return Code{}, invalid
+	}
 	var numbers []uint64
-	for rest := b[header : len(b)-trailer]; len(rest) > 0; {
+	for rest := varints; len(rest) > 0; {
 		n, size := binary.Uvarint(rest)
 		if size <= 0 {
 			return Code{}, invalid
@@ -70,9 +129,8 @@ func ParseCode(text string) (Code, error) {
 	if len(numbers) < 4 {
 		return Code{}, invalid
 	}
-	c := Code{from: pg.LSN(numbers[0]), to: pg.LSN(numbers[0] + numbers[1]), runs: numbers[2:], checksum: binary.BigEndian.Uint32(b[1:])}
-	// Encoding the result again checks both the version and the CRC.
-	if c.to <= c.from || c.String() != text {
+	c := Code{from: pg.LSN(numbers[0]), to: pg.LSN(numbers[0] + numbers[1]), runs: numbers[2:], checksum: checksum}
+	if c.to <= c.from {
 		return Code{}, invalid
 	}
 	return c, nil
