@@ -270,3 +270,35 @@ func TestStalledUndoLosesLocks_Slow(t *testing.T) {
 	plan.Wait = 100 * time.Millisecond
 	s.wantError(s.apply(plan, s.connect("")), "released the locks")
 }
+
+// idlingConn lets the server's idle timeout expire in place of sending the ROLLBACK that releases the locks.
+type idlingConn struct {
+	net.Conn
+	locked bool
+}
+
+func (c *idlingConn) Write(b []byte) (int, error) {
+	c.locked = c.locked || strings.Contains(string(b), "SAVEPOINT everpage_matched")
+	if c.locked && strings.HasSuffix(string(b), "ROLLBACK\x00") {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}
+
+func TestStalledRollback_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, threeRows)}
+	plan := s.plan(undoOptions{}, s.Commit("update t set v = 0"))
+	s.Commit("update t set v = 7")
+	config, err := pgconn.ParseConfig(s.Primary.URI(recording.Database))
+	s.must(err)
+	config.RuntimeParams["idle_in_transaction_session_timeout"] = "2s"
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		return &idlingConn{Conn: conn}, err
+	}
+	conn, err := pgconn.ConnectConfig(t.Context(), config)
+	s.must(err)
+	err = s.apply(plan, conn)
+	s.wantError(err, "nothing was written: ")
+	s.wantError(err, "Try again")
+}

@@ -35,6 +35,8 @@ func explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
 		switch e.Code {
 		case "55P03", "40P01": // lock_not_available, deadlock_detected
 			hint = lockHint
+		case "25P03": // idle_in_transaction_session_timeout
+			hint = "This command stalled, so the server released its locks, and nothing was written. Try again."
 		case "23503": // foreign_key_violation
 			hint = "Foreign keys are checked after each table, unless triggers are off. " + triggersHint
 		case "55000": // object_not_in_prerequisite_state

@@ -65,7 +65,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 		}
 		if !p.commits(r, why) {
 			if err := db.exec("ROLLBACK"); err != nil {
-				return nil, err
+				return nil, fmt.Errorf("nothing was written: %w", explain(ctx, conn, err))
 			}
 		} else if r.UndoXID, err = db.commit(); err != nil {
 			return nil, err
