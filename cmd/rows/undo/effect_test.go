@@ -42,13 +42,16 @@ func TestNetEffect_Slow(t *testing.T) {
 		create table people (id int primary key, phone text); insert into people values (1, null), (2, e'5\n5');
 		create table log (n int, at timestamptz default '2020-01-01 0:00Z') partition by list (n); create table log1 partition of log default;
 		insert into log values (1), (1), (2), (3); create table apart as select '' v;
+		create function same(int) returns int immutable return $1;
+		create function needs_path(int) returns int immutable language sql as 'select $1'; create index on log (needs_path(n));
+		create or replace function needs_path(int) returns int immutable language sql as 'select same($1)';
 		create table topics (id int primary key, topic text); insert into topics select generate_series(1, 50)`)
 	accident := r.Commit(`update t set n = 0, note = case when id > 2 then null else note end; alter table people drop phone;
-		truncate log, apart; insert into log values (4)`)
+		delete from log; truncate apart; insert into log values (4)`)
 	now := r.Commit("delete from t where id = 1; update t set n = n + 7 where id = 2; insert into log values (1), (2), (2); insert into apart values (null)")
 	const duplicates = "public.log has no key, and already contains 2 rows equal"
 	wantEffect(t, viewEffect(t, r, now, accident.XID), 1, duplicates, "changes n (5 rows), note (3 rows)", "update  id=3  n: 100 -> 0, note: '' -> NULL",
-		"phone (dropped, 1 row)", `id=2  phone: '5\n5' -> (dropped)`, "delete  n=1, at='2020-01-01 00:00:00+00'", "insert  n=4")
+		"phone (dropped, 1 row)", `id=2  phone: '5\n5' -> (dropped)`, "delete  n=1, at='2020-01-01 00:00:00+00'", "insert  n=4", "everpage changes postgres.public.log")
 
 	// The undo shows what it writes: nothing of the row in conflict, and the sum for the counter.
 	r.Commit("update t set n = n + 1 where id > 3")
@@ -81,4 +84,12 @@ func TestSuggestedFlags_Slow(t *testing.T) {
 	created := r.Commit("create table loaded as select 0 n")
 	filled := r.Commit("insert into loaded select generate_series(1, 90)")
 	wantOutline(t, r, filled, "[91 loaded] <nil>", created.XID, filled.XID)
+
+	// A larger table is estimated from its first pages, which here have one row each. The short rows at its end share pages.
+	xids := []pg.TransactionID{r.Commit("create table wide (v text) with (fillfactor = 10)").XID}
+	for _, width := range []string{"1000", "1000", "1000", "300"} {
+		filled = r.Commit("insert into wide select repeat('x', " + width + ") from generate_series(1, 90)")
+		xids = append(xids, filled.XID)
+	}
+	wantOutline(t, r, filled, "[315 loaded] <nil>", xids...)
 }

@@ -56,7 +56,10 @@ WHERE relkind = 'r' AND oid IN (SELECT $1::oid UNION SELECT relid FROM pg_partit
 
 // Read reads a table, which it finds by its OID; one that is gone has no rows. The session must print values as in a
 // rowchange.Change, and have the search path pg_catalog. Columns that have been added or dropped are not compared.
-func Read(ctx context.Context, conn *pgconn.PgConn, table *rowchange.Table) (*Contents, error) {
+//
+// usePath is a statement that adopts the database's search path, without which a function in an index may keep the scan
+// from being planned. It runs after the queries on the catalogs.
+func Read(ctx context.Context, conn *pgconn.PgConn, table *rowchange.Table, usePath string) (*Contents, error) {
 	oid := fmt.Sprint(table.OID)
 	attributes, err := session.Query(ctx, conn, "SELECT attnum, quote_ident(attname) FROM pg_attribute WHERE attrelid = $1::oid AND NOT attisdropped", oid)
 	if err != nil {
@@ -78,10 +81,13 @@ func Read(ctx context.Context, conn *pgconn.PgConn, table *rowchange.Table) (*Co
 	if err != nil {
 		return nil, err
 	}
+	if err := session.Exec(ctx, conn, usePath); err != nil {
+		return nil, err
+	}
 	for _, leaf := range leaves {
 		name, firstBlock := leaf[0], leaf[1]
 		c.Partial = c.Partial || firstBlock != "0"
-		query := fmt.Sprintf("SELECT %s FROM ONLY %s WHERE ctid >= '(%s,0)'", strings.Join(list, ", "), name, firstBlock)
+		query := fmt.Sprintf("SELECT %s FROM ONLY %s WHERE ctid OPERATOR(pg_catalog.>=) '(%s,0)'", strings.Join(list, ", "), name, firstBlock)
 		if err := c.addResult(conn.ExecParams(ctx, query, nil, nil, nil, nil)); err != nil {
 			return nil, err
 		}

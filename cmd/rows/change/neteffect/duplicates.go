@@ -99,13 +99,14 @@ func (s *summary) readOnClone(ctx context.Context, t *rowchange.Table) (*equalro
 	}
 	config = config.Copy()
 	config.Database = t.Database
+	delete(config.RuntimeParams, "search_path") // so that the default is the database's
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close(ctx)
-	if err := session.Exec(ctx, conn, "SET timezone = 'UTC'; "+equalrows.Settings); err != nil {
+	if err := session.Exec(ctx, conn, "SET search_path = pg_catalog; SET timezone = 'UTC'; "+equalrows.Settings); err != nil {
 		return nil, err
 	}
-	return equalrows.Read(ctx, conn, t)
+	return equalrows.Read(ctx, conn, t, "SET search_path TO DEFAULT")
 }

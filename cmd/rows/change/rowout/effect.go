@@ -7,6 +7,9 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"everpage/cmd/internal/hint"
+	"everpage/pageapi/pgcatalog"
 )
 
 // This file defines and prints a net effect: what some writes amount to, in a few lines for each table. The view of
@@ -77,8 +80,10 @@ func (e Effect) Warnings() []string {
 	}
 	for _, t := range e.Tables {
 		if t.EqualRows > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s has no key, and already contains %s equal to those that return, so the undo makes duplicates",
-				t.Table, countRows(t.EqualRows)))
+			name := pgcatalog.RelName{Relation: t.Database}.String() + "." + t.Table
+			warnings = append(warnings, fmt.Sprintf("%s has no key, and already contains %s equal to those that return, so the undo makes duplicates; "+
+				"the transactions that inserted them can be selected too, and are listed by: everpage changes %s",
+				t.Table, countRows(t.EqualRows), hint.QuoteName(name)))
 		}
 	}
 	return warnings

@@ -25,7 +25,7 @@ func (p *Program) findDuplicates(db database) error {
 		if err := db.exec("SAVEPOINT everpage_duplicates;\n" + sqlscript.UseFixedSettings + equalrows.Settings); err != nil {
 			return err
 		}
-		contents, failure := equalrows.Read(db.ctx, db.conn, s.Table)
+		contents, failure := equalrows.Read(db.ctx, db.conn, s.Table, sqlscript.UseDatabasePath)
 		// This releases the lock of the search, and resets its settings.
 		if err := db.exec("ROLLBACK TO everpage_duplicates; RELEASE everpage_duplicates"); err != nil {
 			return err

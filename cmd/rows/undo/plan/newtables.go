@@ -2,14 +2,15 @@ package plan
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
-	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -27,6 +28,9 @@ type Load struct {
 // a few small transactions, such as a last batch.
 const maxUncounted = 0.1
 
+// maxSampledPages bounds what is read of a table, since a list of changes must stay quick.
+const maxSampledPages = 256
+
 // filledTable is a table that the transactions created and inserted rows into.
 type filledTable struct {
 	*pgcatalog.Relation
@@ -41,7 +45,7 @@ func sumOverFiles(byFile map[pg.Oid]int64, t *pgcatalog.Relation) int64 {
 	return byFile[t.Oid] + byFile[t.File.Rel]
 }
 
-// Load takes the rows of a table from the nodes' counts. Those lack small transactions, so a table is read if such
+// Load takes the rows of a table from the nodes' counts. Those lack small transactions, so a table is sampled if such
 // transactions may have filled a good part of it.
 func (o *Outline) Load(ctx context.Context) (load Load, _ error) {
 	// A dropped database and its successor count as one. Any other outline stays as it is.
@@ -73,19 +77,44 @@ func (o *Outline) Load(ctx context.Context) (load Load, _ error) {
 			load.Rows += rows
 			continue
 		}
-		err := end.EachVisible(ctx, t.File, func(heap.TID, heap.Tuple) error {
-			load.Rows++
-			return nil
-		})
+		sampled, err := estimateRows(ctx, end, t.File, max(rows, t.commits))
 		if err != nil {
 			return load, err
 		}
+		load.Rows += sampled
 	}
 	const emptied = true
 	revertible := o.Objects.Revertible(emptied)
 	obstacle, err := o.reversionObstacle(ctx, revertible)
 	load.Redefines = len(revertible) > 0 && obstacle == nil
 	return load, err
+}
+
+// estimateRows counts the rows of a small table, and extrapolates those of a larger one from its first pages. An
+// update may have emptied those, so it extrapolates to no fewer than least.
+func estimateRows(ctx context.Context, at *pageread.Moment, file pg.RelFileLocator, least int64) (int64, error) {
+	sampleComplete := errors.New("the sample is complete")
+	var rows, pages int64
+	err := mvcc.Scan(ctx, at.Past, file, at.LSN, func(block, size pg.BlockNumber, tuples []mvcc.Tuple) error {
+		if block == maxSampledPages {
+			pages = int64(size)
+			return sampleComplete
+		}
+		for _, tuple := range tuples {
+			visible, err := at.Visible(ctx, tuple.Tuple)
+			if err != nil {
+				return err
+			}
+			if visible {
+				rows++
+			}
+		}
+		return nil
+	})
+	if errors.Is(err, sampleComplete) {
+		return max(rows*pages/maxSampledPages, least), nil
+	}
+	return rows, err
 }
 
 // filledTables returns the tables that the transactions created and inserted rows into, and that still exist.
