@@ -244,7 +244,11 @@ func (f *changesFlags) advisor(cmd *cobra.Command, g *globals, client *pageapi.C
 	a := &changelist.Advisor{Source: &rowchange.Source{Pages: client}, Flags: g.inheritedFlags(cmd), Preceding: target.Preceding}
 	_, now, err := client.Catalogs(cmd.Context(), pageapi.Position{Branch: lineage})
 	a.Now = pageapi.Position{Branch: lineage, LSN: now.LSN}
-	if _, main, _ := client.Catalogs(cmd.Context(), pageapi.Position{}); f.span.Branch != "" || main.Branch != now.Branch {
+	_, main, mainErr := client.Catalogs(cmd.Context(), pageapi.Position{})
+	if mainErr == nil && main.Branch != now.Branch {
+		a.Main = &main
+	}
+	if f.span.Branch != "" || main.Branch != now.Branch {
 		a.Flags = fmt.Sprint(" --branch ", lineage, a.Flags)
 	}
 	return a, err

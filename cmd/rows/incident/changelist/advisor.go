@@ -104,6 +104,7 @@ type Incident struct {
 	members []*rowchange.Transaction // in commit order
 	episode *episode.Episode         // nil for the user's own selection, and for a run that is in no episode
 	objects *objects.Difference      // what the members did to definitions; nil without an outline
+	roles   map[pg.Oid]string        // the names of grantees; only OfSet reads them
 }
 
 // addNotes adds remarks for the user, both to the list for a terminal and to the sentences of i.Note.
@@ -119,8 +120,9 @@ func (i *Incident) addNotes(notes ...string) {
 // Advisor suggests commands. It starts no clone.
 type Advisor struct {
 	Source *rowchange.Source
-	Now    pageapi.Position // the latest position of the lineage
-	Flags  string           // are appended to each command
+	Now    pageapi.Position  // the latest position of the lineage
+	Main   *pageapi.Position // that of the main lineage, if it is another
+	Flags  string            // are appended to each command
 
 	// Preceding returns the span from a time, or from the start of the history, up to another span. If it is nil, only the
 	// searched span shows what is routine.
@@ -132,6 +134,7 @@ func (a *Advisor) OfSet(ctx context.Context, s Selection, set *rowchange.Set) *I
 	i := &Incident{Kind: "change", Selection: s, members: set.Transactions, Count: int64(len(set.Transactions)), Time: set.First().Time.Time().UTC()}
 	i.Summary = report.Describe(i.XIDs())
 	a.advise(ctx, i)
+	a.nameRoles(ctx, i)
 	return i
 }
 

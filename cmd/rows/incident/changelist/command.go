@@ -9,6 +9,9 @@ import (
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/undo/plan"
 	"everpage/cmd/rows/undo/report"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
 )
 
 // This file chooses the command that reverts an incident.
@@ -35,7 +38,7 @@ func (i *Incident) Suggest(report *rowchange.Report, filtered bool) (s rowout.Su
 		return s
 	}
 	if i.objects != nil && !filtered {
-		report.Notes = append(report.Notes, i.objects.Alterations...)
+		report.Notes = append(report.Notes, i.objects.DetailedAlterations(i.roles)...)
 	}
 	reverts := slices.Contains(i.Flags, revertDefinitions)
 	restores := i.Rebuilds || (i.objects != nil && i.objects.Restores())
@@ -100,10 +103,6 @@ func (a *Advisor) chooseCommand(ctx context.Context, i *Incident) error {
 	if err != nil {
 		return err
 	}
-	load, err := outline.Load(ctx)
-	if err != nil {
-		return err
-	}
 
 	command := "everpage undo " + i.Selection.String()
 	if reverts {
@@ -115,6 +114,13 @@ func (a *Advisor) chooseCommand(ctx context.Context, i *Incident) error {
 		command += " --skip-conflicts"
 	}
 	i.Command = command + a.Flags
+	a.noteLostCommit(ctx, i)
+
+	load, err := outline.Load(ctx)
+	if err != nil { // it only sizes a choice, so the command stands
+		i.addNotes(fmt.Sprintf("could not count the rows loaded into new tables, which the undo keeps unless you add %s: %v", emptyNewTables, err))
+		return nil
+	}
 	if load.Rows > 0 {
 		flags := emptyNewTables
 		if load.Redefines && !reverts {
@@ -124,4 +130,38 @@ func (a *Advisor) chooseCommand(ctx context.Context, i *Incident) error {
 		i.Choices = []Choice{{Flag: emptyNewTables, Rows: load.Rows, Description: description, Command: command + " " + flags + a.Flags}}
 	}
 	return nil
+}
+
+// noteLostCommit adds a note if the incident ends after the main lineage has left its own.
+func (a *Advisor) noteLostCommit(ctx context.Context, i *Incident) {
+	if a.Main == nil {
+		return
+	}
+	last := i.members[len(i.members)-1]
+	commits, err := a.Source.Pages.CommitsOf(ctx, *a.Main, []pg.TransactionID{last.XID})
+	if err != nil {
+		i.addNotes("could not tell whether the current primary has this work: " + err.Error())
+		return
+	}
+	// After a failover, another transaction may have the same ID.
+	if c := commits[last.XID]; c.End != last.End {
+		i.addNotes(fmt.Sprintf("the main lineage lacks transaction %d, as when a failover has lost it; "+
+			"the undo applies only to a server of lineage %d", last.XID, a.Now.Branch))
+	}
+}
+
+// nameRoles sets i.roles if the incident revoked privileges.
+func (a *Advisor) nameRoles(ctx context.Context, i *Incident) {
+	if i.objects == nil || len(i.objects.Revoked) == 0 {
+		return
+	}
+	roles, err := pgcatalog.Roles(ctx, datadir.CatalogSource(a.Source.Pages.Past(a.Now.Branch)), i.members[0].Start)
+	if err != nil {
+		i.addNotes("could not name the roles: " + err.Error())
+		return
+	}
+	i.roles = map[pg.Oid]string{}
+	for _, role := range roles {
+		i.roles[role.Oid] = role.Name
+	}
 }

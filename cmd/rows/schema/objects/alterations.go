@@ -1,11 +1,18 @@
 package objects
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
+
+	"everpage/wal/pg"
 )
 
 // This file puts a Difference into words.
+
+const revokedSuffix = " (privileges revoked)"
 
 // alterations says what changed in each altered object.
 func (c *comparison) alterations() (list []string) {
@@ -20,9 +27,49 @@ func (c *comparison) alterations() (list []string) {
 		}
 	}
 	for _, label := range Labels(c.Revoked) {
-		list = append(list, "alter "+label+" (privileges revoked)")
+		list = append(list, "alter "+label+revokedSuffix)
 	}
 	return list
+}
+
+// DetailedAlterations is Alterations, but says who lost which privileges. roles has the names by OID.
+func (d *Difference) DetailedAlterations(roles map[pg.Oid]string) []string {
+	phrases := slices.Clone(d.Alterations)
+	for _, o := range d.Revoked {
+		if len(o.Grants) == 0 {
+			continue
+		}
+		summary := "alter " + o.Label + revokedSuffix
+		phrases = slices.DeleteFunc(phrases, func(phrase string) bool { return phrase == summary })
+		phrases = append(phrases, revocations(o, roles)...)
+	}
+	return phrases
+}
+
+// revocations returns a phrase for each grantee of an object in Difference.Revoked.
+func revocations(o *Object, roles map[pg.Oid]string) (phrases []string) {
+	lost := map[pg.Oid][]string{}
+	for _, g := range o.Grants {
+		privilege := g.Privilege
+		if g.Option {
+			privilege = "GRANT OPTION FOR " + privilege
+		}
+		lost[g.Grantee] = append(lost[g.Grantee], privilege)
+	}
+	for _, grantee := range slices.Sorted(maps.Keys(lost)) {
+		role := "PUBLIC"
+		if grantee != 0 {
+			role = cmp.Or(roles[grantee], fmt.Sprint("the role with OID ", grantee))
+		}
+		switch o.Kind {
+		case "policy", "role": // these have members, and no privileges
+			phrases = append(phrases, fmt.Sprintf("remove %s from %s", role, o.Label))
+		default:
+			names := slices.Compact(slices.Sorted(slices.Values(lost[grantee])))
+			phrases = append(phrases, fmt.Sprintf("revoke %s on %s from %s", strings.Join(names, ", "), o.Label, role))
+		}
+	}
+	return phrases
 }
 
 // differences names what changed between two versions of an object. Definitions are known only as hashes, so it cannot be
