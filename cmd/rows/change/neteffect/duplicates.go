@@ -99,7 +99,6 @@ func (s *summary) readOnClone(ctx context.Context, t *rowchange.Table) (*equalro
 	}
 	config = config.Copy()
 	config.Database = t.Database
-	delete(config.RuntimeParams, "search_path") // so that the default is the database's
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
 		return nil, err

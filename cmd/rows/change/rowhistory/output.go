@@ -133,7 +133,8 @@ func (r *report) printCSV(w *bufio.Writer, o rowout.Options) error {
 		if v.LSN != 0 {
 			fields[0], fields[1], fields[2] = fmt.Append(nil, v.XID), v.Time.AppendFormat(nil, time.RFC3339Nano), []byte(v.LSN.String())
 		}
-		if fields[3] = []byte(v.Kind); v.Note != "" {
+		fields[3] = []byte(v.Kind)
+		if v.Note != "" {
 			fields[4] = []byte(v.Note)
 		}
 		for i, name := range v.Row.Names {
