@@ -39,9 +39,12 @@ func (g *group) append(steps ...*departure) {
 	}
 }
 
+// minSlack allows for the delays that locks and the scheduler cause, however fast a job is.
+const minSlack = time.Second
+
 // slack is the time before and after a job in which more of its transactions are to be expected.
 func (b Bucket) slack() time.Duration {
-	return max(time.Second, slackGaps*b.duration()/time.Duration(b.Count))
+	return max(minSlack, slackGaps*b.duration()/time.Duration(b.Count))
 }
 
 // findJobs returns a group for each job and for each other departure, in the order of their first commits.

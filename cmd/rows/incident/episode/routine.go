@@ -109,12 +109,15 @@ func (g grid) series(buckets []Bucket) (s series) {
 	return s
 }
 
+// mostOfHistory is the time for which work must go on to be the rule in a short history, and not the exception.
+func (g grid) mostOfHistory() time.Duration { return g.length() / 2 }
+
 // fills reports whether work has gone on since the history began. In a short history, only that tells routine from a job.
 //
 // all sums the work, and occasions is the number of its parts. The work must extend over half of the history, and must
 // have begun soon after the history did, as measured by the history's length and by the work's own pace.
 func (g grid) fills(all Bucket, occasions int) bool {
-	if occasions < minOccasions || all.duration() < max(g.length()/2, programPause) {
+	if occasions < minOccasions || all.duration() < max(g.mostOfHistory(), programPause) {
 		return false
 	}
 	delay := all.First.Sub(g.from)
@@ -141,7 +144,7 @@ func (g grid) level(s series, destructive bool) float64 {
 			active += b.Distance(s[i-1])
 		}
 	}
-	busy := min(max(steadyFor, g.length()/(day/steadyFor)), g.length()/2)
+	busy := min(max(steadyFor, g.length()/(day/steadyFor)), g.mostOfHistory())
 	if active < busy || len(s) < minOccasions {
 		return 0
 	}
@@ -291,13 +294,16 @@ func (g grid) departures(all []burst, since time.Time, precedents int) (found se
 	return found
 }
 
+// minTimerPeriod is the shortest period of cron. Equal gaps below it are common among requests.
+const minTimerPeriod = time.Minute
+
 // missingFrom reports whether a transaction took the turn of a series that runs by a timer. That is so if the two
-// buckets before it are single commits at least a minute apart, and it follows after the same time.
+// buckets before it are single commits at least minTimerPeriod apart, and it follows after the same time.
 func (s series) missingFrom(t *Transaction) bool {
 	next, _ := slices.BinarySearchFunc(s, t, func(b Bucket, t *Transaction) int { return cmp.Compare(b.Start, t.Start) })
 	if next < 2 || s[next-1].Count+s[next-2].Count > 2 {
 		return false
 	}
 	period := s[next-1].Last.Sub(s[next-2].Last)
-	return period >= time.Minute && (t.Time.Sub(s[next-1].Last)-period).Abs() <= period/turnParts
+	return period >= minTimerPeriod && (t.Time.Sub(s[next-1].Last)-period).Abs() <= period/turnParts
 }
