@@ -292,7 +292,8 @@ func TestDiffAcrossFailover_Slow(t *testing.T) {
 	if r := d.check(t, "orders", "+0 ~1 -2"); !wholeTableNote(r) || r.Branch != 2 {
 		t.Errorf("lineage %d, notes %q", r.Branch, r.Notes)
 	}
-	for xid, want := range map[string]string{sub: "lineage 2: +2 ~0 -0, 0 notes", lost: "lineage 1: +1 ~0 -0, 1 notes"} {
+	// The notes of the lost transaction name its lineage, and say that its undo applies only there.
+	for xid, want := range map[string]string{sub: "lineage 2: +2 ~0 -0, 0 notes", lost: "lineage 1: +1 ~0 -0, 2 notes"} {
 		var r diffResult
 		if err := n.JSON(t.Context(), &r, append([]string{"changes", "--xid", xid}, d.flags[4:]...)...); err != nil {
 			t.Fatal(err)
