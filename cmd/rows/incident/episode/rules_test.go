@@ -67,6 +67,12 @@ func TestRules(t *testing.T) {
 				w.bad(noon+time.Duration(n)*25*second, does(Update, "log", 4000/share/share))
 			}
 		},
+		"a loop whose trigger updates a table that others update too": func(w *world) {
+			for n := range time.Duration(150) {
+				w.bad(noon+n*10*ms, does(Delete, "items", 1), does(Update, "carts", 1))
+			}
+			w.every(70*ms, noon+ms, noon+1500*ms, does(Update, "carts", 1))
+		},
 		"a loop over three tables": func(w *world) {
 			for n := range time.Duration(120) {
 				w.bad(noon+n*200*ms, does(Update, []string{"a", "b", "c"}[n%3], 1))

@@ -165,8 +165,7 @@ func (f *finder) partsOfScript(e *Episode, activities []Activity) (parts []*runP
 }
 
 // addRuns reads runs, and makes departures of their members. One transaction can be in the runs of several activities,
-// and belongs to the first: deletes come first, then updates. If those explain most of a later run, that is the work of
-// their triggers, and its rest is not theirs.
+// and belongs to the first: deletes come first, then updates. A few commits that remain of a later run are other work.
 func (f *finder) addRuns(ctx context.Context, parts []*runPart) error {
 	if err := f.read(ctx, parts); err != nil {
 		return err
@@ -174,6 +173,9 @@ func (f *finder) addRuns(ctx context.Context, parts []*runPart) error {
 	slices.SortStableFunc(parts, func(a, b *runPart) int { return cmp.Compare(b.Verb, a.Verb) })
 	for _, p := range parts {
 		members := f.separate(p)
+		if f.isSideEffect(p, members) {
+			continue
+		}
 		rest := slices.DeleteFunc(members, func(t *Transaction) bool { return f.departed[t.End] != nil && f.departed[t.End].run != nil })
 		if explained := len(members) - len(rest); explained > len(rest) && len(rest) < minSample {
 			continue
@@ -187,6 +189,18 @@ func (f *finder) addRuns(ctx context.Context, parts []*runPart) error {
 		}
 	}
 	return nil
+}
+
+// isSideEffect reports whether most members of a run belong to runs of a more harmful kind of write. The run is then the
+// work of their triggers, and its other commits are not theirs, however many they are.
+func (f *finder) isSideEffect(p *runPart, members []*Transaction) bool {
+	caused := 0
+	for _, t := range members {
+		if d := f.departed[t.End]; d != nil && d.run != nil && d.run.Verb > p.Verb {
+			caused++
+		}
+	}
+	return caused > len(members)-caused
 }
 
 // read collects the commits of runs. It reads overlapping windows once.
