@@ -295,11 +295,32 @@ func (s *Service) checkScriptPlace(c *command.PutNamedBranch) error {
 	return nil
 }
 
+// importWait bounds the wait for the flush and the proposal that end an import.
+const importWait = 30 * time.Second
+
+// awaitImport waits until Raft has recorded that a lineage's base backup is complete. The pages can be read a moment
+// earlier, and "everpage attach --wait" returns then.
+func (s *Service) awaitImport(ctx context.Context, lineage uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, importWait)
+	defer cancel()
+	_, err := s.Cluster.Until(ctx, func(state *cluster.State) bool {
+		b := state.Branch(lineage)
+		return b == nil || b.Imported // Raft refuses a lineage that does not exist
+	})
+	if err != nil {
+		return status.Errorf(codes.FailedPrecondition, "the base backup of lineage %d is not complete: %v", lineage, err)
+	}
+	return nil
+}
+
 func (s *Service) put(ctx context.Context, c *command.PutNamedBranch) (*pb.Branch, error) {
 	if !s.Cluster.State().AllKnow(fsm.NamedFormat) { // an older release must not find the command in the log
 		return nil, status.Error(codes.FailedPrecondition, "cannot create a branch until all nodes run a release that supports branches")
 	}
 	if err := s.checkScriptPlace(c); err != nil {
+		return nil, err
+	}
+	if err := s.awaitImport(ctx, c.Parent); err != nil {
 		return nil, err
 	}
 	if _, err := s.Cluster.Propose(ctx, c); err != nil {
