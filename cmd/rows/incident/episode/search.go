@@ -53,6 +53,7 @@ type finder struct {
 	notes   map[pg.LSN]*Transaction // the transactions that judgeCounted has seen, by the ends of their commit records
 	routine map[pg.LSN]bool         // those of them that are routine
 	damaged map[string]bool         // the families of OfTable
+	records map[string]bool         // the cache of isRecord
 
 	departed  map[pg.LSN]*departure // the other notes, and later the small transactions that depart
 	sequence  []*departure          // the same, nearly in order, which makes sorting cheap
@@ -172,7 +173,7 @@ func (s *Search) judge(periods []*Period) *finder {
 	const requestRows = 10 // a request rarely writes so many rows of one table
 	f := &finder{
 		Search: s, norm: newNorm(s, periods), notes: map[pg.LSN]*Transaction{}, routine: map[pg.LSN]bool{},
-		damaged: map[string]bool{}, departed: map[pg.LSN]*departure{}, rewriting: map[Run]bool{},
+		damaged: map[string]bool{}, departed: map[pg.LSN]*departure{}, rewriting: map[Run]bool{}, records: map[string]bool{},
 	}
 	for _, t := range periods[0].Notes {
 		if s.Span.includes(t) && (t.Standing == Undo || !isSmall(t)) {
@@ -314,4 +315,12 @@ func (f *finder) excess(r Run) int64 {
 	return max(1, r.Count-int64(f.levels[r.Activity]*r.duration().Seconds()/f.width.Seconds()))
 }
 
-func (f *finder) isRecord(family string) bool { return f.IsRecord != nil && f.IsRecord(family) }
+// isRecord caches Search.IsRecord, which is needed for each transaction of a job.
+func (f *finder) isRecord(family string) bool {
+	is, cached := f.records[family]
+	if !cached {
+		is = f.IsRecord != nil && f.IsRecord(family)
+		f.records[family] = is
+	}
+	return is
+}
