@@ -33,14 +33,14 @@ func TestBranchWaitsUntilTheImportIsRecorded(t *testing.T) {
 	propose(&command.SetBranch{Timeline: 1, Start: 0x1000, Importer: c.ID(), Main: true})
 
 	s := &Service{Cluster: c, Source: c, AwaitRoot: func(context.Context) {}, Status: func(err error) error { return err }}
-	created := make(chan error, 1)
-	go func() {
-		_, err := s.put(t.Context(), &command.PutNamedBranch{NamedBranch: command.NamedBranch{Name: "dev", Parent: 1, Fork: 0x2000, Timeline: 1}})
-		created <- err
-	}()
-	time.Sleep(100 * time.Millisecond) // lets the request come first; either order must succeed
+	branch := &command.PutNamedBranch{NamedBranch: command.NamedBranch{Name: "dev", Parent: 1, Fork: 0x2000, Timeline: 1}}
+	brief, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if _, err := s.put(brief, branch); err == nil || brief.Err() == nil {
+		t.Errorf("the request did not wait until its deadline: %v", err)
+	}
 	propose(&command.SetBranch{Number: 1, Timeline: 1, Start: 0x1000, Importer: c.ID(), Imported: true, Main: true})
-	if err := <-created; err != nil {
+	if _, err := s.put(t.Context(), branch); err != nil {
 		t.Error(err)
 	}
 }
