@@ -25,6 +25,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cluster/link"
 	"everpage/cluster/members"
 	"everpage/cluster/raft"
 )
@@ -47,6 +48,9 @@ type Config struct {
 	Key       []byte   // gossip key of 16, 24 or 32 bytes; nil: taken from Secrets
 	Secrets   Secrets  // nil: no certificates
 	Security  raft.Security
+
+	Network         link.Network          // carries Raft, except for what Security dials; nil means the operating system's
+	GossipTransport members.OpenTransport // nil means the operating system's UDP and TCP
 
 	Shards        uint32 // this and the next two apply only when the cluster is created
 	SegmentBlocks uint32
@@ -201,6 +205,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		Logger:    cfg.Logger,
 		Cluster:   func() string { return c.machine.State().ID },
 		Security:  cfg.Security,
+		Network:   cfg.Network,
 	}, c.machine)
 	if err != nil {
 		return nil, errors.Join(err, listener.Close())
@@ -231,12 +236,13 @@ func (c *Cluster) listen(address, last string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
+	network := link.OrSystem(c.cfg.Network)
 	if lastHost, lastPort, err := net.SplitHostPort(last); port == "0" && err == nil && lastHost == cmp.Or(c.cfg.Advertise, host) {
-		if l, err := net.Listen("tcp", net.JoinHostPort(host, lastPort)); err == nil {
+		if l, err := network.Listen("tcp", net.JoinHostPort(host, lastPort)); err == nil {
 			return l, nil
 		}
 	}
-	return net.Listen("tcp", address)
+	return network.Listen("tcp", address)
 }
 
 // enter makes this node a member, if it is none, and starts gossiping.
@@ -319,6 +325,7 @@ func (c *Cluster) startGossip() error {
 		Self: members.Meta{ID: c.id.ID, Name: c.cfg.Name, Cluster: c.id.ClusterID, Page: c.cfg.Page, Raft: c.raft.Address(), Zone: c.cfg.Zone, Format: fsm.Format,
 			Version: c.cfg.Version},
 		Listen: c.cfg.Gossip, Advertise: c.cfg.Advertise, Keys: c.gossipKeys(), Logger: c.cfg.Logger, Fast: c.cfg.FastGossip,
+		Transport: c.cfg.GossipTransport,
 	})
 	if err != nil {
 		return err

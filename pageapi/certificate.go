@@ -18,7 +18,7 @@ const lentFor = time.Hour
 // obtain asks a node on this machine for a certificate, with which the cluster's other nodes can be reached. It has the caller's own role.
 func (c *Client) obtain(ctx context.Context) (*pki.Credentials, error) {
 	for _, address := range *c.seeds.Load() {
-		conn, derr := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(link.DialLocal))
+		conn, derr := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(c.dialer.DialLocal))
 		if derr != nil {
 			return nil, derr
 		}

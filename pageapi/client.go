@@ -61,9 +61,9 @@ func (c *Client) Stats() Stats {
 // this machine, where the kernel authenticates the caller. Connections are opened on first use.
 func NewClient(addresses []string) (*Client, error) { return NewClientWith(addresses, &link.Dialer{}) }
 
-// NewClientWith is like NewClient for a client with a certificate.
+// NewClientWith is like NewClient for a client with a certificate, or with a network of its own.
 func NewClientWith(addresses []string, d *link.Dialer) (*Client, error) {
-	c := &Client{nodes: map[string]*node{}, dialer: &link.Dialer{Own: d.Own, Plain: d.Plain}}
+	c := &Client{nodes: map[string]*node{}, dialer: &link.Dialer{Own: d.Own, Plain: d.Plain, Network: d.Network}}
 	c.dialer.Obtain = c.obtain
 	c.UseSource("")
 	if err := c.SetServers(addresses); err != nil {

@@ -20,6 +20,8 @@ type Dialer struct {
 	Obtain func(context.Context) (*pki.Credentials, error)
 	// Plain reports whether to connect to an address without TLS; nil means never.
 	Plain func(address string) bool
+	// Network carries the connections; nil means the operating system's.
+	Network Network
 
 	mu       sync.Mutex
 	obtained *pki.Credentials
@@ -42,11 +44,11 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	var impostor string
 	if own == nil && !plain {
 		var c net.Conn
-		if c, impostor = dialLocal(ctx, address); c != nil {
+		if c, impostor = dialLocal(ctx, OrSystem(d.Network), address); c != nil {
 			return c, nil
 		}
 	}
-	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+	c, err := OrSystem(d.Network).DialContext(ctx, "tcp", address)
 	if err != nil || plain {
 		return c, err
 	}
@@ -91,17 +93,25 @@ func (d *Dialer) obtain(ctx context.Context) (*pki.Credentials, error) {
 	return d.obtained, nil
 }
 
-// DialLocal connects to a node on this machine, and to no other.
+// DialLocal is [Dialer.DialLocal] on the operating system's network.
 func DialLocal(ctx context.Context, address string) (net.Conn, error) {
-	if c, _ := dialLocal(ctx, address); c != nil {
+	return new(Dialer).DialLocal(ctx, address)
+}
+
+// DialLocal connects to a node on this machine, and to no other. It presents no credentials.
+func (d *Dialer) DialLocal(ctx context.Context, address string) (net.Conn, error) {
+	if c, _ := dialLocal(ctx, OrSystem(d.Network), address); c != nil {
 		return c, nil
 	}
 	return nil, fmt.Errorf("no trusted node is listening at %s on this machine", address)
 }
 
+// Reachable is [Dialer.Reachable] on the operating system's network.
+func Reachable(ctx context.Context, address string) bool { return new(Dialer).Reachable(ctx, address) }
+
 // Reachable reports whether an address accepts connections.
-func Reachable(ctx context.Context, address string) bool {
-	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+func (d *Dialer) Reachable(ctx context.Context, address string) bool {
+	c, err := OrSystem(d.Network).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return false
 	}

@@ -14,11 +14,16 @@ import (
 // The socket of a node is in Linux's abstract namespace. It needs no directory, leaves nothing behind, and can't be reached from the networks that clones have.
 func socketOf(address string) string { return "@everpage/" + address }
 
-// ListenLocal listens on the Unix socket of each address. It returns the listeners that it could open, and the joined
-// errors of the others, such as sockets already in use.
+// ListenLocal is [ListenLocalOn] for the operating system's network.
 func ListenLocal(addresses ...string) (list []net.Listener, err error) {
+	return ListenLocalOn(nil, addresses...)
+}
+
+// ListenLocalOn listens on the Unix socket of each address. It returns the listeners that it could open, and the joined
+// errors of the others, such as sockets already in use.
+func ListenLocalOn(network Network, addresses ...string) (list []net.Listener, err error) {
 	for _, a := range addresses {
-		l, lerr := net.Listen("unix", socketOf(a))
+		l, lerr := OrSystem(network).Listen("unix", socketOf(a))
 		if lerr == nil {
 			list = append(list, l)
 		}
@@ -44,8 +49,8 @@ func trusted(uid uint32) bool {
 }
 
 // dialLocal connects to a node on this machine; nil if there is none that can be trusted. An impostor's name is told, for the error if nothing else helps.
-func dialLocal(ctx context.Context, address string) (c net.Conn, impostor string) {
-	conn, uid, err := dialSocket(ctx, address)
+func dialLocal(ctx context.Context, network Network, address string) (c net.Conn, impostor string) {
+	conn, uid, err := dialSocket(ctx, network, address)
 	if err != nil {
 		return nil, ""
 	}
@@ -53,7 +58,7 @@ func dialLocal(ctx context.Context, address string) (c net.Conn, impostor string
 		return conn, ""
 	}
 	_ = conn.Close() // nothing was sent
-	if c := dialRelay(RelaySocket, address); c != nil {
+	if c := dialRelay(network, RelaySocket, address); c != nil {
 		return c, ""
 	}
 	return nil, accountName(uid)
@@ -61,7 +66,7 @@ func dialLocal(ctx context.Context, address string) (c net.Conn, impostor string
 
 // RunsAs reports whether the node at an address runs on this machine as an account.
 func RunsAs(ctx context.Context, address string, uid int) bool {
-	conn, owner, err := dialSocket(ctx, address)
+	conn, owner, err := dialSocket(ctx, system{}, address)
 	if err != nil {
 		return false
 	}
@@ -70,12 +75,12 @@ func RunsAs(ctx context.Context, address string, uid int) bool {
 }
 
 // dialSocket connects to the local socket of an address, and tells which account listens there.
-func dialSocket(ctx context.Context, address string) (net.Conn, uint32, error) {
-	conn, err := dialAbstract(address)
+func dialSocket(ctx context.Context, network Network, address string) (net.Conn, uint32, error) {
+	conn, err := dialAbstract(network, address)
 	if host, port, serr := net.SplitHostPort(address); err != nil && serr == nil && net.ParseIP(host) == nil {
 		ips, _ := net.DefaultResolver.LookupHost(ctx, host) // connecting to it says what is wrong
 		for _, ip := range ips {
-			if conn, err = dialAbstract(net.JoinHostPort(ip, port)); err == nil {
+			if conn, err = dialAbstract(network, net.JoinHostPort(ip, port)); err == nil {
 				break
 			}
 		}
@@ -83,9 +88,22 @@ func dialSocket(ctx context.Context, address string) (net.Conn, uint32, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	uid, err := account(conn.(*net.UnixConn))
+	uid, err := account(conn)
 	if err != nil {
 		return nil, 0, errors.Join(err, conn.Close())
 	}
 	return conn, uid, nil
+}
+
+// dialUnix connects to a Unix socket. It never blocks. It refuses a connection that cannot prove its peer's account.
+func dialUnix(network Network, path string) (*net.UnixConn, error) {
+	conn, err := network.DialContext(context.Background(), "unix", path)
+	if err != nil {
+		return nil, err
+	}
+	socket, ok := conn.(*net.UnixConn)
+	if !ok {
+		return nil, errors.Join(errors.ErrUnsupported, conn.Close())
+	}
+	return socket, nil
 }

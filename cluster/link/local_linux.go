@@ -8,7 +8,9 @@ import (
 )
 
 // dialAbstract connects to the local socket of an address. It never blocks.
-func dialAbstract(address string) (net.Conn, error) { return net.Dial("unix", socketOf(address)) }
+func dialAbstract(network Network, address string) (*net.UnixConn, error) {
+	return dialUnix(network, socketOf(address))
+}
 
 // account is who is at the other end of a Unix socket. For a client that is who listened.
 func account(c *net.UnixConn) (uid uint32, err error) {

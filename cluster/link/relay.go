@@ -18,8 +18,8 @@ const RelaySocket = "/run/everpage-relay/node"
 const relayWait = 10 * time.Second
 
 // dialRelay connects to a node through the relay; nil if there is no relay, or it does not trust the node.
-func dialRelay(path, address string) net.Conn {
-	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path})
+func dialRelay(network Network, path, address string) net.Conn {
+	conn, err := dialUnix(network, path)
 	if err != nil {
 		return nil
 	}

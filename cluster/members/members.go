@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -47,7 +48,12 @@ type Options struct {
 	Logger *slog.Logger
 	// Fast speeds up failure detection, for tests.
 	Fast bool
+	// Transport carries the gossip; nil means the operating system's UDP and TCP.
+	Transport OpenTransport
 }
+
+// OpenTransport returns a gossip transport that listens at host:port. The caller shuts it down, possibly more than once.
+type OpenTransport func(address string) (memberlist.Transport, error)
 
 // Member is a node as gossip knows it.
 type Member struct {
@@ -118,10 +124,27 @@ func Start(o Options) (*Members, error) {
 	cfg.Logger = log.New(&m.out, "", 0)
 	cfg.LogOutput = nil
 	cfg.PushPullInterval = 10 * time.Second
-	if m.list, err = memberlist.Create(cfg); err != nil {
+	if m.list, err = o.create(cfg); err != nil {
 		return nil, fmt.Errorf("gossip on %s: %w", o.Listen, err)
 	}
 	return m, nil
+}
+
+// create starts memberlist on the configured transport.
+func (o Options) create(cfg *memberlist.Config) (gossip, error) {
+	if o.Transport == nil {
+		return memberlist.Create(cfg)
+	}
+	transport, err := o.Transport(o.Listen)
+	if err != nil {
+		return nil, err
+	}
+	cfg.Transport = transport
+	list, err := memberlist.Create(cfg)
+	if err != nil {
+		return nil, errors.Join(err, transport.Shutdown())
+	}
+	return list, nil
 }
 
 // SetKeys replaces the keys. The first encrypts, and all decrypt. Once keys are set, unencrypted messages are ignored.

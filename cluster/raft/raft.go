@@ -18,6 +18,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"everpage/cluster/fsm"
+	"everpage/cluster/link"
 	"everpage/cluster/ratelog"
 )
 
@@ -38,7 +39,9 @@ type Options struct {
 	Cluster func() string
 	// Security dials and accepts connections; nil disables TLS.
 	Security Security
-	Logger   *slog.Logger
+	// Network carries the connections that Security does not dial; nil means the operating system's.
+	Network link.Network
+	Logger  *slog.Logger
 }
 
 // MaxVoters limits the number of voters, and so the disks that a commit waits for.
@@ -70,6 +73,9 @@ const (
 func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	if o.Timeout == 0 {
 		o.Timeout = 1500 * time.Millisecond
+	}
+	if o.Security == nil {
+		o.Security = plain{network: o.Network}
 	}
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, err

@@ -28,7 +28,7 @@ func TestRefusedEntries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	follower := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: newStream(listen(), "", cluster, nil), MaxPool: maxPool, Timeout: transportTimeout, Logger: &hclogger{log: log}})
+	follower := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: transportTimeout, Logger: &hclogger{log: log}})
 	var refuse atomic.Pointer[chan struct{}] // closed when the first refusal may go out
 	held := make(chan struct{}, 1)
 	taken := make(chan uint64, 1000)

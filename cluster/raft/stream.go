@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"everpage/cluster/link"
 )
 
 const (
@@ -51,20 +53,17 @@ type Security interface {
 }
 
 // plain lets everybody in.
-type plain struct{}
+type plain struct{ network link.Network }
 
 // Admit implements Security.
 func (plain) Admit(raw net.Conn) (net.Conn, error) { return raw, nil }
 
 // Dial implements Security.
-func (plain) Dial(ctx context.Context, address string) (net.Conn, error) {
-	return (&net.Dialer{}).DialContext(ctx, "tcp", address)
+func (p plain) Dial(ctx context.Context, address string) (net.Conn, error) {
+	return link.OrSystem(p.network).DialContext(ctx, "tcp", address)
 }
 
 func newStream(l net.Listener, advertise string, cluster func() string, security Security) *stream {
-	if security == nil {
-		security = plain{}
-	}
 	s := &stream{Listener: l, security: security, reached: l.Addr(), cluster: cluster, conns: map[*conn]struct{}{}, wait: greetingWait,
 		ended: make(chan struct{}, 1)}
 	if _, port, err := net.SplitHostPort(l.Addr().String()); err == nil && advertise != "" {

@@ -13,7 +13,7 @@ func TestSilentConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newStream(l, "", func() string { return "one" }, nil)
+	s := newStream(l, "", func() string { return "one" }, plain{})
 	s.wait = time.Millisecond
 	defer s.Close()
 	c, err := net.Dial("tcp", l.Addr().String())
@@ -66,7 +66,7 @@ func TestActiveConnectionIsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newStream(l, "", func() string { return "one" }, nil)
+	s := newStream(l, "", func() string { return "one" }, plain{})
 	defer s.Close()
 	connect := func() (client, served net.Conn) {
 		client, err := net.Dial("tcp", l.Addr().String())

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"syscall"
 	"time"
 
+	"everpage/cluster/link"
 	"everpage/wal/retry"
 )
 
@@ -30,7 +30,7 @@ func (r *Raft) succeed(ctx context.Context, ended <-chan struct{}) {
 		if retry.Sleep(ctx, r.opt.Timeout/5+time.Duration(turn)*r.opt.Timeout/10) != nil {
 			return
 		}
-		if now := r.Leader(); (now == "" || now == leader.ID) && r.raft.LastContact().Before(began) && refuses(ctx, leader.Address, r.opt.Timeout/5) {
+		if now := r.Leader(); (now == "" || now == leader.ID) && r.raft.LastContact().Before(began) && r.refuses(ctx, leader.Address) {
 			r.opt.Logger.Info("the leader's process has exited; starting an election", "leader", leader.ID)
 			r.stand()
 		}
@@ -54,10 +54,10 @@ func (r *Raft) successor() (leader Server, turn int) {
 }
 
 // refuses tells whether a machine answers that nobody listens at an address.
-func refuses(ctx context.Context, address string, wait time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, wait)
+func (r *Raft) refuses(ctx context.Context, address string) bool {
+	ctx, cancel := context.WithTimeout(ctx, r.opt.Timeout/5)
 	defer cancel()
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+	conn, err := link.OrSystem(r.opt.Network).DialContext(ctx, "tcp", address)
 	if err == nil {
 		conn.Close()
 	}

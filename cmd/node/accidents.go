@@ -4,7 +4,6 @@ import (
 	"context"
 	"path/filepath"
 
-	"everpage/cluster/link"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -27,7 +26,7 @@ func (s *source) newAccidents() *accidents.Counter {
 // routine reads through the page API, because other nodes may have the shards of the catalogs.
 func (s *source) routine(ctx context.Context, lineage uint32, first, last pg.LSN) (map[pg.LSN]bool, error) {
 	n := s.node
-	client, err := pageapi.NewClientWith([]string{n.cfg.Listen}, &link.Dialer{Own: n.keys.Own, Plain: n.plainAt})
+	client, err := pageapi.NewClientWith([]string{n.cfg.Listen}, n.dialer)
 	if err != nil {
 		return nil, err
 	}

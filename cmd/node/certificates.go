@@ -92,7 +92,7 @@ const (
 func (n *node) receiveKeys(ctx context.Context, members []string, newcomer bool) error {
 	ctx, cancel := context.WithTimeout(ctx, keysWait)
 	defer cancel()
-	dialer, secret, by := &link.Dialer{}, "", peer.Newcomer()
+	dialer, secret, by := &link.Dialer{Network: n.cfg.Network}, "", peer.Newcomer()
 	if n.cfg.TokenFile != "" {
 		token, err := readToken(n.cfg.TokenFile)
 		if err != nil {
@@ -108,7 +108,7 @@ func (n *node) receiveKeys(ctx context.Context, members []string, newcomer bool)
 			if err == nil {
 				return n.keys.Take(s)
 			}
-			if pageapi.CodeOf(err) == pageapi.Unavailable && !link.Reachable(ctx, address) {
+			if pageapi.CodeOf(err) == pageapi.Unavailable && !dialer.Reachable(ctx, address) {
 				silent++
 			}
 			errs = append(errs, err)
@@ -175,7 +175,7 @@ func (n *node) listenLocal() []net.Listener {
 			}
 		}
 	}
-	list, err := link.ListenLocal(addresses...)
+	list, err := link.ListenLocalOn(n.cfg.Network, addresses...)
 	if err != nil {
 		n.cfg.Logger.Warn("another process holds this node's local socket; commands on this machine may need a certificate", "error", err)
 	}

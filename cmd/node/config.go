@@ -16,11 +16,14 @@ import (
 
 	"everpage/backup/store"
 	"everpage/cluster/command"
+	"everpage/cluster/link"
+	"everpage/cluster/members"
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
 	"everpage/cmd/internal/restorecmd"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // Config configures a node. Only Data is required. A zero field takes its value from [Defaults], except for HTTP and
@@ -85,7 +88,18 @@ type Config struct {
 	// Routine returns the routine commits of a lineage from first to last, each by the end of its record. If it is nil, the
 	// node does not report everpage_unusual_destructive_transactions_total.
 	Routine func(ctx context.Context, pages *pageapi.Client, lineage uint32, first, last pg.LSN) (map[pg.LSN]bool, error)
+
+	// Network carries all connections and listeners of the node, including those to primaries, apart from gossip and the
+	// object store. Nil means the operating system's. The operating system resolves host names in any case.
+	Network link.Network
+	// GossipTransport carries the gossip. Nil means the operating system's UDP and TCP.
+	GossipTransport members.OpenTransport
+	// OpenStore opens the object store at the URL in Store. Nil means [store.Open].
+	OpenStore func(ctx context.Context, url string) (store.Store, error)
 }
+
+// connector returns what connects to the servers that the node follows.
+func (c *Config) connector() stream.Connector { return stream.Connector{Network: c.Network} }
 
 var nameRE = regexp.MustCompile(`^[a-z0-9_]{1,24}$`)
 

@@ -73,9 +73,11 @@ func (n *node) join(ctx context.Context, security raft.Security) (*cluster.Clust
 	}
 	c, err := cluster.Start(ctx, cluster.Config{
 		Dir: filepath.Join(n.cfg.Data, clusterDir), Name: n.cfg.Node, Cluster: n.cfg.Cluster, Zone: n.cfg.Zone, Version: Version(),
-		Page: net.JoinHostPort(n.cfg.reach(host), port), Raft: n.cfg.Raft, Gossip: n.cfg.Gossip, Advertise: n.cfg.Advertise, Join: n.cfg.Join, Key: n.cfg.GossipKey,
+		Page: net.JoinHostPort(n.cfg.reach(host), port), Raft: n.cfg.Raft, Gossip: n.cfg.Gossip,
+		Advertise: n.cfg.Advertise, Join: n.cfg.Join, Key: n.cfg.GossipKey,
 		Shards: n.cfg.Shards, SegmentBlocks: n.cfg.SegmentBlocks, Replicas: n.cfg.Replicas, Peers: n.peers, Logger: n.cfg.Logger,
 		Secrets: n.keys, Security: security, Report: n.duties.For(duty.Node),
+		Network: n.cfg.Network, GossipTransport: n.cfg.GossipTransport,
 	})
 	if err != nil {
 		return nil, err

@@ -31,6 +31,7 @@ type node struct {
 	backend *objectstore.Backend // of the default source; nil: there is no object store
 	keys    *keys.Keys
 	door    *link.Door
+	dialer  *link.Dialer // connects to nodes, including this one
 	peers   *peer.Peers
 	cluster *cluster.Cluster
 	joined  atomic.Pointer[cluster.Cluster] // cluster, for those who connect while it starts
@@ -79,8 +80,8 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 		return err
 	}
 	n.door = &link.Door{Own: n.keys.Own, Plain: n.plain, Local: cfg.LocalRoles}
-	dialer := &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}
-	n.peers = peer.New(dialer)
+	n.dialer = &link.Dialer{Own: n.keys.Own, Plain: n.plainAt, Network: cfg.Network}
+	n.peers = peer.New(n.dialer)
 	if err := n.openObjects(ctx); err != nil {
 		return err
 	}
@@ -97,7 +98,7 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 			return err
 		}
 	}
-	listener, err := net.Listen("tcp", cfg.Listen)
+	listener, err := link.OrSystem(cfg.Network).Listen("tcp", cfg.Listen)
 	if err != nil {
 		return fmt.Errorf("page service: %w", err)
 	}
@@ -108,7 +109,7 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 			_ = l.Close() // whoever serves has closed it before
 		}
 	}()
-	if n.cluster, err = n.join(ctx, link.Nodes{Door: n.door, Dialer: dialer}); err != nil {
+	if n.cluster, err = n.join(ctx, link.Nodes{Door: n.door, Dialer: n.dialer}); err != nil {
 		return err
 	}
 	n.joined.Store(n.cluster)
@@ -150,7 +151,7 @@ func (n *node) openObjects(ctx context.Context) (err error) {
 		return len(s.Manifests) > 0 || slices.ContainsFunc(s.Sources, func(other *fsm.Source) bool { return len(other.Manifests) > 0 })
 	}
 	n.backend, err = objectstore.OpenBackend(ctx, objectstore.BackendOptions{
-		URL: cfg.Store, Keys: cfg.StoreKeys, Data: cfg.Data, BackedUp: backedUp, ReadOnly: cfg.ReadOnly,
+		URL: cfg.Store, Open: cfg.OpenStore, Keys: cfg.StoreKeys, Data: cfg.Data, BackedUp: backedUp, ReadOnly: cfg.ReadOnly,
 		UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate, Log: cfg.Logger,
 	})
 	return err
@@ -187,7 +188,7 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 		func(ctx context.Context) error { return n.server.Serve(ctx, listeners) },
 		func(ctx context.Context) error { return n.keys.Run(ctx, n.cluster, n.peers, &n.duties) })
 	if cfg.HTTP != "" {
-		l, err := net.Listen("tcp", cfg.HTTP)
+		l, err := link.OrSystem(cfg.Network).Listen("tcp", cfg.HTTP)
 		if err != nil {
 			return fmt.Errorf("metrics service: %w", err)
 		}

@@ -14,7 +14,6 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
-	"everpage/cluster/link"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
@@ -151,18 +150,17 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	}
 	replicas := replicate.New(keeping)
 	s.store.SetSource(replicas)
-	dialer := &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}
 	inspector := damage.New(damage.Options{
 		Cluster:  s.cluster,
 		Store:    s.store,
 		Peers:    s.peers,
 		Follower: s.follower,
 		Address:  cfg.Listen,
-		Dialer:   dialer,
+		Dialer:   n.dialer,
 		Log:      s.log,
 		Duties:   s.duties,
 	})
-	waiter := latest.New(s.store, s.cluster.State, s.follower.RecordEnd, s.log)
+	waiter := latest.New(cfg.connector(), s.store, s.cluster.State, s.follower.RecordEnd, s.log)
 	s.services = rpc.New(rpc.Options{
 		Node:        cfg.Node,
 		ClusterName: cfg.Cluster,
@@ -171,13 +169,14 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Data:        s.dir,
 		Spool:       s.path(spoolDir),
 		Address:     cfg.Listen,
-		Dialer:      dialer,
+		Dialer:      n.dialer,
 		Grace:       cfg.GCGrace,
 		StoreKeys:   cfg.StoreKeys.Fingerprint(),
 		Server:      n.server,
 		Cluster:     s.cluster,
 		Store:       s.store,
 		Peers:       s.peers,
+		Connector:   cfg.connector(),
 		Follower:    s.follower,
 		Accidents:   s.accidents,
 		Named:       s.named,
@@ -197,6 +196,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		SlotOwner:     fsm.SlotOwner(cfg.Cluster, s.name),
 		Cluster:       s.cluster,
 		Peers:         s.peers,
+		Connector:     cfg.connector(),
 		Follower:      s.follower,
 		Retention:     horizons,
 		Usage:         usage,
@@ -262,6 +262,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 		Cluster:        s.cluster,
 		Store:          s.store,
 		Peers:          s.peers,
+		Connector:      cfg.connector(),
 		ArchiveEvery:   cfg.ArchiveEvery,
 		Pack:           s.path(packDir),
 		RestoreCommand: cfg.restoreCommand(s.name),

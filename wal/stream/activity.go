@@ -31,8 +31,8 @@ const standbysQuery = `SELECT application_name, slot_name, coalesce(flush_lsn, c
 		ELSE state IN ('streaming', 'stopping') AND flush_lsn IS NOT NULL END`
 
 // ReadActivity reads a server's activity over an SQL connection of its own.
-func ReadActivity(ctx context.Context, conninfo string, id ServerIdentity) (a Activity, _ error) {
-	c, err := ConnectOne(ctx, conninfo, SQL, "everpage activity", id)
+func (via Connector) ReadActivity(ctx context.Context, conninfo string, id ServerIdentity) (a Activity, _ error) {
+	c, err := via.ConnectOne(ctx, conninfo, SQL, "everpage activity", id)
 	if err != nil {
 		return a, err
 	}

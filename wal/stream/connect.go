@@ -18,6 +18,7 @@ import (
 // Conn is a connection to a server. It is not safe for concurrent use.
 type Conn struct {
 	pgc     *pgconn.PgConn
+	via     Connector // made it
 	where   string
 	address string
 	user    string
@@ -28,21 +29,22 @@ type Conn struct {
 // Connect opens a connection for SQL or replication. The application name is what pg_stat_replication shows and
 // synchronous_standby_names matches: a node's name when it streams WAL, and something else while it takes a base
 // backup, so that no commit waits for a backup. Errors are a *ConnectError.
-func Connect(ctx context.Context, conninfo string, mode Mode, applicationName string) (*Conn, error) {
+func (via Connector) Connect(ctx context.Context, conninfo string, mode Mode, applicationName string) (*Conn, error) {
 	cfg, err := parseConninfo(conninfo, mode, applicationName)
 	if err != nil {
 		return nil, err
 	}
-	return connect(ctx, cfg, mode)
+	return via.connect(ctx, cfg, mode)
 }
 
-func connect(ctx context.Context, cfg *pgconn.Config, mode Mode) (*Conn, error) {
+func (via Connector) connect(ctx context.Context, cfg *pgconn.Config, mode Mode) (*Conn, error) {
+	cfg.DialFunc = via.dialFunc()
 	addressOf := traceAddress(cfg)
 	pgc, err := pgconn.ConnectConfig(ctx, cfg)
 	if err != nil {
 		return nil, explainConnect(ctx, cfg, mode, err)
 	}
-	c := &Conn{pgc: pgc, where: describe(cfg), address: addressOf(pgc.Conn().RemoteAddr()), user: cfg.User, mode: mode}
+	c := &Conn{pgc: pgc, via: via, where: describe(cfg), address: addressOf(pgc.Conn().RemoteAddr()), user: cfg.User, mode: mode}
 	if c.major, err = parseMajor(pgc.ParameterStatus("server_version")); err != nil {
 		c.Close()
 		return nil, &ConnectError{Kind: ErrUnsupported, Where: c.where, Err: err, Hint: fmt.Sprintf("use PostgreSQL %s", pg.MajorRange())}
@@ -72,7 +74,7 @@ func (l ServerIdentity) check(systemID uint64, timeline pg.TimelineID) error {
 
 // ConnectOne is like Connect, but skips hosts that do not match l, such as a former primary that has restarted. If
 // conninfo names only one host, the caller must verify its identity.
-func ConnectOne(ctx context.Context, conninfo string, mode Mode, applicationName string, l ServerIdentity) (*Conn, error) {
+func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode, applicationName string, l ServerIdentity) (*Conn, error) {
 	cfg, err := parseConninfo(conninfo, mode, applicationName)
 	if err != nil {
 		return nil, err
@@ -91,7 +93,7 @@ func ConnectOne(ctx context.Context, conninfo string, mode Mode, applicationName
 			return nil
 		}
 	}
-	return connect(ctx, cfg, mode)
+	return via.connect(ctx, cfg, mode)
 }
 
 // hosts counts the servers that a configuration names. One server is there several times where it is tried with and without TLS.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"reflect"
 	"strings"
 	"time"
@@ -79,9 +78,6 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 	if cfg.ConnectTimeout == 0 || settings["connect_timeout"] == "" && cfg.ConnectTimeout > connectTimeout {
 		cfg.ConnectTimeout = connectTimeout
 	}
-	// The kernel finds a dead peer where the protocol is silent for long, as while a base backup waits for its checkpoint.
-	dialer := &net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 4}}
-	cfg.DialFunc = dialer.DialContext
 	if applicationName != "" {
 		cfg.RuntimeParams["application_name"] = applicationName
 	}

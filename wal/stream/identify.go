@@ -83,8 +83,8 @@ func Identify(ctx context.Context, c *Conn) (Server, error) {
 }
 
 // SynchronousNames asks a server for synchronous_standby_names, over a replication connection of its own.
-func SynchronousNames(ctx context.Context, conninfo string, line ServerIdentity) (string, error) {
-	c, err := ConnectOne(ctx, conninfo, Replication, "everpage settings", line)
+func (via Connector) SynchronousNames(ctx context.Context, conninfo string, line ServerIdentity) (string, error) {
+	c, err := via.ConnectOne(ctx, conninfo, Replication, "everpage settings", line)
 	if err != nil {
 		return "", err
 	}

@@ -21,6 +21,8 @@ type PlanOptions struct {
 	Archives bool // the cluster has an object store, whose slot is advanced by SQL
 	Imported bool // the history already has its base backup
 	Kind     pg.ServerKind
+
+	Connector Connector
 }
 
 // NeedState is the status of a prerequisite.
@@ -80,7 +82,7 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 		return Plan{}, err
 	}
 	p := &Plan{Slot: slot, DatabaseBytes: -1}
-	repl, replErr := Connect(ctx, o.Conninfo, Replication, o.Node)
+	repl, replErr := o.Connector.Connect(ctx, o.Conninfo, Replication, o.Node)
 	if errors.Is(replErr, ErrConninfo) {
 		return Plan{}, replErr
 	}
@@ -88,7 +90,7 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 		defer repl.Close()
 		p.Server, replErr = Identify(ctx, repl)
 	}
-	sql, sqlErr := Connect(ctx, o.Conninfo, SQL, o.Node)
+	sql, sqlErr := o.Connector.Connect(ctx, o.Conninfo, SQL, o.Node)
 	if sqlErr == nil {
 		defer sql.Close()
 	}

@@ -42,6 +42,8 @@ type ReceiverOptions struct {
 	StallTimeout   time.Duration // disconnect if one call of the sink takes longer; default 30 s
 	Backoff        retry.Backoff // between attempts to connect; default 100 ms to 10 s
 	OnState        func(Status)  // called at every change of state, by the goroutine of Run; must not block
+
+	Connector Connector
 }
 
 func (o ReceiverOptions) withDefaults() ReceiverOptions {
@@ -216,7 +218,7 @@ func (r *Receiver) stream(ctx context.Context, failures *int) error {
 func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) {
 	setup, cancel := context.WithTimeoutCause(ctx, setupTimeout, fmt.Errorf("%w: no response within %v", ErrSilent, setupTimeout))
 	defer cancel()
-	c, err := ConnectOne(setup, r.o.Conninfo, Replication, r.o.Name, ServerIdentity{r.o.SystemID, max(pos.Timeline, r.o.Newest), r.o.Kind})
+	c, err := r.o.Connector.ConnectOne(setup, r.o.Conninfo, Replication, r.o.Name, ServerIdentity{r.o.SystemID, max(pos.Timeline, r.o.Newest), r.o.Kind})
 	if err != nil {
 		return nil, err
 	}

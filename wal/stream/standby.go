@@ -84,13 +84,13 @@ func clearStalePages(at pg.LSN, p []byte) {
 //
 // BackupResult.End is only the standby's minimum recovery point, which not every change of a file advances. No file is
 // ahead of the replay position. Without an SQL connection, the end of the received WAL stands in for that.
-func StandbyBackupEnd(ctx context.Context, conninfo, applicationName string, b BackupStart) (pg.LSN, error) {
+func (via Connector) StandbyBackupEnd(ctx context.Context, conninfo, applicationName string, b BackupStart) (pg.LSN, error) {
 	var replayed [][]byte
-	if sql, err := Connect(ctx, conninfo, SQL, applicationName); err == nil {
+	if sql, err := via.Connect(ctx, conninfo, SQL, applicationName); err == nil {
 		replayed, _ = sql.row(ctx, "SELECT pg_catalog.pg_last_wal_replay_lsn()", 1) // optional, as the connection is
 		sql.Close()
 	}
-	c, err := Connect(ctx, conninfo, Replication, applicationName)
+	c, err := via.Connect(ctx, conninfo, Replication, applicationName)
 	if err != nil {
 		return 0, err
 	}
@@ -111,7 +111,7 @@ func StandbyBackupEnd(ctx context.Context, conninfo, applicationName string, b B
 // SQL connection to conninfo.
 func HasSlot(ctx context.Context, c *Conn, conninfo string, names []string) (bool, error) {
 	if c.major < 15 {
-		sql, err := Connect(ctx, conninfo, SQL, "everpage slots")
+		sql, err := c.via.Connect(ctx, conninfo, SQL, "everpage slots")
 		if err != nil {
 			return false, err
 		}

@@ -34,7 +34,7 @@ func (a *Attacher) AddSource(ctx context.Context, name, conninfo string, kind pg
 	if s.Node(a.cluster.ID()) == nil {
 		return nil, StateErrorf("this node is no longer a member of the cluster")
 	}
-	server, where, unidentified := identify(ctx, conninfo, a.opt.Node)
+	server, where, unidentified := a.identify(ctx, conninfo)
 	add := &command.AddSource{Name: name, ID: newSourceID(), Hosts: firstHosts(a.cluster, s, server.SynchronousNames)}
 	owner := fsm.SlotOwner(s.Name, name)
 	var slots []string
@@ -47,7 +47,7 @@ func (a *Attacher) AddSource(ctx context.Context, name, conninfo string, kind pg
 	}
 	opt := *a.opt
 	opt.Node = s.Node(add.Hosts[0]).Name
-	checks, err := preflight(ctx, &opt, stream.PlanOptions{Conninfo: conninfo, Kind: kind, Cluster: owner},
+	checks, err := preflight(ctx, &opt, stream.PlanOptions{Connector: a.opt.Connector, Conninfo: conninfo, Kind: kind, Cluster: owner},
 		slots[:min(len(slots), a.opt.Direct)])
 	if err != nil {
 		return checks, err
@@ -60,7 +60,7 @@ func (a *Attacher) AddSource(ctx context.Context, name, conninfo string, kind pg
 	}
 	if err == nil {
 		empty := &cluster.State{Nodes: s.Nodes} // the new source has no history
-		err = cmp.Or(checkKind(empty, server, kind, false), refuseShared(ctx, s, name, conninfo, where))
+		err = cmp.Or(checkKind(empty, server, kind, false), a.refuseShared(ctx, s, name, conninfo, where))
 	}
 	if err != nil || dryRun {
 		return checks, err
@@ -87,7 +87,7 @@ func firstHosts(c *cluster.Cluster, s *cluster.State, setting string) []string {
 }
 
 // refuseShared refuses a server that another source follows.
-func refuseShared(ctx context.Context, s *cluster.State, name, conninfo, where string) error {
+func (a *Attacher) refuseShared(ctx context.Context, s *cluster.State, name, conninfo, where string) error {
 	sourceOf := map[string]string{} // by slot
 	var slots []string
 	for _, other := range s.Views() {
@@ -108,7 +108,7 @@ func refuseShared(ctx context.Context, s *cluster.State, name, conninfo, where s
 	if len(slots) == 0 {
 		return nil
 	}
-	found, err := querySlots(ctx, target{Conninfo: conninfo}, slots)
+	found, err := querySlots(ctx, a.opt.Connector, target{Conninfo: conninfo}, slots)
 	if err != nil {
 		return nil // following needs no SQL connection, and the preflight has reported that there is none
 	}
@@ -130,7 +130,7 @@ func (a *Attacher) RefuseOtherSystem(ctx context.Context, conninfo string, kind 
 	if err := checkConninfo(conninfo, kind); err != nil {
 		return err
 	}
-	server, where, err := identify(ctx, conninfo, a.opt.Node)
+	server, where, err := a.identify(ctx, conninfo)
 	if s := a.cluster.State(); err == nil && server.SystemID != s.Follow.SystemIdentifier {
 		return StateErrorf("%s is not the server of source %q, the cluster's only source; "+
 			"use --source with a new name to add it, or --source %[2]s to start a new history there", where, s.SourceName())

@@ -147,7 +147,7 @@ func (x *Archiver) run(ctx context.Context, st target, spool *wal.Spool) error {
 	if err != nil {
 		return err
 	}
-	hold := &holdKeeper{conninfo: st.Conninfo, slot: slot, identity: st.identity(), keeper: x.keeper}
+	hold := &holdKeeper{conninfo: st.Conninfo, slot: slot, identity: st.identity(), connector: x.opt.Connector, keeper: x.keeper}
 	x.hold.Store(hold)
 	defer x.hold.CompareAndSwap(hold, nil)
 	a, unregister := x.register(st, archive.Options{
@@ -273,6 +273,7 @@ const (
 type holdKeeper struct {
 	conninfo, slot string
 	identity       stream.ServerIdentity
+	connector      stream.Connector
 	keeper         *slotkeeper.Keeper
 	failure        atomic.Pointer[error] // of the last attempt; nil if it succeeded
 
@@ -316,7 +317,7 @@ func (k *holdKeeper) move(ctx context.Context, end pg.LSN) error {
 	if k.identity.Kind == pg.KindReplay { // it has no hold slot
 		return nil
 	}
-	c, err := stream.ConnectOne(ctx, k.conninfo, stream.SQL, "everpage hold", k.identity)
+	c, err := k.connector.ConnectOne(ctx, k.conninfo, stream.SQL, "everpage hold", k.identity)
 	if err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ type Attacher struct {
 // history starts a new one, as does any server with newHistory. A server that was followed earlier resumes its own
 // history.
 func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) error {
-	server, where, err := identify(ctx, conninfo, a.opt.Node)
+	server, where, err := a.identify(ctx, conninfo)
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKi
 		return err
 	}
 	if s := a.cluster.State(); conninfo != s.Follow.Conninfo {
-		if err := refuseShared(ctx, s, s.SourceName(), conninfo, where); err != nil {
+		if err := a.refuseShared(ctx, s, s.SourceName(), conninfo, where); err != nil {
 			return err
 		}
 	}
@@ -163,7 +163,7 @@ func checkKind(s *cluster.State, server stream.Server, kind pg.ServerKind, conti
 func (a *Attacher) DryAttach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) []Check {
 	st := a.control.view()
 	applied := a.applied(st.Branch) // before the server's position is read
-	server, where, err := identify(ctx, conninfo, a.opt.Node)
+	server, where, err := a.identify(ctx, conninfo)
 	if err != nil {
 		return nil
 	}
@@ -171,7 +171,7 @@ func (a *Attacher) DryAttach(ctx context.Context, conninfo string, kind pg.Serve
 	s := a.cluster.State()
 	step, err := planAttach(s, st, server, conninfo, where, kind, newHistory)
 	if err == nil && conninfo != s.Follow.Conninfo {
-		err = refuseShared(ctx, s, s.SourceName(), conninfo, where)
+		err = a.refuseShared(ctx, s, s.SourceName(), conninfo, where)
 	}
 	if err == nil {
 		err = a.checkAttach(ctx, step, conninfo, kind, server)
@@ -204,8 +204,8 @@ func attachCommand(conninfo, where string, kind pg.ServerKind, server stream.Ser
 	}
 }
 
-func identify(ctx context.Context, conninfo, node string) (server stream.Server, where string, err error) {
-	c, err := stream.Connect(ctx, conninfo, stream.Replication, node)
+func (e env) identify(ctx context.Context, conninfo string) (server stream.Server, where string, err error) {
+	c, err := e.opt.Connector.Connect(ctx, conninfo, stream.Replication, e.opt.Node)
 	if err != nil {
 		return server, "", err
 	}
@@ -291,14 +291,14 @@ func (a *Attacher) checkAttach(ctx context.Context, step attachStep, conninfo st
 	case step == attachAgain, s.Follow.Conninfo == "":
 		return nil
 	case kind == pg.KindReplay:
-		if _, where, err := identify(ctx, s.Follow.Conninfo, a.opt.Node); err == nil {
+		if _, where, err := a.identify(ctx, s.Follow.Conninfo); err == nil {
 			return StateErrorf("another import into source %q is running on %s", s.SourceName(), where)
 		}
 		return nil
-	case step == attachContinue && host.StreamsFrom(ctx, s, conninfo, server.Timeline == s.FollowedTimeline()):
+	case step == attachContinue && a.host.StreamsFrom(ctx, s, conninfo, server.Timeline == s.FollowedTimeline()):
 		// It is the same server.
 		return nil
-	case !host.StreamsFrom(ctx, s, s.Follow.Conninfo, a.current().State == StateStreaming): // there is no stream to end
+	case !a.host.StreamsFrom(ctx, s, s.Follow.Conninfo, a.current().State == StateStreaming): // there is no stream to end
 		return nil
 	}
 	if err := a.host.CheckStandbys(ctx, allNodes); err != nil {

@@ -47,7 +47,8 @@ func (m *imports) streamDuringBackup(ctx context.Context, st target, abort conte
 	}
 	s := &backupStream{lineageWAL: spooled, slots: slots}
 	s.receiver, err = stream.NewReceiver(stream.ReceiverOptions{
-		Conninfo: st.Conninfo, Name: backupStreamName, Passive: true, Kind: st.Kind,
+		Connector: m.opt.Connector,
+		Conninfo:  st.Conninfo, Name: backupStreamName, Passive: true, Kind: st.Kind,
 		SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),
 		OnState: func(status stream.Status) {
 			if err := s.spool.Err(); err != nil {
@@ -140,7 +141,7 @@ func (s *backupStream) advanceSlots(ctx context.Context, to pg.LSN) error {
 	if s.noSQL {
 		return s.replaceSlot(ctx)
 	}
-	c, err := stream.ConnectOne(ctx, s.st.Conninfo, stream.SQL, "everpage slots", s.st.identity())
+	c, err := s.opt.Connector.ConnectOne(ctx, s.st.Conninfo, stream.SQL, "everpage slots", s.st.identity())
 	if err != nil {
 		s.noSQL = !stream.Passing(err)
 		return s.replaceSlot(ctx)
@@ -167,7 +168,7 @@ func (s *backupStream) advanceSlots(ctx context.Context, to pg.LSN) error {
 // replaceSlot drops the node's slot and creates it again, so that it retains WAL from the last checkpoint on. It does
 // nothing unless the spool has reached the server's current segment, because that checkpoint might be ahead of it.
 func (s *backupStream) replaceSlot(ctx context.Context) error {
-	c, err := stream.ConnectOne(ctx, s.st.Conninfo, stream.Replication, "everpage slots", s.st.identity())
+	c, err := s.opt.Connector.ConnectOne(ctx, s.st.Conninfo, stream.Replication, "everpage slots", s.st.identity())
 	if err != nil {
 		return err
 	}

@@ -62,9 +62,10 @@ type Options struct {
 	SlotGrace    time.Duration
 	Recovered    bool // the cluster was recovered from the object store, which holds no passwords
 
-	Cluster *cluster.Cluster
-	Store   *chunk.Store
-	Peers   *peer.Peers
+	Cluster   *cluster.Cluster
+	Store     *chunk.Store
+	Peers     *peer.Peers
+	Connector stream.Connector
 
 	Objects      store.Store   // destination of the WAL archive; may be nil
 	ReadOnly     bool          // Objects is only read; no primary is attached then
@@ -137,14 +138,14 @@ func New(opt Options) (*Follower, error) {
 	f.control.targetOf = func(s *cluster.State) (target, error) { return targetOf(e.opt, e.cluster.ID(), s) }
 	close(f.control.idle)
 	f.spools = &spools{env: e, by: map[uint32]*wal.Spool{}}
-	keeper := &slotkeeper.Keeper{Cluster: e.cluster, Archives: archives, Grace: opt.SlotGrace, Duties: opt.Duties, Log: e.log}
-	f.Slots = &Slots{owner: opt.SlotOwner, cluster: e.cluster, archived: archives, keeper: keeper}
+	keeper := &slotkeeper.Keeper{Cluster: e.cluster, Connector: opt.Connector, Archives: archives, Grace: opt.SlotGrace, Duties: opt.Duties, Log: e.log}
+	f.Slots = &Slots{owner: opt.SlotOwner, cluster: e.cluster, connector: opt.Connector, archived: archives, keeper: keeper}
 	f.Host = &host.Host{
-		Cluster: e.cluster, Peers: e.peers, Log: e.log, Duties: opt.Duties, Node: opt.Node, Direct: opt.Direct,
+		Cluster: e.cluster, Peers: e.peers, Connector: opt.Connector, Log: e.log, Duties: opt.Duties, Node: opt.Node, Direct: opt.Direct,
 		Archives: archives, WALRanges: f.spools.ranges, PrimaryUp: f.primaryUp, MayLeave: opt.MayLeave,
 	}
 	f.Config = primaryconf.New(primaryconf.Options{
-		Cluster: e.cluster, Store: e.store, Log: e.log, Duties: opt.Duties, Streaming: f.status.streaming,
+		Cluster: e.cluster, Store: e.store, Connector: opt.Connector, Log: e.log, Duties: opt.Duties, Streaming: f.status.streaming,
 		Primary: func() (primaryconf.Primary, bool) {
 			st := f.control.view()
 			ok := st.Conninfo != "" && st.Kind != pg.KindReplay && (st.Phase == following || st.Phase == reimporting)
@@ -302,7 +303,8 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 	}
 	w := &feed{lineageWAL: spooled, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
 	w.receiver, err = stream.NewReceiver(stream.ReceiverOptions{
-		Conninfo: st.Conninfo, Name: st.Node, Slot: st.Slot, SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),
+		Connector: f.opt.Connector,
+		Conninfo:  st.Conninfo, Name: st.Node, Slot: st.Slot, SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),
 		Newest: st.Newest, Kind: st.Kind, OnState: f.receiverState,
 	}, spooled)
 	if err != nil {

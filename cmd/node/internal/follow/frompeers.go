@@ -181,7 +181,7 @@ func (f *feed) dropOwnSlot(ctx context.Context) {
 	subject := "drop the unneeded slot " + f.st.Slot
 	defer f.opt.Duties.Forget(duty.Maintain, subject)
 	for {
-		err := DropSlot(ctx, fsm.LeftSlot{Slot: f.st.Slot, Conninfo: f.st.Conninfo}, f.st.identity())
+		err := DropSlot(ctx, f.opt.Connector, fsm.LeftSlot{Slot: f.st.Slot, Conninfo: f.st.Conninfo}, f.st.identity())
 		if err == nil || ctx.Err() != nil {
 			return
 		}

@@ -33,7 +33,7 @@ type gapSource struct {
 }
 
 func (s *gapSource) connect(ctx context.Context) (*stream.Conn, error) {
-	return stream.ConnectOne(ctx, s.w.st.Conninfo, stream.Replication, "everpage restore", s.w.st.identity())
+	return s.w.opt.Connector.ConnectOne(ctx, s.w.st.Conninfo, stream.Replication, "everpage restore", s.w.st.identity())
 }
 
 // open asks the primary where the timeline ends, and creates the command's working directory. pgBackRest selects the

@@ -49,7 +49,7 @@ func (f *feed) restartHistory(ctx context.Context, hole string, reason error) er
 		return fmt.Errorf("%w; a new history was started recently, so the next one starts in %s: "+
 			"increase max_slot_wal_keep_size on the primary, or reduce its write load", reason, wait.Round(time.Second))
 	}
-	server, where, err := identify(ctx, st.Conninfo, f.opt.Node)
+	server, where, err := f.identify(ctx, st.Conninfo)
 	if err != nil {
 		return errors.Join(reason, err)
 	}
@@ -82,7 +82,7 @@ func (f *feed) restartHistory(ctx context.Context, hole string, reason error) er
 
 // checkSpace fails if another base backup would exceed the free disk space or the disk budget.
 func (f *feed) checkSpace(ctx context.Context, conninfo string) error {
-	plan, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.SlotOwner, Node: f.opt.Node})
+	plan, err := stream.Preflight(ctx, stream.PlanOptions{Connector: f.opt.Connector, Conninfo: conninfo, Cluster: f.opt.SlotOwner, Node: f.opt.Node})
 	if err != nil {
 		return err
 	}

@@ -79,7 +79,7 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 	if err := m.slots.ensure(ctx, *st); err != nil {
 		return nil, err
 	}
-	conn, err := stream.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, st.identity())
+	conn, err := m.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, st.identity())
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +93,7 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 	copying, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	var stopStream func()
-	result, err := takeBackup(copying, conn, st, stream.BackupOptions{
+	result, err := m.takeBackup(copying, conn, st, stream.BackupOptions{
 		Label:         "everpage " + m.opt.SlotOwner + " " + st.Node,
 		SkipChecksums: true, // the importer verifies them, and continues after a corrupt page
 		Kind:          st.Kind,
@@ -130,7 +130,7 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 		return nil, failedBackup{cause}
 	}
 	if began.Server.InRecovery {
-		end, endErr := stream.StandbyBackupEnd(ctx, st.Conninfo, backupName, began)
+		end, endErr := m.opt.Connector.StandbyBackupEnd(ctx, st.Conninfo, backupName, began)
 		result.End, err = max(result.End, end), errors.Join(endErr, err) // a promotion makes any failure transient
 	}
 	if st.Kind == pg.KindReplay && errors.Is(err, stream.ErrBackupTimeline) { // it is paused, so waiting is futile
@@ -157,7 +157,9 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 }
 
 // takeBackup is stream.Backup with in-place tablespaces, where the server can send them.
-func takeBackup(ctx context.Context, conn *stream.Conn, st *target, o stream.BackupOptions, fn func(stream.BackupFile) error) (stream.BackupResult, error) {
+func (m *imports) takeBackup(ctx context.Context, conn *stream.Conn, st *target, o stream.BackupOptions,
+	fn func(stream.BackupFile) error,
+) (stream.BackupResult, error) {
 	o.InPlace = true
 	result, err := stream.Backup(ctx, conn, o, fn)
 	if !errors.Is(err, stream.ErrLongLocation) {
@@ -165,7 +167,7 @@ func takeBackup(ctx context.Context, conn *stream.Conn, st *target, o stream.Bac
 	}
 	o.Warn("the location of a tablespace is longer than 99 bytes, so PostgreSQL 14 omits any in-place tablespace from the base backup")
 	o.InPlace = false
-	conn, err = stream.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, st.identity())
+	conn, err = m.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, st.identity())
 	if err != nil {
 		return result, err
 	}
@@ -176,7 +178,7 @@ func takeBackup(ctx context.Context, conn *stream.Conn, st *target, o stream.Bac
 func (m *imports) adopt(ctx context.Context, st *target, b stream.BackupStart) error {
 	history := wal.History{Timeline: b.Timeline}
 	if b.Timeline > 1 {
-		c, err := stream.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, stream.ServerIdentity{SystemID: b.Server.SystemID, Timeline: b.Timeline})
+		c, err := m.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, stream.ServerIdentity{SystemID: b.Server.SystemID, Timeline: b.Timeline})
 		if err != nil {
 			return err
 		}

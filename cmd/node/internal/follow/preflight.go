@@ -32,7 +32,7 @@ func (a *Attacher) Preflight(ctx context.Context, conninfo string, kind pg.Serve
 	if !st.Imported && len(slots) > a.opt.Direct { // only some nodes stream from the primary
 		slots = nil
 	}
-	options := stream.PlanOptions{Conninfo: conninfo, Kind: kind, Cluster: a.opt.SlotOwner, Imported: st.Imported}
+	options := stream.PlanOptions{Connector: a.opt.Connector, Conninfo: conninfo, Kind: kind, Cluster: a.opt.SlotOwner, Imported: st.Imported}
 	return preflight(ctx, a.opt, options, slots)
 }
 

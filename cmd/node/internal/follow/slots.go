@@ -23,11 +23,12 @@ import (
 
 // Slots manages the replication slots of one source.
 type Slots struct {
-	owner    string
-	cluster  *cluster.Cluster
-	archived bool // there is an object store, which requires the hold slot
-	keeper   *slotkeeper.Keeper
-	last     atomic.Pointer[SlotReport] // nil unless watch is running
+	owner     string
+	cluster   *cluster.Cluster
+	connector stream.Connector
+	archived  bool // there is an object store, which requires the hold slot
+	keeper    *slotkeeper.Keeper
+	last      atomic.Pointer[SlotReport] // nil unless watch is running
 }
 
 // all returns the slot names of all hosts.
@@ -72,12 +73,12 @@ const detachTimeout = 10 * time.Second
 
 // DropSlot drops a slot on the server that matches id; the zero id matches any. Other hosts of a multi-host connection
 // string are skipped, because the absence of the slot there proves nothing.
-func DropSlot(ctx context.Context, l fsm.LeftSlot, id stream.ServerIdentity) error {
+func DropSlot(ctx context.Context, via stream.Connector, l fsm.LeftSlot, id stream.ServerIdentity) error {
 	ctx, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
 	for {
 		err := func() error {
-			c, err := stream.ConnectOne(ctx, l.Conninfo, stream.Replication, "everpage detach", id)
+			c, err := via.ConnectOne(ctx, l.Conninfo, stream.Replication, "everpage detach", id)
 			if err != nil {
 				return err
 			}
@@ -155,7 +156,7 @@ func (s *Slots) poll(ctx context.Context, st target, receiver *stream.Receiver, 
 		names = append(names, hold...)
 	}
 	if len(names) > 0 {
-		if r.Slots, r.Err = querySlots(ctx, st, names); r.Err == nil {
+		if r.Slots, r.Err = querySlots(ctx, s.connector, st, names); r.Err == nil {
 			for _, name := range names {
 				if slices.ContainsFunc(r.Slots, func(x stream.SlotStatus) bool { return x.Name == name }) {
 					continue
@@ -178,8 +179,8 @@ func (s *Slots) poll(ctx context.Context, st target, receiver *stream.Receiver, 
 }
 
 // querySlots uses a short-lived connection, because an open one would block DROP DATABASE.
-func querySlots(ctx context.Context, st target, names []string) ([]stream.SlotStatus, error) {
-	c, err := stream.ConnectOne(ctx, st.Conninfo, stream.SQL, "everpage slots", st.identity())
+func querySlots(ctx context.Context, via stream.Connector, st target, names []string) ([]stream.SlotStatus, error) {
+	c, err := via.ConnectOne(ctx, st.Conninfo, stream.SQL, "everpage slots", st.identity())
 	if err != nil {
 		return nil, err
 	}

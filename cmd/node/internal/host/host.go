@@ -37,13 +37,14 @@ const (
 
 // Host is one node's role as a host of one source. Set the fields up to MayLeave before use, and do not change them.
 type Host struct {
-	Cluster  *cluster.Cluster
-	Peers    *peer.Peers
-	Log      *slog.Logger
-	Duties   *duty.Board
-	Node     string // this node's name
-	Direct   int    // number of nodes that stream from the primary
-	Archives bool   // the source has an object store
+	Cluster   *cluster.Cluster
+	Peers     *peer.Peers
+	Connector stream.Connector
+	Log       *slog.Logger
+	Duties    *duty.Board
+	Node      string // this node's name
+	Direct    int    // number of nodes that stream from the primary
+	Archives  bool   // the source has an object store
 
 	WALRanges func(*cluster.State) ([]WALRange, error) // returns this node's WAL of each lineage
 	PrimaryUp func(connectErr error) bool              // reports whether the primary runs although a connection failed

@@ -96,7 +96,7 @@ func (h *Host) readStandbys(ctx context.Context, s *cluster.State) (setting stri
 	if s.Follow.Conninfo == "" {
 		return "", false
 	}
-	setting, err := readSynchronousNames(ctx, s)
+	setting, err := h.readSynchronousNames(ctx, s)
 	if err != nil {
 		h.Log.Debug("could not read synchronous_standby_names", "error", err)
 		return "", false
@@ -112,7 +112,7 @@ func (h *Host) checkCommits(ctx context.Context, s *cluster.State, setting strin
 	if setting == "" {
 		return nil
 	}
-	now, err := readActivity(ctx, s, s.Follow.Conninfo)
+	now, err := h.readActivity(ctx, s, s.Follow.Conninfo)
 	switch {
 	case errors.Is(err, stream.ErrTooMany):
 		return fmt.Errorf("synchronous_standby_names is '%s', and waiting commits may have used up all connections: %w", setting, err)

@@ -33,15 +33,15 @@ var errSettingUnknown = errors.New("could not read synchronous_standby_names")
 
 // checkStandbys asks the primary whether its commits would continue without the nodes that leaves selects. It returns a
 // HangError if not, and errSettingUnknown if the primary does not respond.
-func checkStandbys(ctx context.Context, c *cluster.Cluster, leaves func(fsm.Node) bool) error {
+func (h *Host) checkStandbys(ctx context.Context, c *cluster.Cluster, leaves func(fsm.Node) bool) error {
 	s := c.State()
 	if s.Follow.Conninfo == "" {
 		return nil
 	}
-	activity, err := readActivity(ctx, s, s.Follow.Conninfo)
+	activity, err := h.readActivity(ctx, s, s.Follow.Conninfo)
 	if err != nil {
 		// Without an SQL connection, only live nodes and the other standbys that are named can be counted on.
-		if activity.SynchronousNames, err = readSynchronousNames(ctx, s); err != nil {
+		if activity.SynchronousNames, err = h.readSynchronousNames(ctx, s); err != nil {
 			return fmt.Errorf("%w: %w", errSettingUnknown, err)
 		}
 		activity.Standbys = nil
@@ -88,8 +88,8 @@ func isStreaming(s *cluster.State, activity stream.Activity, n fsm.Node) bool {
 }
 
 // StreamsFrom reports whether any host streams from a server. It returns presumed if the server cannot be queried.
-func StreamsFrom(ctx context.Context, s *cluster.State, conninfo string, presumed bool) bool {
-	activity, err := readActivity(ctx, s, conninfo)
+func (h *Host) StreamsFrom(ctx context.Context, s *cluster.State, conninfo string, presumed bool) bool {
+	activity, err := h.readActivity(ctx, s, conninfo)
 	if err != nil {
 		return presumed
 	}
@@ -100,19 +100,19 @@ func identityOf(s *cluster.State) stream.ServerIdentity {
 	return stream.ServerIdentity{SystemID: s.Follow.SystemIdentifier, Timeline: s.FollowedTimeline(), Kind: s.Follow.Kind}
 }
 
-func readActivity(ctx context.Context, s *cluster.State, conninfo string) (stream.Activity, error) {
+func (h *Host) readActivity(ctx context.Context, s *cluster.State, conninfo string) (stream.Activity, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	return stream.ReadActivity(ctx, conninfo, identityOf(s))
+	return h.Connector.ReadActivity(ctx, conninfo, identityOf(s))
 }
 
 // readSynchronousNames prefers a replication connection, which occupies no database.
-func readSynchronousNames(ctx context.Context, s *cluster.State) (string, error) {
+func (h *Host) readSynchronousNames(ctx context.Context, s *cluster.State) (string, error) {
 	asking, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	names, err := stream.SynchronousNames(asking, s.Follow.Conninfo, identityOf(s))
+	names, err := h.Connector.SynchronousNames(asking, s.Follow.Conninfo, identityOf(s))
 	if errors.Is(err, stream.ErrTooMany) {
-		activity, err := readActivity(ctx, s, s.Follow.Conninfo)
+		activity, err := h.readActivity(ctx, s, s.Follow.Conninfo)
 		return activity.SynchronousNames, err
 	}
 	return names, err
@@ -121,7 +121,7 @@ func readSynchronousNames(ctx context.Context, s *cluster.State) (string, error)
 // CheckStandbys returns a HangError if commits need the nodes that leaves selects. If the primary streams but refuses
 // new connections, the last known setting decides.
 func (h *Host) CheckStandbys(ctx context.Context, leaves func(fsm.Node) bool) error {
-	err := checkStandbys(ctx, h.Cluster, leaves)
+	err := h.checkStandbys(ctx, h.Cluster, leaves)
 	if !errors.Is(err, errSettingUnknown) {
 		return err
 	}
@@ -142,7 +142,7 @@ func (h *Host) CheckRemoval(ctx context.Context, id string) error {
 	g.Go(func() error { return h.CheckStandbys(ctx, leaves) })
 	for _, src := range h.Cluster.State().Sources {
 		g.Go(func() error {
-			err := checkStandbys(ctx, h.Cluster.Source(src.ID), leaves)
+			err := h.checkStandbys(ctx, h.Cluster.Source(src.ID), leaves)
 			if errors.Is(err, errSettingUnknown) && (src.Standbys.Any == 0 || src.Host(id) == nil) {
 				return nil // a node that the recorded setting names is never removed
 			}

@@ -50,6 +50,7 @@ type RecordEnd func(branch uint32, lsn pg.LSN) pg.LSN
 // Waiter waits for the primary of one source. It is safe for concurrent use.
 type Waiter struct {
 	store     *chunk.Store
+	connector stream.Connector
 	state     func() *fsm.State
 	recordEnd RecordEnd
 	log       *slog.Logger
@@ -59,8 +60,8 @@ type Waiter struct {
 }
 
 // New returns a Waiter. It connects to the primary only for the duration of a question.
-func New(store *chunk.Store, state func() *fsm.State, recordEnd RecordEnd, log *slog.Logger) *Waiter {
-	return &Waiter{store: store, state: state, recordEnd: recordEnd, log: log, sessions: make(chan struct{}, maxSessions)}
+func New(connector stream.Connector, store *chunk.Store, state func() *fsm.State, recordEnd RecordEnd, log *slog.Logger) *Waiter {
+	return &Waiter{store: store, connector: connector, state: state, recordEnd: recordEnd, log: log, sessions: make(chan struct{}, maxSessions)}
 }
 
 // Wait returns nil once main has every commit that returned before the call. An error says why it may not have them.
@@ -232,7 +233,7 @@ func (w *Waiter) ask(ctx context.Context, question func(context.Context, *stream
 	}
 	s := w.state()
 	for _, mode := range modes {
-		c, err := stream.ConnectOne(ctx, s.Follow.Conninfo, mode, "everpage position", identityOf(s))
+		c, err := w.connector.ConnectOne(ctx, s.Follow.Conninfo, mode, "everpage position", identityOf(s))
 		if err == nil {
 			err = question(ctx, c)
 			c.Close()

@@ -38,6 +38,7 @@ type Options struct {
 	SlotOwner string // part of the slots' names: see fsm.SlotOwner
 	Cluster   *cluster.Cluster
 	Peers     *peer.Peers
+	Connector stream.Connector
 	Follower  *follow.Follower
 	Retention *retention.Retention
 	Usage     *inventory.Usage
@@ -233,7 +234,7 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 			continue
 		}
 		short, cancel := context.WithTimeout(ctx, formerTimeout) // not for as long as it is in use
-		err := follow.DropSlot(short, left, line)
+		err := follow.DropSlot(short, l.opt.Connector, left, line)
 		cancel()
 		if errors.Is(err, stream.ErrSlotActive) {
 			// Its node is there, though nobody writes to the store with it any more. It may lose its connection for a moment: that is not to be the end of its slot.
@@ -273,7 +274,7 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 		l.opt.Follower.Warn(fmt.Sprintf("node %s has been unreachable for %s: its slot %s was dropped so that the primary does not retain WAL for it; "+
 			"when the node returns, it fetches the WAL from other nodes",
 			x.Name, gone.Round(time.Second), slot))
-		if err := follow.DropSlot(ctx, fsm.LeftSlot{Slot: slot, Conninfo: s.Follow.Conninfo}, line); err != nil {
+		if err := follow.DropSlot(ctx, l.opt.Connector, fsm.LeftSlot{Slot: slot, Conninfo: s.Follow.Conninfo}, line); err != nil {
 			errs = append(errs, fmt.Errorf("replication slot %s of unreachable node %s: %w", slot, x.Name, err))
 			continue
 		}

@@ -36,6 +36,8 @@ type BackendOptions struct {
 	ReadOnly bool        // nothing is written or deleted
 	Log      *slog.Logger
 
+	Open func(ctx context.Context, url string) (store.Store, error) // nil means store.Open
+
 	// Bytes a second, for all sources together; 0: no limit.
 	UploadRate  int64
 	RestoreRate int64 // of shards that are filled
@@ -71,7 +73,10 @@ type shared struct {
 
 // OpenBackend opens an object store for the default source. It fails if the store says soon that a key is missing; otherwise each call asks first.
 func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
-	raw, err := store.Open(ctx, opt.URL)
+	if opt.Open == nil {
+		opt.Open = store.Open
+	}
+	raw, err := opt.Open(ctx, opt.URL)
 	if err != nil {
 		return nil, err
 	}

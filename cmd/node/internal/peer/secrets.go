@@ -15,7 +15,7 @@ import (
 
 // Secrets asks another node for its secrets. A node on the same machine gives them to whoever could read its directory.
 func (p *Peers) Secrets(ctx context.Context, address string) (*pki.Secrets, error) {
-	if s, err := NewcomersSecrets(ctx, &link.Dialer{}, address, "", ""); err == nil {
+	if s, err := NewcomersSecrets(ctx, p.dialer, address, "", ""); err == nil {
 		return s, nil
 	}
 	c, err := p.at(address)
@@ -32,7 +32,7 @@ func Newcomer() string { return rand.Text() }
 func NewcomersSecrets(ctx context.Context, dialer *link.Dialer, address, token, by string) (*pki.Secrets, error) {
 	dial := dialer.Dial
 	if token == "" {
-		dial = link.DialLocal
+		dial = dialer.DialLocal
 	}
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(dial))
 	if err != nil {

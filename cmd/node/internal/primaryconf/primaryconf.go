@@ -43,6 +43,7 @@ type Primary struct {
 type Options struct {
 	Cluster   *cluster.Cluster
 	Store     *chunk.Store
+	Connector stream.Connector
 	Log       *slog.Logger
 	Duties    *duty.Board
 	Primary   func() (_ Primary, ok bool) // ok is false unless a primary is attached and main is its imported lineage
@@ -173,7 +174,7 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 	for _, x := range files {
 		have[x.Path] = x.Content
 	}
-	conn, err := stream.ConnectOne(ctx, st.Conninfo, stream.SQL, "everpage configuration", st.Identity)
+	conn, err := c.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.SQL, "everpage configuration", st.Identity)
 	if err != nil {
 		return err
 	}

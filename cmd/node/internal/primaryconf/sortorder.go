@@ -57,10 +57,10 @@ func reports(stored, current []byte, trial sortorder.Trial) (sinceLoad, fromNow 
 
 // TrySortOrder returns the encoded trial of a server that is about to be attached. It is empty if the server cannot be
 // asked, which the preflight checks report.
-func TrySortOrder(ctx context.Context, conninfo string) string {
+func TrySortOrder(ctx context.Context, via stream.Connector, conninfo string) string {
 	ctx, cancel := context.WithTimeout(ctx, filesWait)
 	defer cancel()
-	conn, err := stream.Connect(ctx, conninfo, stream.SQL, "everpage configuration")
+	conn, err := via.Connect(ctx, conninfo, stream.SQL, "everpage configuration")
 	if err != nil {
 		return ""
 	}

@@ -59,7 +59,7 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 		return nil, adminError(err)
 	}
 	if !req.Followed && kind != pg.KindReplay {
-		resp.SortOrder = primaryconf.TrySortOrder(ctx, req.Conninfo)
+		resp.SortOrder = primaryconf.TrySortOrder(ctx, a.n.opt.Connector, req.Conninfo)
 	}
 	if req.DryRun {
 		if !req.Followed {

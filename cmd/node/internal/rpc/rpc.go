@@ -28,6 +28,7 @@ import (
 	"everpage/cmd/node/internal/retention"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // Options are the parts of one source on a node.
@@ -45,6 +46,7 @@ type Options struct {
 	Store     *chunk.Store
 	Journal   *clocks.Journal
 	Peers     *peer.Peers
+	Connector stream.Connector
 	Follower  *follow.Follower
 	Accidents *accidents.Counter // nil: routine is not told apart
 	Latest    *latest.Waiter

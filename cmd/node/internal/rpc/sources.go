@@ -32,7 +32,7 @@ func (a *admin) AddSource(ctx context.Context, req *pb.AddSourceRequest) (*pb.At
 	}
 	resp := &pb.AttachResponse{Checks: checksToWire(checks), Recorded: !req.DryRun, Kind: req.Kind}
 	if pg.ServerKind(req.Kind) != pg.KindReplay {
-		resp.SortOrder = primaryconf.TrySortOrder(ctx, req.Conninfo)
+		resp.SortOrder = primaryconf.TrySortOrder(ctx, a.n.opt.Connector, req.Conninfo)
 	}
 	return resp, nil
 }

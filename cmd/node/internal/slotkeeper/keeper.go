@@ -37,11 +37,12 @@ var errNotPromoted = errors.New("the standby's address now leads to a primary th
 
 // Keeper keeps the slots of one source on one node.
 type Keeper struct {
-	Cluster  *cluster.Cluster
-	Archives bool          // the node has an object store, and therefore needs the hold slot
-	Grace    time.Duration // for the slots of a cluster that this one was recovered from
-	Duties   *duty.Board
-	Log      *slog.Logger
+	Cluster   *cluster.Cluster
+	Connector stream.Connector
+	Archives  bool          // the node has an object store, and therefore needs the hold slot
+	Grace     time.Duration // for the slots of a cluster that this one was recovered from
+	Duties    *duty.Board
+	Log       *slog.Logger
 
 	mu struct {
 		sync.Mutex
@@ -56,7 +57,7 @@ type Keeper struct {
 func (k *Keeper) Ensure(ctx context.Context, conninfo string, id stream.ServerIdentity, slot string) error {
 	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
-	c, server, err := connect(ctx, conninfo, id)
+	c, server, err := k.connect(ctx, conninfo, id)
 	if err != nil {
 		return err
 	}
@@ -74,7 +75,7 @@ func (k *Keeper) Ensure(ctx context.Context, conninfo string, id stream.ServerId
 	}
 	if id.Kind != pg.KindReplay {
 		if len(k.records().Find(r.SlotServer).Slots) == 0 {
-			r.Backend = backendOf(ctx, r)
+			r.Backend = k.backendOf(ctx, r)
 		}
 		k.record(ctx, r)
 	}
@@ -99,8 +100,8 @@ func (k *Keeper) Refused(slot string) bool {
 	return slices.Contains(k.mu.refused, slot)
 }
 
-func connect(ctx context.Context, conninfo string, id stream.ServerIdentity) (*stream.Conn, stream.Server, error) {
-	c, err := stream.ConnectOne(ctx, conninfo, stream.Replication, "everpage slots", id)
+func (k *Keeper) connect(ctx context.Context, conninfo string, id stream.ServerIdentity) (*stream.Conn, stream.Server, error) {
+	c, err := k.Connector.ConnectOne(ctx, conninfo, stream.Replication, "everpage slots", id)
 	if err != nil {
 		return nil, stream.Server{}, err
 	}
@@ -119,14 +120,14 @@ func recordOf(s *fsm.State, conninfo string, c *stream.Conn, server stream.Serve
 }
 
 // backendOf asks a server for its own address. It returns "" if there is no SQL connection.
-func backendOf(ctx context.Context, r command.ServerSlots) string {
+func (k *Keeper) backendOf(ctx context.Context, r command.ServerSlots) string {
 	conninfo, _, err := stream.AtAddress(r.Conninfo, r.Address)
 	if err != nil {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	activity, _ := stream.ReadActivity(ctx, conninfo, stream.ServerIdentity{})
+	activity, _ := k.Connector.ReadActivity(ctx, conninfo, stream.ServerIdentity{})
 	return activity.Backend
 }
 
@@ -184,7 +185,7 @@ func (k *Keeper) adopt(ctx context.Context, s *fsm.State) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
-	c, server, err := connect(ctx, s.Follow.Conninfo, identity(s))
+	c, server, err := k.connect(ctx, s.Follow.Conninfo, identity(s))
 	if err != nil {
 		return err
 	}
@@ -193,7 +194,7 @@ func (k *Keeper) adopt(ctx context.Context, s *fsm.State) error {
 	if server.CheckKind(s.Follow.Kind) != nil || !isPrimary(s, r) {
 		return stream.ErrTimeline
 	}
-	r.Backend, r.Slots = backendOf(ctx, r), k.made(s)
+	r.Backend, r.Slots = k.backendOf(ctx, r), k.made(s)
 	k.record(ctx, r)
 	return nil
 }

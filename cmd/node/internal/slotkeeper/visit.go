@@ -21,17 +21,17 @@ func (k *Keeper) visit(ctx context.Context, l *Leftover, patience time.Duration)
 	if err != nil {
 		return err
 	}
-	c, server, err := connect(asking, conninfo, id)
+	c, server, err := k.connect(asking, conninfo, id)
 	if err != nil && lenient != "" && asking.Err() == nil {
 		conninfo = lenient
-		c, server, err = connect(asking, conninfo, id)
+		c, server, err = k.connect(asking, conninfo, id)
 	}
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	activity, _ := stream.ReadActivity(asking, conninfo, id) // the SQL connection is optional
-	if l.rerouted(asking, conninfo, server, activity) {
+	activity, _ := k.Connector.ReadActivity(asking, conninfo, id) // the SQL connection is optional
+	if l.rerouted(asking, k.Connector, conninfo, server, activity) {
 		return fmt.Errorf("that address now leads to the server at %s, but the slots are on %s", activity.Backend, l.Backend)
 	}
 	if !l.unplaced() && server.SystemID != l.SystemIdentifier { // the data directory was replaced
@@ -44,7 +44,7 @@ func (k *Keeper) visit(ctx context.Context, l *Leftover, patience time.Duration)
 	if !responsible(s, l.Source) && !l.unplaced() {
 		return nil
 	}
-	if l.Source == s.SourceName() && mayBePrimary(asking, s, l, server, activity) {
+	if l.Source == s.SourceName() && k.mayBePrimary(asking, s, l, server, activity) {
 		slots = without(slots, k.needed(s))
 		// The others belong in the primary's record, which adopting may show to be this very one.
 		if l.unplaced() || !isPrimary(s, l.ServerSlots) && k.adopt(asking, s) == nil && !isPrimary(s, k.records().Find(l.SlotServer)) {
@@ -59,7 +59,7 @@ func (k *Keeper) visit(ctx context.Context, l *Leftover, patience time.Duration)
 			time.Now().After(deadline) || retry.Sleep(asking, 200*time.Millisecond) != nil {
 			break
 		}
-		activity, _ = stream.ReadActivity(asking, conninfo, id)
+		activity, _ = k.Connector.ReadActivity(asking, conninfo, id)
 	}
 	if len(l.Gone) > 0 {
 		k.Log.Info("dropped replication slots that are no longer needed", "slots", l.Gone, "server", l.Address)
@@ -82,14 +82,14 @@ func (l *Leftover) target(s *fsm.State) (conninfo, lenient string, id stream.Ser
 
 // rerouted reports whether a proxy or a DNS name now leads to another server. A new backend address alone may be the
 // same server after a restart: a primary is then recognized by its timeline, and a standby by the slots.
-func (l *Leftover) rerouted(ctx context.Context, conninfo string, server stream.Server, activity stream.Activity) bool {
+func (l *Leftover) rerouted(ctx context.Context, via stream.Connector, conninfo string, server stream.Server, activity stream.Activity) bool {
 	switch {
 	case l.Backend == "", activity.Backend == "", l.Backend == activity.Backend:
 		return false
 	case !server.InRecovery:
 		return server.SystemID != l.SystemIdentifier || server.Timeline != l.Timeline
 	}
-	c, err := stream.Connect(ctx, conninfo, stream.SQL, "everpage slots")
+	c, err := via.Connect(ctx, conninfo, stream.SQL, "everpage slots")
 	if err != nil {
 		return true
 	}
@@ -100,7 +100,7 @@ func (l *Leftover) rerouted(ctx context.Context, conninfo string, server stream.
 
 // mayBePrimary reports whether a server may be the attached primary, possibly under another name or on a later
 // timeline. In doubt it is.
-func mayBePrimary(ctx context.Context, s *fsm.State, l *Leftover, server stream.Server, activity stream.Activity) bool {
+func (k *Keeper) mayBePrimary(ctx context.Context, s *fsm.State, l *Leftover, server stream.Server, activity stream.Activity) bool {
 	id := identity(s)
 	switch {
 	case isPrimary(s, l.ServerSlots), l.unplaced() && isAttached(s, l.Conninfo):
@@ -108,7 +108,7 @@ func mayBePrimary(ctx context.Context, s *fsm.State, l *Leftover, server stream.
 	case s.Follow.Conninfo == "", server.SystemID != id.SystemID, id.Kind == pg.KindReplay:
 		return false
 	case id.Kind == pg.KindStandby:
-		if c, standby, err := connect(ctx, s.Follow.Conninfo, id); err == nil {
+		if c, standby, err := k.connect(ctx, s.Follow.Conninfo, id); err == nil {
 			c.Close()
 			if standby.InRecovery && !server.InRecovery {
 				return false
@@ -117,7 +117,7 @@ func mayBePrimary(ctx context.Context, s *fsm.State, l *Leftover, server stream.
 	case server.InRecovery, server.Timeline < id.Timeline:
 		return false
 	}
-	primary, err := stream.ReadActivity(ctx, s.Follow.Conninfo, id)
+	primary, err := k.Connector.ReadActivity(ctx, s.Follow.Conninfo, id)
 	return err != nil || activity.Started == "" || primary.Started == activity.Started
 }
 
