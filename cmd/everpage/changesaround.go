@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"sync"
 
 	"everpage/cmd/rows/change/rowchange"
@@ -18,6 +19,7 @@ type aroundSearch struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 	found   *changelist.Around
+	err     error // why found is incomplete
 }
 
 // searchAround starts a search. It finds nothing for several transactions, or for CSV.
@@ -26,7 +28,7 @@ func searchAround(ctx context.Context, g *globals, advisor *changelist.Advisor, 
 	s := &aroundSearch{cancel: cancel, found: &changelist.Around{}}
 	if len(set.Transactions) == 1 && g.output != "csv" {
 		seed := *set.First() // the view may complete the original meanwhile
-		s.running.Go(func() { s.found = advisor.Around(ctx, &seed) })
+		s.running.Go(func() { s.found, s.err = advisor.Around(ctx, &seed) })
 	}
 	return s
 }
@@ -44,6 +46,18 @@ func (s *aroundSearch) addTo(w *rowout.Writer, report *rowchange.Report) error {
 		return err
 	}
 	w.Supplement(rowout.Supplement{Lines: s.found.Lines(), Fields: fields})
-	report.Notes = append(report.Notes, s.found.Failures...)
+	report.Notes = append(report.Notes, s.found.Notes...)
+	if s.err != nil {
+		report.Notes = append(report.Notes, s.err.Error())
+	}
 	return nil
+}
+
+// incomplete returns the command's error if the search has failed. It does not wrap the cause, whose exit code might say
+// that the transaction does not exist.
+func (s *aroundSearch) incomplete() error {
+	if s.err == nil {
+		return nil
+	}
+	return fmt.Errorf("the result is incomplete, and this transaction may be only a part of the accident: %v", s.err)
 }

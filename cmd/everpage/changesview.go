@@ -61,7 +61,7 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 	// The decoder outlives the lease, since the output is completed only once that is known to have held.
 	var end pageapi.Position
 	decoder := rowout.NewDecoder(ctx, func(fn func(*pgconn.Config) error) error { return pool.Once(ctx, end, fn) })
-	err = f.withSet(ctx, g, targets, source, wanted.Branch, func(set *rowchange.Set) error {
+	err = f.withSet(cmd, g, targets, source, wanted.Branch, func(set *rowchange.Set) error {
 		t := set.Last()
 		end = pageapi.Position{Branch: set.Branch, LSN: t.End}
 		advisor, err := f.advisor(cmd, g, pool.Pages, set.Branch)
@@ -99,11 +99,12 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 			report.Notes = slices.Concat(set.Notes, report.Notes, notes)
 			summary := incident.Suggest(report, len(tables) > 0)
 			summary.Effect = effect
-			return w.FinishSummary(report, summary)
+			return errors.Join(w.FinishSummary(report, summary), around.incomplete())
 		}
 		if err != nil {
 			return relation.WithCode(err)
 		}
+		effect.CommandFlags = advisor.Flags
 		return around.addTo(w, report)
 	})
 	if err == nil {

@@ -106,7 +106,12 @@ func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, sp
 }
 
 // inheritedFlags are the flags that a suggested command needs to reach the same cluster and to start clones as cmd does.
-func (g *globals) inheritedFlags(cmd *cobra.Command) (flags string) {
+func (g *globals) inheritedFlags(cmd *cobra.Command) string {
+	return connectionFlags(cmd) + g.selection()
+}
+
+// connectionFlags is inheritedFlags without the source or branch.
+func connectionFlags(cmd *cobra.Command) (flags string) {
 	for _, name := range []string{"server", "tls-cert", "tls-key", "tls-ca", "insecure", "clones", "user", "pg-bin", "allow-node-account", "allow-no-sandbox"} {
 		if f := cmd.Flags().Lookup(name); f != nil && f.Value.String() != f.DefValue {
 			if _, value, ok := fromEnv(name); !ok || value != f.Value.String() {
@@ -114,5 +119,5 @@ func (g *globals) inheritedFlags(cmd *cobra.Command) (flags string) {
 			}
 		}
 	}
-	return flags + g.selection()
+	return flags
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/rows/change/rowchange"
@@ -129,8 +130,10 @@ func (s *selectionFlags) parseTables(texts []string) (tables []pgcatalog.RelName
 
 // withSet calls fn with the selected transactions, while garbage collection cannot reach them. XIDs are looked up on the
 // given lineage, as by rowchange.Source.Find.
-func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *target.Resolver, source *rowchange.Source, lineage uint32,
+func (s *selectionFlags) withSet(cmd *cobra.Command, g *globals, targets *target.Resolver, source *rowchange.Source, lineage uint32,
 	fn func(*rowchange.Set) error) error {
+	ctx := cmd.Context()
+	typed := slices.Clone(s.XIDs) // without those of episodes, which are unambiguous
 	read := func(span rowout.Span) error {
 		s.From, s.To = span.From, span.To
 		stop := showElapsed(g, "selecting transactions")
@@ -146,6 +149,7 @@ func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *targe
 				return err
 			}
 		}
+		set.Notes = append(set.Notes, s.reusedXIDNotes(cmd, g, source.Pages, set, typed)...)
 		// A transaction may have written before the span in which it committed.
 		return targets.WithHistory(ctx, pageapi.Position{Branch: set.Branch, LSN: set.Last().End}, func() error { return fn(set) })
 	}

@@ -45,6 +45,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	if err != nil {
 		return err
 	}
+	u.running.CommandFlags = u.inherited(cmd, g)
 	u.running.Stale = targets.Staleness()
 
 	var into *undoDestination
@@ -67,7 +68,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 		runner.Destination = into.conn
 	}
 	var request *remedy.Request // nil for a database that is rebuilt
-	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
+	err = u.withSet(cmd, g, targets, source, now.Branch, func(set *rowchange.Set) error {
 		u.planning.Tables = plan.Qualify(ctx, source, set, u.planning.Tables)
 		outline, err := plan.NewOutline(ctx, source, now, set)
 		switch {
@@ -78,6 +79,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 			if err != nil {
 				return u.offerRolesToRebuild(cmd, g, err)
 			}
+			v.Notes = append(v.Notes, set.Notes...)
 			return u.print(cmd, g, cmd.OutOrStdout(), v)
 		case into != nil && into.missing != nil:
 			return into.missing

@@ -37,6 +37,8 @@ type Effect struct {
 	// Of the rows that the selected transactions wrote, Changed have a net change, and Unchanged end as they began.
 	Changed, Unchanged  int64
 	SeveralTransactions bool
+
+	CommandFlags string // by which a suggested command reaches the same history, each after a space
 }
 
 // TableEffect is the effect on one table, with its partitions.
@@ -82,8 +84,8 @@ func (e Effect) Warnings() []string {
 		if t.EqualRows > 0 {
 			name := pgcatalog.RelName{Relation: t.Database}.String() + "." + t.Table
 			warnings = append(warnings, fmt.Sprintf("%s has no key, and already contains %s equal to those that return, so the undo makes duplicates; "+
-				"the transactions that inserted them can be selected too, and are listed by: everpage changes %s",
-				t.Table, countRows(t.EqualRows), hint.QuoteName(name)))
+				"the transactions that inserted them can be selected too, and are listed by: everpage changes %s%s",
+				t.Table, countRows(t.EqualRows), hint.QuoteName(name), e.CommandFlags))
 		}
 	}
 	return warnings

@@ -38,8 +38,8 @@ type Around struct {
 	WithCompanions *Work `json:"series_with_companions,omitempty"`
 	Steps          *Work `json:"steps,omitempty"`
 
-	Failures []string `json:"-"` // notes about searches that failed
-	alone    bool     // the seed wrote rows, and no series was found
+	Notes []string `json:"-"` // why this history allows no search
+	alone bool     // the seed wrote rows, and no series was found
 }
 
 // Work is transactions that include the seed. If their end was not found, it has only a summary and notes.
@@ -74,20 +74,21 @@ func (r *Around) Lines() (lines []string) {
 	return lines
 }
 
-// Around searches the neighborhood of a transaction. It requires a.Preceding.
-func (a *Advisor) Around(ctx context.Context, t *rowchange.Transaction) *Around {
+// Around searches the neighborhood of a transaction. It requires a.Preceding. With an error, it returns what it had
+// found until then.
+func (a *Advisor) Around(ctx context.Context, t *rowchange.Transaction) (*Around, error) {
 	ctx, cancel := context.WithTimeout(ctx, aroundTimeout)
 	defer cancel()
 	r := &Around{}
 	err := a.fillAround(ctx, r, t)
 	switch {
 	case err == nil:
+		return r, nil
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
-		r.Failures = append(r.Failures, fmt.Sprintf("the search for transactions that belong to this one was stopped after %s", aroundTimeout))
+		return r, fmt.Errorf("the search for transactions that belong to this one was stopped after %s", aroundTimeout)
 	default:
-		r.Failures = append(r.Failures, "could not search for transactions that belong to this one: "+err.Error())
+		return r, fmt.Errorf("could not search for transactions that belong to this one: %w", err)
 	}
-	return r
 }
 
 func (a *Advisor) fillAround(ctx context.Context, r *Around, t *rowchange.Transaction) error {
@@ -97,7 +98,8 @@ func (a *Advisor) fillAround(ctx context.Context, r *Around, t *rowchange.Transa
 	}
 	stored, seed, err := series.Open(ctx, a.Source.Pages, retained.From, a.Now, t.End)
 	if errors.Is(err, series.ErrLimit) {
-		return errors.New("an older release ingested or serves that history")
+		r.Notes = append(r.Notes, "could not search for transactions that belong to this one: an older release ingested or serves that history")
+		return nil
 	}
 	if err != nil {
 		return err

@@ -18,7 +18,7 @@ const maxExampleCharacters = 1 << 16
 
 // newEffect returns an effect without tables.
 func (p *Program) newEffect() rowout.Effect {
-	e := rowout.Effect{Unchanged: p.plan.Unchanged, SeveralTransactions: len(p.plan.Outline.Set.Transactions) > 1}
+	e := rowout.Effect{Unchanged: p.plan.Unchanged, SeveralTransactions: len(p.plan.Outline.Set.Transactions) > 1, CommandFlags: p.options.CommandFlags}
 	for _, t := range p.plan.Wrote {
 		e.Changed += t.Inserted + t.Updated + t.Deleted
 	}
