@@ -12,8 +12,8 @@ import (
 	"everpage/cluster/fsm"
 )
 
-// TestRefusedEntries has a follower refuse entries while more wait to be sent, as one does whose disk is full, and wants it to get them once it takes them, and the
-// leader to end when it is closed.
+// TestRefusedEntries has a follower refuse entries while more wait to be sent, as one does whose disk is full, and
+// wants it to get them once it takes them, and the leader to end when it is closed.
 func TestRefusedEntries(t *testing.T) {
 	cluster := func() string { return "one" }
 	listen := func() net.Listener {
@@ -28,7 +28,9 @@ func TestRefusedEntries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	follower := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: transportTimeout, Logger: &hclogger{log: log}})
+	follower := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: transportTimeout, Logger: &hclogger{log: log},
+	})
 	var refuse atomic.Pointer[chan struct{}] // closed when the first refusal may go out
 	held := make(chan struct{}, 1)
 	taken := make(chan uint64, 1000)

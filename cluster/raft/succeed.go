@@ -12,8 +12,9 @@ import (
 	"everpage/wal/retry"
 )
 
-// succeed has this node stand for election soon after the leader's process has ended, until ctx does. Else the voters would wait until the leader was silent for
-// Options.Timeout, and for a random time up to as long. A process that has ended is known by its connections, which end with it, and by its port, where nobody listens.
+// succeed has this node stand for election soon after the leader's process has ended, until ctx does. Else the voters
+// would wait until the leader was silent for Options.Timeout, and for a random time up to as long. A process that has
+// ended is known by its connections, which end with it, and by its port, where nobody listens.
 func (r *Raft) succeed(ctx context.Context, ended <-chan struct{}) {
 	for {
 		select {

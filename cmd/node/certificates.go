@@ -87,8 +87,8 @@ const (
 	keysRetry = 200 * time.Millisecond
 )
 
-// receiveKeys asks members for the cluster's secrets: by a token, or by the sockets of this machine. Without a token there may be none to get, as in a cluster of an
-// older release. A newcomer waits for members that don't answer yet.
+// receiveKeys asks members for the cluster's secrets: by a token, or by the sockets of this machine. Without a token
+// there may be none to get, as in a cluster of an older release. A newcomer waits for members that don't answer yet.
 func (n *node) receiveKeys(ctx context.Context, members []string, newcomer bool) error {
 	ctx, cancel := context.WithTimeout(ctx, keysWait)
 	defer cancel()

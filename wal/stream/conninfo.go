@@ -75,7 +75,7 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 	}
 	// The server converts nothing: names and paths are bytes, which a conversion changes or refuses.
 	cfg.RuntimeParams["client_encoding"] = "SQL_ASCII"
-	if cfg.ConnectTimeout == 0 || settings["connect_timeout"] == "" && cfg.ConnectTimeout > connectTimeout {
+	if cfg.ConnectTimeout == 0 || (settings["connect_timeout"] == "" && cfg.ConnectTimeout > connectTimeout) {
 		cfg.ConnectTimeout = connectTimeout
 	}
 	if applicationName != "" {

@@ -212,7 +212,7 @@ var outside = map[string][]string{
 	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},
 	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
-	"github.com/hashicorp":                {"cluster"},
+	"github.com/hashicorp":                {"cluster", "deploy/test/sim"},
 	"github.com/aws":                      {"backup"},
 	"github.com/prometheus/client_golang": {"cmd/node"},
 }

@@ -185,7 +185,7 @@ func (a *Attacher) DryAttach(ctx context.Context, conninfo string, kind pg.Serve
 		c.Message = "this server will get a separate history; the current history is kept"
 	case !st.Imported:
 		c.Message = "the history will start with a base backup"
-	case server.InRecovery && (server.Timeline < st.Timeline || server.Timeline == st.Timeline && server.Position < applied):
+	case server.InRecovery && (server.Timeline < st.Timeline || (server.Timeline == st.Timeline && server.Position < applied)):
 		c.Message = "the current history will continue when the standby has caught up with it"
 	case server.Timeline == st.Timeline && server.Position < applied:
 		c.Level, c.Remedy = LevelError, "attach the correct server, or start a new history with --new-history"

@@ -178,7 +178,8 @@ func (m *imports) takeBackup(ctx context.Context, conn *stream.Conn, st *target,
 func (m *imports) adopt(ctx context.Context, st *target, b stream.BackupStart) error {
 	history := wal.History{Timeline: b.Timeline}
 	if b.Timeline > 1 {
-		c, err := m.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, stream.ServerIdentity{SystemID: b.Server.SystemID, Timeline: b.Timeline})
+		id := stream.ServerIdentity{SystemID: b.Server.SystemID, Timeline: b.Timeline}
+		c, err := m.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, id)
 		if err != nil {
 			return err
 		}

@@ -65,7 +65,8 @@ func (h *Host) checkStandbys(ctx context.Context, c *cluster.Cluster, leaves fun
 		}
 	}
 	for _, n := range s.Whole().Nodes {
-		if alive, _ := c.Alive(n.ID); leaves(n) {
+		alive, _ := c.Alive(n.ID)
+		if leaves(n) {
 			leaving = append(leaving, n.Name)
 			// A draining node may be removed at any time.
 		} else if alive && n.State == command.Active && isStreaming(s, activity, n) {

@@ -82,7 +82,8 @@ func (k *Keeper) Ensure(ctx context.Context, conninfo string, id stream.ServerId
 	for _, slot := range r.Slots {
 		_, err := stream.EnsureSlot(ctx, c, slot)
 		k.mu.Lock()
-		if k.mu.refused = without(k.mu.refused, []string{slot}); err != nil && !stream.Passing(err) {
+		k.mu.refused = without(k.mu.refused, []string{slot})
+		if err != nil && !stream.Passing(err) {
 			k.mu.refused = append(k.mu.refused, slot)
 		}
 		k.mu.Unlock()

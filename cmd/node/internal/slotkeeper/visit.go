@@ -47,7 +47,7 @@ func (k *Keeper) visit(ctx context.Context, l *Leftover, patience time.Duration)
 	if l.Source == s.SourceName() && k.mayBePrimary(asking, s, l, server, activity) {
 		slots = without(slots, k.needed(s))
 		// The others belong in the primary's record, which adopting may show to be this very one.
-		if l.unplaced() || !isPrimary(s, l.ServerSlots) && k.adopt(asking, s) == nil && !isPrimary(s, k.records().Find(l.SlotServer)) {
+		if l.unplaced() || (!isPrimary(s, l.ServerSlots) && k.adopt(asking, s) == nil && !isPrimary(s, k.records().Find(l.SlotServer))) {
 			if err := k.release(ctx, l, without(l.Slots, slots)); err != nil {
 				return err
 			}
