@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"everpage/backup/store"
+	"everpage/wal/retry"
 )
 
 // ErrTaken indicates that another cluster owns the store, because it was recovered from it or claimed it first. The
@@ -27,7 +27,7 @@ type Owner struct {
 	Former  func() []string // ids that the cluster had before
 	Claimed func()          // optional: called when the store is first known to be this cluster's
 
-	mu     sync.Mutex
+	mu     retry.Mutex
 	number uint64 // of our claim; 0: not known yet
 }
 
@@ -49,7 +49,9 @@ func claimName(number uint64) string { return fmt.Sprintf("%s%016x", ownerDir, n
 // Check verifies that this cluster owns the store, and claims it if it has no owner. For the owner, it costs one
 // request.
 func (o *Owner) Check(ctx context.Context) error {
-	o.mu.Lock()
+	if err := o.mu.LockContext(ctx); err != nil {
+		return err
+	}
 	defer o.mu.Unlock()
 	if o.number == 0 {
 		return o.settle(ctx, false)
@@ -66,14 +68,18 @@ func (o *Owner) Check(ctx context.Context) error {
 
 // Take claims the store regardless of its current owner, as a recovery does.
 func (o *Owner) Take(ctx context.Context) error {
-	o.mu.Lock()
+	if err := o.mu.LockContext(ctx); err != nil {
+		return err
+	}
 	defer o.mu.Unlock()
 	return o.settle(ctx, true)
 }
 
 // Newest returns the claim that determines the owner. It writes nothing, and makes the next Check read the claims again.
 func (o *Owner) Newest(ctx context.Context) (Claim, error) {
-	o.mu.Lock()
+	if err := o.mu.LockContext(ctx); err != nil {
+		return Claim{}, err
+	}
 	o.number = 0
 	o.mu.Unlock()
 	return newestClaim(ctx, o.Store)

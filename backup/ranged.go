@@ -36,7 +36,7 @@ type extentKey struct {
 }
 
 type extent struct {
-	once sync.Once
+	done chan struct{} // closed once b and err are set
 	b    []byte
 	err  error
 	used uint64
@@ -70,9 +70,9 @@ func (c *extents) readAhead(ctx context.Context) {
 func (c *extents) get(key extentKey, read func() ([]byte, error)) ([]byte, error) {
 	c.mu.Lock()
 	c.clock++
-	e := c.m[key]
-	if e == nil {
-		e = &extent{}
+	e, requested := c.m[key]
+	if !requested {
+		e = &extent{done: make(chan struct{})}
 		c.m[key] = e
 		c.bytes += key.length
 	}
@@ -81,7 +81,11 @@ func (c *extents) get(key extentKey, read func() ([]byte, error)) ([]byte, error
 		c.evict()
 	}
 	c.mu.Unlock()
-	e.once.Do(func() { e.b, e.err = read() })
+	if !requested {
+		e.b, e.err = read()
+		close(e.done)
+	}
+	<-e.done
 	if e.err != nil {
 		c.mu.Lock()
 		if c.m[key] == e {

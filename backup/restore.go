@@ -169,7 +169,7 @@ type ShardRestorer struct {
 	// is set if the full history does not fit.
 	Start func(branch uint32, crowded bool) pg.LSN
 
-	choosing sync.Mutex // what is missing is found out by one at a time
+	choosing retry.Mutex // what is missing is found out by one at a time
 	mu       sync.Mutex
 	left     int
 	crowded  bool // the whole history of the missing shards did not fit, as of the last look
@@ -283,7 +283,9 @@ func (f *ShardRestorer) filled(ctx context.Context, key shardKey, err error) {
 
 // next takes the first shard that is missing and that nobody fills. Those that could not be filled come after all others.
 func (f *ShardRestorer) next(ctx context.Context) (key shardKey, ok bool) {
-	f.choosing.Lock()
+	if err := f.choosing.LockContext(ctx); err != nil {
+		return key, false
+	}
 	defer f.choosing.Unlock()
 	list := f.fitting(ctx, f.missing())
 	f.mu.Lock()

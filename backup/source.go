@@ -45,7 +45,7 @@ type layerKey struct {
 
 // openLayer is a layer whose index is in memory.
 type openLayer struct {
-	once sync.Once
+	done chan struct{} // closed once file and err are set
 	file *chunk.LayerFile
 	err  error
 
@@ -277,23 +277,36 @@ func (s *Source) failed(ctx context.Context, l Layer, err error) error {
 	return &damagedLayer{l, err}
 }
 
+// readIndex downloads the index of a layer, and checks it against the manifest.
+func (s *Source) readIndex(m *Manifest, l Layer) (*chunk.LayerFile, error) {
+	object := &ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, lead: leadOf(m, l)}
+	file, err := chunk.OpenLayer(object, l.Length)
+	if err != nil {
+		return nil, err
+	}
+	if file.Lo != l.Lo || file.Hi != l.Hi || file.Delta != l.Delta {
+		mismatch := fmt.Errorf("the layer at %d covers %s to %s, but its manifest records %s to %s", l.Offset, file.Lo, file.Hi, l.Lo, l.Hi)
+		return nil, &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: mismatch}
+	}
+	return file, nil
+}
+
 // open opens a layer of a manifest, or finds it open.
 func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 	s.Caches.use(s)
 	key := layerKey{l.Object, l.Offset}
 	s.mu.Lock()
-	o := s.layers[key]
-	if o == nil {
-		o = &openLayer{}
+	o, requested := s.layers[key]
+	if !requested {
+		o = &openLayer{done: make(chan struct{})}
 		s.layers[key] = o
 	}
 	s.mu.Unlock()
-	o.once.Do(func() {
-		o.file, o.err = chunk.OpenLayer(&ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, lead: leadOf(m, l)}, l.Length)
-		if o.err == nil && (o.file.Lo != l.Lo || o.file.Hi != l.Hi || o.file.Delta != l.Delta) {
-			o.err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("the layer at %d covers %s to %s, but its manifest records %s to %s", l.Offset, o.file.Lo, o.file.Hi, l.Lo, l.Hi)}
-		}
-	})
+	if !requested {
+		o.file, o.err = s.readIndex(m, l)
+		close(o.done)
+	}
+	<-o.done
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if o.err != nil {

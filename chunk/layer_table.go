@@ -15,6 +15,7 @@ import (
 
 	"everpage/chunk/format"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // This file reads the tables of a LayerFile. Each table has two locks; opening is acquired before growing.
@@ -52,11 +53,11 @@ type layerTableFile struct {
 	layer        *LayerFile
 	offset, size int64
 
-	opening sync.Mutex // guards reader
+	opening retry.Mutex // guards reader
 	reader  table
 	opened  atomic.Bool
 
-	growing sync.Mutex             // serializes growTail
+	growing retry.Mutex            // serializes growTail
 	tail    atomic.Pointer[[]byte] // the last bytes of the table; replaced, never modified
 }
 

@@ -23,6 +23,7 @@ import (
 
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // This file opens, configures and closes a Store.
@@ -88,9 +89,9 @@ type Store struct {
 	readers  sync.WaitGroup // Close waits for them; added to under iters.mu
 
 	// The lock order is at the top of this file.
-	covering sync.Mutex    // held while coverage changes, or must not change
+	covering retry.Mutex   // held while coverage changes, or must not change
 	imports  atomic.Uint64 // numbers the temporary tables
-	tables   sync.Mutex    // held while tables are added or removed
+	tables   retry.Mutex   // held while tables are added or removed
 
 	opening sync.RWMutex // guards pebbleDB.before; read-locked to open an iterator
 

@@ -17,7 +17,6 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +27,7 @@ import (
 	"everpage/cluster/link"
 	"everpage/cluster/members"
 	"everpage/cluster/raft"
+	"everpage/wal/retry"
 )
 
 // Config configures [Start].
@@ -158,8 +158,8 @@ type member struct {
 	gathering gathering
 	lease     lease
 
-	removing      sync.Mutex      // held during RemoveMember
-	configuring   sync.Mutex      // held while the Raft configuration is compared with the state and changed
+	removing      retry.Mutex     // held during RemoveMember
+	configuring   retry.Mutex     // held while the Raft configuration is compared with the state and changed
 	membership    context.Context // ends when this node is excluded
 	endMembership context.CancelCauseFunc
 

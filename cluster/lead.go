@@ -65,7 +65,9 @@ func configuredAddress(servers []raft.Server, id, address string) string {
 
 // admit makes the log's servers the state's nodes.
 func (c *Cluster) admit(ctx context.Context) error {
-	c.configuring.Lock()
+	if err := c.configuring.LockContext(ctx); err != nil {
+		return err
+	}
 	defer c.configuring.Unlock()
 	servers, err := c.raft.Servers()
 	if err != nil {
@@ -135,7 +137,9 @@ func (c *Cluster) MayRemove(id string) error {
 
 // vote gives votes to an odd number of nodes, MaxVoters at most. A voter that is gone, or drained, hands its vote to a node that is there.
 func (c *Cluster) vote(ctx context.Context) error {
-	c.configuring.Lock()
+	if err := c.configuring.LockContext(ctx); err != nil {
+		return err
+	}
 	defer c.configuring.Unlock()
 	servers, err := c.raft.Servers()
 	if err != nil {

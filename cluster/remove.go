@@ -30,7 +30,9 @@ const rejoinRemedy = "to use the node again, start it with an empty --data direc
 //
 // Before fsm.OperationsFormat, that holds only for removals through the same node.
 func (c *Cluster) RemoveMember(ctx context.Context, removal command.RemoveNode, check func(context.Context) error) error {
-	c.removing.Lock()
+	if err := c.removing.LockContext(ctx); err != nil {
+		return fmt.Errorf("another removal is in progress: %w", err)
+	}
 	defer c.removing.Unlock()
 	if err := c.ReadBarrier(ctx); err != nil {
 		return err

@@ -102,7 +102,8 @@ func expandRuns(runs []blockRun) (blocks []pg.BlockNumber) {
 // search asks for every shard and chunk of one shard map, and starts over with a newer map if some have moved. Only
 // after a round in which no replica knew exactly does it accept whole chunks.
 func (s *blockSearch) search(ctx context.Context, files []pg.RelFileLocator) error {
-	c, began := s.client, time.Since(clockStart)
+	c := s.client
+	began := time.Since(c.created)
 	var policy chunkPolicy
 	for wholeChunks := false; ; {
 		m := c.shardMap.Load()

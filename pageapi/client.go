@@ -14,6 +14,7 @@ import (
 	"everpage/cluster/link"
 	"everpage/cluster/placement"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/retry"
 )
 
 // Client reads from a cluster. Given the address of any node, it fetches the shard map and routes each page read to the
@@ -39,7 +40,8 @@ type Client struct {
 	adopting sync.Mutex // held while shardMap and cluster change
 	cluster  string     // ID of the cluster that shardMap is of
 	bound    atomic.Pointer[binding]
-	learn    sync.Mutex // held while the map is fetched, so that it is fetched once
+	learn    retry.Mutex // held while the map is fetched, so that it is fetched once
+	created  time.Time   // the zero of the client's clock
 	budget   hedgeBudget
 	counts   struct{ requests, hedges, wrongOwner, suspects atomic.Uint64 }
 }
@@ -63,7 +65,7 @@ func NewClient(addresses []string) (*Client, error) { return NewClientWith(addre
 
 // NewClientWith is like NewClient for a client with a certificate, or with a network of its own.
 func NewClientWith(addresses []string, d *link.Dialer) (*Client, error) {
-	c := &Client{nodes: map[string]*node{}, dialer: &link.Dialer{Own: d.Own, Plain: d.Plain, Network: d.Network}}
+	c := &Client{created: time.Now(), nodes: map[string]*node{}, dialer: &link.Dialer{Own: d.Own, Plain: d.Plain, Network: d.Network}}
 	c.dialer.Obtain = c.obtain
 	c.UseSource("")
 	if err := c.SetServers(addresses); err != nil {
@@ -232,7 +234,9 @@ func (c *Client) Map(ctx context.Context) (*placement.Map, error) {
 	if m := c.shardMap.Load(); m != nil && c.Source() != "" {
 		return m, nil
 	}
-	c.learn.Lock()
+	if err := c.learn.LockContext(ctx); err != nil {
+		return nil, errQueued(err)
+	}
 	defer c.learn.Unlock()
 	if m := c.shardMap.Load(); m != nil && c.Source() != "" {
 		return m, nil

@@ -138,6 +138,11 @@ func errTimeout(address string) error {
 	return Errorf(Unavailable, "node %s did not respond in time", address)
 }
 
+// errQueued is the error of a request whose context ended while it waited for another request's answer.
+func errQueued(cause error) error {
+	return Errorf(Unavailable, "no node has answered an earlier request yet: %w", cause)
+}
+
 // fromGRPC turns what a call returned into an Error, naming the node that was called.
 func fromGRPC(address string, err error) error {
 	if err == nil {

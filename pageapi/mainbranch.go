@@ -2,9 +2,10 @@ package pageapi
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"everpage/wal/retry"
 )
 
 // Main moves when the primary fails over, and each node hears of that in its own time. One that has not would answer an LSN beyond the switch from the timeline
@@ -16,7 +17,7 @@ type mainBranch struct {
 	number atomic.Uint32 // 0: none
 	epoch  uint64        // of number; under Client.adopting
 	asked  atomic.Int64  // when all nodes were asked last, in nanoseconds of the client's clock; 0: never
-	asking sync.Mutex
+	asking retry.Mutex
 }
 
 // mainFresh is how long what all nodes said of main is relied on.
@@ -38,16 +39,16 @@ func (m *mainBranch) forget() {
 	m.epoch = 0
 }
 
-var clockStart = time.Now()
-
 // mainBranch is the number of main, as far as any of the nodes that answer has heard; 0 if there is none.
 func (c *Client) mainBranch(ctx context.Context) (uint32, error) {
-	began := time.Since(clockStart)
+	began := time.Since(c.created)
 	fresh := func() bool { asked := c.main.asked.Load(); return asked != 0 && began-time.Duration(asked) < mainFresh }
 	if fresh() {
 		return c.main.number.Load(), nil
 	}
-	c.main.asking.Lock()
+	if err := c.main.asking.LockContext(ctx); err != nil {
+		return 0, errQueued(err)
+	}
 	defer c.main.asking.Unlock()
 	if fresh() { // another one has asked meanwhile
 		return c.main.number.Load(), nil
@@ -57,7 +58,7 @@ func (c *Client) mainBranch(ctx context.Context) (uint32, error) {
 
 // askMain asks all nodes. Those that are suspect, or take long once one has answered, are not waited for.
 func (c *Client) askMain(ctx context.Context) (uint32, error) {
-	began := time.Since(clockStart)
+	began := time.Since(c.created)
 	nodes, err := c.anyNodes(Position{})
 	if err != nil {
 		return 0, err

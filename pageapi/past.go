@@ -8,6 +8,7 @@ import (
 
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Past reads a lineage at any LSN, for name lookups and history searches. The cluster states that it returns omit
@@ -16,9 +17,11 @@ type Past struct {
 	client *Client
 	branch uint32
 
-	mu     sync.Mutex
-	states map[pg.LSN]*ClusterState
-	slru   map[pastSegment][]byte
+	fetching retry.Mutex // guards states, and is held while one is fetched
+	states   map[pg.LSN]*ClusterState
+
+	mu   sync.Mutex
+	slru map[pastSegment][]byte
 }
 
 type pastSegment struct {
@@ -70,8 +73,10 @@ func kept[K comparable, V any](m map[K]V, key K, v V) {
 
 // Cluster implements datadir.Past.
 func (p *Past) Cluster(ctx context.Context, at pg.LSN) (*datadir.Cluster, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	if err := p.fetching.LockContext(ctx); err != nil {
+		return nil, errQueued(err)
+	}
+	defer p.fetching.Unlock()
 	if s := p.states[at]; s != nil {
 		return &s.Cluster, nil
 	}

@@ -16,7 +16,7 @@ import (
 // retryCall resolves a position and runs read at it, again for as long as callPolicy says so.
 func (c *Client) retryCall(ctx context.Context, at Position, outage time.Duration, read func(at Position) error) error {
 	policy := callPolicy{outage: outage}
-	began := time.Since(clockStart)
+	began := time.Since(c.created)
 	for {
 		resolved, err := c.settle(ctx, at)
 		if err == nil {
@@ -74,7 +74,7 @@ func (r *route) errNoOwner(key pg.PageKey) error {
 
 // situation collects the policy's input. began is a reading of the client's clock; r is nil for a whole call.
 func (c *Client) situation(ctx context.Context, began time.Duration, r *route) situation {
-	s := situation{cancelled: ctx.Err() != nil, closed: c.ctx.Err() != nil, elapsed: time.Since(clockStart) - began}
+	s := situation{cancelled: ctx.Err() != nil, closed: c.ctx.Err() != nil, elapsed: time.Since(c.created) - began}
 	_, s.deadline = ctx.Deadline()
 	if r != nil {
 		s.nodes, s.replicas, s.untried = len(r.shardMap.Nodes)+len(r.shardMap.Others), len(r.replicas), max(0, len(r.replicas)-r.current-1)
@@ -89,7 +89,7 @@ func (c *Client) readChunk(ctx context.Context, q *query) (pg.LSN, error) {
 	c.counts.requests.Add(1)
 	c.budget.earn()
 	var policy chunkPolicy
-	began := time.Since(clockStart)
+	began := time.Since(c.created)
 	key := pg.PageKey{RelFork: q.rel, Block: q.blocks[0]}
 	r, err := c.route(key, q.at, len(q.blocks))
 	for err == nil {
@@ -164,7 +164,7 @@ func followMove[T any](ctx context.Context, c *Client, call func() (T, error)) (
 // chunkPolicy says so.
 func (c *Client) withOwners(ctx context.Context, at Position, key pg.PageKey, call func([]*node) error) error {
 	var policy chunkPolicy
-	began := time.Since(clockStart)
+	began := time.Since(c.created)
 	for {
 		r, err := c.route(key, at, MaxBatch)
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"everpage/cluster/placement"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Changes is the optional part of Pages that reports what happened in a range of WAL. Positions come from
@@ -128,7 +129,7 @@ func (s *Server) ListChangedBlocks(req *pb.ListChangedBlocksRequest, stream pb.P
 		return toGRPC(err)
 	}
 	out := parts[pb.ListChangedBlocksResponse, *pb.ListChangedBlocksResponse]{method: "ListChangedBlocks", req: req, stream: stream}
-	var sending sync.Mutex
+	var sending retry.Mutex
 	send := func(runs []uint32, last bool) error {
 		sending.Lock()
 		defer sending.Unlock()
@@ -176,7 +177,7 @@ func (s *Server) ListCommits(req *pb.ListCommitsRequest, stream pb.PageService_L
 		return toGRPC(err)
 	}
 	out := parts[pb.ListCommitsResponse, *pb.ListCommitsResponse]{method: "ListCommits", req: req, stream: stream}
-	var sending sync.Mutex
+	var sending retry.Mutex
 	send := func(commits []uint64, last bool) error {
 		sending.Lock()
 		defer sending.Unlock()

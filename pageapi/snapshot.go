@@ -9,6 +9,7 @@ import (
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Snapshot reads a lineage at one LSN, and implements datadir.Source. It waits out brief outages such as a node
@@ -18,9 +19,11 @@ type Snapshot struct {
 	pos    Position
 	state  *ClusterState
 
-	mu       sync.Mutex
+	fetching retry.Mutex // guards segments, and is held while one is fetched
 	segments map[slruSegment][]byte
-	found    []datadir.Damage // by Scan
+
+	mu    sync.Mutex
+	found []datadir.Damage // by Scan
 }
 
 type slruSegment struct {
@@ -244,8 +247,10 @@ func readSLRU(first uint32, dst []byte, segment func(number uint32) ([]byte, err
 
 // segment fetches an SLRU segment; the last one of each SLRU is kept, as its pages are read one after another.
 func (s *Snapshot) segment(ctx context.Context, key slruSegment) ([]byte, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	if err := s.fetching.LockContext(ctx); err != nil {
+		return nil, errQueued(err)
+	}
+	defer s.fetching.Unlock()
 	if b, ok := s.segments[key]; ok {
 		return b, nil
 	}

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync"
 	"time"
 
 	"everpage/cluster/pki"
+	"everpage/wal/retry"
 )
 
 // Dialer connects to nodes.
@@ -23,7 +23,7 @@ type Dialer struct {
 	// Network carries the connections; nil means the operating system's.
 	Network Network
 
-	mu       sync.Mutex
+	mu       retry.Mutex
 	obtained *pki.Credentials
 }
 
@@ -81,7 +81,9 @@ func (d *Dialer) obtain(ctx context.Context) (*pki.Credentials, error) {
 	if d.Obtain == nil {
 		return nil, ErrNoCertificate
 	}
-	d.mu.Lock()
+	if err := d.mu.LockContext(ctx); err != nil {
+		return nil, err
+	}
 	defer d.mu.Unlock()
 	if d.obtained == nil || time.Until(d.obtained.Expires()) < time.Minute {
 		got, err := d.Obtain(ctx)

@@ -1,4 +1,4 @@
-// Package retry provides backoff and timers for retry and polling loops.
+// Package retry provides backoff and timers for retry and polling loops, and a lock that may be held across them.
 package retry
 
 import (

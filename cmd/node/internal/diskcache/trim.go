@@ -32,7 +32,7 @@ type Trimmer struct {
 	opt   TrimOptions
 	store *chunk.Store
 
-	one   sync.Mutex                // one pass at a time; guards swept
+	one   retry.Mutex               // one pass at a time; guards swept
 	swept map[shardOf]time.Time     // when each complete shard was last trimmed
 	began atomic.Pointer[time.Time] // start of the running pass, or nil
 	took  atomic.Int64              // duration of the last background pass over all lineages
@@ -122,7 +122,9 @@ func (t *Trimmer) Sweep(ctx context.Context, branch uint32) (chunk.Collected, er
 
 // pass trims the shards of a branch that are due to the start of the local history.
 func (t *Trimmer) pass(ctx context.Context, branch uint32, rate int64, sweep bool) (got chunk.Collected, err error) {
-	t.one.Lock()
+	if err := t.one.LockContext(ctx); err != nil {
+		return got, err
+	}
 	defer t.one.Unlock()
 	t.began.Store(new(time.Now()))
 	defer t.began.Store(nil)

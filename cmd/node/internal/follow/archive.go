@@ -277,7 +277,7 @@ type holdKeeper struct {
 	keeper         *slotkeeper.Keeper
 	failure        atomic.Pointer[error] // of the last attempt; nil if it succeeded
 
-	mu      sync.Mutex
+	mu      retry.Mutex
 	end     pg.LSN // the highest position requested
 	retryAt time.Time
 }
@@ -285,7 +285,7 @@ type holdKeeper struct {
 // advance lets the primary remove the WAL before end. After a failure it does not connect for holdRetry, so that an
 // unreachable primary does not delay archiving.
 func (k *holdKeeper) advance(ctx context.Context, end pg.LSN) error {
-	k.mu.Lock()
+	k.mu.Lock() // end must be recorded even if ctx is done; holdTimeout limits the wait
 	defer k.mu.Unlock()
 	k.end = max(k.end, end)
 	if time.Now().Before(k.retryAt) {

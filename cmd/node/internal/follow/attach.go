@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"everpage/chunk"
@@ -16,6 +15,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/host"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
@@ -44,7 +44,7 @@ type Attacher struct {
 	host    *host.Host
 	current func() Status // Follower.Status
 
-	mu sync.Mutex // serializes Attach and Detach
+	mu retry.Mutex // serializes Attach and Detach
 }
 
 // Attach records the primary to follow, and Follower.Run acts on that. A server that cannot continue the current
@@ -63,7 +63,9 @@ func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKi
 			return err
 		}
 	}
-	a.mu.Lock()
+	if err := a.mu.LockContext(ctx); err != nil {
+		return fmt.Errorf("another attach or detach is in progress: %w", err)
+	}
 	defer a.mu.Unlock()
 	slots, err := a.slots.all()
 	if err != nil {
@@ -224,7 +226,9 @@ type Detached struct {
 // Detach stops following and drops the slots of all nodes on all servers. The history is kept. Unless force is set, it
 // fails if commits would then hang. With onlyReplay, it fails unless a replay is attached.
 func (a *Attacher) Detach(ctx context.Context, force, onlyReplay bool) (*Detached, error) {
-	a.mu.Lock()
+	if err := a.mu.LockContext(ctx); err != nil {
+		return nil, fmt.Errorf("another attach or detach is in progress: %w", err)
+	}
 	defer a.mu.Unlock()
 	if err := a.cluster.ReadBarrier(ctx); err != nil {
 		return nil, err

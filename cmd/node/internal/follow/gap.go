@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -22,7 +21,7 @@ import (
 
 // restoreState is the state of a feed's restore command.
 type restoreState struct {
-	running sync.Mutex    // serializes attempts; taken before any other mutex
+	running retry.Mutex   // serializes attempts; taken before any other mutex
 	hole    atomic.Uint64 // the position at which the last attempt found WAL missing, or 0
 }
 
@@ -97,7 +96,9 @@ func (f *feed) restore(ctx context.Context) error {
 	if f.opt.RestoreCommand == "" {
 		return nil
 	}
-	f.restoring.running.Lock()
+	if err := f.restoring.running.LockContext(ctx); err != nil {
+		return err
+	}
 	defer f.restoring.running.Unlock()
 	reached, err := f.appendRestored(ctx)
 	if errors.Is(err, restorecmd.ErrMissing) {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"sync"
 	"time"
 
 	"everpage/backup"
@@ -71,7 +70,7 @@ func SameNamed(a, b *cluster.State) bool {
 
 // namedUploads backs up the branches, on the leader.
 type namedUploads struct {
-	one    sync.Mutex           // upload at a time
+	one    retry.Mutex          // upload at a time
 	behind map[uint32]time.Time // since when a branch has had versions that the object store lacks
 	failed map[uint32]time.Time
 }
@@ -150,7 +149,9 @@ func (o *Objects) checkIngested(ctx context.Context, b *command.NamedBranch) err
 // uploadNamed uploads the branches that are due. With all, those are the ones that have anything new.
 func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 	u := &o.namedUploads
-	u.one.Lock()
+	if err := u.one.LockContext(ctx); err != nil {
+		return err
+	}
 	defer u.one.Unlock()
 	behind, failed := map[uint32]time.Time{}, map[uint32]time.Time{}
 	defer func() { u.behind, u.failed = behind, failed }()

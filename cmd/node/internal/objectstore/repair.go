@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -37,8 +36,8 @@ var repairBackoff = retry.Backoff{Min: 5 * time.Second, Max: time.Hour}
 
 // repairs is the state of a source's repairs on this node.
 type repairs struct {
-	running    sync.Mutex // held by Repair, and guards suspectsFile. RepairHere must not take it: nodes call each other
-	discarding sync.Mutex // guards strandedFile
+	running    retry.Mutex // held by Repair, and guards suspectsFile. RepairHere must not take it: nodes call each other
+	discarding retry.Mutex // guards strandedFile
 	requested  atomic.Bool
 }
 
@@ -102,7 +101,7 @@ func (o *Objects) runRepairs(ctx context.Context) error {
 // It asks the other nodes for what this one lacks. It returns what this node has repaired, and fails unless a recovery
 // would find all that it needs.
 func (o *Objects) Repair(ctx context.Context, suspects []string) (done []string, err error) {
-	o.repairs.running.Lock()
+	o.repairs.running.Lock() // the suspects must be saved even if ctx is done
 	defer o.repairs.running.Unlock()
 	o.repairs.requested.Store(false)
 	defer func() {
@@ -190,7 +189,9 @@ func (o *Objects) RepairHere(ctx context.Context, suspects []string) (r backup.R
 
 // repairNamed uploads each branch again from its first damaged layer on.
 func (o *Objects) repairNamed(ctx context.Context, suspects []string, r *backup.Repairs) error {
-	o.namedUploads.one.Lock()
+	if err := o.namedUploads.one.LockContext(ctx); err != nil {
+		return err
+	}
 	defer o.namedUploads.one.Unlock()
 	for _, b := range o.cluster.State().Named {
 		intact, cause := o.intactLayers(ctx, b, suspects)

@@ -30,7 +30,9 @@ func SaveStranded(dir string, list []StrandedWAL) error {
 // DiscardStranded deletes stranded WAL once the operator has accepted its loss, and main has left its lineage. Otherwise
 // verify and every later recovery would report the gap again. It makes no request until then.
 func (o *Objects) DiscardStranded(ctx context.Context) error {
-	o.repairs.discarding.Lock()
+	if err := o.repairs.discarding.LockContext(ctx); err != nil {
+		return err
+	}
 	defer o.repairs.discarding.Unlock()
 	text, err := os.ReadFile(filepath.Join(o.opt.Data, strandedFile))
 	if errors.Is(err, fs.ErrNotExist) || o.ReadOnly() || len(o.readLosses()) > 0 {

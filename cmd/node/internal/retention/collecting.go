@@ -49,8 +49,8 @@ type Retention struct {
 	opt   Options
 	store *chunk.Store
 
-	one    sync.Mutex // a pass at a time
-	taking sync.Mutex // a change of horizon and pins at a time
+	one    retry.Mutex // a pass at a time
+	taking sync.Mutex  // a change of horizon and pins at a time
 
 	warnOfClock sync.Once
 	importSeen  atomic.Pointer[time.Time] // see importIsNew
@@ -188,7 +188,9 @@ func (r *Retention) worthPass(branch uint32) bool {
 
 // pass collects a branch once.
 func (r *Retention) pass(ctx context.Context, branch uint32, opt chunk.CollectOptions) (chunk.Collected, error) {
-	r.one.Lock()
+	if err := r.one.LockContext(ctx); err != nil {
+		return chunk.Collected{}, err
+	}
 	defer r.one.Unlock()
 	p, ok := r.store.Progress(branch)
 	if !ok || p.Horizon == 0 {
