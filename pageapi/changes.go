@@ -121,10 +121,10 @@ func (s *blockSearch) search(ctx context.Context, files []pg.RelFileLocator) err
 			return d.err
 		}
 		newer, mapErr := c.newerMap(ctx)
-		if mapErr != nil || newer == m && retry.Sleep(ctx, d.pause) != nil {
+		if mapErr != nil || (newer == m && retry.Sleep(ctx, d.pause) != nil) {
 			return d.err
 		}
-		wholeChunks = wholeChunks || newer == m && CodeOf(err) == WrongOwner
+		wholeChunks = wholeChunks || (newer == m && CodeOf(err) == WrongOwner)
 	}
 }
 

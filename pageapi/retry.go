@@ -180,7 +180,7 @@ func (c *Client) withOwners(ctx context.Context, at Position, key pg.PageKey, ca
 			return d.err
 		}
 		m, err := c.newerMap(ctx)
-		if err != nil || m == r.shardMap && (len(m.Nodes)+len(m.Others) == 1 || retry.Sleep(ctx, d.pause) != nil) {
+		if err != nil || (m == r.shardMap && (len(m.Nodes)+len(m.Others) == 1 || retry.Sleep(ctx, d.pause) != nil)) {
 			return d.err
 		}
 	}

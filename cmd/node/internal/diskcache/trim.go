@@ -138,7 +138,7 @@ func (t *Trimmer) pass(ctx context.Context, branch uint32, rate int64, sweep boo
 	}
 	maps.DeleteFunc(t.swept, func(k shardOf, at time.Time) bool {
 		here := func(c candidate) bool { return c.layers.Shard == k.shard }
-		return time.Since(at) >= sweepEvery || k.branch == branch && (sweep || !slices.ContainsFunc(list, here))
+		return time.Since(at) >= sweepEvery || (k.branch == branch && (sweep || !slices.ContainsFunc(list, here)))
 	})
 	list = slices.DeleteFunc(list, func(c candidate) bool {
 		return !c.due(to, backgroundShare) && !t.swept[shardOf{branch, c.layers.Shard}].IsZero()
