@@ -81,7 +81,11 @@ func examine(ctx context.Context, conninfo string, configuration map[string][]by
 		return err
 	}
 	defer conn.Close()
-	if _, err := stream.ReadFiles(ctx, conn, configuration); err != nil {
+	first, err := stream.ReadFiles(ctx, conn, configuration)
+	if err != nil {
+		return err
+	}
+	if _, err := stream.ReadFiles(ctx, conn, first.Files); err != nil { // it also asks for the files that it has added
 		return err
 	}
 	if _, err := stream.ReadRecovery(ctx, conn); err != nil {
