@@ -31,18 +31,15 @@ type scene struct {
 	flushed []string
 }
 
-func inScene(t *testing.T, fn func(*scene)) {
-	recording := Load(t)
-	synctest.Test(t, func(t *testing.T) {
-		network := simnet.New()
-		s := &scene{T: t, client: network.Host("127.77.0.1")}
-		options := Options{Flushed: func(standby string, c *Commit) { s.flushed = append(s.flushed, fmt.Sprint(standby, c.Number)) }}
-		var err error
-		s.server, err = Start(recording, network.Host("127.77.1.1"), "127.77.1.1:41432", options)
-		s.check(err)
-		defer s.server.Stop()
-		fn(s)
-	})
+func newScene(t *testing.T, recording *Recording) *scene {
+	network := simnet.New()
+	s := &scene{T: t, client: network.Host("127.77.0.1")}
+	options := Options{Flushed: func(standby string, c *Commit) { s.flushed = append(s.flushed, fmt.Sprint(standby, c.Number)) }}
+	var err error
+	s.server, err = Start(recording, network.Host("127.77.1.1"), "127.77.1.1:41432", options)
+	s.check(err)
+	t.Cleanup(s.server.Stop)
+	return s
 }
 
 func (s *scene) check(err error) {
@@ -96,7 +93,9 @@ func (s *scene) standby(name string) (report func(pg.LSN)) {
 func TestWaldumpAcceptsAFailover(t *testing.T) {
 	var first, end pg.LSN
 	var streamed bytes.Buffer
-	inScene(t, func(s *scene) {
+	recording := Load(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, recording)
 		first = segmentSize.Floor(s.server.End())
 		s.commit(400)
 		s.server.SwitchWAL()
@@ -127,7 +126,9 @@ func TestWaldumpAcceptsAFailover(t *testing.T) {
 }
 
 func TestOracleRejectsStaleAndLostPages(t *testing.T) {
-	inScene(t, func(s *scene) {
+	recording := Load(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, recording)
 		lost := s.commit(10)
 		s.check(s.server.Failover(1))
 		kept := s.commit(1)
@@ -158,7 +159,9 @@ func TestOracleRejectsStaleAndLostPages(t *testing.T) {
 }
 
 func TestSlotsHoldWAL(t *testing.T) {
-	inScene(t, func(s *scene) {
+	recording := Load(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, recording)
 		start := s.server.End()
 		s.standby("a")
 		first := s.commit(1)
@@ -184,7 +187,9 @@ func TestSlotsHoldWAL(t *testing.T) {
 }
 
 func TestCommitsWaitForAQuorum(t *testing.T) {
-	inScene(t, func(s *scene) {
+	recording := Load(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, recording)
 		s.server.SetSynchronous(2, "a", "b")
 		a, b, other := s.standby("a"), s.standby("b"), s.standby("other")
 		second := s.commit(2)
@@ -204,7 +209,9 @@ func TestCommitsWaitForAQuorum(t *testing.T) {
 }
 
 func TestOnlyForeignQueriesAreUnknown(t *testing.T) {
-	inScene(t, func(s *scene) {
+	recording := Load(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, recording)
 		last := s.commit(1)
 		conn := s.connect(stream.SQL)
 		identity := stream.ServerIdentity{SystemID: s.server.SystemID(), Timeline: 1}
