@@ -175,6 +175,7 @@ var may = map[string][]string{
 	"cmd/node/internal/reconcile":   engine(),
 	"cmd/node/internal/syncrep":     engine(),
 	"cmd/node/internal/slotkeeper":  engine(),
+	"cmd/node/internal/survey":      {"cluster", "cmd/node/internal/peer", "pageapi/pagepb", "wal/pg"},
 	"cmd/node/internal/keys":        engine(),
 	"cmd/node/internal/host":        engine("cmd/node/internal/peer"),
 	"cmd/node/internal/primaryconf": engine(),

@@ -222,20 +222,15 @@ func (x *Archiver) startTail(ctx context.Context, st target, spool *wal.Spool) (
 
 // walFromPeers reads WAL from another node's spool. Every node retains the WAL that the object store lacks.
 func (x *Archiver) walFromPeers(ctx context.Context, st target, from, to pg.LSN) (wal.Source, func(), error) {
-	others := peer.Others(x.cluster)
-	if len(others) == 0 {
+	if len(peer.Others(x.cluster)) == 0 {
 		return nil, nil, archive.ErrNowhere
 	}
-	var errs []error
-	for _, address := range others {
-		src, done, err := x.peers.OpenWAL(ctx, address, st.Branch, st.Timeline, from, to)
-		if err == nil {
-			x.log.Info("archiving WAL received from another node", "from", from, "to", to, "of", address)
-			return src, done, nil
-		}
-		errs = append(errs, err)
+	src, done, err := x.openOnPeer(ctx, st.Branch, st.Timeline, from, to)
+	if err != nil {
+		return nil, nil, err
 	}
-	return nil, nil, fmt.Errorf("could not fetch it from any other node: %w", errors.Join(errs...))
+	x.log.Info("archiving WAL received from another node", "from", from, "to", to)
+	return src, done, nil
 }
 
 // reportTails reports the archivers of the timelines that the primary has left.

@@ -78,21 +78,3 @@ func (x *Archiver) Complete(branch uint32) pg.LSN {
 	}
 	return st.End
 }
-
-// completeAtLeader returns the leader's result of Complete, or 0 if it does not respond.
-func (x *Archiver) completeAtLeader(ctx context.Context, branch uint32) pg.LSN {
-	leader := x.cluster.Leader()
-	if leader == "" {
-		return 0
-	}
-	progress, err := x.peers.ProgressAt(ctx, x.cluster.PageAddress(leader))
-	if err != nil || progress.GetId() != leader {
-		return 0
-	}
-	for _, b := range progress.Branches {
-		if b.Branch == branch {
-			return pg.LSN(b.Archived)
-		}
-	}
-	return 0
-}

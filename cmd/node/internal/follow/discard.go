@@ -150,12 +150,8 @@ func (e *StrandedError) checkReplaceable(ctx context.Context, store *chunk.Store
 		if s.Branch(branch) == nil {
 			continue // the cluster has deleted it
 		}
-		p, _ := store.Progress(branch)
-		received := p.Readable
-		if spool := e.spools[branch]; spool != nil {
-			received = max(received, spool.Durable())
-		}
-		if err := e.awaitPeers(ctx, branch, received); err != nil {
+		p := positionsOf(store, branch, e.spools[branch])
+		if err := e.awaitPeers(ctx, branch, p.End()); err != nil {
 			return err
 		}
 		for shard := range placement.Shard(store.Shards()) {
@@ -189,7 +185,7 @@ func (e *StrandedError) peerHasBranch(ctx context.Context, number uint32, upTo p
 func (e *StrandedError) awaitPeers(ctx context.Context, branch uint32, lsn pg.LSN) error {
 	ctx, cancel := context.WithTimeout(ctx, peerIngestWait)
 	defer cancel()
-	for !e.env.askPositions(ctx).reach(branch, lsn) {
+	for len(e.env.askPeers(ctx, branch).ReadableUpTo(lsn)) == 0 {
 		if retry.Sleep(ctx, peerIngestWait/10) != nil {
 			return fmt.Errorf("no other running node has lineage %d up to %s", branch, lsn)
 		}

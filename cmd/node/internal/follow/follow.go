@@ -15,7 +15,8 @@
 //	Files       serving WAL
 //	reporter    status and warnings
 //
-// Package host selects the nodes that stream, and package primaryconf captures the primary's configuration.
+// Package host selects the nodes that stream, package survey chooses where to fetch missing WAL, and package primaryconf
+// captures the primary's configuration.
 //
 // WAL is acknowledged and ingested only after it is durable in the spool. All writers of one round of Run have stopped
 // before the next round starts.

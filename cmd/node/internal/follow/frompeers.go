@@ -3,7 +3,6 @@ package follow
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -11,7 +10,7 @@ import (
 
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -26,32 +25,12 @@ const (
 	recentTimeout = time.Second
 )
 
-// peerOrder returns the addresses of the peers in the order in which they are tried, and those that are feeders.
-func (f *feed) peerOrder() (all, feeders []string) {
-	s := f.cluster.State()
-	var fed, live []string
-	for _, n := range s.Nodes {
-		if !f.host.Chosen(s, n.ID) {
-			fed = append(fed, n.ID)
-			continue
-		}
-		address := f.cluster.PageAddress(n.ID)
-		feeders = append(feeders, address)
-		if alive, _ := f.cluster.Alive(n.ID); alive && n.ID != f.cluster.ID() {
-			live = append(live, address)
-		}
-	}
-	others := slices.DeleteFunc(peer.Others(f.cluster), func(address string) bool { return slices.Contains(live, address) })
-	return slices.Concat(rotate(live, slices.Index(fed, f.cluster.ID())), others), feeders
-}
+// hasSlot reports whether a node is meant to stream from the primary.
+func (f *feed) hasSlot(h survey.Holder) bool { return f.host.Chosen(f.cluster.State(), h.ID) }
 
-// rotate returns the feeders in the order of the node with a given rank, so that each is the first for equally many.
-func rotate(feeders []string, rank int) []string {
-	if len(feeders) == 0 || rank < 0 {
-		return feeders
-	}
-	first := rank % len(feeders)
-	return slices.Concat(feeders[first:], feeders[:first])
+// peerOrder returns the peers in the order in which they are tried. The first is this node's own feeder.
+func (f *feed) peerOrder() survey.Holders {
+	return survey.Hosts(f.cluster).FeedOrder(f.cluster.ID(), f.hasSlot)
 }
 
 // fetchFromPeers streams from peers until this node should stream from the primary.
@@ -83,16 +62,15 @@ func (f *feed) fetchFromPeers(ctx context.Context) error {
 // tryPeers takes WAL from each peer in turn, and from a feeder until that fails or is silent. It returns early if the
 // node should choose its feeder again, and otherwise after a pause.
 func (f *feed) tryPeers(ctx context.Context, caughtUp func()) {
-	order, feeders := f.peerOrder()
-	for _, address := range order {
-		f.status.set(StateStreaming, "from node "+address)
-		err := f.fillFrom(ctx, address)
+	for _, h := range f.peerOrder() {
+		f.status.set(StateStreaming, "from node "+h.Address)
+		err := f.copyFrom(ctx, h.Address, nil)
 		if err == nil {
 			caughtUp()
 		}
 		// Two nodes without a slot could wait for each other, and a feeder that is still catching up would be silent.
-		if err == nil && slices.Contains(feeders, address) && f.endAt(ctx, address) >= f.spool.Durable() {
-			err = f.followFeeder(ctx, address)
+		if err == nil && f.hasSlot(h) && f.askPeer(ctx, h.ID, f.st.Branch).Spooled >= f.spool.Durable() {
+			err = f.followFeeder(ctx, h)
 		}
 		if ctx.Err() != nil || f.spool.Err() != nil || errors.Is(err, errOtherFeeder) {
 			return
@@ -107,13 +85,13 @@ func (f *feed) tryPeers(ctx context.Context, caughtUp func()) {
 var errOtherFeeder = errors.New("another feeder is to be tried")
 
 // followFeeder appends a feeder's WAL as it arrives there, or in batches.
-func (f *feed) followFeeder(ctx context.Context, address string) error {
-	following, stop := cancelUnless(ctx, exchangeEvery, f.staysWith(address))
+func (f *feed) followFeeder(ctx context.Context, feeder survey.Holder) error {
+	following, stop := cancelUnless(ctx, exchangeEvery, f.staysWith(feeder))
 	defer stop()
 	pace := newPacer(func() <-chan struct{} { return f.store.Demanded(f.st.Branch) })
 	for {
 		// The leader does not batch, since the archive would lag by that much more.
-		err := f.copyFrom(following, address, func() bool { return f.cluster.IsLeader() || pace.allow() })
+		err := f.copyFrom(following, feeder.Address, func() bool { return f.cluster.IsLeader() || pace.allow() })
 		if following.Err() != nil {
 			return errOtherFeeder
 		}
@@ -126,28 +104,17 @@ func (f *feed) followFeeder(ctx context.Context, address string) error {
 
 // staysWith returns a condition that holds while a peer should feed this node. The node returns to its own feeder only
 // once that has more WAL than the node had at the previous call, because one that is stuck would cost a long silence.
-func (f *feed) staysWith(address string) func(context.Context) bool {
+func (f *feed) staysWith(feeder survey.Holder) func(context.Context) bool {
 	had := ^pg.LSN(0)
 	return func(ctx context.Context) bool {
-		order, feeders := f.peerOrder()
-		if len(order) == 0 || !slices.Contains(feeders, address) {
+		order := f.peerOrder()
+		if len(order) == 0 || !f.hasSlot(feeder) || f.cluster.PageAddress(feeder.ID) != feeder.Address {
 			return false
 		}
 		before := had
 		had = f.spool.Durable()
-		return order[0] == address || had <= before || f.endAt(ctx, order[0]) <= before
+		return order[0].ID == feeder.ID || had <= before || f.askPeer(ctx, order[0].ID, f.st.Branch).Spooled <= before
 	}
-}
-
-// endAt returns the end of a peer's WAL, or 0 if it does not respond.
-func (f *feed) endAt(ctx context.Context, address string) pg.LSN {
-	progress, _ := f.peers.ProgressAt(ctx, address)
-	for _, b := range progress.GetBranches() {
-		if b.Branch == f.st.Branch {
-			return pg.LSN(b.SpoolDurable)
-		}
-	}
-	return 0
 }
 
 // ReadRecent fills p with WAL from a lineage's spool. A node without a slot asks its peers for what it has trimmed earlier
@@ -166,14 +133,12 @@ func (f *Follower) ReadRecent(ctx context.Context, branch uint32, p []byte, at p
 	}
 	ctx, cancel := context.WithTimeout(ctx, recentTimeout)
 	defer cancel()
-	return slices.ContainsFunc(peer.Others(f.cluster), func(address string) bool {
-		src, done, err := f.peers.OpenWAL(ctx, address, branch, spool.Timeline(), at, end)
-		if err != nil {
-			return false
-		}
-		defer done()
-		return readFull(src, p, at) == nil
-	})
+	src, done, err := f.openOnPeer(ctx, branch, spool.Timeline(), at, end)
+	if err != nil {
+		return false
+	}
+	defer done()
+	return readFull(src, p, at) == nil
 }
 
 // dropOwnSlot drops this node's slot, which would retain WAL indefinitely while the node streams from peers.

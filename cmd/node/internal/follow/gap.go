@@ -10,14 +10,15 @@ import (
 
 	"everpage/cmd/internal/restorecmd"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
-// This file closes a gap in the primary's WAL with Options.RestoreCommand. Nodes without a command get the WAL from
-// those that have one. A new history starts only after every command has reported the WAL as missing.
+// This file handles a gap, which is WAL that the primary has removed before this node received it, and runs
+// Options.RestoreCommand. Nodes without a command get the WAL from those that have one.
 
 // restoreState is the state of a feed's restore command.
 type restoreState struct {
@@ -25,45 +26,46 @@ type restoreState struct {
 	hole    atomic.Uint64 // the position at which the last attempt found WAL missing, or 0
 }
 
-// position returns the LSN from which the spool needs WAL.
-func (w *lineageWAL) position() pg.LSN { return cmp.Or(w.spool.Durable(), w.first) }
-
 // inGap reports whether the last attempt to stream failed because the primary has removed the WAL.
 func (f *feed) inGap() bool { return errors.Is(f.receiver.Status().Err, stream.ErrWALRemoved) }
 
 // Gap reports whether the primary has removed WAL that this node needs, and whether its restore command may have it.
 func (f *Follower) Gap() (open, mayRestore bool) {
 	w := f.feeding.Load()
-	receives := w != nil && (f.Host.StreamsDirectly() || w.st.Until != 0) // otherwise the receiver's error is stale
+	receives := w != nil && w.usesPrimary() // otherwise the receiver's error is stale
 	return receives && w.inGap(), f.opt.RestoreCommand != "" && (w == nil || !w.atHole())
 }
 
 func (f *feed) atHole() bool { return pg.LSN(f.restoring.hole.Load()) == f.position() }
 
-// awaitedPeer returns the name of a peer whose restore command may close the gap, or "" if no peer has one that can.
-// silent is an error if a peer did not respond.
-func (f *feed) awaitedPeer(ctx context.Context) (name string, silent error) {
-	progress := f.peers.Progress(ctx, f.cluster)
-	for _, n := range f.cluster.State().Nodes {
-		if p := progress[n.ID]; p.GetMayRestoreWal() {
-			name = n.Name
-		} else if p == nil && n.ID != f.cluster.ID() {
-			silent = fmt.Errorf("node %s does not respond", n.Name)
-		}
+// closeGap searches for WAL that the primary has removed, and acts on the verdict. reason is the primary's error.
+func (f *feed) closeGap(ctx context.Context, reason error) error {
+	refused := f.receiver.Status().Written // not the spool's end, which an exchange may have moved since
+	s := survey.Survey{Need: survey.Gap, Began: refused, Peers: f.askPeers(ctx, f.st.Branch)}
+	verdict := f.search(ctx, &s, f.restore)
+	switch verdict.Action {
+	case survey.Found:
+		f.log.Info("found WAL that the primary no longer has", "from", refused, "to", s.Self.Spooled)
+		return nil
+	case survey.AwaitPeer:
+		f.status.set(stateWaiting, fmt.Sprintf("%v; waiting for the restore command of node %s", reason, verdict.Peer.Name))
+		return nil
+	case survey.RepeatBackup:
+		return fmt.Errorf("%w: %w", errBackupWALRemoved, reason)
+	case survey.Gone:
+		hole := fmt.Sprintf("WAL of timeline %d from %s on is missing: the primary has removed it, "+
+			"and neither another node nor the object store has it", f.st.Timeline, s.Self.From)
+		return f.restartHistory(ctx, hole, reason)
 	}
-	return name, silent
+	if verdict.Obstacle != nil {
+		return fmt.Errorf("%w; %w", reason, verdict.Obstacle)
+	}
+	return reason
 }
 
 // peerInGap reports whether a peer is in a gap at a position in [from, to).
 func (f *feed) peerInGap(ctx context.Context, from, to pg.LSN) bool {
-	for _, p := range f.peers.Progress(ctx, f.cluster) {
-		for _, b := range p.Branches {
-			if at := pg.LSN(cmp.Or(b.SpoolDurable, b.Readable)); p.WalGap && b.Branch == f.st.Branch && from <= at && at < to {
-				return true
-			}
-		}
-	}
-	return false
+	return f.askPeers(ctx, f.st.Branch).AnyInGap(from, to)
 }
 
 // watchPeerGaps makes the leader stream from the primary while a peer is in a gap. Only the leader starts a new
@@ -81,8 +83,13 @@ func (f *feed) restoreForPeers(ctx context.Context) error {
 	const subject = "restore WAL that the primary has removed"
 	defer f.opt.Duties.Forget(duty.Maintain, subject)
 	for retry.Sleep(ctx, f.opt.Duties.Scale(refusedWait)) == nil {
-		if !f.host.StreamsDirectly() && f.peerInGap(ctx, f.position(), ^pg.LSN(0)) {
-			f.opt.Duties.Report(duty.Maintain, subject, f.restore(ctx))
+		s := survey.Survey{Need: survey.PeerGap, Began: f.spool.Durable()}
+		if !f.host.StreamsDirectly() {
+			s.Peers = f.askPeers(ctx, f.st.Branch)
+			f.search(ctx, &s, f.restore)
+		}
+		if s.Restore.Outcome != survey.Untried {
+			f.opt.Duties.Report(duty.Maintain, subject, s.Restore.Err)
 		} else {
 			f.opt.Duties.Forget(duty.Maintain, subject)
 		}
@@ -92,18 +99,21 @@ func (f *feed) restoreForPeers(ctx context.Context) error {
 
 // restore extends the spool from the user's archive. A hole is not an error. Clients see the error, so the command's
 // output, which may contain credentials, goes only to the log.
-func (f *feed) restore(ctx context.Context) error {
+func (f *feed) restore(ctx context.Context) survey.Attempt {
 	if f.opt.RestoreCommand == "" {
-		return nil
+		return survey.Attempt{Outcome: survey.Exhausted}
 	}
 	if err := f.restoring.running.LockContext(ctx); err != nil {
-		return err
+		return survey.Attempt{Outcome: survey.Inconclusive, Err: err}
 	}
 	defer f.restoring.running.Unlock()
 	reached, err := f.appendRestored(ctx)
 	if errors.Is(err, restorecmd.ErrMissing) {
 		f.restoring.hole.Store(uint64(reached))
-		return nil
+		if !f.atHole() { // the spool has grown from elsewhere
+			return survey.Attempt{Outcome: survey.Inconclusive}
+		}
+		return survey.Attempt{Outcome: survey.Exhausted}
 	}
 	f.restoring.hole.Store(0)
 	if e, ok := errors.AsType[*restorecmd.Error](err); ok {
@@ -111,9 +121,9 @@ func (f *feed) restore(ctx context.Context) error {
 		err = fmt.Errorf("the restore command failed for %s: %s (its output is in the log of node %s)", e.File, e.Reason, f.opt.Node)
 	}
 	if err != nil {
-		return fmt.Errorf(`could not restore WAL from the archive: %w; correct that, or run "everpage attach CONNINFO --new-history"`, err)
+		err = fmt.Errorf(`could not restore WAL from the archive: %w; correct that, or run "everpage attach CONNINFO --new-history"`, err)
 	}
-	return nil
+	return survey.Attempt{Outcome: survey.Inconclusive, Err: err}
 }
 
 // appendRestored appends records until the primary has the next one or the timeline ends, and returns their end. It

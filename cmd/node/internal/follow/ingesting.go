@@ -216,7 +216,7 @@ func (f *Follower) retainedWAL(ctx context.Context, branch uint32) retainedWAL {
 	if f.opt.Objects == nil || f.opt.Direct < 2 || f.Host.StreamsDirectly() || f.cluster.IsLeader() {
 		return r
 	}
-	if archived := f.Archiver.completeAtLeader(ctx, branch); archived != 0 {
+	if archived := f.askPeer(ctx, f.cluster.Leader(), branch).Archived; archived != 0 {
 		return retainedWAL{archived, min(r.bytes, keepWithoutSlot)}
 	}
 	return r

@@ -7,7 +7,6 @@ import (
 	"fmt"
 
 	"everpage/backup/archive"
-	"everpage/cmd/node/internal/peer"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -105,19 +104,8 @@ func (w *lineageWAL) seed() error {
 	return err
 }
 
-// fill extends the spool to the furthest position that any peer has.
-func (w *lineageWAL) fill(ctx context.Context) error {
-	var errs []error
-	for _, address := range peer.Others(w.cluster) {
-		errs = append(errs, w.fillFrom(ctx, address))
-	}
-	return errors.Join(errs...)
-}
-
-// fillFrom appends the WAL that one peer has now.
-func (w *lineageWAL) fillFrom(ctx context.Context, address string) error {
-	return w.copyFrom(ctx, address, nil)
-}
+// position returns the LSN from which the spool needs WAL.
+func (w *lineageWAL) position() pg.LSN { return cmp.Or(w.spool.Durable(), w.first) }
 
 var errPaused = errors.New("the stream of WAL is paused")
 
@@ -163,7 +151,7 @@ func (w *lineageWAL) fillFromStore(ctx context.Context) error {
 	if w.opt.Objects == nil {
 		return nil
 	}
-	at := cmp.Or(w.spool.Durable(), w.first)
+	at := w.position()
 	inv, err := archive.List(ctx, w.opt.Objects, w.st.archiveID())
 	if err != nil {
 		return err

@@ -53,12 +53,12 @@ func (m *imports) copyLineage(ctx context.Context, st target) error {
 		return err
 	}
 	var errs []error
-	for _, address := range m.furthestFirst(ctx, st.Branch) { // another peer may be stranded
-		r, err := m.peers.Metadata(ctx, address, st.Branch)
+	for _, h := range m.askPeers(ctx, st.Branch).CopyOrder() { // another peer may be stranded
+		r, err := m.peers.Metadata(ctx, h.Address, st.Branch)
 		if err == nil {
 			var p chunk.Progress
 			if p, err = m.store.ImportMetadata(ctx, st.Branch, r); err == nil {
-				m.log.Info("copied the lineage's metadata; its pages are copied next", "branch", st.Branch, "of", address, "readable", p.Readable)
+				m.log.Info("copied the lineage's metadata; its pages are copied next", "branch", st.Branch, "of", h.Address, "readable", p.Readable)
 				return nil
 			}
 		}
@@ -117,11 +117,11 @@ func (m *imports) copyOrFork(ctx context.Context, s *fsm.State, b *fsm.Branch) e
 
 // copyFromFurthest copies a lineage from the peer that has ingested the most of it, since no more WAL may arrive.
 func (m *imports) copyFromFurthest(ctx context.Context, branch uint32) error {
-	holders := m.askPositions(ctx).beyond(branch, 0)
+	holders := m.askPeers(ctx, branch).ReadableUpTo(1).CopyOrder()
 	if len(holders) == 0 {
 		return errNoHolder
 	}
-	address := holders[0].address
+	address := holders[0].Address
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r, err := m.peers.Metadata(ctx, address, branch)

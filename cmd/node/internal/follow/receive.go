@@ -1,10 +1,8 @@
 package follow
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -14,7 +12,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/host"
-	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
@@ -42,7 +40,7 @@ type feed struct {
 // receiveOrFetch fills the spool from the primary, or from a peer if enough nodes already stream from the primary.
 // While the primary is down, the nodes exchange WAL until all have the same.
 func (f *feed) receiveOrFetch(ctx context.Context) error {
-	if f.spool.Written() == 0 && len(peer.Others(f.cluster)) > 0 && f.st.Imported {
+	if f.spool.Written() == 0 && f.st.Imported {
 		// The slot may start slightly after the LSN at which the lineage was copied.
 		if err := f.fill(ctx); err != nil {
 			f.log.Debug("not all nodes have the WAL before the slot", "error", err)
@@ -51,7 +49,7 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		for ctx.Err() == nil {
-			if f.host.StreamsDirectly() || f.st.Until != 0 {
+			if f.usesPrimary() {
 				if err := f.receiveDirectly(ctx); err != nil {
 					return err
 				}
@@ -68,6 +66,9 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 	}
 	return g.Wait()
 }
+
+// usesPrimary reports whether the node should stream from the primary. Every node does for the rest of an old timeline.
+func (f *feed) usesPrimary() bool { return f.host.StreamsDirectly() || f.st.Until != 0 }
 
 // watchDirect returns a context that is canceled when the node should switch between the primary and its peers. It
 // never ends a stream that commits need.
@@ -111,9 +112,8 @@ func (f *feed) receiveDirectly(ctx context.Context) error {
 // exchange fetches WAL from peers while the primary sends none.
 func (f *feed) exchange(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilTick(exchangeEvery)) == nil {
-		fetching := !f.host.StreamsDirectly() && f.st.Until == 0
 		streaming := f.receiver.Status().State == stream.Streaming && !f.behindSuccessor()
-		if streaming || fetching || f.spool.Written() == 0 {
+		if streaming || !f.usesPrimary() || f.spool.Written() == 0 {
 			continue
 		}
 		err := f.fill(ctx)
@@ -165,7 +165,7 @@ func (f *feed) receive(ctx context.Context) error {
 				continue
 			}
 		case errors.Is(err, stream.ErrWALRemoved):
-			err = f.recoverRemovedWAL(ctx, err)
+			err = f.closeGap(ctx, err)
 			if errors.Is(err, errBackupWALRemoved) {
 				return err
 			}
@@ -190,56 +190,13 @@ func (f *feed) receive(ctx context.Context) error {
 func (f *feed) recreateSlot(ctx context.Context, reason error) (again bool, err error) {
 	promoted := f.receiver.Status().Server.Timeline > f.st.Timeline || f.copied(f.st.Branch, f.applied(f.st.Branch))
 	f.log.Warn("recreating the replication slot", "slot", f.st.Slot, "error", reason)
-	var errs []error
-	if !promoted { // peers have what the primary has removed; one response suffices
-		for _, address := range peer.Others(f.cluster) {
-			err := f.fillFrom(ctx, address)
-			if err == nil {
-				errs = nil
-				break
-			}
-			errs = append(errs, err)
-		}
+	if !promoted { // peers have what the primary may have removed
+		alive := survey.Peers(f.cluster).Where(func(h survey.Holder) bool { return h.Alive }) // commits may be waiting
+		f.search(ctx, &survey.Survey{Need: survey.Exchange, Began: f.spool.Durable(), Peers: alive}, nil)
 	}
-	if err := errors.Join(append(errs, f.slots.ensure(ctx, f.st))...); err != nil {
+	if err := f.slots.ensure(ctx, f.st); err != nil {
 		f.log.Warn("could not recreate the replication slot", "error", err)
 		return false, errors.Join(reason, err)
 	}
 	return true, reason
-}
-
-// recoverRemovedWAL fetches WAL that the primary has removed from peers, the object store or the user's archive. If it
-// is available nowhere, the leader starts a new history.
-func (f *feed) recoverRemovedWAL(ctx context.Context, reason error) error {
-	before := f.spool.Durable()
-	awaited, silent := f.awaitedPeer(ctx) // first, so that fill gets all that a peer has restored before a hole
-	fillErr := cmp.Or(f.fill(ctx), silent)
-	storeErr := f.fillFromStore(ctx)
-	var restoreErr error
-	if f.spool.Durable() == before {
-		restoreErr = f.restore(ctx)
-	}
-	p, _ := f.store.Progress(f.st.Branch)
-	switch now := f.spool.Durable(); {
-	case now > before:
-		f.log.Info("found WAL that the primary no longer has", "from", before, "to", now)
-		return nil
-	case f.st.Until != 0:
-		return reason // see WatchStranded
-	case !f.st.Imported && p.Consistent == 0: // the base backup is not consistent yet
-		return fmt.Errorf("%w: %w", errBackupWALRemoved, reason)
-	case restoreErr != nil:
-		return fmt.Errorf("%w; %w", reason, restoreErr)
-	case awaited != "":
-		f.status.set(stateWaiting, fmt.Sprintf("%v; waiting for the restore command of node %s", reason, awaited))
-		return nil
-	case !f.cluster.IsLeader(), f.opt.RestoreCommand != "" && !f.atHole():
-		return reason
-	case fillErr != nil || storeErr != nil:
-		return fmt.Errorf("%w; could not check the other nodes or the object store for it: %w", reason, errors.Join(fillErr, storeErr))
-	case f.applied(f.st.Branch) < now:
-		return reason // ingest the received WAL first
-	}
-	hole := fmt.Sprintf("WAL of timeline %d from %s on is missing: the primary has removed it, and neither another node nor the object store has it", f.st.Timeline, before)
-	return f.restartHistory(ctx, hole, reason)
 }

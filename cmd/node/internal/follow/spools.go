@@ -135,10 +135,9 @@ func (x *spools) ranges(s *cluster.State) (ends []host.WALRange, _ error) {
 			continue
 		}
 		spool, tried := x.get(b.Number)
-		stored, _ := x.store.Durable(b.Number)
-		e := host.WALRange{Branch: b.Number, End: stored.Resume}
+		e := host.WALRange{Branch: b.Number, End: positionsOf(x.store, b.Number, spool).Durable()}
 		if spool != nil {
-			e.First, e.End = spool.First(), max(e.End, spool.Durable())
+			e.First = spool.First()
 		} else if !tried && slices.ContainsFunc(spooled, func(t tail) bool { return t.Branch == b.Number }) {
 			return nil, fmt.Errorf("its WAL of lineage %d is not open, so it cannot be compared with that of the other hosts", b.Number)
 		}

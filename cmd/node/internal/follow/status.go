@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
@@ -23,7 +24,7 @@ import (
 // The values of Status.State.
 const (
 	StateDetached   = "detached"
-	stateConnecting = "connecting"
+	stateConnecting = survey.Connecting
 	stateImporting  = "importing"
 	stateCatching   = "catching up"
 	StateStreaming  = "streaming"

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
@@ -67,15 +67,18 @@ func (f *Follower) WatchStranded(ctx context.Context) error {
 // updateStalls checks the spools that have not advanced since the previous call.
 func (f *Follower) updateStalls(ctx context.Context, previous map[uint32]stall) map[uint32]stall {
 	stalls := map[uint32]stall{}
-	var peers peerPositions
+	var reports survey.Reports
 	for _, w := range f.unfedSpools() {
 		branch := w.st.Branch
-		now := stall{at: max(w.spool.Durable(), f.applied(branch))}
+		own := positionsOf(f.store, branch, w.spool)
+		now := stall{at: own.End()}
 		if before := previous[branch]; before.at == now.at {
-			if peers == nil {
-				peers = f.askPositions(ctx)
+			if reports == nil {
+				reports = f.peers.Progress(ctx, f.cluster)
 			}
-			if w.nextIsGone(ctx, peers.beyond(branch, now.at)) {
+			s := survey.Survey{Need: survey.Stall, Began: own.Spooled, Peers: survey.Peers(f.cluster).With(reports, branch)}
+			verdict := w.search(ctx, &s, nil)
+			if verdict.Action == survey.Refill && w.spool.Err() == nil {
 				now.checks = before.checks + 1
 			}
 		}
@@ -110,22 +113,4 @@ func (f *Follower) unfedSpools() (list []*lineageWAL) {
 		list = append(list, &lineageWAL{env: f.env, st: st, spool: spool, first: first})
 	}
 	return list
-}
-
-// nextIsGone tries to extend the spool from the peers that are ahead, and from the archive. It reports whether there are
-// such peers, all of them deny having the WAL, and the archive has supplied none.
-func (w *lineageWAL) nextIsGone(ctx context.Context, ahead []peerPosition) bool {
-	if len(ahead) == 0 {
-		return false
-	}
-	before := w.spool.Durable()
-	for _, p := range ahead {
-		if p.starting || !peer.LacksWAL(w.fillFrom(ctx, p.address)) {
-			return false
-		}
-	}
-	if err := w.fillFromStore(ctx); err != nil {
-		w.log.Warn("could not fetch missing WAL from the object store", "branch", w.st.Branch, "error", err)
-	}
-	return w.spool.Err() == nil && w.spool.Durable() == before
 }

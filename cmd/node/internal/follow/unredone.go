@@ -16,7 +16,6 @@ import (
 	"everpage/chunk/ingest"
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cmd/node/internal/peer"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/disk"
@@ -204,12 +203,9 @@ func (x *spools) oldWAL(ctx context.Context, st target, from, to pg.LSN) (wal.So
 		}
 		errs = append(errs, err, errors.New("the copy in the object store is incomplete"))
 	}
-	for _, address := range peer.Others(x.cluster) {
-		src, done, err := x.peers.OpenWAL(ctx, address, st.Branch, st.Timeline, from, to)
-		if err == nil {
-			return src, done, nil
-		}
-		errs = append(errs, err)
+	src, done, err := x.openOnPeer(ctx, st.Branch, st.Timeline, from, to)
+	if err != nil {
+		return nil, nil, errors.Join(append(errs, err)...)
 	}
-	return nil, nil, errors.Join(append(errs, errors.New("no other node has it"))...)
+	return src, done, nil
 }

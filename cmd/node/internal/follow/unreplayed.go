@@ -10,7 +10,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/cluster/fsm"
-	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -101,16 +101,13 @@ func (f *Follower) ClusterReplay(ctx context.Context, branch uint32) Replay {
 		f.fetchArchived(ctx, spool, &r)
 	}
 	r.End = spool.Durable()
-	answers := f.peers.Progress(ctx, f.cluster)
-	if len(answers) < len(peer.Others(f.cluster)) {
+	peers := f.askPeers(ctx, branch)
+	r.End = max(r.End, peers.Obtainable()) // waiting for any other WAL might never end
+	if len(peers.In(survey.Silent)) > 0 {
 		r.Doubts = append(r.Doubts, "a node that may have more WAL did not respond")
 	}
-	for _, progress := range answers {
-		for _, b := range progress.Branches {
-			if b.Branch == branch {
-				r.End = max(r.End, pg.LSN(b.SpoolDurable))
-			}
-		}
+	if len(peers.In(survey.Unopened)) > 0 || peers.Newest().End() > max(r.End, r.Replayed) {
+		r.Doubts = append(r.Doubts, "a node that may have more WAL cannot send it yet")
 	}
 	return r
 }

@@ -22,6 +22,7 @@ import (
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
@@ -178,14 +179,12 @@ func (h *Host) checkHandedOver(ctx context.Context, s *cluster.State) error {
 			continue
 		}
 		var have []string
-		for _, n := range s.Nodes {
-			for _, p := range progress[n.ID].GetBranches() {
-				if n.State == command.Active && p.Branch == e.Branch && pg.LSN(max(p.SpoolDurable, p.Stored)) >= e.End {
-					have = append(have, h.Cluster.PageAddress(n.ID))
-				}
+		for _, p := range survey.Peers(h.Cluster).With(progress, e.Branch).DurableUpTo(e.End) {
+			if n := s.Node(p.ID); n != nil && n.State == command.Active {
+				have = append(have, p.Address)
 			}
 		}
-		if len(have) == 0 || e.Branch == s.Main && len(have) < s.WantReplicas() {
+		if len(have) == 0 || (e.Branch == s.Main && len(have) < s.WantReplicas()) {
 			return fmt.Errorf("too few other hosts have the WAL of lineage %d up to %s", e.Branch, e.End)
 		}
 		backup, _ := s.Manifest(e.Branch, placement.Metadata)

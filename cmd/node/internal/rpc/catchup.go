@@ -8,6 +8,7 @@ import (
 
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/reconcile"
+	"everpage/cmd/node/internal/survey"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -82,7 +83,8 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 // checkNewest fails unless every other host confirms that it has no more of main's WAL than this node has replayed.
 func (n *Services) checkNewest(ctx context.Context) error {
 	main := n.cluster.State().Main
-	end, unknown := n.peers.Newest(ctx, n.cluster, main)
+	peers := survey.Ask(ctx, n.peers, n.cluster, main)
+	end := peers.Newest().End()
 	if n.follow.LocalReplay(main).Replayed < end {
 		ctx, cancel := context.WithTimeout(ctx, replayWait)
 		defer cancel()
@@ -90,6 +92,7 @@ func (n *Services) checkNewest(ctx context.Context) error {
 			return replayError(follow.Replay{Branch: main, Replayed: n.pages.Readable(main), End: end}, false)
 		}
 	}
+	unknown := peers.Uncertain().Names()
 	if len(unknown) == 0 {
 		return nil
 	}

@@ -15,8 +15,8 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/survey"
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal/pg"
 )
 
 // nodesProgress asks all nodes how far they are, this one included. Those that don't answer in time are missing.
@@ -204,24 +204,13 @@ func (n *Services) walNotes(ctx context.Context) []string {
 	if len(s.Nodes) < 2 || s.Main == 0 || n.isBranch {
 		return nil
 	}
-	var end pg.LSN
-	where := ""
-	var silent []string
-	progress := n.nodesProgress(ctx)
-	for _, x := range s.Nodes {
-		p := progress[x.ID]
-		if p == nil {
-			silent = append(silent, x.Name)
-			continue
-		}
-		for _, b := range p.Branches {
-			if at := pg.LSN(max(b.SpoolDurable, b.Stored)); b.Branch == s.Main && at > end {
-				end, where = at, x.Name
-			}
-		}
+	hosts := survey.Hosts(n.cluster).With(n.nodesProgress(ctx), s.Main)
+	newest := hosts.Newest()
+	notes := []string{fmt.Sprintf("the WAL on the nodes ends at %s (on %s)", newest.End(), newest.Name)}
+	for _, h := range hosts.In(survey.Unopened) {
+		notes = append(notes, fmt.Sprintf("node %s has not opened its WAL yet: commits that only it acknowledged may lie beyond that LSN", h.Name))
 	}
-	notes := []string{fmt.Sprintf("the WAL on the nodes ends at %s (on %s)", end, where)}
-	if len(silent) > 0 {
+	if silent := hosts.In(survey.Silent).Names(); len(silent) > 0 {
 		notes = append(notes, fmt.Sprintf("%d of %d nodes do not respond (%s): commits that only they acknowledged may lie beyond that LSN", len(silent), len(s.Nodes),
 			strings.Join(silent, ", ")))
 	}
