@@ -1,0 +1,164 @@
+package sim
+
+import (
+	"context"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing/synctest"
+	"time"
+
+	"everpage/backup/store"
+)
+
+// storeLatency lets other events fall between the requests of an upload or a collection.
+const storeLatency = 10 * time.Millisecond
+
+var (
+	errUnavailable = &store.Error{Op: "request", Kind: store.ErrUnavailable, Err: store.ErrInjected}
+	errDenied      = &store.Error{Op: "request", Kind: store.ErrAuth, Err: store.ErrInjected}
+)
+
+// storeMode decides the fate of one request.
+type storeMode func(operation string) store.Fault
+
+var storeModes = map[string]storeMode{
+	"down":  func(string) store.Fault { return store.Fault{Err: errUnavailable} },
+	"hangs": func(string) store.Fault { return store.Fault{Delay: time.Minute, Err: errUnavailable} },
+	"slow":  func(string) store.Fault { return store.Fault{Delay: rand.N(5 * time.Second)} },
+	"flaky": func(string) store.Fault {
+		outcomes := []store.Fault{{Err: errUnavailable}, {After: errUnavailable}, {Truncate: true}, {}, {}, {}, {}, {}}
+		return outcomes[rand.IntN(len(outcomes))]
+	},
+	"loses-replies": onWrites(store.Fault{After: errUnavailable}),
+	"read-only":     onWrites(store.Fault{Err: errDenied}),
+}
+
+func onWrites(fault store.Fault) storeMode {
+	return func(operation string) store.Fault {
+		if operation == "put" || operation == "delete" {
+			return fault
+		}
+		return store.Fault{}
+	}
+}
+
+// bucket is the object store, with the faults that each node sees.
+type bucket struct {
+	objects  *store.Memory
+	snapshot *store.Memory // nil until one is taken
+
+	mu       sync.Mutex
+	modes    map[string]storeMode         // by node
+	observer func(operation, name string) // nil unless an event waits for a request
+}
+
+func newBucket() *bucket { return &bucket{objects: store.NewMemory(), modes: map[string]storeMode{}} }
+
+// connect returns the store as a process of a node sees it. No request begins once killed reports true.
+func (b *bucket) connect(node string, killed func() bool) store.Store {
+	return &store.Faulty{Store: b.objects, Decide: func(operation, name string) store.Fault {
+		if killed() {
+			return store.Fault{Delay: storeLatency, Err: errUnavailable}
+		}
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if b.observer != nil {
+			b.observer(operation, name)
+		}
+		var fault store.Fault
+		if mode := b.modes[node]; mode != nil {
+			fault = mode(operation)
+		}
+		fault.Delay += storeLatency
+		return fault
+	}}
+}
+
+func (b *bucket) observe(observer func(operation, name string)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.observer = observer
+}
+
+// copyObjects makes one store a copy of another, in a moment in which no node runs.
+func copyObjects(ctx context.Context, to, from *store.Memory) error {
+	synctest.Wait()
+	err := to.List(ctx, "", func(object store.Info) error { return to.Delete(ctx, object.Name) })
+	if err != nil {
+		return err
+	}
+	return from.List(ctx, "", func(object store.Info) error {
+		reader, err := from.Get(ctx, object.Name, 0, -1)
+		if err != nil {
+			return err
+		}
+		defer reader.Close()
+		body, err := io.ReadAll(reader)
+		if err != nil {
+			return err
+		}
+		return to.Put(ctx, object.Name, store.Bytes(body))
+	})
+}
+
+func (w *world) requireBucket() *bucket {
+	if w.bucket == nil {
+		w.failf("the last event needs a cluster with an object store")
+	}
+	return w.bucket
+}
+
+func (w *world) breakStore(a *arguments) {
+	b := w.requireBucket()
+	machines, name := a.machines(), a.next()
+	if storeModes[name] == nil {
+		w.failf("unknown mode %q; see storeModes", name)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, m := range machines {
+		b.modes[m.name] = storeModes[name]
+	}
+}
+
+func (w *world) mendStore() {
+	if w.bucket == nil {
+		return
+	}
+	w.bucket.mu.Lock()
+	defer w.bucket.mu.Unlock()
+	clear(w.bucket.modes)
+}
+
+func (w *world) snapshotStore(*arguments) {
+	b := w.requireBucket()
+	b.snapshot = store.NewMemory()
+	w.must(copyObjects(w.ctx, b.snapshot, b.objects))
+}
+
+func (w *world) setStoreBack(*arguments) {
+	b := w.requireBucket()
+	if b.snapshot == nil {
+		return
+	}
+	w.must(copyObjects(w.ctx, b.objects, b.snapshot))
+	for _, s := range w.sources {
+		s.ledger.distrustStore()
+	}
+}
+
+func (w *world) awaitStore(a *arguments) {
+	b := w.requireBucket()
+	wanted, text := a.next(), a.next()
+	ctx, seen := context.WithTimeout(w.ctx, time.Minute)
+	defer seen()
+	b.observe(func(operation, name string) {
+		if operation == wanted && strings.Contains(name, text) {
+			seen()
+		}
+	})
+	<-ctx.Done()
+	b.observe(nil)
+}

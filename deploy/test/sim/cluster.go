@@ -1,0 +1,100 @@
+package sim
+
+// This file has the events that concern all nodes at once.
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"everpage/cmd/node"
+	"everpage/pageapi"
+)
+
+// found starts the nodes and attaches the default source. Its options are nodes, commit-every, no-store, and some
+// settings of "everpage serve". Sizes are in MB.
+func (w *world) found(a *arguments) {
+	w.size = a.number(a.option("nodes", "3"))
+	if w.size < 1 || w.size > maxNodes {
+		w.failf("a cluster has 1 to %d nodes", maxNodes)
+	}
+	w.commitEvery = a.duration(a.option("commit-every", "2s"))
+	w.pace.Store(int64(w.commitEvery))
+	w.settings = node.Defaults()
+	w.settings.Insecure = true
+	w.settings.Shards = uint32(a.number(a.option("shards", "4")))
+	w.settings.Replicas = a.number(a.option("replicas", "0"))
+	w.settings.Direct = a.number(a.option("direct", "0"))
+	w.settings.SpoolKeep = uint64(a.number(a.option("wal-keep-size", "0"))) << 20
+	w.settings.DiskBudget = uint64(a.number(a.option("disk-budget", "0"))) << 20
+	w.settings.LocalHistory = a.duration(a.option("local-history", "0s"))
+	if !a.flag("no-store") {
+		w.settings.Store = "memory"
+		w.bucket = newBucket()
+	}
+	for i := 1; i <= maxNodes; i++ {
+		m := &machine{w: w, name: fmt.Sprint("node", i), ip: fmt.Sprint("127.77.0.", i), bucket: w.bucket}
+		w.network.Host(m.ip)
+		w.machines = append(w.machines, m)
+	}
+	w.machines[0].launch(w.settings)
+	for _, m := range w.machines[:w.size] {
+		m.join()
+		m.awaitUp()
+	}
+	w.attach(pageapi.DefaultSource)
+}
+
+// wait lets time pass. In a long wait the primaries commit less often, so that their recording lasts.
+func (w *world) wait(a *arguments) {
+	const mostCommits = 60
+	duration := a.duration(a.next())
+	w.pace.Store(int64(max(w.commitEvery, duration/mostCommits)))
+	time.Sleep(duration)
+	w.pace.Store(int64(w.commitEvery))
+}
+
+func (w *world) setBack(a *arguments) {
+	machines := slices.DeleteFunc(a.machines(), func(m *machine) bool { return m.current() == vacant || m.snapshot == "" })
+	if len(machines) == len(w.machinesIn(running, stopped)) {
+		w.forgetCluster() // heal starts the clients again
+	}
+	for _, m := range machines {
+		m.restoreSnapshot()
+	}
+	for _, m := range machines {
+		m.start()
+	}
+}
+
+// forgetCluster reduces the promises to those of the object store. It stops the clients, because the numbers of recent
+// lineages may get another meaning.
+func (w *world) forgetCluster() {
+	for _, s := range w.sources {
+		s.stopClient()
+		s.ledger.loseCluster()
+	}
+}
+
+func (w *world) recoverEvent(*arguments) { w.recoverCluster() }
+
+// recoverCluster replaces all nodes by one that is recovered from the object store. The store's faults last for the first
+// minute of the recovery.
+func (w *world) recoverCluster() {
+	w.requireBucket()
+	for _, m := range w.machines {
+		m.loseDisk()
+		m.state = vacant
+		w.network.Host(m.ip)
+	}
+	w.forgetCluster()
+	cfg := w.settings
+	cfg.Recover = true
+	w.machines[0].launch(cfg)
+	mending := time.AfterFunc(time.Minute, w.mendStore)
+	defer mending.Stop()
+	w.machines[0].awaitUp()
+	for _, s := range w.sources {
+		s.startClient()
+	}
+}

@@ -1,0 +1,211 @@
+package sim
+
+// This file has an operator's commands. Each uses a new client, as the command line does.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"everpage/deploy/test/sim/simpg"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func (w *world) command(source string, run func(context.Context, *pageapi.Client) error) error {
+	client := w.newClient(source, w.machines...)
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(w.ctx, commandTimeout)
+	defer cancel()
+	if err := run(ctx, client); err != nil {
+		return errors.New(status.Convert(err).Message())
+	}
+	return nil
+}
+
+func (w *world) admin(source string, run func(context.Context, pb.AdminServiceClient) error) error {
+	return w.command(source, func(ctx context.Context, client *pageapi.Client) error {
+		service, _, err := client.Admin(ctx)
+		if err != nil {
+			return err
+		}
+		return run(ctx, service)
+	})
+}
+
+func (s *source) backupService(run func(context.Context, pb.BackupServiceClient) error) error {
+	return s.w.command(s.name, func(ctx context.Context, client *pageapi.Client) error {
+		service, _, err := client.Backup(ctx)
+		if err != nil {
+			return err
+		}
+		return run(ctx, service)
+	})
+}
+
+func (w *world) status(source string) (response *pb.StatusResponse, err error) {
+	err = w.admin(source, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		response, err = admin.Status(ctx, &pb.StatusRequest{})
+		return err
+	})
+	return response, err
+}
+
+// leader returns the node that "everpage status" names, or the first node if it names none.
+func (w *world) leader() *machine {
+	response, err := w.status(pageapi.DefaultSource)
+	if err != nil || response.Leader == "" {
+		return w.machines[0]
+	}
+	w.log.Info("SIM leader", "node", response.Leader)
+	return w.machinesNamed(response.Leader)[0]
+}
+
+func (w *world) setNode(name, action string, force bool) error {
+	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.SetNode(ctx, &pb.SetNodeRequest{Name: name, Action: action, Force: force})
+		return err
+	})
+}
+
+func (w *world) drain(a *arguments) error {
+	if a.flag("undo") {
+		return w.setNode(a.machine().name, "undrain", false)
+	}
+	return w.setNode(a.machine().name, "drain", false)
+}
+
+func (w *world) remove(a *arguments) error {
+	force, m := a.flag("force"), a.machine()
+	m.removable.Store(true)
+	return w.setNode(m.name, "remove", force)
+}
+
+func (w *world) replicas(a *arguments) error {
+	request := &pb.SetClusterRequest{Key: "replicas", Value: a.next()}
+	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.SetCluster(ctx, request)
+		return err
+	})
+}
+
+func (w *world) moveShard(a *arguments) error {
+	s := a.source()
+	request := &pb.MoveShardRequest{Shard: uint32(a.number(a.next())), To: a.machine().name}
+	return w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		list, err := admin.ListShards(ctx, &pb.ListShardsRequest{})
+		if err != nil {
+			return err
+		}
+		for _, shard := range list.Shards {
+			if shard.Shard == request.Shard && len(shard.Replicas) > 0 {
+				request.From = shard.Replicas[0].Node
+			}
+		}
+		_, err = admin.MoveShard(ctx, request)
+		return err
+	})
+}
+
+func (w *world) retain(a *arguments) error {
+	s := a.source()
+	return s.setRetention(a.duration(a.next()))
+}
+
+func (s *source) setRetention(retention time.Duration) error {
+	s.ledger.shortenRetention(retention)
+	return s.backupService(func(ctx context.Context, service pb.BackupServiceClient) error {
+		response, err := service.SetRetention(ctx, &pb.SetRetentionRequest{Seconds: uint64(retention / time.Second)})
+		if err == nil && response.Warning == "" {
+			s.ledger.setRetention(retention)
+		}
+		return err
+	})
+}
+
+func (s *source) newestReadable() (*simpg.Commit, pageapi.Position, error) {
+	list, err := s.currentLineages()
+	if err != nil {
+		return nil, pageapi.Position{}, err
+	}
+	readable := s.ledger.commits(list.readable)
+	if len(readable) == 0 {
+		return nil, pageapi.Position{}, errors.New("no commit is readable")
+	}
+	commit := readable[len(readable)-1]
+	return commit, list.positions(commit)[0], nil
+}
+
+func (w *world) keep(a *arguments) error {
+	s := a.source()
+	name := a.next()
+	commit, at, err := s.newestReadable()
+	if err != nil {
+		return err
+	}
+	return s.backupService(func(ctx context.Context, service pb.BackupServiceClient) error {
+		response, err := service.AddPoint(ctx, &pb.AddPointRequest{Name: name, Branch: at.Branch, Lsn: uint64(at.LSN)})
+		if err != nil {
+			return err
+		}
+		w.log.Info("SIM kept", "commit", describe(commit), "warning", response.Warning)
+		s.ledger.addPin(name, pin{commit: commit, stored: response.Warning == ""})
+		return nil
+	})
+}
+
+func (w *world) unkeep(a *arguments) error {
+	s := a.source()
+	name := a.next()
+	commit := s.ledger.removePin(name)
+	if commit == nil {
+		return errors.New("no such point was confirmed")
+	}
+	return s.backupService(func(ctx context.Context, service pb.BackupServiceClient) error {
+		_, err := service.RemovePoint(ctx, &pb.RemovePointRequest{Name: name, Lsn: uint64(commit.LSN)})
+		return err
+	})
+}
+
+func (w *world) lease(a *arguments) error {
+	s, moment := a.source(), a.flag("moment")
+	duration := a.duration(a.next())
+	commit, at, err := s.newestReadable()
+	if err != nil {
+		return err
+	}
+	return w.command(s.name, func(ctx context.Context, client *pageapi.Client) error {
+		expires := time.Now().Add(duration)
+		lease, err := client.Lease(ctx, pageapi.Lease{Pos: at, Holder: "simulation", Moment: moment}, duration)
+		if err != nil {
+			return err
+		}
+		w.log.Info("SIM leased", "commit", describe(commit))
+		s.ledger.addPin(fmt.Sprint("lease ", lease.ID), pin{commit: commit, history: !lease.Moment, expires: expires})
+		return nil
+	})
+}
+
+func (w *world) backup(a *arguments) error { return a.source().backup() }
+
+func (s *source) backup() error {
+	return s.backupService(func(ctx context.Context, service pb.BackupServiceClient) error {
+		if _, err := service.BackupNow(ctx, &pb.BackupNowRequest{}); err != nil {
+			return err
+		}
+		s.ledger.backedUp()
+		return nil
+	})
+}
+
+func (w *world) collect(a *arguments) error { return a.source().collect() }
+
+func (s *source) collect() error {
+	return s.backupService(func(ctx context.Context, service pb.BackupServiceClient) error {
+		_, err := service.CollectGarbage(ctx, &pb.CollectGarbageRequest{})
+		return err
+	})
+}

@@ -1,0 +1,88 @@
+package sim
+
+// This file lists the events of scripts. NODES is a comma-separated list of node1 to node7, leader, follower and all.
+// HOSTS may also have primary and client. An event that concerns a source takes source=NAME.
+//
+// An event that does not apply, such as stopping a stopped node, does nothing. Lines can therefore be deleted from a
+// script to shorten it.
+
+// faults break something. They last until they are reverted, or until heal.
+var faults = map[string]func(*world, *arguments){
+	"stop":      eachMachine((*machine).stop),     // NODES: an orderly shutdown
+	"kill":      eachMachine((*machine).kill),     // NODES: as by kill -9; the peers' connections are reset
+	"crash":     eachMachine((*machine).crash),    // NODES: like kill, but the machine falls silent
+	"lose-disk": eachMachine((*machine).loseDisk), // NODES: crash, and lose the data directory
+	"set-back":  (*world).setBack,                 // NODES: kill, and restart from the last snapshot
+	"recover":   (*world).recoverEvent,            // lose all nodes, and start node1 with --recover
+
+	"partition": (*world).partition, // HOSTS HOSTS: no traffic between the first and the others
+	"block":     (*world).block,     // HOSTS HOSTS: none from the first to the second
+	"delay":     (*world).delay,     // HOSTS HOSTS by=DURATION: in that direction
+	"reset":     (*world).reset,     // HOSTS: break their connections
+
+	"store":          (*world).breakStore,   // NODES MODE: one of storeModes
+	"set-store-back": (*world).setStoreBack, // to its last snapshot
+
+	"stop-primary": (*world).stopPrimary,
+	"failover":     (*world).failover,  // [lost=COMMITS]: the new primary has no slots
+	"drop-slots":   (*world).dropSlots, // [invalidate]
+}
+
+// steps drive the simulation, revert faults, or check something. They print nothing.
+var steps = map[string]func(*world, *arguments){
+	"cluster": (*world).found,       // see found
+	"attach":  (*world).attachEvent, // NAME: a further source
+	"wait":    (*world).wait,        // DURATION
+
+	"start":          eachMachine((*machine).start),        // NODES
+	"join":           eachMachine((*machine).join),         // NODES that are not members, with empty disks
+	"snapshot":       eachMachine((*machine).takeSnapshot), // NODES
+	"snapshot-store": (*world).snapshotStore,
+	"await-store":    (*world).awaitStore, // OPERATION TEXT: until a request for a name with TEXT begins, or for a minute
+	"mend-network":   func(w *world, _ *arguments) { w.network.Heal() },
+	"mend-store":     func(w *world, _ *arguments) { w.mendStore() },
+
+	"start-primary": (*world).startPrimary,
+	"commit":        (*world).commit, // COUNT: at once
+	"idle":          (*world).idle,   // the primary commits nothing by itself, until busy
+	"busy":          (*world).busy,
+	"switch-wal":    (*world).switchWAL,
+	"checkpoint":    (*world).checkpoint,  // the primary removes the WAL that no slot holds, as it does every 5 minutes
+	"synchronous":   (*world).synchronous, // QUORUM NAMES
+
+	"heal":         func(w *world, _ *arguments) { w.heal() },
+	"drill":        func(w *world, _ *arguments) { w.drill() },
+	"check-reads":  func(w *world, _ *arguments) { w.checkOwed() },
+	"check-data":   func(w *world, _ *arguments) { w.checkStoredData() },
+	"check-expiry": (*world).checkExpiry,
+}
+
+// commands are those of an operator. They may fail.
+var commands = map[string]func(*world, *arguments) error{
+	"drain":      (*world).drain,     // NODE [undo]
+	"remove":     (*world).remove,    // NODE [force]
+	"replicas":   (*world).replicas,  // COUNT
+	"move-shard": (*world).moveShard, // SHARD NODE: in place of its first replica
+	"retention":  (*world).retain,    // DURATION
+	"keep":       (*world).keep,      // NAME: the newest commit that was readable
+	"unkeep":     (*world).unkeep,    // NAME
+	"lease":      (*world).lease,     // DURATION [moment]: of the same commit as keep
+	"backup":     (*world).backup,
+	"gc":         (*world).collect,
+}
+
+// queries print a state, for scripts to compare.
+var queries = map[string]func(*world, *arguments) []string{
+	"doctor":   (*world).printDoctor,
+	"members":  (*world).printMembers,
+	"lineages": (*world).printLineages,
+	"slots":    (*world).printSlots,
+}
+
+func eachMachine(action func(*machine)) func(*world, *arguments) {
+	return func(_ *world, a *arguments) {
+		for _, m := range a.machines() {
+			action(m)
+		}
+	}
+}
