@@ -33,6 +33,7 @@ endif
 PKG :=
 RUN :=
 ARGS :=
+SCRIPT :=
 
 .DEFAULT_GOAL := build
 
@@ -108,6 +109,12 @@ ci-long: MINUTES = 20
 ci-long: servers ## the slices of long tests that CI takes at this commit, within MINUTES; SHARE=NAME and MAJOR=N choose one
 	@release=$$(deploy/test/package/before.sh --commit $(RELEASE)) && \
 		$(RUN_LONG) -ci -suite '$(SHARE)' -major $(or $(MAJOR),0) -since "$$release" -minutes $(MINUTES) -- $(ARGS)
+
+.PHONY: sim
+sim: MINUTES = 5
+sim: servers ## simulate clusters under random faults for MINUTES; EVERPAGE_SEED=N is the first seed, and SCRIPT=FILE plays a script instead
+	$(GO) test -vet=off -count=1 -timeout 0 -v ./deploy/test/sim \
+		$(if $(SCRIPT),-run '^TestScripts$$' -scripts '$(abspath $(SCRIPT))',-run '^TestSeeds$$' -for $(MINUTES)m) $(ARGS)
 
 .PHONY: race-node
 race-node: servers ## every command, a failover, a cluster and branches, with everpage built for the race detector

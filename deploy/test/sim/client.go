@@ -31,15 +31,22 @@ func (s *source) startClient() {
 	ctx, cancel := context.WithCancel(s.w.ctx)
 	c := &backgroundClient{source: s, pages: s.w.newClient(s.name, s.w.machines...), cancel: cancel}
 	c.lineages.Store(&lineages{})
-	for _, action := range []func(context.Context){c.list, c.readRecent, c.readAny, c.readLatest} {
-		c.running.Go(func() {
-			for ctx.Err() == nil {
-				action(ctx)
-				_ = retry.Sleep(ctx, rand.N(4*time.Duration(s.w.pace.Load()))) // the loop ends with ctx
-			}
-		})
-	}
+	c.repeat(ctx, 5, c.list)
+	c.repeat(ctx, 2, c.readRecent)
+	c.repeat(ctx, 2, c.readAny)
+	c.repeat(ctx, 4, c.readLatest)
 	s.client = c
+}
+
+// repeat runs an action in the background, on average once in the time of so many commits.
+func (c *backgroundClient) repeat(ctx context.Context, commits int64, action func(context.Context)) {
+	c.running.Go(func() {
+		for ctx.Err() == nil {
+			action(ctx)
+			mean := time.Duration(commits * c.source.w.pace.Load())
+			_ = retry.Sleep(ctx, rand.N(2*mean)) // the loop ends with ctx
+		}
+	})
 }
 
 func (s *source) stopClient() {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"everpage/cmd/clone"
@@ -126,6 +127,8 @@ func (s *source) checkHealthy() error {
 	if slices.ContainsFunc(found, func(f doctor.Fault) bool { return f.Cure == "everpage verify" }) {
 		return errors.Join(errors.New("doctor asks for verify"), s.backupService(s.verify))
 	}
+	// A gap in the history is reported for good. The ledger decides whether it was avoidable.
+	found = slices.DeleteFunc(found, func(f doctor.Fault) bool { return strings.Contains(f.Fault, "has a gap") })
 	if len(found) > 0 {
 		return fmt.Errorf("doctor: %+v", found)
 	}
