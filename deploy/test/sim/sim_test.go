@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -42,10 +43,27 @@ func TestScripts(t *testing.T) {
 		Play(t, *scripts, options)
 		return
 	}
+	playFiles(t, *scripts)
+}
+
+// TestScripts_Slow plays the scripts that take more than about two seconds.
+func TestScripts_Slow(t *testing.T) { playFiles(t, "testdata/slow/*") }
+
+func isDirectory(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
+// playFiles plays the files that match a pattern, and ignores directories.
+func playFiles(t *testing.T, pattern string) {
 	simpg.Load(t)
-	paths, err := filepath.Glob(*scripts)
-	if err != nil || len(paths) == 0 {
-		t.Fatalf("no script matches %s: %v", *scripts, err)
+	paths, err := filepath.Glob(pattern)
+	if err != nil {
+		t.Fatal(err)
+	}
+	paths = slices.DeleteFunc(paths, isDirectory)
+	if len(paths) == 0 {
+		t.Fatalf("no script matches %s", pattern)
 	}
 	for _, path := range paths {
 		t.Run(filepath.Base(path), func(t *testing.T) {
