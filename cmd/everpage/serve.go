@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -22,6 +23,7 @@ import (
 func newServe(g *globals) *cobra.Command {
 	c := node.Defaults()
 	c.Routine = routine.Commits
+	c.Speedup, _ = strconv.Atoi(os.Getenv("EVERPAGE_TEST_SPEEDUP")) // 0, the real timers, unless a test sets it
 	var logLevel string
 	memory := int64(defaultMemory)
 	var key, keyFile, storeKeyFile, sql string

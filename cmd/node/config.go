@@ -81,6 +81,7 @@ type Config struct {
 	RestoreCommand        string            // shell command that fetches WAL that a primary has removed, as restore_command
 	SourceRestoreCommands map[string]string // overrides RestoreCommand by source name; an empty command means none
 
+	Speedup       int           // for tests only: divides the intervals and grace periods of background duties; 0 means 1
 	DroppedHour   time.Duration // for tests only: the length of an hour in the expiry of deleted histories
 	SegmentBlocks uint32        // for tests only: blocks in a chunk; fixed when Data is created
 	Logger        *slog.Logger  // nil means slog.Default()

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -75,7 +74,7 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 		return err
 	}
 	n := &node{cfg: cfg, reads: metrics.NewReads(), judging: make(chan struct{}, 1), duties: duty.Board{Log: cfg.Logger}}
-	n.duties.Speedup, _ = strconv.Atoi(os.Getenv("EVERPAGE_TEST_SPEEDUP")) // 0, the real timers, unless a test sets it
+	n.duties.Speedup = cfg.Speedup
 	if err := n.openKeys(ctx); err != nil {
 		return err
 	}
