@@ -7,27 +7,32 @@ import (
 	"slices"
 	"time"
 
+	"everpage/cluster/pki"
 	"everpage/cmd/node"
 	"everpage/pageapi"
 )
 
-// found starts the nodes and attaches the default source. Its options are nodes, commit-every, no-store, and some
-// settings of "everpage serve". Sizes are in MB.
+// found starts the nodes and attaches the default source. Its options are nodes, commit-every, no-store, tls,
+// before-midnight (when the script begins), and some fields of node.Config. Sizes are in MB.
 func (w *world) found(a *arguments) {
+	approachMidnight(a.duration(a.option("before-midnight", "0s")))
 	w.size = a.number(a.option("nodes", "3"))
 	if w.size < 1 || w.size > maxNodes {
 		w.failf("a cluster has 1 to %d nodes", maxNodes)
 	}
 	w.commitEvery = a.duration(a.option("commit-every", "2s"))
 	w.pace.Store(int64(w.commitEvery))
+	w.branches = map[string]*branch{}
+	w.certificates = map[string]*pki.Credentials{}
 	w.settings = node.Defaults()
-	w.settings.Insecure = true
+	w.settings.Insecure = !a.flag("tls")
 	w.settings.Shards = uint32(a.number(a.option("shards", "4")))
 	w.settings.Replicas = a.number(a.option("replicas", "0"))
 	w.settings.Direct = a.number(a.option("direct", "0"))
 	w.settings.SpoolKeep = uint64(a.number(a.option("wal-keep-size", "0"))) << 20
 	w.settings.DiskBudget = uint64(a.number(a.option("disk-budget", "0"))) << 20
 	w.settings.LocalHistory = a.duration(a.option("local-history", "0s"))
+	w.settings.DroppedHour = a.duration(a.option("dropped-hour", "0s"))
 	if !a.flag("no-store") {
 		w.settings.Store = "memory"
 		w.bucket = newBucket()
@@ -38,6 +43,7 @@ func (w *world) found(a *arguments) {
 		w.machines = append(w.machines, m)
 	}
 	w.machines[0].launch(w.settings)
+	w.makeToken()
 	for _, m := range w.machines[:w.size] {
 		m.join()
 		m.awaitUp()
@@ -94,6 +100,7 @@ func (w *world) recoverCluster() {
 	mending := time.AfterFunc(time.Minute, w.mendStore)
 	defer mending.Stop()
 	w.machines[0].awaitUp()
+	w.makeToken()
 	for _, s := range w.sources {
 		s.startClient()
 	}

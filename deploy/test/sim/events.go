@@ -23,6 +23,9 @@ var faults = map[string]func(*world, *arguments){
 	"store":          (*world).breakStore,   // NODES MODE: one of storeModes
 	"set-store-back": (*world).setStoreBack, // to its last snapshot
 
+	"lose-objects":    (*world).loseObjects,    // PREFIX: until verify repairs them
+	"corrupt-objects": (*world).corruptObjects, // PREFIX: likewise
+
 	"stop-primary": (*world).stopPrimary,
 	"failover":     (*world).failover,  // [lost=COMMITS]: the new primary has no slots
 	"drop-slots":   (*world).dropSlots, // [invalidate]
@@ -55,6 +58,16 @@ var steps = map[string]func(*world, *arguments){
 	"check-reads":  func(w *world, _ *arguments) { w.checkOwed() },
 	"check-data":   func(w *world, _ *arguments) { w.checkStoredData() },
 	"check-expiry": (*world).checkExpiry,
+
+	"check-wal":      (*world).checkWAL,
+	"check-anywhere": (*world).checkAnywhere,
+	"check-daily":    (*world).checkDaily,
+	"await-dropped":  (*world).awaitDropped, // LINEAGE
+	"await-purged":   (*world).awaitPurged,
+	"await-trimmed":  (*world).awaitTrimmed,
+
+	"write-branch": (*world).writeBranch, // NAME COMMITS
+	"check-branch": (*world).checkBranch, // NAME
 }
 
 // commands are those of an operator. They may fail.
@@ -69,6 +82,24 @@ var commands = map[string]func(*world, *arguments) error{
 	"lease":      (*world).lease,     // DURATION [moment]: of the same commit as keep
 	"backup":     (*world).backup,
 	"gc":         (*world).collect,
+
+	"keep-daily": (*world).keepDaily, // COUNT
+	"mount":      (*world).mount,     // NAME: of the same commit as keep
+	"unmount":    (*world).unmount,   // NAME
+
+	"detach":            (*world).detach,
+	"reattach":          (*world).reattach,        // [new-history]
+	"drop-history":      (*world).dropHistory,     // LINEAGE [undo]
+	"remove-source":     (*world).removeSource,    // [undo]
+	"force-new-cluster": (*world).forceNewCluster, // NODE
+
+	"issue":  (*world).issue,  // NAME ROLE: a certificate
+	"revoke": (*world).revoke, // NAME
+	"rotate": (*world).rotate, // [authority]
+
+	"branch":       (*world).createBranch, // NAME: at the same commit as keep
+	"sleep-branch": (*world).sleepBranch,  // NAME
+	"reset-branch": (*world).resetBranch,  // NAME
 }
 
 // queries print a state, for scripts to compare.
@@ -77,6 +108,14 @@ var queries = map[string]func(*world, *arguments) []string{
 	"members":  (*world).printMembers,
 	"lineages": (*world).printLineages,
 	"slots":    (*world).printSlots,
+
+	"sources": (*world).printSources,
+	"pins":    (*world).printPins,
+	"latest":  (*world).printLatest,
+	"verify":  (*world).printVerify,
+	"access":  (*world).printAccess,  // CERTIFICATE NODE
+	"probes":  (*world).printProbes,  // NODE
+	"metrics": (*world).printMetrics, // NODE NAMES: without their prefix
 }
 
 func eachMachine(action func(*machine)) func(*world, *arguments) {

@@ -15,9 +15,10 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// checkStoredData runs "everpage check" on every node, and "everpage verify".
+// checkStoredData runs "everpage check" on every node and "everpage verify", and checks the history.
 func (w *world) checkStoredData() {
 	for _, s := range w.sources {
+		s.checkHistory()
 		for _, m := range w.machinesIn(running) {
 			w.await("checking "+m.name, time.Minute, func() error { return s.checkPageStore(m) })
 		}

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"everpage/cluster/link"
+	"everpage/cluster/pki"
 	"everpage/cmd/node"
 	"everpage/deploy/test/sim/simnet"
 	"everpage/deploy/test/sim/simpg"
@@ -40,6 +40,9 @@ type world struct {
 	machines []*machine
 	sources  []*source
 
+	branches     map[string]*branch
+	certificates map[string]*pki.Credentials // those that the script has issued, by name
+
 	commitEvery time.Duration // the shortest interval between the commits of a primary
 	pace        atomic.Int64  // the current interval
 	background  sync.WaitGroup
@@ -68,8 +71,7 @@ func (w *world) newDir(name string) string {
 
 // newClient returns a routing client for a source, which knows the given machines. The caller closes it.
 func (w *world) newClient(source string, machines ...*machine) *pageapi.Client {
-	dialer := &link.Dialer{Network: w.network.Host(clientIP), Plain: func(string) bool { return true }}
-	client, err := pageapi.NewClientWith(addresses(machines), dialer)
+	client, err := pageapi.NewClientWith(addresses(machines), w.dialer(machines))
 	w.must(err)
 	client.UseSource(source)
 	return client

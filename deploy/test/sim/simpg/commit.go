@@ -28,6 +28,7 @@ type Commit struct {
 	before    position // where its step begins
 	origins   []string // for each step up to this one, what replaces blankMarker
 	ends      []pg.LSN // for each record of those steps, where it ended when it was played
+	wal       []byte   // of its step, as far as it is in the last segment
 
 	standbys atomic.Pointer[[]string] // nil until it is acknowledged
 }
@@ -63,6 +64,13 @@ func (c *Commit) Relations() []Relation {
 // Changed returns the pages of Relations that have changed since the parent. There is at least one.
 func (c *Commit) Changed() []Page {
 	return slices.Clone(c.recording.Steps[c.Number].Changed)
+}
+
+// WAL returns the segment in which the commit ends, and the bytes that its step has written there. Number 0 has none.
+func (c *Commit) WAL() (segment string, offset int, data []byte) {
+	start := c.LSN - pg.LSN(len(c.wal))
+	segment = wal.Segment{Timeline: c.Timeline, Number: segmentSize.Number(start)}.Name(segmentSize)
+	return segment, int(segmentSize.Offset(start)), bytes.Clone(c.wal)
 }
 
 // CheckPage compares a page of Relations, including its LSN, with PostgreSQL's as of the commit. It ignores what

@@ -36,6 +36,10 @@ func (s *Server) Commit() (*Commit, error) {
 	if s.stopped() {
 		return nil, ErrStopped
 	}
+	return s.playStep()
+}
+
+func (s *Server) playStep() (*Commit, error) {
 	if s.last.Number == s.recording.Transactions() {
 		return nil, ErrExhausted
 	}
@@ -48,6 +52,7 @@ func (s *Server) Commit() (*Commit, error) {
 	}
 	c.LSN = s.wal.end
 	c.ends = s.ends
+	c.wal = s.wal.read(max(c.before.end, segmentSize.Floor(c.LSN-1)), c.LSN)
 	s.last = c
 	s.waiting = append(s.waiting, c)
 	s.acknowledge()

@@ -1,0 +1,129 @@
+package sim
+
+// This file has the events by which an operator ends something: the following of a primary, a history, a source, or a
+// cluster that has lost its majority. heal reverts none of them.
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"everpage/cmd/node"
+	"everpage/deploy/test/sim/simpg"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func (w *world) detach(a *arguments) error {
+	s := a.source()
+	s.ledger.allowGap()
+	return w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.Detach(ctx, &pb.DetachRequest{})
+		return err
+	})
+}
+
+func (w *world) reattach(a *arguments) error {
+	s := a.source()
+	request := &pb.AttachRequest{Conninfo: s.primary.Conninfo(), NewHistory: a.flag("new-history")}
+	if request.NewHistory {
+		s.ledger.allowGap()
+	}
+	return w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		response, err := admin.Attach(ctx, request)
+		if err == nil && !response.Recorded {
+			return fmt.Errorf("refused: %v", response.Checks)
+		}
+		return err
+	})
+}
+
+func (w *world) dropHistory(a *arguments) error {
+	s, undo := a.source(), a.flag("undo")
+	request := &pb.DropHistoryRequest{Branch: uint32(a.number(a.next())), Undo: undo}
+	return w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.DropHistory(ctx, request)
+		return err
+	})
+}
+
+// awaitDropped waits until a dropped lineage is no longer listed. Its commits are not owed afterwards.
+func (w *world) awaitDropped(a *arguments) {
+	s := a.source()
+	number := uint32(a.number(a.next()))
+	dropped, err := s.currentLineages()
+	w.must(err)
+	dropped = slices.DeleteFunc(dropped, func(l *pb.BranchInfo) bool { return l.Number != number })
+	w.await("deleting a history", healLimit, func() error {
+		list, err := s.currentLineages()
+		if slices.ContainsFunc(list, func(l *pb.BranchInfo) bool { return l.Number == number }) {
+			return fmt.Errorf("it is still listed:%s", list)
+		}
+		return err
+	})
+	s.ledger.release(dropped.readable)
+}
+
+// release withdraws all promises about the commits that match.
+func (l *ledger) release(match func(*simpg.Commit) bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, e := range l.entries {
+		if match(e.Commit) {
+			*e = entry{Commit: e.Commit}
+		}
+	}
+}
+
+func (w *world) removeSource(a *arguments) error {
+	request := &pb.RemoveSourceRequest{Name: a.source().name, Undo: a.flag("undo")}
+	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.RemoveSource(ctx, request)
+		return err
+	})
+}
+
+// awaitPurged waits until nothing is left of the source that was attached last, and takes it out of the simulation.
+func (w *world) awaitPurged(*arguments) {
+	s := w.sources[len(w.sources)-1]
+	w.await("purging source "+s.name, healLimit, func() error {
+		left := w.objectNames("sources/" + s.name + ".")
+		for _, m := range w.machinesIn(running) {
+			dirs, err := filepath.Glob(filepath.Join(m.data, "sources", s.name+".*"))
+			w.must(err)
+			left = append(left, dirs...)
+		}
+		if len(left) > 0 {
+			return fmt.Errorf("left over: %q", left)
+		}
+		return nil
+	})
+	s.stopClient()
+	s.primary.Stop()
+	w.sources = w.sources[:len(w.sources)-1]
+}
+
+func (w *world) printSources(*arguments) []string {
+	var listed []string
+	w.must(w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		response, err := admin.ListSources(ctx, &pb.ListSourcesRequest{})
+		for _, s := range response.GetSources() {
+			listed = append(listed, s.Name+" "+s.Phase)
+		}
+		return err
+	}))
+	return []string{"sources: " + strings.Join(listed, ", ")}
+}
+
+// forceNewCluster stops a node, makes it the only member, and starts it.
+func (w *world) forceNewCluster(a *arguments) error {
+	m := a.machine()
+	m.stop()
+	defer m.start()
+	cfg := w.settings
+	cfg.Node, cfg.Data, cfg.Logger = m.name, m.data, w.log.With("at", m.name)
+	_, err := node.MakeAlone(cfg)
+	return err
+}
