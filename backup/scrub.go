@@ -34,6 +34,8 @@ type Scrub struct {
 	Corrupt []string // the objects that are corrupt or missing
 
 	intact map[Layer]bool // another call of Run does not read these again
+
+	archived map[uint32]pg.LSN // see ExpectWAL
 }
 
 // Run verifies the checksums of every needed object, and looks for missing and orphaned objects. Problems with the
@@ -223,8 +225,33 @@ func (s *Scrub) wal(ctx context.Context, pages *Inventory, resume map[uint32]pg.
 		for b, at := range resume {
 			if end := inv.End(root.History, s.ID.SegmentSize.Floor(at)); end < at {
 				s.Report(fmt.Sprintf("hole: the WAL of lineage %d ends at %s, but a recovery starts replay at %s", b, end, at))
+			} else if archived := s.archived[b]; archived > end {
+				if err := s.checkArchiveEnd(ctx, b, archived); err != nil {
+					return err
+				}
 			}
 		}
+	}
+	return nil
+}
+
+// ExpectWAL tells the next Run up to where a lineage's WAL has been archived. The loss of the newest objects leaves no
+// hole, so a listing alone cannot show it.
+func (s *Scrub) ExpectWAL(lineage uint32, end pg.LSN) {
+	if s.archived == nil {
+		s.archived = map[uint32]pg.LSN{}
+	}
+	s.archived[lineage] = end
+}
+
+// checkArchiveEnd lists the archive again, because a listing can miss both a segment and the pieces that it replaces.
+func (s *Scrub) checkArchiveEnd(ctx context.Context, lineage uint32, archived pg.LSN) error {
+	inv, err := archive.List(ctx, s.Store, s.ID)
+	if err != nil {
+		return err
+	}
+	if inv.Last(s.Root.History.Timeline) < archived {
+		s.Report(fmt.Sprintf("missing: the newest WAL of lineage %d, which was archived up to %s", lineage, archived))
 	}
 	return nil
 }

@@ -130,6 +130,10 @@ func (v *verification) checkStore(ctx context.Context) error {
 	default:
 		v.report("root: " + err.Error())
 	}
+	main := v.n.cluster.State().Main
+	if st, ok := v.n.follow.Archiver.StatusOf(main); ok && st.End > st.Begin {
+		v.scrub.ExpectWAL(main, st.End)
+	}
 	if err := v.scrub.Run(ctx); err != nil {
 		return err
 	}
