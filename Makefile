@@ -116,6 +116,10 @@ sim: servers ## simulate clusters under random faults for MINUTES; EVERPAGE_SEED
 	$(GO) test -vet=off -count=1 -timeout 0 -v ./deploy/test/sim \
 		$(if $(SCRIPT),-run '^TestScripts$$' -scripts '$(abspath $(SCRIPT))',-run '^TestSeeds$$' -for $(MINUTES)m) $(ARGS)
 
+.PHONY: node-coverage
+node-coverage: servers ## the share of cmd/node's statements that tests cover without a running PostgreSQL; fails below 60 %
+	@GO='$(GO)' deploy/test/sim/coverage.sh
+
 .PHONY: race-node
 race-node: servers ## every command, a failover, a cluster and branches, with everpage built for the race detector
 	@$(call run_tests,-run '^Test(EveryCommand|Failover|ThreeNodesShareTheWork|BranchHasOneWriter_Slow)$$' -race-node)
