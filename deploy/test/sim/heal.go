@@ -142,6 +142,9 @@ func (s *source) checkHosts(last *simpg.Commit) error {
 		return err
 	}
 	for _, n := range status.Nodes {
+		if strings.Contains(n.FollowMessage, "before the oldest readable LSN") && s.ledger.mayHaveForkedBelowHorizon() {
+			return errors.Join(errors.New(n.FollowMessage), s.startNewHistory())
+		}
 		if !n.Alive || n.FollowState != "streaming" || n.ReadableLsn < uint64(last.LSN) {
 			return fmt.Errorf("%s is at %X, not at %s: %s: %s", n.Name, n.ReadableLsn, describe(last), n.FollowState, n.FollowMessage)
 		}
@@ -153,6 +156,14 @@ func (s *source) checkHosts(last *simpg.Commit) error {
 		return fmt.Errorf("%s still waits for synchronous standbys", describe(last))
 	}
 	return nil
+}
+
+// startNewHistory is the remedy for a failover that has lost more than the retention covers.
+func (s *source) startNewHistory() error {
+	return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary.Conninfo(), NewHistory: true})
+		return err
+	})
 }
 
 // checkMain requires that main is on the primary's timeline, and has a backup.

@@ -29,7 +29,8 @@ type ledger struct {
 	storeSetBack bool
 	// gapAllowed is true if the primary may have removed WAL that no surviving copy has, since the cluster last healed.
 	gapAllowed bool
-	healedAt   *simpg.Commit // the last commit then
+	healedAt   *simpg.Commit   // the last commit then
+	forks      []*simpg.Commit // after which the primary has failed over since
 }
 
 type entry struct {
@@ -169,6 +170,20 @@ func (l *ledger) allowGap() {
 	l.gapAllowed = true
 }
 
+// fork records a failover after a commit. The new primary has no slots.
+func (l *ledger) fork(after *simpg.Commit) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.gapAllowed = true
+	l.forks = append(l.forks, after)
+}
+
+func (l *ledger) mayHaveForkedBelowHorizon() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.forks, func(c *simpg.Commit) bool { return !c.Time.After(l.cutoff) })
+}
+
 // healed records that a healed cluster has reached the commit last, and lists the commits that match. Unless a gap was
 // allowed, it owes all commits since it last healed.
 func (l *ledger) healed(last *simpg.Commit, listed func(*simpg.Commit) bool) {
@@ -188,7 +203,7 @@ func (l *ledger) healed(last *simpg.Commit, listed func(*simpg.Commit) bool) {
 			l.byCommit[c].replicated = true
 		}
 	}
-	l.gapAllowed, l.healedAt = false, last
+	l.gapAllowed, l.healedAt, l.forks = false, last, nil
 }
 
 // shortenRetention precedes a request, which may take effect even if it fails.

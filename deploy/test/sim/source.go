@@ -133,7 +133,7 @@ func (w *world) failover(a *arguments) {
 	s := a.source()
 	s.ledger.add(s.primary.Last())
 	w.must(s.primary.Failover(a.number(a.option("lost", "0"))))
-	s.ledger.allowGap()
+	s.ledger.fork(s.primary.Last())
 	w.log.Info("SIM failed over", "timeline", s.primary.Timeline(), "after", describe(s.primary.Last()))
 }
 
