@@ -28,16 +28,7 @@ func (u *Uploader) branch(ctx context.Context, branch uint32) error {
 	if err := u.shards(ctx, branch, mine, cut, newest); err != nil || !u.opt.Registry.Leads() {
 		return err
 	}
-	seen = slices.Clone(seen)
-	for shard := range u.opt.History.Shards() { // their nodes could be resumed there, so these are between records, too
-		seen = append(seen, u.opt.Registry.Current(branch, placement.Shard(shard)).LSN)
-	}
-	to, limit := pg.LSN(0), min(newest, u.schedule.archived(branch), u.shardsEnd(branch))
-	for _, at := range seen {
-		if at <= limit {
-			to = max(to, at)
-		}
-	}
+	to := u.metadataEnd(branch)
 	if to < p.Consistent {
 		return nil
 	}
@@ -48,6 +39,22 @@ func (u *Uploader) branch(ctx context.Context, branch uint32) error {
 	u.st.LSN = to
 	u.mu.Unlock()
 	return nil
+}
+
+// metadataEnd is the last LSN between records that all shards and the archived WAL of a branch have reached.
+func (u *Uploader) metadataEnd(branch uint32) pg.LSN {
+	seen := slices.Clone(u.schedule.seen[branch])
+	newest := seen[len(seen)-1]
+	for shard := range u.opt.History.Shards() { // their nodes could be resumed there, so these are between records, too
+		seen = append(seen, u.opt.Registry.Current(branch, placement.Shard(shard)).LSN)
+	}
+	to, limit := pg.LSN(0), min(newest, u.schedule.archived(branch), u.shardsEnd(branch))
+	for _, at := range seen {
+		if at <= limit {
+			to = max(to, at)
+		}
+	}
+	return to
 }
 
 // shardsEnd is the LSN that the layers of all shards of a branch reach.

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -180,6 +181,21 @@ type BranchRoot struct {
 // whole tells whether a branch can be restored by itself: there is a manifest of each shard, and of what is small.
 func (b *BranchRoot) whole(shards uint32) bool {
 	return len(b.Manifests) == int(shards)+1 && slices.ContainsFunc(b.Manifests, func(m ManifestRoot) bool { return m.Shard == placement.Metadata })
+}
+
+// LayersEnd returns the LSN that all layers of a lineage or a named branch reach, or 0 if a part of it has none.
+func (r *Root) LayersEnd(branch uint32) pg.LSN {
+	for _, b := range r.Branches {
+		if b.Branch == branch && b.whole(r.Shards) {
+			return slices.MinFunc(b.Manifests, func(x, y ManifestRoot) int { return cmp.Compare(x.LSN, y.LSN) }).LSN
+		}
+	}
+	for _, b := range r.Named {
+		if b.Branch == branch && len(b.Layers) > 0 {
+			return b.Layers[len(b.Layers)-1].Hi
+		}
+	}
+	return 0
 }
 
 // ManifestRoot is a shard's manifest in a Root.

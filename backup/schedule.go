@@ -67,7 +67,8 @@ func (u *Uploader) Run(ctx context.Context) error {
 		case <-tick.C:
 			u.schedule.look()
 			// After a failure the root may be missing although all layers are there.
-			if due := u.schedule.roundDue(); time.Now().Before(notBefore) || (failures == 0 && !due) {
+			due := u.schedule.roundDue() || u.urgent()
+			if time.Now().Before(notBefore) || (failures == 0 && !due) {
 				continue
 			}
 			err = u.dueRound(ctx)

@@ -40,9 +40,10 @@ func ListSources(ctx context.Context, s store.Store) (list []SourceRecord, err e
 	return list, err
 }
 
-// Complete reports whether the root has a lineage that can be restored.
+// Complete reports whether the root has a lineage that can be restored. The layers of a fork are useless without those
+// of the base backup.
 func (r *Root) Complete() bool {
-	return slices.ContainsFunc(r.Branches, func(b BranchRoot) bool { return b.whole(r.Shards) })
+	return slices.ContainsFunc(r.Branches, func(b BranchRoot) bool { return b.whole(r.Shards) && r.record(b.Branch).Parent == 0 })
 }
 
 // ReadSourceRoot is like ReadRoot for a source that may have no complete backup yet; it returns nil if there is no

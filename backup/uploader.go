@@ -50,6 +50,8 @@ type Options struct {
 	Root func() (Root, bool)
 	// Stamper, if not nil, is consulted before a root is written.
 	Stamper Stamper
+	// Wrote, if not nil, receives a root whenever it is known to be the newest in the store.
+	Wrote func(*Root)
 	// RetainImages reports whether shards may have several image layers. Older releases would collect all but the
 	// newest. If nil, they may not.
 	RetainImages func() bool
@@ -120,6 +122,9 @@ type Status struct {
 func New(opt Options) *Uploader {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
+	}
+	if opt.Wrote == nil {
+		opt.Wrote = func(*Root) {}
 	}
 	if opt.Shared == nil {
 		opt.Shared = NewShared(nil)

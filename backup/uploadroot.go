@@ -116,6 +116,7 @@ func (u *Uploader) writeHeld(ctx context.Context) error {
 	}
 	text := fmt.Sprintf("%+v", r)
 	if text == u.root {
+		u.opt.Wrote(&r)
 		return nil
 	}
 	if u.opt.Stamper != nil {
@@ -130,6 +131,7 @@ func (u *Uploader) writeHeld(ctx context.Context) error {
 		return err
 	}
 	u.root = text
+	u.opt.Wrote(&r)
 	return nil
 }
 

@@ -171,6 +171,13 @@ func branchJSON(b *pb.BranchInfo) branchView {
 	return v
 }
 
+func (v *lagView) storedText() string {
+	if v.Newest == 0 {
+		return fmt.Sprintf("no complete backup is known, %s of pages", values.Size(v.Bytes))
+	}
+	return fmt.Sprintf("%s to %s, %s of pages", v.Oldest, v.Newest, values.Size(v.Bytes))
+}
+
 func printInfo(w io.Writer, v infoView, current string) error {
 	if len(v.Branches) > 1 {
 		if err := printTree(w, v.Branches); err != nil {
@@ -214,7 +221,7 @@ func printInfo(w io.Writer, v infoView, current string) error {
 		}
 		rows = append(rows, []string{"on this node", values.Size(b.LocalBytes)})
 		if k := b.Backup; k != nil {
-			rows = append(rows, []string{"in the object store", fmt.Sprintf("%s to %s, %s of pages", k.Oldest, k.Newest, values.Size(k.Bytes))},
+			rows = append(rows, []string{"in the object store", k.storedText()},
 				[]string{"page upload", behindText(k.Lag, k.LagSeconds)}, []string{"WAL archive", behindText(k.Archive, k.ArchiveSeconds)})
 		}
 		if b.DeletedHours > 0 {

@@ -103,7 +103,8 @@ export default function time(root, { every, report, signal, fields }) {
     const main = known.find((b) => b.alias === 'main');
     const points = known.flatMap((b) => b.restore_points.map((p) => ({ ...p, branch: b.alias === 'main' ? '' : b.number })));
     const copies = clones.filter((c) => !c.time.startsWith('0001')).map((c) => ({ ...c, at: Date.parse(c.time) / 1000 }));
-    const safe = main?.backup && begins.time && [Math.max(from, seconds(begins.time)), Math.max(from, seconds(main.newest_time) - main.backup.archive_lag_seconds)];
+    const stored = main?.backup?.newest_lsn === '0/0' ? undefined : main?.backup;
+    const safe = stored && begins.time && [Math.max(from, seconds(begins.time)), Math.max(from, seconds(main.newest_time) - main.backup.archive_lag_seconds)];
     put(marks, [points, copies.map((c) => [c.name, c.state, c.uri]), safe && safe.map(Math.round), from, Math.round(to)], () => [
       (points.length > 0 || copies.length > 0) && h('div', { class: 'pins', 'aria-hidden': 'true' }, points.map((p) => h('i', { class: 'point', style: { left: share(seconds(p.time)) } })), copies.filter((c) => c.at >= from).map((c) => h('i', { class: 'clone', style: { left: share(c.at) } }))),
       safe && h('div', { class: 'safe', title: 'In the object store', style: { marginLeft: share(Math.min(to, safe[0])), width: `${Math.max(0.5, (100 * (safe[1] - safe[0])) / (to - from))}%` } }),

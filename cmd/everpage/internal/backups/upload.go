@@ -54,14 +54,17 @@ func UploadThrough(ctx context.Context, c *pageapi.Client, at pageapi.Resolution
 	return err
 }
 
-// endsBefore reports whether neither the uploaded pages nor the archived WAL reach a position on main.
+// endsBefore reports whether neither the uploaded pages nor the archived WAL that continues them reach a position on main.
 func endsBefore(resp *pb.BackupsResponse, at pageapi.Resolution) bool {
 	return slices.ContainsFunc(resp.Branches, func(b *pb.BranchBackup) bool {
 		newest := b.NewestLsn
 		if newest%pg.BlockSize == 0 { // the position skips the page header, and no record fits into that many bytes
 			newest += wal.LongPageHeaderSize
 		}
-		return b.Branch == at.Branch && max(newest, resp.GetArchive().GetEndLsn()) < uint64(at.LSN)
+		if archive := resp.GetArchive(); b.NewestLsn != 0 && archive.GetBeginLsn() <= b.NewestLsn {
+			newest = max(newest, archive.GetEndLsn())
+		}
+		return b.Branch == at.Branch && newest < uint64(at.LSN)
 	})
 }
 

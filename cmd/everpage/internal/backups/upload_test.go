@@ -20,3 +20,14 @@ func TestEndsBefore(t *testing.T) {
 		}
 	}
 }
+
+func TestArchiveCountsOnlyIfItContinuesTheLayers(t *testing.T) {
+	var at pageapi.Resolution
+	at.LSN = 500
+	for layers, want := range map[uint64]bool{0: true, 100: true, 300: false} {
+		resp := &pb.BackupsResponse{Branches: []*pb.BranchBackup{{NewestLsn: layers}}, Archive: &pb.WalArchive{BeginLsn: 200, EndLsn: 600}}
+		if got := endsBefore(resp, at); got != want {
+			t.Errorf("with layers up to %d, the backup ends too early: %t", layers, got)
+		}
+	}
+}

@@ -78,6 +78,7 @@ type Objects struct {
 
 	repairs      repairs
 	health       health
+	known        knownRoot
 	files        storedFiles
 	namedUploads namedUploads
 	purgedTerm   uint64          // in which purgeSecrets last finished
@@ -118,6 +119,7 @@ func New(opt Options) *Objects {
 		Hurry:        opt.Archive.Hurry,
 		Owns:         o.owns,
 		Stamper:      o.reconciler,
+		Wrote:        func(root *backup.Root) { o.known.set(root, time.Now(), nil) },
 		Known:        o.Branches,
 		Dir:          opt.Pack,
 		PackBytes:    opt.PackBytes,

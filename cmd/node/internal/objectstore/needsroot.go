@@ -18,10 +18,17 @@ func sameKept(a, b *fsm.State) bool {
 		a.Retention == b.Retention && a.RetentionBytes == b.RetentionBytes && SameNamed(a, b)
 }
 
+// sameLineages reports whether two states have the same lineages, and the same main.
+func sameLineages(a, b *fsm.State) bool {
+	same := func(x, y fsm.Branch) bool { return x.Number == y.Number && x.Imported == y.Imported }
+	return a.Main == b.Main && slices.EqualFunc(a.Branches, b.Branches, same)
+}
+
 // NeedsRoot reports whether a state differs from the saved one in something that a recovery must know.
 func NeedsRoot(s, saved *fsm.State) bool {
 	outline := Outline(s)
 	// A recovery must not connect to a primary that a standby has replaced.
 	moved := s.Follow.Kind != saved.Follow.Kind || s.Follow.Kind != pg.KindPrimary && s.Follow.Conninfo != saved.Follow.Conninfo
-	return (s.Main != 0 || outline != "") && (moved || !sameKept(s, saved) || outline != Outline(saved))
+	forked := len(s.Manifests) > 0 && !sameLineages(s, saved) // the first root comes with the first layers
+	return (s.Main != 0 || outline != "") && (moved || forked || !sameKept(s, saved) || outline != Outline(saved))
 }

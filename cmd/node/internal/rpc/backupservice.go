@@ -87,12 +87,17 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 	// How far behind the store is must be told above all when the store is away.
 	listCtx, cancel := context.WithTimeout(ctx, manifestsWait)
 	defer cancel()
+	reach, rootErr := b.Recoverable(listCtx)
 	list, err := b.Source.Manifests(listCtx, b.Branches(), s.n.store.Shards())
+	if err == nil && reach == nil {
+		err = rootErr
+	}
 	if err != nil {
 		resp.Error = joinText(resp.Error, "could not list the object store: "+err.Error())
 	}
 	for _, m := range backup.Summarize(list) {
 		resp.ObjectBytes += uint64(m.Bytes)
+		m.Newest = reach[m.Branch].Layers
 		m.Oldest = max(m.Oldest, s.n.store.Oldest(m.Branch))
 		resp.Branches = append(resp.Branches, &pb.BranchBackup{
 			Branch: m.Branch, OldestLsn: uint64(m.Oldest), NewestLsn: uint64(m.Newest), Shards: uint32(m.Shards), Layers: uint64(m.Layers), Bytes: uint64(m.Bytes),

@@ -71,32 +71,26 @@ func (n *Services) currentSizes(ctx context.Context, branch uint32, at pg.LSN) (
 	return out, nil
 }
 
-// stored is what the store has of a branch.
+// stored describes the current layers of a branch.
 type stored struct {
-	oldest, newest pg.LSN // that the store alone gives back
-	layers         uint64 // bytes
+	oldest pg.LSN
+	layers uint64 // bytes
 }
 
-// inStore tells what the store has of a branch, as far as its manifests are known: none is read for it that is not current.
-func (n *Services) inStore(ctx context.Context, branch uint32) (out stored) {
-	b := n.objects
-	if b == nil {
-		return out
-	}
+// inStore describes the layers of a branch, as far as its manifests can be read. It requires an object store.
+func (n *Services) inStore(ctx context.Context, branch uint32) stored {
+	out := stored{oldest: n.store.Oldest(branch)}
 	if named := n.cluster.State().Named.Number(branch); named != nil {
-		return stored{n.store.Oldest(branch), named.BackedUp(), branchrpc.StoreBytes(named)}
+		out.layers = branchrpc.StoreBytes(named)
+		return out
 	}
 	ctx, cancel := context.WithTimeout(ctx, manifestsWait)
 	defer cancel()
-	if list, err := b.Source.Manifests(ctx, []uint32{branch}, n.store.Shards()); err == nil {
+	if list, err := n.objects.Source.Manifests(ctx, []uint32{branch}, n.store.Shards()); err == nil {
 		for _, s := range backup.Summarize(list) {
-			out.oldest, out.newest, out.layers = s.Oldest, s.Newest, uint64(s.Bytes)
+			out.oldest, out.layers = max(out.oldest, s.Oldest), uint64(s.Bytes)
 		}
 	}
-	if st, ok := n.follow.Archiver.Status(); ok && n.cluster.State().SameHistory(branch, 0) {
-		out.newest = max(out.newest, st.End)
-	}
-	out.oldest = max(out.oldest, n.store.Oldest(branch))
 	return out
 }
 
@@ -117,7 +111,11 @@ func (n *Services) backupInfo(ctx context.Context, branch uint32, info *pb.Branc
 	}
 	info.BackedUp = true
 	kept := n.inStore(ctx, branch)
-	info.StoreOldestLsn, info.StoreNewestLsn, info.StoreBytes = uint64(kept.oldest), uint64(kept.newest), kept.layers
+	info.StoreBytes = kept.layers
+	reach, _ := n.objects.Recoverable(ctx) // "backup list" reports the error
+	if end := reach[branch].End; end != 0 && end >= kept.oldest {
+		info.StoreOldestLsn, info.StoreNewestLsn = uint64(kept.oldest), uint64(end)
+	}
 	lag := n.Lag(branch)
 	info.BackupLagBytes, info.BackupLagSeconds = lag.BackupBytes, lag.BackupSeconds
 	info.ArchiveLagBytes, info.ArchiveLagSeconds = lag.ArchiveBytes, lag.ArchiveSeconds

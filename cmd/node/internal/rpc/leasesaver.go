@@ -12,7 +12,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// leaseSaver has the leader write a root whenever the leases, the kept points, the retention or the sources change, so that
+// leaseSaver has the leader write a root whenever the leases, kept points, retention, lineages or sources change, so that
 // a recovery knows them. Backups alone would not do: they come minutes apart, and never while the primary is idle.
 type leaseSaver struct {
 	mu      sync.Mutex

@@ -12,6 +12,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/objectstore"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -73,8 +74,8 @@ func (s *backupService) awaitRecorded(ctx context.Context, p *command.Point) (wa
 		return fmt.Sprintf(notYet, "the change")
 	}
 	for p != nil {
-		st := n.cluster.State()
-		if layers, _ := st.BackedUp(p.Branch); layers >= p.LSN || st.SameOnMain(p.Branch, p.LSN) && n.follow.Archiver.End(st.Main) >= p.LSN {
+		reach, _ := n.objects.Recoverable(ctx) // a lasting error ends in the warning
+		if objectstore.ReachesFork(reach[p.Branch].End, p.LSN) {
 			break
 		}
 		n.follow.Archiver.Hurry()
