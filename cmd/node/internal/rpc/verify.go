@@ -10,6 +10,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/survey"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -106,6 +107,7 @@ func (v *verification) checkAndRepairStore(ctx context.Context) error {
 			v.report("not repaired: " + err.Error())
 			return nil
 		}
+		v.repairOnLeader(ctx)
 		v.open = 0
 		if err := v.checkStore(ctx); err != nil {
 			return err
@@ -116,6 +118,17 @@ func (v *verification) checkAndRepairStore(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// repairOnLeader covers the newest WAL, which a follower's own repair does not know to be missing.
+func (v *verification) repairOnLeader(ctx context.Context) {
+	c := v.n.cluster
+	if c.IsLeader() {
+		return
+	}
+	if err := v.n.peers.Repair(ctx, c.PageAddress(c.Leader()), nil); err != nil {
+		v.note("the leader could not repair the backup: " + err.Error())
+	}
 }
 
 func (v *verification) checkStore(ctx context.Context) error {
@@ -130,14 +143,25 @@ func (v *verification) checkStore(ctx context.Context) error {
 	default:
 		v.report("root: " + err.Error())
 	}
-	main := v.n.cluster.State().Main
-	if st, ok := v.n.follow.Archiver.StatusOf(main); ok && st.End > st.Begin {
-		v.scrub.ExpectWAL(main, st.End)
-	}
+	v.expectArchived(ctx)
 	if err := v.scrub.Run(ctx); err != nil {
 		return err
 	}
 	return v.sendErr
+}
+
+// expectArchived asks the leader how far main's WAL is archived, since no other node knows.
+func (v *verification) expectArchived(ctx context.Context) {
+	n := v.n
+	s := n.cluster.State()
+	main := s.Branch(s.Main)
+	if main == nil {
+		return
+	}
+	leader := survey.AskOne(ctx, n.peers, n.cluster, n.cluster.Leader(), main.Number)
+	if leader.Archived > main.Begin { // an empty archive ends where the lineage begins
+		v.scrub.ExpectWAL(main.Number, leader.Archived)
+	}
 }
 
 func (v *verification) checkDisk(ctx context.Context) error {
