@@ -269,7 +269,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 		Sources:        s.node.attachedSources,
 		Log:            s.log,
 		Duties:         s.duties,
-		MayLeave:       func(ctx context.Context) error { return s.named.CheckRedundant(ctx, s.cluster.ID()) },
+		MayLeave:       s.checkRedundant,
 	}
 	if s.dir != cfg.Data { // there may be many, most of them idle
 		opt.SpoolReserve = spoolPiece
@@ -285,6 +285,15 @@ func (s *source) newFollower() (*follow.Follower, error) {
 		opt.Loss = s.accidents.Add
 	}
 	return follow.New(opt)
+}
+
+// checkRedundant fails while a branch or a history needs this node.
+func (s *source) checkRedundant(ctx context.Context) error {
+	if err := s.named.CheckRedundant(ctx, s.cluster.ID()); err != nil {
+		return err
+	}
+	copies := replicate.Copies{Cluster: s.cluster, Store: s.store, Peers: s.peers}
+	return copies.CheckRedundant(ctx, s.cluster.ID())
 }
 
 // objectStore makes the source's part in the object store, and what keeps its disk small; nil where there is no such.

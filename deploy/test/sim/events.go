@@ -42,6 +42,7 @@ var steps = map[string]func(*world, *arguments){
 	"snapshot":       eachMachine((*machine).takeSnapshot), // NODES
 	"snapshot-store": (*world).snapshotStore,
 	"await-store":    (*world).awaitStore, // OPERATION TEXT: until a request for a name with TEXT begins, or for a minute
+	"await-log":      (*world).awaitLog,   // TEXT, with + for a space: until it is logged, or for a minute
 	"mend-network":   func(w *world, _ *arguments) { w.network.Heal() },
 	"mend-store":     func(w *world, _ *arguments) { w.mendStore() },
 

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -63,8 +64,9 @@ func simulate(t *testing.T, events string, opt Options) (output string) {
 	synctest.Test(t, func(*testing.T) {
 		time.Sleep(time.Until(now)) // the bubble starts in 2000, but files have real times
 		ctx, cancel := context.WithCancel(context.Background())
-		log := slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: opt.Level}))
-		w := &world{ctx: ctx, dir: opt.Disks, log: log, recording: recording, played: played, network: simnet.New()}
+		lines := &logWatch{}
+		log := slog.New(slog.NewTextHandler(io.MultiWriter(logFile, lines), &slog.HandlerOptions{Level: opt.Level}))
+		w := &world{ctx: ctx, dir: opt.Disks, log: log, logWatch: lines, recording: recording, played: played, network: simnet.New()}
 		w.background.Go(func() {
 			for retry.Sleep(ctx, time.Second) == nil {
 				ticks.Add(1)

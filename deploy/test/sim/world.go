@@ -30,6 +30,7 @@ type world struct {
 	ctx       context.Context
 	dir       string
 	log       *slog.Logger
+	logWatch  *logWatch
 	recording *simpg.Recording
 	played    *transcript
 

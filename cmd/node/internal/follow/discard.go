@@ -201,6 +201,6 @@ func (e *StrandedError) existsElsewhere(ctx context.Context, branch uint32, shar
 		return true
 	}
 	return slices.ContainsFunc(peer.Replicas(e.env.cluster, placement.Place{Shard: shard}), func(address string) bool {
-		return e.env.peers.HasShard(ctx, address, branch, shard, upTo)
+		return e.env.peers.ProbeShard(ctx, address, branch, shard, upTo) == nil
 	})
 }

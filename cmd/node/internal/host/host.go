@@ -49,7 +49,7 @@ type Host struct {
 
 	WALRanges func(*cluster.State) ([]WALRange, error) // returns this node's WAL of each lineage
 	PrimaryUp func(connectErr error) bool              // reports whether the primary runs although a connection failed
-	MayLeave  func(context.Context) error              // fails while branches need this node; may be nil
+	MayLeave  func(context.Context) error              // fails while branches or histories need this node; may be nil
 
 	// Streams counts the receivers that may acknowledge new WAL to the primary. A receiver increments it first and then
 	// checks StreamsDirectly, so leave cannot miss one.

@@ -16,14 +16,14 @@ func LacksWAL(err error) bool {
 	return code == pageapi.OutOfWindow || code == pageapi.NotFound
 }
 
-// HasShard reports whether a peer can send a complete copy of a shard that reaches an LSN.
-func (p *Peers) HasShard(ctx context.Context, address string, branch uint32, shard placement.Shard, upTo pg.LSN) bool {
+// ProbeShard fails unless a peer can send a complete copy of a shard that reaches an LSN.
+func (p *Peers) ProbeShard(ctx context.Context, address string, branch uint32, shard placement.Shard, upTo pg.LSN) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	layer, err := p.Layer(ctx, address, branch, placement.Place{Shard: shard}, 0, upTo)
 	if err != nil {
-		return false
+		return err
 	}
 	_, err = io.CopyN(io.Discard, layer, 1) // the peer checks its coverage before it sends anything
-	return err == nil
+	return err
 }

@@ -63,12 +63,14 @@ type Replicas struct {
 	cluster *cluster.Cluster
 	store   *chunk.Store
 	peers   *peer.Peers
+	copies  Copies
 	log     *slog.Logger
 }
 
 // New changes nothing until it runs.
 func New(opt Options) *Replicas {
-	return &Replicas{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, log: opt.Log}
+	copies := Copies{Cluster: opt.Cluster, Store: opt.Store, Peers: opt.Peers}
+	return &Replicas{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, copies: copies, log: opt.Log}
 }
 
 // Run makes this node's store have the shards that the cluster gave it.
@@ -112,8 +114,8 @@ func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted m
 	}
 	n.repairShards(ctx, s, branches)
 	n.opt.Duties.Report(duty.Maintain, "removing shards that have moved", n.giveUp(ctx, branches, owned, apart, unwanted))
-	if len(branches) < len(s.Branches) {
-		return nil // the rest is still on its way
+	if awaitsLineage(s, branches) {
+		return nil
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(moves)
@@ -127,6 +129,14 @@ func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted m
 	return g.Wait()
 }
 
+// awaitsLineage reports whether a full replica needs a lineage that is not here yet. A base backup counts as soon as it
+// has an importer, which is before it has a lineage. One that was given up does not count, nor does a dropped lineage.
+func awaitsLineage(s *cluster.State, here []uint32) bool {
+	return s.Follow.Importer != "" || slices.ContainsFunc(s.Branches, func(b fsm.Branch) bool {
+		return b.Imported && b.Dropped == 0 && !slices.Contains(here, b.Number)
+	})
+}
+
 // coverage is what the store has of a shard or chunk.
 func (n *Replicas) coverage(branch uint32, p placement.Place) chunk.Coverage {
 	if p.Chunk != (placement.Chunk{}) {
@@ -136,7 +146,9 @@ func (n *Replicas) coverage(branch uint32, p placement.Place) chunk.Coverage {
 }
 
 // giveUp forgets shards and chunks that were taken from this node, after a while.
-func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placement.Shard, apart []fsm.Override, unwanted map[placement.Place]time.Time) (failed error) {
+func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placement.Shard, apart []fsm.Override,
+	unwanted map[placement.Place]time.Time,
+) (failed error) {
 	keeps := func(p placement.Place) bool {
 		if p.Chunk != (placement.Chunk{}) {
 			return slices.ContainsFunc(apart, func(o fsm.Override) bool { return o.Chunk == p.Chunk })
@@ -172,6 +184,11 @@ func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placem
 			if owns, err := n.ownsNow(ctx, p); err != nil || owns {
 				return failed
 			}
+			if err := n.checkReplaced(ctx, p); err != nil {
+				n.log.Info("keeping the local copy after a move", "what", p, "reason", err)
+				unwanted[p] = time.Now()
+				continue
+			}
 			if err := n.drop(branch, p); err != nil {
 				failed = fmt.Errorf("%s of lineage %d: %w", p, branch, err)
 				continue
@@ -180,6 +197,14 @@ func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placem
 		}
 	}
 	return failed
+}
+
+// checkReplaced fails if this node may have the last copy of a place.
+func (n *Replicas) checkReplaced(ctx context.Context, p placement.Place) error {
+	if p.Chunk != (placement.Chunk{}) {
+		return nil // it is also in its shard
+	}
+	return n.copies.checkShard(ctx, n.cluster.ID(), p.Shard)
 }
 
 // drop removes a shard or chunk from the store.
@@ -207,9 +232,10 @@ func (n *Replicas) ownsNow(ctx context.Context, p placement.Place) (bool, error)
 // take brings a shard or chunk here, if it isn't, and says so to the cluster.
 func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32, p placement.Place, a placement.Assignment) error {
 	r, of := a.Replica(n.cluster.ID()), command.OfPlace(p)
+	branches = n.fetchDropped(ctx, s, branches, p)
 	missing := false
 	for _, branch := range branches {
-		missing = missing || !n.coverage(branch, p).Complete && !n.evictable(branch, p)
+		missing = missing || (!n.coverage(branch, p).Complete && !n.evictable(branch, p))
 	}
 	if missing && r.Role != placement.Joining && len(a.Serving()) > 1 {
 		// The map says that this node has it: its disk must have lost it. Others may have the rest; until then reads ask them.
@@ -225,7 +251,7 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 	for _, branch := range branches {
 		err := n.fetch(ctx, branch, p)
 		if errors.Is(err, errFromStore) {
-			return nil
+			return checkBackedUp(s, branch, p)
 		}
 		if err != nil {
 			return fmt.Errorf("%s of lineage %d: %w", p, branch, err)
@@ -243,6 +269,33 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 		return nil // it is wanted elsewhere now
 	}
 	return err
+}
+
+// fetchDropped tries to fetch the dropped lineages, which can still be restored, and returns the others. A replica is
+// full without them, so dropping a history that is lost for good lets the cluster heal.
+func (n *Replicas) fetchDropped(ctx context.Context, s *cluster.State, branches []uint32, p placement.Place) (others []uint32) {
+	for _, branch := range branches {
+		if s.Branch(branch).Dropped == 0 {
+			others = append(others, branch)
+			continue
+		}
+		if n.evictable(branch, p) {
+			continue
+		}
+		if err := n.fetch(ctx, branch, p); err != nil {
+			n.log.Debug("could not fetch a dropped lineage", "what", p, "branch", branch, "error", err)
+		}
+	}
+	return others
+}
+
+// checkBackedUp fails if waiting for the object store is futile, because it lacks the base backup of one of
+// several histories.
+func checkBackedUp(s *cluster.State, branch uint32, p placement.Place) error {
+	if _, ok := s.Manifest(branch, p.Shard); ok || !s.Follow.Several || s.Branch(branch).Parent != 0 {
+		return nil
+	}
+	return fmt.Errorf("%s of lineage %d is neither on a running node nor in the object store", p, branch)
 }
 
 // fetch makes one branch of a shard or chunk readable on this node. Under a disk budget, what does not fit or is on no
@@ -306,14 +359,26 @@ var errCollected = errors.New("the intervening versions were garbage-collected")
 // errFromStore says that nobody but the backup has a shard, which is brought from there by itself.
 var errFromStore = errors.New("the shard comes from the backup")
 
-// pull takes a layer of a shard or chunk that reaches from from on from another replica.
+// pull takes a layer of a shard or chunk that reaches from from on from another replica, or else from a former one.
 func (n *Replicas) pull(ctx context.Context, branch uint32, p placement.Place, from pg.LSN) error {
+	err := n.pullFrom(ctx, peer.Replicas(n.cluster, p), branch, p, from)
+	if err == nil || errors.Is(err, errCollected) {
+		return err
+	}
+	if former := n.copies.formerHolders(ctx, branch, p.Shard); len(former) > 0 {
+		return n.pullFrom(ctx, former, branch, p, from)
+	}
+	return err
+}
+
+// pullFrom tries the nodes at some addresses in turn.
+func (n *Replicas) pullFrom(ctx context.Context, addresses []string, branch uint32, p placement.Place, from pg.LSN) error {
 	errs := []error{}
 	start := pg.LSN(0)
 	if n.opt.Start != nil {
 		start = min(n.opt.Start(branch), from)
 	}
-	for _, address := range peer.Replicas(n.cluster, p) {
+	for _, address := range addresses {
 		r, err := n.peers.Layer(ctx, address, branch, p, start, from)
 		if err == nil {
 			began := time.Now()

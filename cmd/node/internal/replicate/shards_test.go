@@ -129,6 +129,27 @@ func TestWhatIsElsewhereIsDropped(t *testing.T) {
 	}
 }
 
+func TestAwaitsLineage(t *testing.T) {
+	old := fsm.Branch{Number: 1, Imported: true}
+	for _, c := range []struct {
+		name, importer string
+		branches       []fsm.Branch
+		want           bool
+	}{
+		{"all are here", "", []fsm.Branch{old}, false},
+		{"a base backup is about to begin", "n1", []fsm.Branch{old}, true},
+		{"it is complete", "", []fsm.Branch{old, {Number: 2, Imported: true}}, true},
+		{"it was given up", "", []fsm.Branch{old, {Number: 2}}, false},
+		{"it was dropped", "", []fsm.Branch{old, {Number: 2, Imported: true, Dropped: 1}}, false},
+	} {
+		var s cluster.State
+		s.Follow.Importer, s.Branches = c.importer, c.branches
+		if got := awaitsLineage(&s, []uint32{1}); got != c.want {
+			t.Errorf("%s: got %v", c.name, got)
+		}
+	}
+}
+
 // testStore is a store in memory, with a branch that stands at p.
 func testStore(t *testing.T, p chunk.Progress) *chunk.Store {
 	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})

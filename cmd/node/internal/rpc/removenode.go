@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/replicate"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/stream"
 )
@@ -25,7 +26,7 @@ func (a *admin) removeNode(ctx context.Context, id string, r *pb.SetNodeRequest)
 	return adminError(err)
 }
 
-// checkRemoval fails if the quorum, the commits of a primary, a source or a branch needs the node.
+// checkRemoval fails if the quorum, the commits of a primary, a source, a branch or a history needs the node.
 func (a *admin) checkRemoval(ctx context.Context, id string, r *pb.SetNodeRequest) error {
 	if err := a.n.cluster.MayRemove(id); err != nil {
 		return status.Errorf(codes.FailedPrecondition, "could not remove node %s: %v", r.Name, err)
@@ -39,6 +40,10 @@ func (a *admin) checkRemoval(ctx context.Context, id string, r *pb.SetNodeReques
 		}
 	}
 	if err := a.n.checkBranchesWithout(ctx, id); err != nil {
+		return status.Errorf(codes.FailedPrecondition, "cannot remove node %s: %v; drain it and try again later, or use --force", r.Name, err)
+	}
+	copies := replicate.Copies{Cluster: a.n.cluster, Store: a.n.store, Peers: a.n.peers}
+	if err := copies.CheckRedundant(ctx, id); err != nil {
 		return status.Errorf(codes.FailedPrecondition, "cannot remove node %s: %v; drain it and try again later, or use --force", r.Name, err)
 	}
 	return nil
