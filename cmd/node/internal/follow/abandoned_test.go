@@ -28,3 +28,16 @@ func TestAbandonedLineagesAreTails(t *testing.T) {
 		t.Errorf("the tails are the lineages %d, want %d", got, want)
 	}
 }
+
+// A recovered cluster does not know why the history of lineages 1 and 2 has ended.
+func TestRecoveredHistoriesAreTails(t *testing.T) {
+	s := &fsm.State{Main: 3, Branches: []fsm.Branch{
+		{Number: 1, Timeline: 1, Imported: true},
+		{Number: 2, Parent: 1, Fork: 1000, Timeline: 2, Imported: true},
+		{Number: 3, Timeline: 2, Imported: true},
+	}}
+	list, err := tails(s, s.Main)
+	if err != nil || len(list) != 2 || list[0].Branch != 1 || list[1].Branch != 2 {
+		t.Errorf("got %+v, %v, want the lineages 1 and 2", list, err)
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
@@ -101,18 +102,36 @@ func (m *imports) copyOtherLineages(ctx context.Context) {
 
 var errNoHolder = errors.New("no node that responds has it")
 
-// copyOrFork copies a lineage whose parent has reached the fork. After a recovery, an abandoned lineage may have neither
-// layers nor a node that holds it. It is then forked, and replayed as a tail.
+// copyOrFork copies a lineage whose parent has reached the fork. After a recovery, a lineage outside main's ancestry may
+// have neither usable layers nor a node that holds it. It is then forked, and replayed as a tail.
 func (m *imports) copyOrFork(ctx context.Context, s *fsm.State, b *fsm.Branch) error {
 	err := m.copyFromFurthest(ctx, b.Number)
-	_, inLayers := s.Manifest(b.Number, placement.Metadata)
-	if !errors.Is(err, errNoHolder) || inLayers || !isAbandoned(s, b) || !fsm.Serves(s.Map, m.cluster.ID()) {
+	if !errors.Is(err, errNoHolder) || !fsm.Serves(s.Map, m.cluster.ID()) || !m.onlyInWAL(ctx, s, b) {
 		return err
 	}
 	if err := MarkCopy(m.opt.Data, b.Number, b.Fork); err != nil {
 		return err
 	}
 	return m.store.Fork(b.Parent, b.Number, b.Fork)
+}
+
+// onlyInWAL reports whether a lineage that no responding node holds must be replayed from its fork.
+func (m *imports) onlyInWAL(ctx context.Context, s *fsm.State, b *fsm.Branch) bool {
+	if _, inLayers := s.Manifest(b.Number, placement.Metadata); !inLayers && isAbandoned(s, b) {
+		return true
+	}
+	if b.Parent == 0 || s.Horizon(b.Number).Expired {
+		return false
+	}
+	if parent := s.Branch(b.Parent); parent == nil || parent.Timeline == b.Timeline { // a repair needs the primary
+		return false
+	}
+	replayed, err := tails(s, 0)
+	if err != nil || !slices.ContainsFunc(replayed, func(t tail) bool { return t.Branch == b.Number }) {
+		return false
+	}
+	peers := m.askPeers(ctx, b.Number)
+	return len(peers.In(survey.Absent)) == len(peers)
 }
 
 // copyFromFurthest copies a lineage from the peer that has ingested the most of it, since no more WAL may arrive.

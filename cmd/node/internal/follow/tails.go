@@ -45,7 +45,7 @@ type tail struct {
 func tails(s *cluster.State, followed uint32) (list []tail, err error) {
 	seen := map[uint32]bool{followed: true}
 	for _, tip := range s.Branches {
-		if (tip.Number != followed && tip.Number != s.Main && tip.Hole == "") || !tip.Imported {
+		if (tip.Number != followed && tip.Number != s.Main && !endsHistory(s, &tip)) || !tip.Imported {
 			continue
 		}
 		line := s.Line(tip.Number)
@@ -75,6 +75,20 @@ func tails(s *cluster.State, followed uint32) (list []tail, err error) {
 		list = append(list, tail{target: st, tip: b.Number})
 	}
 	return list, nil
+}
+
+// endsHistory reports whether a lineage was main when its history ended. A root does not record that, so after a recovery
+// the history's newest lineage counts.
+func endsHistory(s *cluster.State, b *fsm.Branch) bool {
+	if b.Hole != "" {
+		return true
+	}
+	if b.Number > s.Main || s.SameHistory(b.Number, s.Main) {
+		return false
+	}
+	return !slices.ContainsFunc(s.Branches, func(other fsm.Branch) bool {
+		return (other.Number > b.Number || other.Hole != "") && s.SameHistory(other.Number, b.Number)
+	})
 }
 
 // isAbandoned reports whether a lineage is retained, but no ancestor of main since a restore in place. After a crash or a
