@@ -28,7 +28,7 @@ func sameLineages(a, b *fsm.State) bool {
 func NeedsRoot(s, saved *fsm.State) bool {
 	outline := Outline(s)
 	// A recovery must not connect to a primary that a standby has replaced.
-	moved := s.Follow.Kind != saved.Follow.Kind || s.Follow.Kind != pg.KindPrimary && s.Follow.Conninfo != saved.Follow.Conninfo
+	moved := s.Follow.Kind != saved.Follow.Kind || (s.Follow.Kind != pg.KindPrimary && s.Follow.Conninfo != saved.Follow.Conninfo)
 	forked := len(s.Manifests) > 0 && !sameLineages(s, saved) // the first root comes with the first layers
 	return (s.Main != 0 || outline != "") && (moved || forked || !sameKept(s, saved) || outline != Outline(saved))
 }

@@ -77,12 +77,14 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 		a.LagSeconds = s.n.lagSeconds(s.n.cluster.State().MainBranch(), pg.LSN(a.EndLsn))
 	}
 	left, ferr := b.Restorer.Status()
-	if resp.ShardsToRestore = uint32(left); ferr != nil {
+	resp.ShardsToRestore = uint32(left)
+	if ferr != nil {
 		resp.RestoreError = ferr.Error()
 	}
 	u := b.Store.Usage()
 	resp.Usage = &pb.StoreUsage{
-		Puts: u.Puts, Gets: u.Gets, Stats: u.Stats, Deletes: u.Deletes, Lists: u.Lists, Failures: u.Failures, UploadedBytes: u.Uploaded, DownloadedBytes: u.Downloaded,
+		Puts: u.Puts, Gets: u.Gets, Stats: u.Stats, Deletes: u.Deletes, Lists: u.Lists, Failures: u.Failures,
+		UploadedBytes: u.Uploaded, DownloadedBytes: u.Downloaded,
 	}
 	// How far behind the store is must be told above all when the store is away.
 	listCtx, cancel := context.WithTimeout(ctx, manifestsWait)
