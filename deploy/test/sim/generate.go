@@ -41,7 +41,7 @@ func Generate(seed uint64) Script {
 	for range 3 {
 		g.round()
 	}
-	if g.nodes <= 3 && g.oneIn(8) {
+	if g.oneIn(2 * g.nodes * g.nodes) { // it takes hours, which only small clusters simulate quickly
 		g.add("check-expiry")
 		g.add("heal")
 	}
@@ -123,6 +123,9 @@ func (g *generator) cluster() {
 	if g.hasStore && g.oneIn(6) {
 		options = append(options, "local-history=2m")
 		g.trims = true
+	}
+	if g.oneIn(8) {
+		options = append(options, "tls")
 	}
 	g.add("cluster %s", strings.Join(options, " "))
 }
@@ -217,7 +220,7 @@ func (g *generator) turmoil() {
 // --takeover-after, --dead-after and --slot-grace.
 func (g *generator) pause() {
 	switch {
-	case g.oneIn(200):
+	case g.oneIn(150 * g.nodes):
 		g.add("wait 65m")
 	case g.oneIn(30):
 		g.add("wait 6m")

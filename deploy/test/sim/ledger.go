@@ -254,7 +254,7 @@ func (l *ledger) owed() []debt {
 	defer l.mu.Unlock()
 	survives := map[*simpg.Commit]bool{}
 	for _, e := range l.entries {
-		survives[e.Commit] = e.stored || e.replicated || survives[e.Parent] && len(e.copies) > 0
+		survives[e.Commit] = e.stored || e.replicated || (survives[e.Parent] && len(e.copies) > 0)
 	}
 	return l.retained(func(e *entry) bool { return survives[e.Commit] }, slices.Collect(maps.Values(l.pins)))
 }

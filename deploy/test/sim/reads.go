@@ -51,7 +51,7 @@ func (s *source) readRelation(ctx context.Context, client *pageapi.Client, at pa
 // readError fails on the errors that are wrong answers: nothing is damaged, and the relation exists.
 func (s *source) readError(where string, fork pg.RelFork, err error) error {
 	code := pageapi.CodeOf(err)
-	if code == pageapi.Corrupt || code == pageapi.NotFound && strings.Contains(err.Error(), fork.String()) {
+	if code == pageapi.Corrupt || (code == pageapi.NotFound && strings.Contains(err.Error(), fork.String())) {
 		s.w.failf("wrong answer: %s: %v", where, err)
 	}
 	s.readsFailed.Add(1)

@@ -266,7 +266,8 @@ func (w *sender) reportFlushed() {
 	}
 	var commits []*Commit
 	for c := w.server.last; c != nil && c.LSN > w.reported; c = c.Parent {
-		if c.LSN <= upTo {
+		// A new history's stream starts with a segment. The commits before its base backup are not part of it.
+		if c.LSN <= upTo && c.LSN > w.server.backupEnd {
 			commits = append(commits, c)
 		}
 	}
