@@ -6,52 +6,12 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strings"
-	"sync"
 	"testing"
 
 	"everpage/cmd/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 )
-
-// Of two removals that each leave one synchronous standby, one is refused. The other node exits, and its slot goes.
-func TestStandbysAreRemovedOneAtATime_Slow(t *testing.T) {
-	t.Parallel()
-	s := newPrimary(t)
-	nodes := newCluster(t, 3, "--shards", "2")
-	attach(t, nodes[0], s)
-	settled(t, nodes[0], map[string]int{"node1": 2, "node2": 2, "node3": 2})
-	setSynchronous(t, s, "ANY 1 (node2, node3)")
-	waitValue(t, s, "select count(*) from pg_stat_replication where sync_state = 'quorum' and state = 'streaming'", "2")
-
-	var results [3]nodetest.Result
-	var removing sync.WaitGroup
-	for i := 1; i < 3; i++ {
-		removing.Go(func() { results[i] = nodes[i].Run(t.Context(), "node", "remove", fmt.Sprint("node", i+1)) })
-	}
-	removing.Wait()
-	removed, kept := 1, 2
-	if results[removed].Code != 0 {
-		removed, kept = kept, removed
-	}
-	if results[removed].Code != 0 || !strings.Contains(results[kept].Stderr, "synchronous_standby_names") {
-		t.Fatalf("want one removal and one refusal, got %+v", results[1:])
-	}
-	eventually(t, "the removed node exits", func() (bool, string) {
-		select {
-		case <-nodes[removed].Done():
-			return true, ""
-		default:
-			return false, "it runs"
-		}
-	})
-	if err := nodes[removed].Stop(); err != nil {
-		t.Errorf("its exit: %v", err)
-	}
-	waitValue(t, s, fmt.Sprintf("select count(*) from pg_replication_slots where slot_name like '%%node%d'", removed+1), "0")
-	commitSynchronously(t, s)
-}
 
 // renewCertificate replaces a file with a new certificate.
 func renewCertificate(t *testing.T, n *nodetest.Node, name, file string) {

@@ -4,14 +4,135 @@ package e2e
 
 import (
 	"fmt"
-	"io/fs"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 )
+
+const refillMessage = "discarded the outdated history"
+
+// absence is a cluster of three nodes whose third misses some WAL.
+type absence struct {
+	t       *testing.T
+	primary *pgtest.Server
+	nodes   []*nodetest.Node
+	away    *nodetest.Node
+	digests map[pg.LSN]uint64 // of all pages, taken while the third node was down
+}
+
+func newAbsence(t *testing.T, source string, args ...string) *absence {
+	t.Helper()
+	shortenTimers(t)
+	a := &absence{t: t, digests: map[pg.LSN]uint64{}}
+	a.primary = pgtest.New(t, pgtest.Config{
+		InitdbArgs: []string{"--wal-segsize=1"}, Settings: primarySettings(map[string]string{"wal_keep_size": "0", "autovacuum": "off"}),
+	})
+	fillTables(t, a.primary, 1000)
+	for _, n := range newCluster(t, 3, append([]string{"--shards", "3", "--wal-keep-size", "1MB"}, args...)...) {
+		a.nodes = append(a.nodes, n.Source(source))
+	}
+	a.away = a.nodes[2]
+	attach(t, a.nodes[0], a.primary)
+	a.awaitReplicas()
+	return a
+}
+
+func (a *absence) must(err error) {
+	a.t.Helper()
+	if err != nil {
+		a.t.Fatal(err)
+	}
+}
+
+func (a *absence) awaitReplicas() {
+	a.t.Helper()
+	caughtUp(a.t, a.away, a.primary)
+	settled(a.t, a.away, map[string]int{"node1": 3, "node2": 3, "node3": 3})
+}
+
+// write fills some segments, and returns their end once the first two nodes have it.
+func (a *absence) write() pg.LSN {
+	a.t.Helper()
+	for i := range 4 {
+		a.primary.MustSQL(a.t, "postgres", fmt.Sprintf("update f%d set v = md5(v) where i %% 3 = 0", i), "select pg_switch_wal()")
+	}
+	at := caughtUp(a.t, a.nodes[0], a.primary)
+	waitReadable(a.t, a.nodes[1], at)
+	return at
+}
+
+func (a *absence) record(at pg.LSN) {
+	a.t.Helper()
+	digest, _, err := a.nodes[0].Digest(a.t.Context(), at)
+	a.must(err)
+	a.digests[at] = digest
+}
+
+// expireWAL waits until neither the primary nor the first two nodes have the WAL that the third needs next.
+func (a *absence) expireWAL() {
+	a.t.Helper()
+	a.primary.MustSQL(a.t, "postgres", "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name like '%node3'")
+	a.write()
+	needed := slices.Max(a.segments(a.away))
+	for _, n := range a.nodes[:2] {
+		eventually(a.t, "segment "+needed+" is trimmed", func() (bool, string) {
+			kept := a.segments(n)
+			return !slices.Contains(kept, needed), fmt.Sprint(kept)
+		})
+	}
+	a.primary.MustSQL(a.t, "postgres", "checkpoint")
+}
+
+// segments lists the names of the WAL segments in a node's spool.
+func (a *absence) segments(n *nodetest.Node) (names []string) {
+	for _, dir := range []string{"spool", "sources/*/spool"} {
+		paths, err := filepath.Glob(filepath.Join(n.Data(), dir, strings.Repeat("[0-9A-F]", 24)))
+		a.must(err)
+		for _, path := range paths {
+			names = append(names, filepath.Base(path))
+		}
+	}
+	return names
+}
+
+// comeBack starts the third node, and waits until it is a full replica after one refill.
+func (a *absence) comeBack() {
+	a.t.Helper()
+	a.must(a.away.StartAgain(a.t.Context()))
+	a.checkDigests() // reads are right while it is behind
+	eventually(a.t, "node3 refills itself", func() (bool, string) { return strings.Contains(a.away.Log(), refillMessage), "" })
+	a.awaitReplicas()
+	if got := strings.Count(a.away.Log(), refillMessage); got != 1 {
+		a.t.Errorf("node3 refilled itself %d times, want once", got)
+	}
+}
+
+func (a *absence) checkDigests() {
+	a.t.Helper()
+	for at, want := range a.digests {
+		eventually(a.t, "the pages can be read", func() (bool, string) { // the node may be restarting
+			got, _, err := a.away.Digest(a.t.Context(), at)
+			if err == nil && got != want {
+				a.t.Errorf("the pages at %s differ", at)
+			}
+			return err == nil, fmt.Sprint(err)
+		})
+	}
+}
+
+// checkAlone compares the third node's own pages with the recorded ones, and with the primary.
+func (a *absence) checkAlone() {
+	a.t.Helper()
+	a.nodes[0].Kill9()
+	a.nodes[1].Kill9()
+	a.checkDigests()
+	compareStopped(a.t, a.away, a.primary)
+}
 
 func TestRefillInEachSituation(t *testing.T) {
 	t.Run("a named source with a branch", func(t *testing.T) {
@@ -23,67 +144,10 @@ func TestRefillInEachSituation(t *testing.T) {
 		a.must(a.away.Stop())
 		a.record(a.write())
 		a.expireWAL()
-		a.comeBack(1)
+		a.comeBack()
 		a.nodes[1].Kill9() // the branch now needs node3
 		want(t, uri, "with gone as (delete from f0 returning i) select count(*) from gone", "10")
 		waitBranch(t, a.nodes[0], "dev", "asleep")
-		a.checkAlone()
-	})
-
-	t.Run("streaming from peers", func(t *testing.T) {
-		a := newAbsence(t, "", "--direct", "1")
-		a.away.Kill9()
-		a.record(a.write())
-		a.expireWAL()
-		a.comeBack(1)
-		a.checkAlone()
-	})
-
-	t.Run("the archive has the WAL", func(t *testing.T) {
-		a := newAbsence(t, "", "--direct", "1", "--store", "file://"+t.TempDir(), "--archive-every", "300ms", "--backup-every", "1s")
-		a.away.Kill9()
-		a.record(a.write())
-		a.expireWAL()
-		a.comeBack(0)
-		a.checkAlone()
-	})
-
-	t.Run("retention has passed it", func(t *testing.T) {
-		store := t.TempDir()
-		a := newAbsence(t, "", "--store", "file://"+store, "--archive-every", "300ms", "--backup-every", "1s", "--gc-grace", "2s")
-		first := a.nodes[0]
-		a.failOver()
-		kept := a.write()
-		a.record(kept)
-		first.Must(t, "keep", "add", "audit", kept.String())
-		waitReadable(t, a.away, a.write())
-		a.must(a.away.Stop())
-		a.write()
-		a.failOver()
-		passed := a.write()
-		first.Must(t, "retention", "set", "256kB", "--yes")
-		a.expireWAL()
-		eventually(t, "the horizon has passed the failover", func() (bool, string) {
-			var shown struct {
-				Branches []struct {
-					Horizon pg.LSN `json:"horizon_lsn"`
-				}
-			}
-			a.must(first.JSON(t.Context(), &shown, "retention", "show"))
-			return shown.Branches[len(shown.Branches)-1].Horizon > passed, fmt.Sprint(shown)
-		})
-		eventually(t, "the archive has deleted the WAL that node3 needs", func() (bool, string) {
-			first.Run(t.Context(), "gc") // it reports that node3 is down
-			var left []string
-			err := filepath.WalkDir(store, func(path string, entry fs.DirEntry, err error) error {
-				if err == nil && strings.Contains(entry.Name(), slices.Max(a.segments(a.away))) {
-					left = append(left, path)
-				}
-				return err
-			})
-			return err == nil && len(left) == 0, fmt.Sprint(left, err)
-		})
-		a.comeBack(1)
 		a.checkAlone()
 	})
 

@@ -358,3 +358,11 @@ func newFleetGate(t *testing.T, primaryPort int) *fleetGate {
 	}()
 	return g
 }
+
+// slotsOf lists the nodes whose slots a server has, and those that stream from it.
+func slotsOf(t *testing.T, s *pgtest.Server) (slots, streaming string) {
+	t.Helper()
+	one := func(sql string) string { return s.MustSQL(t, "postgres", sql)[0][0] }
+	return one("select coalesce(string_agg(replace(slot_name, 'everpage_main_', ''), ' ' order by slot_name), '') from pg_replication_slots"),
+		one("select coalesce(string_agg(application_name, ' ' order by application_name), '') from pg_stat_replication where application_name like 'node%' and state = 'streaming'")
+}

@@ -89,38 +89,3 @@ func TestNodesRepairTheStore_Slow(t *testing.T) {
 	}
 	compareDigests(t, newNode(t, "--store", "file://"+dir, "--recover"), map[pg.LSN]uint64{end: sum})
 }
-
-func TestStoreThatWasSetBackIsRefilled_Slow(t *testing.T) {
-	t.Parallel()
-	dir, older := t.TempDir(), t.TempDir()
-	s, n := newSmallSegmentPrimary(t), newNode(t, "--store", "file://"+dir, "--shards", "2")
-	attach(t, n, s)
-	n.Must(t, "backup", "now")
-	n.Kill9()
-	if err := os.CopyFS(older, os.DirFS(dir)); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 50000) i")
-	n.Must(t, "backup", "now")
-	n.Kill9()
-	n.SetArgs("--store", "file://"+older, "--shards", "2")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	n.Must(t, "backup", "now")
-	n.Must(t, "verify")
-
-	n.Kill9()
-	removeFiles(t, objectFiles(t, filepath.Join(older, "layers"))...)
-	logged := len(n.Log())
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "the node repairs the backup unasked", func() (bool, string) {
-		return strings.Contains(n.Log()[logged:], "the metadata of lineage 1 was repaired"), n.Log()
-	})
-	n.Must(t, "verify")
-}

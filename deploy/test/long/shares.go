@@ -223,7 +223,7 @@ var shares = []share{
 	},
 	{
 		name: "store-faults", suite: "storefaults", minutes: 6, covers: storeCode,
-		tests: []string{"TestStoreFaults", "TestPausedNodes", "TestTakeover", "TestRecoveredWithoutPassword", "TestDiskBudget"},
+		tests: []string{"TestStoreFaults", "TestPausedNodes", "TestRecoveredWithoutPassword", "TestDiskBudget"},
 	},
 	{
 		name: "local-history", suite: "storefaults", minutes: 4, covers: storeCode,

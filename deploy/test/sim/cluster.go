@@ -5,6 +5,7 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"everpage/cluster/pki"
@@ -12,7 +13,7 @@ import (
 	"everpage/pageapi"
 )
 
-// found starts the nodes and attaches the default source. Its options are nodes, commit-every, no-store, tls,
+// found starts the nodes and attaches the default source. Its options are nodes, commit-every, no-store, tls, zones,
 // before-midnight (when the script begins), and some fields of node.Config. Sizes are in MB.
 func (w *world) found(a *arguments) {
 	approachMidnight(a.duration(a.option("before-midnight", "0s")))
@@ -33,12 +34,19 @@ func (w *world) found(a *arguments) {
 	w.settings.DiskBudget = uint64(a.number(a.option("disk-budget", "0"))) << 20
 	w.settings.LocalHistory = a.duration(a.option("local-history", "0s"))
 	w.settings.DroppedHour = a.duration(a.option("dropped-hour", "0s"))
+	w.settings.ArchiveEvery = a.duration(a.option("archive-every", "0s"))
+	w.settings.BackupEvery = a.duration(a.option("backup-every", "0s"))
+	w.settings.GCGrace = a.duration(a.option("gc-grace", "0s"))
+	w.settings.DeadAfter = a.duration(a.option("dead-after", "0s"))
+	w.settings.SlotGrace = a.duration(a.option("slot-grace", "0s"))
 	if !a.flag("no-store") {
 		w.settings.Store = "memory"
 		w.bucket = newBucket()
 	}
+	zones := strings.Split(a.option("zones", ""), ",") // assigned to the nodes in turn
 	for i := 1; i <= maxNodes; i++ {
 		m := &machine{w: w, name: fmt.Sprint("node", i), ip: fmt.Sprint("127.77.0.", i), bucket: w.bucket}
+		m.zone = zones[(i-1)%len(zones)]
 		w.network.Host(m.ip)
 		w.machines = append(w.machines, m)
 	}

@@ -29,6 +29,9 @@ var faults = map[string]func(*world, *arguments){
 	"stop-primary": (*world).stopPrimary,
 	"failover":     (*world).failover,  // [lost=COMMITS]: the new primary has no slots
 	"drop-slots":   (*world).dropSlots, // [invalidate]
+
+	"drop-slot-of": (*world).dropSlotOf,               // NODE
+	"readdress":    eachMachine((*machine).readdress), // NODES that are stopped
 }
 
 // steps drive the simulation, revert faults, or check something. They print nothing.
@@ -69,6 +72,12 @@ var steps = map[string]func(*world, *arguments){
 
 	"write-branch": (*world).writeBranch, // NAME COMMITS
 	"check-branch": (*world).checkBranch, // NAME
+
+	"fill-segments": (*world).fillSegments, // COUNT
+	"read-steadily": (*world).readSteadily, // DURATION, which the script must outlast
+	"check-node":    (*world).checkNode,    // NODE
+	"check-backup":  (*world).checkBackup,  // NODE
+	"check-hold":    (*world).checkHold,
 }
 
 // commands are those of an operator. They may fail.
@@ -101,6 +110,9 @@ var commands = map[string]func(*world, *arguments) error{
 	"branch":       (*world).createBranch, // NAME: at the same commit as keep
 	"sleep-branch": (*world).sleepBranch,  // NAME
 	"reset-branch": (*world).resetBranch,  // NAME
+
+	"hand-over":       (*world).handOver,       // NODE NODE: one shard from the first to the second
+	"remove-together": (*world).removeTogether, // NODES
 }
 
 // queries print a state, for scripts to compare.
@@ -117,6 +129,15 @@ var queries = map[string]func(*world, *arguments) []string{
 	"access":  (*world).printAccess,  // CERTIFICATE NODE
 	"probes":  (*world).printProbes,  // NODE
 	"metrics": (*world).printMetrics, // NODE NAMES: without their prefix
+
+	"backups":        (*world).printBackups, // NODE [end]
+	"refills":        (*world).printRefills, // NODE
+	"leads":          (*world).printLeads,   // NODE
+	"archive":        (*world).printArchive,
+	"holes":          (*world).printHoles,
+	"show-retention": (*world).printRetention,
+	"streams":        (*world).printStreams,
+	"warnings":       (*world).printWarnings,
 }
 
 func eachMachine(action func(*machine)) func(*world, *arguments) {

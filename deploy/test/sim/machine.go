@@ -35,6 +35,7 @@ type machine struct {
 	w      *world
 	name   string
 	ip     string
+	zone   string
 	bucket *bucket
 
 	state    machineState // read it with current
@@ -94,7 +95,7 @@ func (m *machine) launch(cfg node.Config) {
 	ctx, cancel := context.WithCancel(m.w.ctx)
 	p := &process{cancel: cancel, done: make(chan struct{})}
 	host := m.w.network.Host(m.ip)
-	cfg.Node, cfg.Data = m.name, m.data
+	cfg.Node, cfg.Zone, cfg.Data = m.name, m.zone, m.data
 	cfg.Listen, cfg.Raft, cfg.Gossip, cfg.HTTP = m.address(), m.ip+":41002", m.ip+":41003", m.ip+":41004"
 	cfg.Logger = m.w.log.With("at", m.name)
 	cfg.Network, cfg.GossipTransport = host, host.GossipTransport
