@@ -28,7 +28,7 @@ const probeTimeout = 10 * time.Second
 // Copies finds out where the shards of a source really are.
 type Copies struct {
 	Cluster *cluster.Cluster
-	Store   *chunk.Store
+	Store   *chunk.Store // nil if this node does not run the source; then only other nodes give evidence
 	Peers   *peer.Peers
 }
 
@@ -48,7 +48,7 @@ func (c Copies) checkShard(ctx context.Context, node string, shard placement.Sha
 	if !s.Follow.Several {
 		return nil
 	}
-	for _, branch := range inventory.Here(s, c.Store) {
+	for _, branch := range c.lineages(s) {
 		if c.inObjectStore(s, branch, shard) {
 			continue
 		}
@@ -62,8 +62,23 @@ func (c Copies) checkShard(ctx context.Context, node string, shard placement.Sha
 	return ctx.Err()
 }
 
+func (c Copies) lineages(s *cluster.State) (numbers []uint32) {
+	if c.Store != nil {
+		return inventory.Here(s, c.Store)
+	}
+	for _, b := range s.Branches {
+		if b.Imported {
+			numbers = append(numbers, b.Number)
+		}
+	}
+	return numbers
+}
+
 // inObjectStore reports whether the backup has a shard. That of main always lags, but its replicas have the rest.
 func (c Copies) inObjectStore(s *cluster.State, branch uint32, shard placement.Shard) bool {
+	if c.Store == nil {
+		return false
+	}
 	manifest, ok := s.Manifest(branch, shard)
 	progress, _ := c.Store.Progress(branch)
 	growing := branch == s.Main && s.Follow.Conninfo != "" && !s.Beginning()
@@ -82,7 +97,7 @@ func (c Copies) lacks(ctx context.Context, node string, branch uint32, shard pla
 }
 
 func (c Copies) probe(ctx context.Context, node string, branch uint32, shard placement.Shard) error {
-	if node == c.Cluster.ID() {
+	if node == c.Cluster.ID() && c.Store != nil {
 		if !c.Store.Coverage(branch, shard).Complete {
 			return chunk.ErrNotHere
 		}

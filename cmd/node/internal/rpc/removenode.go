@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"fmt"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -42,9 +43,27 @@ func (a *admin) checkRemoval(ctx context.Context, id string, r *pb.SetNodeReques
 	if err := a.n.checkBranchesWithout(ctx, id); err != nil {
 		return status.Errorf(codes.FailedPrecondition, "cannot remove node %s: %v; drain it and try again later, or use --force", r.Name, err)
 	}
-	copies := replicate.Copies{Cluster: a.n.cluster, Store: a.n.store, Peers: a.n.peers}
-	if err := copies.CheckRedundant(ctx, id); err != nil {
+	if err := a.n.checkHistoriesWithout(ctx, id); err != nil {
 		return status.Errorf(codes.FailedPrecondition, "cannot remove node %s: %v; drain it and try again later, or use --force", r.Name, err)
+	}
+	return nil
+}
+
+// checkHistoriesWithout fails if a node may have the last copy of a shard of any source.
+func (n *Services) checkHistoriesWithout(ctx context.Context, node string) error {
+	for _, view := range n.cluster.State().Views() {
+		if view.Node(node) == nil || view.Source.Purging() {
+			continue
+		}
+		copies := replicate.Copies{Cluster: n.cluster.Source(view.Source.ID), Peers: n.peers.For(view.SourceName())}
+		for _, running := range n.opt.Server.Running() {
+			if running.source.ID == view.Source.ID {
+				copies.Store = running.store
+			}
+		}
+		if err := copies.CheckRedundant(ctx, node); err != nil {
+			return fmt.Errorf("in source %q, %w", view.SourceName(), err)
+		}
 	}
 	return nil
 }
