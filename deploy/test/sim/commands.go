@@ -3,9 +3,11 @@ package sim
 // This file has an operator's commands. Each uses a new client, as the command line does.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/status"
@@ -191,14 +193,47 @@ func (w *world) lease(a *arguments) error {
 
 func (w *world) backup(a *arguments) error { return a.source().backup() }
 
+// backup has the followers upload, and then the leader, as "everpage backup now" does.
 func (s *source) backup() error {
-	return s.backupService(func(ctx context.Context, service pb.BackupServiceClient) error {
-		if _, err := service.BackupNow(ctx, &pb.BackupNowRequest{}); err != nil {
+	status, err := s.w.status(s.name)
+	if err != nil {
+		return err
+	}
+	leader := slices.IndexFunc(status.Nodes, func(n *pb.NodeStatus) bool { return n.Leader })
+	if leader < 0 {
+		return errors.New("the cluster has no leader")
+	}
+	return s.w.command(s.name, func(ctx context.Context, client *pageapi.Client) error {
+		var errs []error
+		for _, n := range status.Nodes {
+			if !n.Leader && n.FullShards > 0 {
+				_, err := uploadOn(ctx, client, n)
+				errs = append(errs, err)
+			}
+		}
+		response, err := uploadOn(ctx, client, status.Nodes[leader])
+		if err := cmp.Or(err, cmp.Or(errs...)); err != nil {
 			return err
+		}
+		for _, lineage := range response.Branches {
+			if lineage.NewestLsn == 0 {
+				return fmt.Errorf("the backup of lineage %d is not complete yet", lineage.Branch)
+			}
 		}
 		s.ledger.backedUp()
 		return nil
 	})
+}
+
+func uploadOn(ctx context.Context, client *pageapi.Client, node *pb.NodeStatus) (*pb.BackupsResponse, error) {
+	if node.Version == "" {
+		return nil, fmt.Errorf("%s is unreachable", node.Name)
+	}
+	service, err := client.BackupOf(node.Address)
+	if err != nil {
+		return nil, err
+	}
+	return service.BackupNow(ctx, &pb.BackupNowRequest{})
 }
 
 func (w *world) collect(a *arguments) error { return a.source().collect() }
