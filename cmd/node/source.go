@@ -206,6 +206,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		SlotGrace:     cfg.SlotGrace,
 		HorizonGrace:  cfg.HorizonGrace,
 		TakeoverAfter: cfg.TakeoverAfter,
+		ArchiveEvery:  cfg.ArchiveEvery,
 		DroppedHour:   cfg.DroppedHour,
 		Recovered:     cfg.Recover,
 	}

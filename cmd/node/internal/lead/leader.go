@@ -50,6 +50,7 @@ type Options struct {
 	SlotGrace     time.Duration // after which the slot of a node that is gone is dropped
 	HorizonGrace  time.Duration // between announcing that history is about to begin later and it doing so
 	TakeoverAfter time.Duration // for which this node may fail to archive until one that reaches the object store takes the lead; 0 or below: never
+	ArchiveEvery  time.Duration // for which new WAL may wait before it is archived
 	DroppedHour   time.Duration // for which this node leads until what was deleted is an hour older
 }
 

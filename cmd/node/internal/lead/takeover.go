@@ -41,7 +41,11 @@ const probeTimeout = 5 * time.Second
 // what is not archived.
 func (l *leader) transferIfStoreDown(ctx context.Context, s *cluster.State) error {
 	st, _ := l.opt.Follower.Archiver.Status()
-	if l.opt.TakeoverAfter <= 0 || l.stuck.look(st, time.Now()) < l.opt.TakeoverAfter {
+	limit := l.opt.TakeoverAfter
+	if st.Err == nil { // a request hangs, or the WAL is not due yet
+		limit += l.opt.ArchiveEvery
+	}
+	if l.opt.TakeoverAfter <= 0 || l.stuck.look(st, time.Now()) < limit {
 		return nil
 	}
 	l.stuck = stuck{} // whoever is asked now is asked again after as long
