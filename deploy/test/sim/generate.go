@@ -131,6 +131,7 @@ func (g *generator) cluster() {
 }
 
 func (g *generator) finish() {
+	g.add("check-reads")
 	g.add("check-data")
 	if g.hasStore {
 		g.add("drill")
@@ -151,6 +152,9 @@ func (g *generator) round() {
 	}
 	choose(g, kinds...)()
 	g.add("heal")
+	if g.oneIn(2) { // amid faults, a collection seldom gets far
+		g.collect()
+	}
 }
 
 func (g *generator) changeMembers() {
@@ -328,10 +332,14 @@ func (g *generator) command() {
 	case 6:
 		g.add("try lease %s%s%s", choose(g, "2m", "30m"), choose(g, "", " moment"), g.source())
 	default:
-		source := g.source()
-		if g.hasStore {
-			g.add("try backup%s", source)
-		}
-		g.add("try gc%s", source)
+		g.collect()
 	}
+}
+
+func (g *generator) collect() {
+	source := g.source()
+	if g.hasStore {
+		g.add("try backup%s", source)
+	}
+	g.add("try gc%s", source)
 }
