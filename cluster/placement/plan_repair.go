@@ -37,6 +37,10 @@ func (p *planner) tidy() {
 
 // useless is the node whose replica of a place goes first, -1 if all are needed.
 func (p *planner) useless(pl *planPlace, c census) (int, string) {
+	// A silent node may be lost for good, so its replica alone replaces no other.
+	replaced := c.full >= p.want && slices.ContainsFunc(pl.replicas, func(r planReplica) bool {
+		return r.role == Full && p.counts(r) && !p.nodes[r.node].silent
+	})
 	for _, r := range pl.replicas {
 		switch state := p.nodes[r.node].state; {
 		case r.role == Joining && state == Dead:
@@ -45,23 +49,27 @@ func (p *planner) useless(pl *planPlace, c census) (int, string) {
 			return r.node, "the node is drained"
 		case state == Dead && c.full >= p.keep:
 			return r.node, "the node is gone"
-		case state == Draining && c.full >= p.want:
+		case state == Draining && replaced:
 			return r.node, "the node is drained"
-		case r.role == Leaving && c.full >= p.want:
+		case r.role == Leaving && replaced:
 			return r.node, "its successor is full"
 		}
 	}
-	if c.full <= p.want {
+	if c.full <= p.want || !replaced {
 		return -1, ""
 	}
-	// More than wanted: the one goes whose zone has another and whose node carries most.
+	// More than wanted: a silent one goes, or else the one whose zone has another and whose node carries most.
 	worst, twice := -1, false
 	for _, r := range pl.replicas {
 		if r.role != Full || !p.counts(r) {
 			continue
 		}
+		if p.nodes[r.node].silent {
+			worst = r.node
+			break
+		}
 		double := p.inZone(pl, p.nodes[r.node].zone) > 1
-		if worst < 0 || double && !twice || double == twice && p.cost(r.node, pl.load) > p.cost(worst, pl.load) {
+		if worst < 0 || (double && !twice) || (double == twice && p.cost(r.node, pl.load) > p.cost(worst, pl.load)) {
 			worst, twice = r.node, double
 		}
 	}
