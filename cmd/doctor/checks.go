@@ -273,7 +273,7 @@ func replicas(r *Report) []Fault {
 	}
 	if s.JoiningReplicas > 0 {
 		f.Cause = fmt.Sprintf("%d of them are being copied", s.JoiningReplicas)
-		f.Cure = "wait for the copies to finish: everpage shard list"
+		f.Cure = "unless a node reports that it cannot fetch its shards, wait for the copies to finish: everpage shard list"
 	}
 	return []Fault{f}
 }

@@ -82,7 +82,8 @@ names it. --undo allows it to receive shards again.
 join again, start it with an empty --data.
 
 The command fails if the node holds the only replica of a shard, or if it is running and a primary
-needs it as a synchronous standby. With --force, the shard's history is lost, or the commits hang.`),
+needs it as a synchronous standby. With --force, the commits hang, or the shard is lost until the
+cluster is recovered from an object store.`),
 		newSurvive(g))
 	return c
 }

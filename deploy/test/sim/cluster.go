@@ -101,6 +101,7 @@ func (w *world) recoverCluster() {
 		m.state = vacant
 		w.network.Host(m.ip)
 	}
+	w.diskLost = false
 	w.forgetCluster()
 	cfg := w.settings
 	cfg.Recover = true

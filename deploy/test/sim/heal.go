@@ -21,7 +21,8 @@ import (
 const healLimit = 10 * time.Minute
 
 // heal ends all faults, and does only what the manual asks of an operator: it starts stopped nodes, replaces lost ones,
-// recovers a cluster that refuses to run on outdated disks, and verifies a new backup. It returns when the cluster is healthy.
+// recovers a cluster that refuses to run on outdated disks or has lost a shard, and verifies a new backup.
+// It returns when the cluster is healthy.
 func (w *world) heal() {
 	began := time.Now()
 	w.network.Heal()
@@ -36,6 +37,9 @@ func (w *world) heal() {
 		if err := w.restoreMembers(); err != nil {
 			return err
 		}
+		if err := w.recoverLostShards(); err != nil {
+			return err
+		}
 		for _, s := range w.sources {
 			if err := s.checkHealthy(); err != nil {
 				return fmt.Errorf("source %s: %w", s.name, err)
@@ -43,6 +47,7 @@ func (w *world) heal() {
 		}
 		return nil
 	})
+	w.diskLost = false
 	for _, m := range w.machines {
 		m.wasSetBack.Store(false)
 	}

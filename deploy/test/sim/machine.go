@@ -211,6 +211,7 @@ func (m *machine) loseDisk() {
 		m.crash()
 		m.erase()
 		m.state = lost
+		m.w.diskLost = true
 	}
 }
 

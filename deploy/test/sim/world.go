@@ -40,6 +40,7 @@ type world struct {
 	bucket   *bucket // nil without an object store
 	machines []*machine
 	sources  []*source
+	diskLost bool // since the cluster last healed or was recovered
 
 	branches     map[string]*branch
 	certificates map[string]*pki.Credentials // those that the script has issued, by name

@@ -3,6 +3,7 @@
 package replicate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -119,14 +120,22 @@ func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted m
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(moves)
+	losses := make([]*lostError, len(owned))
 	for _, i := range rand.Perm(len(owned)) { // a failure ends the pass, so no shard must always come first
 		shard := owned[i]
-		g.Go(func() error { return n.take(ctx, s, branches, placement.Place{Shard: shard}, s.Map[shard]) })
+		g.Go(func() error {
+			err := n.take(ctx, s, branches, placement.Place{Shard: shard}, s.Map[shard])
+			if errors.As(err, &losses[i]) {
+				return nil // it lasts, and must not keep the other shards from moving
+			}
+			return err
+		})
 	}
 	for _, o := range apart {
 		g.Go(func() error { return n.take(ctx, s, branches, s.ChunkPlace(o.Chunk), o.Assignment) })
 	}
-	return g.Wait()
+	failed := g.Wait()
+	return errors.Join(summarizeLosses(losses), failed)
 }
 
 // awaitsLineage reports whether a full replica needs a lineage that is not here yet. A base backup counts as soon as it
@@ -312,6 +321,9 @@ func (n *Replicas) fetch(ctx context.Context, branch uint32, p placement.Place) 
 				err = n.pull(ctx, branch, p, have.From)
 			}
 		}
+		if errors.Is(err, errFromStore) || errors.Is(err, errNoReplica) {
+			err = cmp.Or(n.checkLost(branch, p), err)
+		}
 		if !errors.Is(err, errFromStore) || n.opt.Full == nil {
 			return err
 		}
@@ -338,6 +350,12 @@ func (n *Replicas) awaitBackup(ctx context.Context, branch uint32, p placement.P
 	}
 	if n.evictable(branch, p) {
 		return nil
+	}
+	// A joining replica uploads nothing, but may have the only copy of an older history.
+	if len(errs) == 0 || !n.cluster.State().Follow.Several {
+		if err := n.checkLost(branch, p); err != nil {
+			return err
+		}
 	}
 	return errors.Join(fmt.Errorf("its backup does not reach %s yet", n.coverage(branch, p).From), errors.Join(errs...))
 }
@@ -400,8 +418,8 @@ func (n *Replicas) pullFrom(ctx context.Context, addresses []string, branch uint
 	if nowhere && n.opt.Objects != nil && (p.Chunk == (placement.Chunk{}) || n.opt.Full != nil) {
 		return errFromStore
 	}
-	if len(errs) == 0 {
-		return errors.New("no other node has a complete replica")
+	if nowhere {
+		return errors.Join(errNoReplica, errors.Join(errs...))
 	}
 	return errors.Join(errs...)
 }
