@@ -37,8 +37,8 @@ func (x *stuck) look(st archive.Status, now time.Time) time.Duration {
 // probeTimeout bounds how long nodes are asked whether they reach the store.
 const probeTimeout = 5 * time.Second
 
-// transferIfStoreDown hands the lead to a node that reaches the store, when this one has not for long: the leader is the one that archives, and a loss of everything loses
-// what is not archived.
+// transferIfStoreDown transfers the lead to a node that reaches the store, if this one has long failed to. Only the leader
+// archives, and the loss of all nodes loses what is not archived.
 func (l *leader) transferIfStoreDown(ctx context.Context, s *cluster.State) error {
 	st, _ := l.opt.Follower.Archiver.Status()
 	limit := l.opt.TakeoverAfter
@@ -53,7 +53,8 @@ func (l *leader) transferIfStoreDown(ctx context.Context, s *cluster.State) erro
 	if err != nil {
 		return fmt.Errorf("no node that can become the leader can reach the object store; WAL from %s on is not archived: %w", st.End, err)
 	}
-	l.log.Warn("this node cannot reach the object store; transferring leadership to a node that can archive WAL", "archived_up_to", st.End, "error", st.Err, "to", to)
+	l.log.Warn("this node cannot reach the object store; transferring leadership to a node that can archive WAL",
+		"archived_up_to", st.End, "error", st.Err, "to", to)
 	return l.cluster.TransferLeadership(ctx, to)
 }
 
