@@ -72,6 +72,7 @@ func (w *world) setBack(a *arguments) {
 	machines := slices.DeleteFunc(a.machines(), func(m *machine) bool { return m.current() == vacant || m.snapshot == "" })
 	if len(machines) == len(w.machinesIn(running, stopped)) {
 		w.forgetCluster() // heal starts the clients again
+		w.allSetBack.Store(true)
 	}
 	for _, m := range machines {
 		m.restoreSnapshot()
@@ -79,6 +80,11 @@ func (w *world) setBack(a *arguments) {
 	for _, m := range machines {
 		m.start()
 	}
+}
+
+// isOutdated reports whether an error is the rightful refusal to run on disks that were all set back.
+func (w *world) isOutdated(err error) bool {
+	return w.allSetBack.Load() && err != nil && strings.Contains(err.Error(), "the object store is newer than this cluster's state")
 }
 
 // forgetCluster reduces the promises to those of the object store. It stops the clients, because the numbers of recent
@@ -103,6 +109,7 @@ func (w *world) recoverCluster() {
 	}
 	w.diskLost = false
 	w.forgetCluster()
+	w.allSetBack.Store(false)
 	cfg := w.settings
 	cfg.Recover = true
 	w.machines[0].launch(cfg)

@@ -57,11 +57,12 @@ var steps = map[string]func(*world, *arguments){
 	"checkpoint":    (*world).checkpoint,  // the primary removes the WAL that no slot holds, as it does every 5 minutes
 	"synchronous":   (*world).synchronous, // QUORUM NAMES
 
-	"heal":         func(w *world, _ *arguments) { w.heal() },
-	"drill":        func(w *world, _ *arguments) { w.drill() },
-	"check-reads":  func(w *world, _ *arguments) { w.checkOwed() },
-	"check-data":   func(w *world, _ *arguments) { w.checkStoredData() },
-	"check-expiry": (*world).checkExpiry,
+	"heal":          func(w *world, _ *arguments) { w.heal() },
+	"drill":         func(w *world, _ *arguments) { w.drill() },
+	"check-reads":   func(w *world, _ *arguments) { w.checkOwed() },
+	"check-data":    func(w *world, _ *arguments) { w.checkStoredData() },
+	"check-horizon": (*world).checkHorizon, // DURATION
+	"check-expiry":  (*world).checkExpiry,
 
 	"check-wal":      (*world).checkWAL,
 	"check-anywhere": (*world).checkAnywhere,

@@ -19,6 +19,7 @@ type generator struct {
 	script Script
 
 	nodes      int
+	mostNodes  int
 	hasStore   bool
 	trims      bool     // the nodes drop history that the object store has
 	sources    []string // the option that selects each
@@ -49,18 +50,21 @@ func Generate(seed uint64) Script {
 	return g.script
 }
 
-// GenerateDays draws a script for three nodes with a retention of one day, and a round every three hours.
+// GenerateDays draws a script with a retention of one day, and a round every six hours. Even seeds have one node, and
+// odd ones three.
 func GenerateDays(seed uint64, days int) Script {
-	const pause = 3 * time.Hour
+	const pause = 6 * time.Hour
 	g := newGenerator(seed)
-	g.nodes, g.hasStore = 3, true
+	g.nodes = 1 + 2*int(seed%2)
+	g.mostNodes, g.hasStore = g.nodes, true
 	g.retentions, g.bursts = []string{"24h"}, []int{3, 30}
-	g.add("cluster nodes=3 wal-keep-size=2 commit-every=%ds", 10*days)
+	g.add("cluster nodes=%d wal-keep-size=2 commit-every=%ds", g.nodes, 10*days)
 	g.add("retention 24h")
 	for range time.Duration(days) * 24 * time.Hour / pause {
 		g.round()
 		g.add("wait %s", pause)
 		g.add("heal")
+		g.add("check-horizon 28h")
 	}
 	g.finish()
 	return g.script
@@ -69,6 +73,7 @@ func GenerateDays(seed uint64, days int) Script {
 func newGenerator(seed uint64) *generator {
 	return &generator{
 		Rand:       rand.New(rand.NewPCG(seed, 0)),
+		mostNodes:  maxNodes,
 		sources:    []string{""},
 		retentions: []string{"20s", "2m", "10m"},
 		bursts:     []int{3, 30, 200},
@@ -158,7 +163,7 @@ func (g *generator) round() {
 }
 
 func (g *generator) changeMembers() {
-	if g.nodes < maxNodes && (g.nodes == 1 || g.oneIn(2)) {
+	if g.nodes < g.mostNodes && (g.nodes == 1 || g.oneIn(2)) {
 		g.nodes++
 		g.add("join node%d", g.nodes)
 		g.turmoil()

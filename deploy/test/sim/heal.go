@@ -41,16 +41,18 @@ func (w *world) heal() {
 			return err
 		}
 		for _, s := range w.sources {
-			if err := s.checkHealthy(); err != nil {
+			err := s.checkHealthy()
+			if w.isOutdated(err) { // a named source stops without its node
+				w.recoverCluster()
+			}
+			if err != nil {
 				return fmt.Errorf("source %s: %w", s.name, err)
 			}
 		}
 		return nil
 	})
 	w.diskLost = false
-	for _, m := range w.machines {
-		m.wasSetBack.Store(false)
-	}
+	w.allSetBack.Store(false)
 	for _, s := range w.sources {
 		s.startClient()
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -43,8 +42,7 @@ type machine struct {
 	snapshot string   // of data; empty if there is none
 	process  *process // nil unless running
 
-	removable  atomic.Bool // the operator has tried to remove the node
-	wasSetBack atomic.Bool // since the cluster last healed
+	removable atomic.Bool // the operator has tried to remove the node
 }
 
 // process is a node under a service manager, which starts it again if it fails before it is up.
@@ -126,7 +124,7 @@ func (m *machine) supervise(ctx context.Context, p *process, cfg node.Config) ma
 			return stopped
 		case m.removable.Load() && (err == nil || errors.Is(err, cluster.ErrRemoved)):
 			return vacant
-		case m.wasSetBack.Load() && err != nil && strings.Contains(err.Error(), "the object store is newer than this cluster's state"):
+		case m.w.isOutdated(err):
 			return outdated
 		case p.up.Load():
 			m.w.failf("%s has exited: %v", m.name, err)
@@ -221,7 +219,6 @@ func (m *machine) erase() {
 	m.w.must(os.RemoveAll(m.snapshot))
 	m.data, m.snapshot = "", ""
 	m.removable.Store(false)
-	m.wasSetBack.Store(false)
 	m.forgetCopies()
 }
 
@@ -244,6 +241,5 @@ func (m *machine) restoreSnapshot() {
 	m.kill()
 	m.w.must(os.RemoveAll(m.data))
 	m.data, m.snapshot = m.snapshot, ""
-	m.wasSetBack.Store(true)
 	m.forgetCopies()
 }

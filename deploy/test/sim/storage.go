@@ -5,6 +5,7 @@ package sim
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -64,6 +65,22 @@ func (s *source) verify(ctx context.Context, service pb.BackupServiceClient) err
 		}
 		if result.Problem != "" {
 			s.w.failf("verify of source %s: %s", s.name, result.Problem)
+		}
+	}
+}
+
+// checkHorizon requires that main reaches back no further than a duration before its last commit. One older commit may
+// remain, since it is the state at that time.
+func (w *world) checkHorizon(a *arguments) {
+	s := a.source()
+	last := s.primary.Last()
+	cutoff := last.Time.Add(-a.duration(a.next()))
+	list, err := s.currentLineages()
+	w.must(err)
+	main := list[slices.IndexFunc(list, func(l *pb.BranchInfo) bool { return l.Alias == "main" })]
+	for c := last; c.Parent != nil; c = c.Parent {
+		if c.Time.Before(cutoff) && uint64(c.Parent.LSN) >= main.OldestLsn {
+			w.failf("%s has not expired:%s", describe(c.Parent), list)
 		}
 	}
 }

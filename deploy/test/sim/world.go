@@ -45,6 +45,8 @@ type world struct {
 	branches     map[string]*branch
 	certificates map[string]*pki.Credentials // those that the script has issued, by name
 
+	allSetBack atomic.Bool // all disks were set back since the cluster last healed
+
 	commitEvery time.Duration // the shortest interval between the commits of a primary
 	pace        atomic.Int64  // the current interval
 	background  sync.WaitGroup
