@@ -96,7 +96,11 @@ func writeBackups(v *backups.State, w io.Writer) error {
 		}
 	}
 	for _, b := range v.Branches {
-		add(fmt.Sprintf("lineage %d", b.Branch), fmt.Sprintf("%s to %s, %d layers of %d shards, %s", b.Oldest, b.Newest, b.Layers, b.Shards, values.Size(b.Bytes)))
+		extent := fmt.Sprintf("%s to %s", b.Oldest, b.Newest)
+		if b.Newest == 0 {
+			extent = "not known to be complete"
+		}
+		add(fmt.Sprintf("lineage %d", b.Branch), fmt.Sprintf("%s, %d layers of %d shards, %s", extent, b.Layers, b.Shards, values.Size(b.Bytes)))
 	}
 	if len(v.Branches) == 0 {
 		add("lineages", "none uploaded yet")
