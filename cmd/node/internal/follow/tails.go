@@ -11,7 +11,9 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal"
+	"everpage/wal/pg"
 )
 
 // This file maintains tails, the lineages that are no longer followed. Peers may still need their WAL, and WAL beyond a
@@ -32,6 +34,8 @@ const (
 	tailEvery = 5 * time.Second
 	// tailWait bounds one poll, so that a stalled peer cannot block it.
 	tailWait = 3 * time.Second
+	// tailArchiveWait bounds one download from the archive, and is the pause after one that has failed.
+	tailArchiveWait = time.Minute
 )
 
 // tail is a lineage that is no longer followed.
@@ -185,6 +189,7 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 	defer end()
 	tick := time.NewTicker(tailEvery)
 	defer tick.Stop()
+	var download tailDownload
 	for {
 		if k.spoolExpired(k.cluster.State(), t.Branch) {
 			return errTailExpired
@@ -195,6 +200,9 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 		var diverged *wal.DivergedError
 		if errors.As(err, &diverged) {
 			k.status.warn("this node's WAL of an old timeline differs from another node's: " + err.Error())
+		}
+		if status, ok := k.archiver.StatusOf(t.Branch); ok {
+			download.catchUp(ctx, w, status.End)
 		}
 		if err := w.spool.Err(); err != nil {
 			return err
@@ -212,5 +220,26 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 			return context.Cause(ctx)
 		case <-tick.C:
 		}
+	}
+}
+
+// tailDownload fetches the end of a tail from the archive. No node has it if the one that archived it was lost or set back.
+type tailDownload struct {
+	tried   pg.LSN // the archive's end at the last download that got all it could
+	retryAt time.Time
+}
+
+// catchUp makes no request unless the archive is known to end beyond this node's WAL.
+func (d *tailDownload) catchUp(ctx context.Context, w *lineageWAL, archived pg.LSN) {
+	own := positionsOf(w.store, w.st.Branch, w.spool)
+	if archived <= max(own.End(), d.tried) || time.Now().Before(d.retryAt) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, tailArchiveWait)
+	defer cancel()
+	if w.tryArchive(ctx).Outcome == survey.Exhausted {
+		d.tried = archived
+	} else {
+		d.retryAt = time.Now().Add(tailArchiveWait)
 	}
 }
