@@ -29,6 +29,7 @@ func (w *world) found(a *arguments) {
 	w.settings.Insecure = !a.flag("tls")
 	w.settings.Shards = uint32(a.number(a.option("shards", "4")))
 	w.settings.Replicas = a.number(a.option("replicas", "0"))
+	w.unreplicated = w.settings.Replicas == 1
 	w.settings.Direct = a.number(a.option("direct", "0"))
 	w.settings.SpoolKeep = uint64(a.number(a.option("wal-keep-size", "0"))) << 20
 	w.settings.DiskBudget = uint64(a.number(a.option("disk-budget", "0"))) << 20
@@ -73,6 +74,8 @@ func (w *world) setBack(a *arguments) {
 	if len(machines) == len(w.machinesIn(running, stopped)) {
 		w.forgetCluster() // heal starts the clients again
 		w.allSetBack.Store(true)
+	} else if len(machines) > 0 && w.unreplicated {
+		w.diskLost = true // it may have had the only replica of a shard
 	}
 	for _, m := range machines {
 		m.restoreSnapshot()

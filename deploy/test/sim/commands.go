@@ -88,6 +88,7 @@ func (w *world) remove(a *arguments) error {
 
 func (w *world) replicas(a *arguments) error {
 	request := &pb.SetClusterRequest{Key: "replicas", Value: a.next()}
+	w.unreplicated = w.unreplicated || request.Value == "1"
 	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
 		_, err := admin.SetCluster(ctx, request)
 		return err

@@ -32,6 +32,9 @@ func (s *source) lineages(ctx context.Context, client *pageapi.Client) (lineages
 	if err != nil {
 		return nil, err
 	}
+	if s.lostHistory.Load() {
+		list = slices.DeleteFunc(list, func(l *pb.BranchInfo) bool { return l.DroppedHours > 0 })
+	}
 	s.ledger.claimStored(list.stored)
 	return list, nil
 }

@@ -31,6 +31,8 @@ type source struct {
 	down bool
 	idle atomic.Bool
 
+	lostHistory atomic.Bool // heal has dropped a history that nobody can read
+
 	pagesRead, readsFailed atomic.Int64
 }
 

@@ -42,6 +42,8 @@ type world struct {
 	sources  []*source
 	diskLost bool // since the cluster last healed or was recovered
 
+	unreplicated bool // the script has asked for one replica at some time
+
 	branches     map[string]*branch
 	certificates map[string]*pki.Credentials // those that the script has issued, by name
 

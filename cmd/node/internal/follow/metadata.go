@@ -65,6 +65,9 @@ func (m *imports) copyLineage(ctx context.Context, st target) error {
 		}
 		errs = append(errs, err)
 	}
+	if len(errs) == 0 {
+		return fmt.Errorf("this node lacks lineage %d, and the source has no other host", st.Branch)
+	}
 	return fmt.Errorf("could not copy lineage %d from any other node: %w", st.Branch, errors.Join(errs...))
 }
 
@@ -89,7 +92,8 @@ func (m *imports) copyOtherLineages(ctx context.Context) {
 			if replayed || (b.Parent != 0 && m.applied(b.Parent) < b.Fork) {
 				continue
 			}
-			if err := m.copyOrFork(ctx, s, &b); err != nil {
+			err := m.copyOrFork(ctx, s, &b)
+			if err != nil && b.Dropped == 0 { // dropping is the remedy for a lineage that nobody has
 				failed = fmt.Errorf("lineage %d: %w", b.Number, err)
 			}
 		}

@@ -5,9 +5,12 @@ package replicate
 //
 // A recovery closes it, because it replays the archived WAL for all shards. That WAL does not expire meanwhile: it is
 // kept from the end of the uploaded metadata, which never passes the layers of any shard.
+//
+// A whole history is lost if no host has the metadata of its base backup. The remedies are the same.
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,6 +19,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 )
 
@@ -56,11 +60,30 @@ func (n *Replicas) checkLost(branch uint32, p placement.Place) error {
 	if have.Complete || have.From <= stored {
 		return nil
 	}
-	lost := &lostError{shard: p.Shard, branch: branch, from: max(stored, b.Start), to: have.From, remedy: newHistoryRemedy}
-	if hasBaseBackup(s, branch) {
-		lost.remedy = recoveryRemedy
+	return &lostError{shard: p.Shard, branch: branch, from: max(stored, b.Start), to: have.From, remedy: remedyFor(s, branch)}
+}
+
+// checkHistories fails if this node waits for a history that every other host denies having.
+func (n *Replicas) checkHistories(ctx context.Context, s *cluster.State) error {
+	for _, b := range s.Branches {
+		_, here := n.store.Progress(b.Number)
+		if here || b.Parent != 0 || !b.Imported || b.Dropped != 0 {
+			continue
+		}
+		peers := survey.Ask(ctx, n.peers, n.cluster, b.Number)
+		if len(peers.In(survey.Absent)) == len(peers) {
+			lost := fmt.Errorf("the history of lineage %d has lost its last replica: no host has it", b.Number)
+			return duty.WithRemedy(lost, remedyFor(s, b.Number))
+		}
 	}
-	return lost
+	return nil
+}
+
+func remedyFor(s *cluster.State, branch uint32) string {
+	if hasBaseBackup(s, branch) {
+		return recoveryRemedy
+	}
+	return newHistoryRemedy
 }
 
 // isSenior reports whether no other replica is better placed to complete a shard than a node's. One that serves it, or

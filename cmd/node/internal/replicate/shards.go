@@ -96,8 +96,11 @@ func (n *Replicas) Run(ctx context.Context) error {
 
 func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted map[placement.Place]time.Time) error {
 	branches := inventory.Here(s, n.store)
-	if len(branches) == 0 || s.Node(n.cluster.ID()) == nil {
+	if s.Node(n.cluster.ID()) == nil {
 		return nil
+	}
+	if len(branches) == 0 {
+		return n.checkHistories(ctx, s)
 	}
 	owned := s.Owned(n.cluster.ID())
 	for _, branch := range branches {
@@ -116,7 +119,7 @@ func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted m
 	n.repairShards(ctx, s, branches)
 	n.opt.Duties.Report(duty.Maintain, "removing shards that have moved", n.giveUp(ctx, branches, owned, apart, unwanted))
 	if awaitsLineage(s, branches) {
-		return nil
+		return n.checkHistories(ctx, s)
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(moves)
