@@ -27,7 +27,7 @@ var (
 var guides = []string{
 	"getting-started", "primary", "configuration", "accidents", "changes", "undo", "undo-conflicts", "rescue", "inspecting", "clones",
 	"sql", "cluster", "object-store", "retention", "disk", "security", "monitoring", "console", "restores", "failover",
-	"upgrading", "upgrading-0.3", "upgrading-older", "troubleshooting", "undo-rules", "mount-leases", "limits", "glossary",
+	"upgrading", "upgrading-0.4", "upgrading-0.3", "upgrading-older", "troubleshooting", "undo-rules", "mount-leases", "limits", "glossary",
 }
 
 // separateGuides are sequences of pages that run on machines of their own, after the first steps of getting-started.
