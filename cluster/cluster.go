@@ -227,6 +227,9 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	c.group.Go(func() error { return c.lead(runCtx) })
 	c.group.Go(func() error { return c.proposeGathered(runCtx) })
 	c.group.Go(func() error { return c.lease.renew(runCtx, c) })
+	if err := c.awaitState(ctx); err != nil {
+		return nil, err
+	}
 	return c, nil
 }
 

@@ -63,6 +63,26 @@ func (c *Cluster) join(ctx context.Context) (JoinAnswer, error) {
 	}
 }
 
+// awaitState waits until the node knows its cluster. One that was interrupted while joining has saved no state, and
+// cannot apply its Raft log before a leader says how much of it is committed.
+func (c *Cluster) awaitState(ctx context.Context) error {
+	if c.State().ID != "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, joinWait)
+	defer cancel()
+	stop := context.AfterFunc(c.membership, cancel)
+	defer stop()
+	_, err := c.Until(ctx, func(s *State) bool { return s.ID != "" })
+	if reason := c.Exclusion(); reason != nil {
+		return reason
+	}
+	if err != nil {
+		return fmt.Errorf("this node has no copy of the cluster's state, and no leader has sent one; start the other nodes: %w", err)
+	}
+	return nil
+}
+
 // HandleJoin admits a new member, or updates the addresses of an existing one.
 func (c *Cluster) HandleJoin(ctx context.Context, r JoinRequest) (JoinAnswer, error) {
 	if reason := c.refuses(r); reason != "" {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -122,7 +123,7 @@ func (m *machine) supervise(ctx context.Context, p *process, cfg node.Config) ma
 		switch {
 		case ctx.Err() != nil:
 			return stopped
-		case m.removable.Load() && (err == nil || errors.Is(err, cluster.ErrRemoved)):
+		case m.removable.Load() && (err == nil || strings.Contains(err.Error(), cluster.ErrRemoved.Error())):
 			return vacant
 		case m.w.isOutdated(err):
 			return outdated
