@@ -30,7 +30,7 @@ func (w *world) recoverLostShards() error {
 		for _, f := range found {
 			isLost := strings.Contains(f.Cause, "has lost its last replica")
 			switch {
-			case isLost && strings.Contains(f.Cure, "--recover"):
+			case isLost && strings.Contains(f.Cause+f.Cure, "--recover"):
 				w.archiveAndRecover()
 				return errors.New("doctor asks for a recovery")
 			case isLost && strings.Contains(f.Cure, "history drop"):
@@ -87,14 +87,19 @@ func (l *ledger) removeLostPins() {
 	})
 }
 
+// mayHaveNewWAL is false for a host that is empty, or behind the object store for good.
+func mayHaveNewWAL(n *pb.NodeStatus) bool {
+	return !n.Alive || (n.ReadableLsn != 0 && !strings.Contains(n.FollowMessage, "has lost its last replica"))
+}
+
 // archiveOwed has the leader upload, and fails unless it then claims that the object store has the debts up to a time.
 func (s *source) archiveOwed(until time.Time) error {
 	status, err := s.w.status(s.name)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(status.Nodes, func(n *pb.NodeStatus) bool { return !n.Alive || n.ReadableLsn != 0 }) {
-		return nil // no host has any WAL to archive
+	if !slices.ContainsFunc(status.Nodes, mayHaveNewWAL) {
+		return nil
 	}
 	i := slices.IndexFunc(status.Nodes, func(n *pb.NodeStatus) bool { return n.Leader })
 	if i < 0 {

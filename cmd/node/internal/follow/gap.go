@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"everpage/cluster/placement"
 	"everpage/cmd/internal/restorecmd"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/survey"
@@ -43,6 +44,9 @@ func (f *feed) closeGap(ctx context.Context, reason error) error {
 	refused := f.receiver.Status().Written // not the spool's end, which an exchange may have moved since
 	s := survey.Survey{Need: survey.Gap, Began: refused, Peers: f.askPeers(ctx, f.st.Branch)}
 	verdict := f.search(ctx, &s, f.restore)
+	if err := f.checkLayersAhead(s, verdict); err != nil {
+		return fmt.Errorf("%w; %w", reason, err)
+	}
 	switch verdict.Action {
 	case survey.Found:
 		f.log.Info("found WAL that the primary no longer has", "from", refused, "to", s.Self.Spooled)
@@ -61,6 +65,22 @@ func (f *feed) closeGap(ctx context.Context, reason error) error {
 		return fmt.Errorf("%w; %w", reason, verdict.Obstacle)
 	}
 	return reason
+}
+
+// checkLayersAhead fails if the WAL is nowhere, but the backup has gone on without this node, as when a source's only
+// host was set back. A new history would leave the later commits and kept points unreadable.
+func (f *feed) checkLayersAhead(s survey.Survey, verdict survey.Choice) error {
+	// The search for an ancestor's WAL never ends in Gone.
+	alone := len(s.Peers) == 0 && s.Archive.Outcome == survey.Exhausted && s.Restore.Outcome == survey.Exhausted
+	nowhere := verdict.Action == survey.Gone || (verdict.Action == survey.Wait && alone)
+	backup, _ := f.cluster.State().Manifest(f.st.Branch, placement.Metadata)
+	progress, _ := f.store.Progress(f.st.Branch)
+	if !nowhere || backup.LSN <= max(s.Self.End(), progress.Resume) {
+		return nil
+	}
+	return fmt.Errorf("lineage %d has lost its last replica of the history from %s to %s, but the object store has it: "+
+		`run "everpage backup now", stop all nodes and move their data directories aside; then start one with --recover, and let the others join`,
+		f.st.Branch, s.Self.End(), backup.LSN)
 }
 
 // peerInGap reports whether a peer is in a gap at a position in [from, to).
