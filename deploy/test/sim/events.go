@@ -36,7 +36,7 @@ var faults = map[string]func(*world, *arguments){
 
 // steps drive the simulation, revert faults, or check something. They print nothing.
 var steps = map[string]func(*world, *arguments){
-	"cluster": (*world).found,       // see found
+	"cluster": (*world).found,       // [nodes=3] [replicas=COUNT] [no-store] [tls], and the other options in cluster.go
 	"attach":  (*world).attachEvent, // NAME: a further source
 	"wait":    (*world).wait,        // DURATION
 
@@ -118,7 +118,7 @@ var commands = map[string]func(*world, *arguments) error{
 
 // queries print a state, for scripts to compare.
 var queries = map[string]func(*world, *arguments) []string{
-	"doctor":   (*world).printDoctor,
+	"doctor":   (*world).printDoctor, // [faults]: with their texts
 	"members":  (*world).printMembers,
 	"lineages": (*world).printLineages,
 	"slots":    (*world).printSlots,

@@ -180,7 +180,7 @@ func (w *world) machinesNamed(name string) []*machine {
 	}
 	i := slices.IndexFunc(w.machines, func(m *machine) bool { return m.name == name })
 	if i < 0 {
-		w.failf("unknown node %q", name)
+		w.failf("unknown node %q: use node1 to node%d, leader, follower or all", name, maxNodes)
 	}
 	return []*machine{w.machines[i]}
 }

@@ -142,6 +142,10 @@ func newReport(t *testing.T, name string) string {
 
 // playInChild runs this test binary again, since Play needs a process of its own.
 func playInChild(t *testing.T, script, report string) {
+	script, err := filepath.Abs(script)
+	if err != nil {
+		t.Fatal(err)
+	}
 	args := []string{"-test.run=^TestScripts$", "-scripts=" + script, "-reports=" + report, "-disks=" + newDisks(t)}
 	for _, name := range []string{"debug", "watchdog", "rewrite", "test.gocoverdir"} {
 		args = append(args, fmt.Sprintf("-%s=%s", name, flag.Lookup(name).Value))
@@ -151,7 +155,7 @@ func playInChild(t *testing.T, script, report string) {
 	child.Env = append([]string{"GOMAXPROCS=1", "GOGC=300"}, os.Environ()...)
 	output, err := child.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, output)
+		t.Fatalf("%v\n%s\nrepeat it with: make sim SCRIPT=%s", err, output, script)
 	}
 	summary, _, _ := strings.Cut(string(output), "\n")
 	cpu := child.ProcessState.UserTime() + child.ProcessState.SystemTime()
