@@ -190,7 +190,7 @@ func (p *Pipeline) Drain(ctx context.Context, r Reader) error {
 		if err != nil {
 			readable := r.Position()
 			if errors.Is(err, wal.ErrMore) {
-				readable, err = p.skipPageHeader(r.Received()), nil
+				readable, err = skipPageHeader(r.Received(), p.segment), nil
 			}
 			return errors.Join(err, p.commit(readable, r.Position()))
 		}
@@ -210,14 +210,36 @@ func (p *Pipeline) Drain(ctx context.Context, r Reader) error {
 
 // skipPageHeader advances an LSN at a WAL page boundary past the page header. No record can end within the header, and
 // a server that has just begun a page reports the LSN after it as its position.
-func (p *Pipeline) skipPageHeader(lsn pg.LSN) pg.LSN {
+func skipPageHeader(lsn pg.LSN, segmentSize uint32) pg.LSN {
 	switch {
 	case lsn%pg.BlockSize != 0:
 		return lsn
-	case p.segment != 0 && lsn%pg.LSN(p.segment) == 0:
+	case segmentSize != 0 && lsn%pg.LSN(segmentSize) == 0:
 		return lsn + wal.LongPageHeaderSize
 	}
 	return lsn + wal.ShortPageHeaderSize
+}
+
+// PassPageHeader makes the header readable if a lineage ends at a WAL page boundary, as Drain does. Layers end before
+// that header, but points and leases may lie after it, so a lineage that was made from layers needs this even if no
+// more WAL follows. It fails with chunk.ErrBusy if the lineage has a writer.
+func PassPageHeader(store *chunk.Store, branch uint32) error {
+	progress, _ := store.Progress(branch)
+	if progress.Consistent == 0 || progress.Readable%pg.BlockSize != 0 {
+		return nil
+	}
+	w, err := store.Writer(branch)
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	progress, _ = store.Progress(branch) // now nobody else advances it
+	n, err := decodeNote(progress.Note)
+	if err != nil {
+		return fmt.Errorf("lineage %d: %w", branch, err)
+	}
+	progress.Readable = skipPageHeader(progress.Readable, n.WALSegmentSize)
+	return w.Commit(progress)
 }
 
 // commit makes everything up to readable visible. position is where the reader must start again after a crash.

@@ -131,7 +131,7 @@ func (in *ingester) ingest(ctx context.Context, w *lineageWAL, notify func()) er
 // ingestTail ingests the WAL that is in the spool now.
 func (w *lineageWAL) ingestTail(ctx context.Context) error {
 	if p, ok := w.store.Progress(w.st.Branch); !ok || w.spool.Durable() <= p.Resume {
-		return nil
+		return ingest.PassPageHeader(w.store, w.st.Branch)
 	}
 	p, err := ingest.Open(w.store, ingest.Options{Branch: w.st.Branch, Major: w.st.Major})
 	if err != nil {

@@ -134,7 +134,7 @@ func (n *source) compareEnds(stored, root *backup.Root, main uint32, ends map[ui
 		}
 	}
 	for _, p := range root.Points {
-		if end := ends[p.Branch]; end != 0 && p.LSN > end {
+		if end := ends[p.Branch]; end != 0 && !objectstore.ReachesFork(end, p.LSN) {
 			n.Log.Warn("the archived WAL ends before a kept point; it is readable only if the primary supplies the rest", "name", p.Name, "lsn", p.LSN)
 		}
 	}
