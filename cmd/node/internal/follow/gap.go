@@ -39,11 +39,16 @@ func (f *Follower) Gap() (open, mayRestore bool) {
 
 func (f *feed) atHole() bool { return pg.LSN(f.restoring.hole.Load()) == f.position() }
 
+// earlySearches is how many of a feed's first searches may stay undecided without being a failure. After an attach, all
+// nodes reopen their spools at once, so the leader may need a second search, and the others wait for its verdict.
+const earlySearches = 2
+
 // closeGap searches for WAL that the primary has removed, and acts on the verdict. reason is the primary's error.
 func (f *feed) closeGap(ctx context.Context, reason error) error {
 	refused := f.receiver.Status().Written // not the spool's end, which an exchange may have moved since
 	s := survey.Survey{Need: survey.Gap, Began: refused, Peers: f.askPeers(ctx, f.st.Branch)}
 	verdict := f.search(ctx, &s, f.restore)
+	f.gapSearches++
 	if err := f.checkLayersAhead(s, verdict); err != nil {
 		return fmt.Errorf("%w; %w", reason, err)
 	}
@@ -62,7 +67,11 @@ func (f *feed) closeGap(ctx context.Context, reason error) error {
 		return f.restartHistory(ctx, hole, reason)
 	}
 	if verdict.Obstacle != nil {
-		return fmt.Errorf("%w; %w", reason, verdict.Obstacle)
+		reason = fmt.Errorf("%w; %w", reason, verdict.Obstacle)
+	}
+	if f.gapSearches <= earlySearches && len(s.Peers) > 0 && s.Restore.Err == nil {
+		f.status.set(stateWaiting, reason.Error())
+		return nil
 	}
 	return reason
 }
@@ -79,7 +88,8 @@ func (f *feed) checkLayersAhead(s survey.Survey, verdict survey.Choice) error {
 		return nil
 	}
 	return fmt.Errorf("lineage %d has lost its last replica of the history from %s to %s, but the object store has it: "+
-		`run "everpage backup now", stop all nodes and move their data directories aside; then start one with --recover, and let the others join`,
+		`run "everpage backup now", stop all nodes and move their data directories aside; then start one with --recover, and let the others join; `+
+		`if you had set the number of replicas, set it again with "everpage cluster set replicas COUNT"`,
 		f.st.Branch, s.Self.End(), backup.LSN)
 }
 

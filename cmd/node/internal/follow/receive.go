@@ -34,7 +34,8 @@ type feed struct {
 	host     *host.Host
 	throttle *historyThrottle
 
-	restoring restoreState
+	restoring   restoreState
+	gapSearches int // so far; only the receiving goroutine uses it
 }
 
 // receiveOrFetch fills the spool from the primary, or from a peer if enough nodes already stream from the primary.
