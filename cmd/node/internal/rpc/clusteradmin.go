@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -170,6 +171,9 @@ func (a *admin) MoveShard(ctx context.Context, r *pb.MoveShardRequest) (*pb.Move
 		}
 	}
 	_, err = a.n.cluster.Propose(ctx, &command.AddReplica{Of: command.Of{Shard: placement.Shard(r.Shard)}, Node: to, Epoch: s.Map[r.Shard].Epoch, Replaces: from})
+	if errors.As(err, new(*cluster.RejectedError)) && strings.Contains(err.Error(), placement.ErrPast.Error()) {
+		return a.MoveShard(ctx, r) // the shard's placement has changed meanwhile
+	}
 	return &pb.MoveShardResponse{}, adminError(err)
 }
 
