@@ -337,6 +337,10 @@ func (s *State) setNodeState(c *command.SetNodeState) error {
 	return nil
 }
 
+// lostNodeAdvice ends the refusal to remove the only replica of a shard, since a lost node cannot be drained.
+const lostNodeAdvice = `if the node is permanently lost, use --force and then follow "everpage doctor": ` +
+	`its shards may need a recovery from the object store, and without a backup their history is lost`
+
 func (s *State) removeNode(c *command.RemoveNode) error {
 	n := s.Node(c.ID)
 	if n == nil {
@@ -348,7 +352,7 @@ func (s *State) removeNode(c *command.RemoveNode) error {
 	}
 	if shard, only := onlyReplica(s.Map, c.ID); only && !c.Force && len(s.Branches) > 0 {
 		return refuse("node %s has the only full replica of shard %d; "+
-			`run "everpage node drain %s" first, or restart a node that has another replica`, name, shard, name)
+			`run "everpage node drain %s" first, or restart a node that has another replica; %s`, name, shard, name, lostNodeAdvice)
 	}
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(x Node) bool { return x.ID == c.ID })
 	s.recordRemoval(c.ID)

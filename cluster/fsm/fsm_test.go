@@ -290,6 +290,7 @@ func TestShardsMoveWithoutALastReplicaLost(t *testing.T) {
 	refused(&command.AddReplica{Of: command.Of{Shard: 2}, Node: "b"}, "the cluster has 2")
 	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "z"}, "no such node")
 	refused(&command.RemoveNode{ID: "a"}, "only full replica")
+	refused(&command.RemoveNode{ID: "a"}, "permanently lost, use --force")
 	refused(&command.SetReplicas{Replicas: 3}, "require as many nodes")
 	epoch := s.Map[0].Epoch
 	must(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch})

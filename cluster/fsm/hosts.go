@@ -128,7 +128,8 @@ func removeFromSources(whole *State, gone Node, force bool) error {
 		}
 		if shard, only := onlyReplica(src.Map, gone.ID); only && !force && HasHistory(src.Branches) && !src.Purging() {
 			return refuse("node %s has the only full replica of shard %d of source %q; "+
-				`run "everpage node drain %[1]s" first, or restart a node that has another replica`, gone.Name, shard, src.Name)
+				`run "everpage node drain %[1]s" first, or restart a node that has another replica; %[4]s`,
+				gone.Name, shard, src.Name, lostNodeAdvice)
 		}
 		_ = whole.changeSource(i, func(view *State) error { // never fails
 			info := &view.Source

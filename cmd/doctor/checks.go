@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -32,7 +33,8 @@ func nodes(r *Report) (list []Fault) {
 		if !n.Alive {
 			list = append(list, Fault{
 				Node: n.Name, Fault: "the node does not respond", Cause: "it is down, or " + n.Address + " is unreachable",
-				Cure: "start it again: everpage serve; or, if it is permanently lost: everpage node remove " + n.Name,
+				Cure: "start it again: everpage serve; or, if it is permanently lost: everpage node remove " + n.Name +
+					" (if it has the only replica of a shard, add --force and run doctor again: the history may need a recovery from the backup)",
 			})
 		}
 	}
@@ -222,6 +224,9 @@ func storeKey(r *Report) (list []Fault) {
 	return list
 }
 
+// requestedEnd matches the reasons that nodes of all releases record when the user ends a history with "everpage attach".
+var requestedEnd = regexp.MustCompile(`^(a new history was asked for|PostgreSQL \d+ of system \d+ was attached)`)
+
 func archive(r *Report) (list []Fault) {
 	for _, s := range r.Stores {
 		for _, g := range s.Backups.GetArchive().GetGaps() {
@@ -235,6 +240,9 @@ func archive(r *Report) (list []Fault) {
 	}
 	for _, b := range r.Info.GetBranches() {
 		for _, h := range b.Holes {
+			if b.DroppedHours > 0 || requestedEnd.MatchString(h) {
+				continue
+			}
 			list = append(list, Fault{
 				Fault: fmt.Sprintf("lineage %d has a gap: %s", b.Number, h),
 				Cause: "the primary removed WAL before any node had received it",

@@ -169,6 +169,21 @@ func TestEachFault(t *testing.T) {
 	}
 }
 
+func TestIntendedGapsAreNoFaults(t *testing.T) {
+	for reason, droppedHours := range map[string]uint32{
+		"a new history was asked for":              0,
+		"PostgreSQL 17 of system 42 was attached":  0,
+		"WAL of timeline 1 from 0/1 on is missing": 24,
+	} {
+		r := healthy()
+		r.Info.Branches[0].Holes = []string{reason + "; lineage 2 begins with a base backup at 0/2"}
+		r.Info.Branches[0].DroppedHours = droppedHours
+		if list := faults(t, r); len(list) > 0 {
+			t.Errorf("%s: %q", reason, list)
+		}
+	}
+}
+
 func fail(r *Report, check string) {
 	r.Status.Nodes[1].Health.Duties[0].Failure = &pb.DutyFailure{Check: check, Effect: "it fails", Cause: "an error", Remedy: "the remedy", Fault: true}
 }

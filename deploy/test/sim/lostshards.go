@@ -55,7 +55,7 @@ func (w *world) archiveAndRecover() {
 // giveUpHistory drops the history that a fault names, after starting a new one if it is the current one.
 func (s *source) giveUpHistory(f doctor.Fault) error {
 	request := &pb.DropHistoryRequest{Force: true}
-	_, number, _ := strings.Cut(f.Cause, "of lineage ")
+	_, number, _ := strings.Cut(f.Cure, "everpage history drop ")
 	if _, err := fmt.Sscan(number, &request.Branch); err != nil {
 		return err
 	}

@@ -80,7 +80,7 @@ func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKi
 	if err := a.checkAttach(ctx, step, conninfo, kind, server); err != nil {
 		return err
 	}
-	switch step {
+	switch step { // doctor recognizes these reasons by their text
 	case attachNewHistory:
 		return a.begin(ctx, to, server, "a new history was asked for")
 	case attachOther:

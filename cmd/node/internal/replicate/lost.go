@@ -26,9 +26,10 @@ import (
 const (
 	recoveryRemedy = `a recovery rebuilds lost shards from the archived WAL: run "everpage backup now", which may report an incomplete backup; ` +
 		`wait until "everpage info" on the leader shows that the object store reaches the end of each lineage; ` +
-		`stop all nodes and move their data directories aside; then start one with --recover, and let the others join`
+		`stop all nodes and move their data directories aside; then start one with --recover, and let the others join; ` +
+		`if you had set the number of replicas, set it again with "everpage cluster set replicas COUNT"`
 	newHistoryRemedy = `start any node that is down; otherwise this history is lost, because it has no complete backup: ` +
-		`run "everpage attach CONNINFO --new-history" if it is the current one, and then drop it with "everpage history drop"`
+		`run "everpage attach CONNINFO --new-history" if it is the current one, and then drop it with "everpage history drop %d"`
 )
 
 // errNoReplica says that every other replica has denied having a shard, or that there is none.
@@ -83,7 +84,10 @@ func remedyFor(s *cluster.State, branch uint32) string {
 	if hasBaseBackup(s, branch) {
 		return recoveryRemedy
 	}
-	return newHistoryRemedy
+	if line := s.Line(branch); len(line) > 0 {
+		branch = line[0].Number // the whole history goes with its first lineage
+	}
+	return fmt.Sprintf(newHistoryRemedy, branch)
 }
 
 // isSenior reports whether no other replica is better placed to complete a shard than a node's. One that serves it, or
