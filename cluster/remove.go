@@ -22,6 +22,10 @@ var ErrRemoved = errors.New("this node was removed from the cluster")
 // errDiverged is explained at raft.Raft.Diverged.
 var errDiverged = errors.New("the data directory was set back to a time when this node was the only voter, and its Raft log now differs from the cluster's")
 
+// errForgotten is explained at raft.Raft.Forgotten. rejoinRemedy continues it.
+var errForgotten = errors.New("the leader has forgotten changes that this node has, as when its disk was set back; " +
+	`to keep them, stop the other nodes and run "everpage node force-new-cluster" here, since rejoining gives them up`)
+
 const rejoinRemedy = "to use the node again, start it with an empty --data directory and --join"
 
 // RemoveMember removes a node if check succeeds, and waits until the node has left the Raft configuration. check runs
@@ -103,6 +107,8 @@ func (c *Cluster) stopIfDiverged(ctx context.Context) error {
 	case <-ctx.Done():
 	case <-c.raft.Diverged():
 		c.exclude(errDiverged)
+	case <-c.raft.Forgotten():
+		c.exclude(errForgotten)
 	}
 	return nil
 }

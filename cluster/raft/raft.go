@@ -56,6 +56,7 @@ type Raft struct {
 	store     *reserving
 	fresh     bool
 	diverged  chan struct{}
+	forgotten chan struct{}
 	stop      context.CancelFunc
 	running   sync.WaitGroup
 }
@@ -124,8 +125,10 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 			return nil, fmt.Errorf("new raft log in %s: %w", o.Dir, err)
 		}
 	}
-	r = &Raft{opt: o, machine: machine, transport: transport, store: store, fresh: !has}
-	if r.raft, err = raft.NewRaft(cfg, machine, store, store, snapshots, checkedTransport{transport, addresses{o}}); err != nil {
+	forgotten := make(chan struct{})
+	guarded := guardedLog{LogStore: store, machine: machine, snapshots: snapshots, report: sync.OnceFunc(func() { close(forgotten) })}
+	r = &Raft{opt: o, machine: machine, transport: transport, store: store, fresh: !has, forgotten: forgotten}
+	if r.raft, err = raft.NewRaft(cfg, machine, guarded, store, snapshots, checkedTransport{transport, addresses{o}}); err != nil {
 		return nil, fmt.Errorf("raft in %s: %w", o.Dir, err)
 	}
 	r.watchDivergence()

@@ -127,6 +127,8 @@ func (m *machine) supervise(ctx context.Context, p *process, cfg node.Config) ma
 			return vacant
 		case m.w.isOutdated(err):
 			return outdated
+		case err != nil && strings.Contains(err.Error(), "the leader has forgotten changes"):
+			return stopped // heal fails unless the script follows the remedy
 		case p.up.Load():
 			m.w.failf("%s has exited: %v", m.name, err)
 		}
