@@ -91,6 +91,7 @@ func (w *world) checkExpiry(a *arguments) {
 	const limit = 4 * time.Hour // a lease, two uploads, the grace period of objects, and an hourly collection
 	s := a.source()
 	s.idle.Store(false)
+	s.primary.SwitchWAL() // main needs its parent's WAL while it is in the segment of the fork
 	s.commit()
 	last := s.primary.Last()
 	w.await("setting the retention", time.Minute, func() error { return s.setRetention(time.Minute) })

@@ -96,7 +96,7 @@ func (w *world) await(what string, limit time.Duration, check func() error) {
 			w.failf("%s: not within %s: %v", what, limit, err)
 		}
 		w.log.Info("SIM waiting", "for", what, "reason", err)
-		time.Sleep(time.Second + waited/4)
+		time.Sleep(min(time.Second+waited/4, 5*time.Minute))
 	}
 }
 
