@@ -293,7 +293,8 @@ func TestDiffAcrossFailover_Slow(t *testing.T) {
 		t.Errorf("lineage %d, notes %q", r.Branch, r.Notes)
 	}
 	// The notes of the lost transaction name its lineage, and say that its undo applies only there.
-	for xid, want := range map[string]string{sub: "lineage 2: +2 ~0 -0, 0 notes", lost: "lineage 1: +1 ~0 -0, 2 notes"} {
+	// That of the subtransaction names the lost transaction with its xid.
+	for xid, want := range map[string]string{sub: "lineage 2: +2 ~0 -0, 1 notes", lost: "lineage 1: +1 ~0 -0, 2 notes"} {
 		var r diffResult
 		if err := n.JSON(t.Context(), &r, append([]string{"changes", "--xid", xid}, d.flags[4:]...)...); err != nil {
 			t.Fatal(err)
