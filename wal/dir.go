@@ -190,7 +190,7 @@ func (d *Dir) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	}
 	offset := int64(d.size.Offset(at))
 	if offset >= d.length {
-		return 0, &EndError{LSN: at, Reason: fmt.Sprintf("segment file %s has only %d bytes", d.open.Name(), d.length)}
+		return 0, &EndError{LSN: at, Reason: fmt.Sprintf("segment file %s has only %d bytes of this history", d.open.Name(), d.length)}
 	}
 	p = p[:min(int64(len(p)), d.length-offset)]
 	n, err := d.open.ReadAt(p, offset)
@@ -223,8 +223,21 @@ func (d *Dir) openSegment(at pg.LSN) error {
 		f.Close()
 		return err
 	}
-	d.open, d.number, d.length = f, number, info.Size()
+	d.open, d.number, d.length = f, number, d.usableLength(path, info.Size())
 	return nil
+}
+
+// usableLength ends a segment file where the history leaves its timeline. The rest is WAL that a failover has lost.
+func (d *Dir) usableLength(path string, length int64) int64 {
+	g, err := ParseSegmentName(filepath.Base(path), d.size)
+	if err != nil { // OpenFile accepts any name
+		return length
+	}
+	_, end, ok := d.history.Range(g.Timeline)
+	if !ok || end == 0 {
+		return length
+	}
+	return min(length, int64(end-d.size.Start(g.Number)))
 }
 
 // Close closes the file that is open.

@@ -191,7 +191,7 @@ func (f Files) stored(ctx context.Context, c *segmentCopy, b *fsm.Branch, g wal.
 	if err != nil {
 		return err
 	}
-	// Require the timeline's own file. A Dir would fall back to the parent's, which continues beyond the fork.
+	// Require the timeline's own file. A Dir would fall back to the parent's, which it reads only up to the fork.
 	path := SpoolDir(f.opt.Spool, system.Place)
 	files, _, _ := wal.ListDir(path, c.size)
 	if slices.ContainsFunc(files, func(x wal.Segment) bool { return x.Timeline == history.TimelineAt(c.end-1) && x.Number == g.Number }) {
