@@ -194,6 +194,8 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("raft service: %w; use --raft to choose another address", err)
 	}
+	// Without a snapshot, the state has no ID until a leader is elected, and that may have to be this node.
+	savedID := c.id.ClusterID
 	c.raft, err = raft.Start(raft.Options{
 		ID:        c.id.ID,
 		Dir:       filepath.Join(cfg.Dir, "raft"),
@@ -203,7 +205,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		AddressOf: c.raftAddress,
 		Timeout:   cfg.RaftTimeout,
 		Logger:    cfg.Logger,
-		Cluster:   func() string { return c.machine.State().ID },
+		Cluster:   func() string { return cmp.Or(c.machine.State().ID, savedID) },
 		Security:  cfg.Security,
 		Network:   cfg.Network,
 	}, c.machine)
