@@ -356,7 +356,16 @@ func (p *span) checkRemainingWAL(ctx context.Context) error {
 
 // checkWAL fetches the WAL of a commit as restore_command does, and as a restore does.
 func (p *span) checkWAL(ctx context.Context) error {
-	c := pick(p.commits)
+	// The ends of a span are those that share a segment with another timeline.
+	for _, c := range []*simpg.Commit{p.commits[0], pick(p.commits), p.commits[len(p.commits)-1]} {
+		if err := p.checkWALUpTo(ctx, c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *span) checkWALUpTo(ctx context.Context, c *simpg.Commit) error {
 	name, offset, want := c.WAL()
 	segment, err := p.client.FetchWAL(ctx, p.lineage, name)
 	if err != nil {
