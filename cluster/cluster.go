@@ -202,6 +202,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		Listen:    listener,
 		Advertise: cfg.Advertise,
 		Bootstrap: len(cfg.Join) == 0 && c.id.ClusterID == "",
+		Applied:   c.newer(c.machine.State()).Index,
 		AddressOf: c.raftAddress,
 		Timeout:   cfg.RaftTimeout,
 		Logger:    cfg.Logger,

@@ -14,11 +14,11 @@ func (r *Raft) Diverged() <-chan struct{} { return r.diverged }
 // watchDivergence uses an observer's filter, which runs before the leader's entries can change the configuration.
 func (r *Raft) watchDivergence() {
 	r.diverged = make(chan struct{})
-	report := sync.OnceFunc(func() { close(r.diverged) })
+	r.reportDiverged = sync.OnceFunc(func() { close(r.diverged) })
 	r.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		change, ok := o.Data.(raft.LeaderObservation)
 		if ok && change.LeaderID != "" && string(change.LeaderID) != r.opt.ID && r.Alone() {
-			report()
+			r.reportDiverged()
 		}
 		return false
 	}))

@@ -31,6 +31,8 @@ type Options struct {
 	Advertise string
 	// Bootstrap creates a single-node cluster if the directory has no cluster yet.
 	Bootstrap bool
+	// Applied is an index up to which the node applied this log before it started. Raft does not remember that.
+	Applied uint64
 	// AddressOf finds where a node listens for Raft now; "" if it is not known.
 	AddressOf func(id string) string
 	// Timeout is how long a leader may be silent before an election starts. The default is 1.5 seconds.
@@ -55,10 +57,11 @@ type Raft struct {
 	transport *raft.NetworkTransport
 	store     *reserving
 	fresh     bool
-	diverged  chan struct{}
-	forgotten chan struct{}
 	stop      context.CancelFunc
 	running   sync.WaitGroup
+
+	diverged, forgotten             chan struct{}
+	reportDiverged, reportForgotten func() // close them
 }
 
 const (
@@ -105,6 +108,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	cfg.NoLegacyTelemetry = true
 	cfg.ShutdownOnRemove = false // the node says so itself, and goes on reading
 	stream := newStream(o.Listen, o.Advertise, o.Cluster, o.Security)
+	stream.starting = func() bool { return machine.State().ID == "" }
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: maxPool, MaxRPCsInFlight: requestsInFlight, Timeout: transportTimeout,
 		Logger:                &hclogger{log: ratelog.New(log.log)}, // anybody can connect
@@ -125,20 +129,32 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 			return nil, fmt.Errorf("new raft log in %s: %w", o.Dir, err)
 		}
 	}
-	forgotten := make(chan struct{})
-	guarded := guardedLog{LogStore: store, machine: machine, snapshots: snapshots, report: sync.OnceFunc(func() { close(forgotten) })}
-	r = &Raft{opt: o, machine: machine, transport: transport, store: store, fresh: !has, forgotten: forgotten}
-	if r.raft, err = raft.NewRaft(cfg, machine, guarded, store, snapshots, checkedTransport{transport, addresses{o}}); err != nil {
+	r = &Raft{opt: o, machine: machine, transport: transport, store: store, fresh: !has}
+	screened := make(chan raft.RPC)
+	checked := checkedTransport{NetworkTransport: transport, addresses: addresses{o}, log: store, screened: screened}
+	if r.raft, err = raft.NewRaft(cfg, machine, store, store, snapshots, checked); err != nil {
 		return nil, fmt.Errorf("raft in %s: %w", o.Dir, err)
 	}
+	r.run(&witness{log: store, snapshots: snapshots}, screened, stream.ended)
+	return r, nil
+}
+
+// run starts the work that lasts until Close.
+func (r *Raft) run(w *witness, screened chan<- raft.RPC, ended <-chan struct{}) {
 	r.watchDivergence()
+	r.forgotten = make(chan struct{})
+	r.reportForgotten = sync.OnceFunc(func() { close(r.forgotten) })
+	screening, stopScreening := context.WithCancel(context.Background())
+	r.running.Go(func() { r.screen(screening, w, screened) })
 	if r.Alone() {
 		r.stand()
 	}
-	ctx, stop := context.WithCancel(context.Background()) // until Close
+	ctx, stop := context.WithCancel(context.Background())
 	r.stop = stop
-	r.running.Go(func() { r.succeed(ctx, stream.ended) })
-	return r, nil
+	r.running.Go(func() {
+		defer stopScreening() // no earlier, because succeed sends requests to this node
+		r.succeed(ctx, ended)
+	})
 }
 
 // Fresh reports whether the directory had no log before.

@@ -28,6 +28,9 @@ type stream struct {
 	security Security
 	reached  net.Addr      // what others know as its address
 	cluster  func() string // "" while it is not known
+	// starting reports whether the node has yet to apply its log; nil means no. Older releases name no cluster until
+	// then, and must be able to win an election after all nodes have restarted.
+	starting func() bool
 	wait     time.Duration // for greetings
 	ended    chan struct{} // full when a connection that another node made has ended
 	mu       sync.Mutex
@@ -141,7 +144,8 @@ func (c *conn) Read(p []byte) (int, error) {
 		if _, err := io.ReadFull(c.wire, theirs); err != nil {
 			return 0, err
 		}
-		if ours := c.s.cluster(); ours != "" && ours != string(theirs) {
+		bothStarting := len(theirs) == 0 && c.s.starting != nil && c.s.starting()
+		if ours := c.s.cluster(); ours != "" && ours != string(theirs) && !bothStarting {
 			return 0, fmt.Errorf("%s belongs to another cluster (%s, not %s)", c.RemoteAddr(), theirs, ours)
 		}
 		if err := c.SetDeadline(time.Time{}); err != nil {

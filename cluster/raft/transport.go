@@ -11,10 +11,19 @@ import (
 type checkedTransport struct {
 	*raft.NetworkTransport
 	addresses addresses
+	log       raft.LogStore
+	screened  <-chan raft.RPC // see Raft.screen
 }
+
+// Consumer implements raft.Transport.
+func (t checkedTransport) Consumer() <-chan raft.RPC { return t.screened }
 
 // AppendEntries implements raft.Transport.
 func (t checkedTransport) AppendEntries(id raft.ServerID, at raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	req, err := identifyPrevious(t.log, req)
+	if err != nil {
+		return err
+	}
 	return t.call(id, &resp.RPCHeader, func() error { return t.NetworkTransport.AppendEntries(id, at, req, resp) })
 }
 
