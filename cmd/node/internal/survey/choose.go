@@ -166,6 +166,8 @@ func (s Survey) doubts() error {
 			doubts = append(doubts, fmt.Errorf("node %s does not respond", h.Name))
 		case h.State == Unopened:
 			doubts = append(doubts, fmt.Errorf("node %s has not opened its WAL yet", h.Name))
+		case h.State == Running && h.Attempt.Outcome == Denied && h.Spooled == 0 && h.End() <= s.Self.End():
+			// It has received nothing since it copied the lineage. An empty spool denies every request.
 		case h.Attempt.Outcome != Exhausted:
 			doubts = append(doubts, fmt.Errorf("fetching from node %s: %w", h.Name, h.Attempt.Err))
 		}
