@@ -28,6 +28,7 @@ const (
 	damaged                        // the node's data, or its response, is wrong: Corrupt, Internal
 	denied                         // the node does not accept the caller's role; another node may
 	unreachable                    // there is no connection, or no node to connect to
+	unowned                        // the shard map has no replica of the chunk, so no restart of a node brings it back
 )
 
 // connState says whether the failure was that of the connection.
@@ -62,6 +63,9 @@ type laggingError struct{ err error }
 func (e *laggingError) Error() string { return e.err.Error() }
 func (e *laggingError) Unwrap() error { return e.err }
 
+// errNoReplica marks the Unavailable error for a shard that no member serves.
+var errNoReplica = errors.New("has no complete replica")
+
 // classify is the only place that interprets an error for retries. err is not nil.
 func classify(err error) failure {
 	f := failure{err: err, code: CodeOf(err)}
@@ -83,9 +87,13 @@ func classify(err error) failure {
 		if _, ok := errors.AsType[*laggingError](err); ok {
 			f.kind = lagging
 		}
+		if errors.Is(err, errNoReplica) {
+			f.kind = unowned
+		}
 	}
 	if t, ok := errors.AsType[*transportError](err); ok {
-		if f.conn = connBroken; t.reused {
+		f.conn = connBroken
+		if t.reused {
 			f.conn = connStale
 		}
 	}
@@ -293,6 +301,9 @@ func (p *callPolicy) decide(f failure, s situation) decision {
 		f = classify(Errorf(Unavailable, "%w", f.err))
 	}
 	if f.code != Unavailable || s.cancelled || s.closed || s.elapsed >= p.outage {
+		return decision{action: giveUp, err: f.err}
+	}
+	if f.kind == unowned && p.outage != anyOutage { // chunkPolicy has already waited for a newer shard map
 		return decision{action: giveUp, err: f.err}
 	}
 	p.moves = 0

@@ -211,6 +211,7 @@ func TestCallPolicy(t *testing.T) {
 		{"a plain call does not wait out an outage", noOutage, []step{{errRefused, usual, giveUp}}, Unavailable},
 		{"main is followed a few times", noOutage, append(slices.Clone(moves), step{errMoved, usual, giveUp}), Unavailable},
 		{"but not after the deadline", noOutage, []step{{errMoved, cancelled, giveUp}}, Unavailable},
+		{"a snapshot does not wait for a lost shard", snapshotOutage, []step{{&Error{Unavailable, errNoReplica}, usual, giveUp}}, Unavailable},
 		{"a snapshot outlasts a restart", snapshotOutage,
 			[]step{{errRefused, usual, backOff}, {errBehind, pastDefault, backOff}, {errRefused, situation{elapsed: snapshotOutage}, giveUp}}, Unavailable},
 		{"a reader waits until its context ends", anyOutage,

@@ -69,7 +69,7 @@ func (r *route) alternative() *node {
 
 // errNoOwner is the failure of a round without replicas.
 func (r *route) errNoOwner(key pg.PageKey) error {
-	return Errorf(Unavailable, "no node stores %s in the shard map of epoch %d", key, r.shardMap.Epoch)
+	return Errorf(Unavailable, `cannot read %s: shard %d %w; run "everpage doctor" for the remedy`, key, r.shardMap.Shard(key), errNoReplica)
 }
 
 // situation collects the policy's input. began is a reading of the client's clock; r is nil for a whole call.

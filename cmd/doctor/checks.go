@@ -286,7 +286,8 @@ func replicas(r *Report) []Fault {
 	return []Fault{f}
 }
 
-func damage(r *Report) (list []Fault) {
+func damage(r *Report) []Fault {
+	list := lostPages(r)
 	for _, b := range r.Info.GetBranches() {
 		for _, d := range b.Damaged {
 			list = append(list, Fault{

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -20,6 +21,28 @@ func failingDuties(r *Report, name string, found []Fault) (list []Fault) {
 			list = append(list, Fault{
 				Node: n.Name, Duty: d.Name, Fault: f.Effect + " (for " + seconds(f.Seconds) + ")", Cause: f.Cause, Cure: f.Remedy, warning: !f.Fault,
 			})
+		}
+	}
+	return list
+}
+
+// lostPages reports each lineage of which a node has found a part to be lost.
+func lostPages(r *Report) (list []Fault) {
+	reported := map[uint32]bool{}
+	for _, n := range r.Status.GetNodes() {
+		for _, d := range n.GetHealth().GetDuties() {
+			for _, loss := range d.GetFailure().GetLosses() {
+				if reported[loss.Branch] {
+					continue
+				}
+				reported[loss.Branch] = true
+				list = append(list, Fault{
+					Fault:   fmt.Sprintf("some pages of lineage %d cannot be read", loss.Branch),
+					Cause:   loss.Description,
+					Cure:    fmt.Sprintf("follow the remedy for node %s under %q", n.Name, d.Failure.Check),
+					warning: !d.Failure.Fault,
+				})
+			}
 		}
 	}
 	return list

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/cmd/attachwait"
 	"everpage/cmd/internal/sources"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -97,11 +98,7 @@ history can be resumed, and fails if attaching would fail.`,
 				}
 				return nil
 			}
-			admin, address, err := client.Admin(cmd.Context())
-			if err != nil {
-				return err
-			}
-			return waitConsistent(cmd.Context(), g, admin, address)
+			return waitConsistent(cmd.Context(), g, client, resp)
 		},
 	}
 	c.Flags().BoolVar(&wait, "wait", false, "wait until the initial import is complete and pages can be read")
@@ -212,33 +209,18 @@ func failedChecks(checks []*pb.Preflight) error {
 	return nil
 }
 
-// waitConsistent polls the node until reads are possible, showing the import's progress.
-func waitConsistent(ctx context.Context, g *globals, admin pb.AdminServiceClient, address string) error {
+// waitConsistent waits until reads are possible, showing the import's progress.
+func waitConsistent(ctx context.Context, g *globals, client *pageapi.Client, attached *pb.AttachResponse) error {
 	p := newProgress(os.Stderr, g.quiet)
-	defer p.done()
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		st, err := admin.Status(ctx, &pb.StatusRequest{})
-		if err != nil {
-			return pageapi.CallError(address, err)
-		}
-		f := st.Follow
-		switch {
-		case f.State == "stopped":
-			return errors.New(f.Message)
-		case f.ConsistentLsn != 0 && f.ReadableLsn >= f.ConsistentLsn:
-			p.done()
-			if g.output == "table" {
-				fmt.Printf("history is consistent at %s and readable up to %s\n", pg.LSN(f.ConsistentLsn), pg.LSN(f.ReadableLsn))
-			}
-			return nil
-		}
+	f, err := attachwait.Wait(ctx, client, attached, func(f *pb.FollowStatus) {
 		p.show(f.State, int64(f.ImportBytesDone), int64(f.ImportBytesTotal), f.Message)
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
+	})
+	p.done()
+	if err != nil {
+		return err
 	}
+	if g.output == "table" {
+		fmt.Printf("history is consistent at %s and readable up to %s\n", pg.LSN(f.ConsistentLsn), pg.LSN(f.ReadableLsn))
+	}
+	return nil
 }

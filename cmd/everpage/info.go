@@ -79,6 +79,7 @@ type branchView struct {
 	Holes            []string          `json:"holes"`
 	Unproven         []string          `json:"unproven"`
 	Damaged          []damagedRelation `json:"damaged"`
+	Losses           []string          `json:"losses,omitempty"` // shards without a replica
 
 	DeletedHours uint32 `json:"deleted_in_hours,omitempty"`
 	Expired      bool   `json:"expired,omitempty"` // only its kept points can be read
@@ -151,6 +152,7 @@ func branchJSON(b *pb.BranchInfo) branchView {
 	}
 	v.LocalBytes, v.DeletedHours = b.LocalBytes, b.DroppedHours
 	v.Expired = b.Expired
+	v.Losses = b.Losses
 	if b.BackedUp {
 		v.Backup = &lagView{
 			pg.LSN(b.StoreOldestLsn),
@@ -178,6 +180,20 @@ func (v *lagView) storedText() string {
 	return fmt.Sprintf("%s to %s, %s of pages", v.Oldest, v.Newest, values.Size(v.Bytes))
 }
 
+// rangeRows shows the range of a lineage, and calls it recoverable only if no shard is lost.
+func (b *branchView) rangeRows(source string) [][]string {
+	from := b.Oldest.String() + "  " + b.OldestTime
+	to := b.Newest.String() + "  " + b.NewestTime
+	if len(b.Losses) == 0 {
+		return [][]string{{"recoverable from", from}, {"recoverable to", to}}
+	}
+	rows := [][]string{{"recorded from", from}, {"recorded to", to}}
+	for _, loss := range b.Losses {
+		rows = append(rows, []string{"unreadable", loss + hint.For(source, `; run "everpage doctor" for the remedy`)})
+	}
+	return rows
+}
+
 func printInfo(w io.Writer, v infoView, current string) error {
 	if len(v.Branches) > 1 {
 		if err := printTree(w, v.Branches); err != nil {
@@ -203,9 +219,8 @@ func printInfo(w io.Writer, v infoView, current string) error {
 		rows := [][]string{
 			{"lineage", name},
 			{"server", fmt.Sprintf("PostgreSQL %d, system identifier %s, timeline %d", b.Major, b.SystemIdentifier, b.Timeline)},
-			{"recoverable from", b.Oldest.String() + "  " + b.OldestTime},
-			{"recoverable to", b.Newest.String() + "  " + b.NewestTime},
 		}
+		rows = append(rows, b.rangeRows(v.Source)...)
 		if b.Horizon != 0 || b.Planned != 0 {
 			text := b.Horizon.String()
 			if b.Planned > b.Horizon {

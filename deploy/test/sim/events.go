@@ -114,6 +114,8 @@ var commands = map[string]func(*world, *arguments) error{
 
 	"hand-over":       (*world).handOver,       // NODE NODE: one shard from the first to the second
 	"remove-together": (*world).removeTogether, // NODES
+	"spread-shard":    (*world).spreadShard,    // SHARD
+	"attach-wait":     (*world).attachAndWait,  // NODE [new-history]
 }
 
 // queries print a state, for scripts to compare.
@@ -127,6 +129,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"pins":    (*world).printPins,
 	"latest":  (*world).printLatest,
 	"verify":  (*world).printVerify,
+	"scan":    (*world).printScan,    // LINEAGE
 	"access":  (*world).printAccess,  // CERTIFICATE NODE
 	"probes":  (*world).printProbes,  // NODE
 	"metrics": (*world).printMetrics, // NODE NAMES: without their prefix

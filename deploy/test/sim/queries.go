@@ -61,6 +61,9 @@ func (w *world) printLineages(a *arguments) []string {
 		if l.LostCount > 0 {
 			line += fmt.Sprintf(", %d lost commits", l.LostCount)
 		}
+		if len(l.Losses) > 0 {
+			line += ", lost shards"
+		}
 		if l.Expired {
 			line += ", expired"
 		}

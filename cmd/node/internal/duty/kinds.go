@@ -36,6 +36,8 @@ const (
 const (
 	retried   = "correct that; the node retries"
 	backupNow = "correct that, then run: everpage backup now"
+	refill    = "if another node reports that the shard has lost its last replica, follow that remedy; otherwise start any node that is down, " +
+		"and check this node's disk and its connections to the other nodes and the object store; the node retries"
 )
 
 var kinds = map[Kind]struct{ check, effect, remedy string }{
@@ -54,7 +56,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Branch:       {"duties", "the WAL of a branch is not being stored or ingested", retried},
 	StartBranch:  {"duties", "the server of a branch cannot start", "correct that, then connect to the branch again"},
 	Trim:         {"disk", "old versions are not being removed from the node", retried},
-	Fill:         {"replicas", "the node cannot fetch its shards", retried},
+	Fill:         {"replicas", "the node cannot fetch its shards", refill},
 	Budget:       {"disk", "the node cannot keep its disk budget", "run everpage backup now, so that more can be evicted, or restart the node with a larger --disk-budget"},
 	Backlog:      {"disk", "the node's disk is filling because a stage is falling behind", retried},
 	Collect:      {"duties", "garbage collection is failing", retried},

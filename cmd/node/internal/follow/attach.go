@@ -50,11 +50,18 @@ type Attacher struct {
 // Attach records the primary to follow, and Follower.Run acts on that. A server that cannot continue the current
 // history starts a new one, as does any server with newHistory. A server that was followed earlier resumes its own
 // history.
-func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) error {
+//
+// It returns the start of the server's current WAL segment. Only a history that ends before it can turn out to have a gap.
+func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) (segment pg.LSN, _ error) {
 	server, where, err := a.identify(ctx, conninfo)
 	if err != nil {
-		return err
+		return 0, err
 	}
+	return server.SegmentSize.Floor(server.Position), a.record(ctx, server, conninfo, where, kind, newHistory)
+}
+
+// record is Attach for a server that has been identified.
+func (a *Attacher) record(ctx context.Context, server stream.Server, conninfo, where string, kind pg.ServerKind, newHistory bool) error {
 	if err := server.CheckKind(kind); err != nil {
 		return err
 	}

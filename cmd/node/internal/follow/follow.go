@@ -194,6 +194,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			continue
 		}
 		f.status.set(StateDetached, "")
+		f.throttle = historyThrottle{} // a gap after a detach does not mean that the nodes cannot keep up
 		close(idle)
 		// History stays readable after a detach, unless the cluster has dropped it.
 		if err := f.imports.dropStale(ctx); err != nil && ctx.Err() == nil {

@@ -16,7 +16,8 @@ import (
 // This file starts a new history automatically when the primary's WAL has a gap or a new segment size. The old history
 // is kept. Only the leader does this, and only for the same server; any other server must be attached by the user.
 
-// historyThrottle limits the rate of automatic new histories. Only the receiving goroutine uses it.
+// historyThrottle limits the rate of automatic new histories. Only the receiving goroutine uses it, and Run while
+// there is none.
 type historyThrottle struct {
 	last   time.Time
 	streak int // consecutive starts, each within an hour of the previous one
@@ -47,7 +48,8 @@ func (f *feed) restartHistory(ctx context.Context, hole string, reason error) er
 	}
 	if wait := f.throttle.wait(time.Now()); wait > 0 {
 		return fmt.Errorf("%w; a new history was started recently, so the next one starts in %s: "+
-			"increase max_slot_wal_keep_size on the primary, or reduce its write load", reason, wait.Round(time.Second))
+			"increase max_slot_wal_keep_size on the primary, or reduce its write load; "+
+			`to start it now, run "everpage attach CONNINFO --new-history"`, reason, wait.Round(time.Second))
 	}
 	server, where, err := f.identify(ctx, st.Conninfo)
 	if err != nil {

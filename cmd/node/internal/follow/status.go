@@ -89,6 +89,7 @@ type Status struct {
 	Readable   pg.LSN // every record that ends at or below it is ingested
 	Stored     pg.LSN // durable in the page store
 	Consistent pg.LSN // first readable LSN; 0 until the base backup is consistent
+	Beginning  bool   // the LSNs are those of a new history, which is not main yet
 
 	ImportDone, ImportTotal int64 // bytes of the base backup
 	Records                 uint64
@@ -104,7 +105,8 @@ func (f *Follower) Status() Status {
 	s.Kind, s.Records, s.Rate = st.Kind, f.ingester.records.Load(), f.ingester.rate.perSecond()
 	s.Warnings = slices.Concat(s.Warnings, f.Host.Warnings(f.cluster.State()), f.Slots.warnings(f.opt.SlotGrace))
 	branch := st.Branch
-	if st.Phase.addsHistory() { // report the progress of the new history, not that of main
+	s.Beginning = st.Phase.addsHistory()
+	if s.Beginning { // report the progress of the new history, not that of main
 		if branch = f.control.inUse(); branch == st.Branch {
 			branch = 0
 		}

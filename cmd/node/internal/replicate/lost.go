@@ -74,6 +74,7 @@ func (n *Replicas) checkHistories(ctx context.Context, s *cluster.State) error {
 		peers := survey.Ask(ctx, n.peers, n.cluster, b.Number)
 		if len(peers.In(survey.Absent)) == len(peers) {
 			lost := fmt.Errorf("the history of lineage %d has lost its last replica: no host has it", b.Number)
+			lost = duty.WithLosses(lost, duty.Loss{Branch: b.Number, Description: "no host has its history"})
 			return duty.WithRemedy(lost, remedyFor(s, b.Number))
 		}
 	}
@@ -108,16 +109,26 @@ func hasBaseBackup(s *cluster.State, branch uint32) bool {
 	})
 }
 
-// summarizeLosses describes the first lost shard and names the others. It ignores nil entries.
-func summarizeLosses(losses []*lostError) error {
-	losses = slices.DeleteFunc(losses, func(e *lostError) bool { return e == nil })
-	if len(losses) == 0 {
+// lostLineages is the error of a shard that is lost in one or more lineages.
+type lostLineages []*lostError
+
+func (l lostLineages) Error() string { return l[0].Error() }
+
+// summarizeLosses describes the first lost shard and names the others. It ignores empty entries.
+func summarizeLosses(shards []lostLineages) error {
+	shards = slices.DeleteFunc(shards, func(l lostLineages) bool { return len(l) == 0 })
+	if len(shards) == 0 {
 		return nil
 	}
-	slices.SortFunc(losses, func(a, b *lostError) int { return cmp.Compare(a.shard, b.shard) })
-	var err error = losses[0]
-	for _, other := range losses[1:] {
-		err = fmt.Errorf("%w; likewise shard %d", err, other.shard)
+	slices.SortFunc(shards, func(a, b lostLineages) int { return cmp.Compare(a[0].shard, b[0].shard) })
+	first := shards[0][0]
+	var err error = first
+	for _, other := range shards[1:] {
+		err = fmt.Errorf("%w; likewise shard %d", err, other[0].shard)
 	}
-	return duty.WithRemedy(err, losses[0].remedy)
+	var losses []duty.Loss
+	for _, e := range slices.Concat(shards...) {
+		losses = append(losses, duty.Loss{Branch: e.branch, Description: fmt.Sprintf("shard %d has lost its last replica", e.shard)})
+	}
+	return duty.WithRemedy(duty.WithLosses(err, losses...), first.remedy)
 }

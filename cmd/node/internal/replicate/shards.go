@@ -123,7 +123,7 @@ func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted m
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(moves)
-	losses := make([]*lostError, len(owned))
+	losses := make([]lostLineages, len(owned))
 	for _, i := range rand.Perm(len(owned)) { // a failure ends the pass, so no shard must always come first
 		shard := owned[i]
 		g.Go(func() error {
@@ -260,8 +260,11 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 	if !missing && r.Role != placement.Joining {
 		return nil
 	}
-	for _, branch := range branches {
+	for i, branch := range branches {
 		err := n.fetch(ctx, branch, p)
+		if lost, ok := errors.AsType[*lostError](err); ok {
+			return append(lostLineages{lost}, n.lostAmong(ctx, branches[i+1:], p)...)
+		}
 		if errors.Is(err, errFromStore) {
 			return checkBackedUp(s, branch, p)
 		}
@@ -281,6 +284,18 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 		return nil // it is wanted elsewhere now
 	}
 	return err
+}
+
+// lostAmong tries to fetch the further lineages of a shard that is lost in one, and returns their losses. Their other
+// failures are reported once that loss is mended.
+func (n *Replicas) lostAmong(ctx context.Context, branches []uint32, p placement.Place) (losses lostLineages) {
+	for _, branch := range branches {
+		err := n.fetch(ctx, branch, p)
+		if lost, ok := errors.AsType[*lostError](err); ok {
+			losses = append(losses, lost)
+		}
+	}
+	return losses
 }
 
 // fetchDropped tries to fetch the dropped lineages, which can still be restored, and returns the others. A replica is

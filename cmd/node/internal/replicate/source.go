@@ -46,7 +46,7 @@ func (n *Replicas) VersionsFrom(ctx context.Context, branch uint32, key pg.PageK
 		errs = append(errs, err)
 	}
 	if len(errs) == 0 {
-		return nil, fmt.Errorf("no other node has %s: %w", of, chunk.ErrNotHere)
+		errs = append(errs, chunk.ErrNotHere)
 	}
-	return nil, errors.Join(errs...)
+	return nil, fmt.Errorf(`could not read %s from elsewhere (see "everpage doctor"): %w`, of, errors.Join(errs...))
 }

@@ -67,10 +67,12 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 		}
 		return resp, nil
 	}
-	if err := a.n.follow.Attacher.Attach(ctx, req.Conninfo, kind, req.NewHistory); err != nil {
+	segment, err := a.n.follow.Attacher.Attach(ctx, req.Conninfo, kind, req.NewHistory)
+	if err != nil {
 		return nil, adminError(withMissing(err, checks))
 	}
 	resp.Recorded = true
+	resp.SegmentLsn = uint64(segment)
 	return resp, nil
 }
 
@@ -132,13 +134,19 @@ func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResp
 }
 
 func (a *admin) Info(ctx context.Context, _ *pb.InfoRequest) (*pb.InfoResponse, error) {
-	resp := &pb.InfoResponse{Cluster: a.n.opt.ClusterName, Notes: a.n.walNotes(ctx), Retention: a.n.cluster.State().Kept().String(), Proof: proofToWire(a.n.cluster.State())}
+	s := a.n.cluster.State()
+	var progress map[string]*pb.NodeProgress
+	if s.Main != 0 && !a.n.isBranch {
+		progress = a.n.nodesProgress(ctx)
+	}
+	resp := &pb.InfoResponse{Cluster: a.n.opt.ClusterName, Notes: a.n.walNotes(progress), Retention: s.Kept().String(), Proof: proofToWire(s)}
 	for _, b := range a.n.shownBranches() {
 		info, err := a.n.branchInfo(ctx, b)
 		if err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
 		a.n.backupInfo(ctx, b, info)
+		info.Losses = lossesOf(s.Line(b), progress)
 		resp.Branches = append(resp.Branches, info)
 	}
 	return resp, nil

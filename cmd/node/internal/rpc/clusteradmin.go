@@ -203,12 +203,12 @@ func (a *admin) SetCluster(ctx context.Context, r *pb.SetClusterRequest) (*pb.Se
 }
 
 // walNotes says where received WAL ends, over all nodes, and whether all could be asked: a commit that waited for some of them is on at least one of those.
-func (n *Services) walNotes(ctx context.Context) []string {
+func (n *Services) walNotes(progress map[string]*pb.NodeProgress) []string {
 	s := n.cluster.State()
-	if len(s.Nodes) < 2 || s.Main == 0 || n.isBranch {
+	if len(s.Nodes) < 2 || progress == nil {
 		return nil
 	}
-	hosts := survey.Hosts(n.cluster).With(n.nodesProgress(ctx), s.Main)
+	hosts := survey.Hosts(n.cluster).With(progress, s.Main)
 	newest := hosts.Newest()
 	notes := []string{fmt.Sprintf("the WAL on the nodes ends at %s (on %s)", newest.End(), newest.Name)}
 	for _, h := range hosts.In(survey.Unopened) {

@@ -11,11 +11,26 @@ import (
 
 func followToWire(s follow.Status) *pb.FollowStatus {
 	return &pb.FollowStatus{
-		State: s.State, Message: s.Message, Primary: s.Primary, Major: uint32(s.Major), SystemIdentifier: s.SystemIdentifier, Timeline: s.Timeline, Slot: s.Slot,
-		Kind:       string(s.Kind),
-		PrimaryLsn: uint64(s.PrimaryEnd), ReceivedLsn: uint64(s.Received), DurableLsn: uint64(s.Durable), ReadableLsn: uint64(s.Readable), StoredLsn: uint64(s.Stored),
-		ConsistentLsn: uint64(s.Consistent), ImportBytesDone: uint64(s.ImportDone), ImportBytesTotal: uint64(s.ImportTotal), Records: s.Records, WalBytesPerSecond: s.Rate,
-		Warnings: s.Warnings,
+		State:             s.State,
+		Message:           s.Message,
+		Primary:           s.Primary,
+		Major:             uint32(s.Major),
+		SystemIdentifier:  s.SystemIdentifier,
+		Timeline:          s.Timeline,
+		Slot:              s.Slot,
+		Kind:              string(s.Kind),
+		Beginning:         s.Beginning,
+		PrimaryLsn:        uint64(s.PrimaryEnd),
+		ReceivedLsn:       uint64(s.Received),
+		DurableLsn:        uint64(s.Durable),
+		ReadableLsn:       uint64(s.Readable),
+		StoredLsn:         uint64(s.Stored),
+		ConsistentLsn:     uint64(s.Consistent),
+		ImportBytesDone:   uint64(s.ImportDone),
+		ImportBytesTotal:  uint64(s.ImportTotal),
+		Records:           s.Records,
+		WalBytesPerSecond: s.Rate,
+		Warnings:          s.Warnings,
 	}
 }
 

@@ -3,8 +3,10 @@ package rpc
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -43,6 +45,9 @@ func dutyToWire(s duty.State) *pb.Duty {
 			Check: s.Kind.Check(), Effect: pg.Text(s.Effect()), Cause: pg.Text(s.Cause()), Remedy: pg.Text(s.Remedy()),
 			Seconds: s.FailingFor.Seconds(), Fault: s.Fault(),
 		}
+		for _, l := range s.Losses() {
+			d.Failure.Losses = append(d.Failure.Losses, &pb.ReplicaLoss{Branch: l.Branch, Description: l.Description})
+		}
 	}
 	return d
 }
@@ -57,4 +62,19 @@ func dutyWarnings(st *pb.StatusResponse) (warnings []string) {
 		}
 	}
 	return warnings
+}
+
+// lossesOf describes the losses that the nodes report in a line of lineages.
+func lossesOf(line []*fsm.Branch, nodes map[string]*pb.NodeProgress) (descriptions []string) {
+	for _, n := range nodes {
+		for _, d := range n.GetHealth().GetDuties() {
+			for _, loss := range d.GetFailure().GetLosses() {
+				if slices.ContainsFunc(line, func(b *fsm.Branch) bool { return b.Number == loss.Branch }) {
+					descriptions = append(descriptions, loss.Description)
+				}
+			}
+		}
+	}
+	slices.Sort(descriptions)
+	return slices.Compact(descriptions)
 }

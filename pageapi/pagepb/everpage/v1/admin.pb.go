@@ -457,8 +457,9 @@ type AttachResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Checks        []*Preflight           `protobuf:"bytes,1,rep,name=checks,proto3" json:"checks,omitempty"`
 	Recorded      bool                   `protobuf:"varint,2,opt,name=recorded,proto3" json:"recorded,omitempty"`
-	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`                            // as requested; empty from older releases, which ignore it
-	SortOrder     string                 `protobuf:"bytes,4,opt,name=sort_order,json=sortOrder,proto3" json:"sort_order,omitempty"` // how the server sorts text, in an internal encoding; empty if it was not asked
+	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`                                // as requested; empty from older releases, which ignore it
+	SortOrder     string                 `protobuf:"bytes,4,opt,name=sort_order,json=sortOrder,proto3" json:"sort_order,omitempty"`     // how the server sorts text, in an internal encoding; empty if it was not asked
+	SegmentLsn    uint64                 `protobuf:"varint,5,opt,name=segment_lsn,json=segmentLsn,proto3" json:"segment_lsn,omitempty"` // start of the server's current WAL segment; 0 from older releases, and for a new source
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -519,6 +520,13 @@ func (x *AttachResponse) GetSortOrder() string {
 		return x.SortOrder
 	}
 	return ""
+}
+
+func (x *AttachResponse) GetSegmentLsn() uint64 {
+	if x != nil {
+		return x.SegmentLsn
+	}
+	return 0
 }
 
 // Preflight is one prerequisite for following a primary.
@@ -1846,6 +1854,7 @@ type FollowStatus struct {
 	Kind              string                 `protobuf:"bytes,19,opt,name=kind,proto3" json:"kind,omitempty"`                                         // as in AttachRequest; it remains after a promotion or a detach
 	Standby           *StandbyStatus         `protobuf:"bytes,20,opt,name=standby,proto3" json:"standby,omitempty"`                                   // absent unless a server in recovery is followed
 	LastCommitUs      int64                  `protobuf:"fixed64,21,opt,name=last_commit_us,json=lastCommitUs,proto3" json:"last_commit_us,omitempty"` // unix time of the history's last commit; 0: none, or a primary is followed
+	Beginning         bool                   `protobuf:"varint,22,opt,name=beginning,proto3" json:"beginning,omitempty"`                              // the LSNs are those of a new history, which is not main yet
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2025,6 +2034,13 @@ func (x *FollowStatus) GetLastCommitUs() int64 {
 		return x.LastCommitUs
 	}
 	return 0
+}
+
+func (x *FollowStatus) GetBeginning() bool {
+	if x != nil {
+		return x.Beginning
+	}
+	return false
 }
 
 type StandbyStatus struct {
@@ -2610,6 +2626,7 @@ type BranchInfo struct {
 	DroppedHours      uint32                 `protobuf:"varint,36,opt,name=dropped_hours,json=droppedHours,proto3" json:"dropped_hours,omitempty"`         // hours of leader uptime until the deletion is final; 0: not deleted
 	RestorePoints     []*RestorePoint        `protobuf:"bytes,37,rep,name=restore_points,json=restorePoints,proto3" json:"restore_points,omitempty"`       // the newest restorable ones, oldest first
 	Expired           bool                   `protobuf:"varint,40,opt,name=expired,proto3" json:"expired,omitempty"`                                       // it has ended and left the retention period: only its pins are readable
+	Losses            []string               `protobuf:"bytes,41,rep,name=losses,proto3" json:"losses,omitempty"`                                          // shards of it, or of an ancestor, that have lost their last replica
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2859,6 +2876,13 @@ func (x *BranchInfo) GetExpired() bool {
 		return x.Expired
 	}
 	return false
+}
+
+func (x *BranchInfo) GetLosses() []string {
+	if x != nil {
+		return x.Losses
+	}
+	return nil
 }
 
 type RestorePoint struct {
@@ -5986,13 +6010,15 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"newHistory\x12\x1a\n" +
 	"\bfollowed\x18\x04 \x01(\bR\bfollowed\x12%\n" +
 	"\x0esource_implied\x18\x05 \x01(\bR\rsourceImplied\x12\x12\n" +
-	"\x04kind\x18\x06 \x01(\tR\x04kind\"\x8f\x01\n" +
+	"\x04kind\x18\x06 \x01(\tR\x04kind\"\xb0\x01\n" +
 	"\x0eAttachResponse\x12.\n" +
 	"\x06checks\x18\x01 \x03(\v2\x16.everpage.v1.PreflightR\x06checks\x12\x1a\n" +
 	"\brecorded\x18\x02 \x01(\bR\brecorded\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x1d\n" +
 	"\n" +
-	"sort_order\x18\x04 \x01(\tR\tsortOrder\"g\n" +
+	"sort_order\x18\x04 \x01(\tR\tsortOrder\x12\x1f\n" +
+	"\vsegment_lsn\x18\x05 \x01(\x04R\n" +
+	"segmentLsn\"g\n" +
 	"\tPreflight\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05level\x18\x02 \x01(\tR\x05level\x12\x18\n" +
@@ -6110,7 +6136,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x06health\x18\x18 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\x12>\n" +
 	"\rlocal_history\x18\x19 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\x12\x1f\n" +
 	"\vwrite_share\x18\x1a \x01(\x01R\n" +
-	"writeShare\"\xca\x05\n" +
+	"writeShare\"\xe8\x05\n" +
 	"\fFollowStatus\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
@@ -6136,7 +6162,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\bwarnings\x18\x12 \x03(\tR\bwarnings\x12\x12\n" +
 	"\x04kind\x18\x13 \x01(\tR\x04kind\x124\n" +
 	"\astandby\x18\x14 \x01(\v2\x1a.everpage.v1.StandbyStatusR\astandby\x12$\n" +
-	"\x0elast_commit_us\x18\x15 \x01(\x10R\flastCommitUs\"\xbe\x01\n" +
+	"\x0elast_commit_us\x18\x15 \x01(\x10R\flastCommitUs\x12\x1c\n" +
+	"\tbeginning\x18\x16 \x01(\bR\tbeginning\"\xbe\x01\n" +
 	"\rStandbyStatus\x12\x1d\n" +
 	"\n" +
 	"wal_source\x18\x01 \x01(\tR\twalSource\x12!\n" +
@@ -6174,7 +6201,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\afailure\x18\b \x01(\tR\afailure\">\n" +
 	"\x12ReportProofRequest\x12(\n" +
 	"\x05proof\x18\x01 \x01(\v2\x12.everpage.v1.ProofR\x05proof\"\x15\n" +
-	"\x13ReportProofResponse\"\x98\t\n" +
+	"\x13ReportProofResponse\"\xb0\t\n" +
 	"\n" +
 	"BranchInfo\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
@@ -6215,7 +6242,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\adamaged\x18# \x03(\v2\x1c.everpage.v1.DamagedRelationR\adamaged\x12#\n" +
 	"\rdropped_hours\x18$ \x01(\rR\fdroppedHours\x12@\n" +
 	"\x0erestore_points\x18% \x03(\v2\x19.everpage.v1.RestorePointR\rrestorePoints\x12\x18\n" +
-	"\aexpired\x18( \x01(\bR\aexpiredB\x11\n" +
+	"\aexpired\x18( \x01(\bR\aexpired\x12\x16\n" +
+	"\x06losses\x18) \x03(\tR\x06lossesB\x11\n" +
 	"\x0f_oldest_time_usB\x11\n" +
 	"\x0f_newest_time_usJ\x04\b\x17\x10\x18R\x0fwal_store_bytes\"M\n" +
 	"\fRestorePoint\x12\x12\n" +

@@ -677,6 +677,7 @@ type DutyFailure struct {
 	Remedy        string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	Seconds       float64                `protobuf:"fixed64,5,opt,name=seconds,proto3" json:"seconds,omitempty"` // since the first of the consecutive failures
 	Fault         bool                   `protobuf:"varint,6,opt,name=fault,proto3" json:"fault,omitempty"`      // false: it may be transient, or is harmless
+	Losses        []*ReplicaLoss         `protobuf:"bytes,7,rep,name=losses,proto3" json:"losses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -753,6 +754,66 @@ func (x *DutyFailure) GetFault() bool {
 	return false
 }
 
+func (x *DutyFailure) GetLosses() []*ReplicaLoss {
+	if x != nil {
+		return x.Losses
+	}
+	return nil
+}
+
+// ReplicaLoss is a part of a lineage that neither a running node nor the uploaded layers have.
+type ReplicaLoss struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
+	Description   string                 `protobuf:"bytes,2,opt,name=description,proto3" json:"description,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplicaLoss) Reset() {
+	*x = ReplicaLoss{}
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplicaLoss) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplicaLoss) ProtoMessage() {}
+
+func (x *ReplicaLoss) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplicaLoss.ProtoReflect.Descriptor instead.
+func (*ReplicaLoss) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ReplicaLoss) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *ReplicaLoss) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
 // StoreHealth is what a node knows of the backup without asking the object store.
 type StoreHealth struct {
 	state               protoimpl.MessageState `protogen:"open.v1"`
@@ -769,7 +830,7 @@ type StoreHealth struct {
 
 func (x *StoreHealth) Reset() {
 	*x = StoreHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +842,7 @@ func (x *StoreHealth) String() string {
 func (*StoreHealth) ProtoMessage() {}
 
 func (x *StoreHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +855,7 @@ func (x *StoreHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreHealth.ProtoReflect.Descriptor instead.
 func (*StoreHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StoreHealth) GetStalls() []*BackupStall {
@@ -860,7 +921,7 @@ type BackupStall struct {
 
 func (x *BackupStall) Reset() {
 	*x = BackupStall{}
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -872,7 +933,7 @@ func (x *BackupStall) String() string {
 func (*BackupStall) ProtoMessage() {}
 
 func (x *BackupStall) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -885,7 +946,7 @@ func (x *BackupStall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStall.ProtoReflect.Descriptor instead.
 func (*BackupStall) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BackupStall) GetStage() string {
@@ -935,7 +996,7 @@ type StoreProblem struct {
 
 func (x *StoreProblem) Reset() {
 	*x = StoreProblem{}
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -947,7 +1008,7 @@ func (x *StoreProblem) String() string {
 func (*StoreProblem) ProtoMessage() {}
 
 func (x *StoreProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -960,7 +1021,7 @@ func (x *StoreProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreProblem.ProtoReflect.Descriptor instead.
 func (*StoreProblem) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StoreProblem) GetWhat() string {
@@ -998,7 +1059,7 @@ type SlotHealth struct {
 
 func (x *SlotHealth) Reset() {
 	*x = SlotHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1071,7 @@ func (x *SlotHealth) String() string {
 func (*SlotHealth) ProtoMessage() {}
 
 func (x *SlotHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1084,7 @@ func (x *SlotHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotHealth.ProtoReflect.Descriptor instead.
 func (*SlotHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SlotHealth) GetName() string {
@@ -1074,7 +1135,7 @@ type LocalHistory struct {
 
 func (x *LocalHistory) Reset() {
 	*x = LocalHistory{}
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1147,7 @@ func (x *LocalHistory) String() string {
 func (*LocalHistory) ProtoMessage() {}
 
 func (x *LocalHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1160,7 @@ func (x *LocalHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalHistory.ProtoReflect.Descriptor instead.
 func (*LocalHistory) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LocalHistory) GetSeconds() uint64 {
@@ -1145,7 +1206,7 @@ type DiskBudget struct {
 
 func (x *DiskBudget) Reset() {
 	*x = DiskBudget{}
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1218,7 @@ func (x *DiskBudget) String() string {
 func (*DiskBudget) ProtoMessage() {}
 
 func (x *DiskBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1231,7 @@ func (x *DiskBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
 func (*DiskBudget) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DiskBudget) GetBytes() uint64 {
@@ -1278,14 +1339,18 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12&\n" +
 	"\x0flast_success_us\x18\x03 \x01(\x03R\rlastSuccessUs\x122\n" +
-	"\afailure\x18\x04 \x01(\v2\x18.everpage.v1.DutyFailureR\afailure\"\x99\x01\n" +
+	"\afailure\x18\x04 \x01(\v2\x18.everpage.v1.DutyFailureR\afailure\"\xcb\x01\n" +
 	"\vDutyFailure\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\tR\x05check\x12\x16\n" +
 	"\x06effect\x18\x02 \x01(\tR\x06effect\x12\x14\n" +
 	"\x05cause\x18\x03 \x01(\tR\x05cause\x12\x16\n" +
 	"\x06remedy\x18\x04 \x01(\tR\x06remedy\x12\x18\n" +
 	"\aseconds\x18\x05 \x01(\x01R\aseconds\x12\x14\n" +
-	"\x05fault\x18\x06 \x01(\bR\x05fault\"\xd5\x02\n" +
+	"\x05fault\x18\x06 \x01(\bR\x05fault\x120\n" +
+	"\x06losses\x18\a \x03(\v2\x18.everpage.v1.ReplicaLossR\x06losses\"G\n" +
+	"\vReplicaLoss\x12\x16\n" +
+	"\x06branch\x18\x01 \x01(\rR\x06branch\x12 \n" +
+	"\vdescription\x18\x02 \x01(\tR\vdescription\"\xd5\x02\n" +
 	"\vStoreHealth\x120\n" +
 	"\x06stalls\x18\x01 \x03(\v2\x18.everpage.v1.BackupStallR\x06stalls\x125\n" +
 	"\bproblems\x18\x02 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\x12@\n" +
@@ -1355,7 +1420,7 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_everpage_v1_types_proto_goTypes = []any{
 	(Code)(0),            // 0: everpage.v1.Code
 	(*RelFork)(nil),      // 1: everpage.v1.RelFork
@@ -1366,27 +1431,29 @@ var file_everpage_v1_types_proto_goTypes = []any{
 	(*NodeHealth)(nil),   // 6: everpage.v1.NodeHealth
 	(*Duty)(nil),         // 7: everpage.v1.Duty
 	(*DutyFailure)(nil),  // 8: everpage.v1.DutyFailure
-	(*StoreHealth)(nil),  // 9: everpage.v1.StoreHealth
-	(*BackupStall)(nil),  // 10: everpage.v1.BackupStall
-	(*StoreProblem)(nil), // 11: everpage.v1.StoreProblem
-	(*SlotHealth)(nil),   // 12: everpage.v1.SlotHealth
-	(*LocalHistory)(nil), // 13: everpage.v1.LocalHistory
-	(*DiskBudget)(nil),   // 14: everpage.v1.DiskBudget
+	(*ReplicaLoss)(nil),  // 9: everpage.v1.ReplicaLoss
+	(*StoreHealth)(nil),  // 10: everpage.v1.StoreHealth
+	(*BackupStall)(nil),  // 11: everpage.v1.BackupStall
+	(*StoreProblem)(nil), // 12: everpage.v1.StoreProblem
+	(*SlotHealth)(nil),   // 13: everpage.v1.SlotHealth
+	(*LocalHistory)(nil), // 14: everpage.v1.LocalHistory
+	(*DiskBudget)(nil),   // 15: everpage.v1.DiskBudget
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
 	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
-	12, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
-	9,  // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
+	13, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
+	10, // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
 	7,  // 3: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
 	8,  // 4: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
-	10, // 5: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
-	11, // 6: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
-	11, // 7: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
-	8,  // [8:8] is the sub-list for method output_type
-	8,  // [8:8] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	9,  // 5: everpage.v1.DutyFailure.losses:type_name -> everpage.v1.ReplicaLoss
+	11, // 6: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
+	12, // 7: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
+	12, // 8: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
+	9,  // [9:9] is the sub-list for method output_type
+	9,  // [9:9] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_types_proto_init() }
@@ -1395,14 +1462,14 @@ func file_everpage_v1_types_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_msgTypes[3].OneofWrappers = []any{}
-	file_everpage_v1_types_proto_msgTypes[11].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
