@@ -58,7 +58,7 @@ func (*InSource) kind() Kind     { return kindInSource }
 // ClusterWide reports whether a command is about the whole cluster. Every other command is about one source.
 func ClusterWide(c Command) bool {
 	switch c.(type) {
-	case *MakeCluster, *PutNode, *SetNodeState, *RemoveNode, *SetReplicas, *RaiseFormat, *Sync, *SetStore,
+	case *MakeCluster, *PutNode, *SetNodeState, *RemoveNode, *SetReplicas, *RaiseFormat, *Sync, *SetStore, *SetStoreMark,
 		*RequireTLS, *KeepSecrets, *PutToken, *UseToken, *PutCertificate, *RevokeCertificate,
 		*AddSource, *ForgetSource, *InSource, *RecordSlots, *ReleaseSlots:
 		return true

@@ -85,6 +85,7 @@ const (
 	kindStartRefresh
 	kindFinishRefresh
 	kindFailRefresh
+	kindSetStoreMark
 )
 
 // known are all commands, once each.
@@ -99,7 +100,7 @@ var known = []Command{
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
 	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
 	&ExpireLineage{}, &ForgetLineage{}, &PutMount{}, &SetMountBackup{}, &AgeMounts{},
-	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{},
+	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{},
 }
 
 // types are the known commands by kind.

@@ -113,6 +113,8 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, nil
 	case *command.RecordRoots:
 		return nil, recordRoots(s, c)
+	case *command.SetStoreMark:
+		return nil, setStoreMark(s, c)
 	case *command.SetManifest:
 		return nil, s.setManifest(c)
 	case *command.CollectObjects:

@@ -29,7 +29,11 @@ import (
 //   - 9: replication slots recorded by server, following standbys, superseded lineages, and older image layers
 //   - 10: the stamps of roots, the membership epoch, removed nodes, expired lineages, the leases of mounts, and the
 //     refreshes of branches
-const Format = OperationsFormat
+//   - 11: the mark of the object store
+const Format = BackupFormat
+
+// BackupFormat is the cluster format of release 0.6.
+const BackupFormat = 11
 
 // OperationsFormat is the cluster format of release 0.5.
 const OperationsFormat = 10
@@ -105,6 +109,9 @@ type State struct {
 	Proofs []command.Proof `json:",omitempty"` // the newest proofs and the last successful one, oldest first
 
 	Roots RootStamps `json:",omitempty"` // the roots in the object store from which this state descends
+
+	// StoreMark names an object that the cluster's object store has. It is empty without one, and before BackupFormat.
+	StoreMark string `json:",omitempty"`
 
 	Former []string `json:",omitempty"` // cluster IDs from before each use of Alone, oldest first
 

@@ -138,6 +138,8 @@ var Table = map[string]Rule{
 	"NodeService/State":          {Roles: node, Scope: BetweenNodes},
 	"NodeService/FetchWAL":       {Roles: node, Scope: BetweenNodes},
 	"NodeService/ArchiveSegment": {Roles: node, Scope: BetweenNodes},
+	"NodeService/FindMark":       {Roles: node, Scope: BetweenNodes},
+	"NodeService/RenewMark":      {Roles: node, Scope: BetweenNodes},
 	"NodeService/FetchLayer":     {Roles: node, Scope: BetweenNodes},
 	"NodeService/FetchSmall":     {Roles: node, Scope: BetweenNodes},
 	"NodeService/FetchVersions":  {Roles: node, Scope: BetweenNodes},

@@ -17,6 +17,7 @@ var deletable = regexp.MustCompile(`^(sources/[^/]+\.[^/]+/)?(` + strings.Join([
 	`root/[0-9a-f]{16}-[0-9a-f]{16}`,
 	`owner/heartbeat-[^/]*-` + randomText,
 	`probe/[^/]+-[0-9a-f]{16}`,
+	`mark/` + randomText,
 	`probe/examine-` + randomText,
 	`\.new/` + randomText,
 }, "|") + `)$`)
