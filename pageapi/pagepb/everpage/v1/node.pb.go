@@ -1631,6 +1631,190 @@ func (x *FetchSecretsResponse) GetSecrets() []byte {
 	return nil
 }
 
+type FindMarkRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mark          string                 `protobuf:"bytes,1,opt,name=mark,proto3" json:"mark,omitempty"` // the name of an object; if empty, the object store is not asked
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindMarkRequest) Reset() {
+	*x = FindMarkRequest{}
+	mi := &file_everpage_v1_node_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindMarkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindMarkRequest) ProtoMessage() {}
+
+func (x *FindMarkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindMarkRequest.ProtoReflect.Descriptor instead.
+func (*FindMarkRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *FindMarkRequest) GetMark() string {
+	if x != nil {
+		return x.Mark
+	}
+	return ""
+}
+
+type FindMarkResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`   // ID
+	Store         string                 `protobuf:"bytes,2,opt,name=store,proto3" json:"store,omitempty"` // for display; empty if the node has no object store
+	Found         bool                   `protobuf:"varint,3,opt,name=found,proto3" json:"found,omitempty"`
+	Confirmed     bool                   `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"` // the node knows that its object store is the cluster's
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindMarkResponse) Reset() {
+	*x = FindMarkResponse{}
+	mi := &file_everpage_v1_node_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindMarkResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindMarkResponse) ProtoMessage() {}
+
+func (x *FindMarkResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindMarkResponse.ProtoReflect.Descriptor instead.
+func (*FindMarkResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *FindMarkResponse) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *FindMarkResponse) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *FindMarkResponse) GetFound() bool {
+	if x != nil {
+		return x.Found
+	}
+	return false
+}
+
+func (x *FindMarkResponse) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+type RenewMarkRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewMarkRequest) Reset() {
+	*x = RenewMarkRequest{}
+	mi := &file_everpage_v1_node_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewMarkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewMarkRequest) ProtoMessage() {}
+
+func (x *RenewMarkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewMarkRequest.ProtoReflect.Descriptor instead.
+func (*RenewMarkRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{26}
+}
+
+type RenewMarkResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewMarkResponse) Reset() {
+	*x = RenewMarkResponse{}
+	mi := &file_everpage_v1_node_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewMarkResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewMarkResponse) ProtoMessage() {}
+
+func (x *RenewMarkResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewMarkResponse.ProtoReflect.Descriptor instead.
+func (*RenewMarkResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{27}
+}
+
 var File_everpage_v1_node_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_node_proto_rawDesc = "" +
@@ -1766,13 +1950,24 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\"0\n" +
 	"\x14FetchSecretsResponse\x12\x18\n" +
-	"\asecrets\x18\x01 \x01(\fR\asecrets2\x87\x06\n" +
+	"\asecrets\x18\x01 \x01(\fR\asecrets\"%\n" +
+	"\x0fFindMarkRequest\x12\x12\n" +
+	"\x04mark\x18\x01 \x01(\tR\x04mark\"p\n" +
+	"\x10FindMarkResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
+	"\x05store\x18\x02 \x01(\tR\x05store\x12\x14\n" +
+	"\x05found\x18\x03 \x01(\bR\x05found\x12\x1c\n" +
+	"\tconfirmed\x18\x04 \x01(\bR\tconfirmed\"\x12\n" +
+	"\x10RenewMarkRequest\"\x13\n" +
+	"\x11RenewMarkResponse2\x9c\a\n" +
 	"\vNodeService\x12;\n" +
 	"\x04Join\x12\x18.everpage.v1.JoinRequest\x1a\x19.everpage.v1.JoinResponse\x12D\n" +
 	"\aPropose\x12\x1b.everpage.v1.ProposeRequest\x1a\x1c.everpage.v1.ProposeResponse\x12>\n" +
 	"\x05State\x12\x19.everpage.v1.StateRequest\x1a\x1a.everpage.v1.StateResponse\x12I\n" +
 	"\bFetchWAL\x12\x1c.everpage.v1.FetchWALRequest\x1a\x1d.everpage.v1.FetchWALResponse0\x01\x12[\n" +
-	"\x0eArchiveSegment\x12\".everpage.v1.ArchiveSegmentRequest\x1a#.everpage.v1.ArchiveSegmentResponse(\x01\x12O\n" +
+	"\x0eArchiveSegment\x12\".everpage.v1.ArchiveSegmentRequest\x1a#.everpage.v1.ArchiveSegmentResponse(\x01\x12G\n" +
+	"\bFindMark\x12\x1c.everpage.v1.FindMarkRequest\x1a\x1d.everpage.v1.FindMarkResponse\x12J\n" +
+	"\tRenewMark\x12\x1d.everpage.v1.RenewMarkRequest\x1a\x1e.everpage.v1.RenewMarkResponse\x12O\n" +
 	"\n" +
 	"FetchLayer\x12\x1e.everpage.v1.FetchLayerRequest\x1a\x1f.everpage.v1.FetchLayerResponse0\x01\x12O\n" +
 	"\n" +
@@ -1793,7 +1988,7 @@ func file_everpage_v1_node_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_node_proto_rawDescData
 }
 
-var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_everpage_v1_node_proto_goTypes = []any{
 	(*JoinRequest)(nil),            // 0: everpage.v1.JoinRequest
 	(*JoinResponse)(nil),           // 1: everpage.v1.JoinResponse
@@ -1819,50 +2014,58 @@ var file_everpage_v1_node_proto_goTypes = []any{
 	(*PlaceUsage)(nil),             // 21: everpage.v1.PlaceUsage
 	(*FetchSecretsRequest)(nil),    // 22: everpage.v1.FetchSecretsRequest
 	(*FetchSecretsResponse)(nil),   // 23: everpage.v1.FetchSecretsResponse
-	nil,                            // 24: everpage.v1.StateResponse.SourcesEntry
-	(*Collecting)(nil),             // 25: everpage.v1.Collecting
-	(*DiskBudget)(nil),             // 26: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),             // 27: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),           // 28: everpage.v1.LocalHistory
-	(*RelFork)(nil),                // 29: everpage.v1.RelFork
-	(*SourceHost)(nil),             // 30: everpage.v1.SourceHost
+	(*FindMarkRequest)(nil),        // 24: everpage.v1.FindMarkRequest
+	(*FindMarkResponse)(nil),       // 25: everpage.v1.FindMarkResponse
+	(*RenewMarkRequest)(nil),       // 26: everpage.v1.RenewMarkRequest
+	(*RenewMarkResponse)(nil),      // 27: everpage.v1.RenewMarkResponse
+	nil,                            // 28: everpage.v1.StateResponse.SourcesEntry
+	(*Collecting)(nil),             // 29: everpage.v1.Collecting
+	(*DiskBudget)(nil),             // 30: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),             // 31: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),           // 32: everpage.v1.LocalHistory
+	(*RelFork)(nil),                // 33: everpage.v1.RelFork
+	(*SourceHost)(nil),             // 34: everpage.v1.SourceHost
 }
 var file_everpage_v1_node_proto_depIdxs = []int32{
 	6,  // 0: everpage.v1.StateResponse.progress:type_name -> everpage.v1.NodeProgress
-	24, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
+	28, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
 	7,  // 2: everpage.v1.NodeProgress.branches:type_name -> everpage.v1.BranchProgress
-	25, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
-	26, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
-	27, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
-	28, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
-	29, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
-	29, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
+	29, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
+	30, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
+	31, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
+	32, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
+	33, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
+	33, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
 	18, // 9: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
 	21, // 10: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
-	29, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
-	30, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
+	33, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
+	34, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
 	0,  // 13: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
 	2,  // 14: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
 	4,  // 15: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
 	8,  // 16: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
 	10, // 17: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
-	12, // 18: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
-	14, // 19: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
-	16, // 20: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
-	19, // 21: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
-	22, // 22: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
-	1,  // 23: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
-	3,  // 24: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
-	5,  // 25: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
-	9,  // 26: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
-	11, // 27: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
-	13, // 28: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
-	15, // 29: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
-	17, // 30: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
-	20, // 31: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
-	23, // 32: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
-	23, // [23:33] is the sub-list for method output_type
-	13, // [13:23] is the sub-list for method input_type
+	24, // 18: everpage.v1.NodeService.FindMark:input_type -> everpage.v1.FindMarkRequest
+	26, // 19: everpage.v1.NodeService.RenewMark:input_type -> everpage.v1.RenewMarkRequest
+	12, // 20: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
+	14, // 21: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
+	16, // 22: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
+	19, // 23: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
+	22, // 24: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
+	1,  // 25: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
+	3,  // 26: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
+	5,  // 27: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
+	9,  // 28: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
+	11, // 29: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
+	25, // 30: everpage.v1.NodeService.FindMark:output_type -> everpage.v1.FindMarkResponse
+	27, // 31: everpage.v1.NodeService.RenewMark:output_type -> everpage.v1.RenewMarkResponse
+	13, // 32: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
+	15, // 33: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
+	17, // 34: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
+	20, // 35: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
+	23, // 36: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
+	25, // [25:37] is the sub-list for method output_type
+	13, // [13:25] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
 	13, // [13:13] is the sub-list for extension extendee
 	0,  // [0:13] is the sub-list for field type_name
@@ -1881,7 +2084,7 @@ func file_everpage_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_node_proto_rawDesc), len(file_everpage_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

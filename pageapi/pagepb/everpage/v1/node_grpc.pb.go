@@ -23,6 +23,8 @@ const (
 	NodeService_State_FullMethodName          = "/everpage.v1.NodeService/State"
 	NodeService_FetchWAL_FullMethodName       = "/everpage.v1.NodeService/FetchWAL"
 	NodeService_ArchiveSegment_FullMethodName = "/everpage.v1.NodeService/ArchiveSegment"
+	NodeService_FindMark_FullMethodName       = "/everpage.v1.NodeService/FindMark"
+	NodeService_RenewMark_FullMethodName      = "/everpage.v1.NodeService/RenewMark"
 	NodeService_FetchLayer_FullMethodName     = "/everpage.v1.NodeService/FetchLayer"
 	NodeService_FetchSmall_FullMethodName     = "/everpage.v1.NodeService/FetchSmall"
 	NodeService_FetchVersions_FullMethodName  = "/everpage.v1.NodeService/FetchVersions"
@@ -47,6 +49,10 @@ type NodeServiceClient interface {
 	// ArchiveSegment compresses the WAL segment that the first request names, and stores it in the archive when a second,
 	// empty request arrives.
 	ArchiveSegment(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ArchiveSegmentRequest, ArchiveSegmentResponse], error)
+	// FindMark looks for a mark in the node's object store. Marks tell the cluster's object store from others.
+	FindMark(ctx context.Context, in *FindMarkRequest, opts ...grpc.CallOption) (*FindMarkResponse, error)
+	// RenewMark returns once the cluster has recorded a mark that the node wrote after the call began.
+	RenewMark(ctx context.Context, in *RenewMarkRequest, opts ...grpc.CallOption) (*RenewMarkResponse, error)
 	// FetchLayer streams all versions of one shard or chunk that are complete for an LSN interval, as a layer.
 	FetchLayer(ctx context.Context, in *FetchLayerRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchLayerResponse], error)
 	// FetchSmall streams the unsharded data that every node keeps: sizes, metadata, the commit index and progress.
@@ -128,6 +134,26 @@ func (c *nodeServiceClient) ArchiveSegment(ctx context.Context, opts ...grpc.Cal
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeService_ArchiveSegmentClient = grpc.ClientStreamingClient[ArchiveSegmentRequest, ArchiveSegmentResponse]
+
+func (c *nodeServiceClient) FindMark(ctx context.Context, in *FindMarkRequest, opts ...grpc.CallOption) (*FindMarkResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindMarkResponse)
+	err := c.cc.Invoke(ctx, NodeService_FindMark_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *nodeServiceClient) RenewMark(ctx context.Context, in *RenewMarkRequest, opts ...grpc.CallOption) (*RenewMarkResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewMarkResponse)
+	err := c.cc.Invoke(ctx, NodeService_RenewMark_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *nodeServiceClient) FetchLayer(ctx context.Context, in *FetchLayerRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchLayerResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -214,6 +240,10 @@ type NodeServiceServer interface {
 	// ArchiveSegment compresses the WAL segment that the first request names, and stores it in the archive when a second,
 	// empty request arrives.
 	ArchiveSegment(grpc.ClientStreamingServer[ArchiveSegmentRequest, ArchiveSegmentResponse]) error
+	// FindMark looks for a mark in the node's object store. Marks tell the cluster's object store from others.
+	FindMark(context.Context, *FindMarkRequest) (*FindMarkResponse, error)
+	// RenewMark returns once the cluster has recorded a mark that the node wrote after the call began.
+	RenewMark(context.Context, *RenewMarkRequest) (*RenewMarkResponse, error)
 	// FetchLayer streams all versions of one shard or chunk that are complete for an LSN interval, as a layer.
 	FetchLayer(*FetchLayerRequest, grpc.ServerStreamingServer[FetchLayerResponse]) error
 	// FetchSmall streams the unsharded data that every node keeps: sizes, metadata, the commit index and progress.
@@ -248,6 +278,12 @@ func (UnimplementedNodeServiceServer) FetchWAL(*FetchWALRequest, grpc.ServerStre
 }
 func (UnimplementedNodeServiceServer) ArchiveSegment(grpc.ClientStreamingServer[ArchiveSegmentRequest, ArchiveSegmentResponse]) error {
 	return status.Error(codes.Unimplemented, "method ArchiveSegment not implemented")
+}
+func (UnimplementedNodeServiceServer) FindMark(context.Context, *FindMarkRequest) (*FindMarkResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindMark not implemented")
+}
+func (UnimplementedNodeServiceServer) RenewMark(context.Context, *RenewMarkRequest) (*RenewMarkResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewMark not implemented")
 }
 func (UnimplementedNodeServiceServer) FetchLayer(*FetchLayerRequest, grpc.ServerStreamingServer[FetchLayerResponse]) error {
 	return status.Error(codes.Unimplemented, "method FetchLayer not implemented")
@@ -357,6 +393,42 @@ func _NodeService_ArchiveSegment_Handler(srv interface{}, stream grpc.ServerStre
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeService_ArchiveSegmentServer = grpc.ClientStreamingServer[ArchiveSegmentRequest, ArchiveSegmentResponse]
 
+func _NodeService_FindMark_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindMarkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).FindMark(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_FindMark_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).FindMark(ctx, req.(*FindMarkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _NodeService_RenewMark_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewMarkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).RenewMark(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_RenewMark_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).RenewMark(ctx, req.(*RenewMarkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _NodeService_FetchLayer_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(FetchLayerRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -451,6 +523,14 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "State",
 			Handler:    _NodeService_State_Handler,
+		},
+		{
+			MethodName: "FindMark",
+			Handler:    _NodeService_FindMark_Handler,
+		},
+		{
+			MethodName: "RenewMark",
+			Handler:    _NodeService_RenewMark_Handler,
 		},
 		{
 			MethodName: "FetchVersions",
