@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"slices"
 	"sync"
 )
@@ -60,4 +61,10 @@ func (s *Source) emptyCaches() {
 	defer s.extents.mu.Unlock()
 	clear(s.extents.m)
 	s.extents.bytes = 0
+}
+
+// ReadAhead downloads what scans need next, until ctx ends. It is for a Source without a running ShardRestorer.
+func (s *Source) ReadAhead(ctx context.Context) error {
+	s.extents.readAhead(ctx)
+	return ctx.Err()
 }

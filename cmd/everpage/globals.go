@@ -20,6 +20,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cluster/link"
+	"everpage/cmd/everpage/internal/fromstore"
 	"everpage/cmd/everpage/internal/pathflag"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/sources"
@@ -42,7 +43,8 @@ type globals struct {
 	branch       string // the name that --branch has, if any
 	wholeCluster bool   // the command is not about one source, so only the command line can set source
 
-	others *otherSources // nil unless the command is about the implied source
+	others *otherSources     // nil unless the command is about the implied source
+	backup *fromstore.Backup // with --from-store, it takes the place of the cluster
 }
 
 // firstNames are flags that have a better name now. The first one goes on working, in the environment and in the file, too.
@@ -179,6 +181,9 @@ func knownFlag(c *cobra.Command, name string) bool {
 
 // client connects to the cluster; the caller closes it.
 func (g *globals) client() (*pageapi.Client, error) {
+	if g.backup != nil {
+		return g.backup.Client(g.source)
+	}
 	servers := strings.Split(g.server, ",")
 	for i, s := range servers {
 		s = strings.TrimSpace(s)

@@ -146,6 +146,7 @@ without root, let clones run under the node's account: export EVERPAGE_ALLOW_NOD
 	addCommands(root, g)
 	g.noteImpliedSource(root)
 	g.acceptBranch(root)
+	g.acceptFromStore(root)
 	explainUsage(root)
 	guardFlags(root)
 	return root

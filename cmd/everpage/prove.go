@@ -8,6 +8,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"os/user"
 	"slices"
 	"strings"
 	"time"
@@ -15,7 +16,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
+	"everpage/cluster/link"
 	"everpage/cmd/clone"
+	"everpage/cmd/everpage/internal/fromstore"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
@@ -70,15 +73,23 @@ exit code is 6 if a check fails. It is 1, and nothing is recorded, if part of th
 be checked, for example because this machine lacks a locale or an extension. Indexes that this
 machine may sort differently from the primary are left out of the sample, with a warning.
 
+With --from-store the command tests the object store instead, on a machine that needs no node, and
+records nothing. Without a target it also fails if damage has cost any part of the history.
+
 To repeat a run with the same sample, specify its --seed and --lsn.` + checksHelp,
 		Example: `  everpage prove
   everpage prove --sample 10GB --database shop --query 'select count(*) > 0 from orders'
-  everpage prove --time 'yesterday 14:00' -o json`,
+  everpage prove --time 'yesterday 14:00' -o json
+  everpage prove --from-store s3://backups/everpage --store-key-file store.keys`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		PreRunE: func(*cobra.Command, []string) error {
 			if p.sample <= 0 || p.duration <= 0 {
 				return usageError{errors.New("--sample and --sample-time must be greater than 0")}
 			}
+			_, err := p.at.Parse()
+			return err
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			if p.seed == 0 {
 				p.seed = rand.Uint64()
 			}
@@ -104,6 +115,11 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 	}
 	defer client.Close()
 	began := time.Now()
+	if p.backup != nil {
+		if err := p.prepareBackup(ctx, client, pool); err != nil {
+			return err
+		}
+	}
 	pos, err := p.moment(ctx, client, pool, rand.New(rand.NewPCG(p.seed, 0)))
 	if err != nil {
 		return err
@@ -142,6 +158,23 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 		return errors.Join(fmt.Errorf("the proof is incomplete: %s of the sample could not be checked on this machine; the rest passed", count(n, "part")), err)
 	}
 	return errors.Join(err, p.report(ctx, client, began, v))
+}
+
+// prepareBackup waits for the replay up to the target, or up to the end if the moment is to be random. A loss on the way is
+// a failed proof.
+func (p *proof) prepareBackup(ctx context.Context, client *pageapi.Client, pool *clone.Pool) error {
+	// The temporary node runs as this account, but has no files that are worth protecting from the clone.
+	if account, err := user.Current(); err == nil && account.Uid != "0" && account.Username != link.ServiceAccount {
+		pool.Like.NodeAccount = true
+	}
+	if err := p.backup.CheckIntact(); err != nil && !p.at.HasPoint() {
+		return verifyError{err}
+	}
+	_, err := p.backup.Resolve(ctx, p.targets(client, "prove"), p.at.Spec)
+	if _, lost := errors.AsType[fromstore.LossError](err); lost {
+		return verifyError{err}
+	}
+	return err
 }
 
 // moment is the target, or a random one of the lineage. It fails where this machine can't start a server, which says nothing about the history.

@@ -63,20 +63,24 @@ the command prints the REINDEX that the copy needs. If the order provably differ
 --standby require --allow-different-sort-order.
 
 PostgreSQL does not run as root. If root runs this command, the files are assigned to the owner of
-DIR, or of the directory in which DIR is created.`,
+DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 		Example: `  everpage restore /srv/before-the-accident --time '2026-03-01 12:00:00+00'
   everpage restore /srv/before-the-delete --xid 4711 --before
   everpage restore /srv/postgres-new --time '10 minutes ago' --in-place
   everpage restore /srv/standby --standby --primary 'host=db.example user=replicator'
   everpage restore /srv/postgres --in-place --mount
   everpage restore /srv/reports --standby --mount --disk 20GB --primary 'host=db.example'
+  everpage restore /srv/copy --from-store s3://backups/everpage --store-key-file store.keys
   everpage restore /srv/copy --lsn 0/16B3740 --tablespace-mapping /mnt/fast=/mnt/copy`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(cmd *cobra.Command, args []string) error {
 			r.dir = args[0]
-			if err := r.checkFlags(); err != nil {
-				return err
+			if cmd.Flags().Changed(fromStoreFlag) {
+				return r.checkFromStore()
 			}
+			return r.checkFlags()
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
 			if r.remount || r.unmount {
 				return r.manage(cmd)
 			}
@@ -196,7 +200,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	v := restored{
 		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,
 		Seconds: time.Since(began).Seconds(), Missing: []string{}, Notes: append([]string{}, tree.Notes...),
-		Warning: r.warning, SortOrder: r.sortWarning, Mounted: r.mount, StartWith: startCommand(dir, tree.Settings, owner, r.inPlace),
+		Warning: r.warning, SortOrder: r.sortWarning, Mounted: r.mount, StartWith: r.startCommand(dir, tree.Settings, owner),
 	}
 	for _, e := range resolution.Around {
 		if e.End <= tree.At {
@@ -205,6 +209,9 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	}
 	v.Notes = append(v.Notes, ownerNote(tree, dir, owner)...)
 	v.Notes = append(v.Notes, mountNotes...)
+	if r.g.backup != nil {
+		v.Notes = append(v.Notes, unreservedNote(tree))
+	}
 	for _, m := range tree.Missing {
 		v.Missing = append(v.Missing, fmt.Sprintf("%s %s (%s): %v", m.Kind, m.Name, m.Path, m.Err))
 	}

@@ -34,7 +34,7 @@ func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.T
 	}
 	resolver := r.g.targets(r.client, "restore")
 	resolver.RequireLatest = r.inPlace && r.mount
-	point, err := resolver.Resolve(ctx, r.at.Spec)
+	point, err := r.g.resolve(ctx, resolver, r.at.Spec)
 	r.warning = point.Warning
 	pos, resolution := point.Position(), &point.Resolution
 	short, cancel := context.WithTimeout(ctx, r.g.timeout)

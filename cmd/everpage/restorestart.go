@@ -16,9 +16,9 @@ import (
 
 // startCommand starts a server on a restored directory. Its configuration has its source's port and socket directory. Where another server has the port now, or the
 // directory is not for whoever starts this one, the command names others. A copy that takes its source's place takes its address, too.
-func startCommand(dir string, settings map[string]string, o owner, inPlace bool) string {
+func (r *restore) startCommand(dir string, settings map[string]string, o owner) string {
 	var options []string
-	if !inPlace {
+	if !r.inPlace {
 		port, err := strconv.Atoi(settings["port"])
 		if err != nil {
 			port = 5432
@@ -28,7 +28,11 @@ func startCommand(dir string, settings map[string]string, o owner, inPlace bool)
 			sockets = os.TempDir()
 			options = append(options, "-k "+sockets)
 		}
-		if free := freePort(port, sockets); free != port {
+		find := freePort
+		if r.g.backup != nil {
+			find = unlistedPort
+		}
+		if free := find(port, sockets); free != port {
 			options = append(options, fmt.Sprintf("-p %d", free))
 		}
 	}
@@ -77,6 +81,28 @@ func freePort(port int, sockets string) int {
 		}
 		l.Close()
 		return p
+	}
+	return port
+}
+
+// unlistedPort is freePort for a command that must neither listen nor connect. It reads the kernel's tables of sockets.
+func unlistedPort(port int, sockets string) int {
+	const localAddress, state, listening = 1, 3, "0A" // see proc_net(5)
+	taken := map[string]bool{}
+	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
+		text, _ := os.ReadFile(table) // without it, the sockets of servers still count
+		for line := range strings.Lines(string(text)) {
+			if fields := strings.Fields(line); len(fields) > state && fields[state] == listening {
+				_, hexPort, _ := strings.Cut(fields[localAddress], ":")
+				taken[hexPort] = true
+			}
+		}
+	}
+	for p := port; p < 1<<16; p++ {
+		_, err := os.Lstat(filepath.Join(sockets, fmt.Sprintf(".s.PGSQL.%d", p)))
+		if err != nil && !taken[fmt.Sprintf("%04X", p)] {
+			return p
+		}
 	}
 	return port
 }

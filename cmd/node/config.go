@@ -90,6 +90,9 @@ type Config struct {
 	// node does not report everpage_unusual_destructive_transactions_total.
 	Routine func(ctx context.Context, pages *pageapi.Client, lineage uint32, first, last pg.LSN) (map[pg.LSN]bool, error)
 
+	// Temporary, which requires ReadOnly, limits the node to a single task.
+	Temporary *Temporary
+
 	// Network carries all connections and listeners of the node, including those to primaries, apart from gossip and the
 	// object store. Nil means the operating system's. The operating system resolves host names in any case.
 	Network link.Network
@@ -160,6 +163,9 @@ func (c *Config) fillIn() error {
 	}
 	if c.ReadOnly && (!c.Recover || len(c.Join) > 0) {
 		return fmt.Errorf("--read-only requires --recover, and cannot be used with --join")
+	}
+	if c.Temporary != nil && !c.ReadOnly {
+		return fmt.Errorf("a temporary node must be read-only")
 	}
 	if c.Replicas < 0 {
 		return fmt.Errorf("invalid --replicas %d: use 1 or more, or 0 for one replica per node up to 3", c.Replicas)

@@ -22,6 +22,9 @@ func (n *node) beginRecovery(ctx context.Context) (r *recovery.Recovery, plan *r
 		Data: n.cfg.Data, ClusterDir: n.path(clusterDir), SourceDirs: []string{n.path(storeDir), n.path(spoolDir), n.path(sourcesDir)},
 		Objects: n.backend.Objects, Mode: n.cfg.recoveryMode(), Node: n.cfg.Node, Skip: n.cfg.RecoverSkip, Joins: len(n.cfg.Join) > 0, Log: n.cfg.Logger,
 	}
+	if n.cfg.Temporary != nil {
+		r.Single = &n.cfg.Temporary.Source
+	}
 	if plan, err = r.Begin(ctx); plan != nil {
 		n.cfg.Shards, n.cfg.SegmentBlocks, n.cfg.Cluster = plan.Shards, plan.SegmentBlocks, plan.Cluster
 	}

@@ -210,7 +210,11 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		DroppedHour:   cfg.DroppedHour,
 		Recovered:     cfg.Recover,
 	}
-	s.parts = append(s.parts, inspector.Run, replicas.Run, s.follower.WatchStranded, s.services.Run, s.watch,
+	s.parts = append(s.parts, replicas.Run, s.watch)
+	if cfg.Temporary != nil { // the rest maintains a cluster, and lets its history expire
+		return nil
+	}
+	s.parts = append(s.parts, inspector.Run, s.follower.WatchStranded, s.services.Run,
 		func(ctx context.Context) error { return s.reportBacklog(ctx, objects) },
 		func(ctx context.Context) error { return waiter.Watch(ctx, s.duties) },
 		func(ctx context.Context) error { return usage.Measure(ctx, s.duties) },
@@ -311,6 +315,7 @@ func (s *source) objectStore() *objectstore.Objects {
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, Journal: s.journal,
 	}
 	opt.Shared = s.node.uploads()
+	opt.Temporary = cfg.Temporary != nil
 	if cfg.DiskBudget > 0 {
 		opt.Room = func(bytes int64) bool { return s.cache.Room(bytes) } // asked once both run
 	}

@@ -184,7 +184,7 @@ var may = map[string][]string{
 	"cmd/node/internal/retention":   engine("cmd/node/internal/peer"),
 	"cmd/node/internal/replicate":   engine("cmd/node/internal/inventory", "cmd/node/internal/peer", "cmd/node/internal/survey", "pageapi"),
 	"cmd/node/internal/objectstore": engine("cmd/node/internal/follow", "cmd/node/internal/peer"),
-	"cmd/node/internal/recovery":    engine("cmd/node/internal/follow", "cmd/node/internal/objectstore"),
+	"cmd/node/internal/recovery":    engine("cmd/node/internal/follow", "cmd/node/internal/objectstore", "pageapi"),
 	"cmd/node/internal/diskcache":   engine("cmd/node/internal/objectstore"),
 	"cmd/node/internal/damage":      engine("cmd/node/internal/follow", "cmd/node/internal/peer", "pageapi", "pageapi/datadir"),
 	"cmd/node/internal/lead":        engine("cmd/node/internal/follow", "cmd/node/internal/inventory", "cmd/node/internal/peer", "cmd/node/internal/retention"),

@@ -42,6 +42,8 @@ type Options struct {
 	Archive   Archive
 	HoldError func() error // why the primary's slot cannot be advanced behind the archive
 
+	Temporary bool // the node is read-only, and fills no shards
+
 	Data string // the source's directory
 	// RepairArchive uploads archived WAL again from this node's spools.
 	RepairArchive func(ctx context.Context, suspects []string, r *backup.Repairs) error

@@ -22,11 +22,21 @@ import (
 // ReadOnly reports whether the node was started with --read-only. o may be nil.
 func (o *Objects) ReadOnly() bool { return o != nil && o.Backend.opt.ReadOnly }
 
+// Temporary reports whether the node lives for a single task. o may be nil.
+func (o *Objects) Temporary() bool { return o != nil && o.opt.Temporary }
+
+// Losses returns what the recovery could not bring back.
+func (o *Objects) Losses() []Loss { return o.readLosses() }
+
 // runReadOnly fills the shards from a store that another cluster owns, until ctx ends.
 func (o *Objects) runReadOnly(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return o.Restorer.Run(ctx) })
-	g.Go(func() error { return o.watchDuties(ctx) })
+	if o.Temporary() {
+		g.Go(func() error { return o.Source.ReadAhead(ctx) })
+	} else {
+		g.Go(func() error { return o.Restorer.Run(ctx) })
+		g.Go(func() error { return o.watchDuties(ctx) })
+	}
 	g.Go(func() error { return o.repeat(ctx, "following the owner's changes to the backup", o.followOwner) })
 	return g.Wait()
 }

@@ -129,6 +129,8 @@ func (n *source) compareEnds(stored, root *backup.Root, main uint32, ends map[ui
 				loss.Branch = main
 			}
 			n.lose(loss)
+		case got == 0 && l.Branch == root.Main && n.temporary:
+			n.lose(objectstore.Loss{Branch: main, Text: fmt.Sprintf("main is lineage %d, which has no complete backup", l.Branch)})
 		case got < want:
 			n.lose(objectstore.Loss{Branch: l.Branch, Until: want, Text: fmt.Sprintf("lineage %d ends at %s instead of %s: %v", l.Branch, got, want, cause)})
 		}

@@ -57,6 +57,12 @@ func readPlan(ctx context.Context, objects store.Store, skip []string, log *slog
 	if err := p.checkNotEmpty(objects); err != nil {
 		return nil, err
 	}
+	p.describeCluster()
+	return p, nil
+}
+
+// describeCluster fills in what the roots of the sources say about their cluster.
+func (p *Plan) describeCluster() {
 	for _, s := range slices.Backward(p.sources) {
 		if s.root == nil {
 			continue
@@ -67,7 +73,6 @@ func readPlan(ctx context.Context, objects store.Store, skip []string, log *slog
 			p.nextBranch = max(p.nextBranch, l.Branch+1)
 		}
 	}
-	return p, nil
 }
 
 // without leaves out the sources that the operator has given up.

@@ -40,6 +40,7 @@ type Recovery struct {
 	Mode       Mode
 	Node       string
 	Skip       []string // sources that are left out
+	Single     *string  // for a temporary node: the only source or branch to recover; see single.go
 	Joins      bool     // the node is told to join a cluster
 	Log        *slog.Logger
 }
@@ -51,6 +52,9 @@ func (r *Recovery) Begin(ctx context.Context) (*Plan, error) {
 	if _, err := os.Stat(r.ClusterDir); err == nil && !half {
 		r.Log.Info("skipping recovery: the data directory already exists", "data", r.Data)
 		return nil, CheckReadOnly(r.Data, r.Mode == ReadOnly)
+	}
+	if r.Single != nil { // its directory is never used again, and its user is waiting
+		return readSinglePlan(ctx, r.Objects, *r.Single)
 	}
 	// Whoever gave a wrong address or keys is to learn it soon; a store that is away for a moment is waited for.
 	objects := patient(r.Objects, recoverPatience, r.Log)
@@ -117,6 +121,9 @@ func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with
 		switch {
 		case s.root != nil:
 			err := with(s.ID, func(t Target) error { return r.recoverSource(ctx, t, s.root, plan.nextBranch) })
+			if err != nil && r.Single != nil {
+				return err
+			}
 			if err != nil {
 				return skippable(s.SourceRecord, err)
 			}
@@ -156,6 +163,10 @@ func (r *Recovery) recoverSource(ctx context.Context, t Target, root *backup.Roo
 	if err != nil {
 		return err
 	}
-	t.Objects = patient(t.Objects, 0, t.Log)
-	return (&source{Target: t, node: r.Node, nextBranch: nextBranch}).from(ctx, root)
+	var patience time.Duration
+	if r.Single != nil {
+		patience = recoverPatience
+	}
+	t.Objects = patient(t.Objects, patience, t.Log)
+	return (&source{Target: t, node: r.Node, nextBranch: nextBranch, temporary: r.Single != nil}).from(ctx, root)
 }

@@ -40,6 +40,7 @@ type source struct {
 	Target
 	node       string
 	nextBranch uint32
+	temporary  bool // no primary will supply what the backup lacks
 
 	salvage  backup.Salvage
 	archives []*archive.Download // one for each history

@@ -66,7 +66,11 @@ func (n *source) addArchivedTimelines(ctx context.Context, root *backup.Root) er
 		}
 		l, ok := forkOf(lines, history)
 		if !ok || first != id.SegmentSize.Floor(l.Fork) || l.Fork < root.Horizons[l.Parent] {
-			n.lose(objectstore.Loss{Branch: root.Main, Text: fmt.Sprintf("the archived WAL of timeline %d is left out, because it continues no known lineage", tli)})
+			text := fmt.Sprintf("the archived WAL of timeline %d is left out, because it continues no known lineage", tli)
+			if err != nil {
+				text += ": " + err.Error()
+			}
+			n.lose(objectstore.Loss{Branch: root.Main, Text: text})
 			continue
 		}
 		l.Branch = max(n.nextBranch, n.Cluster.State().NextBranch)

@@ -49,7 +49,7 @@ func (n *Services) catchUpBranch(ctx context.Context, branch uint32, wait time.D
 	if err != nil {
 		return "the latest commits of the branch could not be confirmed within the timeout"
 	}
-	if n.objects.EndsEarly(branch) {
+	if n.objects.EndsEarly(branch) && !n.objects.Temporary() {
 		return endsEarly
 	}
 	return ""
@@ -73,6 +73,9 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 	}
 	if err == nil && t.RequireLatest {
 		err = n.checkNewest(ctx)
+	}
+	if n.objects.Temporary() { // its caller asks for the end of the archive, and knows the losses
+		return strings.Join(doubts, ", and "), err
 	}
 	if n.objects.EndsEarly(n.cluster.State().Main) {
 		doubts = append(doubts, endsEarly)
@@ -152,6 +155,9 @@ func (n *Services) checkArchive(r follow.Replay) error {
 		return nil
 	}
 	remedy := "recover again into an empty directory"
+	if n.objects.Temporary() {
+		remedy = "run the command again"
+	}
 	if errors.Is(r.ArchiveErr, follow.ErrArchiveUnchecked) {
 		if n.objects.State() == reconcile.Reconciled || n.follow.Status().State == follow.StateStreaming {
 			return nil

@@ -1,0 +1,106 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"everpage/backup/store"
+	"everpage/cluster/command"
+	"everpage/cluster/link"
+	"everpage/cmd/everpage/internal/fromstore"
+	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
+)
+
+// This file has --from-store, with which restore and prove are clients of a temporary node instead of the cluster.
+
+const fromStoreFlag = "from-store"
+
+// acceptFromStore adds the flag. It must wrap a command last, since the other wrappers already connect to a node.
+func (g *globals) acceptFromStore(root *cobra.Command) {
+	for _, c := range root.Commands() {
+		if c.Name() != "restore" && c.Name() != "prove" {
+			continue
+		}
+		url := c.Flags().String(fromStoreFlag, "", "read the object store at this `URL`, without a node")
+		keyFile := c.Flags().String("store-key-file", "", "with --from-store: `file` with the encryption keys of the object store")
+		commandLineOnly(c.Flags(), fromStoreFlag)
+		run := c.RunE
+		c.RunE = func(cmd *cobra.Command, args []string) error {
+			if !cmd.Flags().Changed(fromStoreFlag) {
+				return run(cmd, args)
+			}
+			return g.withTemporaryNode(cmd.Context(), strings.TrimSpace(*url), *keyFile, func(ctx context.Context) error {
+				cmd.SetContext(ctx)
+				return run(cmd, args)
+			})
+		}
+	}
+}
+
+// withTemporaryNode runs a task whose clients connect to a temporary node for an object store.
+func (g *globals) withTemporaryNode(ctx context.Context, url, keyFile string, task func(context.Context) error) (err error) {
+	if !strings.HasPrefix(url, "s3://") && !strings.HasPrefix(url, "file://") {
+		return usageError{errors.New("invalid --from-store: use the form s3://BUCKET/PREFIX or file:///DIRECTORY")}
+	}
+	opt := fromstore.Options{URL: url, TempDir: largeTempDir(), Timeout: g.timeout, Messages: os.Stderr}
+	opt.Source = cmp.Or(g.branch, g.source)
+	if id, err := command.BranchID(opt.Source); err == nil {
+		opt.Source = id
+	}
+	if keyFile != "" {
+		opt.Keys, err = store.ReadKeys(keyFile)
+		if err != nil {
+			return usageError{fmt.Errorf("--store-key-file: %w", err)}
+		}
+	}
+	if !signal.Ignored(syscall.SIGHUP) { // a lost terminal must not leave the scratch directory behind
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // nor must a closed pipe
+	g.backup, err = fromstore.New(opt)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, g.backup.Close()) }()
+	g.server, g.access = g.backup.Address(), link.Access{}
+	adaptMemoryLimit()
+	endProgress := sync.OnceFunc(showEverySecond(g.quiet, "fetching metadata and WAL", func(elapsed time.Duration) string {
+		return fmt.Sprintf("%s in %s", values.Size(g.backup.DiskUsed()), elapsed)
+	}))
+	defer endProgress()
+	err = g.backup.Serve(ctx, func(ctx context.Context) error {
+		endProgress()
+		return task(ctx)
+	})
+	return ended(ctx, err)
+}
+
+// largeTempDir returns $TMPDIR. Without that it prefers /var/tmp to /tmp, which is often in memory.
+func largeTempDir() string {
+	if os.Getenv("TMPDIR") == "" && unix.Access("/var/tmp", unix.W_OK) == nil {
+		return "/var/tmp"
+	}
+	return os.TempDir()
+}
+
+// resolve resolves the target of a command that has --from-store.
+func (g *globals) resolve(ctx context.Context, r *target.Resolver, s target.Spec) (target.Point, error) {
+	if g.backup == nil {
+		return r.Resolve(ctx, s)
+	}
+	return g.backup.Resolve(ctx, r, s)
+}
