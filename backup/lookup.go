@@ -2,8 +2,11 @@ package backup
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"sync"
 
+	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/wal/pg"
 )
@@ -15,9 +18,10 @@ type lookup struct {
 	m     *Manifest
 	first pg.PageKey
 	at    pg.LSN
-	skip  []bool // for each page, whether it is complete; the caller updates it between waves
+	skip  []bool // for each page, whether it is complete
 
 	layers   []Layer // not asked yet
+	current  Layer   // whose answer was examined last
 	hits     int     // layers that had versions of the first page
 	prepared int     // layers whose filters were last loaded together
 }
@@ -33,6 +37,58 @@ const (
 type found struct {
 	pages []chunk.LayerVersions
 	err   error
+}
+
+// run returns the versions of each page. It stops at a layer that fails while a page is incomplete, since the older
+// layers would yield an outdated page.
+func (l *lookup) run(ctx context.Context) ([][]chunk.PageVersion, error) {
+	var bottom pg.LSN
+	if len(l.layers) > 0 {
+		bottom = l.layers[len(l.layers)-1].Hi
+	}
+	out := make([][]chunk.PageVersion, len(l.skip))
+	for len(l.layers) > 0 {
+		wave, answers := l.next(ctx)
+		for i, got := range answers {
+			l.current = wave[i]
+			if got.err != nil {
+				return nil, got.err
+			}
+			if err := l.add(out, got.pages, bottom); err != nil {
+				return nil, err
+			}
+			if !slices.Contains(l.skip, false) {
+				return out, nil
+			}
+		}
+	}
+	return nil, fmt.Errorf("the layers of shard %d contain no base image of page %s at %s", l.m.Shard, l.first, l.at)
+}
+
+// add appends the current layer's versions to those of the incomplete pages. bottom is where the oldest layer ends.
+func (l *lookup) add(out [][]chunk.PageVersion, pages []chunk.LayerVersions, bottom pg.LSN) error {
+	for i, page := range pages {
+		if l.skip[i] {
+			continue
+		}
+		if !page.Based && l.current.Delta && l.current.Lo < bottom { // the image layer has the rest
+			page.List = slices.DeleteFunc(page.List, func(v chunk.PageVersion) bool { return v.LSN <= bottom })
+		}
+		if newer := out[i]; len(newer) > 0 && len(page.List) > 0 && page.List[0].LSN >= newer[len(newer)-1].LSN {
+			twice := fmt.Errorf("version %s of the page %d blocks after %s is in two layers", page.List[0].LSN, i, l.first)
+			return &store.Error{Op: "get", Name: l.current.Object, Kind: store.ErrCorrupt, Err: twice}
+		}
+		out[i] = append(out[i], page.List...)
+		l.skip[i] = page.Based || (l.at < l.m.Lo() && !l.current.Delta)
+	}
+	return nil
+}
+
+// prepare loads the filter of a layer. If that fails, the layer fails again when it is needed.
+func (l *lookup) prepare(ctx context.Context, layer Layer) {
+	if f, err := l.s.open(l.m, layer); err == nil {
+		_ = f.Prepare(ctx, l.first)
+	}
 }
 
 // plan tells how many of the next layers to ask, and how many to open meanwhile, including those.
@@ -57,20 +113,14 @@ func (l *lookup) next(ctx context.Context) (wave []Layer, answers []found) {
 	layers := l.layers[:min(open, len(l.layers))]
 	answers = make([]found, min(ask, len(layers)))
 	visit := func(i int) {
-		f, err := l.s.open(l.m, layers[i])
-		switch {
-		case err != nil:
-		case i < len(answers):
+		if i >= len(answers) {
+			l.prepare(ctx, layers[i])
+			return
+		}
+		answers[i].err = l.s.readLayer(ctx, l.m, layers[i], func(f *chunk.LayerFile) (err error) {
 			answers[i].pages, err = f.PageVersions(ctx, l.first, l.skip, l.at)
-		default:
-			err = f.Prepare(ctx, l.first)
-		}
-		if err != nil {
-			err = l.s.failed(ctx, layers[i], err)
-		}
-		if i < len(answers) { // a layer that could not be prepared fails again if it is needed
-			answers[i].err = err
-		}
+			return err
+		})
 	}
 	var wg sync.WaitGroup
 	for i := 1; i < len(layers); i++ {

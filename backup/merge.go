@@ -98,7 +98,7 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 	}
 	room := cmp.Or(basePacks*x.u.opt.PackBytes, math.MaxInt64)
 	tooLarge := func() error {
-		x.avoided[layerKey{m.Layers[0].Object, m.Layers[0].Offset}] = time.Now()
+		x.avoided[m.Layers[0].key()] = time.Now()
 		return fmt.Errorf("its expired history stays, because a new base layer needs more than %s of disk, half of --disk-budget", pg.FormatSize(uint64(room)))
 	}
 	if s.from == 0 && size > room {
@@ -135,7 +135,7 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 
 // plan chooses the layers of a manifest that are merged next, and estimates the size of the result.
 func (x *merges) plan(ctx context.Context, m *Manifest) (s span, size int64, ok bool) {
-	avoided := func(l Layer) bool { return !x.avoided[layerKey{l.Object, l.Offset}].IsZero() }
+	avoided := func(l Layer) bool { return !x.avoided[l.key()].IsZero() }
 	p, ok := x.u.opt.History.Progress(m.Branch)
 	if !ok || p.Readable < m.Hi { // another node uploaded it, and this one has yet to catch up
 		return s, 0, false
@@ -199,7 +199,7 @@ func (x *merges) repair(ctx context.Context, old Current, m *Manifest, s span, c
 	c, err := x.reexport(ctx, old, m, s)
 	if err != nil {
 		damaged, _ := errors.AsType[*damagedLayer](cause)
-		x.avoided[layerKey{damaged.layer.Object, damaged.layer.Offset}] = time.Now()
+		x.avoided[damaged.layer.key()] = time.Now()
 		return nil, errors.Join(cause, err)
 	}
 	x.u.opt.Log.Warn("could not read a layer in the object store; uploading its versions again", "branch", m.Branch, "shard", m.Shard, "error", cause)

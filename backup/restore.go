@@ -385,7 +385,7 @@ func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Ch
 			r.part = true // its tables have checksums of their own
 			return r
 		}); err != nil {
-			return err
+			return l.named(err)
 		}
 	}
 	return im.Finish()
@@ -423,7 +423,7 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 			r.close()
 		}
 		if err != nil {
-			return err
+			return l.named(err)
 		}
 	}
 	return im.Finish()

@@ -127,7 +127,7 @@ func (s *Scrub) layers(ctx context.Context, inv *Inventory) error {
 		var gone []placed
 		for _, m := range slices.Concat(inv.Lists, inv.Rooted, inv.named) {
 			for _, l := range m.all() {
-				key := layerKey{l.Object, l.Offset}
+				key := l.key()
 				if read[key] || s.intact[l] {
 					continue
 				}

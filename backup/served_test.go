@@ -51,7 +51,7 @@ func TestServedIncludesThePinsOfImageLayers(t *testing.T) {
 	pin := w.lsns[0]
 	w.expire(w.lsn, pin)
 	for _, m := range w.manifests(u) { // the base layers stay as they are, without the pin
-		u.merges.avoided[layerKey{m.Layers[0].Object, m.Layers[0].Offset}] = time.Now()
+		u.merges.avoided[m.Layers[0].key()] = time.Now()
 	}
 	w.uploads(u, 12, 600)
 

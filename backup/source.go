@@ -39,8 +39,9 @@ type Source struct {
 }
 
 type layerKey struct {
-	object string
-	offset int64
+	object    string
+	offset    int64
+	confirmed bool // see confirmed.go
 }
 
 // openLayer is a layer whose index is in memory.
@@ -48,6 +49,10 @@ type openLayer struct {
 	done chan struct{} // closed once file and err are set
 	file *chunk.LayerFile
 	err  error
+
+	// Only of a layer that is read from confirmed bytes.
+	confirmed *confirmed
+	opened    time.Time
 
 	// Under Source.mu.
 	used   uint64 // Source.clock at its last use; 0 until file is open
@@ -160,12 +165,10 @@ func (s *Source) VersionsFromBase(ctx context.Context, branch uint32, key pg.Pag
 }
 
 func (s *Source) tryTwice(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN, shortCut bool) (lists [][]chunk.PageVersion, err error) {
-	// A manifest that was replaced while it was read may name objects that are gone by now: then the new one is asked, once. What arrived damaged was forgotten,
-	// and may arrive whole.
+	// A manifest that was replaced while it was read may name objects that are gone by now: then the new one is asked, once.
 	for range 2 {
 		lists, err = s.versions(ctx, branch, first, n, at, shortCut)
-		var damaged *damagedLayer
-		if !errors.Is(err, store.ErrNotExist) && !errors.As(err, &damaged) {
+		if !errors.Is(err, store.ErrNotExist) {
 			break
 		}
 	}
@@ -181,7 +184,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	k := shardKey{branch, placement.ShardOf(placement.ChunkOf(first, small.SegmentBlocks), small.Shards)}
 	s.mu.Lock()
 	s.last[k] = time.Now()
-	shortCut = shortCut && time.Since(s.imageFailed[k]) > imagePause
+	imageFirst := time.Since(s.imageFailed[k]) > imagePause
 	if n >= scanPages {
 		s.noteScan(first, n)
 	}
@@ -190,62 +193,66 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	if err != nil {
 		return nil, err
 	}
-	below := false
-	if at < m.Lo() && s.Kept != nil { // of a database or a branch, so that it holds for all pages of a chunk
-		if below, err = s.Kept(branch, first, at); err != nil {
-			return nil, err
+	if err := s.checkCovers(ctx, m, first, at); err != nil {
+		return nil, err
+	}
+	paths := [][]Layer{m.path(at, false)}
+	if viaImage := m.path(at, shortCut); !slices.Equal(viaImage, paths[0]) {
+		paths = append(paths, viaImage)
+	}
+	if imageFirst {
+		slices.Reverse(paths)
+	}
+	// An image layer and the layers below it are copies of each other, so a page is lost only if both paths fail.
+	var errs []error
+	for _, layers := range paths {
+		search := lookup{s: s, m: m, first: first, at: at, skip: make([]bool, n), layers: layers}
+		lists, err := search.run(ctx)
+		if err == nil {
+			return lists, nil
+		}
+		if ctx.Err() != nil {
+			return nil, chunk.WithFinding(err, chunk.Inconclusive)
+		}
+		errs = append(errs, err)
+		if slices.Contains(m.Images(), search.current) {
+			s.mu.Lock()
+			s.imageFailed[k] = time.Now()
+			s.mu.Unlock()
+		}
+		if !slices.ContainsFunc(paths, func(other []Layer) bool { return !slices.Contains(other, search.current) }) {
+			break // every path has that layer
 		}
 	}
-	if at < m.Lo() && !below { // only the base layer knows which leases it was made for
-		base, err := s.open(m, m.Layers[0])
-		if err != nil {
-			return nil, s.failed(ctx, m.Layers[0], err)
-		}
-		below = slices.Contains(base.Leased, at)
+	return nil, chunk.JoinCopies(errs...)
+}
+
+// checkCovers fails unless the layers of a manifest serve the chunk of a page at an LSN.
+func (s *Source) checkCovers(ctx context.Context, m *Manifest, key pg.PageKey, at pg.LSN) error {
+	if at >= m.Lo() && at <= m.Hi {
+		return nil
 	}
-	if at > m.Hi || at < m.Lo() && !below {
-		return nil, fmt.Errorf("the backup of shard %d covers %s to %s, which does not include %s", k.shard, m.Lo(), m.Hi, at)
+	outside := fmt.Errorf("the backup of shard %d covers %s to %s, which does not include %s", m.Shard, m.Lo(), m.Hi, at)
+	if at > m.Hi {
+		return outside // the archived WAL may have it
 	}
-	layers, bottom := m.path(at, shortCut), pg.LSN(0)
-	if len(layers) > 0 {
-		bottom = layers[len(layers)-1].Hi
-	}
-	out, whole, left := make([][]chunk.PageVersion, n), make([]bool, n), n
-	search := lookup{s: s, m: m, first: first, at: at, skip: whole, layers: layers}
-	for len(search.layers) > 0 {
-		wave, answers := search.next(ctx)
-		for i, got := range answers {
-			if got.err != nil && shortCut && slices.Contains(m.Images(), wave[i]) && ctx.Err() == nil {
-				s.mu.Lock()
-				s.imageFailed[k] = time.Now()
-				s.mu.Unlock()
-				return s.versions(ctx, branch, first, n, at, false)
-			}
-			if got.err != nil {
-				return nil, got.err
-			}
-			for j, page := range got.pages {
-				if whole[j] {
-					continue
-				}
-				if !page.Based && wave[i].Delta && wave[i].Lo < bottom { // the image layer has the rest
-					page.List = slices.DeleteFunc(page.List, func(v chunk.PageVersion) bool { return v.LSN <= bottom })
-				}
-				if o := out[j]; len(o) > 0 && len(page.List) > 0 && page.List[0].LSN >= o[len(o)-1].LSN {
-					return nil, &store.Error{Op: "get", Name: wave[i].Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("version %s of the page %d blocks after %s is in two layers", page.List[0].LSN, j, first)}
-				}
-				out[j] = append(out[j], page.List...)
-				if page.Based || below && !wave[i].Delta {
-					whole[j] = true
-					left--
-				}
-			}
-			if left == 0 {
-				return out, nil
-			}
+	if s.Kept != nil { // of a database or a branch, so that it holds for all pages of a chunk
+		if kept, err := s.Kept(m.Branch, key, at); kept || err != nil {
+			return err
 		}
 	}
-	return nil, fmt.Errorf("the layers of shard %d contain no base image of page %s at %s", k.shard, first, at)
+	leased := false // only the header of the base layer says which leases it was made for
+	err := s.readLayer(ctx, m, m.Layers[0], func(base *chunk.LayerFile) error {
+		leased = slices.Contains(base.Leased, at)
+		return nil
+	})
+	if leased || err != nil {
+		return err
+	}
+	if _, err := s.open(m, m.Layers[0]); err != nil { // the header may be what is damaged
+		return s.failed(ctx, m.Layers[0], err)
+	}
+	return chunk.WithFinding(outside, chunk.NoCopy)
 }
 
 // scanPages are so many pages that only a scan asks for them at once.
@@ -257,25 +264,34 @@ type damagedLayer struct {
 	err   error
 }
 
-func (e *damagedLayer) Error() string {
-	return fmt.Sprintf("layer in %s at %d: %v", e.layer.Object, e.layer.Offset, e.err)
-}
-
+func (e *damagedLayer) Error() string { return e.layer.named(e.err).Error() }
 func (e *damagedLayer) Unwrap() error { return e.err }
+
+// named adds the layer's object to an error.
+func (l Layer) named(err error) error {
+	return fmt.Errorf("layer in %s at %d: %w", l.Object, l.Offset, err)
+}
 
 // failed names the layer that could not be read. Unless the store itself tells the reason, what was read of it is forgotten: it may have been damaged on its
 // way here only.
 func (s *Source) failed(ctx context.Context, l Layer, err error) error {
-	var told *store.Error
-	if ctx.Err() != nil || errors.As(err, &told) && (store.Temporary(err) || errors.Is(err, store.ErrNotExist)) {
-		return fmt.Errorf("layer in %s at %d: %w", l.Object, l.Offset, err)
+	_, told := errors.AsType[*store.Error](err)
+	if ctx.Err() != nil || (told && store.Temporary(err)) || errors.Is(err, store.ErrNotExist) {
+		return l.named(err)
 	}
-	s.mu.Lock()
-	s.forget(layerKey{l.Object, l.Offset})
-	s.mu.Unlock()
-	s.extents.forget(l.Object, l.Offset, l.Length)
+	s.discard(l)
 	return &damagedLayer{l, err}
 }
+
+// discard forgets all that ordinary reads have downloaded of a layer.
+func (s *Source) discard(l Layer) {
+	s.mu.Lock()
+	s.forget(l.key())
+	s.mu.Unlock()
+	s.extents.forget(l.Object, l.Offset, l.Length)
+}
+
+func (l Layer) key() layerKey { return layerKey{object: l.Object, offset: l.Offset} }
 
 // readIndex downloads the index of a layer, and checks it against the manifest.
 func (s *Source) readIndex(m *Manifest, l Layer) (*chunk.LayerFile, error) {
@@ -284,17 +300,27 @@ func (s *Source) readIndex(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 	if err != nil {
 		return nil, err
 	}
+	return file, checkRange(file, l)
+}
+
+// checkRange compares the header of a layer with its manifest.
+func checkRange(file *chunk.LayerFile, l Layer) error {
 	if file.Lo != l.Lo || file.Hi != l.Hi || file.Delta != l.Delta {
 		mismatch := fmt.Errorf("the layer at %d covers %s to %s, but its manifest records %s to %s", l.Offset, file.Lo, file.Hi, l.Lo, l.Hi)
-		return nil, &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: mismatch}
+		return &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: mismatch}
 	}
-	return file, nil
+	return nil
 }
 
 // open opens a layer of a manifest, or finds it open.
 func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
+	o := s.openOnce(l.key(), func(*openLayer) (*chunk.LayerFile, error) { return s.readIndex(m, l) })
+	return o.file, o.err
+}
+
+// openOnce returns an open layer, and calls open for it unless another caller has done so.
+func (s *Source) openOnce(key layerKey, open func(*openLayer) (*chunk.LayerFile, error)) *openLayer {
 	s.Caches.use(s)
-	key := layerKey{l.Object, l.Offset}
 	s.mu.Lock()
 	o, requested := s.layers[key]
 	if !requested {
@@ -303,7 +329,7 @@ func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 	}
 	s.mu.Unlock()
 	if !requested {
-		o.file, o.err = s.readIndex(m, l)
+		o.file, o.err = open(o)
 		close(o.done)
 	}
 	<-o.done
@@ -313,7 +339,7 @@ func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 		if s.layers[key] == o {
 			s.forget(key)
 		}
-		return nil, o.err
+		return o
 	}
 	if s.layers[key] == o {
 		memory := o.file.Memory()
@@ -322,14 +348,14 @@ func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 		o.memory, o.used = memory, s.clock
 		s.evict()
 	}
-	return o.file, nil
+	return o
 }
 
 // prepared reports whether a layer is open, and has its filter for a page in memory.
 func (s *Source) prepared(l Layer, key pg.PageKey) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	o := s.layers[layerKey{l.Object, l.Offset}]
+	o := s.layers[l.key()]
 	return o != nil && o.used != 0 && o.file.Prepared(key)
 }
 

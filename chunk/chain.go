@@ -149,17 +149,22 @@ func (w *versionWalk) next() (v version, ok bool, err error) {
 // fetchRest continues the walk with the LayerSource's versions at or below the limit.
 func (w *versionWalk) fetchRest() (err error) {
 	r := w.r
-	w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, w.limit, w.at)
-	if h := min(r.s.horizon(w.line), w.top); err != nil && h > w.limit {
-		// The source may have collected up to the horizon. Its versions then replace the local ones up to there.
-		if w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, h, w.at); err == nil {
-			for n := len(r.stack); n > 0 && r.stack[n-1].lsn <= h; n = len(r.stack) {
-				r.stack = r.stack[:n-1]
-			}
-		}
-	}
 	w.remote = true
-	return err
+	w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, w.limit, w.at)
+	h := min(r.s.horizon(w.line), w.top)
+	if err == nil || h <= w.limit {
+		return err
+	}
+	// The source may have collected up to the horizon. Its versions then replace the local ones up to there.
+	atLimit := err
+	w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, h, w.at)
+	if err != nil {
+		return JoinCopies(err, atLimit)
+	}
+	for n := len(r.stack); n > 0 && r.stack[n-1].lsn <= h; n = len(r.stack) {
+		r.stack = r.stack[:n-1]
+	}
+	return nil
 }
 
 // enterParent continues the walk in the next ancestor, at the LSN where its child forked off.

@@ -61,6 +61,8 @@ func (s *Store) DamagedPages(ctx context.Context, branch uint32, at pg.LSN, fn f
 		switch {
 		case errors.As(err, &damage):
 			err = fn(damage.of(key))
+		case IsLost(err): // since an unknown LSN
+			err = fn(&DamagedError{Branch: branch, Key: key, LSN: at, Reason: err.Error()})
 		case errors.Is(err, ErrNotFound), errors.As(err, &away) && !away.Have.Owned:
 			err = nil // truncated since, or not owned
 		}

@@ -3,9 +3,12 @@ package chunk
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
+	"math/bits"
 	"sync"
 	"sync/atomic"
 
@@ -14,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 
 	"everpage/chunk/format"
+	"everpage/chunk/internal/badblocks"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -71,6 +75,9 @@ const (
 func (t *layerTableFile) open(ctx context.Context) (table, error) {
 	t.opening.Lock()
 	defer t.opening.Unlock()
+	if t.size == 0 { // see layer_damaged.go
+		return nil, errors.New("the list of its tables is unreadable")
+	}
 	if t.reader == nil {
 		r, err := sstable.NewReader(ctx, tableReadable{t}, cachedTableOptions())
 		if err != nil {
@@ -138,11 +145,30 @@ func (t *layerTableFile) readAt(b []byte, off int64) error {
 	return nil
 }
 
+// crcMask is added to the rotated CRC-32C that ends each block of a table.
+const crcMask = 0xa282ead8
+
+// readBlock reads a block and verifies its checksum, or reads the footer. Pebble verifies it too, but after a mismatch
+// it searches for a flipped bit, which takes up to a second for each read.
+func (t *layerTableFile) readBlock(b []byte, off int64) error {
+	if err := t.readAt(b, off); err != nil {
+		return err
+	}
+	if off+int64(len(b)) == t.size || len(b) < crcBytes {
+		return nil
+	}
+	body, sum := b[:len(b)-crcBytes], b[len(b)-crcBytes:]
+	if bits.RotateLeft32(crc32.Checksum(body, castagnoli), 17)+crcMask != binary.LittleEndian.Uint32(sum) {
+		return fmt.Errorf("block at offset %d: %w", t.offset+off, badblocks.ErrCorrupt)
+	}
+	return nil
+}
+
 // tableReadable implements objstorage.Readable.
 type tableReadable struct{ t *layerTableFile }
 
 func (r tableReadable) ReadAt(_ context.Context, b []byte, off int64) error {
-	return r.t.readAt(b, off)
+	return r.t.readBlock(b, off)
 }
 func (r tableReadable) Close() error { return nil }
 func (r tableReadable) Size() int64  { return r.t.size }
@@ -167,34 +193,44 @@ func (h tailHandle) ReadAt(_ context.Context, b []byte, off int64) error {
 	if err := h.t.growTail(max(off, 0)); err != nil {
 		return err
 	}
-	return h.t.readAt(b, off)
+	return h.t.readBlock(b, off)
 }
 
 // seek passes the versions of one page to q.add for as long as q wants them, starting near q.at. It reads no data block
-// if the table's filter excludes the page.
-func (t tableReader) seek(ctx context.Context, p *format.Prefix, q *pageQuery) (err error) {
+// if the table's filter excludes the page. It does without a filter that is corrupt.
+func (t tableReader) seek(ctx context.Context, p *format.Prefix, q *pageQuery) error {
+	found, err := t.seekWith(ctx, p, q, sstable.AlwaysUseFilterBlock)
+	if !found && errors.Is(err, badblocks.ErrCorrupt) {
+		_, err = t.seekWith(ctx, p, q, sstable.NeverUseFilterBlock)
+	}
+	return err
+}
+
+// seekWith is seek with or without the filter. found reports whether it has reached a version, even if it fails.
+func (t tableReader) seekWith(ctx context.Context, p *format.Prefix, q *pageQuery, filter sstable.FilterBlockSizeLimit) (found bool, err error) {
 	end := p.Next()
 	it, err := t.NewPointIter(ctx, sstable.IterOptions{
-		Upper: end[:], FilterBlockSizeLimit: sstable.AlwaysUseFilterBlock,
+		Upper: end[:], FilterBlockSizeLimit: filter,
 		ReaderProvider: sstable.MakeTrivialReaderProvider(t.Reader), BlobContext: sstable.AssertNoBlobHandles,
 	})
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
 	for kv := it.SeekPrefixGE(p[:], p.AppendKey(nil, format.BucketEnd(q.at)), 0); kv != nil; kv = it.Next() {
+		found = true
 		if !bytes.HasPrefix(kv.K.UserKey, p[:]) {
-			return format.ErrShape
+			return found, format.ErrShape
 		}
 		value, _, err := kv.Value(nil)
 		if err == nil {
 			err = format.VersionsOf(kv.K.UserKey, value, q.add)
 		}
 		if err != nil || !q.wanted(p) {
-			return err
+			return found, err
 		}
 	}
-	return it.Error()
+	return found, it.Error()
 }
 
 // each verifies the versions in [lo, hi) and passes them to fn in key order. If wanted is not nil, pairs that it

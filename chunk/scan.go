@@ -118,6 +118,8 @@ type ahead struct {
 	at     pg.LSN
 	lists  [][]PageVersion
 	asked  bool // the last page caused a request to the source
+
+	singlyTo pg.BlockNumber // end of the last request that failed, whose pages are fetched one by one
 }
 
 // maxAhead is the maximum number of pages in one request. Each may have 32 KiB of deltas.
@@ -130,8 +132,12 @@ func (a *ahead) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 	}
 	a.asked = true
 	n := min(uint32(a.end-key.Block), a.segment-key.Block%a.segment, maxAhead)
+	if key.Block < a.singlyTo || n == 1 {
+		return a.PagesSource.Versions(ctx, branch, key, at)
+	}
 	lists, err := a.VersionsFrom(ctx, branch, key, int(n), at)
 	if err != nil {
+		a.singlyTo = key.Block + n
 		return a.PagesSource.Versions(ctx, branch, key, at) // the error may concern another page
 	}
 	a.branch, a.first, a.at, a.lists = branch, key, at, lists

@@ -19,7 +19,8 @@ import (
 // object store. It must be safe for concurrent use.
 type LayerSource interface {
 	// Versions returns the lineage's own versions of a page at or below an LSN, newest first, down to the first base
-	// version, or all of them if there is none. It must return an error rather than an incomplete list.
+	// version, or all of them if there is none. It must return an error rather than an incomplete list. The error
+	// may have a Finding.
 	Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]PageVersion, error)
 }
 
@@ -104,6 +105,9 @@ func (r *reader) fetch(v view, branch uint32, key pg.PageKey, have Coverage, at,
 		return nil, notHere
 	}
 	list, err := v.src.Versions(v.ctx, branch, key, at)
+	if FindingOf(err) == CorruptCopy {
+		return nil, &corruptSourceError{notHere, err}
+	}
 	if err != nil {
 		return nil, errors.Join(notHere, err)
 	}

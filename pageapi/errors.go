@@ -87,12 +87,15 @@ func statusOf(err error) *pb.Status {
 	if err == nil {
 		return &pb.Status{}
 	}
-	return &pb.Status{Code: CodeOf(err), Message: pg.ValidText(err.Error()).(string)}
+	return &pb.Status{Code: CodeOf(err), Message: pg.ValidText(err.Error()).(string), Lost: errors.Is(err, errReportedLost)}
 }
 
 func errorOf(s *pb.Status) error {
 	if s.GetCode() == OK {
 		return nil
+	}
+	if s.Code == Corrupt && s.Lost {
+		return ReportLost(errors.New(s.Message))
 	}
 	return &Error{s.Code, errors.New(s.Message)}
 }

@@ -110,7 +110,12 @@ func (f failure) blamesNode() bool {
 }
 
 // spoilsStream reports whether the stream must not be used for another request.
-func (f failure) spoilsStream() bool { return f.conn != connIntact || f.code == Corrupt }
+func (f failure) spoilsStream() bool {
+	return f.conn != connIntact || (f.code == Corrupt && !f.reportsLoss())
+}
+
+// reportsLoss reports whether the node has responded that a page is lost.
+func (f failure) reportsLoss() bool { return errors.Is(f.err, errReportedLost) }
 
 // severity ranks the errors of several nodes. What a node knows about the page says more than that another is down.
 func severity(code Code) int {
@@ -165,6 +170,7 @@ var errClosed = Errorf(Unavailable, "the client is closed")
 const (
 	maxFailedRounds = 6 // rounds that are repeated although no replica was worth waiting for
 	maxReroutes     = 2 // of those, how many skip the pause because a newer shard map has arrived
+	maxProofRounds  = 4 // rounds that are repeated so that a slow replica can confirm a lost page
 
 	firstWait = 20 * time.Millisecond  // how long a replica may wait for an LSN while another may have it
 	tryBase   = 250 * time.Millisecond // how long a replica may take to respond while there are others; doubles each round
@@ -187,6 +193,7 @@ type chunkPolicy struct {
 	reconnected  bool    // to the current replica
 	worst        failure // the most informative failure; its err is nil before the first
 	worthWaiting bool    // some replica is lagging or overloaded
+	losses       int     // replicas that report a lost page
 }
 
 // limits returns how long the replica may wait for the LSN, and how long the attempt may take (0: as long as the
@@ -227,9 +234,20 @@ func (p *chunkPolicy) decide(f failure, s situation) decision {
 	if p.worst.err == nil || severity(f.code) > severity(p.worst.code) {
 		p.worst = f
 	}
+	if f.reportsLoss() {
+		p.losses++
+	}
+	return p.proceed(s)
+}
+
+// proceed decides between the next replica and the end of the round.
+func (p *chunkPolicy) proceed(s situation) decision {
 	switch {
+	case p.losses > 0 && p.losses == s.replicas:
+		return decision{action: giveUp, err: &markedError{p.worst.err, errLostOnAll}}
 	case s.untried > 0 && !(p.worthWaiting && s.nextSuspect): // rather wait for a live replica than try a suspect one
 		return decision{action: nextReplica}
+	case p.losses > 0 && p.worthWaiting && p.round < maxProofRounds: // proving a loss takes longer than a read
 	case p.worst.kind == damaged && (s.replicas == 1 || p.round > 0): // the other replicas have had a second chance
 		return decision{action: giveUp, err: p.worst.err}
 	case p.worst.kind == lagging && s.replicas == 1: // the only replica has waited as long as the caller allows
@@ -242,6 +260,7 @@ func (p *chunkPolicy) decide(f failure, s situation) decision {
 func (p *chunkPolicy) endRound(err error, worthWaiting bool, s situation) decision {
 	p.round++
 	p.worst, p.worthWaiting = failure{}, false
+	p.losses = 0
 	if worthWaiting {
 		p.waitingFor = err
 	} else {

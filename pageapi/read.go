@@ -48,7 +48,7 @@ func (c *Client) GetPages(ctx context.Context, batch []Request) {
 
 // Pages reads blocks of one fork at one position into dst, 8192 bytes each, in the order of blocks, and returns the LSN
 // that was read. The blocks may be in any shards. A position without an LSN is resolved once, so all pages are of the
-// same LSN. After an error the content of dst is undefined.
+// same LSN. After an error the content of dst is undefined. Proven damage matches datadir.ErrPageLost.
 func (c *Client) Pages(ctx context.Context, at Position, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte) (pg.LSN, error) {
 	return c.pages(ctx, noOutage, query{at: at, rel: rel, blocks: blocks, dst: dst})
 }
@@ -62,7 +62,7 @@ func (c *Client) pages(ctx context.Context, outage time.Duration, q query) (lsn 
 		lsn, err = c.readRuns(ctx, at, q.rel, q.blocks, q.dst, q.accept)
 		return err
 	})
-	return lsn, err
+	return lsn, concludeLoss(err, len(q.blocks))
 }
 
 // readRuns splits a read by chunk and reads the parts concurrently.

@@ -36,3 +36,19 @@ func checkOnce(ctx context.Context, s Store, name string, size int64, verify fun
 	}
 	return verify()
 }
+
+// FrameSize is the unit in which an encrypted object is authenticated. A corrupt frame fails every read that overlaps it.
+const FrameSize = frameSize
+
+// CheckDecrypted fails if s returns an object still encrypted, which makes an intact object look corrupt. That happens on
+// a node without keys, until it notices that others encrypt. Real corruption is no error here.
+func CheckDecrypted(ctx context.Context, s Store, name string) error {
+	b, err := ReadAll(ctx, s, name, 0, int64(len(cryptMagic)))
+	if errors.Is(err, ErrCorrupt) {
+		return nil
+	}
+	if string(b) == cryptMagic {
+		return &Error{Op: "get", Name: name, Kind: ErrKey}
+	}
+	return err
+}

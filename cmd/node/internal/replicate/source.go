@@ -2,7 +2,6 @@ package replicate
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -29,7 +28,7 @@ func (n *Replicas) VersionsFrom(ctx context.Context, branch uint32, key pg.PageK
 	for _, address := range peer.Replicas(n.cluster, of) {
 		list, here, err := n.peers.Versions(ctx, address, branch, key, at)
 		if err == nil && !here {
-			err = fmt.Errorf("node %s: %w", address, chunk.ErrNotHere)
+			err = chunk.WithFinding(fmt.Errorf("node %s: %w", address, chunk.ErrNotHere), chunk.NoCopy)
 		}
 		if err == nil {
 			n.opt.Took(false, time.Since(began))
@@ -46,7 +45,11 @@ func (n *Replicas) VersionsFrom(ctx context.Context, branch uint32, key pg.PageK
 		errs = append(errs, err)
 	}
 	if len(errs) == 0 {
-		errs = append(errs, chunk.ErrNotHere)
+		errs = append(errs, chunk.WithFinding(chunk.ErrNotHere, chunk.NoCopy))
 	}
-	return nil, fmt.Errorf(`could not read %s from elsewhere (see "everpage doctor"): %w`, of, errors.Join(errs...))
+	err := chunk.JoinCopies(errs...)
+	if chunk.IsLost(err) {
+		return nil, err
+	}
+	return nil, fmt.Errorf(`could not read %s from elsewhere (see "everpage doctor"): %w`, of, err)
 }

@@ -242,6 +242,9 @@ func (p *pages) named(err error) error {
 			err = fmt.Errorf("%s: %w", name, err)
 		}
 	}
+	if err != nil && chunk.IsLost(err) {
+		return pageapi.ReportLost(err)
+	}
 	return coded(err)
 }
 

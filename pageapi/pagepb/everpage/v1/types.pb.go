@@ -168,6 +168,7 @@ type Status struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=everpage.v1.Code" json:"code,omitempty"`
 	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"` // with CODE_CORRUPT: the node cannot produce one of the pages from any copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -214,6 +215,13 @@ func (x *Status) GetMessage() string {
 		return x.Message
 	}
 	return ""
+}
+
+func (x *Status) GetLost() bool {
+	if x != nil {
+		return x.Lost
+	}
+	return false
 }
 
 // Position chooses the state to read: an LSN, or (0) the newest readable one.
@@ -1285,10 +1293,11 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x03spc\x18\x01 \x01(\rR\x03spc\x12\x0e\n" +
 	"\x02db\x18\x02 \x01(\rR\x02db\x12\x10\n" +
 	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x12\n" +
-	"\x04fork\x18\x04 \x01(\rR\x04fork\"I\n" +
+	"\x04fork\x18\x04 \x01(\rR\x04fork\"]\n" +
 	"\x06Status\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.everpage.v1.CodeR\x04code\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"H\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\"H\n" +
 	"\bPosition\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x12\n" +

@@ -1,0 +1,43 @@
+package pageapi
+
+import (
+	"errors"
+	"fmt"
+
+	"everpage/pageapi/datadir"
+)
+
+// This file turns the reports of nodes into proven damage. A node reports a page as lost if it cannot produce it from
+// any copy. That is not yet a proof, since another replica may have a later image or a newer redo. A client returns
+// datadir.ErrPageLost only if all replicas report the same page.
+
+// ReportLost makes the error with which Pages reports that a requested page is lost. Its code is Corrupt.
+func ReportLost(cause error) error { return &Error{Corrupt, &markedError{cause, errReportedLost}} }
+
+// The marks of an error on its way to the caller.
+var (
+	errReportedLost = errors.New("a replica reports a lost page")
+	errLostOnAll    = errors.New("all replicas report a lost page")
+)
+
+// markedError is an error that also matches mark, without a change to its text.
+type markedError struct {
+	error
+	mark error
+}
+
+func (e *markedError) Unwrap() []error { return []error{e.error, e.mark} }
+
+// concludeLoss tells the caller of a read of some blocks what its error proves. A report does not say which block it
+// concerns, so it takes a read of a single one.
+func concludeLoss(err error, blocks int) error {
+	switch {
+	case !errors.Is(err, errReportedLost):
+		return err
+	case blocks > 1:
+		return &markedError{err, datadir.ErrSomePageLost}
+	case errors.Is(err, errLostOnAll):
+		return &markedError{err, datadir.ErrPageLost}
+	}
+	return fmt.Errorf("%w; not every replica has confirmed that, so one may still have the page", err)
+}
