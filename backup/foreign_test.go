@@ -63,7 +63,7 @@ func TestCollectionAndHeartbeatLeaveForeignFiles(t *testing.T) {
 	foreign := slices.Concat(foreignFiles, []string{"wal/15/00000002.history"})
 	own := slices.Concat(ownGarbage, []string{".new/" + rand.Text(), heartbeatPrefix + "a-" + rand.Text()})
 	s, left := storeWithOldFiles(t, "", slices.Concat(foreign, own))
-	heartbeat := Heartbeat{Owner: ownerOf(s, "a")}
+	heartbeat := Heartbeat{Owner: ownerOf(s, "a"), Plain: true} // which lists the most
 	if err := heartbeat.Beat(t.Context()); err != nil {
 		t.Fatal(err)
 	}

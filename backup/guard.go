@@ -60,11 +60,9 @@ func (g *Guard) CheckPresent(ctx context.Context) error {
 // HasBackup reports whether any cluster has claimed the store or written a root there.
 func (g *Guard) HasBackup(ctx context.Context) (bool, error) {
 	landmark := ""
-	for _, dir := range []string{ownerDir, rootDir} {
+	for _, dir := range []string{claimPrefix, rootDir} {
 		err := g.Store.List(ctx, dir, func(i store.Info) error {
-			if !strings.HasPrefix(i.Name, heartbeatPrefix) {
-				landmark = i.Name
-			}
+			landmark = i.Name
 			return nil
 		})
 		if err != nil {

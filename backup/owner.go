@@ -39,7 +39,11 @@ type Claim struct {
 	Time   time.Time
 }
 
-const ownerDir = "owner/"
+const (
+	ownerDir = "owner/"
+	// claimPrefix spares a listing the heartbeats and their delete markers. Every claim's number has a leading zero.
+	claimPrefix = ownerDir + "0"
+)
 
 // IsOwnerObject reports whether a name is that of a claim or a heartbeat.
 func IsOwnerObject(name string) bool { return strings.HasPrefix(name, ownerDir) }
@@ -82,7 +86,7 @@ func (o *Owner) Newest(ctx context.Context) (Claim, error) {
 	}
 	o.number = 0
 	o.mu.Unlock()
-	return newestClaim(ctx, o.Store)
+	return NewestClaim(ctx, o.Store)
 }
 
 // IsSuperseded reports whether a claim has a successor. It costs one request.
@@ -119,7 +123,7 @@ func (o *Owner) TakenBy(c Claim) error {
 // settle reads the newest claim, and supersedes it if this cluster may, until that claim is its own or another's.
 func (o *Owner) settle(ctx context.Context, take bool) error {
 	for {
-		c, err := newestClaim(ctx, o.Store)
+		c, err := NewestClaim(ctx, o.Store)
 		if err != nil {
 			return err
 		}
@@ -145,7 +149,8 @@ func (o *Owner) settle(ctx context.Context, take bool) error {
 	}
 }
 
-func newestClaim(ctx context.Context, s store.Store) (Claim, error) {
+// NewestClaim returns the claim that determines the owner of a store. Its number is 0 if there is none.
+func NewestClaim(ctx context.Context, s store.Store) (Claim, error) {
 	numbers, err := claims(ctx, s)
 	if err != nil || len(numbers) == 0 {
 		return Claim{}, err
@@ -166,7 +171,7 @@ func (o *Owner) own(number uint64) {
 }
 
 func claims(ctx context.Context, s store.Store) (numbers []uint64, err error) {
-	err = s.List(ctx, ownerDir, func(i store.Info) error {
+	err = s.List(ctx, claimPrefix, func(i store.Info) error {
 		n, err := strconv.ParseUint(strings.TrimPrefix(i.Name, ownerDir), 16, 64)
 		if err == nil && claimName(n) == i.Name {
 			numbers = append(numbers, n)

@@ -11,6 +11,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/raft"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/recovery"
 )
 
 // The ports of the services between nodes.
@@ -63,6 +64,19 @@ func (c *Config) reach(host string) string {
 		}
 	}
 	return "127.0.0.1"
+}
+
+// refuseSecondCluster fails if the node would found a cluster beside the running owner of its object store. It must
+// precede openKeys: with the keys of a new cluster, the node could no longer join.
+func (n *node) refuseSecondCluster(ctx context.Context) error {
+	if n.backend == nil || n.cfg.Recover || len(n.cfg.Join) > 0 {
+		return nil
+	}
+	member, _, err := cluster.Kept(n.path(clusterDir))
+	if err != nil || member || recovery.Half(n.cfg.Data) {
+		return err
+	}
+	return n.backend.RefuseLiveOwner(ctx)
 }
 
 // join makes this node a member of its cluster.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -31,4 +32,18 @@ func lockData(dir string) (*os.File, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+// placeOf identifies a lock file among those of all machines, until the next reboot. A copy of the file has another
+// place. If the system does not tell, the place is random, which only makes the node take its predecessor for a stranger.
+func placeOf(lock *os.File) string {
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return rand.Text()
+	}
+	var file syscall.Stat_t
+	if err := syscall.Fstat(int(lock.Fd()), &file); err != nil {
+		return rand.Text()
+	}
+	return fmt.Sprintf("boot %s, device %d, inode %d", strings.TrimSpace(string(boot)), file.Dev, file.Ino)
 }

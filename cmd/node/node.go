@@ -75,15 +75,18 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 	}
 	n := &node{cfg: cfg, reads: metrics.NewReads(), judging: make(chan struct{}, 1), duties: duty.Board{Log: cfg.Logger}}
 	n.duties.Speedup = cfg.Speedup
+	if err := n.openObjects(ctx, placeOf(lock)); err != nil {
+		return err
+	}
+	if err := n.refuseSecondCluster(ctx); err != nil {
+		return err
+	}
 	if err := n.openKeys(ctx); err != nil {
 		return err
 	}
 	n.door = &link.Door{Own: n.keys.Own, Plain: n.plain, Local: cfg.LocalRoles}
 	n.dialer = &link.Dialer{Own: n.keys.Own, Plain: n.plainAt, Network: cfg.Network}
 	n.peers = peer.New(n.dialer)
-	if err := n.openObjects(ctx); err != nil {
-		return err
-	}
 	recovering, plan, err := n.beginRecovery(ctx)
 	if err != nil {
 		return err
@@ -136,7 +139,7 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 }
 
 // openObjects opens the object store, if the node has one.
-func (n *node) openObjects(ctx context.Context) (err error) {
+func (n *node) openObjects(ctx context.Context, place string) (err error) {
 	cfg := &n.cfg
 	if cfg.Store == "" {
 		return nil
@@ -151,7 +154,7 @@ func (n *node) openObjects(ctx context.Context) (err error) {
 	}
 	n.backend, err = objectstore.OpenBackend(ctx, objectstore.BackendOptions{
 		URL: cfg.Store, Open: cfg.OpenStore, Keys: cfg.StoreKeys, Data: cfg.Data, BackedUp: backedUp, ReadOnly: cfg.ReadOnly,
-		UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate, Log: cfg.Logger,
+		UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate, Place: place, Log: cfg.Logger,
 	})
 	return err
 }

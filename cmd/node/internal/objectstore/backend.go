@@ -32,6 +32,7 @@ type BackendOptions struct {
 	URL      string
 	Keys     store.Keys
 	Data     string      // the node's data directory
+	Place    string      // see backup.Instance
 	BackedUp func() bool // whether the cluster's state refers to objects; false while that is not known
 	ReadOnly bool        // nothing is written or deleted
 	Log      *slog.Logger

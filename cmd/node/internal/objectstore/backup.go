@@ -107,6 +107,10 @@ func New(opt Options) *Objects {
 		Cluster: opt.Cluster, Objects: o.Store, Owner: o.Owner, Changed: o.Backend.nextChange, Duties: opt.Duties, Log: opt.Log,
 	})
 	o.Backend.gate.reconciler = o.reconciler
+	if !o.named() && !o.ReadOnly() { // the other sources start later, and share it
+		ungated := Claim(o.Backend.encrypted, opt.Cluster, opt.ClusterName, opt.Node)
+		o.Backend.gate.instance = &backup.Instance{Owner: ungated, Place: o.Backend.opt.Place, Log: opt.Log}
+	}
 	withSalvaged := backup.WithSalvaged(o.Store, opt.Data)
 	o.Source = backup.NewSource(withSalvaged, o.Registry)
 	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches

@@ -13,11 +13,13 @@ import (
 var ErrReadOnly = errors.New("this node was started with --read-only")
 
 // gate is a source's view of the object store. All of its writes and deletions pass here, and only while the source is
-// reconciled. Claims and heartbeats are exempt, because backup.Owner checks those.
+// reconciled. Claims and heartbeats are exempt, because backup.Owner checks those. Nothing passes for a second
+// instance of a node.
 type gate struct {
 	store.Store
 	readOnly   bool
 	reconciler *reconcile.Reconciler // set before the source runs; nil during a recovery
+	instance   *backup.Instance      // likewise; nil also on a read-only node
 }
 
 func (g *gate) admit(ctx context.Context, name string) error {
@@ -34,6 +36,11 @@ func (g *gate) admit(ctx context.Context, name string) error {
 
 // Put implements store.Store.
 func (g *gate) Put(ctx context.Context, name string, body store.Body) error {
+	if g.instance != nil {
+		if err := g.instance.AdmitWrite(ctx); err != nil {
+			return err
+		}
+	}
 	if err := g.admit(ctx, name); err != nil {
 		return err
 	}
@@ -42,6 +49,11 @@ func (g *gate) Put(ctx context.Context, name string, body store.Body) error {
 
 // Delete implements store.Store.
 func (g *gate) Delete(ctx context.Context, name string) error {
+	if g.instance != nil {
+		if err := g.instance.AdmitDelete(ctx); err != nil {
+			return err
+		}
+	}
 	if err := g.admit(ctx, name); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster"
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/reconcile"
 	"everpage/wal/retry"
@@ -71,15 +72,19 @@ func (o *Objects) owns(ctx context.Context) error {
 }
 
 // runHeartbeat writes heartbeats while this node leads a cluster that owns the store. Failures are retried without a
-// backoff, because silence lets a recovery take the store.
+// backoff, because silence lets a recovery take the store. It fails if this is a second instance of the node.
 func (o *Objects) runHeartbeat(ctx context.Context) error {
 	const task = "writing the heartbeat to the object store"
-	heartbeat := backup.Heartbeat{Owner: o.Owner}
+	if err := o.refuseSecondInstance(ctx); err != nil {
+		return err
+	}
+	fresh := backup.Heartbeat{Owner: o.Owner, Place: o.Backend.opt.Place}
+	heartbeat := fresh
 	for {
 		pause := upkeepEvery
 		switch {
 		case !o.cluster.IsLeader():
-			heartbeat = backup.Heartbeat{Owner: o.Owner} // the leader deletes this node's last one
+			heartbeat = fresh // the leader deletes this node's last one
 			o.opt.Duties.Forget(duty.Housekeeping, task)
 		case o.Backend.claimed.Load() && o.State() == reconcile.Reconciled:
 			began := time.Now()
@@ -94,8 +99,9 @@ func (o *Objects) runHeartbeat(ctx context.Context) error {
 
 // beat writes one heartbeat. It is also how an idle cluster notices that its store was taken, emptied or set back.
 func (o *Objects) beat(ctx context.Context, heartbeat *backup.Heartbeat) error {
-	ctx, cancel := context.WithTimeout(ctx, backup.HeartbeatWatch/2)
+	ctx, cancel := context.WithTimeout(ctx, backup.HeartbeatEvery)
 	defer cancel()
+	heartbeat.Plain = o.cluster.State().Format < fsm.BackupFormat
 	err := heartbeat.Beat(ctx)
 	if !errors.Is(err, backup.ErrTaken) && !errors.Is(err, backup.ErrHeartbeatLost) {
 		return err

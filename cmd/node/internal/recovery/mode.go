@@ -54,8 +54,24 @@ func (r *Recovery) recordMode() error {
 	return disk.Sync(r.Data)
 }
 
-// refuseLiveOwner returns an error if the cluster that owns the store is running.
+// refuseLiveOwner returns an error if the cluster that owns the store is running. An owner is also silent while its
+// store takes no writes, so such a store is watched again once it does.
 func (r *Recovery) refuseLiveOwner(ctx context.Context, objects store.Store) error {
+	if err := r.watchOwner(ctx, objects); err != nil {
+		return err
+	}
+	if backup.TryHeartbeat(ctx, r.Objects) == nil {
+		return nil
+	}
+	if err := backup.TryHeartbeat(ctx, objects); err != nil {
+		return fmt.Errorf("the object store takes no writes, so its owner may still be running, and it cannot be claimed; "+
+			"free some space or correct the permissions, or add --read-only: %w", err)
+	}
+	return r.watchOwner(ctx, objects)
+}
+
+// watchOwner returns an error if a heartbeat arrives.
+func (r *Recovery) watchOwner(ctx context.Context, objects store.Store) error {
 	r.Log.Info("checking that no running cluster owns the object store", "for", backup.HeartbeatWatch)
 	live, err := backup.OwnerIsLive(ctx, objects, "")
 	if err != nil {
