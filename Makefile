@@ -172,7 +172,7 @@ servers: ## fetch the PostgreSQL and S3 servers and the backup tools that tests 
 
 .PHONY: clean-cache
 clean-cache: ## delete the servers, tools, earlier releases and recorded WAL that tests have cached
-	cache=$$(deploy/postgres/fetch.sh --cache-dir) && rm -rf "$$cache"/{conda,corpus,everpage,initdb,npm,orm,otherlibc,postgres,prometheus,releases,versitygw}
+	cache=$$(deploy/postgres/fetch.sh --cache-dir) && rm -rf "$$cache"/{conda,corpus,everpage,initdb,minio,npm,orm,otherlibc,postgres,prometheus,releases,versitygw}
 
 ##@ Benchmarks
 

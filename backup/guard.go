@@ -104,6 +104,7 @@ func (g *Guard) Review(ctx context.Context) (problems []store.Problem) {
 		return nil
 	}
 	problems = bucket.ReviewBucket(ctx, []string{layersDir, manifestsDir, walDir, rootDir, ownerDir, sourcesDir})
+	problems = append(problems, bucket.ReviewLocks(ctx)...)
 	var oldest store.Info
 	err := bucket.List(ctx, layersDir, func(i store.Info) error {
 		// Lifecycle rules on AWS leave smaller objects where they are by default.

@@ -28,18 +28,13 @@ func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Proble
 		rules = slices.DeleteFunc(lifecycle.Rules, func(r types.LifecycleRule) bool { return !s.covers(r, dirs) })
 	}
 	code, _ := responseOf(err)
-	rulesKnown := err == nil && s.conn.provider != ProviderGCS || code == "NoSuchLifecycleConfiguration" // Google's have another format
+	rulesKnown := (err == nil && s.conn.provider != ProviderGCS) || code == "NoSuchLifecycleConfiguration" // Google's have another format
 	for _, r := range rules {
 		problems = append(problems, s.ruleProblems(r)...)
 	}
-	expires := slices.ContainsFunc(rules, func(r types.LifecycleRule) bool { return r.NoncurrentVersionExpiration != nil })
-	if !expires && s.versioned(ctx) {
-		what := "the bucket keeps versions of deleted objects and no lifecycle rule expires them, so garbage collection frees no space"
-		if !rulesKnown {
-			what = "the bucket keeps versions of deleted objects, so garbage collection frees space only if a lifecycle rule expires them; " +
-				"the rules could not be read"
-		}
-		problems = append(problems, Problem{What: what, Remedy: "add a rule that expires noncurrent versions (NoncurrentVersionExpiration)", Warning: true})
+	if what := whatStays(rules, rulesKnown); what != "" && s.versioned(ctx) {
+		remedy := "add a rule that expires noncurrent versions (NoncurrentVersionExpiration) and their delete markers (ExpiredObjectDeleteMarker)"
+		problems = append(problems, Problem{What: what, Remedy: remedy, Warning: true})
 	}
 	aborts := slices.ContainsFunc(rules, func(r types.LifecycleRule) bool { return r.AbortIncompleteMultipartUpload != nil })
 	uploads, err := s.uploads(ctx, dirs[0])
@@ -54,6 +49,29 @@ func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Proble
 		})
 	}
 	return problems
+}
+
+// whatStays describes what lifecycle rules leave of a deleted object in a versioned bucket, or returns "".
+func whatStays(rules []types.LifecycleRule, known bool) string {
+	var versionsExpire, markersExpire bool
+	for _, r := range rules {
+		if r.NoncurrentVersionExpiration != nil {
+			versionsExpire = true
+		}
+		if r.Expiration != nil && aws.ToBool(r.Expiration.ExpiredObjectDeleteMarker) {
+			markersExpire = true
+		}
+	}
+	switch {
+	case !known:
+		return "the bucket keeps versions of deleted objects, so garbage collection frees space only if a lifecycle rule expires them; " +
+			"the rules could not be read"
+	case !versionsExpire:
+		return "the bucket keeps versions of deleted objects and no lifecycle rule expires them, so garbage collection frees no space"
+	case !markersExpire:
+		return "no lifecycle rule removes the bucket's delete markers, so they accumulate and slow down listings"
+	}
+	return ""
 }
 
 func (s *S3) versioned(ctx context.Context) bool {

@@ -10,26 +10,46 @@ import (
 )
 
 // Open opens the store that a URL names: file:///DIR, or s3://BUCKET/PREFIX with the query parameters endpoint,
-// provider, region, path-style, profile, ca, storage-class, sse and sse-key. Errors do not quote the URL, which may
-// contain keys by mistake.
+// provider, region, path-style, profile, ca, storage-class, sse, sse-key and as-of. Only with as-of does it contact the
+// service, and the result is then a *Past. Errors do not quote the URL, which may contain keys by mistake.
 func Open(ctx context.Context, text string) (Store, error) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil && strings.Contains(text, "@"), err == nil && u.User != nil:
 		return nil, fmt.Errorf("invalid object store URL: %w", errKeysInURL)
 	case err == nil && u.Scheme == "file":
+		if u.Query().Has("as-of") {
+			return nil, fmt.Errorf("invalid object store URL: %w; a directory has no versions", ErrUnversioned)
+		}
 		if u.Host != "" || u.Path == "" || u.RawQuery != "" {
 			return nil, errors.New("invalid object store URL: use the form file:///DIRECTORY")
 		}
 		return OpenFile(u.Path)
 	case err == nil && u.Scheme == "s3":
-		opt, err := s3Options(u)
-		if err != nil {
-			return nil, fmt.Errorf("invalid object store URL: %w", err)
-		}
-		return OpenS3(ctx, opt)
+		return openBucket(ctx, u)
 	}
 	return nil, errors.New("invalid object store URL: use the form s3://BUCKET/PREFIX or file:///DIRECTORY")
+}
+
+func openBucket(ctx context.Context, u *url.URL) (Store, error) {
+	opt, err := s3Options(u)
+	if err != nil {
+		return nil, fmt.Errorf("invalid object store URL: %w", err)
+	}
+	bucket, err := OpenS3(ctx, opt)
+	if err != nil {
+		return nil, err
+	}
+	bucket.query = u.RawQuery
+	asOf, past := u.Query()["as-of"]
+	if !past {
+		return bucket, nil
+	}
+	t, err := parseAsOf(asOf)
+	if err != nil {
+		return nil, fmt.Errorf("invalid object store URL: %w", err)
+	}
+	return openPast(ctx, bucket, t)
 }
 
 var errKeysInURL = errors.New("credentials are not allowed in the URL; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or specify a profile")
@@ -61,16 +81,17 @@ func s3Options(u *url.URL) (S3Options, error) {
 			opt.Provider = Provider(value)
 		case key == "path-style" && (value == "true" || value == "false"):
 			opt.PathStyle = value == "true"
+		case key == "as-of": // see openBucket
 		default:
 			return opt, fmt.Errorf("option %q is unknown or has an invalid value: "+
 				"valid options are endpoint, provider=s3|gcs|r2|b2, region, path-style=true|false, profile, ca, storage-class, sse, "+
-				"sse-key", key)
+				"sse-key, as-of", key)
 		}
 	}
 	if strings.Contains(opt.Endpoint, "@") {
 		return opt, errKeysInURL
 	}
-	if e, err := url.Parse(opt.Endpoint); opt.Endpoint != "" && (err != nil || e.Host == "" || e.Scheme != "http" && e.Scheme != "https") {
+	if e, err := url.Parse(opt.Endpoint); opt.Endpoint != "" && (err != nil || e.Host == "" || (e.Scheme != "http" && e.Scheme != "https")) {
 		return opt, errors.New("endpoint must be a URL such as https://s3.example")
 	}
 	if _, given := query["path-style"]; !given && opt.Endpoint != "" {

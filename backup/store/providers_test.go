@@ -24,6 +24,7 @@ func openFake(t *testing.T, q s3test.Quirk, options string) (*s3test.Fake, store
 	t.Helper()
 	t.Setenv("AWS_ACCESS_KEY_ID", "a")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "b")
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	f := s3test.NewFake(t, q)
 	return f, open(t, f.URL("bucket", "p")+options)
 }
@@ -191,6 +192,7 @@ func TestReviewBucket(t *testing.T) {
 		{"", "other/", glacier, ""},
 		{"", "", strings.Replace(glacier, "GLACIER", "GLACIER_IR", 1), ""},
 		{"Enabled", "other/", noncurrent, "garbage collection frees no space"},
+		{"Enabled", "p", noncurrent, "ExpiredObjectDeleteMarker"},
 		{"Enabled", "p", noncurrent + "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>", ""},
 	} {
 		_, s := openFake(t, func(w http.ResponseWriter, r *http.Request) bool {
@@ -275,6 +277,30 @@ func TestURLErrorsOmitKeys(t *testing.T) {
 	} {
 		if _, err := store.Open(t.Context(), url); err == nil || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: %v", url, err)
+		}
+	}
+}
+
+func TestOnlyBulkyObjectsGetTheStorageClass(t *testing.T) {
+	var classed atomic.Bool
+	_, s := openFake(t, func(_ http.ResponseWriter, r *http.Request) bool {
+		if r.Header.Get("X-Amz-Storage-Class") != "" {
+			classed.Store(true)
+		}
+		return false
+	}, "&storage-class=STANDARD_IA")
+	for _, want := range []bool{true, false} { // a node's first examination finds a wrong class
+		if _, err := store.Examine(t.Context(), s, "probe/"); err != nil || classed.Swap(false) != want {
+			t.Errorf("an examination: %v; want a class: %v", err, want)
+		}
+	}
+	const segment = "wal/1/00000001/000000010000000000000001"
+	for name, want := range map[string]bool{
+		layerName: true, segment: true, "sources/a.1/" + layerName: true, "sources/a.1/" + segment: true,
+		segment + ".00000000-00000100-0123abcd": false, "owner/heartbeat-1": false, "mark/M": false, "probe/p": false, "root/1-1": false,
+	} {
+		if err := s.Put(t.Context(), name, store.Bytes(nil)); err != nil || classed.Swap(false) != want {
+			t.Errorf("%s: %v; want a class: %v", name, err, want)
 		}
 	}
 }

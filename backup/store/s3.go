@@ -41,13 +41,15 @@ type S3Options struct {
 
 // S3 is a store in a bucket.
 type S3 struct {
-	opt  S3Options
-	conn *connection
+	opt   S3Options
+	conn  *connection
+	query string // of the URL, if Open has opened it
 
 	// What was learned about the service.
 	unconditional atomic.Bool // it lacks conditional writes
 	useMD5        atomic.Bool // it takes Content-MD5 instead of a CRC-32C
 	versionIDs    atomic.Bool // it gives objects version IDs
+	classWorks    atomic.Bool // it has accepted the storage class
 
 	uploading *sync.Map // names of this process's multipart uploads
 }
@@ -141,13 +143,18 @@ func s3Error(op, name string, err error) error {
 
 // Get implements Store.
 func (s *S3) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
+	return s.getVersion(ctx, name, "", offset, length)
+}
+
+// getVersion reads a version of an object; "" is the current one.
+func (s *S3) getVersion(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, error) {
 	if err := CheckName(name); err != nil {
 		return nil, s3Error("get", name, err)
 	}
 	if err := checkRange(offset, length); err != nil {
 		return nil, &Error{Op: "get", Name: name, Err: err}
 	}
-	d := &download{s: s, ctx: ctx, name: name, offset: offset, left: length}
+	d := &download{s: s, ctx: ctx, name: name, version: version, offset: offset, left: length}
 	if err := d.open(); err != nil {
 		return nil, err
 	}
@@ -164,16 +171,17 @@ var errRangeIgnored = errors.New("the service ignores range requests")
 // download is the body of an object. After a stall it requests the rest again.
 type download struct {
 	io.ReadCloser
-	s      *S3
-	ctx    context.Context
-	name   string
-	offset int64
-	left   int64 // negative if unknown
-	etag   string
+	s       *S3
+	ctx     context.Context
+	name    string
+	version string
+	offset  int64
+	left    int64 // negative if unknown
+	etag    string
 }
 
 func (d *download) open() error {
-	in := &s3.GetObjectInput{Bucket: &d.s.opt.Bucket, Key: d.s.key(d.name)}
+	in := &s3.GetObjectInput{Bucket: &d.s.opt.Bucket, Key: d.s.key(d.name), VersionId: optional(d.version)}
 	switch {
 	case d.left > 0:
 		in.Range = aws.String(fmt.Sprintf("bytes=%d-%d", d.offset, d.offset+d.left-1))

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -143,9 +144,15 @@ func optional(s string) *string {
 	return &s
 }
 
-// storageClass is the class of new objects. An archive class is never used: Examine reports it.
-func (s *S3) storageClass() types.StorageClass {
-	if isArchiveClass(s.opt.StorageClass) {
+// bulky matches layers and whole WAL segments. All other objects are small, and most of them short-lived.
+var bulky = regexp.MustCompile(`^(sources/[^/]+/)?(layers/.*|wal/.*/[0-9A-F]{24})$`)
+
+// storageClass returns the class of a new object. Only bulky objects get one, because the cheaper classes bill a minimum
+// size and duration. So does the object of Examine until the service has accepted the class, so that a wrong one shows at
+// the start. An archive class is never used: Examine reports it.
+func (s *S3) storageClass(name string) types.StorageClass {
+	trial := strings.Contains(name, "/examine-") && !s.classWorks.Load()
+	if isArchiveClass(s.opt.StorageClass) || (!trial && !bulky.MatchString(name)) {
 		return ""
 	}
 	return types.StorageClass(s.opt.StorageClass)
@@ -160,12 +167,15 @@ func (s *S3) putWhole(ctx context.Context, name string, body Body, ifNoneMatch *
 		return c.PutObject(ctx, &s3.PutObjectInput{
 			Bucket: &s.opt.Bucket, Key: s.key(name), Body: io.NewSectionReader(body, 0, body.Size()), ContentLength: aws.Int64(body.Size()),
 			ChecksumCRC32C: d.crc32c, ContentMD5: d.md5, IfNoneMatch: ifNoneMatch,
-			StorageClass: s.storageClass(), ServerSideEncryption: types.ServerSideEncryption(s.opt.SSE), SSEKMSKeyId: optional(s.opt.SSEKey),
+			StorageClass: s.storageClass(name), ServerSideEncryption: types.ServerSideEncryption(s.opt.SSE), SSEKMSKeyId: optional(s.opt.SSEKey),
 		})
 	})
 	if err == nil {
 		version := aws.ToString(out.VersionId)
 		s.versionIDs.Store(version != "" && version != "null")
+		if s.storageClass(name) != "" {
+			s.classWorks.Store(true)
+		}
 	}
 	return err
 }
@@ -176,7 +186,7 @@ func (s *S3) putParts(ctx context.Context, name string, body Body, ifNoneMatch *
 	defer s.uploading.Delete(name)
 	create := &s3.CreateMultipartUploadInput{
 		Bucket: &s.opt.Bucket, Key: s.key(name),
-		StorageClass: s.storageClass(), ServerSideEncryption: types.ServerSideEncryption(s.opt.SSE), SSEKMSKeyId: optional(s.opt.SSEKey),
+		StorageClass: s.storageClass(name), ServerSideEncryption: types.ServerSideEncryption(s.opt.SSE), SSEKMSKeyId: optional(s.opt.SSEKey),
 	}
 	if !useMD5 {
 		create.ChecksumAlgorithm = types.ChecksumAlgorithmCrc32c

@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -62,6 +63,9 @@ func objectStore(r *Report) (list []Fault) {
 			f := Fault{Node: s.Node, Fault: "the object store cannot be relied on", Cause: p.What, Cure: p.Remedy, warning: p.Warning, shared: p.What}
 			if p.Warning {
 				f.Fault = "the object store may grow without limit"
+			}
+			if strings.HasPrefix(p.What, "the bucket has Object Lock") { // see store.ReviewLocks
+				f.Fault = "the backup may not be protected from deletion"
 			}
 			if !slices.ContainsFunc(list, func(other Fault) bool { return other.Cause == f.Cause }) { // all nodes see the same
 				list = append(list, f)

@@ -36,6 +36,7 @@ var separateGuides = [][]string{{"sources"}, {"branches", "masking", "developers
 // otherPages are the remaining pages of docs/, with what tests their commands instead.
 var otherPages = map[string]string{
 	"rescue-without-history": "TestWithoutHistory_Slow in cmd/rows/rescue",
+	"versioned-buckets":      "TestBackupStandsAlone",
 
 	"sort-order":   "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
 	"series":       "TestSeries_Slow",

@@ -81,6 +81,10 @@ func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 	if err != nil {
 		return nil, err
 	}
+	if _, past := raw.(*store.Past); past && !opt.ReadOnly {
+		return nil, fmt.Errorf("cannot use --store: %w; start the node with --recover --read-only, or copy the backup to an empty location "+
+			"and recover from there: everpage backup copy NEW_URL --from-store URL", store.ErrPast)
+	}
 	claimed, err := os.ReadFile(filepath.Join(opt.Data, claimedFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -200,6 +204,11 @@ func (b *Backend) nextChange() <-chan struct{} {
 
 // CheckPresent returns an error that wraps backup.ErrEmptyStore if the store is in use and empty.
 func (b *Backend) CheckPresent(ctx context.Context) error { return b.guard.CheckPresent(ctx) }
+
+// WithVersions adds to the error of a store without a backup whether the bucket's versions have one.
+func (b *Backend) WithVersions(ctx context.Context, err error) error {
+	return backup.WithVersions(ctx, b.guard.Store, b.opt.Keys, err)
+}
 
 // Seen reports whether the node has seen a backup in the store since it started.
 func (b *Backend) Seen() bool { return b.guard.Seen.Load() }
