@@ -131,7 +131,7 @@ func (c *Client) node(address string) (*node, error) {
 	if c.closed {
 		return nil, errClosed
 	}
-	n, err := newNode(c.ctx, address, c.Source, c.dialer.Dial, c.goAsync)
+	n, err := c.newNode(address)
 	if err != nil {
 		return nil, err
 	}
@@ -202,12 +202,20 @@ func (c *Client) seedNodes() ([]*node, error) {
 		}
 		nodes = append(nodes, n)
 	}
-	slices.SortStableFunc(nodes, func(a, b *node) int { return cmp.Compare(a.standing(), b.standing()) })
+	slices.SortStableFunc(nodes, byStanding)
 	return nodes, nil
 }
 
+func byStanding(a, b *node) int { return cmp.Compare(a.standing(), b.standing()) }
+
 // fetchMapFrom learns the map from the first of the nodes that answers, and tells which that was.
 func (c *Client) fetchMapFrom(ctx context.Context, nodes []*node) (*node, error) {
+	if c.shardMap.Load() == nil {
+		if err := c.chooseCluster(ctx); err != nil {
+			return nil, err
+		}
+		slices.SortStableFunc(nodes, byStanding)
+	}
 	if m := c.shardMap.Load(); m != nil { // the source may have left all of these nodes
 		for _, address := range m.Others {
 			if n, err := c.node(address); err == nil && !slices.Contains(nodes, n) {

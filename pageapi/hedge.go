@@ -84,7 +84,8 @@ func (c *Client) ask(s *pageStream, q *query, dst []byte) (pg.LSN, error) {
 	s.n.waiting.Add(1)
 	defer s.n.waiting.Add(-1)
 	err := c.confirmed(s.ctx, s.n, func() error {
-		if err := s.exchange(q, dst); err != nil {
+		err := c.exchangeAsMember(s, q, dst)
+		if err != nil {
 			return &transportError{err: err}
 		}
 		return nil

@@ -33,8 +33,9 @@ type node struct {
 	lanes [2]lane           // for few and for many pages: short answers don't wait for long ones
 	older atomic.Bool       // it reads pages by gRPC only
 
-	dials     atomic.Uint64 // connections that were opened to it
-	confirmed atomic.Pointer[confirmation]
+	dials      atomic.Uint64 // connections that were opened to it
+	confirmed  atomic.Pointer[confirmation]
+	membership atomic.Pointer[membership]
 
 	suspect atomic.Bool  // it did not answer, and a probe is waiting until it does
 	waiting atomic.Int32 // requests of pages under way
@@ -49,17 +50,17 @@ const (
 	fewPages    = 8
 )
 
-// newNode makes a node, whose streams end with ctx at the latest.
-func newNode(ctx context.Context, address string, source func() string, dial func(context.Context, string) (net.Conn, error), async func(func()) bool) (*node, error) {
-	n := &node{ctx: ctx, address: address, async: async, idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{}}
+// newNode makes a node, whose streams end with the client at the latest.
+func (c *Client) newNode(address string) (*node, error) {
+	n := &node{ctx: c.ctx, address: address, async: c.goAsync, idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{}}
 	n.dial = func(ctx context.Context, address string) (net.Conn, error) {
-		conn, err := dial(ctx, address)
+		conn, err := c.dialer.Dial(ctx, address)
 		if err == nil {
 			n.dials.Add(1)
 		}
 		return conn, err
 	}
-	conn, err := grpc.NewClient("passthrough:///"+address, append(sourceOptions(source),
+	conn, err := grpc.NewClient("passthrough:///"+address, append(slices.Concat(sourceOptions(c.Source), c.memberOptions(n)),
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(n.dial), // which encrypts
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)),
 		grpc.WithInitialWindowSize(4<<20), grpc.WithInitialConnWindowSize(8<<20),

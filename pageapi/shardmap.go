@@ -12,23 +12,32 @@ import (
 )
 
 // Epochs order the shard maps of one cluster. A recovered cluster has a new ID and counts from the beginning. The client
-// moves to another cluster when no node of its own answers any more.
+// moves to another cluster when no node of its own answers any more. A cluster without a history is no successor of one
+// that had one; only a bound client moves there, to report that its position is lost.
 
 var errOtherCluster = errors.New("it now belongs to another cluster")
 
 // shardMap asks the node for its map.
 func (n *node) shardMap(ctx context.Context) (*pb.GetShardMapResponse, error) {
 	req := &pb.GetShardMapRequest{}
+	dials := n.dials.Load()
 	resp, err := n.pages.GetShardMap(ctx, req)
 	if err != nil {
 		return nil, fromGRPC(n.address, err)
 	}
-	return resp, check(n.address, "GetShardMap", req, unary, resp)
+	if err := check(n.address, "GetShardMap", req, unary, resp); err != nil {
+		return nil, err
+	}
+	n.sawCluster(dials, resp.Cluster)
+	return resp, nil
 }
 
 // fetchMap learns a node's map, and returns the newest one that is known then.
 func (c *Client) fetchMap(ctx context.Context, n *node) (*placement.Map, error) {
 	resp, err := n.shardMap(ctx)
+	if err != nil && CodeOf(err) == NotFound && c.lacksSourceAsStranger(ctx, n) {
+		return nil, Errorf(Unavailable, "node %s: %w", n.address, errOtherCluster)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +64,7 @@ func (c *Client) learnMap(ctx context.Context, from *node, w *pb.GetShardMapResp
 	for {
 		c.adopting.Lock()
 		old, cluster := c.shardMap.Load(), c.cluster
-		same := old == nil || w.Cluster == cluster || w.Cluster == "" || cluster == "" && m.Epoch >= old.Epoch
+		same := old == nil || w.Cluster == cluster || w.Cluster == "" || (cluster == "" && m.Epoch >= old.Epoch)
 		if same || move {
 			defer c.adopting.Unlock()
 			if !same {
@@ -72,7 +81,8 @@ func (c *Client) learnMap(ctx context.Context, from *node, w *pb.GetShardMapResp
 			return m, nil
 		}
 		c.adopting.Unlock()
-		if c.answers(ctx, old, cluster) {
+		lacksHistory := differ(w.Cluster, cluster) && w.SourceUnused && c.main.number.Load() != 0
+		if (lacksHistory && c.bound.Load() == nil) || c.answers(ctx, old, cluster) {
 			return nil, Errorf(Unavailable, "node %s: %w", from.address, errOtherCluster)
 		}
 		if ctx.Err() != nil {

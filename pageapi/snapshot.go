@@ -15,9 +15,10 @@ import (
 // Snapshot reads a lineage at one LSN, and implements datadir.Source. It waits out brief outages such as a node
 // restart, because a full read is long and its data is immutable. It is safe for concurrent use.
 type Snapshot struct {
-	client *Client
-	pos    Position
-	state  *ClusterState
+	client  *Client
+	pos     Position
+	state   *ClusterState
+	cluster string // that supplied state, and must supply all else
 
 	fetching retry.Mutex // guards segments, and is held while one is fetched
 	segments map[slruSegment][]byte
@@ -39,12 +40,13 @@ func (c *Client) Snapshot(ctx context.Context, at Position) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+	cluster := c.clusterID()
 	// Main may move while the snapshot is read: all of it is of the branch that main was.
 	at = Position{Branch: st.Branch, LSN: st.LSN}
 	if err := c.damageElsewhere(ctx, at, st); err != nil {
 		return nil, err
 	}
-	return &Snapshot{client: c, pos: at, state: st, segments: map[slruSegment][]byte{}}, nil
+	return &Snapshot{client: c, pos: at, state: st, cluster: cluster, segments: map[slruSegment][]byte{}}, nil
 }
 
 // damageWait bounds how long nodes are waited for that are asked for what they know of damage.
@@ -150,7 +152,7 @@ func (s *Snapshot) Relations(ctx context.Context, at pg.LSN, fn func(datadir.Rel
 	_, err := s.client.Relations(ctx, s.pos, func(fork pg.RelFork, blocks pg.BlockNumber) error {
 		return fn(datadir.Relation{RelFork: fork, Blocks: blocks})
 	})
-	return err
+	return s.unlessMoved(err)
 }
 
 // SLRUSegments implements datadir.Source.
@@ -159,7 +161,7 @@ func (s *Snapshot) SLRUSegments(ctx context.Context, at pg.LSN, slru pg.SLRU) ([
 		return nil, err
 	}
 	list, err := s.client.SLRUSegments(ctx, s.pos, slru)
-	if err != nil {
+	if err := s.unlessMoved(err); err != nil {
 		return nil, err
 	}
 	out := make([]datadir.SLRUSegment, len(list))
@@ -183,7 +185,7 @@ func (s *Snapshot) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Blo
 		blocks[i] = first + uint32(i)
 	}
 	_, err := s.client.pages(ctx, snapshotOutage, query{at: s.pos, rel: fork, blocks: blocks, dst: dst})
-	return err
+	return s.unlessMoved(err)
 }
 
 // Reader reads pages at one position. Unlike a Snapshot it needs no server before it reads, and waits for one until the
@@ -255,7 +257,7 @@ func (s *Snapshot) segment(ctx context.Context, key slruSegment) ([]byte, error)
 		return b, nil
 	}
 	b, err := s.client.slruSegment(ctx, s.pos, snapshotOutage, key.slru, key.number)
-	if err != nil {
+	if err := s.unlessMoved(err); err != nil {
 		return nil, err
 	}
 	if len(b)%pg.BlockSize != 0 {
@@ -298,5 +300,5 @@ func (s *Snapshot) Blocks(ctx context.Context, fork pg.RelFork, at pg.LSN) (pg.B
 		return 0, err
 	}
 	n, _, err := s.client.RelSize(ctx, s.pos, fork)
-	return n, err
+	return n, s.unlessMoved(err)
 }

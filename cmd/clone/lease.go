@@ -137,6 +137,7 @@ func (k *keeper) withPages(ctx context.Context, fn func(context.Context, *pageap
 		return err
 	}
 	defer client.Close()
+	source.bind(client) // which decides between two clusters at the clone's addresses
 	ctx, cancel := context.WithTimeout(ctx, leaseWait)
 	defer cancel()
 	return fn(ctx, client)

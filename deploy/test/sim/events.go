@@ -15,6 +15,9 @@ var faults = map[string]func(*world, *arguments){
 	"set-back":  (*world).setBack,                 // NODES: kill, and restart from the last snapshot
 	"recover":   (*world).recoverEvent,            // lose all nodes, and start node1 with --recover
 
+	"start-empty":     (*world).startEmpty,     // NODE: lose-disk, then run it for a while without --join
+	"second-instance": (*world).secondInstance, // run a copy of the only node beside it, until that exits
+
 	"partition": (*world).partition, // HOSTS HOSTS: no traffic between the first and the others
 	"block":     (*world).block,     // HOSTS HOSTS: none from the first to the second
 	"delay":     (*world).delay,     // HOSTS HOSTS by=DURATION: in that direction

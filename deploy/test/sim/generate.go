@@ -147,7 +147,10 @@ func (g *generator) finish() {
 func (g *generator) round() {
 	kinds := []func(){g.turmoil, g.turmoil, g.changeMembers}
 	if g.nodes >= 3 {
-		kinds = append(kinds, g.loseDisk, g.setDiskBack)
+		kinds = append(kinds, g.loseDisk, g.setDiskBack, g.startEmpty)
+	}
+	if g.nodes == 1 && g.hasStore {
+		kinds = append(kinds, g.secondInstance)
 	}
 	if g.hasStore {
 		kinds = append(kinds, g.loseAllDisks, g.setAllDisksBack)
@@ -179,6 +182,18 @@ func (g *generator) changeMembers() {
 func (g *generator) loseDisk() {
 	g.turmoil()
 	g.add("lose-disk %s", g.node())
+	g.turmoil()
+}
+
+func (g *generator) startEmpty() {
+	g.add("heal")
+	g.add("start-empty %s", g.node())
+	g.turmoil()
+}
+
+func (g *generator) secondInstance() {
+	g.add("heal")
+	g.add("second-instance")
 	g.turmoil()
 }
 

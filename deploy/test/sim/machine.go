@@ -86,6 +86,16 @@ func (w *world) machinesIn(states ...machineState) []*machine {
 	return slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return !slices.Contains(states, m.current()) })
 }
 
+// configure adds the name, the disk and the network of the machine.
+func (m *machine) configure(cfg node.Config) node.Config {
+	host := m.w.network.Host(m.ip)
+	cfg.Node, cfg.Zone, cfg.Data = m.name, m.zone, m.data
+	cfg.Listen, cfg.Raft, cfg.Gossip, cfg.HTTP = m.address(), m.ip+":41002", m.ip+":41003", m.ip+":41004"
+	cfg.Logger = m.w.log.With("at", m.name)
+	cfg.Network, cfg.GossipTransport = host, host.GossipTransport
+	return cfg
+}
+
 // launch starts a process, and does not wait for it.
 func (m *machine) launch(cfg node.Config) {
 	if m.data == "" {
@@ -93,11 +103,7 @@ func (m *machine) launch(cfg node.Config) {
 	}
 	ctx, cancel := context.WithCancel(m.w.ctx)
 	p := &process{cancel: cancel, done: make(chan struct{})}
-	host := m.w.network.Host(m.ip)
-	cfg.Node, cfg.Zone, cfg.Data = m.name, m.zone, m.data
-	cfg.Listen, cfg.Raft, cfg.Gossip, cfg.HTTP = m.address(), m.ip+":41002", m.ip+":41003", m.ip+":41004"
-	cfg.Logger = m.w.log.With("at", m.name)
-	cfg.Network, cfg.GossipTransport = host, host.GossipTransport
+	cfg = m.configure(cfg)
 	cfg.OpenStore = func(context.Context, string) (store.Store, error) {
 		return m.bucket.connect(m.name, p.killed.Load), nil
 	}
