@@ -82,6 +82,8 @@ type Root struct {
 	// Only the root of the default source has these, and only while there are other sources.
 	Sources    []SourceRecord `json:",omitempty"`
 	NextBranch uint32         `json:",omitempty"` // no source has used this number or a higher one
+
+	Copied []CopiedWAL `json:",omitempty"` // only in a copy; see copied.go
 }
 
 // Stamp identifies a root by who wrote it: see command.RootStamp.

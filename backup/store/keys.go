@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -56,6 +57,18 @@ func ReadKeys(path string) (Keys, error) {
 	k.file = path
 	return k, nil
 }
+
+// File returns the absolute path of the key file, or "" if there are no keys.
+func (k Keys) File() string {
+	absolute, err := filepath.Abs(k.file)
+	if k.file == "" || err != nil {
+		return k.file
+	}
+	return absolute
+}
+
+// Encrypts reports whether new objects are encrypted.
+func (k Keys) Encrypts() bool { return k.write != "" }
 
 // Fingerprint identifies the keys without revealing them. It returns "" if there are none.
 func (k Keys) Fingerprint() string {

@@ -60,7 +60,7 @@ func ClusterWide(c Command) bool {
 	switch c.(type) {
 	case *MakeCluster, *PutNode, *SetNodeState, *RemoveNode, *SetReplicas, *RaiseFormat, *Sync, *SetStore, *SetStoreMark,
 		*RequireTLS, *KeepSecrets, *PutToken, *UseToken, *PutCertificate, *RevokeCertificate,
-		*AddSource, *ForgetSource, *InSource, *RecordSlots, *ReleaseSlots:
+		*AddSource, *ForgetSource, *InSource, *RecordSlots, *ReleaseSlots, *RecordCopy:
 		return true
 	}
 	return false

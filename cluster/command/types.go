@@ -86,6 +86,7 @@ const (
 	kindFinishRefresh
 	kindFailRefresh
 	kindSetStoreMark
+	kindRecordCopy
 )
 
 // known are all commands, once each.
@@ -100,7 +101,7 @@ var known = []Command{
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
 	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
 	&ExpireLineage{}, &ForgetLineage{}, &PutMount{}, &SetMountBackup{}, &AgeMounts{},
-	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{},
+	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{},
 }
 
 // types are the known commands by kind.

@@ -115,6 +115,8 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, recordRoots(s, c)
 	case *command.SetStoreMark:
 		return nil, setStoreMark(s, c)
+	case *command.RecordCopy:
+		return nil, recordCopy(s, c)
 	case *command.SetManifest:
 		return nil, s.setManifest(c)
 	case *command.CollectObjects:

@@ -201,7 +201,7 @@ func (src *Source) view(whole *State) *State {
 	v := &State{
 		whole: whole, Index: whole.Index, ID: whole.ID, Name: whole.Name, Format: whole.Format, Shards: whole.Shards, SegmentBlocks: whole.SegmentBlocks,
 		Replicas: whole.Replicas, NextBranch: whole.NextBranch, NextLease: whole.NextLease, Security: whole.Security, Former: whole.Former,
-		StoreMark: whole.StoreMark,
+		StoreMark: whole.StoreMark, Copies: whole.Copies,
 
 		Source: src.SourceInfo, Follow: src.Follow, Branches: src.Branches, Named: src.Named, Main: src.Main, NextTimeline: src.NextTimeline, Left: src.Left,
 		Restored: src.Restored, Files: src.Files, Proofs: src.Proofs, Roots: src.Roots,

@@ -50,7 +50,7 @@ func twoSources(t *testing.T) *line {
 
 // A field that is added to State belongs either to the cluster or to each source, and a view must carry it.
 func TestViewHasEveryField(t *testing.T) {
-	shared := []string{"Index", "ID", "Name", "Format", "Shards", "SegmentBlocks", "Replicas", "NextBranch", "NextLease", "Security", "Former", "StoreMark"}
+	shared := []string{"Index", "ID", "Name", "Format", "Shards", "SegmentBlocks", "Replicas", "NextBranch", "NextLease", "Security", "Former", "StoreMark", "Copies"}
 	special := []string{"Nodes", "Membership", "Sources", "Source", "Store", "Slots", "whole"}
 	var whole State
 	var src Source

@@ -113,6 +113,8 @@ type State struct {
 	// StoreMark names an object that the cluster's object store has. It is empty without one, and before BackupFormat.
 	StoreMark string `json:",omitempty"`
 
+	Copies []command.Copy `json:",omitempty"` // of the object store
+
 	Former []string `json:",omitempty"` // cluster IDs from before each use of Alone, oldest first
 
 	Source  SourceInfo `json:",omitzero"`

@@ -55,6 +55,8 @@ far both lag behind the nodes, and the number of requests made.`,
 			},
 		},
 		newBackupNow(g),
+		newBackupCopy(g),
+		newForgetCopy(g),
 	)
 	return cmd
 }
@@ -117,6 +119,9 @@ func writeBackups(v *backups.State, w io.Writer) error {
 	if v.ToRestore > 0 {
 		add("restoring", fmt.Sprintf("%d shards remain to be downloaded; until then their pages are read from the object store", v.ToRestore))
 		add("restore error", v.RestoreError)
+	}
+	for _, c := range v.Copies {
+		add("copy", c.String())
 	}
 	add("retention", v.Retention)
 	n := v.Requests

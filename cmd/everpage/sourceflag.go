@@ -17,6 +17,7 @@ import (
 
 // refuseSource are the commands that would do more than --source suggests.
 var refuseSource = []string{
+	"everpage backup copy", "everpage backup forget-copy",
 	"everpage node drain", "everpage node remove", "everpage node force-new-cluster", "everpage cluster set",
 	"everpage cert revoke", "everpage cert init", "everpage cert rotate-ca", "everpage cert rotate-gossip",
 }

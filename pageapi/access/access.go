@@ -113,6 +113,8 @@ var Table = map[string]Rule{
 	"BackupService/Retention":      {Roles: status, Branch: true},
 	"BackupService/ProbeStore":     {Roles: forwarded, PerHost: true},
 	"BackupService/ConfirmKeyCopy": {Roles: admin, Changes: true, Scope: WholeCluster},
+	"BackupService/StoreSettings":  {Roles: admin, Scope: WholeCluster},
+	"BackupService/RecordCopy":     {Roles: admin, Changes: true, Scope: WholeCluster},
 	"BackupService/AddPoint":       {Roles: forwarded, Changes: true},
 	"BackupService/RemovePoint":    {Roles: admin, Changes: true},
 	"BackupService/ListPoints":     {Roles: status},

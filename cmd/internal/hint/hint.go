@@ -20,8 +20,14 @@ var sourceCommands = []string{
 	"prove", "verify", "check", "repair", "shard", "chunk", "bench getpage", "import",
 }
 
+// clusterCommand matches the subcommands of sourceCommands that are about the whole cluster.
+var clusterCommand = regexp.MustCompile(`^everpage backup (forget-)?copy\b`)
+
 // TakesSource reports whether a command, such as "everpage keep list", is about one source.
 func TakesSource(path string) bool {
+	if clusterCommand.MatchString(path) {
+		return false
+	}
 	return slices.ContainsFunc(sourceCommands, func(c string) bool { return strings.HasPrefix(path+" ", "everpage "+c+" ") })
 }
 
@@ -41,7 +47,7 @@ func For(source, text string) string {
 	var out strings.Builder
 	copied := 0
 	for _, match := range suggestion.FindAllStringIndex(text, -1) {
-		if end := match[1]; !namesSource(text[end:]) {
+		if end := match[1]; !namesSource(text[end:]) && !clusterCommand.MatchString(text[match[0]:]) {
 			out.WriteString(text[copied:end] + " --source " + source)
 			copied = end
 		}

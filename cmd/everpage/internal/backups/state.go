@@ -26,6 +26,7 @@ type State struct {
 	Requests      map[string]uint64  `json:"requests"`
 	UploadedByte  uint64             `json:"uploaded_bytes"`
 	DownloadBytes uint64             `json:"downloaded_bytes"`
+	Copies        []Copy             `json:"copies,omitempty"`
 }
 
 type archiveView struct {
@@ -53,6 +54,9 @@ func StateOf(r *pb.BackupsResponse) *State {
 		Store: r.Store, Retention: r.Retention, Lag: r.LagBytes, LagSeconds: r.LagSeconds, LocalBytes: r.LocalBytes, Bytes: r.ObjectBytes, Error: r.Error, Branches: []branchBackupView{}, ToRestore: r.ShardsToRestore, RestoreError: r.RestoreError,
 		Requests:     map[string]uint64{"put": u.GetPuts(), "get": u.GetGets(), "stat": u.GetStats(), "delete": u.GetDeletes(), "list": u.GetLists(), "failed": u.GetFailures()},
 		UploadedByte: u.GetUploadedBytes(), DownloadBytes: u.GetDownloadedBytes(),
+	}
+	for _, c := range r.Copies {
+		v.Copies = append(v.Copies, copyOf(c))
 	}
 	if r.LastUploadUs != 0 {
 		v.LastUpload = values.Time(pg.TimestampOf(time.UnixMicro(r.LastUploadUs)))

@@ -32,7 +32,7 @@ func (s State) Fault() bool {
 	switch s.Kind {
 	case Housekeeping, Clock:
 		return false
-	case Verify, Prove, Recover:
+	case Verify, Prove, Recover, Copy:
 		return s.Err != nil
 	}
 	return s.Err != nil && s.FailingFor >= cmp.Or(s.grace, Grace)

@@ -51,7 +51,7 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 	if err != nil {
 		return nil, err
 	}
-	resp := &pb.BackupsResponse{Store: b.Store.String()}
+	resp := &pb.BackupsResponse{Store: b.Store.String(), Copies: copiesToWire(s.n.cluster.State())}
 	if st, ok := s.n.follow.Archiver.Status(); ok {
 		resp.Archive = &pb.WalArchive{BeginLsn: uint64(st.Begin), EndLsn: uint64(st.End), LagBytes: st.Lag()}
 		for _, g := range st.Gaps {

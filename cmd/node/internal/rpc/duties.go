@@ -32,6 +32,9 @@ func (n *Services) Duties() []duty.State {
 		}
 		list = append(list, prove)
 	}
+	if n.cluster.IsLeader() {
+		list = append(list, copyDuties(n.cluster.State())...)
+	}
 	return append(n.opt.Duties.List(), list...)
 }
 

@@ -35,7 +35,8 @@ import (
 type Options struct {
 	Node, ClusterName, Version string
 	Started                    time.Time
-	Data, Spool                string        // directories
+	Data, Spool                string // directories
+	StoreURL, StoreKeyFile     string
 	StoreKeys                  string        // fingerprint of the keys that encrypt the object store; "": there are none
 	Grace                      time.Duration // how old an object of the object store must be that is garbage
 	Address                    string        // of this node's page service

@@ -71,6 +71,7 @@ type BackupsResponse struct {
 	LagSeconds      float64                `protobuf:"fixed64,11,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"`   // age of the oldest commit that the object store's layers lack
 	LocalBytes      uint64                 `protobuf:"varint,12,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`    // of the responding node
 	ObjectBytes     uint64                 `protobuf:"varint,13,opt,name=object_bytes,json=objectBytes,proto3" json:"object_bytes,omitempty"` // of all layers that recovery needs
+	Copies          []*StoreCopy           `protobuf:"bytes,14,rep,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -194,6 +195,13 @@ func (x *BackupsResponse) GetObjectBytes() uint64 {
 		return x.ObjectBytes
 	}
 	return 0
+}
+
+func (x *BackupsResponse) GetCopies() []*StoreCopy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
 }
 
 type WalArchive struct {
@@ -2294,12 +2302,305 @@ func (*ConfirmKeyCopyResponse) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{31}
 }
 
+type StoreSettingsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreSettingsRequest) Reset() {
+	*x = StoreSettingsRequest{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreSettingsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreSettingsRequest) ProtoMessage() {}
+
+func (x *StoreSettingsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreSettingsRequest.ProtoReflect.Descriptor instead.
+func (*StoreSettingsRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{32}
+}
+
+type StoreSettingsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	KeyFile       string                 `protobuf:"bytes,2,opt,name=key_file,json=keyFile,proto3" json:"key_file,omitempty"` // on the node; empty without keys
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreSettingsResponse) Reset() {
+	*x = StoreSettingsResponse{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreSettingsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreSettingsResponse) ProtoMessage() {}
+
+func (x *StoreSettingsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreSettingsResponse.ProtoReflect.Descriptor instead.
+func (*StoreSettingsResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *StoreSettingsResponse) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *StoreSettingsResponse) GetKeyFile() string {
+	if x != nil {
+		return x.KeyFile
+	}
+	return ""
+}
+
+// StoreCopy is the last completed update of a copy of the object store.
+type StoreCopy struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Location      string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	BeganUs       int64                  `protobuf:"varint,2,opt,name=began_us,json=beganUs,proto3" json:"began_us,omitempty"` // unix time
+	MaxAgeSeconds float64                `protobuf:"fixed64,3,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreCopy) Reset() {
+	*x = StoreCopy{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreCopy) ProtoMessage() {}
+
+func (x *StoreCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreCopy.ProtoReflect.Descriptor instead.
+func (*StoreCopy) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *StoreCopy) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *StoreCopy) GetBeganUs() int64 {
+	if x != nil {
+		return x.BeganUs
+	}
+	return 0
+}
+
+func (x *StoreCopy) GetMaxAgeSeconds() float64 {
+	if x != nil {
+		return x.MaxAgeSeconds
+	}
+	return 0
+}
+
+func (x *StoreCopy) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *StoreCopy) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+type RecordCopyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Location      string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	Forget        bool                   `protobuf:"varint,2,opt,name=forget,proto3" json:"forget,omitempty"`                                       // the other fields are then ignored
+	Seconds       float64                `protobuf:"fixed64,3,opt,name=seconds,proto3" json:"seconds,omitempty"`                                    // since the update began
+	MaxAgeSeconds float64                `protobuf:"fixed64,4,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0: the copy is never stale
+	Bytes         uint64                 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Marks         []string               `protobuf:"bytes,6,rep,name=marks,proto3" json:"marks,omitempty"` // of the store that was copied
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordCopyRequest) Reset() {
+	*x = RecordCopyRequest{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordCopyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordCopyRequest) ProtoMessage() {}
+
+func (x *RecordCopyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordCopyRequest.ProtoReflect.Descriptor instead.
+func (*RecordCopyRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *RecordCopyRequest) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *RecordCopyRequest) GetForget() bool {
+	if x != nil {
+		return x.Forget
+	}
+	return false
+}
+
+func (x *RecordCopyRequest) GetSeconds() float64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *RecordCopyRequest) GetMaxAgeSeconds() float64 {
+	if x != nil {
+		return x.MaxAgeSeconds
+	}
+	return 0
+}
+
+func (x *RecordCopyRequest) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *RecordCopyRequest) GetMarks() []string {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
+type RecordCopyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	OtherStore    bool                   `protobuf:"varint,1,opt,name=other_store,json=otherStore,proto3" json:"other_store,omitempty"` // nothing was recorded, because the marks lack that of the cluster
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordCopyResponse) Reset() {
+	*x = RecordCopyResponse{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordCopyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordCopyResponse) ProtoMessage() {}
+
+func (x *RecordCopyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordCopyResponse.ProtoReflect.Descriptor instead.
+func (*RecordCopyResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *RecordCopyResponse) GetOtherStore() bool {
+	if x != nil {
+		return x.OtherStore
+	}
+	return false
+}
+
 var File_everpage_v1_backup_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x18everpage/v1/backup.proto\x12\veverpage.v1\x1a\x17everpage/v1/types.proto\"\x10\n" +
-	"\x0eBackupsRequest\"\xed\x03\n" +
+	"\x0eBackupsRequest\"\x9d\x04\n" +
 	"\x0fBackupsResponse\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x121\n" +
 	"\aarchive\x18\x02 \x01(\v2\x17.everpage.v1.WalArchiveR\aarchive\x125\n" +
@@ -2316,7 +2617,8 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"lagSeconds\x12\x1f\n" +
 	"\vlocal_bytes\x18\f \x01(\x04R\n" +
 	"localBytes\x12!\n" +
-	"\fobject_bytes\x18\r \x01(\x04R\vobjectBytes\"\xb7\x01\n" +
+	"\fobject_bytes\x18\r \x01(\x04R\vobjectBytes\x12.\n" +
+	"\x06copies\x18\x0e \x03(\v2\x16.everpage.v1.StoreCopyR\x06copies\"\xb7\x01\n" +
 	"\n" +
 	"WalArchive\x12\x1b\n" +
 	"\tbegin_lsn\x18\x01 \x01(\x04R\bbeginLsn\x12\x17\n" +
@@ -2504,7 +2806,27 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\bproblems\x18\x03 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\"9\n" +
 	"\x15ConfirmKeyCopyRequest\x12 \n" +
 	"\vfingerprint\x18\x01 \x01(\tR\vfingerprint\"\x18\n" +
-	"\x16ConfirmKeyCopyResponse2\xd2\a\n" +
+	"\x16ConfirmKeyCopyResponse\"\x16\n" +
+	"\x14StoreSettingsRequest\"D\n" +
+	"\x15StoreSettingsResponse\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12\x19\n" +
+	"\bkey_file\x18\x02 \x01(\tR\akeyFile\"\x96\x01\n" +
+	"\tStoreCopy\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\tR\blocation\x12\x19\n" +
+	"\bbegan_us\x18\x02 \x01(\x03R\abeganUs\x12&\n" +
+	"\x0fmax_age_seconds\x18\x03 \x01(\x01R\rmaxAgeSeconds\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05stale\x18\x05 \x01(\bR\x05stale\"\xb5\x01\n" +
+	"\x11RecordCopyRequest\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\tR\blocation\x12\x16\n" +
+	"\x06forget\x18\x02 \x01(\bR\x06forget\x12\x18\n" +
+	"\aseconds\x18\x03 \x01(\x01R\aseconds\x12&\n" +
+	"\x0fmax_age_seconds\x18\x04 \x01(\x01R\rmaxAgeSeconds\x12\x14\n" +
+	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05marks\x18\x06 \x03(\tR\x05marks\"5\n" +
+	"\x12RecordCopyResponse\x12\x1f\n" +
+	"\vother_store\x18\x01 \x01(\bR\n" +
+	"otherStore2\xf9\b\n" +
 	"\rBackupService\x12D\n" +
 	"\aBackups\x12\x1b.everpage.v1.BackupsRequest\x1a\x1c.everpage.v1.BackupsResponse\x12H\n" +
 	"\tBackupNow\x12\x1d.everpage.v1.BackupNowRequest\x1a\x1c.everpage.v1.BackupsResponse\x12S\n" +
@@ -2515,7 +2837,10 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\tRetention\x12\x1d.everpage.v1.RetentionRequest\x1a\x1e.everpage.v1.RetentionResponse\x12M\n" +
 	"\n" +
 	"ProbeStore\x12\x1e.everpage.v1.ProbeStoreRequest\x1a\x1f.everpage.v1.ProbeStoreResponse\x12Y\n" +
-	"\x0eConfirmKeyCopy\x12\".everpage.v1.ConfirmKeyCopyRequest\x1a#.everpage.v1.ConfirmKeyCopyResponse\x12G\n" +
+	"\x0eConfirmKeyCopy\x12\".everpage.v1.ConfirmKeyCopyRequest\x1a#.everpage.v1.ConfirmKeyCopyResponse\x12V\n" +
+	"\rStoreSettings\x12!.everpage.v1.StoreSettingsRequest\x1a\".everpage.v1.StoreSettingsResponse\x12M\n" +
+	"\n" +
+	"RecordCopy\x12\x1e.everpage.v1.RecordCopyRequest\x1a\x1f.everpage.v1.RecordCopyResponse\x12G\n" +
 	"\bAddPoint\x12\x1c.everpage.v1.AddPointRequest\x1a\x1d.everpage.v1.AddPointResponse\x12P\n" +
 	"\vRemovePoint\x12\x1f.everpage.v1.RemovePointRequest\x1a .everpage.v1.RemovePointResponse\x12M\n" +
 	"\n" +
@@ -2533,7 +2858,7 @@ func file_everpage_v1_backup_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_backup_proto_rawDescData
 }
 
-var file_everpage_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_everpage_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_everpage_v1_backup_proto_goTypes = []any{
 	(*BackupsRequest)(nil),         // 0: everpage.v1.BackupsRequest
 	(*BackupsResponse)(nil),        // 1: everpage.v1.BackupsResponse
@@ -2567,51 +2892,61 @@ var file_everpage_v1_backup_proto_goTypes = []any{
 	(*ProbeStoreResponse)(nil),     // 29: everpage.v1.ProbeStoreResponse
 	(*ConfirmKeyCopyRequest)(nil),  // 30: everpage.v1.ConfirmKeyCopyRequest
 	(*ConfirmKeyCopyResponse)(nil), // 31: everpage.v1.ConfirmKeyCopyResponse
-	(*StoreProblem)(nil),           // 32: everpage.v1.StoreProblem
+	(*StoreSettingsRequest)(nil),   // 32: everpage.v1.StoreSettingsRequest
+	(*StoreSettingsResponse)(nil),  // 33: everpage.v1.StoreSettingsResponse
+	(*StoreCopy)(nil),              // 34: everpage.v1.StoreCopy
+	(*RecordCopyRequest)(nil),      // 35: everpage.v1.RecordCopyRequest
+	(*RecordCopyResponse)(nil),     // 36: everpage.v1.RecordCopyResponse
+	(*StoreProblem)(nil),           // 37: everpage.v1.StoreProblem
 }
 var file_everpage_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.BackupsResponse.archive:type_name -> everpage.v1.WalArchive
 	3,  // 1: everpage.v1.BackupsResponse.branches:type_name -> everpage.v1.BranchBackup
 	4,  // 2: everpage.v1.BackupsResponse.usage:type_name -> everpage.v1.StoreUsage
-	7,  // 3: everpage.v1.SetRetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
-	11, // 4: everpage.v1.CollectGarbageResponse.local:type_name -> everpage.v1.LocalGarbage
-	16, // 5: everpage.v1.DiskUsageResponse.relations:type_name -> everpage.v1.RelationUsage
-	27, // 6: everpage.v1.RetentionResponse.branches:type_name -> everpage.v1.BranchHorizon
-	7,  // 7: everpage.v1.RetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
-	20, // 8: everpage.v1.RetentionResponse.points:type_name -> everpage.v1.KeptPoint
-	19, // 9: everpage.v1.RetentionResponse.costs:type_name -> everpage.v1.Costs
-	20, // 10: everpage.v1.AddPointResponse.point:type_name -> everpage.v1.KeptPoint
-	20, // 11: everpage.v1.ListPointsResponse.points:type_name -> everpage.v1.KeptPoint
-	32, // 12: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
-	0,  // 13: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
-	5,  // 14: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
-	6,  // 15: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
-	9,  // 16: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
-	12, // 17: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
-	14, // 18: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
-	17, // 19: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
-	28, // 20: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
-	30, // 21: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
-	21, // 22: everpage.v1.BackupService.AddPoint:input_type -> everpage.v1.AddPointRequest
-	23, // 23: everpage.v1.BackupService.RemovePoint:input_type -> everpage.v1.RemovePointRequest
-	25, // 24: everpage.v1.BackupService.ListPoints:input_type -> everpage.v1.ListPointsRequest
-	1,  // 25: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
-	1,  // 26: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
-	8,  // 27: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
-	10, // 28: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
-	13, // 29: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
-	15, // 30: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
-	18, // 31: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
-	29, // 32: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
-	31, // 33: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
-	22, // 34: everpage.v1.BackupService.AddPoint:output_type -> everpage.v1.AddPointResponse
-	24, // 35: everpage.v1.BackupService.RemovePoint:output_type -> everpage.v1.RemovePointResponse
-	26, // 36: everpage.v1.BackupService.ListPoints:output_type -> everpage.v1.ListPointsResponse
-	25, // [25:37] is the sub-list for method output_type
-	13, // [13:25] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	34, // 3: everpage.v1.BackupsResponse.copies:type_name -> everpage.v1.StoreCopy
+	7,  // 4: everpage.v1.SetRetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
+	11, // 5: everpage.v1.CollectGarbageResponse.local:type_name -> everpage.v1.LocalGarbage
+	16, // 6: everpage.v1.DiskUsageResponse.relations:type_name -> everpage.v1.RelationUsage
+	27, // 7: everpage.v1.RetentionResponse.branches:type_name -> everpage.v1.BranchHorizon
+	7,  // 8: everpage.v1.RetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
+	20, // 9: everpage.v1.RetentionResponse.points:type_name -> everpage.v1.KeptPoint
+	19, // 10: everpage.v1.RetentionResponse.costs:type_name -> everpage.v1.Costs
+	20, // 11: everpage.v1.AddPointResponse.point:type_name -> everpage.v1.KeptPoint
+	20, // 12: everpage.v1.ListPointsResponse.points:type_name -> everpage.v1.KeptPoint
+	37, // 13: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
+	0,  // 14: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
+	5,  // 15: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
+	6,  // 16: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
+	9,  // 17: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
+	12, // 18: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
+	14, // 19: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
+	17, // 20: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
+	28, // 21: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
+	30, // 22: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
+	32, // 23: everpage.v1.BackupService.StoreSettings:input_type -> everpage.v1.StoreSettingsRequest
+	35, // 24: everpage.v1.BackupService.RecordCopy:input_type -> everpage.v1.RecordCopyRequest
+	21, // 25: everpage.v1.BackupService.AddPoint:input_type -> everpage.v1.AddPointRequest
+	23, // 26: everpage.v1.BackupService.RemovePoint:input_type -> everpage.v1.RemovePointRequest
+	25, // 27: everpage.v1.BackupService.ListPoints:input_type -> everpage.v1.ListPointsRequest
+	1,  // 28: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
+	1,  // 29: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
+	8,  // 30: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
+	10, // 31: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
+	13, // 32: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
+	15, // 33: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
+	18, // 34: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
+	29, // 35: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
+	31, // 36: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
+	33, // 37: everpage.v1.BackupService.StoreSettings:output_type -> everpage.v1.StoreSettingsResponse
+	36, // 38: everpage.v1.BackupService.RecordCopy:output_type -> everpage.v1.RecordCopyResponse
+	22, // 39: everpage.v1.BackupService.AddPoint:output_type -> everpage.v1.AddPointResponse
+	24, // 40: everpage.v1.BackupService.RemovePoint:output_type -> everpage.v1.RemovePointResponse
+	26, // 41: everpage.v1.BackupService.ListPoints:output_type -> everpage.v1.ListPointsResponse
+	28, // [28:42] is the sub-list for method output_type
+	14, // [14:28] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_backup_proto_init() }
@@ -2627,7 +2962,7 @@ func file_everpage_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_backup_proto_rawDesc), len(file_everpage_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   32,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

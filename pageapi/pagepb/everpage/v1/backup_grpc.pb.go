@@ -27,6 +27,8 @@ const (
 	BackupService_Retention_FullMethodName      = "/everpage.v1.BackupService/Retention"
 	BackupService_ProbeStore_FullMethodName     = "/everpage.v1.BackupService/ProbeStore"
 	BackupService_ConfirmKeyCopy_FullMethodName = "/everpage.v1.BackupService/ConfirmKeyCopy"
+	BackupService_StoreSettings_FullMethodName  = "/everpage.v1.BackupService/StoreSettings"
+	BackupService_RecordCopy_FullMethodName     = "/everpage.v1.BackupService/RecordCopy"
 	BackupService_AddPoint_FullMethodName       = "/everpage.v1.BackupService/AddPoint"
 	BackupService_RemovePoint_FullMethodName    = "/everpage.v1.BackupService/RemovePoint"
 	BackupService_ListPoints_FullMethodName     = "/everpage.v1.BackupService/ListPoints"
@@ -53,6 +55,10 @@ type BackupServiceClient interface {
 	ProbeStore(ctx context.Context, in *ProbeStoreRequest, opts ...grpc.CallOption) (*ProbeStoreResponse, error)
 	// ConfirmKeyCopy records on the node that the object store's keys have been backed up.
 	ConfirmKeyCopy(ctx context.Context, in *ConfirmKeyCopyRequest, opts ...grpc.CallOption) (*ConfirmKeyCopyResponse, error)
+	// StoreSettings tells a command how the node reaches its object store. The settings contain no secret.
+	StoreSettings(ctx context.Context, in *StoreSettingsRequest, opts ...grpc.CallOption) (*StoreSettingsResponse, error)
+	// RecordCopy records a completed update of a copy of the object store, or forgets the copy.
+	RecordCopy(ctx context.Context, in *RecordCopyRequest, opts ...grpc.CallOption) (*RecordCopyResponse, error)
 	// AddPoint keeps one moment readable under a name, whatever the retention is.
 	AddPoint(ctx context.Context, in *AddPointRequest, opts ...grpc.CallOption) (*AddPointResponse, error)
 	RemovePoint(ctx context.Context, in *RemovePointRequest, opts ...grpc.CallOption) (*RemovePointResponse, error)
@@ -166,6 +172,26 @@ func (c *backupServiceClient) ConfirmKeyCopy(ctx context.Context, in *ConfirmKey
 	return out, nil
 }
 
+func (c *backupServiceClient) StoreSettings(ctx context.Context, in *StoreSettingsRequest, opts ...grpc.CallOption) (*StoreSettingsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreSettingsResponse)
+	err := c.cc.Invoke(ctx, BackupService_StoreSettings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupServiceClient) RecordCopy(ctx context.Context, in *RecordCopyRequest, opts ...grpc.CallOption) (*RecordCopyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecordCopyResponse)
+	err := c.cc.Invoke(ctx, BackupService_RecordCopy_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupServiceClient) AddPoint(ctx context.Context, in *AddPointRequest, opts ...grpc.CallOption) (*AddPointResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AddPointResponse)
@@ -217,6 +243,10 @@ type BackupServiceServer interface {
 	ProbeStore(context.Context, *ProbeStoreRequest) (*ProbeStoreResponse, error)
 	// ConfirmKeyCopy records on the node that the object store's keys have been backed up.
 	ConfirmKeyCopy(context.Context, *ConfirmKeyCopyRequest) (*ConfirmKeyCopyResponse, error)
+	// StoreSettings tells a command how the node reaches its object store. The settings contain no secret.
+	StoreSettings(context.Context, *StoreSettingsRequest) (*StoreSettingsResponse, error)
+	// RecordCopy records a completed update of a copy of the object store, or forgets the copy.
+	RecordCopy(context.Context, *RecordCopyRequest) (*RecordCopyResponse, error)
 	// AddPoint keeps one moment readable under a name, whatever the retention is.
 	AddPoint(context.Context, *AddPointRequest) (*AddPointResponse, error)
 	RemovePoint(context.Context, *RemovePointRequest) (*RemovePointResponse, error)
@@ -257,6 +287,12 @@ func (UnimplementedBackupServiceServer) ProbeStore(context.Context, *ProbeStoreR
 }
 func (UnimplementedBackupServiceServer) ConfirmKeyCopy(context.Context, *ConfirmKeyCopyRequest) (*ConfirmKeyCopyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmKeyCopy not implemented")
+}
+func (UnimplementedBackupServiceServer) StoreSettings(context.Context, *StoreSettingsRequest) (*StoreSettingsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StoreSettings not implemented")
+}
+func (UnimplementedBackupServiceServer) RecordCopy(context.Context, *RecordCopyRequest) (*RecordCopyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RecordCopy not implemented")
 }
 func (UnimplementedBackupServiceServer) AddPoint(context.Context, *AddPointRequest) (*AddPointResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddPoint not implemented")
@@ -443,6 +479,42 @@ func _BackupService_ConfirmKeyCopy_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _BackupService_StoreSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreSettingsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).StoreSettings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_StoreSettings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).StoreSettings(ctx, req.(*StoreSettingsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupService_RecordCopy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordCopyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).RecordCopy(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_RecordCopy_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).RecordCopy(ctx, req.(*RecordCopyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _BackupService_AddPoint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AddPointRequest)
 	if err := dec(in); err != nil {
@@ -535,6 +607,14 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfirmKeyCopy",
 			Handler:    _BackupService_ConfirmKeyCopy_Handler,
+		},
+		{
+			MethodName: "StoreSettings",
+			Handler:    _BackupService_StoreSettings_Handler,
+		},
+		{
+			MethodName: "RecordCopy",
+			Handler:    _BackupService_RecordCopy_Handler,
 		},
 		{
 			MethodName: "AddPoint",

@@ -1,0 +1,19 @@
+package command
+
+import "time"
+
+// Copy is the last completed update of a copy of the object store.
+type Copy struct {
+	Location string        // its URL, without options other than the endpoint
+	Began    int64         // µs since 1970; the copy has all that the object store had then
+	MaxAge   time.Duration // after which it is stale
+	Bytes    uint64
+}
+
+// RecordCopy records a Copy, or forgets the one at its Location. It requires fsm.BackupFormat.
+type RecordCopy struct {
+	Copy
+	Forget bool `json:",omitempty"`
+}
+
+func (*RecordCopy) kind() Kind { return kindRecordCopy }

@@ -1,0 +1,87 @@
+package rpc
+
+// This file keeps the cluster's record of the copies of its object store. "everpage backup copy" makes them in its own
+// process; no node ever opens one.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/values"
+	"everpage/cmd/node/internal/duty"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+const (
+	maxCopyLocation = 2000
+	maxCopySeconds  = 100 * 366 * 24 * 3600
+)
+
+// StoreSettings implements pb.BackupServiceServer.
+func (s *backupService) StoreSettings(context.Context, *pb.StoreSettingsRequest) (*pb.StoreSettingsResponse, error) {
+	if _, err := s.objects(); err != nil {
+		return nil, err
+	}
+	return &pb.StoreSettingsResponse{Url: s.n.opt.StoreURL, KeyFile: s.n.opt.StoreKeyFile}, nil
+}
+
+// RecordCopy implements pb.BackupServiceServer.
+func (s *backupService) RecordCopy(ctx context.Context, r *pb.RecordCopyRequest) (*pb.RecordCopyResponse, error) {
+	inRange := func(seconds float64) bool { return seconds >= 0 && seconds <= maxCopySeconds }
+	if r.Location == "" || len(r.Location) > maxCopyLocation || !inRange(r.Seconds) || !inRange(r.MaxAgeSeconds) {
+		return nil, status.Error(codes.InvalidArgument, "invalid copy: the location, duration or maximum age is out of range")
+	}
+	began := time.Now().Add(-time.Duration(r.Seconds * float64(time.Second)))
+	if err := s.n.cluster.ReadBarrier(ctx); err != nil {
+		return nil, adminError(err)
+	}
+	state := s.n.cluster.State()
+	if state.Format < fsm.BackupFormat { // older releases stop at the command
+		return nil, status.Errorf(codes.FailedPrecondition, "copies are recorded from cluster format %d on, a day after all nodes were upgraded", fsm.BackupFormat)
+	}
+	if !r.Forget && state.StoreMark != "" && !slices.Contains(r.Marks, state.StoreMark) {
+		return &pb.RecordCopyResponse{OtherStore: true}, nil
+	}
+	record := command.Copy{Location: r.Location, Began: began.UnixMicro(), MaxAge: time.Duration(r.MaxAgeSeconds * float64(time.Second)), Bytes: r.Bytes}
+	_, err := s.n.cluster.Propose(ctx, &command.RecordCopy{Copy: record, Forget: r.Forget})
+	return &pb.RecordCopyResponse{}, adminError(err)
+}
+
+// overdue returns how long a copy has been stale, or 0. One that a wrong clock has dated in the future gets no longer.
+func overdue(c command.Copy) time.Duration {
+	if c.MaxAge == 0 {
+		return 0
+	}
+	return max(0, time.Since(time.UnixMicro(c.Began)).Abs()-c.MaxAge)
+}
+
+func copiesToWire(s *fsm.State) []*pb.StoreCopy {
+	var list []*pb.StoreCopy
+	for _, c := range s.Copies {
+		list = append(list, &pb.StoreCopy{Location: c.Location, BeganUs: c.Began, MaxAgeSeconds: c.MaxAge.Seconds(), Bytes: c.Bytes, Stale: overdue(c) > 0})
+	}
+	return list
+}
+
+// copyDuties presents each copy as a duty, which fails while the copy is stale.
+func copyDuties(s *fsm.State) []duty.State {
+	var list []duty.State
+	for _, c := range s.Copies {
+		d := duty.State{Kind: duty.Copy, Subject: c.Location, LastSuccess: time.UnixMicro(c.Began), FailingFor: overdue(c)}
+		if d.FailingFor > 0 {
+			cause := fmt.Errorf("its last complete update began at %s, and its --max-age is %s", d.LastSuccess.UTC().Format(time.RFC3339), values.Age(c.MaxAge))
+			d.Err = duty.WithRemedy(cause, "run everpage backup copy again, or see why its timer fails: journalctl -u everpage-copy; "+
+				"if the copy is no longer wanted, run: everpage backup forget-copy "+hint.Quote(c.Location))
+		}
+		list = append(list, d)
+	}
+	return list
+}
