@@ -29,6 +29,12 @@ type Inventory struct {
 	root    *Root // nil: there is none
 	read    map[string]bool
 	named   []*Manifest // made up for the layers of named branches
+
+	// See superseded.go.
+	spared  map[string]bool // objects that are not needed, but no orphans either
+	recent  []*Inventory    // one for each recent root, with only that and WALFrom
+	retired []store.Info    // roots
+	surplus []store.Info    // the retired roots that may be deleted
 }
 
 // The kinds of objects, as their names begin.
@@ -46,7 +52,7 @@ func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []ui
 // takeInventory is TakeInventory that lists only some directories.
 func takeInventory(ctx context.Context, s store.Store, r Registry, branches []uint32, shards uint32, dirs ...string) (*Inventory, error) {
 	inv := &Inventory{
-		Objects: map[string]store.Info{}, Needed: map[string]bool{}, read: map[string]bool{},
+		Objects: map[string]store.Info{}, Needed: map[string]bool{}, read: map[string]bool{}, spared: map[string]bool{},
 		Oldest: map[uint32]pg.LSN{}, WALFrom: map[uint32]pg.LSN{},
 	}
 	// The listing comes first: what is uploaded meanwhile is not in it, so that it can't be taken for garbage.
@@ -141,13 +147,9 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 	}
 	inv.root = root
 	inv.needNamed(root.Named)
-	whole := map[uint32]bool{}
+	inv.WALFrom = root.walFrom()
 	for _, b := range root.Branches {
-		whole[b.Branch] = b.whole(root.Shards)
 		for _, have := range b.Manifests {
-			if have.Shard == placement.Metadata {
-				inv.WALFrom[b.Branch] = have.LSN
-			}
 			ref, err := ParseRef(have.Ref)
 			if err != nil {
 				return err
@@ -166,11 +168,6 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 			}
 		}
 	}
-	for _, l := range root.Lines { // what forked off and is not whole is made anew out of WAL, from there on
-		if at, ok := inv.WALFrom[l.Branch]; !whole[l.Branch] && l.Parent != 0 && (!ok || l.Fork < at) {
-			inv.WALFrom[l.Branch] = l.Fork
-		}
-	}
 	return nil
 }
 
@@ -178,7 +175,7 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 // progress.
 func (inv *Inventory) Orphans(before time.Time) (list []store.Info) {
 	for name, i := range inv.Objects {
-		if !inv.Needed[name] && i.Modified.Before(before) {
+		if !inv.Needed[name] && !inv.spared[name] && i.Modified.Before(before) {
 			list = append(list, i)
 		}
 	}
@@ -218,6 +215,8 @@ type Collector struct {
 	Uploading func() time.Duration // see Uploader.Uploading; nil if this node does not upload
 	Sweeper   store.Sweeper        // knows the uploads of all nodes; nil: they are not known
 	Abandoned time.Duration        // time without progress after which an upload is aborted
+
+	Clock *Clock // tells the time of a full store; if nil, that stands still at its last write
 }
 
 // WAL specifies which archived WAL of one history to retain.
@@ -231,7 +230,8 @@ type WAL struct {
 // ErrNotLeader indicates that this node may not delete objects, because it is not the leader.
 var ErrNotLeader = errors.New("this node is not the leader: only the leader deletes objects")
 
-// Collect deletes the orphans and the WAL that no recovery reads, or lists them with dryRun.
+// Collect deletes the orphans, the WAL that no recovery reads and the retired roots, or lists them with dryRun. It works
+// in a full store too, but fails there if it finds no garbage.
 func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.Info, err error) {
 	term := c.Registry.Term()
 	if !c.Registry.Leads() {
@@ -242,33 +242,64 @@ func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.I
 			return nil, err
 		}
 	}
-	// An older object that is not needed now is never needed again: an upload in progress is refused and repeated if its
-	// manifest names one, and later roots name only current manifests.
-	now := time.Now() // may be hours off, which does not matter to a list
-	if !dryRun {
-		if now, err = Probe(ctx, c.Store, "collect"); err != nil {
-			return nil, err
-		}
+	run := &collection{Collector: *c, dryRun: dryRun}
+	if err := run.begin(ctx); err != nil {
+		return nil, err
 	}
-	before := c.uploadsBegan(ctx, now, dryRun).Add(-c.Grace).Truncate(time.Microsecond)
-	if !dryRun {
-		c = c.fencing(now, before)
-	}
-	list, err := c.garbage(ctx, before, dryRun)
+	list, err := run.garbage(ctx)
 	if err != nil || dryRun {
 		return list, err
 	}
-	for _, i := range list {
-		// The check is made anew for each: a node that was paused for long must not delete by what it knew then.
-		if err := c.checkDeletable(ctx, term, i.Name); err != nil {
-			return removed, err
-		}
-		if err := c.Store.Delete(ctx, i.Name); err != nil {
-			return removed, err
-		}
-		removed = append(removed, i)
+	if run.full != nil && len(list) == 0 {
+		return nil, fmt.Errorf(`the object store is full, and this source has nothing there that has been garbage for --gc-grace (%s); `+
+			`add space, or keep less WAL with "everpage retention set --wal": %w`, c.Grace, run.full)
 	}
-	return removed, nil
+	return c.remove(ctx, term, list)
+}
+
+// collection is one run of a Collector.
+type collection struct {
+	Collector // a copy
+	dryRun    bool
+	// before is the start of the grace period, by the store's clock. An older object that is not needed now is never needed
+	// again: an upload in progress is refused and repeated if its manifest names one, and later roots name only current
+	// manifests.
+	before time.Time
+	full   error // of a write that the store had no space for; see collectfull.go
+}
+
+// begin reads the store's clock, and has all listings go through a fencingStore.
+func (c *collection) begin(ctx context.Context) error {
+	now, err := c.storeTime(ctx)
+	if err != nil {
+		return err
+	}
+	c.before = c.uploadsBegan(ctx, now, c.dryRun).Add(-c.Grace).Truncate(time.Microsecond)
+	if !c.dryRun {
+		c.Store = &fencingStore{
+			Store: c.Store, registry: c.Registry, before: c.before, upload: now.Sub(c.before) - c.Grace,
+			now: now, probed: time.Now(), estimated: c.full != nil,
+		}
+	}
+	return nil
+}
+
+func (c *collection) storeTime(ctx context.Context) (time.Time, error) {
+	if c.dryRun {
+		return time.Now(), nil // may be hours off, which does not matter to a list
+	}
+	if c.Clock == nil {
+		c.Clock = &Clock{}
+	}
+	now, err := Probe(ctx, c.Store, "collect")
+	if store.IsFull(err) {
+		c.full = err
+		return c.estimateTime(ctx)
+	}
+	if err == nil {
+		c.Clock.set(now)
+	}
+	return now, err
 }
 
 // uploadsBegan aborts abandoned uploads and returns when the oldest other one began, or now.
@@ -288,26 +319,52 @@ func (c *Collector) uploadsBegan(ctx context.Context, now time.Time, dryRun bool
 	return began
 }
 
-// garbage lists what was written before then and is not needed.
-func (c *Collector) garbage(ctx context.Context, before time.Time, dryRun bool) ([]store.Info, error) {
-	if c.HoldRoots != nil && !dryRun {
-		release, err := c.HoldRoots(ctx)
-		if err != nil {
-			return nil, err
-		}
-		defer release()
-	}
-	inv, err := c.inventory(ctx)
+// garbage lists what has not been needed during the grace period. The roots come last, because in a full store only they
+// prove that their objects are garbage.
+func (c *collection) garbage(ctx context.Context) ([]store.Info, error) {
+	inv, err := c.heldInventory(ctx)
 	if err != nil {
 		return nil, err
 	}
-	list := inv.Orphans(before)
+	if err := inv.spareRecent(ctx, c.Store, c.before); err != nil {
+		return nil, err
+	}
+	if c.full != nil {
+		if err := inv.spareForLateRoots(ctx, c.Store, c.Branches()); err != nil {
+			return nil, err
+		}
+	}
+	archived, err := c.garbageWAL(ctx, inv)
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(inv.Orphans(c.before), archived, inv.surplus), nil
+}
+
+// heldInventory takes an inventory while the roots are held, unless the store has no space for a root.
+func (c *collection) heldInventory(ctx context.Context) (*Inventory, error) {
+	if c.HoldRoots == nil || c.dryRun {
+		return c.inventory(ctx)
+	}
+	release, err := c.HoldRoots(ctx)
+	switch {
+	case store.IsFull(err):
+		c.full = err
+	case err != nil:
+		return nil, err
+	default:
+		defer release()
+	}
+	return c.inventory(ctx)
+}
+
+func (c *collection) garbageWAL(ctx context.Context, inv *Inventory) (list []store.Info, _ error) {
 	if c.WAL == nil {
 		return list, nil
 	}
 	histories := c.WAL()
 	for _, w := range histories {
-		old, err := inv.expiredWAL(ctx, c.Store, w, before)
+		old, err := inv.expiredWAL(ctx, c.Store, w, c.before)
 		if err != nil {
 			return nil, err
 		}
@@ -320,12 +377,15 @@ func (c *Collector) garbage(ctx context.Context, before time.Time, dryRun bool) 
 	for _, w := range histories {
 		known = append(known, w.ID)
 	}
-	deleted, err := archive.Others(ctx, c.Store, known, before)
+	deleted, err := archive.Others(ctx, c.Store, known, c.before)
 	return append(list, deleted...), err
 }
 
-// rootWithin tells whether recovery by the newest root knows no other histories than these.
+// rootWithin tells whether recovery by the newest root, or by a recent one, knows no other histories than these.
 func (inv *Inventory) rootWithin(histories []WAL) bool {
+	if slices.ContainsFunc(inv.recent, func(recent *Inventory) bool { return !recent.rootWithin(histories) }) {
+		return false
+	}
 	return inv.root != nil && !slices.ContainsFunc(inv.root.Lines, func(l BranchRecord) bool {
 		return !slices.ContainsFunc(histories, func(w WAL) bool { return slices.Contains(w.Branches, l.Branch) })
 	})
@@ -349,29 +409,6 @@ func (c *Collector) inventory(ctx context.Context) (*Inventory, error) {
 		}
 		before = missing
 	}
-}
-
-// checkDeletable makes sure that an object is not needed now and that this node has led since the term began.
-func (c *Collector) checkDeletable(ctx context.Context, term uint64, name string) error {
-	if err := c.Registry.ReadBarrier(ctx); err != nil {
-		return err
-	}
-	if !c.Registry.Leads() || c.Registry.Term() != term { // whoever led in between may have written a root that this one does not know
-		return ErrNotLeader
-	}
-	if c.Owns != nil {
-		if err := c.Owns(ctx); err != nil {
-			return err
-		}
-	}
-	for _, b := range c.Branches() {
-		for _, shard := range append(allShards(c.Shards), placement.Metadata) {
-			if ref, err := ParseRef(c.Registry.Current(b, shard).Ref); err != nil || ref.Object == name {
-				return fmt.Errorf("%s is in use again: %w", name, errors.Join(ErrConflict, err))
-			}
-		}
-	}
-	return nil
 }
 
 // BranchSummary summarizes the backup of a lineage.

@@ -48,6 +48,9 @@ func later(a, b time.Time) time.Time {
 func (u *Uploader) uploadPack(ctx context.Context, p *pack, kind string, branch uint32, epoch uint64) (store.Info, error) {
 	cutoff := cutoffOf(u.opt.Registry)
 	object, err := p.upload(ctx, u.opt.Store, kind, branch, epoch)
+	if err == nil {
+		u.clock.set(object.Modified)
+	}
 	object.Modified = later(object.Modified, cutoff)
 	return object, err
 }
@@ -56,20 +59,12 @@ func (u *Uploader) uploadPack(ctx context.Context, p *pack, kind string, branch 
 // refuses those of its objects that appear to predate before.
 type fencingStore struct {
 	store.Store
-	registry Registry
-	before   time.Time
-	now      time.Time     // by the store's clock
-	probed   time.Time     // the same moment by the monotonic clock
-	upload   time.Duration // how long the oldest upload in progress has been running
-}
-
-// fencing returns a copy of the collector that lists through a fencingStore. The times are by the store's clock.
-func (c *Collector) fencing(now, before time.Time) *Collector {
-	fenced := *c
-	fenced.Store = &fencingStore{
-		Store: c.Store, registry: c.Registry, before: before, now: now, probed: time.Now(), upload: now.Sub(before) - c.Grace,
-	}
-	return &fenced
+	registry  Registry
+	before    time.Time
+	now       time.Time     // by the store's clock
+	probed    time.Time     // the same moment by the monotonic clock
+	upload    time.Duration // how long the oldest upload in progress has been running
+	estimated bool          // now is only a lower bound, so no date is known to be in the future
 }
 
 // List shows the objects that are dated in the future with the zero time, because they would otherwise stay until that
@@ -102,5 +97,5 @@ func (s *fencingStore) List(ctx context.Context, prefix string, fn func(store.In
 }
 
 func (s *fencingStore) inFuture(t time.Time) bool {
-	return t.After(s.now.Add(time.Since(s.probed) + clockSkew))
+	return !s.estimated && t.After(s.now.Add(time.Since(s.probed)+clockSkew))
 }

@@ -7,11 +7,30 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/backup/store"
+	"everpage/cluster/placement"
 	"everpage/wal/pg"
 )
 
 // This file decides which archived WAL is still needed. It goes by the newest root, because a recovery knows nothing
-// newer.
+// newer, and by the recent ones.
+
+// walFrom returns the LSN, by lineage, at which a recovery from the root would start reading WAL.
+func (r *Root) walFrom() map[uint32]pg.LSN {
+	from := map[uint32]pg.LSN{}
+	for _, b := range r.Branches {
+		for _, have := range b.Manifests {
+			if have.Shard == placement.Metadata {
+				from[b.Branch] = have.LSN
+			}
+		}
+	}
+	for _, l := range r.Lines { // what forked off and is not whole is made anew out of WAL, from there on
+		if at, ok := from[l.Branch]; r.wholeManifests(l.Branch) == nil && l.Parent != 0 && (!ok || l.Fork < at) {
+			from[l.Branch] = l.Fork
+		}
+	}
+	return from
+}
 
 // expiredWAL lists the WAL objects of a history that were written before a time, and that neither a recovery nor the
 // retention policy needs.
@@ -24,8 +43,17 @@ func (inv *Inventory) expiredWAL(ctx context.Context, s store.Store, w WAL, befo
 			return nil, err
 		}
 	}
-	needed := inv.neededWAL(w)
-	return archive.BeforeOnTimeline(ctx, s, w.ID, func(tli pg.TimelineID) pg.LSN { return min(needed(tli), kept) }, before)
+	needs := []func(pg.TimelineID) pg.LSN{inv.neededWAL(w)}
+	for _, recent := range inv.recent {
+		needs = append(needs, recent.neededWAL(w))
+	}
+	return archive.BeforeOnTimeline(ctx, s, w.ID, func(tli pg.TimelineID) pg.LSN {
+		from := kept
+		for _, needed := range needs {
+			from = min(from, needed(tli))
+		}
+		return from
+	}, before)
 }
 
 // hasExpired reports whether garbage collection would delete the WAL of a gap anyway. A store that was set back has such

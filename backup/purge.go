@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"everpage/backup/store"
 )
@@ -57,7 +56,6 @@ func (u *Uploader) RemoveRoots(ctx context.Context, old []*Root) error {
 		if err := u.opt.Store.Delete(ctx, r.name()); err != nil {
 			return err
 		}
-		u.roots.names = slices.DeleteFunc(u.roots.names, func(name string) bool { return name == r.name() })
 	}
 	return nil
 }

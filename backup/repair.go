@@ -59,7 +59,7 @@ func (u *Uploader) repair(ctx context.Context, suspects []string, r *Repairs) er
 	if err := u.writeRoot(ctx); err != nil {
 		return err
 	}
-	return u.repairRoots(ctx, r)
+	return u.repairRoots(ctx, suspects, r)
 }
 
 // shardDamage is what an audit has found in the backup of one shard.
@@ -176,8 +176,9 @@ func (u *Uploader) republish(ctx context.Context, key shardKey, old Current, m *
 	return u.publish(ctx, key.branch, old.Epoch, []*change{{key: key, old: old, manifest: &next}}, time.Time{})
 }
 
-// repairRoots deletes the corrupt roots, after it has written a new one. Only the leader does.
-func (u *Uploader) repairRoots(ctx context.Context, r *Repairs) error {
+// repairRoots deletes the corrupt roots, after it has written a new one. Only the leader does. It reads the last few
+// roots and the suspects.
+func (u *Uploader) repairRoots(ctx context.Context, suspects []string, r *Repairs) error {
 	if !u.opt.Registry.Leads() {
 		return nil
 	}
@@ -190,7 +191,10 @@ func (u *Uploader) repairRoots(ctx context.Context, r *Repairs) error {
 	if err != nil {
 		return err
 	}
-	for _, name := range names {
+	for i, name := range names {
+		if i < len(names)-1-keepRoots && !slices.Contains(suspects, name) {
+			continue
+		}
 		_, err := checkRoot(ctx, u.opt.Store, name)
 		if err == nil || errors.Is(err, store.ErrNotExist) {
 			continue

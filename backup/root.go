@@ -275,16 +275,13 @@ func readRoot(ctx context.Context, s store.Store, name string) (*Root, error) {
 	return &r, nil
 }
 
-// keepRoots is how many older roots stay, against damage to the newest.
-const keepRoots = 3
-
-// rootWriter writes one leader's roots.
+// rootWriter writes one leader's roots. Garbage collection deletes them.
 type rootWriter struct {
 	store   store.Store
 	term    uint64 // in which it leads
 	epoch   uint64
 	counter uint64
-	names   []string // of those that are there
+	newest  string // name of the root that it last wrote or found
 }
 
 // openRoots finds out which roots there are, so that the next one is the newest.
@@ -293,10 +290,11 @@ func openRoots(ctx context.Context, s store.Store, term uint64) (*rootWriter, er
 	if err != nil {
 		return nil, err
 	}
-	w := &rootWriter{store: s, term: term, names: names, epoch: 1}
+	w := &rootWriter{store: s, term: term, epoch: 1}
 	if n := len(names); n > 0 {
 		epoch, _, _ := parseRoot(names[n-1])
 		w.epoch = epoch + 1
+		w.newest = names[n-1]
 	}
 	return w, nil
 }
@@ -307,10 +305,10 @@ func (w *rootWriter) current(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if len(names) == 0 || len(w.names) == 0 {
-		return len(names) == len(w.names), nil
+	if len(names) == 0 {
+		return w.newest == "", nil
 	}
-	return names[len(names)-1] == w.names[len(w.names)-1], nil
+	return names[len(names)-1] == w.newest, nil
 }
 
 // write writes the next root. After an error the writer is of no more use: the root may be there, and an epoch that another one has taken is not shared.
@@ -324,12 +322,6 @@ func (w *rootWriter) write(ctx context.Context, r Root) error {
 	if err := w.store.Put(ctx, r.name(), store.Bytes(b)); err != nil {
 		return err
 	}
-	w.names = append(w.names, r.name())
-	for len(w.names) > keepRoots+1 {
-		if err := w.store.Delete(ctx, w.names[0]); err != nil {
-			return nil // the next time
-		}
-		w.names = w.names[1:]
-	}
+	w.newest = r.name()
 	return nil
 }

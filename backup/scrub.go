@@ -52,7 +52,11 @@ func (s *Scrub) Run(ctx context.Context) error {
 	for _, name := range inv.Missing() {
 		s.Report("missing: " + name + ", which a manifest refers to")
 	}
-	for _, i := range inv.Orphans(time.Now().Add(-s.Grace)) {
+	before := time.Now().Add(-s.Grace)
+	if err := inv.spareRecent(ctx, s.Store, before); err != nil {
+		return err
+	}
+	for _, i := range inv.Orphans(before) {
 		s.Note(fmt.Sprintf(`orphan: %s, %d bytes; "everpage gc" removes it`, i.Name, i.Size))
 	}
 	for _, name := range inv.Strange {

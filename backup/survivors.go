@@ -45,12 +45,8 @@ func (a *audit) survivingManifests(ctx context.Context, branch uint32, limit pg.
 		if err != nil && !store.IsDamage(err) {
 			return nil, err
 		}
-		var previous []byte
-		for line := range bytes.Lines(text) { // a manifest is a line of JSON and a line with its checksum
-			sealed := slices.Concat(previous, line)
-			previous = line
-			m := &Manifest{}
-			if openJSON(sealed, m) != nil || m.check() != nil || m.Branch != branch || !a.hasLayers(m.Layers) || m.Layers[0].Hi > limit {
+		for _, m := range manifestsIn(text) {
+			if m.Branch != branch || !a.hasLayers(m.Layers) || m.Layers[0].Hi > limit {
 				continue
 			}
 			if best := found[m.Shard]; best == nil || m.Hi >= best.Hi {
@@ -59,6 +55,20 @@ func (a *audit) survivingManifests(ctx context.Context, branch uint32, limit pg.
 		}
 	}
 	return found, nil
+}
+
+// manifestsIn returns the intact manifests of an object.
+func manifestsIn(text []byte) (list []*Manifest) {
+	var previous []byte
+	for line := range bytes.Lines(text) { // a manifest is a line of JSON and a line with its checksum
+		sealed := slices.Concat(previous, line)
+		previous = line
+		m := &Manifest{}
+		if openJSON(sealed, m) == nil && m.check() == nil {
+			list = append(list, m)
+		}
+	}
+	return list
 }
 
 // survivingLayers reads all layer objects of a lineage, and returns the layers of each shard, without their checksums.

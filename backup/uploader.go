@@ -80,6 +80,7 @@ type Uploader struct {
 	now   chan chan error
 	tasks chan func(context.Context) // to be run between two rounds
 	packs atomic.Int64               // bytes of temporary files
+	clock Clock
 
 	// The following belong to the goroutine of Run.
 	policy   policy

@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"everpage/backup/store"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -80,10 +78,7 @@ type Archiver struct {
 	st    Status
 	spool Spool     // while Run runs
 	since time.Time // of WAL being looked for elsewhere
-	// pieces of the segment where End lies, to be deleted once it is whole
-	pieces    []string
-	deletions errgroup.Group // of the pieces of earlier segments
-	hurry     chan struct{}
+	hurry chan struct{}
 
 	failures     helperFailures
 	helperDelay  atomic.Int64  // nanoseconds by which helpers bring the next upload forward
@@ -103,7 +98,6 @@ func New(opt Options) *Archiver {
 	}
 	a := &Archiver{opt: opt, hurry: make(chan struct{}, 1)}
 	a.failures.of = map[string]helperFailure{}
-	a.deletions.SetLimit(maxDeletions)
 	return a
 }
 
@@ -144,11 +138,6 @@ var backoff = retry.Backoff{Min: 200 * time.Millisecond, Max: 15 * time.Second}
 func (a *Archiver) Run(ctx context.Context, spool Spool) error {
 	a.use(spool)
 	defer a.use(nil)
-	ctx, cancel := context.WithCancel(ctx)
-	defer func() {
-		cancel()
-		_ = a.deletions.Wait() // a piece that stays is only garbage
-	}()
 	a.since = time.Time{}
 	if err := a.persist(ctx, func() error { return a.begin(ctx, spool) }); err != nil {
 		return err
@@ -241,10 +230,6 @@ func (a *Archiver) begin(ctx context.Context, spool Spool) error {
 			a.opt.Log.Error("WAL is missing, both in the object store and on this node", "gap", gaps[len(gaps)-1].String())
 		}
 		run, end = first, first
-	}
-	a.pieces = nil
-	for _, o := range inv.segments[key{tli, id.SegmentSize.Number(end)}] {
-		a.pieces = append(a.pieces, o.name)
 	}
 	a.update(func(s *Status) {
 		s.Begin, s.Durable, s.Gaps = run, spool.Durable(), gaps
@@ -380,9 +365,6 @@ func (a *Archiver) putObject(ctx context.Context, h head, body store.Body) error
 	}
 	if err := a.putOnce(ctx, name, h, body); err != nil {
 		return err
-	}
-	if !whole {
-		a.pieces = append(a.pieces, name)
 	}
 	a.update(func(s *Status) {
 		if whole {

@@ -5,52 +5,17 @@ import (
 	"context"
 	"io"
 	"sync"
-	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"everpage/backup/store"
 )
 
-// A quiet primary fills a segment in thousands of pieces. This file reads and deletes them without waiting for one
-// request after another.
+// A quiet primary fills a segment in thousands of pieces. This file reads them without waiting for one request after
+// another. Once the segment is whole, readers prefer that, and garbage collection deletes the pieces.
 
 const (
 	pieceRequests = 16        // concurrent requests for the pieces of one segment
 	maxPrefetched = 512 << 10 // bytes of WAL in a piece that waits in memory for its turn
-
-	deleteWait   = 2 * time.Second // how long the deletion of a segment's pieces may delay archiving
-	maxDeletions = 2               // segments whose pieces are being deleted
 )
-
-// deletePieces deletes the pieces of a segment that is now stored under the name whole. After deleteWait it continues
-// in the background. Readers prefer the whole segment, and garbage collection takes any piece that stays.
-func (a *Archiver) deletePieces(ctx context.Context, whole string) {
-	names := a.pieces
-	if len(names) == 0 {
-		return
-	}
-	a.pieces = nil
-	done := make(chan struct{})
-	started := a.deletions.TryGo(func() error {
-		defer close(done)
-		var requests errgroup.Group
-		requests.SetLimit(pieceRequests)
-		for _, name := range names {
-			if name != whole && ctx.Err() == nil {
-				requests.Go(func() error { return a.opt.Store.Delete(ctx, name) })
-			}
-		}
-		return requests.Wait()
-	})
-	if !started {
-		return
-	}
-	select {
-	case <-done:
-	case <-time.After(deleteWait):
-	}
-}
 
 // prefetcher reads a list of objects in order, and requests small pieces ahead of their turn.
 type prefetcher struct {

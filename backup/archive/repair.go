@@ -28,7 +28,7 @@ func (a *Archiver) Repair(ctx context.Context, spool Spool, needed pg.LSN, suspe
 	if errors.Is(status.Err, ErrDiverged) || spool.Durable() == 0 {
 		return r, nil
 	}
-	writer := New(a.opt) // Run's list of pieces is not safe for concurrent use
+	writer := New(a.opt) // its uploads do not count in the status
 	if err := writer.putHistory(ctx); err != nil {
 		return r, err
 	}

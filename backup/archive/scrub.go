@@ -155,31 +155,35 @@ func Before(ctx context.Context, s store.Store, id ID, lsn pg.LSN, older time.Ti
 	return BeforeOnTimeline(ctx, s, id, func(pg.TimelineID) pg.LSN { return lsn }, older)
 }
 
-// BeforeOnTimeline is like Before, with an LSN for each timeline.
+// BeforeOnTimeline is like Before, with an LSN for each timeline. An obsolete piece counts as being as old as its whole
+// segment, because a copy that began earlier may lack that. Obsolete pieces come first: deleting in this order leaves no gap.
 func BeforeOnTimeline(ctx context.Context, s store.Store, id ID, lsn func(pg.TimelineID) pg.LSN, older time.Time) (list []store.Info, err error) {
-	inv := &Inventory{ID: id, segments: map[key][]object{}, histories: map[pg.TimelineID]bool{}}
-	infos := map[string]store.Info{}
+	var obsolete, expired []store.Info
+	completed := map[key]time.Time{} // a segment is listed before its pieces
 	err = s.List(ctx, id.dir(), func(i store.Info) error {
 		o, ok := id.parse(i.Name)
 		if !ok {
 			return nil
 		}
-		inv.add(o)
-		infos[i.Name] = i
+		k := key{o.timeline, o.number}
+		if since, isObsolete := completed[k]; isObsolete {
+			if since.Before(older) {
+				obsolete = append(obsolete, i)
+			}
+			return nil
+		}
+		if o.whole() {
+			completed[k] = i.Modified
+		}
 		if o.end(id.SegmentSize) <= id.SegmentSize.Floor(max(lsn(o.timeline), 1)-1) && i.Modified.Before(older) {
-			list = append(list, i)
+			expired = append(expired, i)
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range inv.Obsolete() {
-		if i := infos[name]; i.Modified.Before(older) && !slices.ContainsFunc(list, func(have store.Info) bool { return have.Name == name }) {
-			list = append(list, i)
-		}
-	}
-	return list, nil
+	return append(obsolete, expired...), nil
 }
 
 // Others lists the objects that predate older and belong to none of the known histories. Every archiver gives history

@@ -58,7 +58,6 @@ func (a *Archiver) uploadSegments(ctx context.Context, spool Spool, to pg.LSN) e
 				delay = a.helperDelays
 			}
 			a.helperDelay.Store(int64(delay))
-			a.deletePieces(ctx, id.segmentName(a.opt.History.Timeline, id.SegmentSize.Number(start)))
 			if start+size < to && time.Since(advanced) < advanceEvery {
 				a.update(func(s *Status) { s.End, s.Moved = start+size, time.Now() })
 				return nil

@@ -30,11 +30,12 @@ type StrandedError struct {
 	env    env // its store is closed before Discard
 	branch uint32
 	at     pg.LSN
+	stored *storedCopy
 	spools map[uint32]*wal.Spool // by lineage; they still report their end once they are closed
 }
 
-func (f *Follower) stranded(branch uint32, at pg.LSN) *StrandedError {
-	e := &StrandedError{env: f.env, branch: branch, at: at, spools: map[uint32]*wal.Spool{}}
+func (f *Follower) stranded(branch uint32, at pg.LSN, stored *storedCopy) *StrandedError {
+	e := &StrandedError{env: f.env, branch: branch, at: at, stored: stored, spools: map[uint32]*wal.Spool{}}
 	for _, b := range f.store.Branches() {
 		e.spools[b], _ = f.spools.get(b)
 	}
@@ -47,6 +48,7 @@ func (e *StrandedError) Error() string {
 
 // Discard deletes the stranded history from the source's page store, which nothing else may be using.
 func (e *StrandedError) Discard(ctx context.Context, store *chunk.Store) error {
+	clear(e.stored.intact) // the watcher may have read them long ago
 	if err := e.checkReplaceable(ctx, store); err != nil {
 		return err
 	}
@@ -137,8 +139,11 @@ func (e *StrandedError) checkReplaceable(ctx context.Context, store *chunk.Store
 		}
 		p, _ := store.Progress(number)
 		needed := min(p.Resume, b.Released) // the later WAL stays
-		if needed > b.BackedUp() && !e.peerHasBranch(ctx, number, needed) {
-			return fmt.Errorf("neither a running node nor the object store has branch %q up to %s", b.Subject(), needed)
+		if needed <= b.Fork || e.peerHasBranch(ctx, number, needed) {
+			continue
+		}
+		if err := e.stored.checkBranch(ctx, b, needed); err != nil {
+			return fmt.Errorf("neither a running node nor the object store has branch %q up to %s: %w", b.Subject(), needed, err)
 		}
 	}
 	for shard, a := range s.Map {
@@ -155,8 +160,12 @@ func (e *StrandedError) checkReplaceable(ctx context.Context, store *chunk.Store
 			return err
 		}
 		for shard := range placement.Shard(store.Shards()) {
-			if store.Coverage(branch, shard).Owned && !e.existsElsewhere(ctx, branch, shard, p.Readable) {
-				return fmt.Errorf("neither a running node nor the object store has shard %d of lineage %d up to %s", shard, branch, p.Readable)
+			if !store.Coverage(branch, shard).Owned || e.peerHasShard(ctx, branch, shard, p.Readable) {
+				continue
+			}
+			manifest, _ := c.State().Manifest(branch, shard)
+			if err := e.stored.checkShard(ctx, manifest.Name, p.Readable); err != nil {
+				return fmt.Errorf("neither a running node nor the object store has shard %d of lineage %d up to %s: %w", shard, branch, p.Readable, err)
 			}
 		}
 	}
@@ -193,13 +202,9 @@ func (e *StrandedError) awaitPeers(ctx context.Context, branch uint32, lsn pg.LS
 	return nil
 }
 
-// existsElsewhere reports whether the object store or a peer has a shard up to an LSN. The shard map alone does not say
-// so, because its other replicas may be down or stranded too.
-func (e *StrandedError) existsElsewhere(ctx context.Context, branch uint32, shard placement.Shard, upTo pg.LSN) bool {
-	backup, _ := e.env.cluster.State().Manifest(branch, shard)
-	if e.env.opt.Objects != nil && backup.LSN >= upTo {
-		return true
-	}
+// peerHasShard reports whether a peer has a shard up to an LSN. The shard map alone does not say so, because its other
+// replicas may be down or stranded too.
+func (e *StrandedError) peerHasShard(ctx context.Context, branch uint32, shard placement.Shard, upTo pg.LSN) bool {
 	return slices.ContainsFunc(peer.Replicas(e.env.cluster, placement.Place{Shard: shard}), func(address string) bool {
 		return e.env.peers.ProbeShard(ctx, address, branch, shard, upTo) == nil
 	})

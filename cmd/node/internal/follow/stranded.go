@@ -38,6 +38,7 @@ type stall struct {
 // history. Otherwise it runs until ctx ends.
 func (f *Follower) WatchStranded(ctx context.Context) error {
 	var stalls map[uint32]stall
+	stored := newStoredCopy(f.opt.Objects)
 	for retry.Sleep(ctx, retry.UntilTick(f.opt.Duties.Scale(strandedEvery))) == nil {
 		stalls = f.updateStalls(ctx, stalls)
 		var obstacle error
@@ -45,7 +46,7 @@ func (f *Follower) WatchStranded(ctx context.Context) error {
 			if s.checks < strandedAfter {
 				continue
 			}
-			stranded := f.stranded(branch, s.at)
+			stranded := f.stranded(branch, s.at, stored)
 			err := stranded.checkReplaceable(ctx, f.store)
 			if err == nil && f.opt.MayLeave != nil {
 				err = f.opt.MayLeave(ctx)

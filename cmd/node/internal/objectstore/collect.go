@@ -33,6 +33,7 @@ func (o *Objects) Collector() *backup.Collector {
 		Uploading: o.Uploader.Uploading,
 		Sweeper:   sweeper,
 		Abandoned: abandoned,
+		Clock:     o.Uploader.Clock(),
 	}
 }
 
@@ -50,12 +51,19 @@ func (o *Objects) collect(ctx context.Context) error {
 	every, failures := max(o.opt.Grace, time.Minute), 0
 	tick := time.NewTicker(every)
 	defer tick.Stop()
+	checkFull := time.NewTicker(fullCollectEvery)
+	defer checkFull.Stop()
 	var idle idleness
 	for {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-tick.C:
+		case <-checkFull.C:
+			if failures > 0 || !o.isFull() { // after a failure, tick is due soon
+				continue
+			}
+			idle = idleness{}
 		}
 		s := o.cluster.State()
 		if o.named() && idle.skips(s, time.Now()) {
@@ -82,6 +90,14 @@ func (o *Objects) collect(ctx context.Context) error {
 			o.opt.Log.Info("removed garbage from the object store", "objects", len(removed))
 		}
 	}
+}
+
+// fullCollectEvery is how soon garbage is collected once the store has no space for an upload.
+const fullCollectEvery = time.Minute
+
+func (o *Objects) isFull() bool {
+	archiving, _ := o.opt.Archive.Status()
+	return store.IsFull(archiving.Err) || store.IsFull(o.Uploader.Status().Err)
 }
 
 const (

@@ -82,7 +82,8 @@ func (o *Objects) reportLosses() {
 	if len(open) > 0 {
 		o.opt.Duties.Report(duty.Recover, "", duty.WithRemedy(errors.Join(open...),
 			"attach the primary if it still exists. Or recover again from an intact copy of the object store. "+
-				"To accept the loss and let the unusable objects go, delete "+filepath.Join(o.opt.Data, lossesFile)+" on the node"))
+				"To accept the loss and let the unusable objects go, delete "+filepath.Join(o.opt.Data, lossesFile)+" on the node. "+
+				"To delete the WAL beyond a gap too, rename it to "+consentFile+" instead"))
 		return
 	}
 	o.opt.Duties.Forget(duty.Recover, "")

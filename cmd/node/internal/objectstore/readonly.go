@@ -71,6 +71,7 @@ func (o *Objects) adoptManifests(ctx context.Context, lineage backup.BranchRoot)
 		return err
 	}
 	var rebased error
+	present := map[string]bool{}
 	for _, newest := range lineage.Manifests {
 		current := o.Registry.Current(lineage.Branch, newest.Shard)
 		if current.Ref == newest.Ref {
@@ -85,11 +86,29 @@ func (o *Objects) adoptManifests(ctx context.Context, lineage backup.BranchRoot)
 			rebased = fmt.Errorf("the owner has removed old history from the backup of lineage %d", lineage.Branch)
 			continue
 		}
+		if err := o.findLayers(ctx, m, present); err != nil {
+			return err
+		}
 		if err := o.Registry.Set(ctx, lineage.Branch, newest.Shard, current, backup.Next{Ref: newest.Ref, LSN: newest.LSN}); err != nil {
 			return err
 		}
 	}
 	return rebased
+}
+
+// findLayers fails if a layer of a manifest is missing, so that the node keeps the manifest by which its recovery has avoided
+// that layer. present remembers the objects that were found.
+func (o *Objects) findLayers(ctx context.Context, m *backup.Manifest, present map[string]bool) error {
+	for _, l := range m.Layers {
+		if present[l.Object] {
+			continue
+		}
+		if _, err := o.Store.Stat(ctx, l.Object); err != nil {
+			return err
+		}
+		present[l.Object] = true
+	}
+	return nil
 }
 
 // recoveredBases returns the base layers with which a lineage was recovered. They are kept in the data directory, because

@@ -9,11 +9,16 @@ import (
 	"path/filepath"
 
 	"everpage/backup/archive"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
 // strandedFile, in the source's directory, outlasts lossesFile.
 const strandedFile = "stranded-wal.json"
+
+// consentFile, in the source's directory, allows the deletion of stranded WAL. The operator renames lossesFile to it. That
+// lossesFile is missing does not suffice, since it may have been lost or tidied away.
+const consentFile = "recovery-losses.accepted"
 
 // StrandedWAL is the archived WAL of a lineage beyond the gap at which a recovery stopped.
 type StrandedWAL struct {
@@ -27,7 +32,7 @@ func SaveStranded(dir string, list []StrandedWAL) error {
 	return saveList(filepath.Join(dir, strandedFile), list)
 }
 
-// DiscardStranded deletes stranded WAL once the operator has accepted its loss, and main has left its lineage. Otherwise
+// DiscardStranded deletes stranded WAL once the operator has consented, and main has left its lineage. Otherwise
 // verify and every later recovery would report the gap again. It makes no request until then.
 func (o *Objects) DiscardStranded(ctx context.Context) error {
 	if err := o.repairs.discarding.LockContext(ctx); err != nil {
@@ -45,6 +50,13 @@ func (o *Objects) DiscardStranded(ctx context.Context) error {
 	if err := json.Unmarshal(text, &list); err != nil {
 		return err
 	}
+	_, err = os.Stat(filepath.Join(o.opt.Data, consentFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
 	s := o.cluster.State()
 	for _, w := range list {
 		b, main := s.Branch(w.Branch), s.Branch(0)
@@ -56,11 +68,7 @@ func (o *Objects) DiscardStranded(ctx context.Context) error {
 			left = append(left, w)
 			continue
 		}
-		if err := o.owns(ctx); err != nil {
-			return err
-		}
-		o.opt.Log.Warn("deleting the archived WAL beyond a gap, whose loss was accepted", "timeline", b.Timeline, "from", w.Gap)
-		if err := archive.DeleteFrom(ctx, o.Store, systemOf(s, b.Number).ID, b.Timeline, w.Gap); err != nil {
+		if err := o.deleteBeyond(ctx, systemOf(s, b.Number).ID, b.Timeline, w.Gap); err != nil {
 			return err
 		}
 	}
@@ -68,4 +76,26 @@ func (o *Objects) DiscardStranded(ctx context.Context) error {
 		return nil
 	}
 	return SaveStranded(o.opt.Data, left)
+}
+
+// deleteBeyond deletes the WAL of a timeline from a gap on, unless the missing WAL has been put back.
+func (o *Objects) deleteBeyond(ctx context.Context, id archive.ID, tli pg.TimelineID, gap pg.LSN) error {
+	if err := o.owns(ctx); err != nil {
+		return err
+	}
+	inv, err := archive.List(ctx, o.Store, id)
+	if err != nil {
+		return err
+	}
+	download := archive.Download{Store: o.Store, Inventory: inv, Dir: o.opt.Pack}
+	end, err := download.Copy(ctx, wal.History{Timeline: tli}, gap, gap+1, func(pg.LSN, []byte) error { return nil })
+	if err != nil {
+		return err
+	}
+	if end > gap {
+		o.opt.Log.Warn("the WAL that the recovery lacked is back in the object store, so the WAL after it stays", "timeline", tli, "from", gap)
+		return nil
+	}
+	o.opt.Log.Warn("deleting the archived WAL beyond a gap, whose loss was accepted", "timeline", tli, "from", gap)
+	return archive.DeleteFrom(ctx, o.Store, id, tli, gap)
 }

@@ -28,7 +28,11 @@ func (n *source) lose(l objectstore.Loss) {
 
 // recoverHistory recovers the metadata and the spools. Pages are fetched later, in the background or on demand.
 func (n *source) recoverHistory(ctx context.Context, stored *backup.Root) ([]backup.BranchRecord, error) {
-	root, resume, err := n.recoverMetadata(ctx, stored)
+	borrowed, err := n.borrowEarlierLayers(ctx, stored)
+	if err != nil {
+		return nil, err
+	}
+	root, resume, err := n.recoverMetadata(ctx, borrowed)
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +122,7 @@ func (n *source) importMetadata(ctx context.Context, stored *backup.Root) (*back
 func (n *source) compareEnds(stored, root *backup.Root, main uint32, ends map[uint32]pg.LSN) {
 	for _, l := range root.Lines {
 		want, got := metadataEnd(stored, l.Branch), ends[l.Branch]
-		cause := cmp.Or(n.salvage.Causes[l.Branch], errParentBehind)
+		cause := cmp.Or(n.salvage.Causes[l.Branch], n.torn.Missing[l.Branch], errParentBehind)
 		switch {
 		case l.Deleted:
 		case got == 0 && want == 0 && ends[l.Parent] != 0: // following the primary would create it again

@@ -42,6 +42,7 @@ type source struct {
 	nextBranch uint32
 	temporary  bool // no primary will supply what the backup lacks
 
+	torn     backup.Torn
 	salvage  backup.Salvage
 	archives []*archive.Download // one for each history
 	losses   []objectstore.Loss
