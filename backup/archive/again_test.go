@@ -158,6 +158,7 @@ func TestScrubWhileArchiving(t *testing.T) {
 				synctest.Wait()
 			}
 		})
+		collectPieces(t, opt, time.Now())
 		if bad, err := inv.Scrub(t.Context(), m); err != nil || len(bad) != 0 {
 			t.Errorf("pieces whose segment is whole now: %v, %v", bad, err)
 		}

@@ -195,6 +195,7 @@ func TestArchive(t *testing.T) {
 				t.Errorf("the end goes back: %v", ends)
 			}
 		}
+		collectPieces(t, opt, time.Now())
 		inv, err := archive.List(t.Context(), m, opt.ID)
 		if err != nil || inv.Objects != 5 || len(inv.Strange) != 0 {
 			t.Errorf("%d objects, want 4 segments and a piece; strange %v, %v", inv.Objects, inv.Strange, err)

@@ -32,29 +32,41 @@ func slowAt(s store.Store, slow string, delay time.Duration) store.Store {
 	}}
 }
 
-func TestArchivingGoesOnWhilePiecesAreDeleted(t *testing.T) {
+func TestPiecesAreAsOldAsTheirWholeSegment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(13, 1)), 3<<19)
 		s := newSpool(b)
-		opt := options(t, slowAt(store.NewMemory(), "delete", time.Minute), b)
-		run(t, opt, s, func(a *archive.Archiver) {
+		opt := options(t, store.NewMemory(), b)
+		var incomplete time.Time
+		run(t, opt, s, func(*archive.Archiver) {
 			trickle(s, opt)
+			incomplete = time.Now()
 			s.grow(b.End())
 			time.Sleep(2 * opt.Every)
-			if end := a.Status().End; end != b.End() {
-				t.Errorf("archived up to %s, want %s", end, b.End())
-			}
-			time.Sleep((manyPieces + 1) * time.Minute)
 		})
-		inv, err := archive.List(t.Context(), opt.Store, opt.ID)
-		if err != nil {
-			t.Fatal(err)
+		if count := collectPieces(t, opt, incomplete); count != 0 {
+			t.Errorf("%d pieces were garbage before their segment was whole", count)
 		}
-		if left := inv.Obsolete(); len(left) > 0 {
-			t.Errorf("%d pieces are left", len(left))
+		if count := collectPieces(t, opt, time.Now()); count != manyPieces {
+			t.Errorf("%d pieces were garbage, want %d", count, manyPieces)
 		}
 		readBack(t, opt.Store, opt, b, b.Base(), b.End())
 	})
+}
+
+// collectPieces deletes and counts the pieces that were obsolete before a time.
+func collectPieces(t *testing.T, opt archive.Options, before time.Time) int {
+	t.Helper()
+	list, err := archive.Before(t.Context(), opt.Store, opt.ID, 0, before)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, piece := range list {
+		if err := opt.Store.Delete(t.Context(), piece.Name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return len(list)
 }
 
 func TestPiecesAreReadConcurrently(t *testing.T) {

@@ -84,6 +84,10 @@ func TestRecoveryOverDamagedObjects_Slow(t *testing.T) {
 		n.Must(t, "backup", "now")
 		refused(t, n, 6, nil, "verify")
 		removeFiles(t, filepath.Join(n.Data(), "recovery-losses.json"))
+		refused(t, n, 6, nil, "verify") // a missing file is no consent to deleting the WAL beyond the gap
+		if err := os.WriteFile(filepath.Join(n.Data(), "recovery-losses.accepted"), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
 		whole(t, n)
 	})
 	t.Run("one segment", func(t *testing.T) {

@@ -146,7 +146,7 @@ func (o *operation) loseNodesPrimaryAndSegment() {
 		return slices.ContainsFunc(faults, func(f fault) bool { return f.Duty == "recover" }), fmt.Sprintf("%+v", faults)
 	})
 	o.restoreInPlace(n, intact, o.targetOf(n, intact)...)
-	o.must(os.Remove(filepath.Join(n.Data(), "recovery-losses.json"))) // accepts the loss
+	o.must(os.Rename(filepath.Join(n.Data(), "recovery-losses.json"), filepath.Join(n.Data(), "recovery-losses.accepted")))
 	eventually(o.t, "the node deletes the damaged segment by itself", func() (bool, string) {
 		left := slices.DeleteFunc(o.objects("wal"), func(key string) bool { return !strings.Contains(key, segment) })
 		return len(left) == 0, fmt.Sprint(left)

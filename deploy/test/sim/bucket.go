@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -48,6 +49,7 @@ func onWrites(fault store.Fault) storeMode {
 type bucket struct {
 	objects  *store.Memory
 	snapshot *store.Memory // nil until one is taken
+	capacity atomic.Int64  // see limited
 
 	mu       sync.Mutex
 	modes    map[string]storeMode         // by node
@@ -58,7 +60,7 @@ func newBucket() *bucket { return &bucket{objects: store.NewMemory(), modes: map
 
 // connect returns the store as a process of a node sees it. No request begins once killed reports true.
 func (b *bucket) connect(node string, killed func() bool) store.Store {
-	return &store.Faulty{Store: b.objects, Decide: func(operation, name string) store.Fault {
+	return &store.Faulty{Store: limited{b.objects, &b.capacity}, Decide: func(operation, name string) store.Fault {
 		if killed() {
 			return store.Fault{Delay: storeLatency, Err: errUnavailable}
 		}
@@ -130,6 +132,7 @@ func (w *world) mendStore() {
 	w.bucket.mu.Lock()
 	defer w.bucket.mu.Unlock()
 	clear(w.bucket.modes)
+	w.bucket.capacity.Store(0)
 }
 
 func (w *world) snapshotStore(*arguments) {

@@ -13,12 +13,17 @@ func (w *world) drill() {
 	for _, s := range w.sources {
 		_, _ = s.currentLineages() // if no node answers, the earlier claims are checked
 	}
-	m := &machine{w: w, name: "drill", ip: "127.77.3.1", bucket: newBucket()}
-	w.must(copyObjects(w.ctx, m.bucket.objects, original.objects))
+	copied := newBucket()
+	w.must(copyObjects(w.ctx, copied.objects, original.objects))
 	for _, s := range w.sources {
 		debts[s] = s.ledger.owedByStore()
 	}
+	w.drillFrom(copied, debts)
+}
 
+// drillFrom recovers a read-only node from a store, which must serve the debts of each source.
+func (w *world) drillFrom(copied *bucket, debts map[*source][]debt) {
+	m := &machine{w: w, name: "drill", ip: "127.77.3.1", bucket: copied}
 	cfg := w.settings
 	cfg.Recover, cfg.ReadOnly = true, true
 	m.launch(cfg)

@@ -24,6 +24,7 @@ var faults = map[string]func(*world, *arguments){
 	"reset":     (*world).reset,     // HOSTS: break their connections
 
 	"store":          (*world).breakStore,   // NODES MODE: one of storeModes
+	"fill-store":     (*world).fillStore,    // it has no more space than it uses now
 	"set-store-back": (*world).setStoreBack, // to its last snapshot
 
 	"lose-objects":    (*world).loseObjects,    // PREFIX: until verify repairs them
@@ -73,6 +74,9 @@ var steps = map[string]func(*world, *arguments){
 	"await-dropped":  (*world).awaitDropped, // LINEAGE
 	"await-purged":   (*world).awaitPurged,
 	"await-trimmed":  (*world).awaitTrimmed,
+
+	"rsync-list":   (*world).listForRsync, // DIRECTORY
+	"rsync-finish": (*world).finishRsync,
 
 	"write-branch": (*world).writeBranch, // NAME COMMITS
 	"check-branch": (*world).checkBranch, // NAME
@@ -143,6 +147,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"archive":        (*world).printArchive,
 	"holes":          (*world).printHoles,
 	"show-retention": (*world).printRetention,
+	"requests":       (*world).printRequests, // DURATION
 	"streams":        (*world).printStreams,
 	"warnings":       (*world).printWarnings,
 }

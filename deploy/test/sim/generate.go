@@ -153,7 +153,7 @@ func (g *generator) round() {
 		kinds = append(kinds, g.secondInstance)
 	}
 	if g.hasStore {
-		kinds = append(kinds, g.loseAllDisks, g.setAllDisksBack)
+		kinds = append(kinds, g.rsync, g.loseAllDisks, g.setAllDisksBack)
 	}
 	if g.hasStore && !g.trims {
 		kinds = append(kinds, g.setStoreBack)
@@ -317,6 +317,10 @@ func (g *generator) workload() {
 }
 
 func (g *generator) storeFault() {
+	if g.oneIn(len(storeModes)) {
+		g.add("fill-store")
+		return
+	}
 	g.add("store %s %s", g.someNodes(), choose(g, slices.Sorted(maps.Keys(storeModes))...))
 }
 
@@ -325,7 +329,7 @@ func (g *generator) storeStep() {
 	case 0:
 		g.add("drill")
 	case 1:
-		g.add("await-store %s", choose(g, "put wal/", "put layers/", "put manifests/", "put root/", "delete root/"))
+		g.add("await-store %s", choose(g, "put wal/", "put layers/", "put manifests/", "put root/", "delete probe/"))
 		g.nodeFault()
 	default:
 		g.add("try backup%s", g.source())

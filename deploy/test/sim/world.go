@@ -52,6 +52,8 @@ type world struct {
 	commitEvery time.Duration // the shortest interval between the commits of a primary
 	pace        atomic.Int64  // the current interval
 	background  sync.WaitGroup
+
+	rsync *rsync // nil unless one is in progress
 }
 
 // failf ends the simulation. It may be called from any goroutine.

@@ -269,13 +269,13 @@ func (s *soaking) named(ctx context.Context) (int64, error) {
 // swept makes sure that no object stays in the store for good that no manifest names, once the load has ended and graces are over. An object stays as long as one
 // of its layers is named: what the others take is told.
 func (s *soaking) swept(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute+2*s.grace())
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute+3*s.grace())
 	defer cancel()
-	for {
+	for pass := 0; ; pass++ { // the first one may end within the grace period of the last roots
 		var gc struct{ Objects []string }
 		var verify struct{ Notes []string }
 		err := errors.Join(s.ask(ctx, &gc, "gc", "--timeout", "1m"), s.ask(ctx, &verify, "verify", "--timeout", "1m"))
-		if err == nil && len(gc.Objects) == 0 && !strings.Contains(fmt.Sprint(verify.Notes), "orphan") {
+		if pass > 0 && err == nil && len(gc.Objects) == 0 && !strings.Contains(fmt.Sprint(verify.Notes), "orphan") {
 			x, err := s.measure(ctx, 0)
 			s.result.swept = x.left
 			return err
