@@ -54,6 +54,26 @@ type NamedBranch struct {
 	Refreshes     string         `json:",omitempty"` // the branch whose place this hidden one is to take
 	Unaccepted    Additions      `json:",omitzero"`  // what Fork has, and nobody has accepted for Init
 	FailedRefresh RefreshFailure `json:",omitzero"`  // the last one since the branch was created or reset
+
+	Loss BranchLoss `json:",omitzero"` // requires fsm.BackupFormat
+}
+
+// BranchLoss says that a recovery could not bring back all uploaded commits of a branch, and that nobody has accepted it.
+type BranchLoss struct {
+	Cause string // names the object
+	Node  string // ID of the recovered node, which has the record of all losses
+}
+
+// CheckComplete returns an error with the remedy if the branch has a Loss.
+func (b *NamedBranch) CheckComplete() error {
+	if b.Loss.Cause == "" {
+		return nil
+	}
+	remedy := fmt.Sprintf(`"everpage branch reset %s" starts it again`, b.Name)
+	if b.Opened != 0 {
+		remedy = fmt.Sprintf(`"everpage branch restore %s latest" accepts the loss, and %s`, b.Name, remedy)
+	}
+	return fmt.Errorf("branch %q lacks commits, because it was recovered from a damaged backup: %s; %s", b.Name, b.Loss.Cause, remedy)
 }
 
 // Masking describes what remains of the values that a superuser's script has replaced.
@@ -242,6 +262,11 @@ type SetBranchBackup struct {
 	Layers   []BranchLayer
 	OldestUS int64 `json:",omitempty"` // as in SetManifest
 }
+
+// AcceptBranchLoss clears NamedBranch.Loss. Only a cluster that was founded with fsm.BackupFormat can have one.
+type AcceptBranchLoss struct{ Branch uint32 }
+
+func (*AcceptBranchLoss) kind() Kind { return kindAcceptBranchLoss }
 
 func (*PutNamedBranch) kind() Kind  { return kindPutNamedBranch }
 func (*DropNamedBranch) kind() Kind { return kindDropNamedBranch }

@@ -87,6 +87,7 @@ const (
 	kindFailRefresh
 	kindSetStoreMark
 	kindRecordCopy
+	kindAcceptBranchLoss
 )
 
 // known are all commands, once each.
@@ -101,7 +102,7 @@ var known = []Command{
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
 	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
 	&ExpireLineage{}, &ForgetLineage{}, &PutMount{}, &SetMountBackup{}, &AgeMounts{},
-	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{},
+	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{}, &AcceptBranchLoss{},
 }
 
 // types are the known commands by kind.

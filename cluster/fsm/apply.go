@@ -210,6 +210,8 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, openNamed(s, c)
 	case *command.ReleaseWAL:
 		return nil, releaseWAL(s, c)
+	case *command.AcceptBranchLoss:
+		return nil, acceptBranchLoss(s, c)
 	case *command.SetBranchBackup:
 		return nil, setBranchBackup(s, c)
 	case *command.InSource:

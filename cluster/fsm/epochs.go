@@ -40,6 +40,8 @@ func startEpoch(s *State, c *command.StartEpoch) error {
 			return refuse("branch %q was reset, restored or closed concurrently", b.Name)
 		case b.Open() != nil:
 			return refuse("branch %q already has a server", b.Name)
+		case b.CheckComplete() != nil:
+			return refuse("%v", b.CheckComplete())
 		case b.Failure != "":
 			return refuse("branch %q could not be initialized", b.Name)
 		case slices.ContainsFunc(e.Acceptors, func(id string) bool { return s.Node(id) == nil }):
@@ -128,6 +130,13 @@ func setBranchBackup(s *State, c *command.SetBranchBackup) error {
 			return refuse("the upload of branch %q took so long that garbage collection may have deleted its object", b.Name)
 		}
 		b.Backup = c.Layers
+		return nil
+	})
+}
+
+func acceptBranchLoss(s *State, c *command.AcceptBranchLoss) error {
+	return changeNamed(s, c.Branch, func(b *command.NamedBranch) error {
+		b.Loss = command.BranchLoss{}
 		return nil
 	})
 }

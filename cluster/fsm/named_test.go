@@ -93,3 +93,13 @@ func TestNamedBranchesAreRefused(t *testing.T) {
 	other.Replaces = dev().Number
 	l.refused(other, "first")
 }
+
+func TestBranchWithALossGetsNoServer(t *testing.T) {
+	l, _ := withNamed(t)
+	c := namedBranch("recovered")
+	c.Number, c.Loss = 9, command.BranchLoss{Cause: "a layer is missing", Node: "a"}
+	l.must(c)
+	l.refused(epochOf(9, 1), "a layer is missing")
+	l.must(&command.AcceptBranchLoss{Branch: 9})
+	l.must(epochOf(9, 1))
+}

@@ -196,5 +196,54 @@ func TestBranchesAreRecoveredOrReported(t *testing.T) {
 	corruptFiles(t, objectFiles(t, layers)...)
 	n = newNode(t, append(args, "--recover")...)
 	statusWarns(t, n, `branch "young" ends at`, true)
+	n.Must(t, "branch", "reset", "young")
 	want(t, newEndpoint(t, n).branch(n, "url", "young"), countOrders, "1")
+}
+
+// A branch that has lost a layer refuses clients, also after another recovery, until the loss is accepted in some way.
+func TestBranchesWithoutALayerRefuseClients(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	args := []string{"--archive-every", "200ms", "--backup-every", "1h", "--shards", "2", "--store", "file://" + dir}
+	n := newNode(t, args...)
+	shopPrimary(t, n)
+	d := newEndpoint(t, n, "--branch-idle", "1s")
+	write := func(name, sql string) (layers []string) {
+		mustQuery(t, d.branch(n, "url", name), sql)
+		waitBranch(t, n, name, "asleep")
+		n.Must(t, "backup", "now")
+		return objectFiles(t, filepath.Join(dir, "layers", fmt.Sprint(branchList(t, n)[name].Number)))
+	}
+	names := []string{"cut", "gone", "restored"}
+	for _, name := range names {
+		n.Must(t, "branch", "create", name)
+	}
+	early := write("cut", "insert into orders values (1); "+randomTable("too_large_to_merge", 10000))
+	lost := slices.DeleteFunc(write("cut", "insert into orders values (2)"), func(path string) bool { return slices.Contains(early, path) })
+	lost = append(lost, write("gone", "insert into orders values (1)")...)
+	lost = append(lost, write("restored", "insert into orders values (1)")...)
+	n.Must(t, "branch", "restore", "restored", "latest") // the lost layer is now that of an ancestor
+
+	for range 2 {
+		n.Must(t, "backup", "now")
+		d.stop(syscall.SIGTERM)
+		n.Kill9()
+		removeFiles(t, lost...)
+		lost = nil
+		n = newNode(t, append(args, "--recover")...)
+		d = newEndpoint(t, n)
+		for _, name := range names {
+			waitBranch(t, n, name, "incomplete")
+			queryFails(t, d.branch(n, "url", name), countOrders, "layers/")
+		}
+	}
+	refused(t, n, 1, []string{"damaged backup"}, "branch", "create", "child", "--from", "cut")
+	n.Must(t, "branch", "restore", "cut", "latest")
+	want(t, d.branch(n, "url", "cut"), countOrders, "1")
+	n.Must(t, "branch", "reset", "restored")
+	want(t, d.branch(n, "url", "restored"), countOrders, "0")
+	waitBranch(t, n, "gone", "incomplete")
+	removeFiles(t, filepath.Join(n.Data(), "recovery-losses.json"))
+	waitBranch(t, n, "gone", "asleep")
+	want(t, d.branch(n, "url", "gone"), countOrders, "0")
 }

@@ -19,7 +19,7 @@ type Branch struct {
 	Source     string     `json:"source"`
 	Parent     string     `json:"parent"` // a branch, or the source
 	Depth      int        `json:"depth"`  // in a list: how many of its ancestors precede it
-	State      string     `json:"state"`  // asleep, awake, failed, expired or revoked
+	State      string     `json:"state"`  // asleep, awake, failed, incomplete, expired or revoked
 	Failure    string     `json:"failure,omitempty"`
 	Endpoint   string     `json:"door,omitempty"` // that runs its server
 	Owner      string     `json:"owner,omitempty"`

@@ -128,6 +128,8 @@ func branchToWire(b *command.NamedBranch, all fsm.Named, source fsm.SourceInfo) 
 		w.State = "expired"
 	case b.Failure != "":
 		w.State = "failed"
+	case b.CheckComplete() != nil:
+		w.State, w.Failure = "incomplete", b.CheckComplete().Error()
 	case e != nil && !e.Fenced:
 		w.State, w.Door = "awake", e.Door
 	}
@@ -429,6 +431,8 @@ func checkParent(who pki.Identity, s *fsm.State, c *command.PutNamedBranch, from
 		return denied("%s may not make branches of branch %q, because no administrator's --init script has run there", who, from.Name)
 	case from.Expired(time.Now().UnixMicro()):
 		return status.Errorf(codes.FailedPrecondition, "branch %q has expired", from.Name)
+	case from.CheckComplete() != nil:
+		return status.Error(codes.FailedPrecondition, from.CheckComplete().Error())
 	case from.Init != "" && from.Opened == 0:
 		return status.Errorf(codes.FailedPrecondition, "the --init script of branch %q has not finished", from.Name)
 	}

@@ -41,6 +41,8 @@ func (s *Service) WakeBranch(ctx context.Context, r *pb.WakeBranchRequest) (*pb.
 			return nil, status.Errorf(codes.OutOfRange, `branch %q expired at %s; "everpage branch reset %[1]s" starts it again`, b.Name, time.UnixMicro(b.ExpiresUS).UTC().Format(time.DateTime+" MST"))
 		case b.Failure != "":
 			return nil, status.Errorf(codes.OutOfRange, "branch %q could not be initialized: %s", b.Name, b.Failure)
+		case b.CheckComplete() != nil:
+			return nil, status.Error(codes.OutOfRange, b.CheckComplete().Error())
 		case e == nil:
 			err = s.Named.Start(ctx, b.Number, r.Epoch, r.Door)
 		case e.Fenced || e.ID == r.Replace:

@@ -13,10 +13,12 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// successor returns a command that gives a branch a new lineage. A revoked branch gets a new password with it.
+// successor returns a command that gives a branch a new lineage. A revoked branch gets a new password with it, and
+// a loss counts as accepted.
 func (s *Service) successor(b *command.NamedBranch, force bool) *command.PutNamedBranch {
 	c := &command.PutNamedBranch{NamedBranch: *b, Replaces: b.Number, Force: fsm.Forced(s.Cluster.State(), force)}
 	c.Number, c.Epochs, c.Backup, c.RestoredUS = 0, nil, nil, 0
+	c.Loss = command.BranchLoss{}
 	if b.Revoked {
 		c.Revoked, c.Password = false, rand.Text()
 	}

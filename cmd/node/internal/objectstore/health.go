@@ -93,6 +93,7 @@ func (o *Objects) watchDuties(ctx context.Context) error {
 	}
 	for retry.Sleep(ctx, every) == nil {
 		o.ReportDuties()
+		o.reopenBranches(ctx)
 	}
 	return context.Cause(ctx)
 }

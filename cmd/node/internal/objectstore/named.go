@@ -64,7 +64,7 @@ func SameNamed(a, b *cluster.State) bool {
 		}
 		sameLineage := x.Number == y.Number && x.Name == y.Name
 		sameState := x.Opened == y.Opened && x.Failure == y.Failure && x.Revoked == y.Revoked && x.FailedRefresh == y.FailedRefresh
-		return sameLineage && sameState && slices.Equal(x.Backup, y.Backup)
+		return sameLineage && sameState && x.Loss == y.Loss && slices.Equal(x.Backup, y.Backup)
 	})
 }
 

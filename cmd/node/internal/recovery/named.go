@@ -33,6 +33,12 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 		if b.Hidden() { // no command would finish the refresh
 			continue
 		}
+		if b.Superseded() {
+			b.Loss = command.BranchLoss{} // a restore or a reset has accepted it
+		}
+		if b.Loss.Cause != "" {
+			n.loseCommits(b, "lost commits in an earlier recovery", b.Loss.Cause)
+		}
 		if err := n.cutAtDamage(ctx, b, r.Layers); err != nil {
 			return err
 		}
@@ -43,6 +49,9 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 		if !b.Superseded() {
 			c.Password = rand.Text()
 			rewindRestore(&c.NamedBranch, records, ends)
+			if cause := inheritedLoss(b, records); cause != "" && c.Fork != b.Fork {
+				n.loseCommits(&c.NamedBranch, fmt.Sprintf("ends at %s instead of %s", c.End, b.End), cause)
+			}
 		}
 		reason := errParentBehind
 		if objectstore.ReachesFork(ends[c.Parent], c.Fork) {
@@ -73,6 +82,22 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 	return nil
 }
 
+// loseCommits records a loss, and closes its branch to clients until somebody accepts that.
+func (n *source) loseCommits(b *command.NamedBranch, effect, cause string) {
+	b.Loss = command.BranchLoss{Cause: cause, Node: n.Cluster.ID()}
+	n.lose(objectstore.Loss{Branch: b.Number, Text: fmt.Sprintf("branch %q %s: %s", b.Subject(), effect, cause)})
+}
+
+// inheritedLoss returns why the nearest damaged ancestor of a lineage was cut short, or "".
+func inheritedLoss(b *command.NamedBranch, records fsm.Named) string {
+	for a := range records.Ancestry(records.Number(b.Parent)) {
+		if a.Loss.Cause != "" {
+			return a.Loss.Cause
+		}
+	}
+	return ""
+}
+
 // cutAtDamage ends a branch before the first of its layers that is missing or corrupt.
 func (n *source) cutAtDamage(ctx context.Context, b *command.NamedBranch, layers []backup.Layer) error {
 	for i, l := range layers {
@@ -84,7 +109,7 @@ func (n *source) cutAtDamage(ctx context.Context, b *command.NamedBranch, layers
 			return err
 		}
 		b.Backup = b.Backup[:i]
-		n.lose(objectstore.Loss{Branch: b.Number, Text: fmt.Sprintf("branch %q ends at %s instead of %s: %v", b.Subject(), b.BackedUp(), b.End, err)})
+		n.loseCommits(b, fmt.Sprintf("ends at %s instead of %s", b.BackedUp(), b.End), err.Error())
 		b.End = b.BackedUp()
 		b.Released = b.End
 		if b.Opened > b.End { // it must be initialized again
