@@ -37,10 +37,8 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 		}
 	}
 	tree, err := datadir.Plan(ctx, s, o)
-	if _, damaged := errors.AsType[*datadir.DamagedError](err); damaged {
-		if at, ok := c.NewestWhole(ctx, s.pos.Branch, s); ok {
-			err = fmt.Errorf("%w\nthe latest earlier LSN without damaged pages is %s: use --lsn %s", err, at, at)
-		}
+	if damaged, ok := errors.AsType[*datadir.DamagedError](err); ok {
+		damaged.Whole, _ = c.NewestWhole(ctx, s.pos.Branch, s)
 	}
 	if err != nil {
 		return nil, err
@@ -60,7 +58,8 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 	if err != nil && ctx.Err() != nil {
 		return false, err
 	}
-	reserve := &pb.ReserveTimelineRequest{Branch: s.pos.Branch, Changed: o.AllowMissing, LeaseSeconds: uint32(keep.Seconds())}
+	salvaged := o.Zero.Pages() > 0
+	reserve := &pb.ReserveTimelineRequest{Branch: s.pos.Branch, Changed: o.AllowMissing || salvaged, LeaseSeconds: uint32(keep.Seconds())}
 	if tail != nil {
 		reserve.ForkLsn = uint64(tail.End)
 	} else {
@@ -79,6 +78,9 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 	o.Timeline, o.Histories, o.WAL, o.Reason = reserved.Timeline, reserved.Histories, tail, "restored by everpage at "+s.LSN().String()
 	if o.InPlace {
 		o.Reason, o.Planned = datadir.InPlaceReason(pg.LSN(reserve.ForkLsn)), reserved.Planned
+	}
+	if salvaged {
+		o.Reason += datadir.SalvagedMark
 	}
 	return reserved.BelowHorizon, nil
 }

@@ -279,7 +279,7 @@ func (s *Snapshot) Damaged(_ context.Context, at pg.LSN, fn func(datadir.Damage)
 	}
 	for _, d := range s.state.Damage {
 		err := fmt.Errorf("block %d: %s (since %s)", d.Key.Block, d.Reason, d.Since)
-		if err := fn(datadir.Damage{RelFork: d.Key.RelFork, Err: err}); err != nil {
+		if err := fn(datadir.Damage{RelFork: d.Key.RelFork, Block: d.Key.Block, Err: err}); err != nil {
 			return err
 		}
 	}

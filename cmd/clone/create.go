@@ -53,6 +53,8 @@ type Request struct {
 	Isolation   Isolation
 	NodeAccount bool // the server may run as the account of a node
 
+	RefuseDamage bool // fail if pages are known to be damaged, instead of leaving that to their readers
+
 	Supervisor *Client // will start the clone
 
 	whyCopied string        // why it cannot be mounted, if that is the reason for Copy
@@ -173,6 +175,7 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 			return err
 		}
 		c.Timeline, c.unlogged, c.Notes = tree.Timeline, tree.Unlogged, append(c.Notes, tree.Notes...)
+		c.noteDamage(tree)
 		g.Go(func() error { return c.findSuperuser(reading, src) })
 		g.Go(func() error {
 			if err := c.findDatabases(reading, src); err != nil {

@@ -22,6 +22,7 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
@@ -64,6 +65,10 @@ type Clone struct {
 	Unsorted []string `json:"unsorted"`
 	Notes    []string `json:"notes,omitempty"` // on what it lacks
 	unlogged int      // relations that start empty; set by Create, and not stored
+	// Damaged describes the relations that were known to have damaged pages when it was created.
+	Damaged []string `json:"damaged,omitempty"`
+	// Salvage describes the pages that were zeroed in order to unmount a restore.
+	Salvage *datadir.Salvage `json:"salvage,omitempty"`
 	// SortOrder says why this machine may sort text differently; empty if no difference was found.
 	SortOrder string `json:"sort_order,omitempty"`
 	// Misplaced are tables whose rows may be in the wrong range partitions for that reason.

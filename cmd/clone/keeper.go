@@ -59,6 +59,7 @@ const (
 	halt    verb = "halt"    // immediate shutdown, because the disk is filling
 	unmount verb = "unmount" // a mounted restore that has all pages
 	abandon verb = "abandon" // the same, even if it lacks some
+	salvage verb = "salvage" // the same, with zeros for those that are lost
 )
 
 type request struct {
@@ -196,7 +197,7 @@ func (k *keeper) submit(ctx context.Context, r request) error {
 	}
 	select {
 	case err := <-answer:
-		if err != nil || (r.verb != remove && r.verb != unmount && r.verb != abandon) {
+		if err != nil || (r.verb != remove && r.verb != unmount && r.verb != abandon && r.verb != salvage) {
 			return err
 		}
 	case <-ctx.Done():

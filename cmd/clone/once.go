@@ -47,7 +47,8 @@ func (p *Pool) OnceWithClone(ctx context.Context, at pageapi.Position, fn func(*
 	if err := session.RollBackPrepared(ctx, config); err != nil {
 		return err
 	}
-	return withoutUnsorted(ctx, config, c, func() error { return fn(c, config) })
+	err = withoutUnsorted(ctx, config, c, func() error { return fn(c, config) })
+	return p.Home.explainDamage(c, err)
 }
 
 // Ready finds out whether this machine can run clones of a major, before one is made.

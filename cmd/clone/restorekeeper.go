@@ -85,10 +85,11 @@ func (k *keeper) handleRestore(ctx context.Context, v verb) error {
 	if v == start {
 		return k.remount(ctx)
 	}
-	if v != unmount && v != abandon {
+	if v != unmount && v != abandon && v != salvage {
 		return fmt.Errorf(`%q is not a clone, but the data directory %s: see "everpage restore %s --unmount"`, c.Name, c.Dir, hint.Quote(c.Dir))
 	}
-	if v == unmount && !c.hasAllPages() {
+	salvageable := v == salvage && c.hasOverlay() && !overlay.Emptied(OverlayOf(c.Dir))
+	if v != abandon && !salvageable && !c.hasAllPages() {
 		return k.incompleteError()
 	}
 	if err := k.endMount(ctx); err != nil {
@@ -96,6 +97,15 @@ func (k *keeper) handleRestore(ctx context.Context, v verb) error {
 	}
 	if err := c.clearRestore(ctx); err != nil {
 		return err
+	}
+	if v == salvage && !c.hasAllPages() {
+		err := k.zeroLostPages(ctx)
+		if err == nil && !c.hasAllPages() { // endRestore would abandon it
+			err = k.incompleteError()
+		}
+		if err != nil {
+			return errors.Join(fmt.Errorf("could not salvage %s: %w", c.Dir, err), k.remount(ctx))
+		}
 	}
 	return k.endRestore(ctx)
 }

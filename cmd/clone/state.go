@@ -21,6 +21,8 @@ type State struct {
 	Connections int    `json:"connections"`
 	Complete    bool   `json:"complete"`             // all pages are in its directory
 	Unreadable  bool   `json:"unreadable,omitempty"` // the last poll of the cluster did not find its pages
+	// Stalled says that all pages are fetched but for damaged ones.
+	Stalled bool `json:"stalled,omitempty"`
 	// Fetched are the bytes of pages that are looked after while all are fetched, of Total.
 	Fetched int64 `json:"fetched,omitempty"`
 	Total   int64 `json:"total,omitempty"`
@@ -75,6 +77,10 @@ func (k *keeper) tell(measure bool) State {
 		s.Problem = cmp.Or(s.Problem, status.Problem)
 	} else if s.Hydrate {
 		s.Fetched, s.Total = k.home.fetched(s.Name)
+	}
+	if s.Hydrate && !s.Complete {
+		lost := k.home.lostPages(s.Name)
+		s.Stalled, s.Problem = lost != "", cmp.Or(s.Problem, lost)
 	}
 	s.Bytes = k.bytes.Load()
 	if measure || s.Bytes == 0 {

@@ -126,7 +126,8 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 
 // protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox. 2: sources.
 // 3: writers. 4: mounted restores, disk limits and the queries for features. 5: the check of the sort order.
-const protocol = 5
+// 6: damaged pages.
+const protocol = 6
 
 // answer is what the supervisor says to its clients.
 type answer struct {
@@ -158,7 +159,7 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 	handle("GET /features/"+string(mounting), func(context.Context, *http.Request) ([]State, error) { return nil, canMount() })
 	handle("GET /features/"+string(isolating), func(ctx context.Context, _ *http.Request) ([]State, error) { return nil, canIsolate(ctx) })
 	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
-	for _, v := range []verb{start, stop, hydrate, keep, allow, remove, unmount, abandon} {
+	for _, v := range []verb{start, stop, hydrate, keep, allow, remove, unmount, abandon, salvage} {
 		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, r *http.Request) ([]State, error) {
 			k, err := s.keeper(life, r.PathValue("name"))
 			if err != nil {

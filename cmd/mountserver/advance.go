@@ -24,7 +24,7 @@ var (
 
 // advance moves the base to a goal, or as close to it as the nodes have come.
 func (e *evictor) advance(ctx context.Context, find goalFinder) error {
-	control, err := e.control()
+	control, err := e.dir.Control()
 	if err != nil { // the next pass reads it again
 		return nil
 	}

@@ -4,12 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
+	"everpage/pageapi"
+	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -17,6 +22,7 @@ import (
 
 const (
 	hydrateRetry = 5 * time.Second
+	lostRetry    = 10 * time.Minute
 	roomPoll     = time.Second
 )
 
@@ -24,6 +30,7 @@ const (
 func (s *server) hydrate(ctx context.Context) {
 	var logged string
 	for ctx.Err() == nil {
+		began := time.Now()
 		err := s.hydrateWhileRoom(ctx)
 		if err == nil {
 			fmt.Fprintln(s.Output, "hydrated")
@@ -37,8 +44,39 @@ func (s *server) hydrate(ctx context.Context) {
 			s.Log.Warn("could not fetch all pages; retrying", "error", err)
 		}
 		s.dir.LimitCache(math.MaxInt64)
+		if lost, ok := errors.AsType[*overlay.LostError](err); ok {
+			s.awaitMending(ctx, lost, time.Since(began))
+			continue
+		}
 		s.reporter.setProblem(fmt.Errorf("could not fetch all pages: %w", err))
 		_ = retry.Sleep(ctx, hydrateRetry)
+	}
+}
+
+// awaitMending reports that only lost pages are left, and returns when they are worth another try. The server may have
+// dropped their relations by then, or the nodes may be repaired. took is the duration of the last try.
+func (s *server) awaitMending(ctx context.Context, lost *overlay.LostError, took time.Duration) {
+	problem := strings.ReplaceAll(lost.Error(), "\n", " ") + "; drop, truncate or reindex their relations"
+	if s.Restore && s.role() != pageapi.MountStandby {
+		problem += fmt.Sprintf(`, or stop the server and run "everpage restore %s --unmount --salvage"`, hint.Quote(s.Mountpoint))
+	}
+	fmt.Fprintln(s.Output, clone.LostLine+problem)
+	s.reporter.setProblem(errors.New(problem))
+	remote, _ := s.dir.RemoteBytes() // the next try reports a failure
+	again := time.After(max(lostRetry, min(20*took, time.Hour)))
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-again:
+			return
+		case <-s.Hydrate:
+			return
+		case <-time.After(roomPoll):
+		}
+		if now, _ := s.dir.RemoteBytes(); !maps.Equal(now, remote) {
+			return
+		}
 	}
 }
 

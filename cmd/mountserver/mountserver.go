@@ -168,30 +168,13 @@ func (s *server) stopEvicting() {
 	}
 }
 
-// control reads the server's pg_control. That fails if the server is just writing it.
-func (s *server) control() (pg.ControlFile, error) {
-	_, f, err := s.dir.Lookup(datadir.ControlPath)
-	if err != nil {
-		return pg.ControlFile{}, err
-	}
-	if f == nil {
-		return pg.ControlFile{}, fmt.Errorf("%s is not a regular file", datadir.ControlPath)
-	}
-	defer s.dir.Release(f)
-	content := make([]byte, pg.ControlFileSize)
-	if _, err := f.ReadAt(content, 0); err != nil {
-		return pg.ControlFile{}, err
-	}
-	return pg.ReadControl(content)
-}
-
 // role returns what the server is now. Standbys are promoted, and primaries become standbys.
 func (s *server) role() pageapi.MountRole {
 	first := pageapi.MountRole(s.Origin.Registration.Role)
 	if first != pageapi.MountPrimary && first != pageapi.MountStandby {
 		return first
 	}
-	control, err := s.control()
+	control, err := s.dir.Control()
 	switch {
 	case err != nil:
 		return first

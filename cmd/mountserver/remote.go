@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -50,6 +51,9 @@ func (r *remote) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Block
 func (r *remote) withRetries(ctx context.Context, read func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := read()
+		if datadir.MetLoss(err) { // no refusal: the nodes have answered, and "doctor" and hydration report it
+			return err
+		}
 		if err == nil || attempt == refusalAttempts {
 			r.record(err)
 			return err

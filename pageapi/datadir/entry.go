@@ -91,11 +91,11 @@ type pageFile struct {
 	patches   []patch
 }
 
-// patch sets one byte of a page.
+// patch clears bits in one byte of a page.
 type patch struct {
 	block  pg.BlockNumber
 	offset int
-	value  byte
+	keep   byte // the bits that stay
 }
 
 func (p *pageFile) read(ctx context.Context, offset int64, dst []byte) error {
@@ -121,7 +121,7 @@ func (p *pageFile) read(ctx context.Context, offset int64, dst []byte) error {
 		}
 		for _, c := range p.patches {
 			if c.block == b {
-				page[c.offset] = c.value
+				page[c.offset] &= c.keep
 			}
 		}
 		if p.checksums {

@@ -73,7 +73,7 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 		damaged pg.RelFork
 		says    string
 	}{
-		{false, lost, "index postgres.s.lost): resource manager Hash is not redone; choose another LSN"},
+		{false, lost, "index postgres.s.lost): resource manager Hash is not redone"},
 		{true, table, "table postgres.s.t): resource manager Hash is not redone; it is not an index"},
 		{true, pg.RelFork{RelFileLocator: table.RelFileLocator, Fork: pg.VMFork}, "table postgres.s.t"},
 		{true, class, "index postgres.pg_catalog.pg_class_oid_index): resource manager Hash is not redone; the server needs this index"},

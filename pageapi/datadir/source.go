@@ -45,7 +45,8 @@ type SLRUSegment struct {
 // Damage is a relation fork, or an SLRU, that has unreadable pages.
 type Damage struct {
 	pg.RelFork
-	Err error
+	Err   error
+	Block pg.BlockNumber // one of the pages; 0 if none is known
 }
 
 // Cluster is what a data directory holds besides the pages of relations and SLRUs.
@@ -116,6 +117,7 @@ type ConfigFile struct {
 type DamagedError struct {
 	At        pg.LSN
 	Relations []DamagedRelation
+	Whole     pg.LSN // the latest earlier LSN without known damage; 0 if none is known
 }
 
 // DamagedRelation is one relation that cannot be read.
@@ -133,11 +135,21 @@ type DamagedRelation struct {
 func (e *DamagedError) Error() string {
 	s := fmt.Sprintf("%d relations cannot be read at %s:", len(e.Relations), e.At)
 	for _, r := range e.Relations {
-		s += "\n  " + r.Path
-		if r.Name != "" {
-			s += " (" + r.Kind + " " + r.Name + ")"
-		}
-		s += ": " + r.Err.Error()
+		s += "\n  " + r.String()
+	}
+	if e.Whole != 0 {
+		s += "\nthe latest earlier LSN without damaged pages is " + e.Whole.String()
 	}
 	return s
 }
+
+// String names the relation, beginning with its path, and gives the cause.
+func (r DamagedRelation) String() string {
+	if r.Name == "" {
+		return fmt.Sprintf("%s: %v", r.Path, r.Err)
+	}
+	return fmt.Sprintf("%s (%s %s): %v", r.Path, r.Kind, r.Name, r.Err)
+}
+
+// IsSLRU reports whether it is the commit log or another SLRU.
+func (r DamagedRelation) IsSLRU() bool { return r.Spc == 0 }

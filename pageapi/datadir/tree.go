@@ -62,9 +62,14 @@ type Options struct {
 	// Configuration generates the configuration files from the settings found in the source's files. If nil, the
 	// source's files are kept, except for settings that are unsuitable for a copy.
 	Configuration func(c *Cluster, source map[string]string) ([]ConfigFile, error)
-	// AllowMissing omits damaged user indexes and marks them invalid. Without it, and for all other relations, damage
-	// is an error.
+	// AllowMissing omits damaged user indexes and marks them invalid.
 	AllowMissing bool
+	// KeepDamage accepts damaged relations, for a server that is to get an error when it reads a lost page. In the
+	// tree's entries such a page has an invalid header.
+	KeepDamage bool
+	// Zero plans a salvage. It must have all lost pages of the relations, which are zeros in the tree's entries. The
+	// two options above then have no effect. Without any of the three, damage is an error.
+	Zero *Losses
 }
 
 // Tree is a data directory at an LSN.
@@ -79,6 +84,10 @@ type Tree struct {
 	Unlogged   int // number of unlogged relations, which are empty
 	// Missing are the indexes that were left out.
 	Missing []DamagedRelation
+	// Damaged are the relations that Options.KeepDamage has accepted. Reads may find more.
+	Damaged []DamagedRelation
+	// Salvage describes the pages of Options.Zero. It is nil if there are none.
+	Salvage *Salvage
 	// Notes describe the changes to the configuration, one sentence each.
 	Notes []string
 	// Settings are the settings retained from the source's configuration files.
@@ -191,6 +200,8 @@ type builder struct {
 	missing map[pg.RelFileLocator]bool
 	patches map[pg.RelFork][]patch
 
+	lastDamaged map[pg.RelFork]pg.BlockNumber // the highest block that the source reports
+
 	maybeArchived pg.TimelineID // up to which history files are marked for the archiver, though the archive may have them
 
 	ownHistory []byte // the history file of Options.Timeline; nil for a standby
@@ -207,10 +218,18 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 	}
 	c = asConfigured(c, o.Current)
 	b := &builder{src: src, o: o, c: c, major: c.Control.Major, seen: map[string]bool{}, missing: map[pg.RelFileLocator]bool{},
-		patches: map[pg.RelFork][]patch{}}
+		patches: map[pg.RelFork][]patch{}, lastDamaged: map[pg.RelFork]pg.BlockNumber{}}
 	b.tree = &Tree{At: o.At, Major: b.major, Timeline: o.Timeline, Checksums: c.Control.DataChecksumVersion != 0, src: src}
 	if err := b.preflight(ctx); err != nil {
 		return nil, err
+	}
+	if err := b.salvage(ctx); err != nil {
+		return nil, err
+	}
+	if o.Zero != nil {
+		b.tree.src = substituted{src, zeroing{src, o.Zero}}
+	} else if o.KeepDamage {
+		b.tree.src = substituted{src, invalidating{src}}
 	}
 	steps := []func(context.Context) error{b.fixed, b.control, b.relations, b.slrus, b.small, b.config}
 	if o.Begun != nil {

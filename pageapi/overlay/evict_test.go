@@ -287,7 +287,7 @@ func TestDifferencesDoNotAccumulate(t *testing.T) {
 func TestSyncWhileAFileIsDetached(t *testing.T) {
 	m := newModel(t, randtest.New(t))
 	s, _ := m.dir.rels.segmentOf("base/5/16384")
-	f, err := m.dir.complete(t.Context(), s, func(int64) {})
+	f, err := m.dir.complete(t.Context(), s, nil, func(int64) {})
 	m.must(err)
 	m.with("base/5/16384", func(*File) {
 		_, err := f.WriteAt(make([]byte, pg.BlockSize), 7*pg.BlockSize)

@@ -38,7 +38,7 @@ func TestKillAndThenPowerLoss(t *testing.T) {
 		const p = "base/5/16384"
 		m.write(p, m.names[p].now)
 		s, _ := m.dir.rels.segmentOf(p)
-		_, err := m.dir.complete(t.Context(), s, func(int64) {})
+		_, err := m.dir.complete(t.Context(), s, nil, func(int64) {})
 		m.must(err)
 		m.must(m.dir.ends.add(whole, s))
 		m.open()

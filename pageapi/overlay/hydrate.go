@@ -24,7 +24,7 @@ const (
 // A server may be running on it, and the ranges in which it misses pages come first. Eviction ends.
 //
 // progress is called serially with the bytes processed. A file that cannot be fetched does not keep the others remote,
-// and work completed before an error is kept.
+// and work completed before an error is kept. If only lost pages are left, the error is a *LostError.
 func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) error {
 	if err := d.StopEvicting(); err != nil {
 		return err
@@ -47,8 +47,9 @@ func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) err
 		}
 	}
 	var failure error
+	lost := &datadir.Losses{}
 	for batch := range slices.Chunk(todo, hydrateBatch) {
-		err := d.hydrate(ctx, batch, count)
+		err := d.hydrate(ctx, batch, lost, count)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -57,20 +58,26 @@ func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) err
 	if failure != nil {
 		return failure
 	}
+	if lost.Pages() > 0 {
+		return &LostError{lost, d.origin.Major}
+	}
 	d.kept.close()
 	return d.finish()
 }
 
-func (d *Dir) hydrate(ctx context.Context, batch []segment, count func(int64)) error {
+func (d *Dir) hydrate(ctx context.Context, batch []segment, lost *datadir.Losses, count func(int64)) error {
 	files := make([]*File, len(batch))
 	var g errgroup.Group
 	g.SetLimit(hydrateAtOnce)
 	for i, s := range batch {
 		g.Go(func() (err error) {
-			files[i], err = d.complete(ctx, s, func(bytes int64) {
+			files[i], err = d.complete(ctx, s, lost, func(bytes int64) {
 				count(bytes)
 				d.fetchMissed(ctx)
 			})
+			if errors.Is(err, errLeftRemote) {
+				return nil
+			}
 			return err
 		})
 	}
@@ -80,8 +87,8 @@ func (d *Dir) hydrate(ctx context.Context, batch []segment, count func(int64)) e
 }
 
 // complete makes all pages of a file local and durable, and returns it for detach. It is nil if there is no such file.
-// fetched is called after each range.
-func (d *Dir) complete(ctx context.Context, s segment, fetched func(bytes int64)) (*File, error) {
+// fetched is called after each range. lost is as in fetchIntact.
+func (d *Dir) complete(ctx context.Context, s segment, lost *datadir.Losses, fetched func(bytes int64)) (*File, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
@@ -89,7 +96,7 @@ func (d *Dir) complete(ctx context.Context, s segment, fetched func(bytes int64)
 	if f == nil {
 		return nil, err
 	}
-	err = f.with(func() error { return f.complete(ctx, fetched) })
+	err = f.with(func() error { return f.complete(ctx, lost, fetched) })
 	if err != nil && !f.isGone() {
 		d.Release(f)
 		return nil, err
@@ -97,7 +104,7 @@ func (d *Dir) complete(ctx context.Context, s segment, fetched func(bytes int64)
 	return f, nil
 }
 
-func (f *File) complete(ctx context.Context, fetched func(bytes int64)) error {
+func (f *File) complete(ctx context.Context, lost *datadir.Losses, fetched func(bytes int64)) error {
 	f.mu.Lock()
 	if f.pages == nil {
 		f.mu.Unlock()
@@ -109,13 +116,18 @@ func (f *File) complete(ctx context.Context, fetched func(bytes int64)) error {
 	if err != nil {
 		return err
 	}
+	var incomplete error
 	for first := pg.BlockNumber(0); first < blocks && !f.isGone(); first += rangePages {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
 		n := min(rangePages, blocks-first)
-		if err := f.fetch(ctx, first, n); err != nil {
+		all, err := f.fetchIntact(ctx, first, n, lost)
+		if err != nil {
 			return err
+		}
+		if !all {
+			incomplete = errLeftRemote
 		}
 		if (first+n)%hydrateSync == 0 {
 			if err := f.syncMap(); err != nil {
@@ -124,7 +136,10 @@ func (f *File) complete(ctx context.Context, fetched func(bytes int64)) error {
 		}
 		fetched(int64(n) * pg.BlockSize)
 	}
-	return f.syncAll(true)
+	if err := f.syncAll(true); err != nil {
+		return err
+	}
+	return incomplete
 }
 
 // detach records that files whose pages are all local and durable no longer need the page servers, and releases them.
@@ -183,7 +198,7 @@ func (d *Dir) localize(p string) error {
 	if !ok {
 		return nil
 	}
-	f, err := d.complete(d.ctx, s, func(int64) {})
+	f, err := d.complete(d.ctx, s, nil, func(int64) {})
 	if f == nil {
 		return err
 	}

@@ -40,8 +40,10 @@ func (f *File) readRun(ctx context.Context, r run, dst []byte, cache bool) error
 		return err
 	}
 	name := d.rels.path(f.seg)
-	d.o.Log.Error("could not read page", "file", name, "block", f.seg.first()+r.first, "blocks", r.n, "lsn", d.Base().LSN, "error", err)
-	return &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: %v", syscall.EIO, err)}
+	if !datadir.MetLoss(err) || cache { // hydration tries lost pages again and again, and reports them itself
+		d.o.Log.Error("could not read page", "file", name, "block", f.seg.first()+r.first, "blocks", r.n, "lsn", d.Base().LSN, "error", err)
+	}
+	return &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: %w", syscall.EIO, err)}
 }
 
 func (f *File) rebuildRun(ctx context.Context, r run, dst []byte, cache bool) error {

@@ -18,6 +18,7 @@ type classRow struct {
 	node      pg.Oid // relation number, looked up where the relation is mapped; 0 without storage
 	spc       pg.Oid
 	method    pg.Oid // access method
+	toast     pg.Oid // its TOAST table
 	kind      byte
 	partition bool
 	rows      float32 // reltuples; negative before the first VACUUM or ANALYZE
@@ -57,7 +58,7 @@ func (k *catalog) classOf(t heapTuple) classRow {
 	le, d, shift := binary.LittleEndian, t.data, k.relAllFrozen()
 	r := classRow{
 		oid: le.Uint32(d), name: nameAt(d[4:]), namespace: le.Uint32(d[68:]), node: le.Uint32(d[88:]), spc: le.Uint32(d[92:]), kind: d[115+shift],
-		method: le.Uint32(d[84:]), partition: d[127+shift] != 0, rows: math.Float32frombits(le.Uint32(d[100:])),
+		toast: le.Uint32(d[108+shift:]), method: le.Uint32(d[84:]), partition: d[127+shift] != 0, rows: math.Float32frombits(le.Uint32(d[100:])),
 	}
 	maps := k.maps
 	if r.spc == pg.GlobalTablespace {
@@ -204,6 +205,7 @@ type Class struct {
 	Oid    pg.Oid
 	Name   RelName // without the database if pg_database cannot be read
 	Kind   string
+	File   pg.RelFileLocator
 	Index  bool
 	System bool // created by initdb, or in the schema pg_toast
 }
@@ -236,14 +238,51 @@ func ReadClasses(ctx context.Context, src Pages, at pg.LSN, c *Cluster, db pg.Oi
 
 // Of returns the visible relation that has a file, or nil.
 func (c *Classes) Of(file pg.RelFileLocator) *Class {
+	return c.first(func(r *classRow) bool { return r.node == file.Rel && r.spc == file.Spc })
+}
+
+// ToastOwner returns the relation whose long values a TOAST table has, or nil.
+func (c *Classes) ToastOwner(toast pg.Oid) *Class {
+	return c.first(func(r *classRow) bool { return r.toast == toast })
+}
+
+func (c *Classes) first(matches func(*classRow) bool) *Class {
 	const toastSchema pg.Oid = 99
-	for _, r := range c.rows {
-		if r.node == file.Rel && r.spc == file.Spc {
-			return &Class{Oid: r.oid, Name: RelName{c.database, c.schemas[r.namespace], r.name}, Kind: kindName(r.kind),
+	for i := range c.rows {
+		if r := &c.rows[i]; matches(r) {
+			return &Class{Oid: r.oid, Name: RelName{c.database, c.schemas[r.namespace], r.name}, Kind: kindName(r.kind), File: r.file(c.k.db.DB),
 				Index: r.kind == 'i', System: r.oid < pg.FirstNormalOid || r.namespace == toastSchema}
 		}
 	}
 	return nil
+}
+
+// Database returns the database's name, which is empty if pg_database cannot be read.
+func (c *Classes) Database() string { return c.database }
+
+// File returns the file of pg_class itself.
+func (c *Classes) File() pg.RelFileLocator { return c.k.mapped(oidPgClass) }
+
+// IndexesOf returns the indexes of a table.
+func (c *Classes) IndexesOf(ctx context.Context, table pg.Oid) (indexes []*Class, err error) {
+	loc, err := c.k.find(c.rows, oidPgIndex)
+	if err != nil {
+		return nil, err
+	}
+	err = c.k.scan(ctx, loc, 8, func(t heapTuple) {
+		if !t.visible || oidAt(t.data[4:]) != table {
+			return
+		}
+		if index := c.first(func(r *classRow) bool { return r.oid == oidAt(t.data) }); index != nil {
+			indexes = append(indexes, index)
+		}
+	})
+	return indexes, err
+}
+
+// DescribesIndexes reports whether it is one of the catalogs that IndexesOf depends on.
+func (c *Class) DescribesIndexes() bool {
+	return c.Oid == oidPgClass || c.Oid == oidPgIndex || c.Oid == oidPgNamespace
 }
 
 // BytePosition is the position of a byte in a relation fork.
@@ -254,6 +293,7 @@ type BytePosition struct {
 
 // IndexFlags locates indisvalid and indisready of an index in pg_index. With both zero, the index is neither read nor
 // written until REINDEX. All versions of the row are included, since COMMIT PREPARED may make another one visible.
+// The two flags alternate in the result.
 func (c *Classes) IndexFlags(ctx context.Context, index pg.Oid) (pg.RelFork, []BytePosition, error) {
 	loc, err := c.k.find(c.rows, oidPgIndex)
 	if err != nil {

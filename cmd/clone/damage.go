@@ -1,0 +1,65 @@
+package clone
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+
+	"everpage/pageapi/datadir"
+)
+
+// This file tells users of a clone's damaged pages. The clone runs in spite of them, and its server gets an error for each
+// read of one: an I/O error from a mount, and an invalid page from a copy.
+
+// DamageNote is the note of a clone with damaged pages. It names no relation, since every role of the SQL endpoint sees it.
+const DamageNote = "some pages are damaged, and a statement that needs one of them fails"
+
+// LostLine begins the line that a mount prints when it has fetched all pages but the lost ones. A description follows.
+const LostLine = "lost "
+
+func (c *Clone) noteDamage(tree *datadir.Tree) {
+	for _, d := range tree.Damaged {
+		c.Damaged = append(c.Damaged, d.String())
+	}
+	if len(c.Damaged) > 0 {
+		c.Notes = append(c.Notes, DamageNote)
+	}
+}
+
+// lostPages describes the pages that keep a clone's hydration from finishing. It is empty while others are being fetched.
+func (h Home) lostPages(name string) string {
+	output, _ := os.ReadFile(h.mountOutput(name)) // absent until the mount has started
+	lines := strings.Split(strings.TrimSpace(string(output)), "\n")
+	if description, ok := strings.CutPrefix(lines[len(lines)-1], LostLine); ok {
+		return description
+	}
+	return ""
+}
+
+// unreadFile finds the file in PostgreSQL's messages for a page that it could not read, without the number of a segment.
+var unreadFile = regexp.MustCompile(`(?:could not read blocks? [\d.]+ in file|invalid page in block \d+ of relation) "?([\w/]+)`)
+
+// explainDamage adds the reason to a server's error about a page that it could not read.
+func (h Home) explainDamage(c *Clone, err error) error {
+	if err == nil {
+		return nil
+	}
+	match := unreadFile.FindStringSubmatch(err.Error())
+	if match == nil {
+		return err
+	}
+	file := regexp.MustCompile(`(^|file=)` + match[1] + `\b`)
+	for _, d := range c.Damaged {
+		if file.MatchString(d) {
+			return fmt.Errorf("%w\nthis needs a relation that is damaged at %s: %s", err, c.LSN, d)
+		}
+	}
+	log, _ := os.ReadFile(h.mountLog(c.Name)) // a copy has none
+	for line := range strings.Lines(string(log)) {
+		if _, cause, ok := strings.Cut(line, " error="); ok && file.MatchString(line) {
+			return fmt.Errorf("%w\nthe nodes could not supply the page: %s", err, strings.TrimSpace(cause))
+		}
+	}
+	return err
+}
