@@ -78,9 +78,9 @@ func (k *keeper) tell(measure bool) State {
 	} else if s.Hydrate {
 		s.Fetched, s.Total = k.home.fetched(s.Name)
 	}
-	if s.Hydrate && !s.Complete {
+	if s.Hydrate && !s.Complete && running && !s.Unreadable {
 		lost := k.home.lostPages(s.Name)
-		s.Stalled, s.Problem = lost != "", cmp.Or(s.Problem, lost)
+		s.Stalled, s.Problem = lost != "", cmp.Or(lost, s.Problem)
 	}
 	s.Bytes = k.bytes.Load()
 	if measure || s.Bytes == 0 {

@@ -15,12 +15,14 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
+	"everpage/cmd/clone"
 	"everpage/cmd/doctor"
 	"everpage/cmd/endpoint/masking"
 	"everpage/cmd/everpage/internal/branchinit"
 	"everpage/cmd/everpage/internal/branchlist"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -191,9 +193,29 @@ func (f *branchFlags) printOpened(cmd *cobra.Command, b *pb.Branch, olderData []
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: these tables and columns were added after the script was accepted: %s; "+
 			`before developers can use the branch, change the script or run "everpage branch reset %s --accept %s"`+"\n", b.Unaccepted, b.Name, b.AcceptCode)
 	}
+	if f.isDamaged(cmd.Context(), b) {
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning:", clone.DamageNote)
+	}
 	v := branchlist.New(b, f.endpoint)
 	v.OlderData, v.Notes = olderData, b.Notes
 	return f.printf(cmd.OutOrStdout(), v, "%s\n", v.URL)
+}
+
+// isDamaged reports whether a new branch is known to have damaged pages. It is false for a caller who may not read pages.
+func (f *branchFlags) isDamaged(ctx context.Context, b *pb.Branch) (damaged bool) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // a warning is not worth a longer wait
+	defer cancel()
+	_, _ = f.callBranch(ctx, b.Name, func(ctx context.Context, c *pageapi.Client, _ pb.BranchServiceClient) (*pb.Branch, error) {
+		snapshot, err := c.Snapshot(ctx, pageapi.Position{Branch: b.Number, LSN: pg.LSN(max(b.ForkLsn, b.OpenedLsn))})
+		if err != nil {
+			return nil, err
+		}
+		return b, snapshot.Damaged(ctx, snapshot.LSN(), func(d datadir.Damage) error {
+			damaged = damaged || d.Fork != pg.FSMFork
+			return nil
+		})
+	})
+	return damaged
 }
 
 // noteMissingEndpoint says so if nothing listens at the address of the connection string.

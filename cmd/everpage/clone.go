@@ -210,6 +210,7 @@ clients can also connect to localhost, with the password that their role had at 
 				if err != nil {
 					return err
 				}
+				warnOfDamage(cmd.ErrOrStderr(), made.Damaged)
 				state, err := s.StartNew(ctx, made)
 				if err != nil {
 					return err
@@ -399,6 +400,8 @@ func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (cl
 	defer p.done()
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
+	const retried = 3 * time.Second // by then the mount has withdrawn the result of an earlier attempt
+	began := time.Now()
 	for {
 		list, err := s.List(ctx)
 		if err != nil {
@@ -412,6 +415,8 @@ func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (cl
 			return list[i], nil
 		case list[i].State != clone.Running && list[i].State != clone.Starting:
 			return clone.State{}, fmt.Errorf("could not fetch all pages: clone %q is in state %q; run \"everpage clone start %s\" to resume", name, list[i].State, name)
+		case list[i].Stalled && time.Since(began) > retried:
+			return clone.State{}, fmt.Errorf("clone %q has fetched all intact pages, but still depends on the cluster: %s", name, list[i].Problem)
 		}
 		p.show("fetching", list[i].Fetched, list[i].Total, "")
 		select {

@@ -132,6 +132,7 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 	if last != nil {
 		v.Time = values.Time(last.Time)
 	}
+	pool.Like.RefuseDamage = true // the sample could miss it
 	started, checked := false, false
 	err = pool.OnceWithClone(ctx, pos, func(server *clone.Clone, config *pgconn.Config) error {
 		started = true

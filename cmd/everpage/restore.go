@@ -58,6 +58,11 @@ DIR available again, and no server can start on it before that.
 With --disk a mounted standby does not fetch all pages, but stays within that size until it is
 promoted. The size must exceed four times the primary's max_wal_size.
 
+A damaged page makes the command fail, except with --mount, where only reads of that page fail.
+--salvage first reads all pages, and writes zeros for those whose damage is proven. It lists them
+and the indexes to rebuild, and then exits with code 1. It fails if a page is merely unreachable, or
+if the commit log or multixacts are damaged. With --unmount it completes a damaged mount likewise.
+
 If this machine may sort text differently from the primary, because it has another C library or ICU,
 the command prints the REINDEX that the copy needs. If the order provably differs, --in-place and
 --standby require --allow-different-sort-order.
@@ -94,6 +99,8 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 	r.mountFlags.flags(c.Flags())
 	c.Flags().StringArrayVarP(&r.mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")
 	c.Flags().BoolVar(&r.allowMissing, "allow-missing", false, "omit damaged indexes, mark them invalid and exit with code 1, instead of writing nothing")
+	c.Flags().BoolVar(&r.salvage, "salvage", false, "write zeros for damaged pages, list them and exit with code 1, instead of failing")
+	commandLineOnly(c.Flags(), "salvage")
 	c.Flags().BoolVar(&r.inPlace, "in-place", false, "write a replacement for the primary: keep its addresses, archiving and standbys")
 	c.Flags().BoolVar(&r.standby, "standby", false, "write a new standby of the primary, without a base backup")
 	c.Flags().StringVar(&r.primary, "primary", "", "with --standby: `conninfo` with which the standby connects to the primary")
@@ -106,6 +113,9 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 
 func (r *restore) checkFlags() error {
 	if err := r.mountFlags.check(r.standby); err != nil {
+		return usageError{err}
+	}
+	if err := r.checkSalvage(); err != nil {
 		return usageError{err}
 	}
 	target, err := r.at.Parse()
@@ -137,6 +147,7 @@ type restore struct {
 	dir          string
 	mappings     []string
 	allowMissing bool
+	salvage      bool
 	scan         bool
 	inPlace      bool
 	standby      bool
@@ -164,7 +175,9 @@ type restored struct {
 	Mounted   bool     `json:"mounted,omitempty"`
 	StartWith string   `json:"start_with"`
 
-	SortOrder *sortWarning `json:"sort_order,omitempty"`
+	SortOrder *sortWarning     `json:"sort_order,omitempty"`
+	Damaged   []string         `json:"damaged,omitempty"` // relations of a mount
+	Salvage   *datadir.Salvage `json:"salvage,omitempty"`
 }
 
 // ending is the last transaction that the restored server knows the end of.
@@ -186,7 +199,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 		defer r.release()
 	}
 	if err != nil {
-		return err
+		return r.adviseOnDamage(err)
 	}
 	var mountNotes []string
 	if r.mount {
@@ -195,7 +208,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 		err = r.copyTree(ctx, tree, dir, owner)
 	}
 	if err != nil {
-		return err
+		return r.adviseOnDamage(err)
 	}
 	v := restored{
 		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,
@@ -212,6 +225,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	if r.g.backup != nil {
 		v.Notes = append(v.Notes, unreservedNote(tree))
 	}
+	r.addDamage(&v, tree)
 	for _, m := range tree.Missing {
 		v.Missing = append(v.Missing, fmt.Sprintf("%s %s (%s): %v", m.Kind, m.Name, m.Path, m.Err))
 	}
@@ -221,7 +235,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	if n := len(v.Missing); n > 0 {
 		return fmt.Errorf("%d damaged indexes were omitted and marked invalid; rebuild them with REINDEX", n)
 	}
-	return nil
+	return salvageError(v.Salvage)
 }
 
 // copyTree writes all of a planned directory.
@@ -277,6 +291,7 @@ func printRestored(w io.Writer, v restored) error {
 	for _, m := range v.Missing {
 		fmt.Fprintln(w, "omitted:", m)
 	}
+	printSalvage(w, v.Salvage)
 	if v.SortOrder != nil {
 		v.SortOrder.print(w)
 	}

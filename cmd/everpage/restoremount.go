@@ -172,6 +172,8 @@ type mountedDirectory struct {
 	Total   int64    `json:"total,omitempty"`
 	Problem string   `json:"problem,omitempty"`
 	Left    []string `json:"left,omitempty"` // directories of an abandoned restore
+
+	Salvage *datadir.Salvage `json:"salvage,omitempty"`
 }
 
 // The states of a mountedDirectory.
@@ -182,7 +184,7 @@ const (
 	directoryAbandoned = "abandoned"
 )
 
-// manage runs --remount and --unmount, which need no node. Both succeed on an ordinary data directory, so that they can
+// manage runs --remount and --unmount, which need no node unless they salvage. Both succeed on an ordinary data directory, so that they can
 // stay in a unit file.
 func (r *restore) manage(cmd *cobra.Command) error {
 	dir, err := realPath(r.dir)
@@ -199,11 +201,14 @@ func (r *restore) manage(cmd *cobra.Command) error {
 		if err != nil {
 			return err
 		}
-		if r.unmount {
+		switch {
+		case r.salvage:
+			state, err = s.Salvage(cmd.Context(), name)
+		case r.unmount:
 			state, err = s.Unmount(cmd.Context(), name, r.force)
-			return err
+		default:
+			state, err = r.mountAgain(cmd, s, name)
 		}
-		state, err = r.mountAgain(cmd, s, name)
 		return err
 	})
 	_, ended := errors.AsType[*clone.NotFoundError](err) // the supervisor has just moved it into place
@@ -219,6 +224,7 @@ func (r *restore) manage(cmd *cobra.Command) error {
 		return err
 	case errors.Is(overlayErr, fs.ErrNotExist) && overlay.Complete(dir):
 		v.State, v.Problem = directoryOrdinary, strings.Join(state.Notes, "; ")
+		v.Salvage = state.Salvage
 	case r.unmount:
 		v.State, v.Problem = directoryAbandoned, strings.Join(state.Notes, "; ")
 		v.Left = leftovers(state.Clone)
@@ -230,7 +236,10 @@ func (r *restore) manage(cmd *cobra.Command) error {
 		v.State, v.Fetched, v.Total, v.Problem = directoryDependent, state.Fetched, state.Total, state.Problem
 	}
 	warnOfOldMount(cmd.ErrOrStderr(), dir)
-	return r.g.print(cmd.OutOrStdout(), v, v.print)
+	if err := r.g.print(cmd.OutOrStdout(), v, v.print); err != nil {
+		return err
+	}
+	return salvageError(v.Salvage)
 }
 
 // warnOfOldMount recognizes a mount process of release 0.5 by its link to the WAL.
@@ -281,6 +290,7 @@ func (v mountedDirectory) print(w io.Writer) error {
 	if v.Problem != "" {
 		text += "\nwarning: " + v.Problem
 	}
+	printSalvage(w, v.Salvage)
 	_, err := fmt.Fprintln(w, v.Dir, text)
 	return err
 }

@@ -76,13 +76,17 @@ func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.T
 	if err := r.checkSortOrder(ctx, src); err != nil {
 		return nil, nil, err
 	}
-	if r.scan {
+	if r.scan && !r.salvage {
 		if err := r.scanAll(ctx, src); err != nil {
 			return nil, nil, err
 		}
 	}
+	lost, err := r.findLost(ctx, src)
+	if err != nil {
+		return nil, nil, err
+	}
 	o := datadir.Options{
-		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing,
+		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing && !r.salvage, KeepDamage: r.mount, Zero: lost,
 		TablespaceTarget: datadir.TablespacesBeside(dir, targets),
 		LocaleExists:     clone.Locales(),
 		PathExists: func(path string) bool {

@@ -179,7 +179,7 @@ var may = map[string][]string{
 	"cmd/node/internal/keys":        engine(),
 	"cmd/node/internal/host":        engine("cmd/node/internal/peer"),
 	"cmd/node/internal/primaryconf": engine(),
-	"cmd/node/internal/follow":      engine("cmd/node/internal/peer"),
+	"cmd/node/internal/follow":      engine("cmd/node/internal/peer", "pageapi/datadir"),
 	"cmd/node/internal/inventory":   engine(),
 	"cmd/node/internal/retention":   engine("cmd/node/internal/peer"),
 	"cmd/node/internal/replicate":   engine("cmd/node/internal/inventory", "cmd/node/internal/peer", "cmd/node/internal/survey", "pageapi"),

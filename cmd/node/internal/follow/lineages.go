@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/pageapi/datadir"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -117,7 +119,7 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 	case !f.control.view().Imported:
 		return nil // the base backup is about to be announced
 	}
-	if err := checkTimelineFree(f.cluster.State(), st.Branch, history); err != nil {
+	if err := checkFollowable(f.cluster.State(), st.Branch, history); err != nil {
 		return err
 	}
 	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
@@ -149,7 +151,7 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 			continue
 		}
 		history := wal.History{Timeline: next, Parents: h.Parents[:i+1]}
-		if err := checkTimelineFree(s, parent, history); err != nil {
+		if err := checkFollowable(s, parent, history); err != nil {
 			return err
 		}
 		number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
@@ -167,6 +169,16 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 		return f.control.refresh(f.cluster.State())
 	}
 	return elsewhere
+}
+
+// checkFollowable fails unless a new timeline can continue a lineage. A salvage changes pages without WAL. It is recognized
+// by its history file, because the cluster has no record of a restore that read only the object store.
+func checkFollowable(s *cluster.State, parent uint32, h wal.History) error {
+	if n := len(h.Parents); n > 0 && strings.HasSuffix(h.Parents[n-1].Reason, datadir.SalvagedMark) {
+		return errors.New(`the server was restored with --salvage, so it requires a new base backup: ` +
+			`run "everpage attach CONNINFO --new-history", which keeps the present history`)
+	}
+	return checkTimelineFree(s, parent, h)
 }
 
 // checkTimelineFree rejects a timeline ID that another lineage of the same history has used. Spools and the archive
