@@ -20,6 +20,7 @@ import (
 	"everpage/cmd/node/internal/metrics"
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/reconcile"
 	"everpage/cmd/node/internal/rpc"
 	"everpage/wal/disk"
 )
@@ -189,6 +190,10 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 		},
 		func(ctx context.Context) error { return n.server.Serve(ctx, listeners) },
 		func(ctx context.Context) error { return n.keys.Run(ctx, n.cluster, n.peers, &n.duties) })
+	if n.backend == nil {
+		nodes := reconcile.Nodes{Cluster: n.cluster, Peers: n.peers}
+		parts = append(parts, func(ctx context.Context) error { return nodes.RunWithoutStore(ctx, &n.duties) })
+	}
 	if cfg.HTTP != "" {
 		l, err := link.OrSystem(cfg.Network).Listen("tcp", cfg.HTTP)
 		if err != nil {

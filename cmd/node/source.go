@@ -126,7 +126,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	usage := inventory.NewUsage(s.store)
 	horizons := retention.New(retention.Options{
 		Journal: s.journal,
-		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: branches.Objects, BackupEvery: cfg.BackupEvery, ReadOnly: cfg.ReadOnly,
+		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: s.backend.Confirmed(), BackupEvery: cfg.BackupEvery, ReadOnly: cfg.ReadOnly,
 		DeadAfter: cfg.DeadAfter, Grace: cfg.HorizonGrace, Rate: cfg.CollectRate, Log: s.log, Duties: s.duties,
 	})
 	objects := s.objectStore()
@@ -211,6 +211,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		ArchiveEvery:  cfg.ArchiveEvery,
 		DroppedHour:   cfg.DroppedHour,
 		Recovered:     cfg.Recover,
+		LacksStore:    func() bool { return objects == nil || objects.State() == reconcile.WrongStore },
 	}
 	s.parts = append(s.parts, replicas.Run, s.watch)
 	if cfg.Temporary != nil { // the rest maintains a cluster, and lets its history expire
@@ -283,6 +284,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 	}
 	if s.backend != nil { // else an interface that holds nil
 		opt.Objects = s.backend.Objects
+		opt.Confirmed = s.backend.Confirmed()
 		opt.ReadOnly = cfg.ReadOnly
 	}
 	if cfg.DiskBudget > 0 {
@@ -311,7 +313,7 @@ func (s *source) objectStore() *objectstore.Objects {
 	}
 	opt := objectstore.Options{
 		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Duties: s.duties, Backend: s.backend, Registry: s.registry,
-		Node: cfg.Node, Archive: s.follower.Archiver, Newest: s.named.Newest, HoldError: s.follower.Archiver.HoldError,
+		Peers: s.peers, Node: cfg.Node, Archive: s.follower.Archiver, Newest: s.named.Newest, HoldError: s.follower.Archiver.HoldError,
 		Data: s.dir, RepairArchive: s.follower.RepairArchive,
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, Journal: s.journal,
@@ -324,7 +326,7 @@ func (s *source) objectStore() *objectstore.Objects {
 	objects := objectstore.New(opt)
 	s.trimmer = diskcache.NewTrimmer(diskcache.TrimOptions{
 		History: cfg.LocalHistory, Rate: cfg.CollectRate, State: s.cluster.State, Store: s.store, Registry: s.registry,
-		Fenced:   func() bool { return objects.State() == reconcile.Fenced },
+		Fenced:   func() bool { return objects.State() == reconcile.Fenced || objects.State() == reconcile.WrongStore },
 		Verifier: &backup.Verifier{Source: objects.Source, Store: objects.Restorer.Store}, Log: s.log, Duties: s.duties,
 	})
 	objects.Restorer.Start = s.trimmer.FillStart

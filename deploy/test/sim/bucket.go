@@ -50,6 +50,7 @@ type bucket struct {
 	objects  *store.Memory
 	snapshot *store.Memory // nil until one is taken
 	capacity atomic.Int64  // see limited
+	moves    int           // changes its URL
 
 	mu       sync.Mutex
 	modes    map[string]storeMode         // by node

@@ -27,6 +27,9 @@ var faults = map[string]func(*world, *arguments){
 	"fill-store":     (*world).fillStore,    // it has no more space than it uses now
 	"set-store-back": (*world).setStoreBack, // to its last snapshot
 
+	"wrong-store": (*world).giveWrongStore, // NODES KIND: restart with a copy of the store, an empty one, or none
+	"move-store":  (*world).moveStore,      // NODES: restart all with a copy, except that these keep the old store
+
 	"lose-objects":    (*world).loseObjects,    // PREFIX: until verify repairs them
 	"corrupt-objects": (*world).corruptObjects, // PREFIX: likewise
 
@@ -51,6 +54,7 @@ var steps = map[string]func(*world, *arguments){
 	"await-store":    (*world).awaitStore, // OPERATION TEXT: until a request for a name with TEXT begins, or for a minute
 	"await-log":      (*world).awaitLog,   // TEXT, with + for a space: until it is logged, or for a minute
 	"mend-network":   func(w *world, _ *arguments) { w.network.Heal() },
+	"right-store":    eachMachine((*machine).giveRightStore), // NODES: reverts wrong-store
 	"mend-store":     func(w *world, _ *arguments) { w.mendStore() },
 
 	"start-primary": (*world).startPrimary,

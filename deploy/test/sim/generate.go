@@ -158,6 +158,9 @@ func (g *generator) round() {
 	if g.hasStore && !g.trims {
 		kinds = append(kinds, g.setStoreBack)
 	}
+	if g.hasStore {
+		kinds = append(kinds, g.misconfigureStore)
+	}
 	choose(g, kinds...)()
 	g.add("heal")
 	if g.oneIn(2) { // amid faults, a collection seldom gets far
@@ -225,6 +228,15 @@ func (g *generator) setStoreBack() {
 	g.add("heal")
 	g.add("set-store-back")
 	g.add("wait 30s")
+}
+
+func (g *generator) misconfigureStore() {
+	if g.nodes == 1 || g.oneIn(4) {
+		g.add("move-store %s", g.node())
+	} else {
+		g.add("wrong-store %s %s", g.node(), choose(g, "copy", "copy", "empty", "none"))
+	}
+	g.turmoil()
 }
 
 // turmoil draws overlapping faults, repairs and commands, none of which destroys a copy.

@@ -31,6 +31,7 @@ func (w *world) heal() {
 		s.restart()
 	}
 	for _, m := range w.machines {
+		m.giveRightStore()
 		m.start()
 	}
 	w.await("healing", healLimit, func() error {

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"everpage/backup/store"
 	"everpage/cluster"
 	"everpage/cmd/node"
 	"everpage/wal/retry"
@@ -37,6 +36,7 @@ type machine struct {
 	ip     string
 	zone   string
 	bucket *bucket
+	wrong  *wrongStore // that it has in place of bucket; nil if it has that
 
 	state    machineState // read it with current
 	data     string
@@ -104,9 +104,7 @@ func (m *machine) launch(cfg node.Config) {
 	ctx, cancel := context.WithCancel(m.w.ctx)
 	p := &process{cancel: cancel, done: make(chan struct{})}
 	cfg = m.configure(cfg)
-	cfg.OpenStore = func(context.Context, string) (store.Store, error) {
-		return m.bucket.connect(m.name, p.killed.Load), nil
-	}
+	m.configureStore(&cfg, p)
 	m.state, m.process = running, p
 	go func() {
 		defer close(p.done)
@@ -227,6 +225,7 @@ func (m *machine) erase() {
 	m.w.must(os.RemoveAll(m.data))
 	m.w.must(os.RemoveAll(m.snapshot))
 	m.data, m.snapshot = "", ""
+	m.wrong = nil
 	m.removable.Store(false)
 	m.forgetCopies()
 }

@@ -54,7 +54,7 @@ type TrimOptions struct {
 	Store    *chunk.Store
 	Registry backup.Registry
 	Verifier *backup.Verifier
-	Fenced   func() bool // optional: whether the object store belongs to another cluster, which may delete any layer
+	Fenced   func() bool // optional: whether the object store is not this cluster's, so that any layer may vanish
 	Log      *slog.Logger
 	Duties   *duty.Board
 }

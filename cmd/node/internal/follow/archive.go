@@ -43,7 +43,7 @@ type Archiver struct {
 
 // register completes opt, creates the archiver of a lineage, and lists it until unregister is called.
 func (x *Archiver) register(st target, opt archive.Options) (_ *archive.Archiver, unregister func()) {
-	opt.Store, opt.ID, opt.History = x.opt.Objects, st.archiveID(), st.History
+	opt.Store, opt.ID, opt.History = x.opt.Confirmed, st.archiveID(), st.History
 	opt.Every, opt.Log, opt.Dir = x.opt.ArchiveEvery, x.log, x.opt.Pack
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -118,7 +118,7 @@ func (x *Archiver) ForgetCoveredGaps() {
 // trimLimit returns the LSN up to which archiving permits trimming the spool. A node that is not the leader retains the
 // WAL that a recovery would need, unless Follower.retainedWAL exempts it.
 func (x *Archiver) trimLimit(branch uint32) pg.LSN {
-	if x.opt.Objects == nil {
+	if !x.opt.archives() {
 		return ^pg.LSN(0)
 	}
 	st, _ := x.Status()
@@ -198,8 +198,11 @@ func whileLeading(ctx context.Context, c *cluster.Cluster, fn func(context.Conte
 // startTail archives the rest of a tail in the background, until end is called. archived returns the LSN up to which
 // its spool may be trimmed.
 func (x *Archiver) startTail(ctx context.Context, st target, spool *wal.Spool) (archived func() pg.LSN, end func()) {
-	if x.opt.Objects == nil || x.opt.ReadOnly || x.cluster.State().Horizon(st.Branch).Expired {
+	if x.opt.ReadOnly || x.cluster.State().Horizon(st.Branch).Expired {
 		return func() pg.LSN { return ^pg.LSN(0) }, func() {}
+	}
+	if x.opt.Objects == nil {
+		return func() pg.LSN { return x.trimLimit(st.Branch) }, func() {}
 	}
 	a, unregister := x.register(st, archive.Options{})
 	ctx, cancel := context.WithCancel(ctx)

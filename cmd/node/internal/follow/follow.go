@@ -69,6 +69,7 @@ type Options struct {
 	Connector stream.Connector
 
 	Objects      store.Store   // destination of the WAL archive; may be nil
+	Confirmed    store.Store   // Objects, but it lists nothing unless it is the cluster's store
 	ReadOnly     bool          // Objects is only read; no primary is attached then
 	ArchiveEvery time.Duration // maximum delay before new WAL is archived
 	Pack         string        // directory for temporary objects
@@ -131,9 +132,12 @@ type Follower struct {
 	feeding  atomic.Pointer[feed] // nil while no lineage is being received
 }
 
+// archives reports whether the cluster archives WAL, even if this node has no object store.
+func (o *Options) archives() bool { return o.Objects != nil || o.Cluster.State().StoreMark != "" }
+
 // New returns a Follower, which does nothing until Run is called.
 func New(opt Options) (*Follower, error) {
-	e, archives := env{&opt, opt.Cluster, opt.Store, opt.Peers, opt.Log}, opt.Objects != nil
+	e, archives := env{&opt, opt.Cluster, opt.Store, opt.Peers, opt.Log}, opt.archives
 	f := &Follower{env: e, status: &reporter{log: e.log, last: Status{State: StateDetached}}}
 	f.control = &control{changed: make(chan struct{}), idle: make(chan struct{})}
 	f.control.targetOf = func(s *cluster.State) (target, error) { return targetOf(e.opt, e.cluster.ID(), s) }

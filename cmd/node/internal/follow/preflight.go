@@ -46,7 +46,7 @@ func checkConninfo(conninfo string, kind pg.ServerKind) error {
 
 // preflight is Preflight for a source with these node slots.
 func preflight(ctx context.Context, opt *Options, options stream.PlanOptions, nodeSlots []string) ([]Check, error) {
-	hold, err := (&Slots{owner: options.Cluster, archived: opt.Objects != nil}).hold()
+	hold, err := (&Slots{owner: options.Cluster, archived: opt.archives}).hold()
 	if err != nil {
 		return nil, err
 	}

@@ -26,7 +26,7 @@ type Slots struct {
 	owner     string
 	cluster   *cluster.Cluster
 	connector stream.Connector
-	archived  bool // there is an object store, which requires the hold slot
+	archived  func() bool // the cluster has an object store, which requires the hold slot
 	keeper    *slotkeeper.Keeper
 	last      atomic.Pointer[SlotReport] // nil unless watch is running
 }
@@ -61,7 +61,7 @@ func (s *Slots) ensureAll(ctx context.Context, st target, names []string) error 
 
 // hold returns the name of the hold slot, if the source needs one.
 func (s *Slots) hold() ([]string, error) {
-	if !s.archived {
+	if !s.archived() {
 		return nil, nil
 	}
 	slot, err := stream.HoldSlot(s.owner)

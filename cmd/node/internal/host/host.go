@@ -43,9 +43,9 @@ type Host struct {
 	Connector stream.Connector
 	Log       *slog.Logger
 	Duties    *duty.Board
-	Node      string // this node's name
-	Direct    int    // number of nodes that stream from the primary
-	Archives  bool   // the source has an object store
+	Node      string      // this node's name
+	Direct    int         // number of nodes that stream from the primary
+	Archives  func() bool // the source has an object store
 
 	WALRanges func(*cluster.State) ([]WALRange, error) // returns this node's WAL of each lineage
 	PrimaryUp func(connectErr error) bool              // reports whether the primary runs although a connection failed
@@ -189,7 +189,7 @@ func (h *Host) checkHandedOver(ctx context.Context, s *cluster.State) error {
 		}
 		backup, _ := s.Manifest(e.Branch, placement.Metadata)
 		from := max(e.First, backup.LSN)
-		if !h.Archives || e.First == 0 || from >= e.End {
+		if !h.Archives() || e.First == 0 || from >= e.End {
 			continue
 		}
 		if !slices.ContainsFunc(have, func(address string) bool {

@@ -1,5 +1,5 @@
 // Package lead runs the leader's duties: placing sources and shards, advancing horizons, expiring leases, dropping
-// unused replication slots, and transferring leadership to a node that can reach the object store.
+// unused replication slots, and transferring leadership to a node that can reach the cluster's object store.
 package lead
 
 import (
@@ -45,6 +45,8 @@ type Options struct {
 	Log       *slog.Logger
 	Duties    *duty.Board
 	Recovered bool // the node was started to recover its cluster from the object store
+	// LacksStore reports whether this node has no object store, or is known to have another than the cluster's.
+	LacksStore func() bool
 
 	DeadAfter     time.Duration // after which the shards of a node that is gone are given to others
 	SlotGrace     time.Duration // after which the slot of a node that is gone is dropped
@@ -78,6 +80,9 @@ type leader struct {
 
 	mounts mountClock
 	stuck  stuck // of archiving
+
+	handover     handover
+	votesTrimmed bool // see trimVotes
 }
 
 type leaseSeen struct {
@@ -118,7 +123,8 @@ func (l *leader) duties(ctx context.Context) error {
 		return nil
 	}
 	return errors.Join(l.importer(ctx, s), l.plan(ctx, s), l.recordSize(ctx, s), l.expire(ctx, s), l.moveHorizons(ctx, s),
-		l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.ageMounts(ctx, s), l.raiseFormat(ctx, s), l.transferIfStoreDown(ctx, s))
+		l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.ageMounts(ctx, s), l.raiseFormat(ctx, s), l.transferIfStoreDown(ctx, s),
+		l.leaveIfWrongStore(ctx, s))
 }
 
 // downFor is how long a node has been away, 0 if it is there. A node that was never seen counts from when this node began to lead.

@@ -10,7 +10,6 @@ import (
 	"everpage/backup/archive"
 	"everpage/backup/store"
 	"everpage/cluster"
-	"everpage/cluster/fsm"
 	"everpage/wal/pg"
 )
 
@@ -72,11 +71,7 @@ func (l *leader) reaches(ctx context.Context, s *cluster.State) (id string, err 
 	err = errors.New("no other node is available")
 	for _, x := range servers {
 		node := s.Node(x.ID)
-		mayLead := x.Voter
-		if h := s.Source.Host(x.ID); h != nil {
-			mayLead = !h.Leaving && fsm.Serves(s.Map, x.ID)
-		}
-		if alive, _ := l.cluster.Alive(x.ID); !mayLead || !alive || node == nil || x.ID == l.cluster.ID() {
+		if alive, _ := l.cluster.Alive(x.ID); !mayLead(s, x) || !alive || node == nil || x.ID == l.cluster.ID() {
 			continue
 		}
 		wg.Go(func() {

@@ -15,6 +15,7 @@ import (
 
 	"everpage/backup"
 	"everpage/backup/store"
+	"everpage/cmd/node/internal/reconcile"
 	"everpage/wal/disk"
 )
 
@@ -55,6 +56,8 @@ type Backend struct {
 
 // shared is an opened object store, and what the node has found out about it. All sources have it in common.
 type shared struct {
+	Identity *reconcile.Identity // set before the default source runs; nil during a recovery
+
 	opt        BackendOptions
 	guard      *backup.Guard
 	encrypted  store.Store
@@ -98,7 +101,7 @@ func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 	if b.away = encrypted.Check(soon); errors.Is(b.away, store.ErrKey) {
 		return nil, b.away
 	}
-	b.gate = &gate{Store: encrypted, readOnly: opt.ReadOnly}
+	b.gate = &gate{Store: identified{encrypted, b.shared}, readOnly: opt.ReadOnly}
 	b.Objects = store.Count(b.gate)
 	b.encrypted, b.whole = encrypted, b.Objects
 	return b, nil

@@ -30,6 +30,7 @@ import (
 type Options struct {
 	ClusterName string
 	Cluster     *cluster.Cluster
+	Peers       reconcile.Peers
 	Store       *chunk.Store
 	Journal     *clocks.Journal
 	Log         *slog.Logger
@@ -103,7 +104,11 @@ func New(opt Options) *Objects {
 	o.changed = o.Backend.nextChange()
 	o.Owner = Claim(o.Backend.whole, opt.Cluster, opt.ClusterName, opt.Node)
 	o.Owner.Claimed = o.Backend.markClaimed
+	if !o.named() {
+		o.Backend.Identity = newIdentity(o)
+	}
 	o.reconciler = reconcile.New(reconcile.Options{
+		Refute:  o.Backend.Identity.Refute,
 		Cluster: opt.Cluster, Objects: o.Store, Owner: o.Owner, Changed: o.Backend.nextChange, Duties: opt.Duties, Log: opt.Log,
 	})
 	o.Backend.gate.reconciler = o.reconciler
@@ -171,6 +176,7 @@ func (o *Objects) Run(ctx context.Context) error {
 	g.Go(func() error { return o.watchDuties(ctx) })
 	g.Go(func() error { return o.repeat(ctx, "uploading what the object store has lost", o.refill) })
 	if !o.named() { // the default source runs on every node, and looks after the store as a whole
+		g.Go(func() error { return o.Backend.Identity.Run(ctx) })
 		g.Go(func() error { return o.runHeartbeat(ctx) })
 		g.Go(func() error { return o.repeat(ctx, "testing the object store", o.examine) })
 		g.Go(func() error { return o.repeat(ctx, "claiming the object store", o.claim) })

@@ -13,7 +13,7 @@ import (
 var ErrReadOnly = errors.New("this node was started with --read-only")
 
 // gate is a source's view of the object store. All of its writes and deletions pass here, and only while the source is
-// reconciled. Claims and heartbeats are exempt, because backup.Owner checks those. Nothing passes for a second
+// reconciled. Claims, heartbeats and marks are exempt, because their writers check. Nothing passes for a second
 // instance of a node.
 type gate struct {
 	store.Store
@@ -26,7 +26,7 @@ func (g *gate) admit(ctx context.Context, name string) error {
 	switch {
 	case g.readOnly:
 		return ErrReadOnly
-	case backup.IsOwnerObject(name):
+	case backup.IsOwnerObject(name), reconcile.IsMark(name):
 		return nil
 	case g.reconciler == nil:
 		return errors.New("the object store cannot be changed during a recovery")

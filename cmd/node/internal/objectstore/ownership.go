@@ -27,6 +27,9 @@ func (o *Objects) State() reconcile.State {
 	if o.ReadOnly() {
 		return reconcile.ReadOnly
 	}
+	if o.Backend.Identity.Wrong() != nil {
+		return reconcile.WrongStore
+	}
 	return o.reconciler.State()
 }
 
@@ -54,6 +57,9 @@ func (o *Objects) CheckOwner(ctx context.Context) error {
 		return ErrReadOnly
 	}
 	if err := o.reconciler.Admit(ctx); err != nil {
+		return err
+	}
+	if err := o.Backend.Identity.Admit(ctx); err != nil {
 		return err
 	}
 	err := o.Owner.Check(ctx)
@@ -86,7 +92,7 @@ func (o *Objects) runHeartbeat(ctx context.Context) error {
 		case !o.cluster.IsLeader():
 			heartbeat = fresh // the leader deletes this node's last one
 			o.opt.Duties.Forget(duty.Housekeeping, task)
-		case o.Backend.claimed.Load() && o.State() == reconcile.Reconciled:
+		case o.Backend.claimed.Load() && o.State() == reconcile.Reconciled && o.Backend.Identity.IsConfirmed():
 			began := time.Now()
 			o.opt.Duties.Report(duty.Housekeeping, task, o.beat(ctx, &heartbeat))
 			pause = max(pause, backup.HeartbeatEvery-time.Since(began))

@@ -2,6 +2,7 @@ package objectstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -54,6 +55,9 @@ func PurgeSources(ctx context.Context, c *cluster.Cluster, home *Objects, duties
 }
 
 func purge(ctx context.Context, c *cluster.Cluster, home *Objects, source fsm.SourceInfo, log *slog.Logger) (err error) {
+	if home == nil && c.State().StoreMark != "" {
+		return errors.New("this node has no object store")
+	}
 	deleted := 0
 	if home != nil && !home.ReadOnly() {
 		if deleted, err = home.deleteSource(ctx, recordOf(source)); err != nil {

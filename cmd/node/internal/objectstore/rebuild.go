@@ -20,6 +20,7 @@ func (o *Objects) Rebuild(ctx context.Context) error {
 	err := o.Backend.CheckPresent(ctx)
 	if errors.Is(err, backup.ErrEmptyStore) {
 		o.opt.Log.Warn("rebuilding the backup in an empty object store", "store", o.Store.String())
+		o.Backend.Identity.Rebuild()
 		o.Backend.rebuilding.Store(true) // the guard treats the store as unused, and so examines it first
 		err = o.Owner.Check(ctx)
 		o.Backend.rebuilding.Store(false)

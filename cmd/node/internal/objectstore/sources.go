@@ -24,7 +24,7 @@ func (b *Backend) For(source fsm.SourceInfo) *Backend {
 		return nil
 	}
 	dir := recordOf(source).Dir()
-	gated := &gate{Store: store.Below(b.encrypted, dir), readOnly: b.opt.ReadOnly, instance: b.gate.instance}
+	gated := &gate{Store: store.Below(b.gate.Store, dir), readOnly: b.opt.ReadOnly, instance: b.gate.instance}
 	return &Backend{shared: b.shared, Objects: store.Count(gated), gate: gated, dir: dir}
 }
 

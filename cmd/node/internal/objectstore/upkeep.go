@@ -38,6 +38,9 @@ func (o *Objects) repeat(ctx context.Context, task string, step func(context.Con
 
 // examine keeps the problems that status shows current.
 func (o *Objects) examine(ctx context.Context) (time.Duration, error) {
+	if o.Backend.Identity.Wrong() != nil { // the examination writes
+		return time.Minute, nil
+	}
 	problems, err := o.Backend.Examine(ctx)
 	for _, p := range problems {
 		if !p.Warning {

@@ -6,9 +6,12 @@
 // [Reconciling], and returns to it whenever the store turns out to have changed unexpectedly.
 //
 // A store that is older than the state passes. Uploading what it lacks is the job of package objectstore.
+//
+// All of that assumes that the nodes share one store. An [Identity] checks that, once for all sources of a node.
 package reconcile
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -36,6 +39,7 @@ const (
 	Reconciled  State = "reconciled"  // the cluster's state includes all that the store has
 	Outdated    State = "outdated"    // the store is newer than the cluster's state, so the source must stop
 	Fenced      State = "fenced"      // the store belongs to another cluster
+	WrongStore  State = "wrong-store" // the cluster has another store than this node
 	ReadOnly    State = "read-only"   // the node was started with --read-only
 )
 
@@ -61,8 +65,10 @@ type Options struct {
 	Owner   *backup.Owner // of the whole store
 	// Changed returns a channel that is closed when the store is next found to have changed unexpectedly.
 	Changed func() <-chan struct{}
-	Duties  *duty.Board
-	Log     *slog.Logger
+	// Refute is Identity.Refute.
+	Refute func(context.Context) error
+	Duties *duty.Board
+	Log    *slog.Logger
 }
 
 // Reconciler reconciles one source on one node. It implements backup.Stamper.
@@ -136,7 +142,7 @@ func (r *Reconciler) Reconcile(ctx context.Context) error {
 	defer r.checking.Release(1)
 
 	next := &outcome{expired: r.opt.Changed(), checked: time.Now()}
-	next.err = r.check(ctx, next)
+	next.err = r.explain(ctx, r.check(ctx, next))
 	switch {
 	case next.err == nil:
 		next.state = Reconciled
@@ -148,7 +154,11 @@ func (r *Reconciler) Reconcile(ctx context.Context) error {
 		next.state = Reconciling
 	}
 	r.last.Store(next)
-	r.opt.Duties.Report(duty.Reconcile, "", next.err)
+	if errors.Is(next.err, ErrWrongStore) { // the Identity reports it
+		r.opt.Duties.Forget(duty.Reconcile, "")
+	} else {
+		r.opt.Duties.Report(duty.Reconcile, "", next.err)
+	}
 	if next.err != nil {
 		select {
 		case r.failed <- struct{}{}:
@@ -156,6 +166,25 @@ func (r *Reconciler) Reconcile(ctx context.Context) error {
 		}
 	}
 	return next.err
+}
+
+// explain replaces an objection to the store's contents if it is not the cluster's store at all. The node then neither stops
+// nor claims it, and advises no recovery.
+func (r *Reconciler) explain(ctx context.Context, err error) error {
+	for _, objection := range []error{ErrOutdated, backup.ErrTaken, backup.ErrEmptyStore, errClaimLost} {
+		if errors.Is(err, objection) {
+			return cmp.Or(r.opt.Refute(ctx), err)
+		}
+	}
+	return err
+}
+
+// Markable returns nil if the store may get a mark of this cluster. A lost claim is replaced only after that.
+func (r *Reconciler) Markable(ctx context.Context) error {
+	if err := r.Reconcile(ctx); !errors.Is(err, errClaimLost) {
+		return err
+	}
+	return nil
 }
 
 // check reads the newest claim and root, notes them in found, and returns why the source may not write.

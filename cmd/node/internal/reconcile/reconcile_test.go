@@ -57,6 +57,7 @@ func (c *testCluster) work(t *testing.T, commands int) {
 func (c *testCluster) start(s store.Store) *Reconciler {
 	return New(Options{
 		Cluster: c, Objects: s, Owner: &backup.Owner{Store: s, ID: c.state.ID, Former: func() []string { return nil }},
+		Refute:  func(context.Context) error { return nil },
 		Changed: func() <-chan struct{} { return nil }, Log: slog.New(slog.DiscardHandler),
 	})
 }

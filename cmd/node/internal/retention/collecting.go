@@ -240,8 +240,11 @@ func (r *Retention) served(ctx context.Context, branch uint32) chunk.Served {
 	if s.Format < fsm.OperationsFormat { // older releases send the pages of dropped relations to their peers
 		return chunk.Served{}
 	}
-	if r.opt.Objects == nil {
+	if !r.hasBackup(s) {
 		return chunk.Served{From: ^pg.LSN(0)}
+	}
+	if r.opt.Objects == nil {
+		return chunk.Served{}
 	}
 	var refs []string
 	for shard := range placement.Shard(s.Shards) {

@@ -91,11 +91,16 @@ func (r *Retention) mayExpire(s *cluster.State, branch uint32) bool {
 			needed = max(needed, child.Fork)
 		}
 	}
-	if backedUp, _ := s.BackedUp(branch); r.opt.Objects != nil && backedUp < needed {
+	if backedUp, _ := s.BackedUp(branch); r.hasBackup(s) && backedUp < needed {
 		return false
 	}
 	p, _ := r.store.Progress(branch)
 	return needed <= max(h.Applied, b.Fork, p.Consistent)
+}
+
+// hasBackup reports whether the cluster has an object store, even if this node lacks it.
+func (r *Retention) hasBackup(s *cluster.State) bool {
+	return r.opt.Objects != nil || s.StoreMark != ""
 }
 
 // listTimeout keeps an unavailable object store from delaying the leader's other duties.
@@ -105,8 +110,11 @@ const listTimeout = 2 * time.Second
 // fetched nor deleted without the lineage.
 func (r *Retention) walIsGone(ctx context.Context, s *cluster.State, branch uint32) bool {
 	b := s.Branch(branch)
-	if r.opt.Objects == nil || (b.Parent != 0 && s.Branch(b.Parent).Timeline == b.Timeline) {
+	if !r.hasBackup(s) || (b.Parent != 0 && s.Branch(b.Parent).Timeline == b.Timeline) {
 		return true
+	}
+	if r.opt.Objects == nil {
+		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()

@@ -27,7 +27,7 @@ func (r *Retention) namedTargets(s *cluster.State, newest time.Time) (out []Targ
 		if lease := s.OldestLease(b.Number); lease != 0 {
 			t.lower(lease, heldByLease, "a lease, which requires "+lease.String())
 		}
-		if r.opt.Objects != nil {
+		if r.hasBackup(s) {
 			t.lower(b.BackedUp(), heldByLag, fmt.Sprint("the backup, which extends only to ", b.BackedUp()))
 		}
 		if err == nil && t.LSN > b.Fork {

@@ -185,7 +185,7 @@ func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[s
 			t.lower(at, heldByLag, fmt.Sprintf("node %s, which has flushed versions only up to %s", x.Name, at))
 		}
 	}
-	if at, there := s.BackedUp(b.Number); there || r.opt.Objects != nil {
+	if at, there := s.BackedUp(b.Number); there || r.hasBackup(s) {
 		t.lower(at, heldByLag, "the backup, which extends only to "+at.String())
 	}
 	if t.LSN <= b.Fork { // that is the parent's history

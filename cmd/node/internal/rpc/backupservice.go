@@ -13,6 +13,7 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cmd/node/internal/objectstore"
+	"everpage/cmd/node/internal/reconcile"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -25,7 +26,7 @@ type backupService struct {
 
 func (s *backupService) objects() (*objectstore.Objects, error) {
 	if s.n.objects == nil {
-		return nil, status.Error(codes.FailedPrecondition, "this node has no object store; start it with --store")
+		return nil, errNoStore
 	}
 	return s.n.objects, nil
 }
@@ -36,6 +37,8 @@ func storeStatus(err error) error {
 	switch {
 	case err == nil:
 		return nil
+	case errors.Is(err, reconcile.ErrWrongStore):
+		code = codes.FailedPrecondition
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded), errors.Is(err, store.ErrUnavailable), errors.Is(err, store.ErrThrottled):
 		code = codes.Unavailable
 	case errors.Is(err, store.ErrAuth):
@@ -76,6 +79,7 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 	if a := resp.Archive; a != nil && a.LagBytes > 0 {
 		a.LagSeconds = s.n.lagSeconds(s.n.cluster.State().MainBranch(), pg.LSN(a.EndLsn))
 	}
+	s.noteWrongStore(ctx, resp)
 	left, ferr := b.Restorer.Status()
 	resp.ShardsToRestore = uint32(left)
 	if ferr != nil {
@@ -123,6 +127,9 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 	if err != nil {
 		return nil, err
 	}
+	if err := b.RefuseWrongStore(ctx); err != nil {
+		return nil, storeStatus(err)
+	}
 	if err := b.Backend.CheckPresent(ctx); errors.Is(err, backup.ErrEmptyStore) {
 		if !req.Rebuild {
 			return nil, storeStatus(err)
@@ -132,8 +139,8 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 				return nil, status.Errorf(codes.FailedPrecondition, "node %s may still rely on the lost backup; restart it with this release and the same --store, then try again", n.Name)
 			}
 		}
-	} else if err := b.CheckOwner(ctx); errors.Is(err, backup.ErrTaken) { // the upload would first wait for the archive
-		return nil, storeStatus(err)
+	} else if err := b.CheckOwner(ctx); errors.Is(err, backup.ErrTaken) || errors.Is(err, reconcile.ErrWrongStore) {
+		return nil, storeStatus(err) // the upload would first wait for the archive
 	}
 	if req.RepairOnly {
 		_, err := b.RepairHere(ctx, req.Damaged)
@@ -179,6 +186,9 @@ func (s *backupService) ProbeStore(ctx context.Context, req *pb.ProbeStoreReques
 	if b.ReadOnly() { // reading is the only capability that it needs
 		_, err := b.Owner.Newest(ctx)
 		return resp, storeStatus(err)
+	}
+	if err := b.RefuseWrongStore(ctx); err != nil {
+		return nil, storeStatus(err)
 	}
 	if req.Examine {
 		problems, err := b.Backend.Examine(ctx)

@@ -38,7 +38,7 @@ func (s *backupService) agreed(ctx context.Context) (*fsm.State, error) {
 // the leader writes roots and archives WAL, so only it can wait for them.
 func (s *backupService) recorder() pb.BackupServiceClient {
 	address := s.n.cluster.PageAddress(s.n.cluster.Leader())
-	if s.n.objects == nil || s.n.cluster.IsLeader() || s.n.cluster.Leader() == s.n.cluster.ID() || address == "" {
+	if !hasBackup(s.n) || s.n.cluster.IsLeader() || s.n.cluster.Leader() == s.n.cluster.ID() || address == "" {
 		return nil
 	}
 	leader, err := s.n.peers.Backup(address)
@@ -65,12 +65,12 @@ func (s *backupService) awaitRecorded(ctx context.Context, p *command.Point) (wa
 	const notYet = "the cluster has agreed, but the object store does not have %s yet, so the loss of all nodes would undo this; " +
 		`the upload is retried, and "everpage backup now" waits for it`
 	n := s.n
-	if n.objects == nil {
+	if !hasBackup(n) {
 		return ""
 	}
 	ctx, cancel := halfOf(ctx)
 	defer cancel()
-	if !n.cluster.IsLeader() || !n.saver.await(ctx, n.cluster.State().Index) {
+	if n.objects == nil || !n.cluster.IsLeader() || !n.saver.await(ctx, n.cluster.State().Index) {
 		return fmt.Sprintf(notYet, "the change")
 	}
 	for p != nil {

@@ -33,6 +33,9 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 		return err
 	}
 	ctx := out.Context()
+	if err := objects.RefuseWrongStore(ctx); err != nil {
+		return storeStatus(err)
+	}
 	v := &verification{n: s.n, out: out, sent: map[string]bool{}}
 	v.scrub = &backup.Scrub{
 		Store: objects.Store, Registry: objects.Registry, Branches: objects.Branches(), Shards: s.n.store.Shards(), ID: objects.MainWAL(),

@@ -39,7 +39,7 @@ var errNotPromoted = errors.New("the standby's address now leads to a primary th
 type Keeper struct {
 	Cluster   *cluster.Cluster
 	Connector stream.Connector
-	Archives  bool          // the node has an object store, and therefore needs the hold slot
+	Archives  func() bool   // the cluster has an object store, and therefore needs the hold slot
 	Grace     time.Duration // for the slots of a cluster that this one was recovered from
 	Duties    *duty.Board
 	Log       *slog.Logger
@@ -70,7 +70,7 @@ func (k *Keeper) Ensure(ctx context.Context, conninfo string, id stream.ServerId
 	}
 	r := recordOf(s, conninfo, c, server)
 	r.Slots = []string{slot}
-	if hold := holdSlot(s, r.Source); k.Archives && slot != hold && id.Kind != pg.KindReplay {
+	if hold := holdSlot(s, r.Source); k.Archives() && slot != hold && id.Kind != pg.KindReplay {
 		r.Slots = append(r.Slots, hold)
 	}
 	if id.Kind != pg.KindReplay {
@@ -216,7 +216,7 @@ func (k *Keeper) needed(s *fsm.State) (slots []string) {
 	for _, n := range s.Nodes {
 		slots = append(slots, pg.SlotName(fsm.SlotOwner(s.Name, s.SourceName()), n.Name))
 	}
-	if k.Archives {
+	if k.Archives() {
 		slots = append(slots, holdSlot(s, s.SourceName()))
 	}
 	return slots
@@ -224,7 +224,7 @@ func (k *Keeper) needed(s *fsm.State) (slots []string) {
 
 // made adds to needed the hold slot of a source that once had an object store.
 func (k *Keeper) made(s *fsm.State) []string {
-	if !k.Archives && len(s.Manifests) > 0 {
+	if !k.Archives() && len(s.Manifests) > 0 {
 		return append(k.needed(s), holdSlot(s, s.SourceName()))
 	}
 	return k.needed(s)

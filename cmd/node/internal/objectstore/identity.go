@@ -1,0 +1,111 @@
+package objectstore
+
+// This file keeps a node from changing, or relying on, a store that reconcile.Identity has not confirmed as the cluster's.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/cmd/node/internal/reconcile"
+)
+
+// newIdentity is for the default source, which runs on every node.
+func newIdentity(home *Objects) *reconcile.Identity {
+	b := home.Backend
+	return reconcile.NewIdentity(reconcile.IdentityOptions{
+		Nodes:    reconcile.Nodes{Cluster: home.cluster, Peers: home.opt.Peers},
+		Objects:  b.whole,
+		Data:     b.opt.Data,
+		Markable: func(ctx context.Context) error { return home.reconciler.Markable(ctx) },
+		Changed:  b.nextChange,
+		Adopted:  b.announceChange,
+		Duties:   home.opt.Duties,
+		Log:      home.opt.Log,
+	})
+}
+
+// RefuseWrongStore returns an error if the node's store proves not to be the cluster's. It leaves other failures to the
+// caller's own requests.
+func (o *Objects) RefuseWrongStore(ctx context.Context) error {
+	if o.ReadOnly() || o.Backend.Identity.IsConfirmed() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, openPatience)
+	defer cancel()
+	_ = o.Backend.Identity.Admit(ctx) // for a current finding
+	return o.Backend.Identity.Wrong()
+}
+
+// identified is the whole store as the gates of all sources see it.
+type identified struct {
+	store.Store
+	node *shared
+}
+
+// admit applies one of the Identity's checks to an object.
+func (s identified) admit(ctx context.Context, name string, check func(*reconcile.Identity, context.Context) error) error {
+	identity := s.node.Identity
+	switch {
+	case identity == nil, reconcile.IsMark(name):
+		return nil
+	case !backup.IsOwnerObject(name):
+		return check(identity, ctx)
+	case s.node.rebuilding.Load(): // an empty store takes a mark only after the claim
+		return nil
+	}
+	return identity.Check(ctx) // the caller may hold the lock of backup.Owner, which a confirmation needs
+}
+
+// Put implements store.Store.
+func (s identified) Put(ctx context.Context, name string, body store.Body) error {
+	if err := s.admit(ctx, name, (*reconcile.Identity).AdmitWrite); err != nil {
+		return err
+	}
+	return s.Store.Put(ctx, name, body)
+}
+
+// Delete implements store.Store.
+func (s identified) Delete(ctx context.Context, name string) error {
+	if err := s.admit(ctx, name, (*reconcile.Identity).Admit); err != nil {
+		return err
+	}
+	return s.Store.Delete(ctx, name)
+}
+
+// Get implements store.Store. What a wrong store lacks is not lost.
+func (s identified) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
+	r, err := s.Store.Get(ctx, name, offset, length)
+	if errors.Is(err, store.ErrNotExist) && s.node.Identity != nil && !backup.IsOwnerObject(name) {
+		return nil, cmp.Or(s.node.Identity.Wrong(), err)
+	}
+	return r, err
+}
+
+// Confirmed returns Objects for those who release something because of a listing, as the archiver does with the primary's
+// WAL. Without an object store, b and the result are nil.
+func (b *Backend) Confirmed() store.Store {
+	switch {
+	case b == nil:
+		return nil
+	case b.opt.ReadOnly:
+		return b.Objects
+	}
+	return confirmedListings{b.Objects, b.shared}
+}
+
+type confirmedListings struct {
+	store.Store
+	node *shared
+}
+
+// List implements store.Store.
+func (s confirmedListings) List(ctx context.Context, prefix string, fn func(store.Info) error) error {
+	if err := s.node.Identity.Admit(ctx); err != nil {
+		return err
+	}
+	return s.Store.List(ctx, prefix, fn)
+}

@@ -1,0 +1,220 @@
+package reconcile
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"everpage/backup/store"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// group is a cluster that always has a quorum. Its nodes are named by letters, and "a" leads.
+type group struct {
+	t    *testing.T
+	data map[string]string
+
+	mu      sync.Mutex
+	cluster *testCluster
+	running map[string]*Identity
+}
+
+type bucket struct {
+	store.Store
+	url string
+}
+
+func (b *bucket) String() string { return b.url }
+
+// inGroup runs a test on nodes that are confirmed on one store.
+func inGroup(t *testing.T, nodes string, test func(g *group, first *bucket)) {
+	synctest.Test(t, func(t *testing.T) {
+		g := &group{t: t, cluster: newCluster(t, "id", fsm.Format), data: map[string]string{}, running: map[string]*Identity{}}
+		for _, letter := range nodes {
+			name := string(letter)
+			g.data[name] = t.TempDir()
+			_, err := g.Propose(t.Context(), &command.PutNode{ID: name, Name: name, PageAddress: name, Format: fsm.Format})
+			must(t, err)
+		}
+		first := &bucket{store.NewMemory(), "first"}
+		g.start(nodes, first)
+		g.want(nodes+nodes, nil) // twice, so that all have seen the last mark
+		test(g, first)
+	})
+}
+
+func (g *group) start(nodes string, b *bucket) {
+	synctest.Wait()
+	for _, letter := range nodes {
+		name := string(letter)
+		g.running[name] = NewIdentity(IdentityOptions{
+			Nodes: Nodes{Cluster: member{g, name}, Peers: g}, Objects: b, Data: g.data[name], Log: slog.New(slog.DiscardHandler),
+			Markable: func(context.Context) error { return nil }, Changed: func() <-chan struct{} { return nil }, Adopted: func() {},
+		})
+	}
+}
+
+func (g *group) stop(nodes string) {
+	synctest.Wait()
+	for _, letter := range nodes {
+		delete(g.running, string(letter))
+	}
+}
+
+// want has some nodes ask to write, one after the other.
+func (g *group) want(nodes string, want error) {
+	g.t.Helper()
+	for _, letter := range nodes {
+		time.Sleep(lookEvery)
+		if err := g.running[string(letter)].AdmitWrite(g.t.Context()); !errors.Is(err, want) {
+			g.t.Fatalf("node %c: %v, want %v", letter, err, want)
+		}
+	}
+	synctest.Wait()
+}
+
+func (g *group) State() *fsm.State {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.cluster.State()
+}
+
+func (g *group) Propose(ctx context.Context, c command.Command) (fsm.Outcome, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.cluster.Propose(ctx, c)
+}
+
+func (g *group) FindMark(ctx context.Context, node, mark string) (*pb.FindMarkResponse, error) {
+	id := g.running[node]
+	if id == nil {
+		return nil, syscall.ECONNREFUSED
+	}
+	found, isConfirmed, err := id.Find(ctx, mark)
+	return &pb.FindMarkResponse{Node: node, Store: id.opt.Objects.String(), Found: found, Confirmed: isConfirmed}, err
+}
+
+func (g *group) RenewMark(ctx context.Context, node string) error { return g.running[node].Renew(ctx) }
+
+type member struct {
+	*group
+	name string
+}
+
+func (m member) ID() string                      { return m.name }
+func (m member) IsLeader() bool                  { return m.name == "a" }
+func (member) Term() uint64                      { return 1 }
+func (member) Alive(string) (bool, time.Time)    { return true, time.Time{} }
+func (member) PageAddress(id string) string      { return id }
+func (member) ReadBarrier(context.Context) error { return nil }
+
+func TestCopyAtTheSameURLIsWrong(t *testing.T) {
+	inGroup(t, "ab", func(g *group, first *bucket) {
+		g.start("a", &bucket{copyOf(g.t, first), first.url})
+		g.want("a", ErrWrongStore)
+		g.want("b", nil)
+		g.stop("b")
+		g.want("a", errUnconfirmed)
+	})
+}
+
+func TestOnlyAMajorityMovesTheStore(t *testing.T) {
+	inGroup(t, "abc", func(g *group, first *bucket) {
+		moved := &bucket{copyOf(g.t, first), "moved"}
+		g.stop("abc")
+		g.start("b", moved)
+		g.want("b", errUnconfirmed)
+		g.start("a", first)
+		g.start("c", moved)
+		g.want("a", errUnconfirmed)
+		g.want("bc", nil)
+		g.stop("bc")
+		g.want("a", errUnconfirmed)
+		g.start("b", moved)
+		g.want("a", ErrWrongStore)
+		g.want("b", nil)
+	})
+}
+
+func TestStoreWithoutTheMark(t *testing.T) {
+	inGroup(t, "abc", func(g *group, first *bucket) {
+		other := &bucket{store.NewMemory(), "other"}
+		g.start("ab", other)
+		g.want("ab", ErrWrongStore)
+		g.stop("c")
+		g.want("ab", errUnconfirmed)
+
+		first.Store = store.NewMemory() // it is set back
+		g.start("ab", first)
+		g.want("ab", nil)
+
+		g.stop("b")
+		g.start("a", other)
+		g.running["a"].Rebuild()
+		g.want("a", nil)
+	})
+}
+
+func TestLeaderNoticesAnExchangedStore(t *testing.T) {
+	inGroup(t, "abc", func(g *group, first *bucket) {
+		mount := *first
+		g.start("a", &mount)
+		g.want("abc", nil)
+		mount.Store = copyOf(g.t, first)
+		must(g.t, g.running["a"].renewIfDue(g.t.Context()))
+		g.want("a", ErrWrongStore)
+		g.want("bc", nil)
+	})
+}
+
+func TestFullStoreAllowsDeletionsAfterARestart(t *testing.T) {
+	inGroup(t, "abc", func(g *group, first *bucket) {
+		roomy := first.Store
+		first.Store = &store.Faulty{Store: roomy, Decide: func(operation, _ string) store.Fault {
+			if operation != "put" {
+				return store.Fault{}
+			}
+			return store.Fault{Err: &store.Error{Op: operation, Kind: store.ErrUnavailable, Err: syscall.ENOSPC}}
+		}}
+		g.start("abc", first)
+		g.want("a", syscall.ENOSPC)
+		must(g.t, g.running["a"].Admit(g.t.Context()))
+		first.Store = roomy
+		g.want("abc", nil)
+	})
+}
+
+func TestSimultaneousStartsLeaveOneMark(t *testing.T) {
+	inGroup(t, "abcde", func(g *group, first *bucket) {
+		ctx := g.t.Context()
+		const foreign = markDir + "notes.txt"
+		must(g.t, first.Put(ctx, foreign, store.Bytes([]byte("x"))))
+		g.start("abcde", &bucket{&store.Faulty{Store: first, Decide: func(_, _ string) store.Fault {
+			return store.Fault{Delay: time.Millisecond}
+		}}, first.url})
+		var starting sync.WaitGroup
+		for name, id := range g.running {
+			starting.Go(func() {
+				if err := id.AdmitWrite(ctx); err != nil {
+					g.t.Errorf("node %s: %v", name, err)
+				}
+			})
+		}
+		starting.Wait()
+		var names []string
+		must(g.t, first.List(ctx, "", func(i store.Info) error {
+			names = append(names, i.Name)
+			return nil
+		}))
+		if len(names) != 2 || names[0] != g.State().StoreMark || names[1] != foreign {
+			g.t.Errorf("the store has %q", names)
+		}
+	})
+}
