@@ -296,13 +296,8 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 
 // refusesStrangers checks that a node of another cluster cannot use the store, with or without the key.
 func (s *sharedStore) refusesStrangers() {
-	t := s.t
-	ctx := t.Context()
-	stranger := newNode(t, s.args()...)
-	refused(t, stranger, 1, []string{"belongs to another cluster"}, "backup", "now")
-	stranger.Kill9()
-	stranger.SetArgs("--store", "file://"+s.dir)
-	if err := stranger.StartAgain(ctx); err == nil || !strings.Contains(err.Error(), "--store-key-file") {
-		t.Errorf("a node without the key: %v", err)
-	}
+	stranger := nodetest.Config{Binary: everpage, Data: filepath.Join(s.t.TempDir(), "stranger"), Args: s.args()}
+	refusesToStart(s.t, stranger, "belongs to another cluster")
+	stranger.Args = []string{"--store", "file://" + s.dir}
+	refusesToStart(s.t, stranger, "--store-key-file")
 }

@@ -69,6 +69,7 @@ type shared struct {
 	claimed    atomic.Bool
 	rebuilding atomic.Bool // while Rebuild claims an empty store
 	away       error       // why it did not answer when it was opened
+	unanswered error       // why RefuseLiveOwner has waited for it in vain
 
 	mu       sync.Mutex
 	problems []store.Problem
@@ -139,8 +140,8 @@ func (b *Backend) Admit(ctx context.Context, start Start) error {
 	if start == Recovering {
 		b.markClaimed()
 	}
-	if start != Member { // a member must come back quickly; the others can wait for a slow first answer
-		err = nil
+	if start != Member { // a member must come back quickly; the others can wait for a slow first answer, once
+		err = b.unanswered
 	}
 	var lacks []store.Problem
 	if err == nil {

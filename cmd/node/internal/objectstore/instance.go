@@ -20,10 +20,11 @@ const foundingPatience = time.Minute
 // RefuseLiveOwner returns an error if a running cluster owns the store. It is for a node that would found a cluster.
 // If the owner is silent or the store is away, the node may do so, and is fenced once it reconciles.
 func (b *Backend) RefuseLiveOwner(ctx context.Context) error {
-	soon, cancel := context.WithTimeout(ctx, openPatience)
+	soon, cancel := context.WithTimeout(ctx, examinePatience)
 	defer cancel()
 	claim, err := backup.NewestClaim(soon, b.encrypted)
 	if err != nil {
+		b.unanswered = err
 		b.opt.Log.Warn("could not check whether another cluster owns the object store", "error", err)
 		return ctx.Err()
 	}

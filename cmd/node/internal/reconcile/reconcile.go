@@ -51,6 +51,10 @@ var errClaimLost = errors.New("the object store has lost this cluster's claim; i
 const remedy = `to continue from the object store, stop all nodes, move their data directories aside, and start one with --recover; ` +
 	`to continue from the nodes' data instead, restart all nodes with an empty location as --store, and run "everpage backup now --rebuild"`
 
+// emptyRemedy is for a cluster without any source, such as one that a member has founded on a new disk.
+const emptyRemedy = `this cluster has no history; to make this node a member of the owner, stop it, move its data directory aside, ` +
+	`and start it with --join, or with --recover if all of the owner's nodes are lost`
+
 // Cluster is a source's view of the cluster.
 type Cluster interface {
 	State() *fsm.State
@@ -216,6 +220,9 @@ func (r *Reconciler) check(ctx context.Context, found *outcome) error {
 		// A claim without an ID is damaged. One of a predecessor is the newest again if the store was set back.
 		if root != nil && relation == known && (claim.ID == "" || descendsFrom(s, claim.ID)) {
 			return errClaimLost
+		}
+		if s.Source.ID == "" && !s.InUse() && len(s.Sources) == 0 {
+			return duty.WithRemedy(r.opt.Owner.TakenBy(claim), emptyRemedy)
 		}
 		return duty.WithRemedy(r.opt.Owner.TakenBy(claim), remedy)
 	case relation == foreign && claim.Number == 0:
