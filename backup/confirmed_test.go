@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"everpage/backup/store"
 	"everpage/chunk"
@@ -137,6 +138,11 @@ func TestCorruptFrameCostsOnlyItsPages(t *testing.T) {
 	objects := store.NewMemory()
 	x := newLargestShard(t, store.Encrypt(objects, keys), minImageSaves)
 	l := x.Layers[0]
+	damaged := store.Encrypt(flippedBits{objects, map[string]int64{l.Object: l.Offset + store.FrameSize}}, keys)
+	patient := &store.Retrying{Store: damaged, Told: func(err error, _ time.Duration) { t.Fatalf("a recovery would wait: %v", err) }}
+	if err := CheckLayer(t.Context(), patient, l); !store.IsDamage(err) {
+		t.Errorf("the corrupt frame is not found: %v", err)
+	}
 	lost := x.lost(store.Encrypt(flippedBits{objects, map[string]int64{l.Object: l.Offset + 1000}}, keys), l)
 	if lost == 0 || lost > len(x.want)/2 {
 		t.Errorf("%d of %d pages are lost", lost, len(x.want))

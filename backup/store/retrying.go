@@ -91,8 +91,19 @@ func (r *patientReader) open() (err error) {
 	return err
 }
 
-// Read implements io.Reader.
+// Read implements io.Reader. A frame that fails its authentication is requested again without a pause, since waiting
+// mends no corruption.
 func (r *patientReader) Read(b []byte) (n int, err error) {
+	for range damageAttempts {
+		n, err = r.read(b)
+		if !errors.Is(err, ErrCorrupt) {
+			break
+		}
+	}
+	return n, err
+}
+
+func (r *patientReader) read(b []byte) (n int, err error) {
 	if r.left == 0 {
 		return 0, io.EOF
 	}
@@ -113,7 +124,8 @@ func (r *patientReader) Read(b []byte) (n int, err error) {
 		if n > 0 {
 			return nil // the next call goes on
 		}
-		if r.cuts++; r.cuts >= maxCuts {
+		r.cuts++
+		if r.cuts >= maxCuts || errors.Is(err, ErrCorrupt) {
 			return err
 		}
 		return fmt.Errorf("%w: %w", errCut, err)
