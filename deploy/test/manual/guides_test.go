@@ -146,12 +146,16 @@ type reader struct {
 	noDoctor bool              // the cluster's health is not checked after each command
 }
 
-func (r *reader) follow(path string) {
+// follow runs the blocks of a page, or only those of the sections with the given anchors.
+func (r *reader) follow(path string, anchors ...string) {
 	t := r.t
 	begin := time.Now()
+	for _, anchor := range anchors {
+		checkTarget(t, t.Name(), path+"#"+anchor)
+	}
 	section := ""
 	for _, b := range readPage(t, path).blocks {
-		if !b.isShell() || b.exemption() != "" {
+		if !b.isShell() || b.exemption() != "" || (len(anchors) > 0 && !slices.Contains(anchors, b.anchor)) {
 			continue
 		}
 		if section != b.anchor {

@@ -20,10 +20,18 @@ import (
 )
 
 //go:embed fetch.sh
-var script string
+var versitygwScript string
+
+//go:embed minio.sh
+var minioScript string
 
 // Fetch returns the server's binary, building it first when it is absent.
-func Fetch(ctx context.Context) (string, error) {
+func Fetch(ctx context.Context) (string, error) { return fetch(ctx, versitygwScript) }
+
+// FetchMinIO returns the binary of a server with lifecycle rules and Object Lock, installing it first when it is absent.
+func FetchMinIO(ctx context.Context) (string, error) { return fetch(ctx, minioScript) }
+
+func fetch(ctx context.Context, script string) (string, error) {
 	cache, err := postgres.CacheDir(ctx)
 	if err != nil {
 		return "", err
