@@ -47,8 +47,8 @@ func WithVersions(ctx context.Context, raw store.Store, keys store.Keys, cause e
 		return cause
 	}
 	command := "everpage backup copy NEW_URL --from-store " + shellQuote(whole.URL())
-	if keys.Path() != "" {
-		command += " --store-key-file " + shellQuote(keys.Path())
+	if keys.File() != "" {
+		command += " --store-key-file " + shellQuote(keys.File())
 	}
 	return fmt.Errorf("%w; its objects were deleted, but the bucket has their versions: copy the last whole backup to an empty location, "+
 		"and recover from there: %s", cause, command)

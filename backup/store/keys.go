@@ -181,6 +181,3 @@ func AddKey(path, name string) error {
 	}
 	return errors.Join(err, f.Close())
 }
-
-// Path returns the file from which the keys were read, or "".
-func (k Keys) Path() string { return k.file }

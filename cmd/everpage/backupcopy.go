@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/storecopy"
@@ -94,7 +95,7 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 		return verifyError{failure}
 	}
 	if failure != nil && !errors.Is(failure, storecopy.ErrNotPruned) {
-		return failure
+		return backup.WithVersions(ctx, opt.From, opt.Keys, failure)
 	}
 	v := backupCopyView{From: opt.From.String(), To: record.Location, Result: result}
 	if b.fromStore == "" {
@@ -118,6 +119,9 @@ func (b *backupCopy) options(ctx context.Context, destination string) (storecopy
 	opt.To, err = store.Open(ctx, destination)
 	if err != nil {
 		return opt, usageError{err}
+	}
+	if _, past := opt.To.(*store.Past); past {
+		return opt, usageError{fmt.Errorf("cannot copy to %s: %w", opt.To, store.ErrPast)}
 	}
 	if b.fromStore == "" && b.store == "" {
 		if err := b.g.withClient(ctx, b.askNode); err != nil {
