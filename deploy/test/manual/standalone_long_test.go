@@ -63,7 +63,7 @@ func TestBackupStandsAlone(t *testing.T) {
 	d.work()
 	d.checkLocks()
 	d.must("node1#", aws+"s3 mb s3://second")
-	d.must("node1#", "everpage backup copy '"+copyURL+"' --from-store '"+lockedURL+"'"+withKeys)
+	d.must("node1#", "everpage backup copy '"+copyURL+"'")
 	d.loseEverything()
 
 	t.Log("recovering from the versions")
@@ -148,19 +148,19 @@ func (d *disaster) onBranch(prompt, arguments string) string {
 // else about the guide's bucket.
 func (d *disaster) checkLocks() {
 	const doctor = "{ everpage doctor || true; }"
-	expectContent := func() {
+	expectNoWarning := func() {
 		if out := d.must("node1#", doctor); strings.Contains(out, "Object Lock") || strings.Contains(out, "lifecycle") {
 			d.t.Errorf("doctor finds fault with the guide's bucket:\n%s", out)
 		}
 	}
-	expectContent()
+	expectNoWarning()
 	const claim = " --bucket bucket --key prefix/owner/0000000000000001 "
 	d.must("node1#", aws+"s3api get-object"+claim+"claim")
 	d.await("node1#", aws+"s3api put-object"+claim+"--body claim --object-lock-mode COMPLIANCE "+
 		`--object-lock-retain-until-date "$(date -u -d '15 seconds' +%FT%TZ)"`)
 	d.await("node1#", doctor+" | grep -A 3 'may not be protected from deletion' | grep 'still needed, ended at'")
 	d.follow(versionsGuide, "extend-the-locks")
-	expectContent()
+	expectNoWarning()
 }
 
 // loseEverything deletes the layers while the node still runs, and the other objects some seconds later.
@@ -184,12 +184,12 @@ func (d *disaster) advisedTime() string {
 		}
 		return found
 	}
-	advice := refused("serve --data /srv/refused --recover", `everpage backup copy NEW_URL --from-store ('\S+as-of=(\S+)').*`)
+	advice := refused("serve --data /srv/refused --recover --store '"+lockedURL+"'", `everpage backup copy NEW_URL --from-store ('\S+as-of=(\S+)').*`)
 	command, url, asOf := advice[0], advice[1], advice[2]
 	d.must("node1#", strings.Replace(command, "NEW_URL", "file:///srv/advised", 1))
 	refused("backup copy file:///srv/nothing --from-store '"+lockedURL+"'", regexp.QuoteMeta(url))
 	refused("serve --data /srv/refused --recover --store "+url, "can only be read")
-	refused("backup copy "+url+" --from-store '"+copyURL+"'", "as-of")
+	refused("backup copy "+url+" --from-store '"+copyURL+"'", "can only be read")
 	return asOf
 }
 

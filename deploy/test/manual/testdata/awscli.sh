@@ -1,7 +1,7 @@
 #!/bin/bash
-# Installs Debian's AWS command line, which the guide to versioned buckets uses.
+# Installs Debian's AWS command line and library, which the guide to versioned buckets uses.
 set -euo pipefail
-[ ! -x /usr/bin/aws ] || exit 0
+if [ -x /usr/bin/aws ] && [ -d /usr/lib/python3/dist-packages/boto3 ]; then exit 0; fi
 export DEBIAN_FRONTEND=noninteractive
-install() { apt-get -qq -y -o DPkg::Lock::Timeout=300 install --no-install-recommends awscli; }
+install() { apt-get -qq -y -o DPkg::Lock::Timeout=300 install --no-install-recommends awscli python3-boto3; }
 install || { apt-get -qq update && install; }
