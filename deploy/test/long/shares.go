@@ -347,6 +347,11 @@ var shares = []share{
 		full:  []string{"-loss-lsns=50"},
 	},
 	{
+		name: "emptied-bucket", suite: "loss", minutes: 3, covers: []string{"backup", "cmd/storecopy", "cmd/node/internal/recovery"},
+		packages: []string{"deploy/test/manual"},
+		tests:    []string{"TestBackupStandsAlone"},
+	},
+	{
 		name: "year", suite: "year", minutes: 8, covers: slices.Concat(storeCode, nodeCode),
 		tests: []string{"TestYearOfOperation"},
 		full:  []string{"-year-steps=40"},

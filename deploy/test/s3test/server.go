@@ -1,4 +1,4 @@
-// Package s3test runs a real S3 server, versitygw over a directory, on the loopback interface.
+// Package s3test runs a real S3 server, versitygw over a directory, on the loopback interface. It also installs MinIO.
 package s3test
 
 import (
