@@ -27,8 +27,10 @@ import (
 )
 
 const (
-	// HeartbeatEvery is the interval between two heartbeats. Two of them fall into a HeartbeatWatch.
-	HeartbeatEvery = 7 * time.Second
+	// HeartbeatInterval is the time between two heartbeats. Two of them fall into a HeartbeatWatch.
+	HeartbeatInterval = 7 * time.Second
+	// HeartbeatEvery is the HeartbeatInterval of release 0.5.
+	HeartbeatEvery = 5 * time.Second
 	// HeartbeatWatch is how long an owner must be silent to count as dead. It leaves time for an election. Release 0.5
 	// watches just as long.
 	HeartbeatWatch = 15 * time.Second

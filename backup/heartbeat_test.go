@@ -52,7 +52,7 @@ func TestOwnerIsLive(t *testing.T) {
 					t.Fatal(err)
 				}
 				acted := make(chan error, 1)
-				time.AfterFunc(2*HeartbeatEvery, func() { acted <- c.during(t.Context(), h) })
+				time.AfterFunc(2*HeartbeatInterval, func() { acted <- c.during(t.Context(), h) })
 				began := time.Now()
 				live, err := OwnerIsLive(t.Context(), s, c.observer)
 				if err != nil || live != c.live || time.Since(began) > 20*time.Second {

@@ -48,7 +48,7 @@ func TestInstance(t *testing.T) {
 				}
 				go func() {
 					for range c.beats {
-						time.Sleep(HeartbeatEvery)
+						time.Sleep(HeartbeatInterval)
 						_ = h.Beat(ctx) // it fails while the store does
 					}
 				}()

@@ -95,7 +95,7 @@ func (o *Objects) runHeartbeat(ctx context.Context) error {
 		case o.Backend.claimed.Load() && o.State() == reconcile.Reconciled && o.Backend.Identity.IsConfirmed():
 			began := time.Now()
 			o.opt.Duties.Report(duty.Housekeeping, task, o.beat(ctx, &heartbeat))
-			pause = max(pause, backup.HeartbeatEvery-time.Since(began))
+			pause = max(pause, backup.HeartbeatInterval-time.Since(began))
 		}
 		if err := retry.Sleep(ctx, pause); err != nil {
 			return err
@@ -105,7 +105,7 @@ func (o *Objects) runHeartbeat(ctx context.Context) error {
 
 // beat writes one heartbeat. It is also how an idle cluster notices that its store was taken, emptied or set back.
 func (o *Objects) beat(ctx context.Context, heartbeat *backup.Heartbeat) error {
-	ctx, cancel := context.WithTimeout(ctx, backup.HeartbeatEvery)
+	ctx, cancel := context.WithTimeout(ctx, backup.HeartbeatInterval)
 	defer cancel()
 	heartbeat.Plain = o.cluster.State().Format < fsm.BackupFormat
 	err := heartbeat.Beat(ctx)

@@ -221,7 +221,7 @@ func (r *Reconciler) check(ctx context.Context, found *outcome) error {
 		if root != nil && relation == known && (claim.ID == "" || descendsFrom(s, claim.ID)) {
 			return errClaimLost
 		}
-		if s.Source.ID == "" && !s.InUse() && len(s.Sources) == 0 {
+		if !s.InUse() && len(s.Sources) == 0 {
 			return duty.WithRemedy(r.opt.Owner.TakenBy(claim), emptyRemedy)
 		}
 		return duty.WithRemedy(r.opt.Owner.TakenBy(claim), remedy)

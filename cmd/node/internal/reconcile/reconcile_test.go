@@ -225,7 +225,7 @@ func TestClaims(t *testing.T) {
 				if c.rival != nil {
 					must(t, (&backup.Heartbeat{Owner: c.rival.start(objects).opt.Owner}).Beat(ctx))
 				}
-				time.Sleep(backup.HeartbeatEvery)
+				time.Sleep(backup.HeartbeatInterval)
 			}
 			wantState(t, c.name, r, c.want)
 			cancel()

@@ -25,7 +25,7 @@ func TestOwnerOfAFullStoreIsNotDead(t *testing.T) {
 				heartbeat := backup.Heartbeat{Owner: &backup.Owner{Store: s, ID: "a"}}
 				for range 20 {
 					_ = heartbeat.Beat(t.Context()) // it fails while the store is full
-					time.Sleep(backup.HeartbeatEvery)
+					time.Sleep(backup.HeartbeatInterval)
 				}
 			}()
 			defer time.Sleep(time.Hour) // until that has ended
