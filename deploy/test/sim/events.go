@@ -145,9 +145,10 @@ var queries = map[string]func(*world, *arguments) []string{
 	"probes":  (*world).printProbes,  // NODE
 	"metrics": (*world).printMetrics, // NODE NAMES: without their prefix
 
-	"backups":        (*world).printBackups, // NODE [end]
-	"refills":        (*world).printRefills, // NODE
-	"leads":          (*world).printLeads,   // NODE
+	"backups":        (*world).printBackups,    // NODE [end]
+	"refills":        (*world).printRefills,    // NODE
+	"leads":          (*world).printLeads,      // NODE
+	"archive-lag":    (*world).printArchiveLag, // NODE
 	"archive":        (*world).printArchive,
 	"holes":          (*world).printHoles,
 	"show-retention": (*world).printRetention,

@@ -110,3 +110,9 @@ func (w *world) moveStore(a *arguments) {
 	}
 	time.Sleep(time.Minute) // a fault that keeps the majority apart would rightly leave the backup where it was
 }
+
+// printArchiveLag prints what "everpage backup list" says of the WAL on a node, even on a follower.
+func (w *world) printArchiveLag(a *arguments) []string {
+	archive := a.source().listBackups(a.machine()).Archive
+	return []string{fmt.Sprintf("archive lags: %t, error: %q", archive.GetLagBytes() > 0, archive.GetError())}
+}

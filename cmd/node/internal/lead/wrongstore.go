@@ -100,6 +100,9 @@ func (l *leader) trimVotes(ctx context.Context, s *cluster.State) error {
 	voters := slices.DeleteFunc(servers, func(x raft.Server) bool { return !x.Voter })
 	if len(voters)%2 == 0 {
 		_, others := l.survey(ctx)
+		if l.cluster.State().StoreMark != s.StoreMark { // a renewal has deleted the mark, so the survey is repeated
+			return nil
+		}
 		if i := slices.IndexFunc(voters, func(x raft.Server) bool { return slices.Contains(others, x.ID) }); i >= 0 {
 			err = cluster.DemoteSurplus(ctx, l.cluster, voters[i].ID)
 		}

@@ -104,8 +104,14 @@ func (id *Identity) state() *fsm.State { return id.opt.Nodes.Cluster.State() }
 
 // unavailable makes an error one that all users of a store retry, and from which none concludes a loss.
 func (id *Identity) unavailable(err error) error {
-	return &store.Error{Op: "open", Name: id.opt.Objects.String(), Kind: store.ErrUnavailable, Err: err}
+	return refusalError{&store.Error{Op: "open", Name: id.opt.Objects.String(), Kind: store.ErrUnavailable, Err: err}}
 }
+
+// refusalError counts as an unavailable store, without saying that the store is unreachable.
+type refusalError struct{ cause *store.Error }
+
+func (e refusalError) Error() string { return e.cause.Name + ": " + e.cause.Err.Error() }
+func (e refusalError) Unwrap() error { return e.cause }
 
 // Wrong returns an ErrWrongStore if that is the last finding, and otherwise nil.
 func (id *Identity) Wrong() error {

@@ -26,9 +26,13 @@ const (
 )
 
 // StoreSettings implements pb.BackupServiceServer.
-func (s *backupService) StoreSettings(context.Context, *pb.StoreSettingsRequest) (*pb.StoreSettingsResponse, error) {
-	if _, err := s.objects(); err != nil {
+func (s *backupService) StoreSettings(ctx context.Context, _ *pb.StoreSettingsRequest) (*pb.StoreSettingsResponse, error) {
+	objects, err := s.objects()
+	if err != nil {
 		return nil, err
+	}
+	if err := objects.RefuseWrongStore(ctx); err != nil {
+		return nil, storeStatus(err)
 	}
 	return &pb.StoreSettingsResponse{Url: s.n.opt.StoreURL, KeyFile: s.n.opt.StoreKeyFile}, nil
 }
