@@ -27,6 +27,7 @@ func parsed(t *testing.T, args ...string) (flags *pflag.FlagSet, warnings string
 	if err != nil {
 		t.Fatal(err)
 	}
+	cmd.PreRunE = nil
 	cmd.Args, cmd.RunE = cobra.ArbitraryArgs, func(*cobra.Command, []string) error { return nil }
 	var stderr strings.Builder
 	root.SetErr(&stderr)

@@ -200,7 +200,8 @@ func (g *globals) client() (*pageapi.Client, error) {
 	if g.source == "" && g.others != nil {
 		g.others.start()
 	}
-	if c.UseSource(g.source); g.source == "" && g.wholeCluster {
+	c.UseSource(g.source)
+	if g.source == "" && g.wholeCluster {
 		c.UseSource(pageapi.DefaultSource) // see sources.ReachCluster
 	}
 	return c, nil

@@ -64,6 +64,9 @@ func (g *globals) noteImpliedSource(c *cobra.Command) {
 				}
 			})
 		})
+		if g.backup != nil {
+			others.names = g.backup.OtherSources()
+		}
 		g.others = others
 		err := run(cmd, args)
 		if code := exitCode(err); code == exitUsage || code == exitUnreachable {

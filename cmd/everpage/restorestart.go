@@ -14,8 +14,9 @@ import (
 	"everpage/cmd/internal/hint"
 )
 
-// startCommand starts a server on a restored directory. Its configuration has its source's port and socket directory. Where another server has the port now, or the
-// directory is not for whoever starts this one, the command names others. A copy that takes its source's place takes its address, too.
+// startCommand starts a server on a restored directory. Its configuration has its source's port and socket
+// directory. Where another server has the port now, or the directory is not for whoever starts this one, the command
+// names others. A copy that takes its source's place takes its address, too.
 func (r *restore) startCommand(dir string, settings map[string]string, o owner) string {
 	var options []string
 	if !r.inPlace {

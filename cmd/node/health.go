@@ -14,6 +14,8 @@ import (
 type Running struct {
 	home *rpc.Services // of the default source
 	own  func() *pki.Credentials
+
+	leftOut []string // see Recovered.Others
 }
 
 // Certificate returns the node's current server certificate, or nil in a cluster without certificates. It can be used

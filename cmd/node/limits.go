@@ -47,7 +47,12 @@ func (c *Config) completeBudget() error {
 }
 
 // spare is what the store keeps back for when the disk is full; 0: what it keeps back by itself.
-func (c *Config) spare() int64 { return int64(min(c.DiskBudget/32, 32<<20)) }
+func (c *Config) spare() int64 {
+	if c.Temporary != nil { // it need not go on with a full disk
+		return 1 << 20
+	}
+	return int64(min(c.DiskBudget/32, 32<<20))
+}
 
 // backupBytes is after how much WAL what is new is uploaded before its time: with a budget it can't be evicted before.
 func (c *Config) backupBytes() uint64 {
@@ -59,7 +64,7 @@ func (c *Config) backupBytes() uint64 {
 
 // spoolReserve is how much of a WAL segment's space is taken at once; 0: all of it.
 func (c *Config) spoolReserve() int64 {
-	if c.DiskBudget == 0 {
+	if c.DiskBudget == 0 && c.Temporary == nil {
 		return 0
 	}
 	return spoolPiece

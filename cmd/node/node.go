@@ -38,6 +38,7 @@ type node struct {
 	server  *rpc.Server
 	reads   *metrics.Reads
 	shared  shared
+	leftOut []string      // see Recovered.Others
 	judging chan struct{} // see accidents.Options.Turn
 	duties  duty.Board    // of the default source, and of the node as a whole
 }
@@ -203,7 +204,7 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 		parts = append(parts, func(ctx context.Context) error { return metrics.Serve(ctx, l, watched) })
 	}
 	if beside != nil {
-		parts = append(parts, func(ctx context.Context) error { return beside(ctx, Running{home.services, n.keys.Own}) })
+		parts = append(parts, func(ctx context.Context) error { return beside(ctx, Running{home.services, n.keys.Own, n.leftOut}) })
 	}
 	cfg.Logger.Info("node is up", "node", cfg.Node, "cluster", cfg.Cluster, "listen", cfg.Listen, "data", cfg.Data)
 	return runAll(ctx, parts)

@@ -27,6 +27,7 @@ func (n *node) beginRecovery(ctx context.Context) (r *recovery.Recovery, plan *r
 	}
 	if plan, err = r.Begin(ctx); plan != nil {
 		n.cfg.Shards, n.cfg.SegmentBlocks, n.cfg.Cluster = plan.Shards, plan.SegmentBlocks, plan.Cluster
+		n.leftOut = plan.Others
 	}
 	return r, plan, n.backend.WithVersions(ctx, err)
 }

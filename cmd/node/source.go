@@ -286,6 +286,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 		opt.Objects = s.backend.Objects
 		opt.Confirmed = s.backend.Confirmed()
 		opt.ReadOnly = cfg.ReadOnly
+		opt.Temporary = cfg.Temporary != nil
 	}
 	if cfg.DiskBudget > 0 {
 		opt.Room = func(ctx context.Context) (uint64, error) { return s.cache.Free(ctx) } // asked once both run

@@ -23,8 +23,10 @@ type Temporary struct {
 
 // Recovered describes what a temporary node has found in the object store.
 type Recovered struct {
-	Forks  map[uint32]pg.LSN // of all the source's lineages, without those of branches; 0 if it began with a base backup
-	Losses []Loss
+	Forks     map[uint32]pg.LSN // of all the source's lineages, without those of branches; 0 if it began with a base backup
+	Losses    []Loss
+	HasBranch bool     // the node was asked for a branch
+	Others    []string // names of the other sources, if the node has the default one
 }
 
 // Loss is a part of the backup that the recovery could not use.
@@ -42,7 +44,7 @@ func (r Running) Recovered(ctx context.Context) (Recovered, error) {
 			return Recovered{}, source.Failure
 		}
 		if source.Services != nil {
-			return describeRecovered(source.Services.Parts()), nil
+			return r.describeRecovered(source.Services.Parts()), nil
 		}
 		if err := retry.Sleep(ctx, 5*time.Millisecond); err != nil {
 			return Recovered{}, err
@@ -50,8 +52,9 @@ func (r Running) Recovered(ctx context.Context) (Recovered, error) {
 	}
 }
 
-func describeRecovered(source rpc.Options) Recovered {
-	found := Recovered{Forks: map[uint32]pg.LSN{}}
+func (r Running) describeRecovered(source rpc.Options) Recovered {
+	found := Recovered{Forks: map[uint32]pg.LSN{}, Others: r.leftOut}
+	found.HasBranch = len(source.Cluster.State().Named) > 0
 	for _, b := range source.Cluster.State().Branches {
 		found.Forks[b.Number] = b.Fork
 	}

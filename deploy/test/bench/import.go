@@ -52,7 +52,8 @@ func (b *bench) importBackup(ctx context.Context) (err error) {
 	return nil
 }
 
-func (r *importRun) makeRepository(ctx context.Context) (err error) {
+// startBackedUp starts the shop's primary, and takes a full backup. The caller calls removePrimary in any case.
+func (r *importRun) startBackedUp(ctx context.Context) error {
 	binary, err := r.fetchBackrest(ctx)
 	if err != nil {
 		return err
@@ -63,8 +64,7 @@ func (r *importRun) makeRepository(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.primary.Close(), os.RemoveAll(r.primary.DataDir())) }()
-	progress("import: making %d orders", r.orders)
+	progress("shop: making %d orders", r.orders)
 	if _, err := r.primary.Psql(ctx, "postgres", r.shopLoad.schema, map[string]string{"orders": strconv.Itoa(r.orders)}); err != nil {
 		return err
 	}
@@ -72,7 +72,19 @@ func (r *importRun) makeRepository(ctx context.Context) (err error) {
 		return err
 	}
 	r.backrest = &pgBackRest{binary: binary, dir: filepath.Join(r.dir, "backrest"), primary: r.primary}
-	if err := r.backrest.start(ctx); err != nil {
+	return r.backrest.start(ctx)
+}
+
+func (r *importRun) removePrimary() error {
+	if r.primary == nil {
+		return nil
+	}
+	return errors.Join(r.primary.Close(), os.RemoveAll(r.primary.DataDir()))
+}
+
+func (r *importRun) makeRepository(ctx context.Context) (err error) {
+	defer func() { err = errors.Join(err, r.removePrimary()) }()
+	if err := r.startBackedUp(ctx); err != nil {
 		return err
 	}
 	if r.start, err = walPosition(ctx, r.primary); err != nil {
@@ -87,6 +99,10 @@ func (r *importRun) makeRepository(ctx context.Context) (err error) {
 	if _, err := r.backrest.size(ctx); err != nil { // waits for the archiver
 		return err
 	}
+	return r.readChecksum(ctx)
+}
+
+func (r *importRun) readChecksum(ctx context.Context) (err error) {
 	// The scan logs hint bits, which must not lengthen the archive.
 	if _, err := r.primary.SQL(ctx, "postgres", "alter system set archive_command = 'true'", "select pg_reload_conf()"); err != nil {
 		return err

@@ -58,6 +58,7 @@ var otherPages = map[string]string{
 
 // notRun lists the shell blocks that cannot run, by the beginning of their first line.
 var notRun = []string{
+	"everpage restore /srv/copy --from-",    // needs the nodes' credentials; see TestRestoreFromStore_Slow
 	"make install ",                         // the block runs this test
 	"everpage serve --data /srv/everpage2 ", // the guides' nodes are on separate machines
 	"everpage rescue --schema shop.sales ",  // the database has no such schema

@@ -11,10 +11,14 @@ package fromstore
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"net/http/httptrace"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"everpage/backup/store"
@@ -61,6 +65,9 @@ func (b *Backup) DiskUsed() int64 { return int64(disk.Used(b.scratch.data())) }
 // Address returns the address at which other processes of this account reach the node, as they would any local one.
 func (b *Backup) Address() string { return b.network.address(pagePort) }
 
+// OtherSources lists the sources that were left out in favor of the default one.
+func (b *Backup) OtherSources() []string { return b.recovered.Others }
+
 // Client returns a client that can reach nothing but the node. The caller closes it.
 func (b *Backup) Client(source string) (*pageapi.Client, error) {
 	c, err := pageapi.NewClientWith([]string{b.Address()}, &link.Dialer{Network: b.network})
@@ -93,11 +100,15 @@ func (b *Backup) Serve(ctx context.Context, task func(context.Context) error) er
 	if failure != nil && ctx.Err() == nil {
 		return failure
 	}
+	// The page service passes on only the text of the store's errors.
+	if outcome != nil && strings.Contains(outcome.Error(), store.ErrNotExist.Error()) {
+		return fmt.Errorf("%w\nif a cluster is using this object store, it may have replaced that object meanwhile: run the command again", outcome)
+	}
 	return outcome
 }
 
 // spoolKeep is how much WAL stays on disk after its replay. What a restore needs beyond that comes from the archive.
-const spoolKeep = 16 << 20
+const spoolKeep = 1 << 20
 
 func (b *Backup) config() node.Config {
 	return node.Config{
@@ -122,12 +133,26 @@ func (b *Backup) config() node.Config {
 func (b *Backup) openStore(ctx context.Context, url string) (store.Store, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.opt.Timeout)
 	defer cancel()
-	s, err := store.Open(ctx, url)
+	var unreached atomic.Pointer[error] // the S3 client retries these errors, and then reports only the deadline
+	note := func(err error) {
+		if err != nil && ctx.Err() == nil {
+			unreached.Store(&err)
+		}
+	}
+	traced := httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		DNSDone:          func(lookup httptrace.DNSDoneInfo) { note(lookup.Err) },
+		ConnectDone:      func(_, _ string, err error) { note(err) },
+		TLSHandshakeDone: func(_ tls.ConnectionState, err error) { note(err) },
+	})
+	s, err := store.Open(traced, url)
 	if err == nil {
-		err = store.Encrypt(s, b.opt.Keys).Check(ctx)
+		err = store.Encrypt(s, b.opt.Keys).Check(traced)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return nil, fmt.Errorf("the object store did not respond within --timeout (%s): %w", b.opt.Timeout, err)
+		if cause := unreached.Load(); cause != nil {
+			err = *cause
+		}
+		return nil, pageapi.Errorf(pageapi.Unavailable, "the object store did not respond within --timeout (%s): %w", b.opt.Timeout, err)
 	}
 	return s, err
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"everpage/cmd/node"
@@ -19,8 +21,13 @@ type LossError struct{ error }
 
 // Resolve is r.Resolve, but never returns an earlier state than the intact backup would have given.
 func (b *Backup) Resolve(ctx context.Context, r *target.Resolver, s target.Spec) (target.Point, error) {
-	if err := b.awaitLineage(ctx, r); err != nil {
+	if err := b.awaitBranch(ctx, r); err != nil {
 		return target.Point{}, err
+	}
+	if s.HasPoint() && s.Branch == "" && len(b.recovered.Forks) > 1 && !b.recovered.HasBranch {
+		if err := b.awaitReplays(ctx, r); err != nil {
+			return target.Point{}, err
+		}
 	}
 	p, err := r.Resolve(ctx, s)
 	if err == nil && !p.AtEnd {
@@ -33,6 +40,9 @@ func (b *Backup) Resolve(ctx context.Context, r *target.Resolver, s target.Spec)
 		return p, err
 	}
 	remedy := fmt.Sprintf("to accept the state before that, use the target --lsn %s", p.LSN)
+	if _, ofSource := b.recovered.Forks[p.Branch]; ofSource && len(b.recovered.Forks) > 1 {
+		remedy += fmt.Sprint(" --branch ", p.Branch)
+	}
 	if losses := lossesAt(b.recovered, s, p); len(losses) > 0 {
 		return p, LossError{fmt.Errorf("the backup is damaged, so commits may be missing: %s; %s", describe(losses), remedy)}
 	}
@@ -42,9 +52,9 @@ func (b *Backup) Resolve(ctx context.Context, r *target.Resolver, s target.Spec)
 	return p, nil
 }
 
-// awaitLineage waits while a branch is being downloaded, which can take longer than any timeout. A source answers at once.
-func (b *Backup) awaitLineage(ctx context.Context, r *target.Resolver) error {
-	for {
+// awaitBranch waits while a branch is being downloaded, which can take longer than any timeout.
+func (b *Backup) awaitBranch(ctx context.Context, r *target.Resolver) error {
+	for b.recovered.HasBranch {
 		before := b.DiskUsed()
 		short, cancel := context.WithTimeout(ctx, r.Timeout)
 		_, err := r.Client.Resolve(short, pageapi.Target{})
@@ -55,6 +65,19 @@ func (b *Backup) awaitLineage(ctx context.Context, r *target.Resolver) error {
 			return ctx.Err() // any other error comes up again
 		}
 	}
+	return nil
+}
+
+// awaitReplays waits for the replay of all lineages. Until then, a time or a transaction ID may be found on the wrong one,
+// or a time resolve to an earlier state.
+func (b *Backup) awaitReplays(ctx context.Context, r *target.Resolver) error {
+	for _, lineage := range slices.Sorted(maps.Keys(b.recovered.Forks)) {
+		_, err := r.Resolve(ctx, target.Spec{Branch: fmt.Sprint(lineage)})
+		if pageapi.CodeOf(err) == pageapi.Unavailable { // an expired lineage has another error, and nothing to replay
+			return fmt.Errorf("lineage %d, which may have the target (--branch selects another): %w", lineage, err)
+		}
+	}
+	return nil
 }
 
 // checkReached refuses an LSN or a kept point beyond the end of its lineage. A node would wait for more WAL.

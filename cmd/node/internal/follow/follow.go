@@ -71,6 +71,7 @@ type Options struct {
 	Objects      store.Store   // destination of the WAL archive; may be nil
 	Confirmed    store.Store   // Objects, but it lists nothing unless it is the cluster's store
 	ReadOnly     bool          // Objects is only read; no primary is attached then
+	Temporary    bool          // with ReadOnly: the node never restarts, and has no peers that need its WAL
 	ArchiveEvery time.Duration // maximum delay before new WAL is archived
 	Pack         string        // directory for temporary objects
 

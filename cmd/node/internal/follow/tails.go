@@ -185,6 +185,13 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 			<-ctx.Done()
 		}
 	}()
+	if k.opt.Temporary {
+		err := w.replayAndDiscard(ctx)
+		if ctx.Err() == nil { // nobody can ask this node for its duties
+			k.log.Error("could not replay WAL in "+k.opt.Data, "error", err)
+		}
+		return err
+	}
 	archived, end := k.archiver.startTail(ctx, w.st, w.spool)
 	defer end()
 	tick := time.NewTicker(tailEvery)
@@ -219,6 +226,23 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-tick.C:
+		}
+	}
+}
+
+// replayAndDiscard ingests WAL as soon as it is in the spool, and then frees its disk space, until ctx ends.
+func (w *lineageWAL) replayAndDiscard(ctx context.Context) error {
+	for {
+		end := w.spool.Durable()
+		if err := w.ingestTail(ctx); err != nil {
+			return err
+		}
+		p, _ := w.store.Progress(w.st.Branch)
+		if _, err := w.spool.Trim(p.Resume - min(p.Resume, pg.LSN(w.opt.SpoolKeep))); err != nil {
+			return err
+		}
+		if err := w.spool.WaitDurable(ctx, end); err != nil {
+			return err
 		}
 	}
 }

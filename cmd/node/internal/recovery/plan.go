@@ -16,6 +16,7 @@ import (
 type Plan struct {
 	Cluster               string // its name
 	Shards, SegmentBlocks uint32
+	Others                []string // the sources that the plan of a single, default source leaves out
 
 	sources    []planned // the default source first
 	nextBranch uint32    // above the branches of all sources

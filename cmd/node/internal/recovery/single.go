@@ -33,6 +33,11 @@ func readSinglePlan(ctx context.Context, objects store.Store, name string) (*Pla
 		p.nextBranch = max(p.nextBranch, b.Branch+1)
 	}
 	s.root.Removed = false // it can be read for as long as its objects exist
+	for _, other := range s.root.Sources {
+		if !other.Purging {
+			p.Others = append(p.Others, other.Name)
+		}
+	}
 	s.root.Sources = nil
 	s.root.Named, err = lineagesOfBranch(s.root, name)
 	return p, err
