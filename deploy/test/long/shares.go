@@ -74,6 +74,7 @@ var shares = []share{
 			"TestBranchesSpareASmallNode",
 			"TestBranchesThatCannotStartAreReported",
 			"TestBranchesAreRecoveredOrReported",
+			"TestBranchesWithoutALayerRefuseClients",
 		},
 	},
 	{
@@ -224,6 +225,11 @@ var shares = []share{
 	{
 		name: "store-faults", suite: "storefaults", minutes: 6, covers: storeCode,
 		tests: []string{"TestStoreFaults", "TestPausedNodes", "TestRecoveredWithoutPassword", "TestDiskBudget"},
+	},
+	{
+		name: "flipped-bits", suite: "flipped-bits", minutes: 2, covers: slices.Concat(storeCode, copyCode),
+		tests: []string{"TestSalvageOfFlippedBits"},
+		slice: []string{"-flipped-bits=40"},
 	},
 	{
 		name: "local-history", suite: "storefaults", minutes: 4, covers: storeCode,
