@@ -203,7 +203,7 @@ type candidacy struct {
 // get one.
 func (c candidacy) mayGoAlone() bool {
 	contested := !c.holder || c.before.isMajority(c.rivals(c.before.withStore())+len(c.before.silent))
-	return c.incumbent && !(contested && c.patient)
+	return c.incumbent && (!contested || !c.patient)
 }
 
 // rivals counts those of some nodes whose stores have as good a claim as this node's.
@@ -227,7 +227,7 @@ func (c candidacy) wins(votes tally) bool {
 func (id *Identity) campaign(ctx context.Context, c candidacy) (string, error) {
 	mayBeHeld := !c.holder && !c.incumbent && len(c.before.silent) > 0
 	enoughAnswer := c.before.hasConfirmedHolder() || c.before.isMajority(1+len(c.before.withStore()))
-	if mayBeHeld || !enoughAnswer && !c.mayGoAlone() {
+	if mayBeHeld || (!enoughAnswer && !c.mayGoAlone()) {
 		return c.mark, id.undecided(tally{silent: c.before.silent})
 	}
 	mark, _, err := id.replaceMark(ctx, c.mark, c.wins)

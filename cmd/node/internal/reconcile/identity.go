@@ -165,7 +165,7 @@ func (id *Identity) AdmitWrite(ctx context.Context) error {
 	defer id.working.Release(1)
 
 	last := id.last.Load()
-	recent := last.at.After(asked) || last.verdict == wrong && time.Since(last.at) < lookEvery
+	recent := last.at.After(asked) || (last.verdict == wrong && time.Since(last.at) < lookEvery)
 	if last.holds(id.state()) && (recent || last.verdict == confirmed) {
 		return last.err
 	}

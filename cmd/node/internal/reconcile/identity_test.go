@@ -33,9 +33,9 @@ type bucket struct {
 
 func (b *bucket) String() string { return b.url }
 
-// inGroup runs a test on nodes that are confirmed on one store.
-func inGroup(t *testing.T, nodes string, test func(g *group, first *bucket)) {
-	synctest.Test(t, func(t *testing.T) {
+// inGroup returns a test that starts with nodes that are confirmed on one store.
+func inGroup(nodes string, test func(g *group, first *bucket)) func(*testing.T) {
+	return func(t *testing.T) {
 		g := &group{t: t, cluster: newCluster(t, "id", fsm.Format), data: map[string]string{}, running: map[string]*Identity{}}
 		for _, letter := range nodes {
 			name := string(letter)
@@ -45,9 +45,11 @@ func inGroup(t *testing.T, nodes string, test func(g *group, first *bucket)) {
 		}
 		first := &bucket{store.NewMemory(), "first"}
 		g.start(nodes, first)
-		g.want(nodes+nodes, nil) // twice, so that all have seen the last mark
+		for _, letter := range nodes + nodes { // twice, so that all have seen the last mark
+			must(t, g.running[string(letter)].AdmitWrite(t.Context()))
+		}
 		test(g, first)
-	})
+	}
 }
 
 func (g *group) start(nodes string, b *bucket) {
@@ -68,8 +70,8 @@ func (g *group) stop(nodes string) {
 	}
 }
 
-// want has some nodes ask to write, one after the other.
-func (g *group) want(nodes string, want error) {
+// expect has some nodes ask to write, one after the other.
+func (g *group) expect(nodes string, want error) {
 	g.t.Helper()
 	for _, letter := range nodes {
 		time.Sleep(lookEvery)
@@ -116,66 +118,66 @@ func (member) PageAddress(id string) string      { return id }
 func (member) ReadBarrier(context.Context) error { return nil }
 
 func TestCopyAtTheSameURLIsWrong(t *testing.T) {
-	inGroup(t, "ab", func(g *group, first *bucket) {
+	synctest.Test(t, inGroup("ab", func(g *group, first *bucket) {
 		g.start("a", &bucket{copyOf(g.t, first), first.url})
-		g.want("a", ErrWrongStore)
-		g.want("b", nil)
+		g.expect("a", ErrWrongStore)
+		g.expect("b", nil)
 		g.stop("b")
-		g.want("a", errUnconfirmed)
-	})
+		g.expect("a", errUnconfirmed)
+	}))
 }
 
 func TestOnlyAMajorityMovesTheStore(t *testing.T) {
-	inGroup(t, "abc", func(g *group, first *bucket) {
+	synctest.Test(t, inGroup("abc", func(g *group, first *bucket) {
 		moved := &bucket{copyOf(g.t, first), "moved"}
 		g.stop("abc")
 		g.start("b", moved)
-		g.want("b", errUnconfirmed)
+		g.expect("b", errUnconfirmed)
 		g.start("a", first)
 		g.start("c", moved)
-		g.want("a", errUnconfirmed)
-		g.want("bc", nil)
+		g.expect("a", errUnconfirmed)
+		g.expect("bc", nil)
 		g.stop("bc")
-		g.want("a", errUnconfirmed)
+		g.expect("a", errUnconfirmed)
 		g.start("b", moved)
-		g.want("a", ErrWrongStore)
-		g.want("b", nil)
-	})
+		g.expect("a", ErrWrongStore)
+		g.expect("b", nil)
+	}))
 }
 
 func TestStoreWithoutTheMark(t *testing.T) {
-	inGroup(t, "abc", func(g *group, first *bucket) {
+	synctest.Test(t, inGroup("abc", func(g *group, first *bucket) {
 		other := &bucket{store.NewMemory(), "other"}
 		g.start("ab", other)
-		g.want("ab", ErrWrongStore)
+		g.expect("ab", ErrWrongStore)
 		g.stop("c")
-		g.want("ab", errUnconfirmed)
+		g.expect("ab", errUnconfirmed)
 
 		first.Store = store.NewMemory() // it is set back
 		g.start("ab", first)
-		g.want("ab", nil)
+		g.expect("ab", nil)
 
 		g.stop("b")
 		g.start("a", other)
 		g.running["a"].Rebuild()
-		g.want("a", nil)
-	})
+		g.expect("a", nil)
+	}))
 }
 
 func TestLeaderNoticesAnExchangedStore(t *testing.T) {
-	inGroup(t, "abc", func(g *group, first *bucket) {
+	synctest.Test(t, inGroup("abc", func(g *group, first *bucket) {
 		mount := *first
 		g.start("a", &mount)
-		g.want("abc", nil)
+		g.expect("abc", nil)
 		mount.Store = copyOf(g.t, first)
 		must(g.t, g.running["a"].renewIfDue(g.t.Context()))
-		g.want("a", ErrWrongStore)
-		g.want("bc", nil)
-	})
+		g.expect("a", ErrWrongStore)
+		g.expect("bc", nil)
+	}))
 }
 
 func TestFullStoreAllowsDeletionsAfterARestart(t *testing.T) {
-	inGroup(t, "abc", func(g *group, first *bucket) {
+	synctest.Test(t, inGroup("abc", func(g *group, first *bucket) {
 		roomy := first.Store
 		first.Store = &store.Faulty{Store: roomy, Decide: func(operation, _ string) store.Fault {
 			if operation != "put" {
@@ -184,15 +186,15 @@ func TestFullStoreAllowsDeletionsAfterARestart(t *testing.T) {
 			return store.Fault{Err: &store.Error{Op: operation, Kind: store.ErrUnavailable, Err: syscall.ENOSPC}}
 		}}
 		g.start("abc", first)
-		g.want("a", syscall.ENOSPC)
+		g.expect("a", syscall.ENOSPC)
 		must(g.t, g.running["a"].Admit(g.t.Context()))
 		first.Store = roomy
-		g.want("abc", nil)
-	})
+		g.expect("abc", nil)
+	}))
 }
 
 func TestSimultaneousStartsLeaveOneMark(t *testing.T) {
-	inGroup(t, "abcde", func(g *group, first *bucket) {
+	synctest.Test(t, inGroup("abcde", func(g *group, first *bucket) {
 		ctx := g.t.Context()
 		const foreign = markDir + "notes.txt"
 		must(g.t, first.Put(ctx, foreign, store.Bytes([]byte("x"))))
@@ -216,5 +218,5 @@ func TestSimultaneousStartsLeaveOneMark(t *testing.T) {
 		if len(names) != 2 || names[0] != g.State().StoreMark || names[1] != foreign {
 			g.t.Errorf("the store has %q", names)
 		}
-	})
+	}))
 }

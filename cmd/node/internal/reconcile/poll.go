@@ -158,7 +158,7 @@ func (n Nodes) RunWithoutStore(ctx context.Context, duties *duty.Board) error {
 		"restart it with the --store of the other nodes; to give up the backup instead, restart all nodes without --store")
 	for retry.Sleep(ctx, retry.UntilTick(lookEvery)) == nil {
 		mark := n.Cluster.State().StoreMark
-		if mark == "" || n.Cluster.IsLeader() && n.giveUp(ctx, mark) {
+		if mark == "" || (n.Cluster.IsLeader() && n.giveUp(ctx, mark)) {
 			duties.Forget(duty.Reconcile, subject)
 		} else {
 			duties.Report(duty.Reconcile, subject, fault)

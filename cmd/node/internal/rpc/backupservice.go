@@ -43,7 +43,8 @@ func storeStatus(err error) error {
 		code = codes.Unavailable
 	case errors.Is(err, store.ErrAuth):
 		code = codes.PermissionDenied
-	case errors.Is(err, backup.ErrNotLeader), errors.Is(err, backup.ErrTaken), errors.Is(err, store.ErrKey), errors.Is(err, store.ErrUnsupported), errors.Is(err, store.ErrArchived):
+	case errors.Is(err, backup.ErrNotLeader), errors.Is(err, backup.ErrTaken), errors.Is(err, store.ErrKey),
+		errors.Is(err, store.ErrUnsupported), errors.Is(err, store.ErrArchived):
 		code = codes.FailedPrecondition
 	}
 	return status.Error(code, err.Error())
