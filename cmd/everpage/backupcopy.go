@@ -97,6 +97,9 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 	if failure != nil && !errors.Is(failure, storecopy.ErrNotPruned) {
 		return backup.WithVersions(ctx, opt.From, opt.Keys, failure)
 	}
+	for _, text := range result.Warnings {
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning:", text)
+	}
 	v := backupCopyView{From: opt.From.String(), To: record.Location, Result: result}
 	if b.fromStore == "" {
 		record.Bytes = result.Bytes
@@ -114,7 +117,7 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 
 // options opens both stores and reads the keys.
 func (b *backupCopy) options(ctx context.Context, destination string) (storecopy.Options, error) {
-	opt := storecopy.Options{Dir: cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), Prune: b.prune, Recheck: b.recheck, Patience: copyPatience}
+	opt := storecopy.Options{Dir: largeTempDir(), Prune: b.prune, Recheck: b.recheck, Patience: copyPatience}
 	var err error
 	opt.To, err = store.Open(ctx, destination)
 	if err != nil {

@@ -38,6 +38,8 @@ type Result struct {
 	CopiedBytes   int64 `json:"copied_bytes"`
 	PrunedObjects int   `json:"pruned_objects"`
 	PrunedBytes   int64 `json:"pruned_bytes"`
+
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 var (
@@ -114,6 +116,9 @@ func (u *update) open(s store.Store) side {
 // round returns errChanged if another one is needed.
 func (u *update) round(ctx context.Context) error {
 	copied, err := u.surveyCopy(ctx)
+	if errors.Is(err, store.ErrCorrupt) {
+		return fmt.Errorf("%w in the copy: %w; copy to an empty location", ErrDamaged, err)
+	}
 	if err != nil {
 		return err
 	}
@@ -151,6 +156,7 @@ func (u *update) round(ctx context.Context) error {
 	if err := u.publish(ctx, original, copied, held); err != nil {
 		return err
 	}
+	u.result.Warnings = gapsInKeptWAL(original)
 	if len(u.faults) > 0 {
 		return u.damage("the copy was updated with all that is intact, and nothing was removed")
 	}

@@ -73,6 +73,28 @@ func (u *update) noteGaps(original *survey, held listing) error {
 	return nil
 }
 
+// gapsInKeptWAL describes the gaps in the WAL that the original retains for other readers than a recovery. They are only
+// warnings, since no repair may be possible until they expire.
+func gapsInKeptWAL(original *survey) []string {
+	var warnings []string
+	for _, dir := range original.dirs() {
+		root := original.roots[dir]
+		if root.Keep.WAL == 0 {
+			continue
+		}
+		for _, id := range root.Archives() {
+			archived := original.objects.archive(dir, id)
+			for _, tli := range archived.Timelines() {
+				first, _ := archived.First(tli)
+				for _, gap := range archived.Gaps(tli, first) {
+					warnings = append(warnings, fmt.Sprintf("%s: the original lacks the WAL of %s, which no recovery needs", describe(dir), gap))
+				}
+			}
+		}
+	}
+	return warnings
+}
+
 // replay is WAL that a recovery reads.
 type replay struct {
 	history  wal.History

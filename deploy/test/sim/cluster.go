@@ -115,6 +115,7 @@ func (w *world) recoverCluster() {
 	w.allSetBack.Store(false)
 	cfg := w.settings
 	cfg.Recover = true
+	w.recovered = true
 	w.machines[0].launch(cfg)
 	mending := time.AfterFunc(time.Minute, w.mendStore)
 	defer mending.Stop()

@@ -11,6 +11,7 @@
 //   - A read returns PostgreSQL's own page or an error (reads.go).
 //   - No node exits without a reason, or fails to stop (machine.go).
 //   - A copy of the object store recovers all that the cluster has claimed of it (drill.go).
+//   - So does the copy that "everpage backup copy" makes, also after an interrupted update (secondcopy.go).
 //   - Once the faults end, the cluster heals in time, passes doctor, and serves all that it owes (heal.go).
 //
 // A script fixes the events, but not the schedule of goroutines, so a failure may need several runs to recur.

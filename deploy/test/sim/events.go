@@ -30,6 +30,8 @@ var faults = map[string]func(*world, *arguments){
 	"wrong-store": (*world).giveWrongStore, // NODES KIND: restart with a copy of the store, an empty one, or none
 	"move-store":  (*world).moveStore,      // NODES: restart all with a copy, except that these keep the old store
 
+	"recover-from-copy": (*world).recoverFromCopy,
+
 	"lose-objects":    (*world).loseObjects,    // PREFIX: until verify repairs them
 	"corrupt-objects": (*world).corruptObjects, // PREFIX: likewise
 
@@ -82,6 +84,9 @@ var steps = map[string]func(*world, *arguments){
 	"rsync-list":   (*world).listForRsync, // DIRECTORY
 	"rsync-finish": (*world).finishRsync,
 
+	"copy":       (*world).startCopy, // [prune] [commands=COUNT] [store=MODE] [kill-at=TEXT] [kill-after=WRITES]: in the background
+	"check-copy": (*world).checkCopy,
+
 	"write-branch": (*world).writeBranch, // NAME COMMITS
 	"check-branch": (*world).checkBranch, // NAME
 
@@ -104,6 +109,9 @@ var commands = map[string]func(*world, *arguments) error{
 	"lease":      (*world).lease,     // DURATION [moment]: of the same commit as keep
 	"backup":     (*world).backup,
 	"gc":         (*world).collect,
+
+	"record-copy": (*world).recordCopy, // MAX-AGE [other-store]
+	"forget-copy": (*world).forgetCopy,
 
 	"keep-daily": (*world).keepDaily, // COUNT
 	"mount":      (*world).mount,     // NAME: of the same commit as keep
@@ -135,6 +143,8 @@ var queries = map[string]func(*world, *arguments) []string{
 	"members":  (*world).printMembers,
 	"lineages": (*world).printLineages,
 	"slots":    (*world).printSlots,
+
+	"copied": (*world).printCopy, // [details]: waits for the outcome of copy
 
 	"sources": (*world).printSources,
 	"pins":    (*world).printPins,

@@ -140,6 +140,7 @@ func (g *generator) finish() {
 	g.add("check-data")
 	if g.hasStore {
 		g.add("drill")
+		g.add("check-copy")
 	}
 }
 
@@ -244,7 +245,7 @@ func (g *generator) turmoil() {
 	kinds := []func(){g.nodeFault, g.nodeFault, g.networkFault, g.networkFault, g.primaryFault, g.primaryFault,
 		g.workload, g.repair, g.repair, g.command, g.command, g.command}
 	if g.hasStore {
-		kinds = append(kinds, g.storeFault, g.storeStep)
+		kinds = append(kinds, g.storeFault, g.storeStep, g.copyStore)
 	}
 	for range 5 + g.IntN(8) {
 		choose(g, kinds...)()
@@ -345,6 +346,17 @@ func (g *generator) storeStep() {
 		g.nodeFault()
 	default:
 		g.add("try backup%s", g.source())
+	}
+}
+
+// copyStore starts an update of the second copy. A slow one lasts for minutes, and so meets the events that follow.
+func (g *generator) copyStore() {
+	kill := choose(g, "", "", "", " kill-at=root/", fmt.Sprint(" kill-after=", g.IntN(20)))
+	mode := choose(g, "", " store=slow", " store=slow", " store=flaky")
+	g.add("copy commands=%d%s%s%s", choose(g, 1, 1, 2), choose(g, "", " prune"), mode, kill)
+	if g.oneIn(3) {
+		g.pause()
+		g.collect()
 	}
 }
 

@@ -42,6 +42,9 @@ type world struct {
 	sources  []*source
 	diskLost bool // since the cluster last healed or was recovered
 
+	second    secondCopy
+	recovered bool // at some time
+
 	unreplicated bool // the script has asked for one replica at some time
 
 	branches     map[string]*branch
@@ -105,6 +108,7 @@ func (w *world) await(what string, limit time.Duration, check func() error) {
 // close stops everything, so that the bubble can tell whether a goroutine has leaked.
 func (w *world) close(cancel context.CancelFunc) {
 	w.network.Heal()
+	w.finishCopy()
 	for _, s := range w.sources {
 		s.stopClient()
 	}
