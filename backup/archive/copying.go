@@ -17,10 +17,10 @@ import (
 
 // Entry describes a segment, a piece or a history file.
 type Entry struct {
-	Name     string
-	Timeline pg.TimelineID
-	End      pg.LSN // 0 for a history file
-	Segment  string // for a piece, the name of the object that will replace it
+	Name       string
+	Timeline   pg.TimelineID
+	Begin, End pg.LSN // 0 for a history file
+	Segment    string // for a piece, the name of the object that will replace it
 }
 
 // NewInventory returns the inventory of the objects with some names. It ignores those of other archives.
@@ -49,7 +49,7 @@ func (inv *Inventory) Entries() []Entry {
 	}
 	for _, objects := range inv.segments {
 		for _, o := range objects {
-			e := Entry{Name: o.name, Timeline: o.timeline, End: o.end(inv.ID.SegmentSize)}
+			e := Entry{Name: o.name, Timeline: o.timeline, Begin: o.begin(inv.ID.SegmentSize), End: o.end(inv.ID.SegmentSize)}
 			if o.whole() {
 				entries = append(entries, e)
 				break

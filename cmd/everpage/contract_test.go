@@ -61,6 +61,7 @@ func TestUnreachable(t *testing.T) {
 		"diff": {"orders", "--from", "0/1"}, "row history": {"orders", "id=1"}, "undo": {"--xid", "4711"},
 		"restore":             {filepath.Join(t.TempDir(), "d")},
 		"retention end-lease": {"1"}, "retention set": {"7d"}, "keep add": {"audit"}, "keep rm": {"audit"}, "source rm": {"billing"}, "node drain": {"node2"}, "node remove": {"node2"}, "shard move": {"1", "node2"}, "chunk show": {"base/5/1"}, "chunk move": {"base/5/1", "node2"},
+		"backup copy": {"file://" + t.TempDir()}, "backup forget-copy": {"file://" + t.TempDir()},
 		"branch exec":           {"a", "--", "false"},
 		"cluster forget-server": {"db:5432"}, "import": {t.TempDir()},
 		"cluster set": {"replicas", "2"}, "cert issue": {"ann", "--out", filepath.Join(t.TempDir(), "ann.pem")}, "cert revoke": {"ann"}, "history drop": {"1"}, "history undrop": {"1"}, "store confirm-copy": {keys}, "clone create": {"a"},

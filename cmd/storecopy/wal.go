@@ -24,6 +24,9 @@ func walNeeds(dir string, original, copied *survey) []*need {
 	last := copied.roots[dir]
 	for _, id := range original.roots[dir].Archives() {
 		for _, e := range original.objects.archive(dir, id).Entries() {
+			if e.End != 0 && e.Begin >= original.roots[dir].CopiedEnd(id, e.Timeline) { // the original is a copy with an unfinished update
+				continue
+			}
 			n := walNeed(dir, id, e.Name)
 			n.segment = e.Segment
 			n.trusted = last != nil && e.End != 0 && e.End <= last.CopiedEnd(id, e.Timeline)
@@ -35,12 +38,15 @@ func walNeeds(dir string, original, copied *survey) []*need {
 
 // walEnds returns how far each timeline of a source is archived.
 func (s *survey) walEnds(dir string) []backup.CopiedWAL {
-	var ends []backup.CopiedWAL
 	root := s.roots[dir]
+	if root.IsCopy() {
+		return root.Copied
+	}
+	var ends []backup.CopiedWAL
 	for _, id := range root.Archives() {
 		inv := s.objects.archive(dir, id)
 		for _, tli := range inv.Timelines() {
-			if end := min(inv.Last(tli), root.CopiedEnd(id, tli)); end != 0 {
+			if end := inv.Last(tli); end != 0 {
 				ends = append(ends, backup.CopiedWAL{Archive: id, Timeline: tli, End: end})
 			}
 		}
@@ -107,7 +113,10 @@ type replay struct {
 //     the segment in which its layers end.
 //   - All WAL of a failover that the root does not know yet.
 func replaysOf(root *backup.StoredRoot, archived *archive.Inventory) ([]replay, error) {
-	endOf := func(tli pg.TimelineID) pg.LSN { return min(archived.Last(tli), root.CopiedEnd(archived.ID, tli)) }
+	endOf := archived.Last
+	if root.IsCopy() {
+		endOf = func(tli pg.TimelineID) pg.LSN { return root.CopiedEnd(archived.ID, tli) }
+	}
 	replays := map[pg.TimelineID]replay{}
 	for _, tli := range archived.Timelines() {
 		if first, ok := archived.First(tli); ok && continuesMain(root, tli) {

@@ -183,7 +183,9 @@ func (u *tour) inspection() {
 	u.run("check", " 0 violations")
 	u.run("repair", "nothing is damaged")
 	u.run("backup now", "layers of 4 shards")
-	u.run("backup list", "layers of 4 shards")
+	u.run("backup copy file://$dir/second-copy", "holds +1 source")
+	u.run("backup list", "(?s)layers of 4 shards.*second-copy, as of")
+	u.run("backup forget-copy file://$dir/second-copy", "forgot the copy")
 	u.run("verify", " 0 problems")
 	u.run("doctor", "ok +store key")
 }

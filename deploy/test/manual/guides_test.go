@@ -46,6 +46,7 @@ var otherPages = map[string]string{
 	"gaps":         "TestGapIsClosedFromTheArchive_Slow",
 	"clocks":       "TestOneCommitInTheFuture_Slow and the tests of cmd/node/internal/clocks",
 	"disasters":    "TestDrill_Slow, TestNodeSetBack_Slow and TestYearOfOperation",
+	"second-copy":  "TestEveryCommand and the simulation",
 	"store-costs":  "the simulation",
 	"scaling":      "TestNodesShareTheWAL_Slow",
 	"containers":   "TestInAnOrdinaryContainer_Slow",

@@ -27,6 +27,7 @@ type secondCopy struct {
 	objects *store.Memory
 	debts   map[*source][]debt // nil until an update completes
 	update  *copyUpdate        // nil unless one awaits its check
+	doubted bool               // the last recovery has reported a loss, which the original may have had too
 }
 
 // copyUpdate is one command, or several that run at once.
@@ -121,15 +122,39 @@ func (w *world) finishCopy() *copyUpdate {
 		}
 	}
 	if c.debts != nil && (u.writes.Load() > 0 || slices.Contains(u.errs, nil)) {
-		w.drillFrom(w.snapshotOf(c.objects), c.debts, w.resolveLatest)
+		w.drillCopy(u)
 	}
 	return u
 }
 
-// resolveLatest fails if a node suspects that the archive has more WAL than it could replay.
-func (w *world) resolveLatest(client *pageapi.Client) error {
-	_, err := client.Resolve(w.ctx, pageapi.Target{CatchUp: time.Second})
-	return err
+// drillCopy recovers a node from the copy. An update that wrote no root must not make it doubt its latest state.
+func (w *world) drillCopy(u *copyUpdate) {
+	var doubts []error
+	w.drillFrom(w.snapshotOf(w.second.objects), w.second.debts, func(client *pageapi.Client) error {
+		admin, _, err := client.Admin(w.ctx)
+		if err != nil {
+			return err
+		}
+		status, err := admin.Status(w.ctx, &pb.StatusRequest{})
+		if err != nil {
+			return err
+		}
+		for _, d := range status.Nodes[0].GetHealth().GetDuties() {
+			if d.Name == "recover" && d.Failure != nil {
+				doubts = append(doubts, errors.New(d.Failure.Cause))
+			}
+		}
+		_, err = client.Resolve(w.ctx, pageapi.Target{CatchUp: time.Second})
+		if err != nil && strings.Contains(err.Error(), "the latest state is unknown") {
+			doubts = append(doubts, err)
+			return nil
+		}
+		return err
+	})
+	if len(doubts) > 0 && !w.second.doubted && !u.wroteRoot.Load() {
+		w.failf("an unfinished update has spoiled the copy: %v", errors.Join(doubts...))
+	}
+	w.second.doubted = len(doubts) > 0
 }
 
 func commonDebts(earlier, later []debt) []debt {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"everpage/backup"
 	"everpage/backup/archive"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/survey"
@@ -188,14 +189,21 @@ func (f *Follower) checkArchiveEnds(ctx context.Context, st target, end pg.LSN) 
 	if err != nil {
 		return ErrArchiveUnchecked
 	}
+	last := func(tli pg.TimelineID) pg.LSN { // without what an interrupted "backup copy" has left
+		root, err := backup.ReadRoot(ctx, f.opt.Objects)
+		if err != nil {
+			return inv.Last(tli)
+		}
+		return min(inv.Last(tli), root.CopiedEnd(inv.ID, tli))
+	}
 	s := f.cluster.State()
 	for _, tli := range slices.Backward(inv.Timelines()) {
 		known := slices.ContainsFunc(s.Branches, func(b fsm.Branch) bool { return b.Timeline == tli && s.SameHistory(b.Number, st.Branch) })
-		if tli > st.Timeline && !known && inv.Last(tli) != 0 {
+		if tli > st.Timeline && !known && last(tli) != 0 {
 			return fmt.Errorf("the archive continues on timeline %d, which this read-only node does not follow", tli)
 		}
 	}
-	if inv.Last(st.Timeline) > end && inv.End(st.History, end) == end {
+	if inv.Last(st.Timeline) > end && inv.End(st.History, end) == end && last(st.Timeline) > end {
 		return errors.New("the archive continues after a gap, where its owner may have deleted old WAL")
 	}
 	return nil

@@ -168,5 +168,5 @@ func (r *Recovery) recoverSource(ctx context.Context, t Target, root *backup.Roo
 		patience = recoverPatience
 	}
 	t.Objects = patient(t.Objects, patience, t.Log)
-	return (&source{Target: t, node: r.Node, nextBranch: nextBranch, temporary: r.Single != nil}).from(ctx, root)
+	return (&source{Target: t, node: r.Node, nextBranch: nextBranch, readOnly: r.Mode == ReadOnly, temporary: r.Single != nil}).from(ctx, root)
 }

@@ -40,6 +40,7 @@ type source struct {
 	Target
 	node       string
 	nextBranch uint32
+	readOnly   bool
 	temporary  bool // no primary will supply what the backup lacks
 
 	torn     backup.Torn

@@ -43,6 +43,15 @@ func historyOf(l backup.BranchRecord) (wal.History, error) {
 	return follow.HistoryOf(&fsm.Branch{Number: l.Branch, Timeline: l.Timeline, History: l.History})
 }
 
+// expectedEnd returns the LSN beyond which a timeline's archived WAL does not count. An interrupted "backup copy" leaves
+// such WAL, possibly after a gap. A cluster that takes the store over cannot ignore it.
+func (n *source) expectedEnd(root *backup.Root, id archive.ID, tli pg.TimelineID) pg.LSN {
+	if n.readOnly {
+		return root.CopiedEnd(id, tli)
+	}
+	return ^pg.LSN(0)
+}
+
 // addArchivedTimelines adds a lineage to the root for each failover that the archive shows, but that the root predates.
 func (n *source) addArchivedTimelines(ctx context.Context, root *backup.Root) error {
 	id := root.SystemOf(root.Main).ID
@@ -57,6 +66,7 @@ func (n *source) addArchivedTimelines(ctx context.Context, root *backup.Root) er
 		root.NextTimeline = max(root.NextTimeline, tli+1)
 		lines := slices.DeleteFunc(slices.Clone(root.Lines), func(l backup.BranchRecord) bool { return root.SystemOf(l.Branch).ID != id })
 		first, hasWAL := archived.Inventory.First(tli)
+		hasWAL = hasWAL && n.expectedEnd(root, id, tli) != 0
 		if !hasWAL || len(lines) == 0 || slices.ContainsFunc(lines, func(l backup.BranchRecord) bool { return l.Timeline >= tli }) {
 			continue
 		}
@@ -148,6 +158,9 @@ func (n *source) recoverWAL(ctx context.Context, root *backup.Root, l backup.Bra
 		return 0, err
 	}
 	last, cause := archived.Beyond(l.Timeline, end)
+	if copied := root.CopiedEnd(system.ID, l.Timeline); root.IsCopy() {
+		last = min(max(last, copied), n.expectedEnd(root, system.ID, l.Timeline)) // a copy knows if its last object is missing
+	}
 	text := fmt.Sprintf("WAL is missing on timeline %d from %s on, because %s", l.Timeline, end, cause)
 	reached := max(end, resume)
 	switch {
