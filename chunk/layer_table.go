@@ -2,6 +2,7 @@ package chunk
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -216,7 +217,7 @@ func (t tableReader) seekWith(ctx context.Context, p *format.Prefix, q *pageQuer
 	if err != nil {
 		return false, err
 	}
-	defer func() { err = errors.Join(err, it.Close()) }()
+	defer func() { err = cmp.Or(err, it.Close()) }() // Close repeats the iterator's error
 	for kv := it.SeekPrefixGE(p[:], p.AppendKey(nil, format.BucketEnd(q.at)), 0); kv != nil; kv = it.Next() {
 		found = true
 		if !bytes.HasPrefix(kv.K.UserKey, p[:]) {

@@ -116,10 +116,11 @@ func (r *reader) fetch(v view, branch uint32, key pg.PageKey, have Coverage, at,
 	p := r.s.pagePrefix(branch, key)
 	last := at + 1
 	for i, x := range list {
-		if x.LSN >= last || i > 0 && ends(list[i-1].Value[0]) {
+		if x.LSN >= last || (i > 0 && ends(list[i-1].Value[0])) {
 			return nil, errors.Join(notHere, fmt.Errorf("the source's versions are out of order at %s", x.LSN))
 		}
-		if last = x.LSN; !format.Sealed(p.AppendKey(r.key[:0], x.LSN), x.Value) {
+		last = x.LSN
+		if !format.Sealed(p.AppendKey(r.key[:0], x.LSN), x.Value) {
 			return nil, errors.Join(notHere, &CorruptError{Branch: branch, Key: key.String(), LSN: x.LSN, Err: format.ErrChecksum})
 		}
 	}

@@ -50,7 +50,8 @@ func (s *Service) WakeBranch(ctx context.Context, r *pb.WakeBranchRequest) (*pb.
 		default:
 			return s.awake(b, e, r), nil
 		}
-		if refused, overtaken := errors.AsType[*cluster.RejectedError](err); err != nil && (!overtaken || refused.Never || s.Cluster.State().Named.Name(b.Name) == b) {
+		refused, overtaken := errors.AsType[*cluster.RejectedError](err)
+		if err != nil && (!overtaken || refused.Never || s.Cluster.State().Named.Name(b.Name) == b) {
 			return nil, s.Status(err)
 		}
 	}
