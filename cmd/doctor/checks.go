@@ -293,7 +293,8 @@ func damage(r *Report) []Fault {
 			list = append(list, Fault{
 				Fault: fmt.Sprintf("%d pages of %s cannot be read", d.Pages, cmp.Or(d.Name, d.Path)),
 				Cause: d.Reason,
-				Cure:  "install a newer release on all nodes, then run: everpage repair",
+				Cure: "if the page is bad on the primary, reindex or rewrite its relation there (restore needs --salvage until then); " +
+					"for a WAL record, install a newer release on all nodes, then run: everpage repair",
 			})
 		}
 		for _, u := range b.Unproven {

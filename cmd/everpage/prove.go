@@ -137,6 +137,9 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 	err = pool.OnceWithClone(ctx, pos, func(server *clone.Clone, config *pgconn.Config) error {
 		started = true
 		err := p.check(ctx, server, config, rand.New(rand.NewPCG(p.seed, 1)), &v) // the same sample, whoever chose the moment
+		if err == nil {
+			err = p.readAllPages(ctx, client, pos, &v)
+		}
 		checked = err == nil
 		p.excuseOutages(ctx, client, pos, &v)
 		return err

@@ -13,7 +13,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestMissingIndex leaves a damaged index out, and nothing else.
+// TestMissingIndex leaves a damaged index out, and nothing else. It also plans salvages, which read the same catalogs.
 func TestMissingIndex(t *testing.T) { missingIndexOn(t, 19) }
 
 func TestMissingIndex_Slow(t *testing.T) { missingIndexOn(t, 14, 15, 18) }
@@ -39,6 +39,11 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 	}
 	toast := source.MustSQL(t, "postgres", "select i.indexrelid::regclass from pg_class c join pg_index i on i.indrelid = c.reltoastrelid where c.relname = 'big'")[0][0]
 	lost, table, class, toastIndex := rel("s.lost"), rel("s.t"), rel("pg_class_oid_index"), rel(toast)
+	salvages := map[pg.RelFork]string{ // a lost page, and what the report says
+		table: "{postgres.s.kept true}", rel(strings.TrimSuffix(toast, "_index")): "long values of postgres.public.big",
+		{RelFileLocator: table.RelFileLocator, Fork: pg.VMFork}: "no rows are lost",
+		rel("pg_index"): `REINDEX DATABASE "postgres"`, rel("pg_class"): "REINDEX DATABASE", rel("pg_authid"): "pg_authid_oid_index false",
+	}
 	orphan := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: lost.Spc, DB: lost.DB, Rel: 4000000000}}
 	freeSpace := pg.RelFork{RelFileLocator: table.RelFileLocator, Fork: pg.FSMFork}
 	if err := source.Stop(ctx, pgtest.Fast); err != nil {
@@ -50,6 +55,18 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 	}
 	o := datadir.Options{At: src.end, Timeline: 2, Reason: "test", Now: time.Now()}
 	cause := errors.New("resource manager Hash is not redone")
+	for fork, want := range salvages {
+		o := o
+		o.Zero = &datadir.Losses{}
+		o.Zero.Add(fork, 0, cause)
+		tree, err := datadir.Plan(ctx, src, o)
+		if err != nil {
+			t.Fatalf("salvage of %s: %v", fork, err)
+		}
+		if got := fmt.Sprint(tree.Salvage); !strings.Contains(got, want) {
+			t.Errorf("salvage of %s: %s lacks %q", fork, got, want)
+		}
+	}
 	plan := func(allow bool, damaged ...pg.RelFork) (*datadir.Tree, string) {
 		t.Helper()
 		src.damage = nil

@@ -78,6 +78,7 @@ func wake(ctx context.Context, host *branchserver.Host, name string, gone uint64
 		server.Socket, server.Life, server.AwaitSafe, server.Lost, server.Release = s.Socket(), s.Life(), s.AwaitSafe, s.Lost, s.Release
 		server.Privileges, server.ReportUnlogged, server.Unsorted = s.Privileges, s.ReportUnlogged, s.Unsorted
 		server.PartitionWarning = s.PartitionWarning()
+		server.DamageWarning = s.DamageWarning()
 	}
 	return server, nil
 }

@@ -52,6 +52,8 @@ type BranchServer struct {
 	Unsorted func(ctx context.Context, database string) string
 	// PartitionWarning names the tables whose rows may be in the wrong range partitions, if there are any.
 	PartitionWarning string
+	// DamageWarning is set if the server has started with damaged pages.
+	DamageWarning string
 }
 
 // ErrTooMany marks an error that a client should get as too_many_connections.
@@ -118,6 +120,9 @@ func (s *BranchServer) warnings(ctx context.Context, database string) (list []pg
 			Detail: "While indexes are invalid, " + sortorder.EffectOfMarks + ".",
 			Hint:   "Run this once, preferably in the --init script of the parent branch: " + sortorder.Rebuild,
 		})
+	}
+	if s.DamageWarning != "" {
+		list = append(list, pgproto3.NoticeResponse{Severity: "WARNING", SeverityUnlocalized: "WARNING", Code: "01000", Message: s.DamageWarning})
 	}
 	if s.PartitionWarning != "" {
 		list = append(list, pgproto3.NoticeResponse{

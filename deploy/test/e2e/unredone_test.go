@@ -44,7 +44,8 @@ func TestRecordsOfALaterRelease_Slow(t *testing.T) {
 			}
 			args := []string{"--segment-blocks", "16", "--store", "file://" + t.TempDir(), "--backup-every", "1s", "--archive-every", "1s"}
 			node := func(more ...string) *nodetest.Node {
-				return nodetest.New(t, nodetest.Config{Binary: old, Env: c.env, Data: filepath.Join(t.TempDir(), "node"), Args: append(append([]string{}, args...), more...)})
+				data := filepath.Join(t.TempDir(), "node")
+				return nodetest.New(t, nodetest.Config{Binary: old, Env: c.env, Data: data, Args: append(append([]string{}, args...), more...)})
 			}
 			s := pgtest.New(t, pgtest.Config{Settings: primarySettings(map[string]string{"min_wal_size": "5MB"}), InitdbArgs: []string{"--wal-segsize=1"}})
 			n := node("--shards", "4", "--spool-keep", "1")
@@ -54,6 +55,11 @@ func TestRecordsOfALaterRelease_Slow(t *testing.T) {
 			write(t, s, records)
 			end := caughtUp(t, n, s)
 			refused(t, n, 1, []string{c.damaged, "latest earlier LSN without damaged pages"}, "restore", filepath.Join(t.TempDir(), "refused"))
+			outcome := "written with zeros"
+			if c.damaged == "pg_xact" {
+				outcome = "cannot be left out or salvaged"
+			}
+			refused(t, n, 1, []string{outcome}, "restore", filepath.Join(t.TempDir(), "salvaged"), "--salvage")
 			n.Must(t, "restore", filepath.Join(t.TempDir(), "before"), "--lsn", whole.String(), "--quiet")
 			if text := n.Must(t, "repair", "--dry-run"); !strings.Contains(text, "can't be redone") && !strings.Contains(text, "cannot be read") {
 				t.Errorf("repair --dry-run tells nothing:\n%s", text)
