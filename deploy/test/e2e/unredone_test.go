@@ -23,8 +23,8 @@ var older = sync.OnceValues(func() (string, error) {
 	return nodetest.Build(context.Background(), dir, "refuse")
 })
 
-// Records that a release can't redo stop nothing. Collection, another node that takes the shards over, and a recovery from the object store come before a newer release
-// does; then every block is equal.
+// Records that a release can't redo stop nothing. Collection, another node that takes the shards over, and a recovery
+// from the object store come before a newer release does; then every block is equal.
 func TestRecordsOfALaterRelease_Slow(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

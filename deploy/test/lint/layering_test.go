@@ -119,7 +119,7 @@ var may = map[string][]string{
 	"pageapi/mvcc":             {"wal/heap", "wal/pg"},
 	"pageapi/pgcatalog":        {"pageapi/mvcc", "wal/heap", "wal/pg"},
 	"pageapi/fusefs":           {"pageapi/datadir", "pageapi/overlay", "wal/pg", "wal/retry"},
-	"pageapi/overlay":          {"cluster/link", "pageapi/datadir", "wal/disk", "wal/heap", "wal/pg"},
+	"pageapi/overlay":          {"cluster/link", "pageapi/datadir", "pageapi/pgcatalog", "wal/disk", "wal/heap", "wal/pg"},
 	"pageapi/pagepb":           {},
 	"pageapi/frames":           {},
 	"pageapi/quota":            {"cluster/ratelog"},

@@ -45,6 +45,7 @@ var otherPages = map[string]string{
 	"import":       "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",
 	"gaps":         "TestGapIsClosedFromTheArchive_Slow",
 	"clocks":       "TestOneCommitInTheFuture_Slow and the tests of cmd/node/internal/clocks",
+	"damage":       "TestDamageCostsOnlyItsPages_Slow",
 	"disasters":    "TestDrill_Slow, TestNodeSetBack_Slow and TestYearOfOperation",
 	"second-copy":  "TestEveryCommand and the simulation",
 	"store-costs":  "the simulation",
