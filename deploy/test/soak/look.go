@@ -266,8 +266,8 @@ func (s *soaking) named(ctx context.Context) (int64, error) {
 	return l.Branches[0].Bytes, nil
 }
 
-// swept makes sure that no object stays in the store for good that no manifest names, once the load has ended and graces are over. An object stays as long as one
-// of its layers is named: what the others take is told.
+// swept makes sure that no object stays in the store for good that no manifest names, once the load has ended and
+// graces are over. An object stays as long as one of its layers is named: what the others take is told.
 func (s *soaking) swept(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute+3*s.grace())
 	defer cancel()

@@ -1,9 +1,11 @@
 package follow
 
 import (
+	"hash/crc32"
 	"strings"
 	"testing"
 
+	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/command"
 )
@@ -34,10 +36,11 @@ func TestDiscardKeepsTheOnlyCopyOfABranch(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	objects := store.NewMemory()
 	// A single node never discards anything, so only the reason differs.
 	check := func(when, reason string) {
 		t.Helper()
-		err := w.f.stranded(branch, fork).Discard(t.Context(), w.store)
+		err := w.f.stranded(branch, fork, newStoredCopy(objects)).Discard(t.Context(), w.store)
 		if err == nil || !strings.Contains(err.Error(), reason) {
 			t.Errorf("%s: got %v, want a refusal that names %s", when, err, reason)
 		}
@@ -45,6 +48,12 @@ func TestDiscardKeepsTheOnlyCopyOfABranch(t *testing.T) {
 	check("while its WAL is kept", "shard 0")
 	w.propose(&command.ReleaseWAL{Branch: number, LSN: end})
 	check("without its WAL", `branch "dev"`)
-	w.propose(&command.SetBranchBackup{Branch: number, Layers: []command.BranchLayer{{Object: "layer", Hi: end}}})
+	pages := []byte("pages")
+	layer := command.BranchLayer{Object: "layer", Length: int64(len(pages)), CRC: crc32.Checksum(pages, crc32.MakeTable(crc32.Castagnoli)), Hi: end}
+	w.propose(&command.SetBranchBackup{Branch: number, Layers: []command.BranchLayer{layer}})
+	check("with only the record of an upload", `branch "dev"`)
+	if err := objects.Put(t.Context(), layer.Object, store.Bytes(pages)); err != nil {
+		t.Fatal(err)
+	}
 	check("after its upload", "shard 0")
 }
