@@ -108,7 +108,8 @@ func (g *Guard) Review(ctx context.Context) (problems []store.Problem) {
 	var oldest store.Info
 	err := bucket.List(ctx, layersDir, func(i store.Info) error {
 		// Lifecycle rules on AWS leave smaller objects where they are by default.
-		if large := i.Size >= ownBase; oldest.Name == "" || large && (oldest.Size < ownBase || i.Modified.Before(oldest.Modified)) {
+		better := i.Size >= ownBase && (oldest.Size < ownBase || i.Modified.Before(oldest.Modified))
+		if oldest.Name == "" || better {
 			oldest = i
 		}
 		return nil

@@ -51,7 +51,8 @@ type branchBackupView struct {
 func StateOf(r *pb.BackupsResponse) *State {
 	u := r.GetUsage()
 	v := &State{
-		Store: r.Store, Retention: r.Retention, Lag: r.LagBytes, LagSeconds: r.LagSeconds, LocalBytes: r.LocalBytes, Bytes: r.ObjectBytes, Error: r.Error, Branches: []branchBackupView{}, ToRestore: r.ShardsToRestore, RestoreError: r.RestoreError,
+		Store: r.Store, Retention: r.Retention, Lag: r.LagBytes, LagSeconds: r.LagSeconds, LocalBytes: r.LocalBytes,
+		Bytes: r.ObjectBytes, Error: r.Error, Branches: []branchBackupView{}, ToRestore: r.ShardsToRestore, RestoreError: r.RestoreError,
 		Requests:     map[string]uint64{"put": u.GetPuts(), "get": u.GetGets(), "stat": u.GetStats(), "delete": u.GetDeletes(), "list": u.GetLists(), "failed": u.GetFailures()},
 		UploadedByte: u.GetUploadedBytes(), DownloadBytes: u.GetDownloadedBytes(),
 	}
@@ -62,10 +63,15 @@ func StateOf(r *pb.BackupsResponse) *State {
 		v.LastUpload = values.Time(pg.TimestampOf(time.UnixMicro(r.LastUploadUs)))
 	}
 	if a := r.Archive; a != nil {
-		v.Archive = &archiveView{Begin: pg.LSN(a.BeginLsn), End: pg.LSN(a.EndLsn), Lag: a.LagBytes, LagS: a.LagSeconds, Gaps: append([]string{}, a.Gaps...), Error: a.Error}
+		v.Archive = &archiveView{
+			Begin: pg.LSN(a.BeginLsn), End: pg.LSN(a.EndLsn), Lag: a.LagBytes, LagS: a.LagSeconds,
+			Gaps: append([]string{}, a.Gaps...), Error: a.Error,
+		}
 	}
 	for _, b := range r.Branches {
-		v.Branches = append(v.Branches, branchBackupView{Branch: b.Branch, Oldest: pg.LSN(b.OldestLsn), Newest: pg.LSN(b.NewestLsn), Shards: b.Shards, Layers: b.Layers, Bytes: b.Bytes})
+		v.Branches = append(v.Branches, branchBackupView{
+			Branch: b.Branch, Oldest: pg.LSN(b.OldestLsn), Newest: pg.LSN(b.NewestLsn), Shards: b.Shards, Layers: b.Layers, Bytes: b.Bytes,
+		})
 	}
 	return v
 }

@@ -158,7 +158,8 @@ func (n *source) recoverWAL(ctx context.Context, root *backup.Root, l backup.Bra
 		return 0, err
 	}
 	last, cause := archived.Beyond(l.Timeline, end)
-	if copied := root.CopiedEnd(system.ID, l.Timeline); root.IsCopy() {
+	if root.IsCopy() {
+		copied := root.CopiedEnd(system.ID, l.Timeline)
 		last = min(max(last, copied), n.expectedEnd(root, system.ID, l.Timeline)) // a copy knows if its last object is missing
 	}
 	text := fmt.Sprintf("WAL is missing on timeline %d from %s on, because %s", l.Timeline, end, cause)
