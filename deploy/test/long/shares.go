@@ -348,7 +348,7 @@ var shares = []share{
 		tests: []string{"TestRelFindAmongManyRelations", "TestThousandClients"},
 	},
 	{
-		name: "loss", suite: "loss", minutes: 6, covers: storeCode,
+		name: "lost-nodes", suite: "loss", minutes: 6, covers: storeCode,
 		tests: []string{"TestLongRunLoss"},
 		full:  []string{"-loss-lsns=50"},
 	},
