@@ -11,6 +11,7 @@ import (
 // A command that is missing from hint's list would ignore EVERPAGE_SOURCE, and act on the default source.
 func TestCommandsOfOneSource(t *testing.T) {
 	others := []string{"serve", "node", "cluster", "cert", "source", "store", "clone", "branch", "mount", "version", "man", "wal dump", "wal verify", "bench ingest"}
+	others = append(others, "backup copy", "backup forget-copy")
 	for _, c := range leaves(newRoot()) {
 		path := c.CommandPath()
 		other := !strings.HasSuffix(path, " create") && slices.ContainsFunc(others, func(o string) bool { return strings.HasPrefix(path+" ", "everpage "+o+" ") })
