@@ -44,31 +44,24 @@ const (
 	walDir       = "wal/"
 )
 
-// TakeInventory lists a store and reads the current manifests of the lineages.
+// TakeInventory lists the directories that can have orphans, and reads the current manifests of the lineages. A listing
+// of a whole versioned bucket would have to pass the delete markers of all heartbeats.
 func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []uint32, shards uint32) (*Inventory, error) {
-	return takeInventory(ctx, s, r, branches, shards, "")
-}
-
-// takeInventory is TakeInventory that lists only some directories.
-func takeInventory(ctx context.Context, s store.Store, r Registry, branches []uint32, shards uint32, dirs ...string) (*Inventory, error) {
 	inv := &Inventory{
 		Objects: map[string]store.Info{}, Needed: map[string]bool{}, read: map[string]bool{}, spared: map[string]bool{},
 		Oldest: map[uint32]pg.LSN{}, WALFrom: map[uint32]pg.LSN{},
 	}
 	// The listing comes first: what is uploaded meanwhile is not in it, so that it can't be taken for garbage.
 	add := func(i store.Info) error {
-		switch {
-		case strings.HasPrefix(i.Name, walDir), strings.HasPrefix(i.Name, rootDir), strings.HasPrefix(i.Name, ownerDir),
-			strings.HasPrefix(i.Name, sourcesDir):
-		case objectname.Deletable(i.Name):
+		if objectname.Deletable(i.Name) {
 			inv.Objects[i.Name] = i
 			inv.Bytes += i.Size
-		default:
+		} else {
 			inv.Strange = append(inv.Strange, i.Name)
 		}
 		return nil
 	}
-	for _, dir := range dirs {
+	for _, dir := range []string{layersDir, manifestsDir, probeDir} {
 		if err := s.List(ctx, dir, add); err != nil {
 			return nil, err
 		}
@@ -396,7 +389,7 @@ func (inv *Inventory) rootWithin(histories []WAL) bool {
 func (c *Collector) inventory(ctx context.Context) (*Inventory, error) {
 	var before []string
 	for {
-		inv, err := takeInventory(ctx, c.Store, c.Registry, c.Branches(), c.Shards, layersDir, manifestsDir, probeDir)
+		inv, err := TakeInventory(ctx, c.Store, c.Registry, c.Branches(), c.Shards)
 		if err != nil {
 			return nil, err
 		}

@@ -262,3 +262,26 @@ func TestScrubBesideAnUpload(t *testing.T) {
 		t.Errorf("%q, %v", told, err)
 	}
 }
+
+// In a versioned bucket, a listing that includes the heartbeats has to pass millions of delete markers.
+func TestScrubLeavesOutHeartbeatsAndMarks(t *testing.T) {
+	objects, _ := storeWithOldFiles(t, "", []string{"mark/" + strings.Repeat("A", 26), "layers/notes"})
+	watched := &store.Faulty{Store: objects, Decide: func(operation, prefix string) store.Fault {
+		if operation == "list" && strings.HasPrefix(heartbeatPrefix, prefix) {
+			t.Errorf("the listing of %q includes the heartbeats", prefix)
+		}
+		return store.Fault{}
+	}}
+	var notes []string
+	scrub := Scrub{
+		Store: watched, Registry: backUp(t, objects), Branches: []uint32{testBranch}, Shards: testShards, Grace: time.Hour,
+		Report: func(problem string) { t.Error(problem) },
+		Note:   func(text string) { notes = append(notes, text) },
+	}
+	if err := scrub.Run(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if want := []string{"not ours: layers/notes"}; !slices.Equal(notes, want) {
+		t.Errorf("the notes are %q, want %q", notes, want)
+	}
+}
