@@ -1,9 +1,13 @@
 package reconcile
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -219,4 +223,28 @@ func TestSimultaneousStartsLeaveOneMark(t *testing.T) {
 			g.t.Errorf("the store has %q", names)
 		}
 	}))
+}
+
+func TestMarkCannotBeDamaged(t *testing.T) {
+	ctx, raw := t.Context(), store.NewMemory()
+	file := filepath.Join(t.TempDir(), "store.keys")
+	must(t, os.WriteFile(file, []byte("first "+strings.Repeat("ab", 32)+"\n"), 0o600))
+	keys, err := store.ReadKeys(file)
+	must(t, err)
+	mark := markDir + strings.Repeat("A", 26)
+	must(t, store.Encrypt(raw, keys).Put(ctx, mark, store.Bytes([]byte("id\n"))))
+	intact, err := store.ReadAll(ctx, raw, mark, 0, -1)
+	must(t, err)
+	for offset := range intact {
+		damaged := bytes.Clone(intact)
+		damaged[offset] ^= 1
+		must(t, raw.Delete(ctx, mark))
+		must(t, raw.Put(ctx, mark, store.Bytes(damaged)))
+		if found, err := hasMark(ctx, store.Encrypt(raw, keys), mark); !found || err != nil {
+			t.Fatalf("with a flipped bit in byte %d, the mark is not found: %v", offset, err)
+		}
+	}
+	if _, err := hasMark(ctx, store.Encrypt(raw, store.Keys{}), mark); !errors.Is(err, store.ErrKey) {
+		t.Errorf("without the store's key: %v", err)
+	}
 }

@@ -32,12 +32,18 @@ func hasMark(ctx context.Context, s store.Store, mark string) (bool, error) {
 	}
 	_, err := s.Stat(ctx, mark)
 	switch {
-	case err == nil, errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrArchived):
+	case err == nil, errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrArchived), namesUnknownKey(err, mark):
 		return true, nil
 	case errors.Is(err, store.ErrNotExist), errors.Is(err, backup.ErrEmptyStore):
 		return false, nil
 	}
 	return false, err
+}
+
+// namesUnknownKey reports whether an error is about the key in an object's own header, and not about the store's keys.
+func namesUnknownKey(err error, object string) bool {
+	failure, ok := errors.AsType[*store.Error](err)
+	return ok && failure.Name == object && errors.Is(failure, store.ErrKey)
 }
 
 // Find answers another node's question for a mark.
