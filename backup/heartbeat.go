@@ -37,6 +37,7 @@ const (
 
 	heartbeatPrefix = ownerDir + "heartbeat-" // releases before 0.5 ignore it there
 	indexPrefix     = heartbeatPrefix + "index-"
+	trialPrefix     = heartbeatPrefix + "trial-"
 
 	// generationSize is about the square root of a year's heartbeats. That minimizes the delete markers that a reader
 	// passes: one for each past generation, and one for each heartbeat of the current one.

@@ -33,6 +33,8 @@ const (
 const (
 	// silentLooks make up a HeartbeatWatch. They are counted instead of timed, so that an outage does not pass for silence.
 	silentLooks = int(HeartbeatWatch / heartbeatPoll)
+	// midwayLooks precede the first trial write. A writer that was silenced by the store then has the time for a heartbeat.
+	midwayLooks = int((HeartbeatWatch - HeartbeatInterval) / heartbeatPoll)
 	// liveRenewals prove a running writer. A single one may have been in flight when the writer died.
 	liveRenewals = 2
 )
@@ -80,13 +82,7 @@ func (i *Instance) step(ctx context.Context) error {
 	case instanceUnknown:
 		return i.look(ctx)
 	case instanceWatching:
-		if i.silent >= silentLooks {
-			return i.judgeSilence(ctx)
-		}
-		if err := retry.Sleep(ctx, heartbeatPoll); err != nil {
-			return err
-		}
-		return i.look(ctx)
+		return i.watch(ctx)
 	case instanceUnproven:
 		if err := TryHeartbeat(ctx, i.Owner.Store); err != nil {
 			return err
@@ -100,17 +96,26 @@ func (i *Instance) step(ctx context.Context) error {
 	return nil
 }
 
-func (i *Instance) judgeSilence(ctx context.Context) error {
-	err := TryHeartbeat(ctx, i.Owner.Store)
-	switch {
-	case err == nil:
-		i.state = instanceSole
-	case ctx.Err() != nil:
-		return err
-	default:
-		i.state = instanceUnproven
+// watch takes the next look. Silence counts only if the store takes a heartbeat both midway and at the end.
+func (i *Instance) watch(ctx context.Context) error {
+	if i.silent == midwayLooks || i.silent == silentLooks {
+		err := TryHeartbeat(ctx, i.Owner.Store)
+		if err != nil && ctx.Err() != nil {
+			return err
+		}
+		if err != nil {
+			i.state = instanceUnproven
+			return nil
+		}
 	}
-	return nil
+	if i.silent == silentLooks {
+		i.state = instanceSole
+		return nil
+	}
+	if err := retry.Sleep(ctx, heartbeatPoll); err != nil {
+		return err
+	}
+	return i.look(ctx)
 }
 
 // look reads the heartbeats, and compares the suspect ones with those that were seen before.

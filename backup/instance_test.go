@@ -69,6 +69,43 @@ func TestInstance(t *testing.T) {
 	}
 }
 
+// Whenever a full store gets space again, the original needs up to a HeartbeatInterval to show itself.
+func TestSecondInstanceWhileSpaceReturns(t *testing.T) {
+	for fullFor := time.Second / 2; fullFor < 2*HeartbeatWatch; fullFor += time.Second {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, began := t.Context(), time.Now()
+			s := &store.Faulty{Store: store.NewMemory(), Decide: func(operation, _ string) store.Fault {
+				if age := time.Since(began); operation == "put" && age > 0 && age < fullFor {
+					return store.Fault{Err: store.ErrInjected}
+				}
+				return store.Fault{}
+			}}
+			original := &Heartbeat{Owner: ownerOf(s, "a"), Place: "there"}
+			if err := original.Beat(ctx); err != nil {
+				t.Fatal(err)
+			}
+			go func() {
+				for range 10 {
+					time.Sleep(HeartbeatInterval)
+					_ = original.Beat(ctx) // it fails while the store does
+				}
+			}()
+			defer time.Sleep(time.Hour) // until those have ended
+
+			time.Sleep(HeartbeatInterval / 2)
+			second := &Instance{Owner: ownerOf(s, "a"), Place: "here", Log: slog.New(slog.DiscardHandler)}
+			err := second.AdmitWrite(ctx)
+			for errors.Is(err, store.ErrInjected) {
+				time.Sleep(time.Second)
+				err = second.AdmitWrite(ctx)
+			}
+			if !errors.Is(err, ErrSecondInstance) {
+				t.Errorf("in a store that is full for %s: %v", fullFor, err)
+			}
+		})
+	}
+}
+
 // admitImpatiently repeats short attempts until there is a verdict.
 func admitImpatiently(ctx context.Context, instance *Instance) error {
 	for {

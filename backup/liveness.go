@@ -7,6 +7,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"everpage/backup/store"
@@ -20,6 +22,13 @@ const heartbeatPoll = time.Second
 // heartbeats of the cluster with the ID self. Releases before 0.5 have no heartbeat, so in a store without one, a new
 // root or new WAL counts too.
 func OwnerIsLive(ctx context.Context, s store.Store, self string) (bool, error) {
+	return WatchOwner(ctx, s, self, func() {})
+}
+
+// WatchOwner is OwnerIsLive, but calls midway once the owner has missed a heartbeat. If the store takes writes at that
+// moment, the rest of the watch leaves the owner time for another.
+func WatchOwner(ctx context.Context, s store.Store, self string, midway func()) (bool, error) {
+	midway = sync.OnceFunc(midway)
 	claim, err := NewestClaim(ctx, s)
 	if err != nil {
 		return false, err
@@ -47,7 +56,7 @@ func OwnerIsLive(ctx context.Context, s store.Store, self string) (bool, error) 
 	slices.Sort(before)
 	isNew := func(name string) bool {
 		_, old := slices.BinarySearch(before, name)
-		return !old && !isHeartbeatOf(name, self)
+		return !old && !isHeartbeatOf(name, self) && !strings.HasPrefix(name, trialPrefix)
 	}
 	for began := time.Now(); time.Since(began) < HeartbeatWatch; {
 		if err := retry.Sleep(ctx, heartbeatPoll); err != nil {
@@ -60,6 +69,9 @@ func OwnerIsLive(ctx context.Context, s store.Store, self string) (bool, error) 
 		if slices.ContainsFunc(now, isNew) {
 			return true, nil
 		}
+		if time.Since(began) > HeartbeatInterval {
+			midway()
+		}
 	}
 	return false, nil
 }
@@ -67,7 +79,7 @@ func OwnerIsLive(ctx context.Context, s store.Store, self string) (bool, error) 
 // TryHeartbeat returns an error if a store takes no heartbeat, for example because it is full. The silence of its owner
 // then proves nothing.
 func TryHeartbeat(ctx context.Context, s store.Store) error {
-	name := heartbeatPrefix + "trial-" + rand.Text()
+	name := trialPrefix + rand.Text()
 	err := s.Put(ctx, name, store.Bytes([]byte("trial\n")))
 	if errors.Is(err, store.ErrUnsupported) { // an owner has examined the store, and writes without conditions
 		return nil
@@ -75,6 +87,6 @@ func TryHeartbeat(ctx context.Context, s store.Store) error {
 	if err != nil {
 		return err
 	}
-	_ = s.Delete(ctx, name) // a leftover is never new to an observer
+	_ = s.Delete(ctx, name) // observers ignore a leftover
 	return nil
 }

@@ -12,7 +12,11 @@ import (
 )
 
 func TestOwnerOfAFullStoreIsNotDead(t *testing.T) {
-	for full, want := range map[time.Duration]string{30 * time.Second: "a running cluster", time.Hour: "takes no writes"} {
+	for full, want := range map[time.Duration]string{
+		14500 * time.Millisecond: "a running cluster", // space returns between the last heartbeat and the end of the watch
+		30 * time.Second:         "a running cluster",
+		time.Hour:                "takes no writes",
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			s := &store.Faulty{Store: store.NewMemory(), Decide: func(operation, _ string) store.Fault {

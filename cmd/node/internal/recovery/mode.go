@@ -57,23 +57,25 @@ func (r *Recovery) recordMode() error {
 // refuseLiveOwner returns an error if the cluster that owns the store is running. An owner is also silent while its
 // store takes no writes, so such a store is watched again once it does.
 func (r *Recovery) refuseLiveOwner(ctx context.Context, objects store.Store) error {
-	if err := r.watchOwner(ctx, objects); err != nil {
+	var refused error
+	tryWrite := func() { refused = backup.TryHeartbeat(ctx, r.Objects) }
+	if err := r.watchOwner(ctx, objects, tryWrite); err != nil {
 		return err
 	}
-	if backup.TryHeartbeat(ctx, r.Objects) == nil {
+	if refused == nil && backup.TryHeartbeat(ctx, r.Objects) == nil {
 		return nil
 	}
 	if err := backup.TryHeartbeat(ctx, objects); err != nil {
 		return fmt.Errorf("the object store takes no writes, so its owner may still be running, and it cannot be claimed; "+
 			"free some space or correct the permissions, or add --read-only: %w", err)
 	}
-	return r.watchOwner(ctx, objects)
+	return r.watchOwner(ctx, objects, func() {})
 }
 
-// watchOwner returns an error if a heartbeat arrives.
-func (r *Recovery) watchOwner(ctx context.Context, objects store.Store) error {
+// watchOwner returns an error if a heartbeat arrives. See backup.WatchOwner for midway.
+func (r *Recovery) watchOwner(ctx context.Context, objects store.Store, midway func()) error {
 	r.Log.Info("checking that no running cluster owns the object store", "for", backup.HeartbeatWatch)
-	live, err := backup.OwnerIsLive(ctx, objects, "")
+	live, err := backup.WatchOwner(ctx, objects, "", midway)
 	if err != nil {
 		return fmt.Errorf("could not watch the owner of the object store: %w", err)
 	}
