@@ -170,7 +170,7 @@ func Forget(ctx context.Context, c *cluster.Cluster, address string) (slots []st
 		ids = append(ids, source.ID)
 	}
 	for _, id := range ids {
-		k := &Keeper{Cluster: c.Source(id)}
+		k := &Keeper{Cluster: c.Source(id), Archives: func() bool { return false }}
 		for _, l := range k.leftovers(k.Cluster.State()) {
 			if l.Address != address || l.onPrimary {
 				continue
