@@ -384,8 +384,8 @@ func (inv *Inventory) rootWithin(histories []WAL) bool {
 	})
 }
 
-// inventory takes one in which nothing is missing that is needed. It looks so, too, where a manifest was replaced and collected for while it was taken; then it is
-// taken again, and what is still needed and still missing is.
+// inventory takes one that lacks no needed object. An object also looks missing if its manifest was replaced and collected
+// meanwhile, so it counts only if two inventories in a row lack it.
 func (c *Collector) inventory(ctx context.Context) (*Inventory, error) {
 	var before []string
 	for {
