@@ -55,7 +55,7 @@ func (s *backupService) collectAll(ctx context.Context, dryRun bool) (*pb.Collec
 	var wg sync.WaitGroup
 	var stored *pb.CollectGarbageResponse
 	var storeErr error
-	if hasBackup(s.n) { // it waits for no node: one that hangs must not keep what the store could be rid of
+	if s.n.hasBackup(s.n.cluster.State()) { // it waits for no node: one that hangs must not keep what the store could be rid of
 		wg.Go(func() {
 			stored, storeErr = s.on(ctx, leader, &pb.CollectGarbageRequest{Part: partStore, DryRun: dryRun})
 		})

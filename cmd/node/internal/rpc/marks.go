@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/reconcile"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -39,7 +40,7 @@ func (s *nodeService) RenewMark(ctx context.Context, _ *pb.RenewMarkRequest) (*p
 }
 
 // hasBackup reports whether the cluster has an object store, even if this node lacks it.
-func hasBackup(n *Services) bool { return n.objects != nil || n.cluster.State().StoreMark != "" }
+func (n *Services) hasBackup(s *fsm.State) bool { return n.objects != nil || s.StoreMark != "" }
 
 // leaderWait bounds how long a listing of the backup waits for the leader.
 const leaderWait = 2 * time.Second

@@ -123,7 +123,7 @@ func (a *admin) ReleaseMount(ctx context.Context, req *pb.ReleaseMountRequest) (
 
 // CheckMount implements pb.AdminServiceServer.
 func (a *admin) CheckMount(ctx context.Context, req *pb.CheckMountRequest) (*pb.MountResponse, error) {
-	if !hasBackup(a.n) {
+	if !a.n.hasBackup(a.n.cluster.State()) {
 		return &pb.MountResponse{NoStore: true}, nil
 	}
 	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
@@ -176,7 +176,7 @@ func (n *Services) MountStatus(s *fsm.State, l fsm.Lease) *pb.MountStatus {
 		History:       string(history),
 		SilentSeconds: max(0, time.Since(time.UnixMicro(m.ReportedUS)).Seconds()),
 	}
-	if hasBackup(n) && l.Protected() && m.Backup != command.MountStored {
+	if n.hasBackup(s) && l.Protected() && m.Backup != command.MountStored {
 		st.Unstored = unstored(l)
 		st.UnstoredSeconds = max(0, time.Since(time.UnixMicro(m.UnstoredUS)).Seconds())
 	}

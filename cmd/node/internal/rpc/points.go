@@ -38,7 +38,7 @@ func (s *backupService) agreed(ctx context.Context) (*fsm.State, error) {
 // the leader writes roots and archives WAL, so only it can wait for them.
 func (s *backupService) recorder() pb.BackupServiceClient {
 	address := s.n.cluster.PageAddress(s.n.cluster.Leader())
-	if !hasBackup(s.n) || s.n.cluster.IsLeader() || s.n.cluster.Leader() == s.n.cluster.ID() || address == "" {
+	if !s.n.hasBackup(s.n.cluster.State()) || s.n.cluster.IsLeader() || s.n.cluster.Leader() == s.n.cluster.ID() || address == "" {
 		return nil
 	}
 	leader, err := s.n.peers.Backup(address)
@@ -65,7 +65,7 @@ func (s *backupService) awaitRecorded(ctx context.Context, p *command.Point) (wa
 	const notYet = "the cluster has agreed, but the object store does not have %s yet, so the loss of all nodes would undo this; " +
 		`the upload is retried, and "everpage backup now" waits for it`
 	n := s.n
-	if !hasBackup(n) {
+	if !n.hasBackup(n.cluster.State()) {
 		return ""
 	}
 	ctx, cancel := halfOf(ctx)
