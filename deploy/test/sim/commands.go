@@ -18,7 +18,12 @@ import (
 )
 
 func (w *world) command(source string, run func(context.Context, *pageapi.Client) error) error {
-	client := w.newClient(source, w.machines...)
+	return w.commandVia(w.machines, source, run)
+}
+
+// commandVia is like command, with only some machines as --server.
+func (w *world) commandVia(machines []*machine, source string, run func(context.Context, *pageapi.Client) error) error {
+	client := w.newClient(source, machines...)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(w.ctx, commandTimeout)
 	defer cancel()

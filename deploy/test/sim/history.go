@@ -65,9 +65,11 @@ func (s *source) eachSpan(what string, checks ...func(*span, context.Context) er
 	})
 }
 
-// awaitCommand repeats a command until it succeeds.
+// awaitCommand repeats a command until it succeeds. It names no vacant machine, since a client must assume that any
+// server which it cannot reach has more of an unfinished WAL segment.
 func (s *source) awaitCommand(what string, run func(context.Context, *pageapi.Client) error) {
-	s.w.await(what+" of source "+s.name, 2*time.Minute, func() error { return s.w.command(s.name, run) })
+	members := slices.DeleteFunc(slices.Clone(s.w.machines), func(m *machine) bool { return m.current() == vacant })
+	s.w.await(what+" of source "+s.name, 2*time.Minute, func() error { return s.w.commandVia(members, s.name, run) })
 }
 
 // checkHistory needs a cluster that follows the primary.
