@@ -353,7 +353,7 @@ var shares = []share{
 		full:  []string{"-loss-lsns=50"},
 	},
 	{
-		name: "emptied-bucket", suite: "emptied-bucket", minutes: 3, covers: []string{"backup", "cmd/storecopy", "cmd/node/internal/recovery"},
+		name: "emptied-bucket", suite: "loss", minutes: 3, covers: []string{"backup", "cmd/storecopy", "cmd/node/internal/recovery"},
 		packages: []string{"deploy/test/manual"},
 		tests:    []string{"TestBackupStandsAlone"},
 	},
