@@ -3,6 +3,8 @@ package pageapi
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"everpage/pageapi/datadir"
 )
@@ -28,6 +30,32 @@ type markedError struct {
 
 func (e *markedError) Unwrap() []error { return []error{e.error, e.mark} }
 
+// unconfirmedError is a report of a lost page, with the names of the replicas that have not made one.
+type unconfirmedError struct {
+	error
+	nodes []string
+}
+
+func (e *unconfirmedError) Unwrap() error { return e.error }
+
+// nameUnconfirmed adds to a report of a lost page which replicas are not among its reporters.
+func (r *route) nameUnconfirmed(err error, reporters []*node) error {
+	if !errors.Is(err, errReportedLost) {
+		return err
+	}
+	var names []string
+	for _, member := range r.shardMap.Nodes {
+		isMember := func(n *node) bool { return n.address == member.Address }
+		if slices.ContainsFunc(r.replicas, isMember) && !slices.ContainsFunc(reporters, isMember) {
+			names = append(names, member.Name)
+		}
+	}
+	if len(names) == 0 {
+		return err
+	}
+	return &unconfirmedError{err, names}
+}
+
 // concludeLoss tells the caller of a read of some blocks what its error proves. A report does not say which block it
 // concerns, so it takes a read of a single one.
 func concludeLoss(err error, blocks int) error {
@@ -39,5 +67,9 @@ func concludeLoss(err error, blocks int) error {
 	case errors.Is(err, errLostOnAll):
 		return &markedError{err, datadir.ErrPageLost}
 	}
-	return fmt.Errorf("%w; not every replica has confirmed that, so one may still have the page", err)
+	if e, ok := errors.AsType[*unconfirmedError](err); ok {
+		return fmt.Errorf(`%w; node %s did not confirm that, and may still have the page: start it, or mend what "everpage doctor" reports, `+
+			`and try again; if a node is gone for good, run "everpage node remove NAME"`, err, strings.Join(e.nodes, " and node "))
+	}
+	return fmt.Errorf("%w; not every replica has confirmed that, so one may still have the page: try again", err)
 }

@@ -2,6 +2,7 @@ package pageapi
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"everpage/pageapi/datadir"
@@ -36,5 +37,16 @@ func TestLossNeedsEveryReplica(t *testing.T) {
 		if err := concludeLoss(d.err, 2); errors.Is(err, datadir.ErrPageLost) || !errors.Is(err, datadir.ErrSomePageLost) {
 			t.Errorf("%s: two blocks: %v", tc.name, err)
 		}
+	}
+}
+
+func TestAnUnconfirmedLossNamesTheNode(t *testing.T) {
+	nodes, _ := newCluster(t, 3)
+	nodes[0].lost.Store(true)
+	nodes[1].lost.Store(true)
+	nodes[2].kill()
+	err := readOne(t.Context(), newTestClient(t, nodes[0].address), 500, 1)
+	if CodeOf(err) != Corrupt || errors.Is(err, datadir.ErrPageLost) || !strings.Contains(err.Error(), "; node n2 did not confirm") {
+		t.Error(err)
 	}
 }

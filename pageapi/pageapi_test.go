@@ -30,6 +30,7 @@ type fakePages struct {
 	shardMap atomic.Pointer[placement.Map]
 	refuse   atomic.Int64 // so many reads are answered with a wrong owner, and a newer map
 	strange  atomic.Bool  // the node keeps nothing, and knows no newer map
+	lost     atomic.Bool  // the node reports each page as lost
 	readable atomic.Int64 // 0: 1000
 	main     atomic.Uint32
 	slow     atomic.Int64 // nanoseconds that each read takes
@@ -155,6 +156,9 @@ func (f *fakePages) Page(ctx context.Context, at Position, key pg.PageKey, dst [
 	}
 	if f.strange.Load() {
 		return Errorf(WrongOwner, "this node doesn't keep %s", key)
+	}
+	if f.lost.Load() {
+		return ReportLost(errors.New("an object is corrupt"))
 	}
 	if f.refuse.Load() > 0 {
 		f.refuse.Add(-1)

@@ -90,6 +90,7 @@ func (c *Client) readChunk(ctx context.Context, q *query) (pg.LSN, error) {
 	c.budget.earn()
 	var policy chunkPolicy
 	began := time.Since(c.created)
+	var reporters []*node // of a lost page
 	key := pg.PageKey{RelFork: q.rel, Block: q.blocks[0]}
 	r, err := c.route(key, q.at, len(q.blocks))
 	for err == nil {
@@ -110,6 +111,9 @@ func (c *Client) readChunk(ctx context.Context, q *query) (pg.LSN, error) {
 		if f.kind == wrongOwner {
 			c.counts.wrongOwner.Add(1)
 		}
+		if f.reportsLoss() {
+			reporters = append(reporters, n)
+		}
 		d := policy.decide(f, c.situation(ctx, began, &r))
 		// A cancelled attempt reports the cause of the cancellation, which may be another node's failure.
 		if d.action != reconnect && f.blamesNode() && ctx.Err() == nil {
@@ -126,7 +130,7 @@ func (c *Client) readChunk(ctx context.Context, q *query) (pg.LSN, error) {
 			}
 			r, err = c.route(key, q.at, len(q.blocks))
 		default:
-			return 0, d.err
+			return 0, r.nameUnconfirmed(d.err, reporters)
 		}
 	}
 	return 0, err

@@ -93,7 +93,7 @@ func (a *assessment) database(ctx context.Context, db pg.Oid, forks []pg.RelFork
 	classes, err := a.classes(ctx, db)
 	if err != nil {
 		for _, fork := range forks {
-			a.list(fork, nil, "unknown")
+			a.list(fork, nil, "unknown; "+catalogAdvice)
 		}
 		a.warn(fmt.Sprintf("the catalogs of the database with OID %d cannot be read (%v), so its indexes are not listed: "+
 			"if it accepts connections, run REINDEX SYSTEM and REINDEX DATABASE there", db, err))
@@ -117,7 +117,7 @@ func (a *assessment) database(ctx context.Context, db pg.Oid, forks []pg.RelFork
 	}
 	name := classes.Database()
 	if !complete {
-		a.warn(fmt.Sprintf("the catalogs of database %q are damaged, so the list of its indexes may be incomplete", name))
+		a.warn(fmt.Sprintf("the catalogs of database %q are damaged, so the list of its indexes may be incomplete, and %s", name, catalogAdvice))
 		a.warn(systemIndexAdvice)
 		a.step(systemIndexes, name, strings.TrimSpace("REINDEX SYSTEM "+sqlName(name)))
 		a.step(userIndexes, name, strings.TrimSpace("REINDEX DATABASE "+sqlName(name)))
@@ -126,6 +126,9 @@ func (a *assessment) database(ctx context.Context, db pg.Oid, forks []pg.RelFork
 		a.warn("template0 accepts connections only after ALTER DATABASE template0 ALLOW_CONNECTIONS true")
 	}
 }
+
+const catalogAdvice = "the database may be unusable, even for a login: an earlier target or another backup from before the damage " +
+	"is the better way; otherwise dump what can be read into a new cluster"
 
 const systemIndexAdvice = "until the indexes of the catalogs are rebuilt, connect with PGOPTIONS='-c ignore_system_indexes=on'"
 
@@ -168,7 +171,7 @@ func effectOf(classes *pgcatalog.Classes, class *pgcatalog.Class, fork pg.ForkNu
 		return fmt.Sprintf("long values of %s are lost, and reading them fails: overwrite them or delete their rows", owner.Name)
 	}
 	if class.Oid < pg.FirstNormalOid {
-		return "rows of a system catalog are lost, so objects may be missing or unusable: dump what can be read into a new cluster"
+		return "rows of a system catalog are lost, so objects may be missing, and " + catalogAdvice
 	}
 	return "the rows in these blocks are lost, and foreign keys may refer to them"
 }

@@ -3,8 +3,10 @@ package datadir
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -55,5 +57,13 @@ func TestDamageThatNoOptionAccepts(t *testing.T) {
 	}
 	if table := s.relations[0].RelFork; refuses(keep, Damage{RelFork: table, Block: 3}) || !refuses(keep, Damage{RelFork: table, Block: 4}) {
 		t.Error("damage must be kept exactly if a server would read it")
+	}
+}
+
+func TestAZeroedCatalogAdvisesAnEarlierTarget(t *testing.T) {
+	const pgAttribute = 1249
+	effect := effectOf(&pgcatalog.Classes{}, &pgcatalog.Class{Oid: pgAttribute}, pg.MainFork)
+	if !strings.Contains(effect, "the database may be unusable") || !strings.Contains(effect, "an earlier target") {
+		t.Error(effect)
 	}
 }
