@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"everpage/pageapi/datadir"
 )
 
@@ -45,21 +47,55 @@ func (h Home) explainDamage(c *Clone, err error) error {
 	if err == nil {
 		return nil
 	}
-	match := unreadFile.FindStringSubmatch(err.Error())
+	if cause := h.causeOfUnread(c, err.Error()); cause != "" {
+		return fmt.Errorf("%w\n%s", err, cause)
+	}
+	return err
+}
+
+// causeOfUnread tells why a clone cannot read the page that a message names. It is empty if that is not known.
+func (h Home) causeOfUnread(c *Clone, message string) string {
+	match := unreadFile.FindStringSubmatch(message)
 	if match == nil {
-		return err
+		return ""
 	}
 	file := regexp.MustCompile(`(^|file=)` + match[1] + `\b`)
 	for _, d := range c.Damaged {
 		if file.MatchString(d) {
-			return fmt.Errorf("%w\nthis needs a relation that is damaged at %s: %s", err, c.LSN, d)
+			return fmt.Sprintf("this needs a relation that is damaged at %s: %s", c.LSN, d)
 		}
 	}
 	log, _ := os.ReadFile(h.mountLog(c.Name)) // a copy has none
 	for line := range strings.Lines(string(log)) {
 		if _, cause, ok := strings.Cut(line, " error="); ok && file.MatchString(line) {
-			return fmt.Errorf("%w\nthe nodes could not supply the page: %s", err, strings.TrimSpace(cause))
+			return "the nodes could not supply the page: " + strings.TrimSpace(cause)
 		}
 	}
-	return err
+	return ""
+}
+
+// watchReads records the pages that sessions of a private clone fail to read, for FailedRead.
+func (p *Pool) watchReads(c *Clone, config *pgconn.Config) {
+	keepsConnection := config.OnPgError
+	config.OnPgError = func(conn *pgconn.PgConn, e *pgconn.PgError) bool {
+		if message := unreadFile.FindString(e.Message); message != "" {
+			cause := p.Home.causeOfUnread(c, message)
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			if p.unread == nil {
+				p.unread = map[string]string{}
+			}
+			p.unread[message] = cause
+		}
+		return keepsConnection(conn, e)
+	}
+}
+
+// FailedRead reports whether an error is about a page that a private clone could not read, rather than another server.
+// The cause is empty if it is not known.
+func (p *Pool) FailedRead(err error) (cause string, found bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	cause, found = p.unread[unreadFile.FindString(err.Error())]
+	return cause, found
 }

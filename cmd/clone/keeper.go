@@ -285,6 +285,9 @@ func (k *keeper) expired(ctx context.Context) bool {
 // unused reports whether a temporary clone has expired. One that is not running cannot be asked whether it was written
 // to, so it is treated as if it was.
 func (k *keeper) unused(ctx context.Context) bool {
+	if k.clone.policy().lifetime == withCommand && k.home.claimed(k.name) {
+		return k.abandoned() && k.home.checkNotFollowed(k.name) == nil
+	}
 	if k.used.IsZero() || (k.Server.alive() && connections(k.Server) > 0) {
 		k.used = time.Now()
 	}

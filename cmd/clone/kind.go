@@ -47,16 +47,16 @@ type lifetime int
 const (
 	untilRemoved lifetime = iota // never
 	untilIdle                    // when nobody has used it for a while, and later if it was written to
-	withCommand                  // when nobody has used it for a while, and its command was killed
+	withCommand                  // when its command was killed: see claimedFile
 	withEndpoint                 // as soon as its SQL endpoint is gone
 )
 
 // poll returns how often the end of a lifetime is checked for; 0: never.
 func (l lifetime) poll() time.Duration {
 	switch l {
-	case untilIdle, withCommand:
+	case untilIdle:
 		return lookEvery
-	case withEndpoint:
+	case withCommand, withEndpoint:
 		return writerPoll
 	}
 	return 0

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -31,24 +32,46 @@ func (p *Pool) OnceWithClone(ctx context.Context, at pageapi.Position, fn func(*
 	if err != nil {
 		return err
 	}
+	lock, err := p.Home.claim(c.Name)
+	if err != nil {
+		return errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name))
+	}
+	defer lock.Close()
 	if _, err := p.Supervisor.StartNew(ctx, c); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }()
-	lock, err := lockInUse(p.Home, c.Name)
-	if err != nil {
-		return err
-	}
-	defer lock.Close()
 	config, err := p.Home.config(c)
 	if err != nil {
 		return err
 	}
+	p.watchReads(c, config)
 	if err := session.RollBackPrepared(ctx, config); err != nil {
 		return err
 	}
 	err = withoutUnsorted(ctx, config, c, func() error { return fn(c, config) })
 	return p.Home.explainDamage(c, err)
+}
+
+// claimedFile says that a command has locked its clone, so that a free lock proves the command's end. Without it, the
+// command may have yet to take the lock: those of release 0.5 do so only after the start.
+const claimedFile = "claimed"
+
+// claim ties a private clone to this process. The supervisor removes the clone once the returned file is closed.
+func (h Home) claim(name string) (*os.File, error) {
+	lock, err := lockInUse(h, name)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(filepath.Join(h.dir(name), claimedFile), nil, 0o600); err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return lock, nil
+}
+
+func (h Home) claimed(name string) bool {
+	_, err := os.Lstat(filepath.Join(h.dir(name), claimedFile))
+	return err == nil
 }
 
 // Ready finds out whether this machine can run clones of a major, before one is made.

@@ -48,6 +48,7 @@ type Pool struct {
 	handed  map[variant]handed
 	retired map[string]bool           // clones by name that are not shared any more
 	users   map[string]map[string]int // sessions by clone and role
+	unread  map[string]string         // messages of private clones about pages that they could not read, with any known cause
 }
 
 // Demand describes the clone that a session needs.

@@ -23,7 +23,7 @@ import (
 // WriterStandby is the application_name under which WAL must be acknowledged before a commit of a writer returns.
 const WriterStandby = "everpage"
 
-// writerPoll is how often the supervisor checks that a writer is still wanted.
+// writerPoll is how often the supervisor checks that a writer or a command's clone is still wanted.
 const writerPoll = 2 * time.Second
 
 // Writer is a running writer.

@@ -84,7 +84,7 @@ func (g *globals) withTemporaryNode(ctx context.Context, url, keyFile string, ta
 	defer endProgress()
 	err = g.backup.Serve(ctx, func(ctx context.Context) error {
 		endProgress()
-		return task(ctx)
+		return g.explainExpired(ctx, task(ctx))
 	})
 	return ended(ctx, err)
 }

@@ -25,6 +25,7 @@ import (
 	"everpage/cmd/prove"
 	"everpage/cmd/target"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -38,6 +39,8 @@ type proved struct {
 	Seconds   float64  `json:"seconds"`
 	Relations int      `json:"relations"`
 	Bytes     int64    `json:"bytes"`
+	Total     int64    `json:"total_bytes"` // that amcheck would read without a limit; 0 if it did not run
+	AllRead   bool     `json:"all_pages_read"`
 	Skipped   []string `json:"skipped"`
 	Failures  []string `json:"failures"`
 	SortOrder string   `json:"sort_order,omitempty"` // why this machine may sort text differently
@@ -53,6 +56,8 @@ type proof struct {
 	sample          int64
 	duration        time.Duration
 	query, database string
+
+	latest *pageapi.Position // of the object store, if that is tested without a target
 }
 
 func newProve(g *globals) *cobra.Command {
@@ -62,7 +67,8 @@ func newProve(g *globals) *cobra.Command {
 		Short: "Test recovery: start PostgreSQL at a random LSN and run amcheck",
 		Long: `Test that the history can be recovered. The command starts a temporary clone at a random LSN within
 the recoverable range, checks a random sample of its tables and indexes with amcheck, and deletes
-the clone.
+the clone. It reports how much of the total the sample covers. If the relations are no larger than
+--sample, it also reads all their pages. Otherwise it can miss a corrupt page outside the sample.
 
 --query also runs a query of your own. The test fails if the query raises an error, or if its first
 column is a Boolean that is false. The query must hold throughout the recoverable range, so its
@@ -74,7 +80,9 @@ be checked, for example because this machine lacks a locale or an extension. Ind
 machine may sort differently from the primary are left out of the sample, with a warning.
 
 With --from-store the command tests the object store instead, on a machine that needs no node, and
-records nothing. Without a target it also fails if damage has cost any part of the history.
+records nothing. It reads every page, as a restore does: --sample and --sample-time limit only
+amcheck. Without a target it also reads every page of the latest state, and fails if lost WAL or
+metadata has cost any part of the history.
 
 To repeat a run with the same sample, specify its --seed and --lsn.` + checksHelp,
 		Example: `  everpage prove
@@ -125,6 +133,7 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	v := proved{Seed: p.seed, Branch: pos.Branch, LSN: pos.LSN, Skipped: []string{}, Failures: []string{}}
+	printPrefixed(os.Stderr, "note:", p.reusedTargetNotes(ctx, client, p.at.Spec, pos.Branch))
 	last, _, err := around(ctx, client, pos)
 	if err != nil {
 		return err
@@ -151,7 +160,7 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 		if started || missing || ctx.Err() != nil || code == pageapi.Unavailable || code == pageapi.OutOfWindow { // the horizon has moved on
 			return err // which says nothing about the history
 		}
-		v.Failures = append(v.Failures, "could not start a server: "+err.Error())
+		v.Failures = append(v.Failures, startFailures(err)...)
 		err = nil
 	}
 	v.Seconds = time.Since(began).Seconds()
@@ -164,6 +173,18 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 	return errors.Join(err, p.report(ctx, client, began, v))
 }
 
+// startFailures describes why there is no clone. After known damage, no start was attempted.
+func startFailures(err error) (failures []string) {
+	damage, known := errors.AsType[*datadir.DamagedError](err)
+	if !known {
+		return []string{"could not start a server: " + err.Error()}
+	}
+	for _, relation := range damage.Relations {
+		failures = append(failures, "known damage: "+relation.String())
+	}
+	return failures
+}
+
 // prepareBackup waits for the replay up to the target, or up to the end if the moment is to be random. A loss on the way is
 // a failed proof.
 func (p *proof) prepareBackup(ctx context.Context, client *pageapi.Client, pool *clone.Pool) error {
@@ -174,9 +195,12 @@ func (p *proof) prepareBackup(ctx context.Context, client *pageapi.Client, pool 
 	if err := p.backup.CheckIntact(); err != nil && !p.at.HasPoint() {
 		return verifyError{err}
 	}
-	_, err := p.backup.Resolve(ctx, p.targets(client, "prove"), p.at.Spec)
+	point, err := p.backup.Resolve(ctx, p.targets(client, "prove"), p.at.Spec)
 	if _, lost := errors.AsType[fromstore.LossError](err); lost {
 		return verifyError{err}
+	}
+	if err == nil && !p.at.HasPoint() {
+		p.latest = new(point.Position())
 	}
 	return err
 }
@@ -235,6 +259,7 @@ func (p *proof) check(ctx context.Context, server *clone.Clone, config *pgconn.C
 		return err
 	}
 	v.Relations, v.Bytes, v.Skipped, v.Failures = res.Relations, res.Bytes, append(v.Skipped, res.Skipped...), append(v.Failures, res.Failures...)
+	v.Total = res.Total
 	if p.query == "" {
 		return nil
 	}
@@ -301,8 +326,16 @@ func printProved(w io.Writer, v proved) error {
 	for _, f := range v.Failures {
 		fmt.Fprintln(w, "FAILED:", f)
 	}
-	_, err := fmt.Fprintf(w, "lineage %d as of %s  %s (seed %d): %d relations, %s checked, %s, %.1f s\n",
-		v.Branch, v.LSN, v.Time, v.Seed, v.Relations, values.Size(v.Bytes), count(len(v.Failures), "problem"), v.Seconds)
+	checked := values.Size(v.Bytes)
+	if v.Total > 0 {
+		checked += " of " + values.Size(v.Total)
+	}
+	pages := "not all pages were read"
+	if v.AllRead {
+		pages = "all pages were read"
+	}
+	_, err := fmt.Fprintf(w, "lineage %d as of %s  %s (seed %d): %d relations, %s checked, %s, %.1f s; %s\n",
+		v.Branch, v.LSN, v.Time, v.Seed, v.Relations, checked, count(len(v.Failures), "problem"), v.Seconds, pages)
 	return err
 }
 

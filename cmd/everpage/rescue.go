@@ -115,7 +115,7 @@ Rows that have no counterpart are reported.`,
 			if err := r.check(); err != nil {
 				return usageError{err}
 			}
-			if err := r.run(cmd.Context(), g, cmd.OutOrStdout(), cmd.ErrOrStderr()); err != nil {
+			if err := r.run(cmd, g, cmd.OutOrStdout(), cmd.ErrOrStderr()); err != nil {
 				return escapedError{err}
 			}
 			return nil
@@ -184,7 +184,8 @@ func (r *rescueFlags) check() error {
 	return nil
 }
 
-func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Writer) error {
+func (r *rescueFlags) run(cmd *cobra.Command, g *globals, stdout, stderr io.Writer) error {
+	ctx := cmd.Context()
 	client, pool, err := r.on.connect(g)
 	if err != nil {
 		return err
@@ -198,7 +199,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 	if err != nil {
 		return err
 	}
-	return pool.Once(ctx, pos, func(config *pgconn.Config) (err error) {
+	err = pool.Once(ctx, pos, func(config *pgconn.Config) (err error) {
 		switch {
 		case r.database != "":
 		case len(batch.Tables) > 0:
@@ -244,6 +245,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 		}
 		return g.print(report, v, func(w io.Writer) error { return r.print(w, v) })
 	})
+	return g.locateDamage(cmd, pool, pos, err)
 }
 
 // batch takes the database out of the names, and sets r.database if one of them tells it.

@@ -35,6 +35,11 @@ func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.T
 	resolver := r.g.targets(r.client, "restore")
 	resolver.RequireLatest = r.inPlace && r.mount
 	point, err := r.g.resolve(ctx, resolver, r.at.Spec)
+	if err == nil {
+		for _, note := range r.g.reusedTargetNotes(ctx, r.client, r.at.Spec, point.Branch) {
+			point.Note = target.JoinNotes(point.Note, note)
+		}
+	}
 	r.warning = point.Warning
 	pos, resolution := point.Position(), &point.Resolution
 	short, cancel := context.WithTimeout(ctx, r.g.timeout)

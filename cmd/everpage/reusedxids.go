@@ -40,10 +40,7 @@ func (s *selectionFlags) reusedXIDNotes(cmd *cobra.Command, g *globals, pages *p
 	if err != nil {
 		return []string{"could not tell whether another lineage uses the same transaction IDs: " + err.Error()}
 	}
-	flags := connectionFlags(cmd)
-	if source := cmp.Or(g.branch, g.source); source != "" { // --branch is needed for the lineage
-		flags += " --source " + hint.Quote(source)
-	}
+	flags := g.sourceFlags(cmd)
 	for _, lineage := range relatedLineages(info.Branches, set.Branch) {
 		commits, err := unselectedCommits(ctx, pages, lineage, set, xids)
 		if err != nil {
@@ -63,6 +60,67 @@ func (s *selectionFlags) reusedXIDNotes(cmd *cobra.Command, g *globals, pages *p
 			"to see that work: everpage changes %s --branch %d%s", set.Branch, lineage.Number, what, reused, lineage.Number, flags))
 	}
 	return notes
+}
+
+// sourceFlags returns the connection and the source for a suggested command that needs --branch for a lineage.
+func (g *globals) sourceFlags(cmd *cobra.Command) string {
+	flags := connectionFlags(cmd)
+	if source := cmp.Or(g.branch, g.source); source != "" {
+		flags += " --source " + hint.Quote(source)
+	}
+	return flags
+}
+
+// reusedTargetNotes is reusedXIDNotes for a target, which was found on the given lineage.
+func (g *globals) reusedTargetNotes(ctx context.Context, pages *pageapi.Client, s target.Spec, lineage uint32) (notes []string) {
+	wanted, err := s.Parse()
+	if err != nil || wanted.XID == nil || s.Branch != "" || g.branch != "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, g.timeout)
+	defer cancel()
+	xid := pg.TransactionID(*wanted.XID)
+	others, err := otherCommits(ctx, pages, lineage, xid)
+	if err != nil {
+		return []string{"could not tell whether another lineage uses the same transaction ID: " + err.Error()}
+	}
+	for _, other := range slices.Sorted(maps.Keys(others)) {
+		notes = append(notes, fmt.Sprintf("this is lineage %d; lineage %d has another transaction %d, committed at %s, since a failover or a restore "+
+			"reuses the IDs that it loses; to select that one, add --branch %d", lineage, other, xid, values.Time(others[other].Time), other))
+	}
+	return notes
+}
+
+// otherCommits returns, by lineage, the commits of an ID that are not in the history of one lineage.
+func otherCommits(ctx context.Context, pages *pageapi.Client, own uint32, xid pg.TransactionID) (map[uint32]pageapi.Commit, error) {
+	info, err := sources.Info(ctx, pages)
+	if err != nil {
+		return nil, err
+	}
+	related := relatedLineages(info.Branches, own)
+	if len(related) == 0 {
+		return nil, nil
+	}
+	commitOn := func(lineage *pb.BranchInfo) (pageapi.Commit, error) {
+		commits, err := pages.CommitsOf(ctx, pageapi.Position{Branch: lineage.Number, LSN: pg.LSN(lineage.NewestLsn)}, []pg.TransactionID{xid})
+		return commits[xid], err
+	}
+	index := slices.IndexFunc(info.Branches, func(b *pb.BranchInfo) bool { return b.Number == own })
+	selected, err := commitOn(info.Branches[index])
+	if err != nil {
+		return nil, err
+	}
+	others := map[uint32]pageapi.Commit{}
+	for _, lineage := range related {
+		commit, err := commitOn(lineage)
+		if err != nil {
+			return nil, err
+		}
+		if commit.End > pg.LSN(lineage.ForkLsn) && commit != selected {
+			others[lineage.Number] = commit
+		}
+	}
+	return others, nil
 }
 
 // relatedLineages returns the other readable lineages of the same database cluster as one.

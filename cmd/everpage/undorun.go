@@ -14,6 +14,7 @@ import (
 	"everpage/cmd/rows/undo/remedy"
 	"everpage/cmd/rows/undo/undoguard"
 	"everpage/cmd/target"
+	"everpage/pageapi"
 )
 
 // This file takes an undo through its stages: it makes the plan, and rehearses or applies it.
@@ -40,6 +41,8 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 		return err
 	}
 	defer client.Close()
+	var before pageapi.Position // the first of the transactions
+	defer func() { err = g.locateDamage(cmd, pool, before, err) }()
 	targets := g.targets(client, "undo")
 	now, err := targets.Readable(ctx, target.Spec{Branch: u.span.Branch})
 	if err != nil {
@@ -69,6 +72,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	}
 	var request *remedy.Request // nil for a database that is rebuilt
 	err = u.withSet(cmd, g, targets, source, now.Branch, func(set *rowchange.Set) error {
+		before = pageapi.Position{Branch: set.Branch, LSN: set.First().Start}
 		u.planning.Tables = plan.Qualify(ctx, source, set, u.planning.Tables)
 		outline, err := plan.NewOutline(ctx, source, now, set)
 		switch {

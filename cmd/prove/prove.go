@@ -26,6 +26,7 @@ type Connect func(ctx context.Context, database string) (*pgconn.PgConn, error)
 type Result struct {
 	Relations int
 	Bytes     int64
+	Total     int64    // what Bytes would be without a limit
 	Skipped   []string // could not be checked, which says nothing about them
 	Failures  []string
 }
@@ -80,6 +81,11 @@ func (res *Result) check(ctx context.Context, connect Connect, opt Options) erro
 			return fmt.Errorf("database %s: %w", database, err)
 		}
 		all = append(all, list...)
+	}
+	for _, r := range all {
+		if r.Bytes > 0 {
+			res.Total += r.Bytes + r.Beside
+		}
 	}
 	if opt.Unsorted != nil {
 		all = slices.DeleteFunc(all, func(r Relation) bool { return opt.Unsorted(r.Database, r.OID) })

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -63,6 +64,38 @@ func (r storeReader) restores(values string, args ...string) string {
 	return out
 }
 
+// killsProof kills a prove in the middle of its work. Its clone must disappear.
+func (r storeReader) killsProof(clones cloneHome) {
+	cmd := exec.CommandContext(r.t.Context(), everpage, "prove", "--from-store", r.url, "--clones", clones.Dir,
+		"--sample", "100kB", "--query", "select pg_sleep(3600)")
+	cmd.Env = slices.Concat(os.Environ(), r.env, []string{"TMPDIR=" + r.t.TempDir()})
+	noError(r.t, cmd.Start())
+	var dir string
+	eventually(r.t, "the clone is in use", func() (bool, string) {
+		for _, c := range clones.list(r.t) {
+			if c.Once && c.Connections > 0 {
+				dir = filepath.Join(clones.Dir, c.Name)
+			}
+		}
+		return dir != "", ""
+	})
+	noError(r.t, cmd.Process.Kill())
+	_ = cmd.Wait() // it was killed
+	eventually(r.t, "the clone is removed", func() (bool, string) {
+		_, err := os.Lstat(dir)
+		return os.IsNotExist(err), dir
+	})
+}
+
+// corruptValue changes an incompressible value in all objects below a directory.
+func corruptValue(t *testing.T, dir string, value []byte) {
+	for _, path := range objectFiles(t, dir) {
+		content, err := os.ReadFile(path)
+		noError(t, err)
+		noError(t, os.WriteFile(path, bytes.ReplaceAll(content, value, make([]byte, len(value))), 0o600))
+	}
+}
+
 // An encrypted bucket with two sources and a branch is read while its cluster runs.
 func TestRestoreFromStore_Slow(t *testing.T) {
 	t.Parallel()
@@ -94,7 +127,11 @@ func TestRestoreFromStore_Slow(t *testing.T) {
 		}
 	}
 	r.restores("x y", "--branch", "feature/dev")
-	r.run(0, "0 problems", nil, "prove", "--source", "billing", "--clones", clones.Dir, "--sample", "100kB", "--query", "select max(v) = 'x' from t")
+	r.run(0, "; all pages were read", nil, "prove", "--source", "billing", "--clones", clones.Dir, "--sample", "100kB", "--query", "select max(v) = 'x' from t")
+	if out := r.refuses(4, "kept point: --name audit", "--lsn", "0/1"); strings.Contains(out, "keep list") || !strings.Contains(out, "oldest time") {
+		t.Errorf("an expired target:\n%s", out)
+	}
+	r.killsProof(clones)
 	r.refuses(3, "its sources are: default, billing", "--source", "absent")
 	r.refuses(3, "ends at", "--lsn", "F/0")
 	for _, flag := range []string{"--mount", "--standby", "--in-place"} {
@@ -129,9 +166,11 @@ func TestRestoreFromDamagedStore_Slow(t *testing.T) {
 	t.Parallel()
 	objects, older := t.TempDir(), t.TempDir()
 	s, n := newSmallSegmentPrimary(t), newNode(t, "--store", "file://"+objects, "--archive-every", "200ms", "--shards", "2")
-	s.MustSQL(t, "postgres", "create table t (v text)", "create table filler (i int)")
+	s.MustSQL(t, "postgres", "create table t (v text)", "create table filler (i int)",
+		"create table noise as select string_agg(sha256(i::text::bytea), '') from generate_series(1, 20000) i")
 	attach(t, n, s)
 	n.Must(t, "backup", "now")
+	clones := newCloneHome(t, n)
 	keep := func(kinds ...string) {
 		for _, kind := range kinds {
 			if err := os.CopyFS(filepath.Join(older, kind), os.DirFS(filepath.Join(objects, kind))); err != nil {
@@ -161,6 +200,7 @@ func TestRestoreFromDamagedStore_Slow(t *testing.T) {
 	s = inPlace(t, s, dir)
 	onBranch(t, n, 2, 2)
 	afterD := write("d")
+	reused := s.MustSQL(t, "postgres", "select xmin from t where v = 'd'")[0][0]
 	followed := fill(2)
 	write("e")
 	caughtUp(t, n, s)
@@ -187,6 +227,10 @@ func TestRestoreFromDamagedStore_Slow(t *testing.T) {
 
 	r.url = "file://" + objects
 	r.run(0, "last commit included", nil, "restore", filepath.Join(t.TempDir(), "copy"), "--salvage")
+	r.run(0, "lineage 1 has another transaction "+reused, nil, "restore", filepath.Join(t.TempDir(), "copy"), "--xid", reused)
+	noise := sha256.Sum256([]byte("10000"))
+	corruptValue(t, filepath.Join(objects, "layers"), noise[:8])
+	r.run(6, "object is corrupt", nil, "prove", "--sample", "16kB", "--seed", "1", "--clones", clones.Dir)
 	root := slices.Max(objectFiles(t, filepath.Join(objects, "root")))
 	corruptFiles(t, root)
 	r.refuses(1, filepath.Base(root))

@@ -10,8 +10,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// A server of the past is started and found right. An index that lacks a row is found, and so is an answer that the user did not expect. All who ask for the last proof
-// hear of it.
+// A server of the past is started and found right. An index that lacks a row is found, and so is an answer
+// that the user did not expect. All who ask for the last proof hear of it.
 func TestProve_Slow(t *testing.T) {
 	t.Parallel()
 	http := fmt.Sprintf("127.0.0.1:%d", freePort(t))
@@ -22,6 +22,7 @@ func TestProve_Slow(t *testing.T) {
 		Seed, LSN string
 		Relations int
 		Bytes     int64
+		Total     int64 `json:"total_bytes"`
 		Skipped   []string
 		Failures  []string
 	}
@@ -49,15 +50,16 @@ func TestProve_Slow(t *testing.T) {
 	}
 
 	v := prove(0, "--database", "shop", "--query", "select count(*) >= 0 from pg_class")
-	if v.Relations < 100 || v.Bytes == 0 || len(v.Skipped)+len(v.Failures) > 0 {
+	if v.Relations < 100 || v.Bytes == 0 || v.Bytes != v.Total || len(v.Skipped)+len(v.Failures) > 0 {
 		t.Errorf("a healthy history: %+v", v)
 	}
-	if told(); info.Proof.LSN != v.LSN || info.Proof.Failure != "" || info.Proof.Seconds <= 0 || info.Proof.By == "" {
+	told()
+	if info.Proof.LSN != v.LSN || info.Proof.Failure != "" || info.Proof.Seconds <= 0 || info.Proof.By == "" {
 		t.Errorf("everpage info tells %+v", info.Proof)
 	}
 	ask(t, http, "/metrics", 200, "\neverpage_proof_failed 0\n")
 	v = prove(0, "--sample", "1MB")
-	if again := prove(0, "--sample", "1MB", "--seed", v.Seed, "--lsn", v.LSN); fmt.Sprint(again) != fmt.Sprint(v) || v.Bytes > 1<<20 {
+	if again := prove(0, "--sample", "1MB", "--seed", v.Seed, "--lsn", v.LSN); fmt.Sprint(again) != fmt.Sprint(v) || v.Bytes > 1<<20 || v.Total <= 1<<20 {
 		t.Errorf("the same seed gives %+v, and gave %+v", again, v)
 	}
 
@@ -73,7 +75,8 @@ func TestProve_Slow(t *testing.T) {
 	if v := prove(6, "--lsn", after); len(v.Failures) != 1 || !strings.Contains(v.Failures[0], "shop.public.odd_key") {
 		t.Errorf("a corrupt index: %+v", v)
 	}
-	if told(); !strings.Contains(info.Proof.Failure, "odd_key") {
+	told()
+	if !strings.Contains(info.Proof.Failure, "odd_key") {
 		t.Errorf("everpage info tells %+v", info.Proof)
 	}
 	text := ask(t, http, "/metrics", 200, "\neverpage_proof_failed 1\n")

@@ -77,7 +77,10 @@ func (d damagedSource) refusals(t *testing.T) {
 	refused(t, d.node, 1, []string{"public.logs", "--salvage"}, "restore", dir)
 	refused(t, d.node, 1, []string{"it is not an index"}, "restore", dir, "--allow-missing")
 	refused(t, d.node, 2, []string{"--standby"}, "restore", dir, "--salvage", "--standby")
-	refused(t, d.node, 6, nil, "prove", "--sample", "8kB", "--clones", d.home.Dir)
+	r := d.node.Run(t.Context(), "prove", "--sample", "8kB", "--clones", d.home.Dir)
+	if r.Code != 6 || !strings.Contains(r.Stdout, "known damage: "+d.logsFile) || strings.Contains(r.Stdout, "could not start") {
+		t.Errorf("prove: %+v", r)
+	}
 }
 
 func (d damagedSource) clones(t *testing.T) {
@@ -115,7 +118,13 @@ func (d damagedSource) rows(t *testing.T) {
 		return []string{"rescue", table, "--xid", xid, "--before", "--file", filepath.Join(t.TempDir(), "rows.sql"), "--clones", d.home.Dir}
 	}
 	d.node.Must(t, rescue("orders")...)
-	refused(t, d.node, 1, []string{"public.logs", "wrong checksum"}, rescue("logs")...)
+	refused(t, d.node, 1, []string{"public.logs", "wrong checksum", "in Everpage's history", "--salvage --lsn"}, rescue("logs")...)
+
+	// Here it is the primary that reads the damaged page.
+	d.primary.MustSQL(t, "postgres", "create function reads_logs() returns bool language sql as 'select count(line) >= 0 from public.logs'",
+		"alter table orders add check (reads_logs()) not valid")
+	refused(t, d.node, 1, []string{"on the server of --into", "zero_damaged_pages"},
+		"undo", xid, "--apply", "--into", d.primary.ConnString("postgres"), "--clones", d.home.Dir)
 }
 
 func (d damagedSource) mount(t *testing.T) {

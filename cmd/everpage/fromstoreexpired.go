@@ -1,0 +1,64 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"everpage/cmd/internal/sources"
+	"everpage/cmd/internal/values"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// This file tells a user of --from-store whose target has expired what the object store still has. "everpage info" and
+// "everpage keep list" cannot, since they need a node.
+
+// keepListHint matches the advice with which a node refuses an expired target.
+var keepListHint = regexp.MustCompile(`; "everpage keep list[^"]*" shows the [a-z ]*kept`)
+
+// explainExpired adds the oldest targets to an error about an expired one, and returns any other error as it is.
+func (g *globals) explainExpired(ctx context.Context, failure error) error {
+	if failure == nil || pageapi.CodeOf(failure) != pageapi.OutOfWindow {
+		return failure
+	}
+	lines := []string{keepListHint.ReplaceAllString(failure.Error(), "")}
+	targets, err := g.oldestTargets(ctx)
+	lines = append(lines, targets...)
+	return errors.Join(pageapi.Errorf(pageapi.OutOfWindow, "%s", strings.Join(lines, "\n")), err)
+}
+
+// oldestTargets describes the start of each readable lineage, and the kept points.
+func (g *globals) oldestTargets(ctx context.Context) (lines []string, err error) {
+	err = g.withClient(ctx, func(ctx context.Context, client *pageapi.Client) error {
+		info, err := sources.Info(ctx, client)
+		if err != nil {
+			return err
+		}
+		for _, b := range info.Branches {
+			if b.OldestLsn == 0 || b.Expired || b.DroppedHours != 0 {
+				continue
+			}
+			line := fmt.Sprintf("lineage %d is recoverable from %s", b.Number, pg.LSN(b.OldestLsn))
+			if b.OldestTimeUs != nil {
+				line += ", and its oldest time is " + values.Time(pg.Timestamp(*b.OldestTimeUs))
+			}
+			lines = append(lines, line)
+		}
+		return nil
+	})
+	if err != nil || g.branch != "" {
+		return lines, err
+	}
+	points, err := listPoints(ctx, g)
+	for _, p := range points {
+		line := "kept point: --name " + p.Name
+		if p.LastCommit != 0 {
+			line += fmt.Sprintf(" (last commit: %s)", p.LastCommit)
+		}
+		lines = append(lines, line)
+	}
+	return lines, err
+}
