@@ -17,6 +17,8 @@ type Retrying struct {
 	Store
 	// For bounds how long one call is tried; 0: until its ctx is done.
 	For time.Duration
+	// DeniedFor, unless it is 0, is a shorter bound for a call that the store denies.
+	DeniedFor time.Duration
 	// Told is called before each wait.
 	Told func(err error, wait time.Duration)
 	// Backoff sets the delays; the default is 200 ms to 15 s.
@@ -34,6 +36,9 @@ func (p *Retrying) persist(ctx context.Context, fn func() error) error {
 		wait := backoff.After(failures)
 		err := fn()
 		if err == nil || ctx.Err() != nil || !passing(err) || p.For > 0 && time.Since(began)+wait > p.For {
+			return err
+		}
+		if p.DeniedFor > 0 && errors.Is(err, ErrAuth) && time.Since(began)+wait > p.DeniedFor {
 			return err
 		}
 		if p.Told != nil {

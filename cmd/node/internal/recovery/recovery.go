@@ -94,8 +94,11 @@ func (r *Recovery) discardAttempt() error {
 // recoverPatience is how long a recovery waits for the first answer of the store. Once it had one it waits for as long as it takes.
 const recoverPatience = time.Minute
 
+// deniedPatience is how long a temporary node repeats a denied request. Nobody corrects the rights while its user waits.
+const deniedPatience = time.Second
+
 // patient is the store for what a recovery can't do without.
-func patient(objects store.Store, bound time.Duration, log *slog.Logger) store.Store {
+func patient(objects store.Store, bound time.Duration, log *slog.Logger) *store.Retrying {
 	return &store.Retrying{Store: objects, For: bound, Told: func(err error, wait time.Duration) {
 		log.Warn("recovery is waiting for the object store", "error", err, "retry_in", wait)
 	}}
@@ -163,10 +166,11 @@ func (r *Recovery) recoverSource(ctx context.Context, t Target, root *backup.Roo
 	if err != nil {
 		return err
 	}
-	var patience time.Duration
+	objects := patient(t.Objects, 0, t.Log)
 	if r.Single != nil {
-		patience = recoverPatience
+		objects.For = recoverPatience
+		objects.DeniedFor = deniedPatience
 	}
-	t.Objects = patient(t.Objects, patience, t.Log)
+	t.Objects = objects
 	return (&source{Target: t, node: r.Node, nextBranch: nextBranch, readOnly: r.Mode == ReadOnly, temporary: r.Single != nil}).from(ctx, root)
 }
