@@ -81,8 +81,8 @@ type leader struct {
 	mounts mountClock
 	stuck  stuck // of archiving
 
-	handover     handover
-	votesTrimmed bool // see trimVotes
+	handover   handover
+	trimmedFor string // the mark for which trimVotes has looked
 }
 
 type leaseSeen struct {

@@ -88,9 +88,10 @@ func mayLead(s *cluster.State, x raft.Server) bool {
 	return x.Voter
 }
 
-// trimVotes makes the number of voters odd again after a handover. It looks once in each leadership.
+// trimVotes makes the number of voters odd again after a handover. It looks once in each leadership and for each mark,
+// because a copy of a full store has the mark until there is room for a new one.
 func (l *leader) trimVotes(ctx context.Context, s *cluster.State) error {
-	if l.votesTrimmed || s.Source.ID != "" || s.StoreMark == "" {
+	if l.trimmedFor == s.StoreMark || s.Source.ID != "" || s.StoreMark == "" {
 		return nil
 	}
 	servers, err := l.cluster.Servers()
@@ -107,6 +108,8 @@ func (l *leader) trimVotes(ctx context.Context, s *cluster.State) error {
 			err = cluster.DemoteSurplus(ctx, l.cluster, voters[i].ID)
 		}
 	}
-	l.votesTrimmed = err == nil
+	if err == nil {
+		l.trimmedFor = s.StoreMark
+	}
 	return err
 }

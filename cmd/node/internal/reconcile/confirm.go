@@ -5,7 +5,8 @@ package reconcile
 //
 //   - The node is no holder, but another one is. Its store is wrong.
 //   - It is a holder and the only member. Nobody can have another store.
-//   - It is a holder, and so is a confirmed node. That one renews the mark, which a copy then lacks.
+//   - It is a holder, and so is a confirmed node. That one renews the mark, which a copy then lacks. If it cannot, as
+//     in a full store, the next case applies, and a mark that loses against a confirmed node shows a wrong store.
 //   - It is a holder, and no confirmed node helps, as after all nodes were stopped. It writes a mark, which is recorded if
 //     a majority finds it. That is how a store is moved. While no mark is recorded, each node with a store is a holder.
 //   - There is no holder, because the store was set back or rebuilt. Again a majority decides, but only an incumbent
@@ -109,7 +110,7 @@ func (id *Identity) attempt(ctx context.Context, patient bool) (string, error) {
 			return mark, id.wrongStore(before.found[0])
 		}
 	}
-	if id.Wrong() != nil { // the evidence is gone, so the operator may rebuild the backup here
+	if id.Wrong() != nil && !before.hasConfirmedHolder() { // the evidence is gone, so the operator may rebuild the backup here
 		id.last.Store(&finding{err: id.unavailable(errUnconfirmed)})
 	}
 	for _, other := range before.found {
@@ -230,7 +231,12 @@ func (id *Identity) campaign(ctx context.Context, c candidacy) (string, error) {
 	if mayBeHeld || (!enoughAnswer && !c.mayGoAlone()) {
 		return c.mark, id.undecided(tally{silent: c.before.silent})
 	}
-	mark, _, err := id.replaceMark(ctx, c.mark, c.wins)
+	mark, votes, err := id.replaceMark(ctx, c.mark, c.wins)
+	for _, other := range votes.lacking {
+		if errors.Is(err, errUnconfirmed) && other.Confirmed && c.before.hasFound(other.Node) {
+			return c.mark, id.wrongBecause(fmt.Sprintf("node %s has that in %s, and does not find what this node writes", other.name, other.Store))
+		}
+	}
 	if err != nil {
 		return c.mark, err
 	}
@@ -253,7 +259,11 @@ func (id *Identity) Refute(ctx context.Context) error {
 }
 
 func (id *Identity) wrongStore(holder answer) error {
-	err := fmt.Errorf("%w: it lacks the mark that node %s finds in %s", ErrWrongStore, holder.name, holder.Store)
+	return id.wrongBecause(fmt.Sprintf("it lacks the mark that node %s finds in %s", holder.name, holder.Store))
+}
+
+func (id *Identity) wrongBecause(evidence string) error {
+	err := fmt.Errorf("%w: %s", ErrWrongStore, evidence)
 	return duty.WithRemedy(id.unavailable(err), "mount that object store on this node, or restart the node with it as --store; "+
 		"to move the backup instead, stop all nodes, copy it again, and start all of them with the new --store")
 }

@@ -22,7 +22,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// ErrWrongStore indicates that another node finds the recorded mark, and this one does not.
+// ErrWrongStore indicates that another node finds the recorded mark, and has another store than this one.
 var ErrWrongStore = errors.New("it is not the cluster's object store")
 
 var errUnconfirmed = errors.New("it is not known to be the cluster's object store")
