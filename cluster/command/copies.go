@@ -8,9 +8,11 @@ type Copy struct {
 	Began    int64         // µs since 1970; the copy has all that the object store had then
 	MaxAge   time.Duration // after which it is stale
 	Bytes    uint64
+	Damaged  int64 `json:",omitempty"` // when a later update first found damage, or 0; Began is 0 if none has completed
 }
 
 // RecordCopy records a Copy, or forgets the one at its Location. It requires fsm.BackupFormat.
+// If Damaged is set, the record of the last completed update stays.
 type RecordCopy struct {
 	Copy
 	Forget bool `json:",omitempty"`

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"everpage/cluster/command"
@@ -20,6 +21,8 @@ func recordCopy(s *State, c *command.RecordCopy) error {
 		return refuse(`no copy in %s is recorded; "everpage backup list" shows the copies`, c.Location)
 	case c.Forget:
 		copies = slices.Delete(copies, i, i+1)
+	case i >= 0 && c.Damaged != 0:
+		copies[i].Damaged = cmp.Or(copies[i].Damaged, c.Damaged)
 	case i >= 0:
 		copies[i] = c.Copy
 	case len(copies) >= maxCopies:

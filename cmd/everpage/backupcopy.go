@@ -92,6 +92,7 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 	result, failure := storecopy.Run(ctx, opt)
 	p.done()
 	if errors.Is(failure, storecopy.ErrDamaged) {
+		b.recordDamage(cmd, record)
 		return verifyError{failure}
 	}
 	if failure != nil && !errors.Is(failure, storecopy.ErrNotPruned) {
@@ -113,6 +114,17 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 		v.Recorded = err == nil
 	}
 	return errors.Join(failure, b.g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return b.write(w, v) }))
+}
+
+// recordDamage makes "everpage doctor" fail until an update completes.
+func (b *backupCopy) recordDamage(cmd *cobra.Command, record storecopy.Record) {
+	if b.fromStore != "" {
+		return
+	}
+	record.Damaged = true
+	if err := b.g.withClient(cmd.Context(), record.Send); err != nil {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster has not recorded the damage: %v\n", err)
+	}
 }
 
 // options opens both stores and reads the keys.

@@ -12,7 +12,8 @@
 //  4. It writes the roots, that of the default source last (publish.go).
 //
 // A fault is an object that is missing or corrupt in the original. The cluster may merely have replaced it, so a fault
-// starts another round. One that several rounds in a row find is damage.
+// starts another round. One that several rounds in a row find is damage. A corrupt object of the copy is remembered there,
+// for later updates (suspects.go).
 //
 // There is no lock. A root has the number after the one that the round surveyed, and cannot be overwritten, so of two
 // concurrent updates one starts another round. prune.go explains why neither deletes what the other needs.

@@ -44,7 +44,7 @@ func (u *update) prune(ctx context.Context, original, copied *survey) error {
 	if sweeper, ok := u.To.(store.Sweeper); ok {
 		_, _ = sweeper.SweepUploads(ctx, top, time.Now().Add(-abandonedAfter)) // this takes further rights, which are optional
 	}
-	return nil
+	return u.clearSuspects(ctx, copied)
 }
 
 // remove deletes objects of a directory, which have expired according to the root in rootDir. If another update

@@ -44,6 +44,9 @@ func (u *update) hideNewSources(ctx context.Context, original, copied *survey) e
 
 // publish gives the copy the original's roots. It first lists the copy again, which may have been unmounted or pruned.
 func (u *update) publish(ctx context.Context, original, copied *survey, held listing) error {
+	if err := u.checkNoNewSuspects(ctx, copied); err != nil {
+		return err
+	}
 	present := listing{}
 	if err := present.add(ctx, u.to.raw); err != nil {
 		return err

@@ -1,6 +1,6 @@
 package storecopy
 
-// This file tells the cluster of a completed update, so that it can report a stale copy.
+// This file tells the cluster of an update, so that it can report a stale or damaged copy.
 
 import (
 	"context"
@@ -37,13 +37,14 @@ func Location(storeURL string) string {
 	return location + "?endpoint=" + endpoint.Scheme + "://" + endpoint.Host
 }
 
-// Record describes a completed update.
+// Record describes an update that has completed, or has found damage.
 type Record struct {
 	From     store.Store
 	Location string
 	Began    time.Time
 	MaxAge   time.Duration // 0: the copy is never stale
 	Bytes    int64
+	Damaged  bool
 }
 
 // Send records the update, provided that the original has the cluster's mark. A copy of a store that the cluster has left
@@ -54,7 +55,7 @@ func (r Record) Send(ctx context.Context, c *pageapi.Client) error {
 		return err
 	}
 	for range markAttempts {
-		request := &pb.RecordCopyRequest{Location: r.Location, MaxAgeSeconds: r.MaxAge.Seconds(), Bytes: uint64(r.Bytes)}
+		request := &pb.RecordCopyRequest{Location: r.Location, MaxAgeSeconds: r.MaxAge.Seconds(), Bytes: uint64(r.Bytes), Damaged: r.Damaged}
 		err := r.From.List(ctx, "mark/", func(i store.Info) error {
 			request.Marks = append(request.Marks, i.Name)
 			return nil

@@ -82,6 +82,7 @@ type side struct {
 type fault struct {
 	rounds int  // in a row that have found it
 	blocks bool // a new root would make the copy worse
+	isGap  bool // see errGap
 }
 
 // Run updates the copy. Without an error, it has all that the original had when Run was called. After an error, it still
@@ -125,7 +126,7 @@ func (u *update) round(ctx context.Context) error {
 	original, err := u.surveyOriginal(ctx)
 	if isFault(err) {
 		u.note(err, true)
-		return u.judgeFaults()
+		return u.judgeFaults(copied)
 	}
 	if err != nil {
 		return err
@@ -150,7 +151,7 @@ func (u *update) round(ctx context.Context) error {
 	if err := u.noteGaps(original, held); err != nil {
 		return err
 	}
-	if err := u.judgeFaults(); err != nil {
+	if err := u.judgeFaults(copied); err != nil {
 		return err
 	}
 	if err := u.publish(ctx, original, copied, held); err != nil {
@@ -177,16 +178,19 @@ func (u *update) note(err error, blocks bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	text := err.Error()
-	u.faults[text] = fault{rounds: u.earlier[text].rounds + 1, blocks: blocks || u.faults[text].blocks}
+	u.faults[text] = fault{rounds: u.earlier[text].rounds + 1, blocks: blocks || u.faults[text].blocks, isGap: errors.Is(err, errGap)}
 }
 
 // judgeFaults returns nil if the round may write its roots.
-func (u *update) judgeFaults() error {
+func (u *update) judgeFaults(copied *survey) error {
 	var doubt error
 	for text, f := range u.faults {
-		if f.rounds < damageRounds {
+		switch {
+		case f.rounds < damageRounds:
 			doubt = fmt.Errorf("%w; the last one found: %s", errChanged, text)
-		} else if f.blocks {
+		case f.blocks && copied.roots[top] == nil:
+			return u.damage("the copy is incomplete, and nothing can be recovered from it yet")
+		case f.blocks:
 			return u.damage("the copy keeps its earlier state")
 		}
 	}
@@ -194,13 +198,22 @@ func (u *update) judgeFaults() error {
 }
 
 func (u *update) damage(outcome string) error {
-	texts := slices.Sorted(maps.Keys(u.faults))
+	texts := slices.Collect(maps.Keys(u.faults))
 	texts = slices.DeleteFunc(texts, func(text string) bool { return u.faults[text].rounds < damageRounds })
+	remedy := `run "everpage verify" and "everpage backup now" to repair the original`
+	if slices.ContainsFunc(texts, func(text string) bool { return u.faults[text].isGap }) {
+		remedy += "\n" + gapRemedy
+	}
+	return fmt.Errorf("%w in the original, %s:\n  %s\n%s; %s", ErrDamaged, u.From, listFaults(texts), outcome, remedy)
+}
+
+// listFaults puts the first few texts on indented lines.
+func listFaults(texts []string) string {
+	slices.Sort(texts)
 	if more := len(texts) - namedFaults; more > 0 {
 		texts = append(texts[:namedFaults], fmt.Sprintf("and %d more", more))
 	}
-	return fmt.Errorf("%w in the original, %s:\n  %s\n%s; run \"everpage verify\" and \"everpage backup now\" to repair the original",
-		ErrDamaged, u.From, strings.Join(texts, "\n  "), outcome)
+	return strings.Join(texts, "\n  ")
 }
 
 // readOnly keeps every write away from the original.

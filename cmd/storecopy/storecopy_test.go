@@ -309,6 +309,60 @@ func TestDamagedCopy(t *testing.T) {
 	s.checkWhole()
 }
 
+func TestKnownDamageFailsLaterUpdates(t *testing.T) {
+	for name, mend := range map[string]func(s *scene){
+		"replaced":         func(s *scene) { s.run(Options{Prune: true}, nil) },
+		"deleted by hand":  func(s *scene) { s.remove(s.copy, s.layer) },
+		"no longer needed": func(s *scene) { s.upload(segment + 60) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t, store.Keys{})
+			undeletable := before(s.copy, "delete", "", func() { t.Error("an update without Prune has deleted") })
+			s.run(Options{}, nil)
+			s.corrupt(s.copy, s.layer)
+			s.run(Options{To: undeletable, Recheck: true}, ErrDamaged)
+			s.run(Options{To: undeletable}, ErrDamaged)
+			mend(s)
+			s.run(Options{To: undeletable}, nil)
+			s.checkWhole()
+			s.run(Options{Prune: true}, nil)
+			if left := s.contents(s.copy, "suspects/"); len(left) > 0 {
+				t.Errorf("the copy still has %q", left)
+			}
+		})
+	}
+}
+
+func TestDamageFoundByAConcurrentUpdate(t *testing.T) {
+	s := newScene(t, store.Keys{})
+	s.run(Options{}, nil)
+	s.corrupt(s.copy, s.layer)
+	s.run(Options{From: before(s.original, "get", "root/", func() { s.run(Options{Recheck: true}, ErrDamaged) })}, ErrDamaged)
+}
+
+func TestDamageIsDescribed(t *testing.T) {
+	s := newScene(t, store.Keys{})
+	says := func(opt Options, text string) {
+		t.Helper()
+		opt.From = s.original
+		opt.Dir = t.TempDir()
+		if _, err := Run(t.Context(), opt); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), text) {
+			t.Errorf("got %v, want %q", err, text)
+		}
+	}
+	s.run(Options{}, nil)
+	s.corrupt(s.original, s.layer)
+	s.corrupt(s.copy, s.layer)
+	says(Options{To: s.copy, Recheck: true}, "in both stores")
+	says(Options{To: s.copy, Prune: true}, "in both stores")
+	says(Options{To: store.NewMemory()}, "nothing can be recovered from it")
+
+	s.archive('x', 3*segment+10)
+	s.upload(segment + 60)
+	s.remove(s.original, segmentName(2))
+	says(Options{To: s.copy}, "how to accept the loss")
+}
+
 func TestInterruptionAtEachWrite(t *testing.T) {
 	for allowed := int32(0); ; allowed++ {
 		s := newScene(t, store.Keys{})

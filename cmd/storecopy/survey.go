@@ -25,9 +25,10 @@ type listing map[string]store.Info
 
 // survey is the state of a store.
 type survey struct {
-	claim   backup.Claim
-	roots   map[string]*backup.StoredRoot // by the directory of their source
-	objects listing
+	claim    backup.Claim
+	roots    map[string]*backup.StoredRoot // by the directory of their source
+	objects  listing
+	suspects map[string]bool // only of the copy; see suspects.go
 }
 
 // add lists the backup's objects and the markers of its keys.
@@ -131,6 +132,10 @@ func (u *update) surveyCopy(ctx context.Context) (*survey, error) {
 		return nil, fmt.Errorf("could not read the claim on %s: %w", u.To, err)
 	}
 	if err := u.checkIsCopy(s); err != nil {
+		return nil, err
+	}
+	s.suspects, err = u.listSuspects(ctx)
+	if err != nil {
 		return nil, err
 	}
 	for _, source := range s.objects.sources() {

@@ -23,7 +23,8 @@ const concurrentTransfers = 4
 type transfers struct {
 	*update
 	original, copied *survey
-	held             listing // the needed objects that are intact in the copy; under update.mu
+	held             listing  // the needed objects that are intact in the copy; under update.mu
+	corrupt          []string // describes those that only Prune may replace; likewise
 }
 
 // turn orders the uploads of WAL, so that an interrupted update leaves no gap.
@@ -77,7 +78,11 @@ func (u *update) transferAll(ctx context.Context, needs []*need, original, copie
 			return nil
 		})
 	}
-	return t.held, group.Wait()
+	err := group.Wait()
+	if len(t.corrupt) > 0 {
+		return nil, errors.Join(damagedCopy(t.corrupt...), err)
+	}
+	return t.held, err
 }
 
 func (t turn) await(ctx context.Context) error {
@@ -94,7 +99,7 @@ func (t *transfers) isSettled(n *need) bool {
 	if !ok {
 		return false
 	}
-	if n.trusted && !t.Recheck && present.Size == t.original.objects[n.path()].Size {
+	if n.trusted && !t.Recheck && !t.copied.suspects[n.path()] && present.Size == t.original.objects[n.path()].Size {
 		return true
 	}
 	return !slices.ContainsFunc(n.parts, func(part backup.Layer) bool { return !t.verified[part] })
@@ -111,7 +116,7 @@ func (t *transfers) provide(ctx context.Context, n *need, own turn) error {
 		case !isFault(err):
 			return err
 		case !errors.Is(err, store.ErrNotExist):
-			corrupt = err
+			corrupt = t.flag(ctx, n, err)
 		}
 	}
 	object, err := t.download(ctx, t.from, n)
@@ -120,6 +125,9 @@ func (t *transfers) provide(ctx context.Context, n *need, own turn) error {
 		return t.provideSegment(ctx, n, own)
 	case gone && n.role == holdsWAL:
 		return nil
+	case isFault(err) && corrupt != nil:
+		t.note(fmt.Errorf("%w; it is damaged in both stores: %w", err, corrupt), n.role == essential)
+		return nil
 	case isFault(err):
 		t.note(err, n.role == essential)
 		return nil
@@ -127,8 +135,11 @@ func (t *transfers) provide(ctx context.Context, n *need, own turn) error {
 		return err
 	}
 	defer object.close()
-	if corrupt != nil && !t.Prune {
-		return t.damagedCopy(corrupt)
+	if corrupt != nil && !t.Prune { // the round goes on, so that it flags all such objects
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.corrupt = append(t.corrupt, corrupt.Error())
+		return nil
 	}
 	if err := own.await(ctx); err != nil {
 		return err
@@ -143,7 +154,7 @@ func (t *transfers) provide(ctx context.Context, n *need, own turn) error {
 		return fmt.Errorf("%w: %w", errChanged, err)
 	}
 	if isFault(err) {
-		return t.damagedCopy(err)
+		return damagedCopy(t.flag(ctx, n, err).Error())
 	}
 	return err
 }
@@ -185,8 +196,8 @@ func (t *transfers) provideSegment(ctx context.Context, piece *need, own turn) e
 	return t.provide(ctx, segment, turn{begins: own.begins, end: func() {}})
 }
 
-func (t *transfers) damagedCopy(err error) error {
-	return fmt.Errorf("%w in the copy: %w; add --recheck --prune to replace the object, or copy to an empty location", ErrDamaged, err)
+func damagedCopy(texts ...string) error {
+	return fmt.Errorf("%w in the copy:\n  %s\nadd --recheck --prune to replace what is corrupt, or copy to an empty location", ErrDamaged, listFaults(texts))
 }
 
 func (t *transfers) upload(ctx context.Context, n *need, object *staged, replace bool) error {

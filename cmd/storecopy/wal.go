@@ -4,6 +4,7 @@ package storecopy
 // copied, but only the WAL after the layers must be there: the cluster may collect the rest at any time.
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,6 +14,11 @@ import (
 	"everpage/wal"
 	"everpage/wal/pg"
 )
+
+// errGap is the fault of WAL at which a recovery would stop early.
+var errGap = errors.New("WAL is missing")
+
+const gapRemedy = `if the cluster was recovered with that gap, "everpage verify" with the recovered node as --server says how to accept the loss`
 
 func walNeed(dir string, id archive.ID, name string) *need {
 	return &need{dir: dir, name: name, role: holdsWAL, archive: id, parts: []backup.Layer{{Object: dir + name}}}
@@ -71,7 +77,7 @@ func (u *update) noteGaps(original *survey, held listing) error {
 			for _, r := range replays {
 				if end := arrived.End(r.history, id.SegmentSize.Floor(r.from)); end < r.to {
 					segment := wal.Segment{Timeline: r.history.Timeline, Number: id.SegmentSize.Number(end)}
-					u.note(fmt.Errorf("%s: WAL is missing from %s on, in segment %s", describe(dir), end, segment.Name(id.SegmentSize)), false)
+					u.note(fmt.Errorf("%s: %w from %s on, in segment %s", describe(dir), errGap, end, segment.Name(id.SegmentSize)), false)
 				}
 			}
 		}

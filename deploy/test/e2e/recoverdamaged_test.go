@@ -84,11 +84,17 @@ func TestRecoveryOverDamagedObjects_Slow(t *testing.T) {
 		n.Must(t, "backup", "now")
 		refused(t, n, 6, nil, "verify")
 		removeFiles(t, filepath.Join(n.Data(), "recovery-losses.json"))
-		refused(t, n, 6, nil, "verify") // a missing file is no consent to deleting the WAL beyond the gap
-		if err := os.WriteFile(filepath.Join(n.Data(), "recovery-losses.accepted"), nil, 0o600); err != nil {
+		// A missing file is no consent to deleting the WAL beyond the gap.
+		consent, second := filepath.Join(n.Data(), "recovery-losses.accepted"), "file://"+t.TempDir()
+		refused(t, n, 6, []string{"how to accept the loss"}, "backup", "copy", second)
+		if r := n.Run(t.Context(), "verify"); r.Code != 6 || !strings.Contains(r.Stdout+r.Stderr, "create the empty file "+consent) {
+			t.Errorf("verify: exit code %d\n%s%s", r.Code, r.Stdout, r.Stderr)
+		}
+		if err := os.WriteFile(consent, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		whole(t, n)
+		n.Must(t, "backup", "copy", second)
 	})
 	t.Run("one segment", func(t *testing.T) {
 		n := recovered(t, corruptFiles, segment(early+1<<20), early)

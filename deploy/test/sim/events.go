@@ -110,7 +110,7 @@ var commands = map[string]func(*world, *arguments) error{
 	"backup":     (*world).backup,
 	"gc":         (*world).collect,
 
-	"record-copy": (*world).recordCopy, // MAX-AGE [other-store]
+	"record-copy": (*world).recordCopy, // MAX-AGE [other-store] [damaged]
 	"forget-copy": (*world).forgetCopy,
 
 	"keep-daily": (*world).keepDaily, // COUNT
@@ -159,6 +159,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"refills":        (*world).printRefills,    // NODE
 	"leads":          (*world).printLeads,      // NODE
 	"archive-lag":    (*world).printArchiveLag, // NODE
+	"reports":        (*world).printReports,    // NODE
 	"archive":        (*world).printArchive,
 	"holes":          (*world).printHoles,
 	"show-retention": (*world).printRetention,

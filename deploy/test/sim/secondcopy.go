@@ -231,6 +231,7 @@ func (w *world) recoverFromCopy(*arguments) {
 // recordCopy tells the cluster of an update that has just begun and ended.
 func (w *world) recordCopy(a *arguments) error {
 	record := storecopy.Record{From: w.requireBucket().objects, Location: copyLocation, Began: time.Now(), MaxAge: a.duration(a.next())}
+	record.Damaged = a.flag("damaged")
 	if a.flag("other-store") {
 		record.From = store.NewMemory()
 	}

@@ -12,6 +12,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/cmd/node"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 type wrongStore struct {
@@ -115,4 +116,16 @@ func (w *world) moveStore(a *arguments) {
 func (w *world) printArchiveLag(a *arguments) []string {
 	archive := a.source().listBackups(a.machine()).Archive
 	return []string{fmt.Sprintf("archive lags: %t, error: %q", archive.GetLagBytes() > 0, archive.GetError())}
+}
+
+// printReports prints which commands a node answers from its store.
+func (w *world) printReports(a *arguments) []string {
+	s, m := a.source(), a.machine()
+	verifyErr := s.backupServiceOn(m, s.verify)
+	copyErr := s.backupServiceOn(m, func(ctx context.Context, service pb.BackupServiceClient) error {
+		_, err := service.StoreSettings(ctx, &pb.StoreSettingsRequest{})
+		return err
+	})
+	listed := len(s.listBackups(m).Branches) > 0
+	return []string{fmt.Sprintf("verify: %t, backup copy: %t, backup list: %t", verifyErr == nil, copyErr == nil, listed)}
 }

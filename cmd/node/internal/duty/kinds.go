@@ -68,7 +68,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Clock:        {"clocks", "a clock has jumped or is wrong", "run on the machine whose clock is wrong: timedatectl set-ntp true"},
 	Verify:       {"proof", "the last run of everpage verify found a problem", "correct that, then run: everpage verify"},
 	Prove:        {"proof", "the last run of everpage prove found a problem", "correct that, then run: everpage prove"},
-	Copy:         {"object store", "a copy of the object store is stale", "run everpage backup copy again"},
+	Copy:         {"object store", "a copy of the object store is stale or damaged", "run everpage backup copy again"},
 
 	Recover: {"archive", "the recovery from the object store was incomplete", retried},
 	Repair: {"archive", "the backup is damaged, and no node could repair it",

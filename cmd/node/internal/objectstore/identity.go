@@ -6,7 +6,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"time"
 
 	"everpage/backup"
 	"everpage/backup/store"
@@ -38,6 +40,30 @@ func (o *Objects) RefuseWrongStore(ctx context.Context) error {
 	defer cancel()
 	_ = o.Backend.Identity.Admit(ctx) // for a current finding
 	return o.Backend.Identity.Wrong()
+}
+
+// ErrNotConfirmed means that what the node's store holds says nothing about the cluster's backup.
+var ErrNotConfirmed = errors.New("this node cannot report on the cluster's backup")
+
+// confirmPatience lets a node that has just started wait for an election, and then for a majority.
+const confirmPatience = 20 * time.Second
+
+// RequireConfirmed precedes every report on the contents of the store. It passes a store that is merely too full for a
+// mark, and that of a read-only node, which belongs to no cluster that could confirm it.
+func (o *Objects) RequireConfirmed(ctx context.Context) error {
+	if o.ReadOnly() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, confirmPatience)
+	defer cancel()
+	err := o.Backend.Identity.Admit(ctx)
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil {
+		err = cmp.Or(o.Backend.Identity.Check(ctx), err) // the last finding says more than the deadline
+	}
+	return fmt.Errorf("%w: %w", ErrNotConfirmed, err)
 }
 
 // identified is the whole store as the gates of all sources see it.

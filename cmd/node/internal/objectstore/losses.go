@@ -18,7 +18,7 @@ import (
 // This file keeps the record of what a recovery could not bring back. While it stands, doctor reports it, and nothing is
 // deleted from the object store: what lies beyond a gap would otherwise be collected as garbage.
 
-// lossesFile is in the source's directory. The operator accepts the losses by deleting it.
+// lossesFile is in the source's directory. The operator accepts the losses by renaming it to consentFile, or by deleting it.
 const lossesFile = "recovery-losses.json"
 
 // Loss is a part of the backup that a recovery could not use.
@@ -82,8 +82,8 @@ func (o *Objects) reportLosses() {
 	if len(open) > 0 {
 		o.opt.Duties.Report(duty.Recover, "", duty.WithRemedy(errors.Join(open...),
 			"attach the primary if it still exists. Or recover again from an intact copy of the object store. "+
-				"To accept the loss and let the unusable objects go, delete "+filepath.Join(o.opt.Data, lossesFile)+" on the node. "+
-				"To delete the WAL beyond a gap too, rename it to "+consentFile+" instead"))
+				"To accept the loss and let the unusable objects go, including the WAL beyond a gap, rename "+
+				filepath.Join(o.opt.Data, lossesFile)+" on the node to "+filepath.Join(o.opt.Data, consentFile)))
 		return
 	}
 	o.opt.Duties.Forget(duty.Recover, "")

@@ -45,7 +45,7 @@ func (k *knownRoot) set(root *backup.Root, at time.Time, err error) {
 		return
 	}
 	k.checked, k.err = at, err
-	if err == nil {
+	if err == nil || errors.Is(err, ErrNotConfirmed) {
 		k.root = root
 	}
 }
@@ -57,13 +57,13 @@ func (k *knownRoot) get() (root *backup.Root, checked time.Time, err error) {
 }
 
 // Recoverable returns the reach of each lineage and named branch. If the store cannot be read, it returns the error
-// together with what the last known root proves.
+// together with what the last known root proves. A root in a store that is not confirmed proves nothing.
 func (o *Objects) Recoverable(ctx context.Context) (map[uint32]Reach, error) {
 	s := o.cluster.State()
 	root, checked, err := o.known.get()
 	due := time.Since(checked) >= rootTrust || rootLags(s, root)
 	if err != nil {
-		due = time.Since(checked) >= rootRetry
+		due = time.Since(checked) >= rootRetry || (errors.Is(err, ErrNotConfirmed) && o.Backend.Identity.IsConfirmed())
 	}
 	if due {
 		o.readRoot(ctx)
@@ -82,6 +82,12 @@ func (o *Objects) readRoot(ctx context.Context) {
 	root, err := backup.ReadRoot(limited, o.Store)
 	if errors.Is(err, backup.ErrNoRoot) {
 		err = nil
+	}
+	if err == nil {
+		err = o.RequireConfirmed(limited)
+	}
+	if err != nil {
+		root = nil
 	}
 	if ctx.Err() == nil { // a caller that gives up says nothing about the store
 		o.known.set(root, began, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -30,6 +31,22 @@ type StrandedWAL struct {
 // SaveStranded replaces the record in a source's directory.
 func SaveStranded(dir string, list []StrandedWAL) error {
 	return saveList(filepath.Join(dir, strandedFile), list)
+}
+
+// StrandedRemedy says which steps remain until stranded WAL is deleted. It returns "" if this node knows of none.
+func (o *Objects) StrandedRemedy() string {
+	if _, err := os.Stat(filepath.Join(o.opt.Data, strandedFile)); err != nil || o.ReadOnly() {
+		return ""
+	}
+	const fate = "the WAL beyond the gap at which the recovery stopped is deleted once a restore in place or a new history has replaced its lineage"
+	consent := filepath.Join(o.opt.Data, consentFile)
+	if len(o.readLosses()) > 0 {
+		return fmt.Sprintf("%s, if you accept its loss: on node %s, rename %s to %s", fate, o.opt.Node, filepath.Join(o.opt.Data, lossesFile), consent)
+	}
+	if _, err := os.Stat(consent); err != nil {
+		return fmt.Sprintf("%s, if you accept its loss: on node %s, create the empty file %s", fate, o.opt.Node, consent)
+	}
+	return fate
 }
 
 // DiscardStranded deletes stranded WAL once the operator has consented, and main has left its lineage. Otherwise

@@ -95,6 +95,10 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 	listCtx, cancel := context.WithTimeout(ctx, manifestsWait)
 	defer cancel()
 	reach, rootErr := b.Recoverable(listCtx)
+	if errors.Is(rootErr, objectstore.ErrNotConfirmed) {
+		resp.Error = rootErr.Error()
+		return resp, nil
+	}
 	list, err := b.Source.Manifests(listCtx, b.Branches(), s.n.store.Shards())
 	if err == nil && reach == nil {
 		err = rootErr

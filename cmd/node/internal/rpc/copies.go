@@ -31,7 +31,7 @@ func (s *backupService) StoreSettings(ctx context.Context, _ *pb.StoreSettingsRe
 	if err != nil {
 		return nil, err
 	}
-	if err := objects.RefuseWrongStore(ctx); err != nil {
+	if err := objects.RequireConfirmed(ctx); err != nil {
 		return nil, storeStatus(err)
 	}
 	return &pb.StoreSettingsResponse{Url: s.n.opt.StoreURL, KeyFile: s.n.opt.StoreKeyFile}, nil
@@ -55,6 +55,9 @@ func (s *backupService) RecordCopy(ctx context.Context, r *pb.RecordCopyRequest)
 		return &pb.RecordCopyResponse{OtherStore: true}, nil
 	}
 	record := command.Copy{Location: r.Location, Began: began.UnixMicro(), MaxAge: time.Duration(r.MaxAgeSeconds * float64(time.Second)), Bytes: r.Bytes}
+	if r.Damaged {
+		record = command.Copy{Location: r.Location, Damaged: time.Now().UnixMicro()}
+	}
 	_, err := s.n.cluster.Propose(ctx, &command.RecordCopy{Copy: record, Forget: r.Forget})
 	return &pb.RecordCopyResponse{}, adminError(err)
 }
@@ -70,20 +73,31 @@ func overdue(c command.Copy) time.Duration {
 func copiesToWire(s *fsm.State) []*pb.StoreCopy {
 	var list []*pb.StoreCopy
 	for _, c := range s.Copies {
-		list = append(list, &pb.StoreCopy{Location: c.Location, BeganUs: c.Began, MaxAgeSeconds: c.MaxAge.Seconds(), Bytes: c.Bytes, Stale: overdue(c) > 0})
+		list = append(list, &pb.StoreCopy{
+			Location: c.Location, BeganUs: c.Began, MaxAgeSeconds: c.MaxAge.Seconds(), Bytes: c.Bytes, Stale: overdue(c) > 0, Damaged: c.Damaged != 0,
+		})
 	}
 	return list
 }
 
-// copyDuties presents each copy as a duty, which fails while the copy is stale.
+// copyDuties presents each copy as a duty, which fails while the copy is damaged or stale.
 func copyDuties(s *fsm.State) []duty.State {
 	var list []duty.State
 	for _, c := range s.Copies {
-		d := duty.State{Kind: duty.Copy, Subject: c.Location, LastSuccess: time.UnixMicro(c.Began), FailingFor: overdue(c)}
-		if d.FailingFor > 0 {
+		d := duty.State{Kind: duty.Copy, Subject: c.Location, FailingFor: overdue(c)}
+		if c.Began != 0 {
+			d.LastSuccess = time.UnixMicro(c.Began)
+		}
+		forget := "if the copy is no longer wanted, run: everpage backup forget-copy " + hint.Quote(c.Location)
+		switch {
+		case c.Damaged != 0:
+			found := time.UnixMicro(c.Damaged)
+			d.FailingFor = max(d.FailingFor, time.Since(found))
+			cause := fmt.Errorf("an update found damage in it or in the original at %s, and none has completed since", found.UTC().Format(time.RFC3339))
+			d.Err = duty.WithRemedy(cause, "run everpage backup copy again with --recheck --prune, which repairs the copy or names what it cannot; "+forget)
+		case d.FailingFor > 0:
 			cause := fmt.Errorf("its last complete update began at %s, and its --max-age is %s", d.LastSuccess.UTC().Format(time.RFC3339), values.Age(c.MaxAge))
-			d.Err = duty.WithRemedy(cause, "run everpage backup copy again, or see why its timer fails: journalctl -u everpage-copy; "+
-				"if the copy is no longer wanted, run: everpage backup forget-copy "+hint.Quote(c.Location))
+			d.Err = duty.WithRemedy(cause, "run everpage backup copy again, or see why its timer fails: journalctl -u everpage-copy; "+forget)
 		}
 		list = append(list, d)
 	}

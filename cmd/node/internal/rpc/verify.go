@@ -33,7 +33,7 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 		return err
 	}
 	ctx := out.Context()
-	if err := objects.RefuseWrongStore(ctx); err != nil {
+	if err := objects.RequireConfirmed(ctx); err != nil {
 		return storeStatus(err)
 	}
 	v := &verification{n: s.n, out: out, sent: map[string]bool{}}
@@ -49,11 +49,17 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	if err := v.checkAndRepairStore(ctx); err != nil {
 		return storeStatus(err)
 	}
+	if remedy := objects.StrandedRemedy(); v.open > 0 && remedy != "" {
+		v.note(remedy)
+	}
 	if err := v.checkDisk(ctx); err != nil {
 		return storeStatus(err)
 	}
 	pages, err := objects.CompareSample(ctx, v.report)
 	if err := errors.Join(err, v.sendErr); err != nil {
+		return storeStatus(err)
+	}
+	if err := objects.RequireConfirmed(ctx); err != nil { // a run can take hours
 		return storeStatus(err)
 	}
 	if v.open == 0 {

@@ -2398,6 +2398,7 @@ type StoreCopy struct {
 	MaxAgeSeconds float64                `protobuf:"fixed64,3,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"`
 	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`
+	Damaged       bool                   `protobuf:"varint,6,opt,name=damaged,proto3" json:"damaged,omitempty"` // a later update has found damage; began_us is 0 if none has completed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2467,6 +2468,13 @@ func (x *StoreCopy) GetStale() bool {
 	return false
 }
 
+func (x *StoreCopy) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
 type RecordCopyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Location      string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
@@ -2474,7 +2482,8 @@ type RecordCopyRequest struct {
 	Seconds       float64                `protobuf:"fixed64,3,opt,name=seconds,proto3" json:"seconds,omitempty"`                                    // since the update began
 	MaxAgeSeconds float64                `protobuf:"fixed64,4,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0: the copy is never stale
 	Bytes         uint64                 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Marks         []string               `protobuf:"bytes,6,rep,name=marks,proto3" json:"marks,omitempty"` // of the store that was copied
+	Marks         []string               `protobuf:"bytes,6,rep,name=marks,proto3" json:"marks,omitempty"`      // of the store that was copied
+	Damaged       bool                   `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"` // the update has found damage, and has not completed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2549,6 +2558,13 @@ func (x *RecordCopyRequest) GetMarks() []string {
 		return x.Marks
 	}
 	return nil
+}
+
+func (x *RecordCopyRequest) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
 }
 
 type RecordCopyResponse struct {
@@ -2810,20 +2826,22 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x14StoreSettingsRequest\"D\n" +
 	"\x15StoreSettingsResponse\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x19\n" +
-	"\bkey_file\x18\x02 \x01(\tR\akeyFile\"\x96\x01\n" +
+	"\bkey_file\x18\x02 \x01(\tR\akeyFile\"\xb0\x01\n" +
 	"\tStoreCopy\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x19\n" +
 	"\bbegan_us\x18\x02 \x01(\x03R\abeganUs\x12&\n" +
 	"\x0fmax_age_seconds\x18\x03 \x01(\x01R\rmaxAgeSeconds\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05stale\x18\x05 \x01(\bR\x05stale\"\xb5\x01\n" +
+	"\x05stale\x18\x05 \x01(\bR\x05stale\x12\x18\n" +
+	"\adamaged\x18\x06 \x01(\bR\adamaged\"\xcf\x01\n" +
 	"\x11RecordCopyRequest\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x16\n" +
 	"\x06forget\x18\x02 \x01(\bR\x06forget\x12\x18\n" +
 	"\aseconds\x18\x03 \x01(\x01R\aseconds\x12&\n" +
 	"\x0fmax_age_seconds\x18\x04 \x01(\x01R\rmaxAgeSeconds\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05marks\x18\x06 \x03(\tR\x05marks\"5\n" +
+	"\x05marks\x18\x06 \x03(\tR\x05marks\x12\x18\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged\"5\n" +
 	"\x12RecordCopyResponse\x12\x1f\n" +
 	"\vother_store\x18\x01 \x01(\bR\n" +
 	"otherStore2\xf9\b\n" +
