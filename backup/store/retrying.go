@@ -35,7 +35,7 @@ func (p *Retrying) persist(ctx context.Context, fn func() error) error {
 	for failures := 1; ; failures++ {
 		wait := backoff.After(failures)
 		err := fn()
-		if err == nil || ctx.Err() != nil || !passing(err) || p.For > 0 && time.Since(began)+wait > p.For {
+		if err == nil || ctx.Err() != nil || !passing(err) || (p.For > 0 && time.Since(began)+wait > p.For) {
 			return err
 		}
 		if p.DeniedFor > 0 && errors.Is(err, ErrAuth) && time.Since(began)+wait > p.DeniedFor {
