@@ -241,7 +241,7 @@ func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, pool *clone.Pool,
 
 // advisor suggests commands that reach the same lineage as cmd.
 func (f *changesFlags) advisor(cmd *cobra.Command, g *globals, client *pageapi.Client, lineage uint32) (*changelist.Advisor, error) {
-	a := &changelist.Advisor{Source: &rowchange.Source{Pages: client}, Flags: g.inheritedFlags(cmd), Preceding: target.Preceding}
+	a := &changelist.Advisor{Source: &rowchange.Source{Pages: client}, Flags: g.inheritedFlags(cmd), Preceding: target.Preceding, Timeout: g.timeout}
 	_, now, err := client.Catalogs(cmd.Context(), pageapi.Position{Branch: lineage})
 	a.Now = pageapi.Position{Branch: lineage, LSN: now.LSN}
 	_, main, mainErr := client.Catalogs(cmd.Context(), pageapi.Position{})

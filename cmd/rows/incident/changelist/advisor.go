@@ -124,6 +124,9 @@ type Advisor struct {
 	Main   *pageapi.Position // that of the main lineage, if it is another
 	Flags  string            // are appended to each command
 
+	// Timeout bounds Around, if it is longer than the default limit.
+	Timeout time.Duration
+
 	// Preceding returns the span from a time, or from the start of the history, up to another span. If it is nil, only the
 	// searched span shows what is routine.
 	Preceding func(ctx context.Context, pages *pageapi.Client, next rowout.Span, since time.Time) (rowout.Span, error)

@@ -77,7 +77,8 @@ func (r *Around) Lines() (lines []string) {
 // Around searches the neighborhood of a transaction. It requires a.Preceding. With an error, it returns what it had
 // found until then.
 func (a *Advisor) Around(ctx context.Context, t *rowchange.Transaction) (*Around, error) {
-	ctx, cancel := context.WithTimeout(ctx, aroundTimeout)
+	limit := max(aroundTimeout, a.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	r := &Around{}
 	err := a.fillAround(ctx, r, t)
@@ -85,7 +86,7 @@ func (a *Advisor) Around(ctx context.Context, t *rowchange.Transaction) (*Around
 	case err == nil:
 		return r, nil
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return r, fmt.Errorf("the search for transactions that belong to this one was stopped after %s", aroundTimeout)
+		return r, fmt.Errorf("the search for transactions that belong to this one was stopped after %s; a longer --timeout allows more", limit)
 	default:
 		return r, fmt.Errorf("could not search for transactions that belong to this one: %w", err)
 	}
