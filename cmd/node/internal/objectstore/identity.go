@@ -51,12 +51,21 @@ const confirmPatience = 20 * time.Second
 // RequireConfirmed precedes every report on the contents of the store. It passes a store that is merely too full for a
 // mark, and that of a read-only node, which belongs to no cluster that could confirm it.
 func (o *Objects) RequireConfirmed(ctx context.Context) error {
+	return o.awaitIdentity(ctx, (*reconcile.Identity).Admit)
+}
+
+// RequireMarked is like RequireConfirmed, but refuses a store that is too full for a mark, since that may be a copy.
+func (o *Objects) RequireMarked(ctx context.Context) error {
+	return o.awaitIdentity(ctx, (*reconcile.Identity).AdmitWrite)
+}
+
+func (o *Objects) awaitIdentity(ctx context.Context, admit func(*reconcile.Identity, context.Context) error) error {
 	if o.ReadOnly() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, confirmPatience)
 	defer cancel()
-	err := o.Backend.Identity.Admit(ctx)
+	err := admit(o.Backend.Identity, ctx)
 	if err == nil {
 		return nil
 	}

@@ -59,7 +59,7 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	if err := errors.Join(err, v.sendErr); err != nil {
 		return storeStatus(err)
 	}
-	if err := objects.RequireConfirmed(ctx); err != nil { // a run can take hours
+	if err := objects.RequireMarked(ctx); err != nil { // a run can take hours
 		return storeStatus(err)
 	}
 	if v.open == 0 {
