@@ -162,7 +162,8 @@ func (r *accidentRound) shell(line string) nodetest.Result {
 	cmd.Dir, cmd.Stdout, cmd.Stderr = r.dir, &stdout, &stderr
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(everpage)+":"+os.Getenv("PATH"), "INTO="+r.primary.ConnString(r.database),
 		"EVERPAGE_SERVER="+r.node.Address(), "EVERPAGE_CLONES="+r.clones, "EVERPAGE_PG_BIN="+r.bin, "EVERPAGE_TIMEOUT=2m")
-	if err := cmd.Run(); cmd.ProcessState == nil {
+	err := cmd.Run()
+	if cmd.ProcessState == nil {
 		r.Fatal(err)
 	}
 	fmt.Fprintf(&r.log, "$ %s\n%.4000s%s%s\n", line, &stdout, &stderr, cmd.ProcessState)
