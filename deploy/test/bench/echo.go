@@ -157,19 +157,24 @@ func echoLatency(address, over string, d time.Duration) ([]time.Duration, error)
 	defer c.Close()
 	page := make([]byte, echoPage)
 	var took []time.Duration
-	for end := time.Now().Add(d); ; {
-		began := time.Now()
-		if began.After(end) && len(took) > 0 {
-			return took, nil
-		}
-		if _, err := c.Write(page); err != nil {
+	for end := time.Now().Add(d); len(took) == 0 || time.Now().Before(end); {
+		one, err := echoOnce(c, page)
+		if err != nil {
 			return nil, err
 		}
-		if _, err := io.ReadFull(c, page); err != nil {
-			return nil, err
-		}
-		took = append(took, time.Since(began))
+		took = append(took, one)
 	}
+	return took, nil
+}
+
+// echoOnce returns how long a page takes there and back.
+func echoOnce(c net.Conn, page []byte) (time.Duration, error) {
+	began := time.Now()
+	if _, err := c.Write(page); err != nil {
+		return 0, err
+	}
+	_, err := io.ReadFull(c, page)
+	return time.Since(began), err
 }
 
 // echoPipelined sends depth requests in one go and reads their answers, again and again.

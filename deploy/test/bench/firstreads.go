@@ -249,7 +249,7 @@ func (l *lasting) readDistant(ctx context.Context, d *distantStore) (found dista
 		return found, err
 	}
 	defer n.Kill9()
-	n.SetArgs(append(args, n.profileArgs()...)...)
+	n.SetArgs(append(args, n.httpArgs()...)...)
 	if _, err := n.waitReadable(ctx, l.end.lsn); err != nil {
 		return found, err
 	}

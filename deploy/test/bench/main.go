@@ -81,6 +81,7 @@ var parts = []part{
 	{name: "small", title: "A burst of small records", run: func(b *bench, ctx context.Context) error { return b.recovery(ctx, smallRecords) }},
 	{name: "images", title: "A burst of page images", run: func(b *bench, ctx context.Context) error { return b.recovery(ctx, imageHeavy) }},
 	{name: "node", title: "Cached pages", run: (*bench).node},
+	{name: "pages", title: "The page service", run: (*bench).pageService},
 	{name: "spread", title: "More nodes", run: (*bench).spread},
 	{name: "latency", title: "The latency of commits", run: (*bench).latency},
 	{name: "rereplicate", title: "Re-replication", run: (*bench).rereplicate},
@@ -111,6 +112,7 @@ type bench struct {
 	profiles string // directory for CPU profiles of the node, or empty
 	fixtures string // directory that keeps the large node of the part files, or empty
 
+	pagesChoice     *pagesChoice
 	shopLoad        workload
 	onlyLayout      int    // of the part spread; 0: all
 	beside          string // another binary for that part's single node
@@ -138,10 +140,10 @@ func exit(err error) {
 func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, spread, latency, rereplicate, "+
+	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
 		"sources, clones, mounts, replica, rows, deleted, job, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
-	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, spread, import, store and files (default 1, 0.1 with -quick)")
+	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
 	fixtures := flag.String("fixtures", "", "`directory` that keeps the large node of the part files for later runs")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
@@ -155,6 +157,7 @@ func run(ctx context.Context) (err error) {
 	beside := flag.String("beside", "", "in the part spread, compare only one node with a node of this other `binary`")
 	onlyLayout := flag.Int("layout", 0, "`number` of the only cluster to measure in the part spread, from 1")
 	mount := mountFlags()
+	pages := pagesFlags()
 	flag.Parse()
 	switch {
 	case *page != "" && *out == "":
@@ -188,6 +191,7 @@ func run(ctx context.Context) (err error) {
 	if *runs > 0 {
 		b.runs = *runs
 	}
+	b.pagesChoice = pages
 	b.mount = mount.or(b.mount)
 	b.share = cmp.Or(*share, b.share)
 	if b.self, err = os.Executable(); err != nil {

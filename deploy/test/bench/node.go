@@ -19,7 +19,7 @@ type served struct {
 	*nodetest.Node
 	b      *bench
 	binary string
-	http   *pgtest.Port // serves profiles; nil unless they are wanted
+	http   *pgtest.Port // serves metrics and profiles
 	peak   float64      // the largest resident set of the processes that stop has ended, in MiB
 }
 
@@ -29,12 +29,10 @@ func (b *bench) serve(ctx context.Context, binary, dir string, env []string, arg
 		return nil, err
 	}
 	n = &served{b: b, binary: binary}
-	if b.profiles != "" {
-		if n.http, err = pgtest.HoldPort("127.0.0.1"); err != nil {
-			return nil, err
-		}
+	if n.http, err = pgtest.HoldPort("127.0.0.1"); err != nil {
+		return nil, err
 	}
-	n.Node, err = nodetest.Start(ctx, nodetest.Config{Binary: binary, Data: filepath.Join(dir, "data"), Env: env, Args: append(n.profileArgs(), args...)})
+	n.Node, err = nodetest.Start(ctx, nodetest.Config{Binary: binary, Data: filepath.Join(dir, "data"), Env: env, Args: append(n.httpArgs(), args...)})
 	return n, err
 }
 

@@ -11,46 +11,57 @@ import (
 	"time"
 )
 
-// profileArgs are the arguments with which the node serves profiles, if they are wanted.
-func (n *served) profileArgs() []string {
-	if n.http == nil {
-		return nil
+func (n *served) httpAddress() string { return fmt.Sprintf("127.0.0.1:%d", n.http.Number) }
+
+// httpArgs are the arguments with which the node serves metrics, and profiles if they are wanted.
+func (n *served) httpArgs() []string {
+	args := []string{"--http", n.httpAddress()}
+	if n.b.profiles != "" {
+		args = append(args, "--pprof")
 	}
-	return []string{"--pprof", "--http", fmt.Sprintf("127.0.0.1:%d", n.http.Number)}
+	return args
 }
 
 // profile writes CPU profiles of the node until stop is called, if they are wanted. The duration of a profile must be
 // known in advance, so there is a file for every two seconds; go tool pprof merges them.
 func (n *served) profile(ctx context.Context, step string) (stop func()) {
-	if n.http == nil {
+	if n.b.profiles == "" {
 		return func() {}
 	}
 	part := n.b.report.Parts[len(n.b.report.Parts)-1].Part
 	return repeat(func() {
 		name := fmt.Sprintf("%s-%s-%d.pprof", part, step, time.Now().UnixMilli())
-		if err := download(ctx, fmt.Sprintf("http://127.0.0.1:%d/debug/pprof/profile?seconds=2", n.http.Number), filepath.Join(n.b.profiles, name)); err != nil {
+		if err := n.saveProfile(ctx, filepath.Join(n.b.profiles, name)); err != nil {
 			progress("profile %s: %v", name, err)
 			time.Sleep(time.Second)
 		}
 	})
 }
 
-func download(ctx context.Context, url, path string) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+func (n *served) saveProfile(ctx context.Context, path string) error {
+	body, err := n.get(ctx, "/debug/pprof/profile?seconds=2")
 	if err != nil {
 		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(path, body, 0o644)
+}
+
+// get returns what the node serves at a path of its HTTP port.
+func (n *served) get(ctx context.Context, path string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.httpAddress()+path, nil)
+	if err != nil {
+		return nil, err
 	}
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer response.Body.Close()
-	body, err := io.ReadAll(response.Body)
-	if err != nil {
-		return err
-	}
 	if response.StatusCode != http.StatusOK {
-		return errors.New(response.Status)
+		return nil, errors.New(response.Status)
 	}
-	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, body, 0o644))
+	return io.ReadAll(response.Body)
 }
