@@ -158,3 +158,13 @@ func (p *pgBackRest) restore(ctx context.Context, data string, target pg.LSN) er
 	}
 	return p.run(ctx, "--pg1-path="+data, "--type=lsn", "--target="+target.String(), "--target-exclusive", "--target-action=promote", "restore")
 }
+
+// archiving returns the usage of the primary's archiver. Archiving is synchronous, so every process of pgBackRest that
+// pushes a segment descends from that one, and is counted there once it has ended.
+func (p *pgBackRest) archiving(ctx context.Context) (usage, error) {
+	pid, err := sqlNumber(ctx, p.primary, "select pid from pg_stat_activity where backend_type = 'archiver'")
+	if err != nil {
+		return usage{}, fmt.Errorf("find the archiver: %w", err)
+	}
+	return usageOf(int(pid))
+}

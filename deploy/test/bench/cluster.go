@@ -60,8 +60,7 @@ func (c *servedCluster) cpuSeconds() ([]float64, error) {
 	return all, nil
 }
 
-// processCPU returns the CPU seconds of all threads of a process, without its children. Unlike usageOf, which counts
-// ticks of 10 ms, it reads the scheduler's clock.
+// processCPU returns the CPU seconds of all threads of a process, without its children. It reads the scheduler's clock.
 func processCPU(pid int) (float64, error) {
 	const schedulerClock = 2
 	clock := int32(^pid<<3 | schedulerClock) // what clock_getcpuclockid(3) returns on Linux

@@ -91,9 +91,12 @@ func (c costRun) addCosts(o outcome) {
 	c.add("growth of the page store per WAL byte", "", true, 0, "", perWAL("page store", o.store))
 	c.add("first backup per database byte", "", true, o.base.kept/o.base.archive, "",
 		of("layers", "", o.base.kept/c.database), of("pgBackRest's full backup with zstd", "", o.base.archive/c.database))
-	c.add("CPU time of the node", "≤ 1.6×", o.node.cpu <= 1.6*o.standby.cpu, o.node.cpu/o.standby.cpu,
-		fmt.Sprintf("until the last upload and all compactions are done. The standby has %d MB of shared buffers, and ends with a restartpoint", c.buffers),
-		of("node", "s", o.node.cpu), of("standby", "s", o.standby.cpu))
+	both := o.standby.cpu + o.archiving.cpu
+	c.add("CPU time of the node", "≤ 1×", o.node.cpu <= both, o.node.cpu/both,
+		fmt.Sprintf("until the last upload and all compactions are done. The standby has %d MB of shared buffers, and ends with a restartpoint. "+
+			"Archiving is the primary's archiver with all processes of `archive-push`, and includes no backup", c.buffers),
+		of("node", "s", o.node.cpu), of("a standby and pgBackRest's archiving with zstd", "s", both), of("the archiving alone", "s", o.archiving.cpu))
+	c.add("the same, to a standby alone", "", true, o.node.cpu/o.standby.cpu, "", of("node", "s", o.node.cpu), of("standby", "s", o.standby.cpu))
 	c.add("bytes written per WAL byte", "≤ 1.4×", o.node.written <= 1.4*o.standby.written, o.node.written/o.standby.written,
 		"`wchar` of the processes over the same period, uploads included", perWAL("node", o.node.written), perWAL("standby", o.standby.written))
 }

@@ -162,12 +162,12 @@ func (l *lasting) serveHere(ctx context.Context, name string, env []string, args
 // costs are counters of the node and its peers, or their increase.
 type costs struct {
 	wal, kept, uploaded, store, archive float64 // bytes; archive is pgBackRest's repository
-	node, standby                       usage
+	node, standby, archiving            usage
 }
 
 func (c costs) minus(d costs) costs {
 	return costs{c.wal - d.wal, c.kept - d.kept, c.uploaded - d.uploaded, c.store - d.store, c.archive - d.archive,
-		c.node.minus(d.node), c.standby.minus(d.standby)}
+		c.node.minus(d.node), c.standby.minus(d.standby), c.archiving.minus(d.archiving)}
 }
 
 // drain stops autovacuum, lets all followers finish the work that the WAL so far causes, and reads the counters.
@@ -179,6 +179,9 @@ func (l *lasting) drain(ctx context.Context) (c costs, err error) {
 	c.wal = float64(at)
 	if l.peers {
 		if c.archive, err = l.backrest.size(ctx); err != nil {
+			return c, err
+		}
+		if c.archiving, err = l.backrest.archiving(ctx); err != nil {
 			return c, err
 		}
 		if err := l.standby.WaitReplayed(ctx, at.String()); err != nil {

@@ -114,6 +114,7 @@ type bench struct {
 
 	pagesChoice     *pagesChoice
 	shopLoad        workload
+	onlyStep        string // empty: all
 	onlyLayout      int    // of the part spread; 0: all
 	beside          string // another binary for that part's single node
 	largeScale      int    // pgbench scale of the large part
@@ -156,6 +157,8 @@ func run(ctx context.Context) (err error) {
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
 	beside := flag.String("beside", "", "in the part spread, compare only one node with a node of this other `binary`")
 	onlyLayout := flag.Int("layout", 0, "`number` of the only cluster to measure in the part spread, from 1")
+	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
+		"6x1, 6x3, 12x1, 12x3 (nodes and replicas) or roles in spread")
 	mount := mountFlags()
 	pages := pagesFlags()
 	flag.Parse()
@@ -182,6 +185,7 @@ func run(ctx context.Context) (err error) {
 		}
 	}
 	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, onlyLayout: *onlyLayout, beside: *beside}
+	b.onlyStep = *onlyStep
 	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err
 	}
@@ -258,6 +262,9 @@ func (b *bench) measure(ctx context.Context, info runInfo, parts []part) (failed
 			b.report.Parts = b.report.Parts[:last]
 			return errors.Join(failed, fmt.Errorf("%s: %w", p.name, context.Cause(ctx)))
 		}
+		if err == nil && b.onlyStep != "" && b.report.Parts[last].empty() {
+			err = fmt.Errorf("-step %s: no such step", b.onlyStep)
+		}
 		took := time.Since(began).Round(time.Second)
 		if err != nil {
 			b.report.Parts[last].Failed = err.Error()
@@ -268,6 +275,11 @@ func (b *bench) measure(ctx context.Context, info runInfo, parts []part) (failed
 		progress("%s took %s", p.name, took)
 	}
 	return failed
+}
+
+// wants reports whether any of these steps of a part is to be measured.
+func (b *bench) wants(steps ...string) bool {
+	return b.onlyStep == "" || slices.Contains(steps, b.onlyStep)
 }
 
 // install puts a binary into the work directory, where the servers' user can run it, and returns its path there. Without

@@ -23,15 +23,16 @@ type usage struct {
 
 func (u usage) minus(v usage) usage { return usage{u.cpu - v.cpu, u.written - v.written} }
 
-// usageOf returns the usage of a process and of all its descendants, including those that have ended.
+// usageOf returns the usage of a process and of all its descendants, including those that have ended. Only the
+// sum of a process's ended children is rounded, to clock ticks.
 func usageOf(pid int) (usage, error) {
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	if err != nil {
 		return usage{}, err
 	}
 	// Indexes of the fields that follow the name, and the clock ticks in a second; see proc_pid_stat(5).
-	const ppid, utime, cstime, ticks = 1, 11, 14, 100
-	cpu, children := map[int]float64{}, map[int][]int{}
+	const ppid, cutime, cstime, ticks = 1, 13, 14, 100
+	reaped, children := map[int]float64{}, map[int][]int{}
 	for _, path := range stats {
 		text, err := os.ReadFile(path)
 		if ended(err) {
@@ -46,9 +47,9 @@ func usageOf(pid int) (usage, error) {
 		id, _ := strconv.Atoi(filepath.Base(filepath.Dir(path))) // the kernel writes numbers
 		parent, _ := strconv.Atoi(f[ppid])
 		children[parent] = append(children[parent], id)
-		for _, field := range f[utime : cstime+1] {
+		for _, field := range f[cutime : cstime+1] {
 			n, _ := strconv.ParseFloat(field, 64)
-			cpu[id] += n / ticks
+			reaped[id] += n / ticks
 		}
 	}
 	var sum usage
@@ -57,7 +58,11 @@ func usageOf(pid int) (usage, error) {
 		if err != nil && (todo[0] == pid || !ended(err)) {
 			return usage{}, err
 		}
-		sum.cpu += cpu[todo[0]]
+		own, err := processCPU(todo[0])
+		if err != nil && todo[0] == pid { // a descendant has no clock once it has ended
+			return usage{}, err
+		}
+		sum.cpu += own + reaped[todo[0]]
 		sum.written += written
 	}
 	return sum, nil
@@ -78,6 +83,15 @@ func procValue(path, label string) (float64, error) {
 		}
 	}
 	return 0, fmt.Errorf("%s has no line %q", path, label)
+}
+
+// flushDelay is a period without WAL in which a node writes the pages that it has in memory. Smaller runs wait less, and
+// may miss that work.
+func (b *bench) flushDelay() time.Duration { return b.shortened(21 * time.Second) }
+
+// shortened returns the share of a period that a run of this size waits for.
+func (b *bench) shortened(period time.Duration) time.Duration {
+	return time.Duration(float64(period) * min(b.share, 1))
 }
 
 // waitIdle waits until a process has used less than a twentieth of a core for a period.

@@ -29,6 +29,8 @@ type section struct {
 	Failed string  `json:"failed,omitempty"` // the error that ended the part early
 }
 
+func (s *section) empty() bool { return len(s.Rows) == 0 }
+
 // row is one measurement with its baselines.
 type row struct {
 	What  string     `json:"what"`
