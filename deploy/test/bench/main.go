@@ -112,7 +112,7 @@ type bench struct {
 	profiles string // directory for CPU profiles of the node, or empty
 	fixtures string // directory that keeps the large node of the part files, or empty
 
-	pagesChoice     *pagesChoice
+	pagesNodes      []int // sizes of the clusters in the part pages
 	shopLoad        workload
 	onlyStep        string // empty: all
 	onlyLayout      int    // of the part spread; 0: all
@@ -158,9 +158,10 @@ func run(ctx context.Context) (err error) {
 	beside := flag.String("beside", "", "in the part spread, compare only one node with a node of this other `binary`")
 	onlyLayout := flag.Int("layout", 0, "`number` of the only cluster to measure in the part spread, from 1")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
+		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+
 		"6x1, 6x3, 12x1, 12x3 (nodes and replicas) or roles in spread")
 	mount := mountFlags()
-	pages := pagesFlags()
+	pagesNodes := flag.String("pages-nodes", "1,3,6,12", "comma-separated `sizes` of the clusters in the part pages")
 	flag.Parse()
 	switch {
 	case *page != "" && *out == "":
@@ -195,7 +196,9 @@ func run(ctx context.Context) (err error) {
 	if *runs > 0 {
 		b.runs = *runs
 	}
-	b.pagesChoice = pages
+	if b.pagesNodes, err = parseClusterSizes(*pagesNodes); err != nil {
+		return err
+	}
 	b.mount = mount.or(b.mount)
 	b.share = cmp.Or(*share, b.share)
 	if b.self, err = os.Executable(); err != nil {

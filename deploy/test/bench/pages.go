@@ -7,14 +7,12 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"everpage/cluster/link"
 	"everpage/cluster/pki"
@@ -29,7 +27,7 @@ const (
 	defaultReplicas   = 3
 )
 
-// pagesStep is a measurement that -pages-steps can select.
+// pagesStep is a measurement that -step can select.
 type pagesStep struct {
 	name    string
 	applies func(nodes, largest int) bool
@@ -52,50 +50,23 @@ var pagesSteps = []pagesStep{
 	{"heavy", onSingle, (*pagesRun).besideHeavyLoad},
 }
 
-// pagesChoice is what the flags select of the part.
-type pagesChoice struct {
-	nodes []int // ascending, since the single node is the baseline of the others
-	steps []string
-}
-
-func pagesFlags() *pagesChoice {
-	c := &pagesChoice{nodes: []int{1, 3, 6, 12}}
-	for _, step := range pagesSteps {
-		c.steps = append(c.steps, step.name)
-	}
-	flag.Func("pages-nodes", "comma-separated `sizes` of the clusters in the part pages (default 1,3,6,12)", c.setNodes)
-	flag.Func("pages-steps", "comma-separated `steps` of the part pages (default "+strings.Join(c.steps, ",")+")", c.setSteps)
-	return c
-}
-
-func (c *pagesChoice) setNodes(list string) error {
-	c.nodes = nil
+// parseClusterSizes parses -pages-nodes. The result is ascending, since the single node is the baseline of the others.
+func parseClusterSizes(list string) (sizes []int, _ error) {
 	for text := range strings.SplitSeq(list, ",") {
 		nodes, err := strconv.Atoi(text)
 		if err != nil || nodes < 1 {
-			return fmt.Errorf("%q is not a number of nodes", text)
+			return nil, fmt.Errorf("-pages-nodes: %q is not a number of nodes", text)
 		}
-		c.nodes = append(c.nodes, nodes)
+		sizes = append(sizes, nodes)
 	}
-	slices.Sort(c.nodes)
-	c.nodes = slices.Compact(c.nodes)
-	return nil
+	slices.Sort(sizes)
+	return slices.Compact(sizes), nil
 }
 
-func (c *pagesChoice) setSteps(list string) error {
-	c.steps = strings.Split(list, ",")
-	for _, name := range c.steps {
-		if !slices.ContainsFunc(pagesSteps, func(s pagesStep) bool { return s.name == name }) {
-			return fmt.Errorf("there is no step %q", name)
-		}
-	}
-	return nil
-}
-
-// stepsOn returns the chosen steps that apply to a cluster of a size.
-func (c *pagesChoice) stepsOn(nodes int) (chosen []pagesStep) {
+// pagesStepsOn returns the wanted steps that apply to a cluster of a size.
+func (b *bench) pagesStepsOn(nodes int) (chosen []pagesStep) {
 	for _, step := range pagesSteps {
-		if slices.Contains(c.steps, step.name) && step.applies(nodes, slices.Max(c.nodes)) {
+		if b.wants(step.name) && step.applies(nodes, slices.Max(b.pagesNodes)) {
 			chosen = append(chosen, step)
 		}
 	}
@@ -119,14 +90,14 @@ type pagesRun struct {
 func (b *bench) pageService(ctx context.Context) error {
 	single := map[readers]*readFigures{}
 	var runs []func(context.Context) error
-	for _, nodes := range b.pagesChoice.nodes {
-		if len(b.pagesChoice.stepsOn(nodes)) > 0 {
+	for _, nodes := range b.pagesNodes {
+		if len(b.pagesStepsOn(nodes)) > 0 {
 			r := &pagesRun{bench: b, nodes: nodes, dir: filepath.Join(b.work, "pages"), single: single}
 			runs = append(runs, r.run)
 		}
 	}
 	if len(runs) == 0 {
-		return errors.New("none of -pages-steps applies to a cluster of -pages-nodes")
+		return fmt.Errorf("-step %s: no such step on clusters of %v nodes", b.onlyStep, b.pagesNodes)
 	}
 	return steps(ctx, runs...)
 }
@@ -140,9 +111,6 @@ func counted(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// scaled shortens a duration by -share.
-func (r *pagesRun) scaled(d time.Duration) time.Duration { return time.Duration(float64(d) * r.share) }
-
 func (r *pagesRun) run(ctx context.Context) (err error) {
 	progress("pages: %s", r.name())
 	defer func() { err = errors.Join(err, r.close()) }()
@@ -151,7 +119,7 @@ func (r *pagesRun) run(ctx context.Context) (err error) {
 			return fmt.Errorf("%s: %w", r.name(), err)
 		}
 	}
-	for _, step := range r.pagesChoice.stepsOn(r.nodes) {
+	for _, step := range r.pagesStepsOn(r.nodes) {
 		if err := step.run(r, ctx); err != nil {
 			return fmt.Errorf("%s, step %s: %w", r.name(), step.name, err)
 		}
@@ -255,12 +223,16 @@ func (r *pagesRun) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for range separateReaders.count {
+	for i := range separateReaders.count {
 		c, err := pageapi.NewClientWith(strings.Split(r.cluster.Addresses(), ","), dialer)
 		if err != nil {
 			return err
 		}
 		r.clients = append(r.clients, c)
+		// These reads open the connections, so that no measurement includes the handshakes.
+		if err := r.newReader(separateReaders, i).readEach(ctx, r.oracle.evenBlocks(10*r.nodes)); err != nil {
+			return err
+		}
 	}
 	return nil
 }

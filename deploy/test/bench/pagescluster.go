@@ -21,8 +21,8 @@ const (
 // readerCounts are the readers with which every cluster is measured in every condition.
 var readerCounts = []readers{oneReader, sharingReaders, manyReaders}
 
-// byTurns gives each kind of readers a window in turn, once for each repetition. A round before those opens the
-// connections and fills the caches of further replicas. No read may fail.
+// byTurns gives each kind of readers a window in turn, once for each repetition. A round before those fills the
+// caches of further replicas. No read may fail.
 func (r *pagesRun) byTurns(ctx context.Context, step string, kinds ...readers) (map[readers]*readFigures, error) {
 	if err := r.warm(ctx); err != nil {
 		return nil, err
@@ -214,7 +214,7 @@ func (r *pagesRun) killDuringWindow(ctx context.Context, who readers, victim int
 	}
 	others := &servedCluster{nodes: slices.Delete(slices.Clone(r.cluster.nodes), victim, victim+1)}
 	const killAfter = 200 * time.Millisecond
-	d := killAfter + r.scaled(killWindow)
+	d := killAfter + r.shortened(killWindow)
 	node := r.cluster.nodes[victim]
 	time.AfterFunc(killAfter, node.Kill9)
 	var f readFigures

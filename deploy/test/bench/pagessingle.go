@@ -5,9 +5,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 )
 
@@ -78,20 +80,23 @@ func (r *pagesRun) readEachChunk(ctx context.Context, f *readFigures) error {
 type echoTurns struct {
 	reads, echoes latencies
 	counters      map[string]float64 // increases of the node's metrics
+	elapsed       time.Duration
 	walMB         float64
 }
 
 func (r *pagesRun) besideSmallCommits(ctx context.Context) error {
-	d := r.scaled(smallCommitsFor)
-	turns, err := r.besideEcho(ctx, "echo", d, r.smallCommits)
+	enough := func(elapsed time.Duration) bool { return elapsed >= r.shortened(smallCommitsFor) }
+	turns, err := r.besideEcho(ctx, "echo", enough, r.smallCommits)
 	if err != nil {
 		return err
 	}
-	r.addTurns("small commits", turns, fmt.Sprintf("one client alternates between %d reads and %[1]d echoes of 8 KiB, both over TLS, "+
-		"for %.0f s of `pgbench -N` at %s commits a second", turnRequests, d.Seconds(), smallCommitsRate))
+	r.addTurns("small commits", turns, fmt.Sprintf("one client alternates between %d reads and %d echoes of 8 KiB, both over TLS, "+
+		"for %.0f s of `pgbench -N` at up to %s commits a second", turnRequests, turnRequests, turns.elapsed.Seconds(), smallCommitsRate))
 	return nil
 }
 
+// besideHeavyLoad lasts until the node has compacted, but at most four times heavyLoadFor. Only a run of less than the
+// full size may end without a compaction.
 func (r *pagesRun) besideHeavyLoad(ctx context.Context) error {
 	var uploads int
 	tables := tableWatch{dir: r.cluster.nodes[0].Data(), seen: map[string]bool{}}
@@ -103,22 +108,27 @@ func (r *pagesRun) besideHeavyLoad(ctx context.Context) error {
 		return tables.look()
 	}
 	shop := func(ctx context.Context) error { return r.runShop(ctx, "-T", "600") }
-	d := r.scaled(heavyLoadFor)
-	turns, err := r.besideEcho(ctx, "heavy", d, shop, r.checkpointSoon, upload)
+	enough := func(elapsed time.Duration) bool {
+		if tables.gone.Load() == 0 {
+			return elapsed >= r.shortened(4*heavyLoadFor)
+		}
+		return elapsed >= r.shortened(heavyLoadFor)
+	}
+	turns, err := r.besideEcho(ctx, "heavy", enough, shop, r.checkpointSoon, upload)
 	if err != nil {
 		return err
 	}
 	r.addTurns("a heavy load", turns, fmt.Sprintf("%.0f s of the shop's load without a rate limit, with a checkpoint every second and one `backup now` "+
 		"after another, wrote %.0f MB of WAL. The node flushed %.0f times, uploaded %d times, and compacted %d tables",
-		d.Seconds(), turns.walMB, turns.counters[flushesMetric], uploads, tables.gone))
-	if r.share >= 1 && tables.gone == 0 {
-		return fmt.Errorf("the load caused no compaction in %s: lengthen it with -share", d)
+		turns.elapsed.Seconds(), turns.walMB, turns.counters[flushesMetric], uploads, tables.gone.Load()))
+	if r.share >= 1 && tables.gone.Load() == 0 {
+		return errors.New("the load caused no compaction")
 	}
 	return nil
 }
 
-// besideEcho lets reads of cached pages and echoes take turns for a duration, under some loads.
-func (r *pagesRun) besideEcho(ctx context.Context, step string, d time.Duration, loads ...func(context.Context) error) (*echoTurns, error) {
+// besideEcho lets reads of cached pages and echoes take turns under some loads, until enough accepts the elapsed time.
+func (r *pagesRun) besideEcho(ctx context.Context, step string, enough func(time.Duration) bool, loads ...func(context.Context) error) (*echoTurns, error) {
 	if err := r.warm(ctx); err != nil {
 		return nil, err
 	}
@@ -128,7 +138,7 @@ func (r *pagesRun) besideEcho(ctx context.Context, step string, d time.Duration,
 	}
 	defer r.profileStep(ctx, step)()
 	turns := &echoTurns{}
-	measure := func(ctx context.Context) error { return r.takeTurns(ctx, d, turns) }
+	measure := func(ctx context.Context) error { return r.takeTurns(ctx, enough, turns) }
 	loaded := func(ctx context.Context) error { return whileRepeating(ctx, measure, loads...) }
 	turns.counters, err = r.cluster.nodes[0].increase(ctx, loaded, flushesMetric, memoryReadsMetric, diskReadsMetric)
 	if err != nil {
@@ -142,7 +152,7 @@ func (r *pagesRun) besideEcho(ctx context.Context, step string, d time.Duration,
 	return turns, nil
 }
 
-func (r *pagesRun) takeTurns(ctx context.Context, d time.Duration, turns *echoTurns) (err error) {
+func (r *pagesRun) takeTurns(ctx context.Context, enough func(time.Duration) bool, turns *echoTurns) (err error) {
 	address, stop, err := r.start(ctx, echoArg, overTLS)
 	if err != nil {
 		return err
@@ -155,7 +165,7 @@ func (r *pagesRun) takeTurns(ctx context.Context, d time.Duration, turns *echoTu
 	defer conn.Close()
 	p := r.newReader(oneReader, 0)
 	blocks := r.oracle.evenBlocks(hotPages)
-	for end := time.Now().Add(d); time.Now().Before(end); {
+	for began := time.Now(); !enough(turns.elapsed); turns.elapsed = time.Since(began) {
 		for range turnRequests {
 			if err := p.readAny(ctx, blocks); err != nil {
 				return err
@@ -175,7 +185,7 @@ func (r *pagesRun) takeTurns(ctx context.Context, d time.Duration, turns *echoTu
 
 func (r *pagesRun) addTurns(load string, t *echoTurns, note string) {
 	cached := t.counters[memoryReadsMetric] / (t.counters[memoryReadsMetric] + t.counters[diskReadsMetric])
-	note += fmt.Sprintf(". Of %d reads, %.1f %% came from memory", len(t.reads), 100*cached)
+	note += fmt.Sprintf(". There were %d reads, and %.1f %% of the node's page reads came from its cache", len(t.reads), 100*cached)
 	ours := of("p99", "µs", t.reads.micros(0.99))
 	peer := of("echo", "µs", t.echoes.micros(0.99))
 	ratio := ours.Median / peer.Median
@@ -188,7 +198,7 @@ func (r *pagesRun) addTurns(load string, t *echoTurns, note string) {
 type tableWatch struct {
 	dir  string
 	seen map[string]bool
-	gone int // of those seen, at the last look
+	gone atomic.Int64 // of those seen, at the last look
 }
 
 func (w *tableWatch) look() error {
@@ -203,6 +213,6 @@ func (w *tableWatch) look() error {
 		}
 		return nil
 	})
-	w.gone = len(w.seen) - present
+	w.gone.Store(int64(len(w.seen) - present))
 	return err
 }
