@@ -31,6 +31,8 @@ type Options struct {
 	Every   time.Duration // maximum delay before new WAL is archived
 	Dir     string        // temporary directory for compression
 	Log     *slog.Logger
+	// HeldBack is how long WAL may have waited before it reached the spool. That counts toward Every.
+	HeldBack time.Duration
 	// Advance is called when the end of the contiguous archived WAL advances. If it fails, the error is reported and
 	// the call is repeated at the next advance.
 	Advance func(ctx context.Context, end pg.LSN) error
@@ -281,7 +283,8 @@ func (a *Archiver) copy(ctx context.Context, src wal.Source, from, to pg.LSN) er
 
 // untilDue returns how long new WAL may still wait. Time that was spent on a helper does not extend that.
 func (a *Archiver) untilDue() time.Duration {
-	return a.opt.Every - time.Since(a.Status().Moved) - time.Duration(a.helperDelay.Load())
+	waited := max(time.Since(a.Status().Moved), min(a.opt.HeldBack, a.opt.Every/2))
+	return a.opt.Every - waited - time.Duration(a.helperDelay.Load())
 }
 
 // gather waits until a segment is whole or the newest WAL is due, and tells whether it is.

@@ -89,10 +89,16 @@ func (via Connector) SynchronousNames(ctx context.Context, conninfo string, line
 		return "", err
 	}
 	defer c.Close()
-	if c.cascades(line) {
-		return "", nil
+	return c.SynchronousNames(ctx, line)
+}
+
+// SynchronousNames returns synchronous_standby_names. It is empty on a followed standby, where it has no effect.
+func (c *Conn) SynchronousNames(ctx context.Context, line ServerIdentity) (string, error) {
+	names, err := c.show(ctx, "synchronous_standby_names") // the answer also reports a promotion
+	if err != nil || c.cascades(line) {
+		return "", err
 	}
-	return c.show(ctx, "synchronous_standby_names")
+	return names, nil
 }
 
 // readSettings reads the settings that matter to us, over either kind of connection.

@@ -44,6 +44,7 @@ type ReceiverOptions struct {
 	OnState        func(Status)  // called at every change of state, by the goroutine of Run; must not block
 
 	Connector Connector
+	Pacer     Pacer // nil: WAL is never batched
 }
 
 func (o ReceiverOptions) withDefaults() ReceiverOptions {
@@ -218,7 +219,8 @@ func (r *Receiver) stream(ctx context.Context, failures *int) error {
 func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) {
 	setup, cancel := context.WithTimeoutCause(ctx, setupTimeout, fmt.Errorf("%w: no response within %v", ErrSilent, setupTimeout))
 	defer cancel()
-	c, err := r.o.Connector.ConnectOne(setup, r.o.Conninfo, Replication, r.o.Name, ServerIdentity{r.o.SystemID, max(pos.Timeline, r.o.Newest), r.o.Kind})
+	via := Connector{Network: socketNetwork{r.o.Connector}}
+	c, err := via.ConnectOne(setup, r.o.Conninfo, Replication, r.o.Name, ServerIdentity{r.o.SystemID, max(pos.Timeline, r.o.Newest), r.o.Kind})
 	if err != nil {
 		return nil, err
 	}
@@ -252,6 +254,7 @@ func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) 
 	if s.w, err = c.takeOver(ctx); err != nil {
 		return nil, err
 	}
+	s.socket = socketOf(s.w.net)
 	s.written.Store(uint64(pos.Next))
 	s.flushed.Store(uint64(pos.Next))
 	s.serverEnd.Store(uint64(server.Position))

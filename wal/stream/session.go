@@ -17,11 +17,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// session is one connection's stream. Three goroutines serve it: the caller of run receives and appends, one flushes and acknowledges, and one
-// keeps time. Thus an fsync overlaps with receiving, and each is acknowledged at once: a synchronous commit waits for one fsync and one round trip.
+// session is one connection's stream. The caller of run receives, appends, flushes and acknowledges. A second goroutine
+// takes over the flushing while the receiver is behind, and a third keeps time.
 type session struct {
 	r         *Receiver
 	w         *wire
+	socket    *socket // of w
 	pos       Position
 	from      origin
 	server    Server
@@ -30,6 +31,7 @@ type session struct {
 	streaming func()      // called once the last page was compared
 
 	next     pg.LSN // of the receiving goroutine: where the next byte must be
+	pending  []byte // the WAL before next that is not appended yet
 	buf      []byte // what is compared
 	verified atomic.Bool
 
@@ -40,7 +42,7 @@ type session struct {
 	appending atomic.Int64 // start of the Append under way, 0 if none
 	flushing  atomic.Int64
 
-	dirty chan struct{} // something was appended
+	dirty chan struct{} // wakes the flusher
 	stop  chan struct{} // closed when receiving has ended
 
 	flushMu sync.Mutex
@@ -66,6 +68,10 @@ func (s *session) run() error {
 	close(s.stop)
 	s.w.close() // first of all the server must know that no acknowledgement comes any more
 	wg.Wait()
+	var sink *SinkError
+	if !errors.As(err, &sink) && s.written.Load() > s.flushed.Load() {
+		_ = s.flush() // this may be the last WAL of a lost server; the next Resume deals with a failure
+	}
 	return err
 }
 
@@ -148,8 +154,23 @@ func (s *session) ready() error {
 	}
 }
 
+// receiveFrom receives a stream that has started. However that ends, the sink gets all WAL that has arrived.
 func (s *session) receiveFrom() error {
 	s.verify()
+	s.socket.startBuffering(s.deliver)
+	streamErr := s.receiveCopy()
+	s.socket.stopBuffering()
+	if err := s.appendPending(); err != nil {
+		return err
+	}
+	if streamErr != nil {
+		return streamErr
+	}
+	return s.copyDone()
+}
+
+// receiveCopy handles messages until the server ends the copy.
+func (s *session) receiveCopy() error {
 	for {
 		msg, err := s.w.receive()
 		if err != nil {
@@ -162,7 +183,7 @@ func (s *session) receiveFrom() error {
 				return err
 			}
 		case *pgproto3.CopyDone:
-			return s.copyDone()
+			return nil
 		case *pgproto3.CommandComplete:
 			return fmt.Errorf("%s: %w", s.w.where, ErrShutdown)
 		case *pgproto3.NoticeResponse:
@@ -190,14 +211,14 @@ func (s *session) message(b []byte) error {
 			s.serverEnd.Store(end)
 		}
 		if b[keepaliveSize-1] != 0 {
-			return s.sendStatus(true, false)
+			_ = s.sendStatus(true, false) // if that fails, so does receiving, but only after the WAL that has arrived
 		}
 		return nil
 	}
 	return fmt.Errorf("%s: %w of %d bytes in the stream", s.w.where, errProtocol, len(b))
 }
 
-// data takes WAL: it compares what is held already and appends the rest.
+// data takes WAL: it compares what is held already and leaves the rest pending.
 func (s *session) data(at pg.LSN, p []byte) error {
 	if at != s.next {
 		return fmt.Errorf("%s: %w: WAL at %s, expected %s", s.w.where, errProtocol, at, s.next)
@@ -214,22 +235,8 @@ func (s *session) data(at pg.LSN, p []byte) error {
 		p = p[n:]
 		s.verify()
 	}
-	if len(p) == 0 {
-		return nil
-	}
-	s.appending.Store(time.Now().UnixNano())
-	err := s.r.sink.Append(s.next, p)
-	s.appending.Store(0)
-	if err != nil {
-		return &SinkError{"append", err}
-	}
+	s.pending = append(s.pending, p...)
 	s.next += pg.LSN(len(p))
-	s.received.Store(time.Now().UnixNano()) // the sink's time is not the server's silence
-	s.written.Store(uint64(s.next))
-	select {
-	case s.dirty <- struct{}{}:
-	default:
-	}
 	return nil
 }
 

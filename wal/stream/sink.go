@@ -8,7 +8,7 @@ import (
 )
 
 // Sink stores the WAL that a Receiver receives. Resume is never called while another call is in progress. Append and
-// ReadWAL are called by one goroutine, Flush by another at the same time, Applied by any.
+// ReadWAL are called by one goroutine, Flush by that or by another at the same time, Applied by any.
 type Sink interface {
 	// Resume is called before each connection, and returns the stored range, which must be durable. On the first call,
 	// and after Append or Flush fails, it must therefore fsync or discard any uncertain part. An error, such as a disk

@@ -19,22 +19,31 @@ func (s *session) flusher() {
 			return
 		case <-s.dirty:
 		}
-		// synchronous_commit = remote_write waits for the write alone. A failed send fails the receive too.
-		_ = s.sendStatus(false, false)
-		if err := s.flush(); err != nil {
+		if err := s.acknowledge(); err != nil {
 			s.w.abort(err)
 			return
 		}
-		_ = s.sendStatus(false, false)
 	}
 }
 
-// flush makes what was appended durable. It is called by one goroutine at a time: by the flusher, and at a timeline's end by the receiver.
+// acknowledge flushes what was appended, and tells the server.
+func (s *session) acknowledge() error {
+	// synchronous_commit = remote_write waits for the write alone. A failed send fails the receive too.
+	_ = s.sendStatus(false, false)
+	if err := s.flush(); err != nil {
+		return err
+	}
+	_ = s.sendStatus(false, false)
+	return nil
+}
+
+// flush makes what was appended durable.
 func (s *session) flush() error {
 	s.flushMu.Lock()
 	defer s.flushMu.Unlock()
 	s.flushing.Store(time.Now().UnixNano())
 	lsn, err := s.r.sink.Flush()
+	s.received.Store(time.Now().UnixNano()) // the sink's time is not the server's silence
 	s.flushing.Store(0)
 	if err != nil {
 		return &SinkError{"flush", err}
@@ -67,8 +76,9 @@ func (s *session) keepTime() {
 				return
 			}
 		}
+		inSink := s.appending.Load() != 0 || s.flushing.Load() != 0
 		received := s.received.Load()
-		if s.appending.Load() == 0 && since(received) > o.ReceiveTimeout {
+		if !inSink && since(received) > o.ReceiveTimeout {
 			s.w.abort(fmt.Errorf("%s: %w: no message for %v", s.w.where, ErrSilent, since(received).Round(time.Millisecond)))
 			return
 		}

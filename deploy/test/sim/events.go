@@ -61,6 +61,7 @@ var steps = map[string]func(*world, *arguments){
 
 	"start-primary": (*world).startPrimary,
 	"commit":        (*world).commit, // COUNT: at once
+	"rush":          (*world).rush,   // commits in quick succession, so that the next event finds the nodes in a batch
 	"idle":          (*world).idle,   // the primary commits nothing by itself, until busy
 	"busy":          (*world).busy,
 	"switch-wal":    (*world).switchWAL,
@@ -92,6 +93,7 @@ var steps = map[string]func(*world, *arguments){
 
 	"fill-segments": (*world).fillSegments, // COUNT
 	"read-steadily": (*world).readSteadily, // DURATION, which the script must outlast
+	"read-next":     (*world).readNext,     // NODE
 	"check-node":    (*world).checkNode,    // NODE
 	"check-backup":  (*world).checkBackup,  // NODE
 	"check-hold":    (*world).checkHold,
@@ -165,6 +167,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"show-retention": (*world).printRetention,
 	"requests":       (*world).printRequests, // DURATION
 	"streams":        (*world).printStreams,
+	"ack-delay":      (*world).printDelay,
 	"warnings":       (*world).printWarnings,
 }
 

@@ -25,6 +25,7 @@ type generator struct {
 	sources    []string // the option that selects each
 	retentions []string // to choose from
 	bursts     []int    // numbers of commits to choose from
+	rushes     int      // that may still be drawn; each uses up much of the primary's recording
 	points     int
 }
 
@@ -77,6 +78,7 @@ func newGenerator(seed uint64) *generator {
 		sources:    []string{""},
 		retentions: []string{"20s", "2m", "10m"},
 		bursts:     []int{3, 30, 200},
+		rushes:     3,
 	}
 }
 
@@ -248,6 +250,10 @@ func (g *generator) turmoil() {
 		kinds = append(kinds, g.storeFault, g.storeStep, g.copyStore)
 	}
 	for range 5 + g.IntN(8) {
+		if g.rushes > 0 && g.oneIn(12) {
+			g.rushes--
+			g.add("rush%s", g.source())
+		}
 		choose(g, kinds...)()
 		g.pause()
 	}

@@ -309,10 +309,11 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		pending = nil
 	}
 	w := &feed{lineageWAL: spooled, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
+	pace := spooled.newSlotPacer()
 	w.receiver, err = stream.NewReceiver(stream.ReceiverOptions{
 		Connector: f.opt.Connector,
 		Conninfo:  st.Conninfo, Name: st.Node, Slot: st.Slot, SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),
-		Newest: st.Newest, Kind: st.Kind, OnState: f.receiverState,
+		Newest: st.Newest, Kind: st.Kind, OnState: f.receiverState, Pacer: pace,
 	}, spooled)
 	if err != nil {
 		return err
@@ -328,6 +329,9 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		g.Go(func() error { return f.tails.run(ctx, st.Branch) })
 		g.Go(func() error { return f.Config.Watch(ctx, w.receiver) })
 		g.Go(func() error { return f.Slots.watch(ctx, st, w.receiver, f.Host.StreamsDirectly) })
+	}
+	if st.Until == 0 && st.Kind != pg.KindReplay { // otherwise a failover or an import waits for the WAL
+		g.Go(func() error { return pace.watch.Run(ctx) })
 	}
 	return g.Wait()
 }

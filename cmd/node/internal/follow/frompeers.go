@@ -21,6 +21,8 @@ import (
 const (
 	// slotsEvery is the interval between attempts to drop an unneeded slot.
 	slotsEvery = 5 * time.Second
+	// relayEvery is the interval of relayDemand. It is less than a demand lasts in the feeder's page store.
+	relayEvery = time.Second
 	// recentTimeout bounds ReadRecent, for which a client waits.
 	recentTimeout = time.Second
 )
@@ -86,19 +88,38 @@ var errOtherFeeder = errors.New("another feeder is to be tried")
 
 // followFeeder appends a feeder's WAL as it arrives there, or in batches.
 func (f *feed) followFeeder(ctx context.Context, feeder survey.Holder) error {
+	var relaying sync.WaitGroup
+	defer relaying.Wait()
 	following, stop := cancelUnless(ctx, exchangeEvery, f.staysWith(feeder))
 	defer stop()
-	pace := newPacer(func() <-chan struct{} { return f.store.Demanded(f.st.Branch) })
+	relaying.Go(func() { f.relayDemand(following, feeder) })
+	pace := newPacer(longBatch, f.demanded)
 	for {
-		// The leader does not batch, since the archive would lag by that much more.
-		err := f.copyFrom(following, feeder.Address, func() bool { return f.cluster.IsLeader() || pace.allow() })
+		err := f.copyFrom(following, feeder.Address, pace.Allow)
 		if following.Err() != nil {
 			return errOtherFeeder
 		}
 		if !errors.Is(err, errPaused) {
 			return err
 		}
-		pace.wait(following)
+		pace.batch = longBatch
+		if f.cluster.IsLeader() {
+			pace.batch = shortBatch
+		}
+		pace.Wait(following)
+	}
+}
+
+// relayDemand keeps the feeder from batching while reads wait on this node. The feeder takes a request for the WAL that
+// it has now as a waiting read of its own.
+func (f *feed) relayDemand(ctx context.Context, feeder survey.Holder) {
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-f.demanded():
+			_ = f.copyFrom(ctx, feeder.Address, nil) // the stream notices a feeder that fails
+			_ = retry.Sleep(ctx, relayEvery)         // the loop ends with ctx
+		}
 	}
 }
 

@@ -5,30 +5,37 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"everpage/cmd/node/internal/syncrep"
+	"everpage/wal/stream"
 )
 
+// This file decides when a node takes WAL in batches: under a lasting load, while neither a read nor a commit waits for it.
+
 const (
-	// batchEvery is the longest delay of WAL on a node without a slot.
-	batchEvery = 200 * time.Millisecond
+	// shortBatch is the longest batch on a node that others depend on: one with a slot, or the leader, which archives.
+	shortBatch = 50 * time.Millisecond
+	// longBatch is the longest batch on any other node. With that of its feeder, it delays WAL by 0.2 s.
+	longBatch = 200*time.Millisecond - shortBatch
 	// unbatchedBurst is the number of commits in quick succession that are still taken one by one.
 	unbatchedBurst = 200
 )
 
-// pacer limits how often a node without a slot takes WAL. Each time costs a message, an fsync and a commit of the page
-// store, however little WAL there is, and no commit on the primary waits for such a node. Occasional commits are not
-// delayed, and none is while reads need new WAL.
+// pacer limits how often a node takes WAL. Each time costs a message, an fsync and a commit of the page store, however
+// little WAL there is. Occasional commits are not delayed, and none is while reads need new WAL.
 type pacer struct {
+	batch    time.Duration
 	limit    *rate.Limiter
 	demanded func() <-chan struct{} // see chunk.Store.Demanded
 }
 
-func newPacer(demanded func() <-chan struct{}) pacer {
+func newPacer(batch time.Duration, demanded func() <-chan struct{}) pacer {
 	// The limit is half the rate of batches, so that a lasting load leaves few tokens for single commits in between.
-	return pacer{rate.NewLimiter(rate.Every(2*batchEvery), unbatchedBurst), demanded}
+	return pacer{batch, rate.NewLimiter(rate.Every(2*batch), unbatchedBurst), demanded}
 }
 
-// allow reports whether the node may take more WAL at once. Otherwise it should call wait first.
-func (p pacer) allow() bool {
+// Allow reports whether the node may take more WAL at once. Otherwise it should call Wait first.
+func (p pacer) Allow() bool {
 	select {
 	case <-p.demanded():
 		return true
@@ -37,11 +44,30 @@ func (p pacer) allow() bool {
 	}
 }
 
-// wait returns when the next batch is due, a read needs it, or ctx ends.
-func (p pacer) wait(ctx context.Context) {
+// Wait returns when the next batch is due, a read needs it, or ctx ends.
+func (p pacer) Wait(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 	case <-p.demanded():
-	case <-time.After(batchEvery):
+	case <-time.After(p.batch):
 	}
+}
+
+// slotPacer paces a node that streams from the primary, where commits may wait for it.
+type slotPacer struct {
+	pacer
+	watch *syncrep.Watch
+}
+
+func (p slotPacer) Allow() bool { return p.pacer.Allow() || !p.watch.Asynchronous() }
+
+// demanded returns a channel that is closed once a read waits for this lineage.
+func (w *lineageWAL) demanded() <-chan struct{} { return w.store.Demanded(w.st.Branch) }
+
+// newSlotPacer returns the pacer of the stream from the primary. It begins no batch unless its watch runs.
+func (w *lineageWAL) newSlotPacer() slotPacer {
+	connect := func(ctx context.Context) (syncrep.Session, error) {
+		return w.opt.Connector.ConnectOne(ctx, w.st.Conninfo, stream.SQL, "everpage batching", w.st.identity())
+	}
+	return slotPacer{newPacer(shortBatch, w.demanded), syncrep.NewWatch(w.st.Node, w.st.identity(), connect, w.log)}
 }

@@ -10,14 +10,14 @@ import (
 func TestPacerBatchesOnlyALastingLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		demanded := make(chan struct{})
-		p := newPacer(func() <-chan struct{} { return demanded })
+		p := newPacer(longBatch, func() <-chan struct{} { return demanded })
 		// receive takes commits at an interval for a minute, and counts the syncs and the delayed ones.
 		receive := func(every time.Duration) (syncs, delayed int) {
 			for end := time.Now().Add(time.Minute); time.Now().Before(end); syncs++ {
 				time.Sleep(every)
-				if !p.allow() {
+				if !p.Allow() {
 					delayed++
-					p.wait(t.Context())
+					p.Wait(t.Context())
 				}
 			}
 			return syncs, delayed
@@ -25,12 +25,12 @@ func TestPacerBatchesOnlyALastingLoad(t *testing.T) {
 		if _, delayed := receive(time.Second); delayed != 0 {
 			t.Errorf("%d occasional commits were delayed", delayed)
 		}
-		if syncs, _ := receive(time.Millisecond); syncs > 700 {
+		if syncs, _ := receive(time.Millisecond); syncs > 850 {
 			t.Errorf("60,000 commits took %d syncs", syncs)
 		}
 		began := time.Now()
 		time.AfterFunc(time.Millisecond, func() { close(demanded) })
-		p.wait(t.Context())
+		p.Wait(t.Context())
 		if waited := time.Since(began); waited != time.Millisecond {
 			t.Errorf("the pause ended %s after a read began to wait", waited-time.Millisecond)
 		}

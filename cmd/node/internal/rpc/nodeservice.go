@@ -107,6 +107,9 @@ func (s *nodeService) FetchWAL(r *pb.FetchWALRequest, out pb.NodeService_FetchWA
 	if first := spool.First(); first == 0 || at < first {
 		return status.Error(codes.OutOfRange, (&wal.TrimmedError{LSN: at, First: first}).Error())
 	}
+	if !r.Follow { // the peer needs WAL now, so this node must not hold it back in a batch
+		s.n.store.Demand(r.Branch)
+	}
 	release, err := pageapi.Hold(out.Context(), walMessage)
 	if err != nil {
 		return err
