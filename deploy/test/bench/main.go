@@ -115,8 +115,7 @@ type bench struct {
 	pagesNodes      []int // sizes of the clusters in the part pages
 	shopLoad        workload
 	onlyStep        string // empty: all
-	onlyLayout      int    // of the part spread; 0: all
-	beside          string // another binary for that part's single node
+	beside          string // the baseline's binary in the part spread; empty: that of baselineRelease
 	largeScale      int    // pgbench scale of the large part
 	measureUncached bool   // also measure clones whose pages are not in memory
 }
@@ -144,7 +143,7 @@ func run(ctx context.Context) (err error) {
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
 		"sources, clones, mounts, replica, rows, deleted, job, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
-	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, import, store and files (default 1, 0.1 with -quick)")
+	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
 	fixtures := flag.String("fixtures", "", "`directory` that keeps the large node of the part files for later runs")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
@@ -153,10 +152,9 @@ func run(ctx context.Context) (err error) {
 	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "seed for pgbench and for the choice of pages")
 	against := flag.String("against", "", "directory with the results.json of an earlier run to compare with")
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
-	page := flag.String("page", "", "Markdown file to generate from the results in -out")
+	page := flag.String("page", "", "Markdown file to generate from the results in -out; a scaling.md beside it gets its tables, too")
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
-	beside := flag.String("beside", "", "in the part spread, compare only one node with a node of this other `binary`")
-	onlyLayout := flag.Int("layout", 0, "`number` of the only cluster to measure in the part spread, from 1")
+	beside := flag.String("beside", "", "`binary` of the single node that the part spread compares with (default: release "+baselineRelease+")")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
 		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+
 		"6x1, 6x3, 12x1, 12x3 (nodes and replicas) or roles in spread")
@@ -185,7 +183,7 @@ func run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, onlyLayout: *onlyLayout, beside: *beside}
+	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, beside: *beside}
 	b.onlyStep = *onlyStep
 	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err

@@ -2,9 +2,11 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
-	"slices"
+	"path/filepath"
 	"strings"
 )
 
@@ -18,20 +20,26 @@ are the project's own.
 [Bottlenecks](internals/bottlenecks.md) what limits each of them.
 `
 
-// writePage generates the performance page from the results stored in dir.
+// writePage generates the performance page from the results stored in dir, and the tables of a scaling page beside it.
 func writePage(path, dir string) error {
 	r, err := readReport(dir)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(path, []byte(r.page()), 0o644)
+	if err := os.WriteFile(path, []byte(r.page()), 0o644); err != nil {
+		return err
+	}
+	err = writeScaling(filepath.Join(filepath.Dir(path), scalingPage), r)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // page renders the report as Markdown. The output depends on the report alone.
 func (r *report) page() string {
 	var b strings.Builder
 	b.WriteString(pageHead)
-	tableRow := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
 	machine := ""
 	if len(r.Parts) > 0 {
 		machine = r.Parts[0].Run.machine()
@@ -49,10 +57,9 @@ func (r *report) page() string {
 			fmt.Fprintf(&b, ", on %s", s.Run.machine())
 		}
 		b.WriteString("\n\n")
-		tableRow(columns)
-		tableRow(slices.Repeat([]string{"---"}, len(columns)))
+		b.WriteString(tableHead(columns...))
 		for _, l := range s.Rows {
-			tableRow(l.cells())
+			b.WriteString(tableRow(l.cells()...))
 		}
 		if notes := s.notes(); len(notes) > 0 {
 			fmt.Fprintf(&b, "\n- %s\n", strings.Join(notes, "\n- "))

@@ -23,13 +23,14 @@ type report struct {
 
 // section holds the results of one part. All of its rows come from one run.
 type section struct {
-	Part   string  `json:"part"`
-	Run    runInfo `json:"run"`
-	Rows   []row   `json:"rows"`
-	Failed string  `json:"failed,omitempty"` // the error that ended the part early
+	Part   string     `json:"part"`
+	Run    runInfo    `json:"run"`
+	Rows   []row      `json:"rows"`
+	Roles  *roleCosts `json:"roles,omitempty"`  // of the part spread, for the scaling page
+	Failed string     `json:"failed,omitempty"` // the error that ended the part early
 }
 
-func (s *section) empty() bool { return len(s.Rows) == 0 }
+func (s *section) empty() bool { return len(s.Rows) == 0 && s.Roles == nil }
 
 // row is one measurement with its baselines.
 type row struct {
@@ -140,6 +141,9 @@ func (r *report) write(w io.Writer) error {
 			fmt.Fprintln(t, strings.Join(l.cells(), "\t"))
 		}
 		fmt.Fprintf(t, "\n%s\n\n", strings.Join(s.notes(), "\n"))
+		if s.Roles != nil {
+			fmt.Fprintf(t, "%s\n%s\n", s.Roles.table(), s.Roles.capacityTable(r.readCost()))
+		}
 	}
 	return t.Flush()
 }

@@ -1,283 +1,204 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"everpage/deploy/test/nodetest"
-	"everpage/deploy/test/pgtest"
 	"everpage/wal/retry"
 )
 
-// layout is a cluster whose cost is compared with a single node's. A goal of 0 is none.
-type layout struct {
-	nodes, replicas int
-	partitions      int // of each table; 0: none
+// This file has the part spread, and its comparison of the busiest node of a cluster with a single node. roles.go has the
+// rest of the part.
 
-	busiest, idlest, total float64 // goals for CPU time
-}
+// layout is a cluster whose cost is compared with a single node's.
+type layout struct{ nodes, replicas int }
 
-var layouts = []layout{
-	{nodes: 6, replicas: 1, busiest: 0.55, idlest: 0.12, total: 2},
-	{nodes: 6, replicas: 1, partitions: 24, busiest: 0.35},
-	{nodes: 6, replicas: 3, partitions: 24},
-	{nodes: 12, replicas: 1, partitions: 24},
-}
+// layouts are in the order of their measurement. The last is also measured at rest, when the others are gone.
+var layouts = []layout{{12, 1}, {12, defaultReplicas}, {6, 1}, {6, defaultReplicas}}
 
 func (l layout) String() string {
-	text := fmt.Sprintf("%d nodes, %d replicas", l.nodes, l.replicas)
 	if l.replicas == 1 {
-		text = fmt.Sprintf("%d nodes, 1 replica", l.nodes)
+		return fmt.Sprintf("%d nodes, 1 replica", l.nodes)
 	}
-	if l.partitions > 0 {
-		text += fmt.Sprintf(", %d partitions", l.partitions)
-	}
-	return text
+	return fmt.Sprintf("%d nodes, %d replicas", l.nodes, l.replicas)
 }
 
+// step is the layout's name in -step and in the names of profiles.
+func (l layout) step() string { return fmt.Sprintf("%dx%d", l.nodes, l.replicas) }
+
 const (
-	spreadOrders       = 1_000_000
-	spreadRounds       = 4
-	spreadTransactions = 12_000 // in each round
+	defaultShards = 64
+	defaultSlots  = 3
+
+	// baselineRelease is the release whose single node the clusters are compared with.
+	baselineRelease = "0.5"
+	// spreadChunk is the number of blocks in a chunk. It gives the shop as many chunks as a database of 512 times its size has.
+	spreadChunk = "256"
 	// placementDelay covers one measurement of the nodes' usage, and one request of the leader for it.
 	placementDelay = 65 * time.Second
-	defaultShards  = 64
 )
 
-const partitionShop = `
-alter table orders rename to all_orders;
-alter table events rename to all_events;
-create table orders (like all_orders including defaults) partition by hash (id);
-create table events (like all_events including all) partition by hash (id);
-select format('create table %1$s_%2$s partition of %1$s for values with (modulus %3$s, remainder %2$s)', name, i, :partitions)
-from unnest('{orders,events}'::text[]) name, generate_series(0, :partitions - 1) i \gexec
-insert into orders select * from all_orders;
-drop table all_orders, all_events;
-alter table orders add primary key (id);
-create index on orders (customer, changed);
-vacuum analyze;
-`
-
-// spreadRun is a primary that a single node and a cluster follow at the same time.
+// spreadRun is a shop that a cluster and two single nodes follow at the same time.
 type spreadRun struct {
-	*bench
+	*followedShop
 	layout
-	dir     string
-	primary *pgtest.Server
-	all     []*served // the single node, then those of the cluster
-	cluster nodetest.Cluster
-	rounds  int64 // so far
+	cluster, single, baseline *servedCluster
+	placed                    time.Time // when the leader knows the load
 }
 
 // spread measures how the cost of one primary is shared among the nodes of a cluster.
 func (b *bench) spread(ctx context.Context) error {
-	if b.beside != "" {
-		r := &spreadRun{bench: b, layout: layout{nodes: 1, replicas: 1}, dir: filepath.Join(b.work, "spread")}
-		return r.run(ctx)
-	}
-	var runs []func(context.Context) error
-	for i, l := range layouts {
-		if b.onlyLayout == 0 || b.onlyLayout == i+1 {
-			r := &spreadRun{bench: b, layout: l, dir: filepath.Join(b.work, "spread")}
-			runs = append(runs, r.run)
-		}
-	}
-	return steps(ctx, runs...)
+	return steps(ctx, b.compareLayouts, b.measureRoles)
 }
 
-func (r *spreadRun) run(ctx context.Context) (err error) {
-	progress("spread: %s", r.layout)
-	defer func() { err = errors.Join(err, os.RemoveAll(r.dir)) }()
-	r.primary, err = pgtest.Start(ctx, pgtest.Config{
-		Dir: filepath.Join(r.dir, "primary"), InitdbArgs: []string{"--data-checksums"},
-		Settings: map[string]string{"shared_buffers": "512MB", "max_wal_size": "8GB", "max_wal_senders": "20", "max_replication_slots": "20"},
+// compareLayouts prepares all layouts before it measures the first, so that they wait for their placement together.
+func (b *bench) compareLayouts(ctx context.Context) (err error) {
+	var measurements []func(context.Context) error
+	for _, l := range layouts {
+		if !b.wants(l.step()) {
+			continue
+		}
+		progress("spread: preparing %s", l)
+		r := &spreadRun{followedShop: b.newFollowedShop(l.step()), layout: l}
+		defer func() { err = errors.Join(err, r.close()) }()
+		if err := r.prepare(ctx); err != nil {
+			return fmt.Errorf("%s: %w", l, err)
+		}
+		measurements = append(measurements, func(ctx context.Context) error {
+			failure := r.measureLayout(ctx)
+			return errors.Join(failure, r.close())
+		})
+	}
+	return steps(ctx, measurements...)
+}
+
+// baselineBinary returns the path of the baseline's binary, which is built if the cache lacks it.
+func (b *bench) baselineBinary(ctx context.Context) (string, error) {
+	if b.beside != "" {
+		return b.beside, nil
+	}
+	script := filepath.Join(git(ctx, "rev-parse", "--show-toplevel"), "deploy/test/package/before.sh")
+	cmd := exec.CommandContext(ctx, script, baselineRelease)
+	cmd.Stderr = os.Stderr
+	path, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", cmd, err)
+	}
+	return strings.TrimSpace(string(path)), nil
+}
+
+func (b *bench) baselineName() string {
+	if b.beside != "" {
+		return "a single node of " + filepath.Base(b.beside)
+	}
+	return "a single node of " + baselineRelease
+}
+
+// prepare starts all servers, and shows the cluster the load.
+func (r *spreadRun) prepare(ctx context.Context) error {
+	old, err := r.baselineBinary(ctx)
+	if err != nil {
+		return err
+	}
+	if err := r.start(ctx); err != nil {
+		return err
+	}
+	const chunks = "--segment-blocks=" + spreadChunk
+	if r.cluster, err = r.follow(ctx, r.everpage, "cluster", r.nodes, chunks, "--replicas", strconv.Itoa(r.replicas)); err != nil {
+		return err
+	}
+	if r.single, err = r.follow(ctx, r.everpage, "single", 1, chunks); err != nil {
+		return err
+	}
+	if r.baseline, err = r.follow(ctx, old, "baseline", 1, chunks); err != nil {
+		return err
+	}
+	if err := r.cluster.Settled(ctx, defaultShards*r.replicas); err != nil {
+		return err
+	}
+	if err := r.runRounds(ctx, 1); err != nil {
+		return err
+	}
+	r.placed = time.Now().Add(r.shortened(placementDelay))
+	return nil
+}
+
+func (r *spreadRun) measureLayout(ctx context.Context) error {
+	if err := retry.Sleep(ctx, time.Until(r.placed)); err != nil {
+		return err
+	}
+	if err := r.cluster.Settled(ctx, defaultShards*r.replicas); err != nil {
+		return err
+	}
+	if err := r.drain(ctx); err != nil {
+		return err
+	}
+	if r.layout == layouts[len(layouts)-1] {
+		if err := r.measureRest(ctx); err != nil {
+			return err
+		}
+	}
+	return r.measureLoad(ctx)
+}
+
+func (r *spreadRun) measureRest(ctx context.Context) error {
+	rest, err := r.atRest(ctx)
+	if err != nil {
+		return err
+	}
+	members, err := r.membersOf(ctx, r.cluster)
+	if err != nil {
+		return err
+	}
+	percent := func(n *served) float64 { return 100 * rest.cpu[n] / rest.seconds }
+	var leader float64
+	var others series
+	for _, m := range members {
+		if m.Leader {
+			leader = percent(m.node)
+		} else {
+			others = append(others, percent(m.node))
+		}
+	}
+	r.report.add(fmt.Sprintf("the leader of %d nodes at rest", r.nodes), "≤ 1.5 %", leader <= 1.5, 0,
+		fmt.Sprintf("the share of one core during %.0f s, with %d replicas, an object store and an idle primary", rest.seconds, r.replicas),
+		of("leader", "%", leader), of("the other nodes", "%", others...), of("a single node", "%", percent(r.single.nodes[0])))
+	return nil
+}
+
+func (r *spreadRun) measureLoad(ctx context.Context) error {
+	load, err := r.during(ctx, "load", func() error {
+		if err := r.runRounds(ctx, spreadRounds); err != nil {
+			return err
+		}
+		return r.drain(ctx)
 	})
 	if err != nil {
 		return err
 	}
-	defer func() {
-		for _, n := range r.all {
-			n.Kill9()
-		}
-		err = errors.Join(err, r.primary.Close())
-	}()
-	for _, step := range []func(context.Context) error{r.makeShop, r.startNodes, r.warmUp, r.measureCPU} {
-		if err := step(ctx); err != nil {
-			return fmt.Errorf("%s: %w", r.layout, err)
-		}
+	var cpu series
+	for _, n := range r.cluster.nodes {
+		cpu = append(cpu, load.cpu[n])
 	}
-	return nil
-}
-
-func (r *spreadRun) orders() string { return strconv.Itoa(int(spreadOrders * r.share)) }
-
-func (r *spreadRun) makeShop(ctx context.Context) error {
-	script := r.shopLoad.schema
-	if r.partitions > 0 {
-		script += partitionShop
-	}
-	_, err := r.primary.Psql(ctx, "postgres", script, map[string]string{"orders": r.orders(), "partitions": strconv.Itoa(r.partitions)})
-	return err
-}
-
-func (r *spreadRun) startNodes(ctx context.Context) error {
-	for i := range r.nodes + 1 {
-		name := fmt.Sprintf("node%02d", i)
-		args := []string{"--node", name, "--store", "file://" + filepath.Join(r.dir, fmt.Sprint("objects", min(i, 1)))}
-		binary := r.everpage
-		switch i {
-		case 0:
-			binary = cmp.Or(r.beside, binary)
-			args = append(args, "--cluster", "single")
-		case 1:
-			args = append(args, "--replicas", strconv.Itoa(r.replicas))
-		default:
-			args = append(args, "--join", r.all[1].Address())
-		}
-		n, err := r.serve(ctx, binary, filepath.Join(r.dir, name), nil, args...)
-		if err != nil {
-			return err
-		}
-		r.all = append(r.all, n)
-	}
-	for _, n := range r.all[1:] {
-		r.cluster.Nodes = append(r.cluster.Nodes, n.Node)
-	}
-	for _, n := range r.all[:2] {
-		if err := n.call(ctx, nil, "attach", r.primary.URI("postgres"), "--wait"); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// warmUp shows the cluster the load, and lets it place its shards.
-func (r *spreadRun) warmUp(ctx context.Context) error {
-	if err := r.runRounds(ctx, spreadRounds/2); err != nil {
-		return err
-	}
-	return retry.Sleep(ctx, placementDelay)
-}
-
-func (r *spreadRun) runRounds(ctx context.Context, rounds int) error {
-	script := filepath.Join(r.dir, "shop.pgbench")
-	if err := os.WriteFile(script, []byte(r.shopLoad.load), 0o644); err != nil {
-		return err
-	}
-	for range rounds {
-		r.rounds++
-		if _, err := r.primary.SQL(ctx, "postgres", "checkpoint"); err != nil {
-			return err
-		}
-		_, err := r.primary.Pgbench(ctx, "-n", "-M", "prepared", "-c", strconv.Itoa(loadClients), "-f", script, "-D", "orders="+r.orders(),
-			"-t", strconv.Itoa(int(spreadTransactions*r.share/loadClients)), "--random-seed", fmt.Sprint(r.seed+r.rounds))
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// drain waits until the nodes have uploaded everything. It returns the WAL position and the CPU seconds of each node.
-func (r *spreadRun) drain(ctx context.Context) (wal float64, cpu []float64, err error) {
-	at, err := quiet(ctx, r.primary)
-	if err != nil {
-		return 0, nil, err
-	}
-	if err := r.cluster.Settled(ctx, defaultShards*r.replicas); err != nil {
-		return 0, nil, err
-	}
-	var pids []int
-	for _, n := range r.all {
-		pids = append(pids, n.Pid())
-		if _, err := n.waitReadable(ctx, at); err != nil {
-			return 0, nil, err
-		}
-	}
-	for _, n := range r.all[:2] {
-		if err := n.call(ctx, nil, "backup", "now"); err != nil {
-			return 0, nil, err
-		}
-	}
-	if err := r.awaitIdle(ctx); err != nil {
-		return 0, nil, err
-	}
-	cpu, err = cpuSeconds(pids...)
-	return float64(at), cpu, err
-}
-
-// awaitIdle waits for the nodes' compactions. It leaves out the leader, which Raft keeps from ever looking idle.
-func (r *spreadRun) awaitIdle(ctx context.Context) error {
-	members, err := r.all[1].Members(ctx)
+	progress("CPU seconds: %.1f\n%s", cpu, r.cluster.nodes[0].Run(ctx, "node", "list").Stdout)
+	busiest, baseline := slices.Max(cpu), load.cpu[r.baseline.nodes[0]]
+	note := fmt.Sprintf("%.0f MB of the shop's WAL in %.0f s, until the last upload. All nodes have `--segment-blocks %s`, "+
+		"which models a database of many segments", load.wal/1e6, load.seconds, spreadChunk)
+	r.report.add(r.layout.String()+": CPU time of the busiest node", "≤ 0.45×", busiest <= 0.45*baseline, busiest/baseline, note,
+		of("busiest", "s", busiest), of(r.baselineName(), "s", baseline), of("of this release", "s", load.cpu[r.single.nodes[0]]),
+		of("the least busy node", "s", slices.Min(cpu)), of("all nodes", "s", cpu.sum()))
+	peak, err := r.cluster.peakMiB()
 	if err != nil {
 		return err
 	}
-	var idle errgroup.Group
-	for i, n := range r.all {
-		if i == 0 || r.nodes == 1 || !members[i-1].Leader {
-			idle.Go(func() error { return waitIdle(ctx, n.Pid(), 2*time.Second) })
-		}
-	}
-	return idle.Wait()
-}
-
-func (r *spreadRun) measureCPU(ctx context.Context) error {
-	start, before, err := r.drain(ctx)
-	if err != nil {
-		return err
-	}
-	began := time.Now()
-	if err := r.profiledRounds(ctx); err != nil {
-		return err
-	}
-	took := time.Since(began)
-	end, cpu, err := r.drain(ctx)
-	if err != nil {
-		return err
-	}
-	var total, peak float64
-	for i, n := range r.all {
-		cpu[i] -= before[i]
-		kib, err := procValue(fmt.Sprintf("/proc/%d/status", n.Pid()), "VmHWM:")
-		if err != nil {
-			return err
-		}
-		if i > 0 {
-			total += cpu[i]
-			peak = max(peak, kib/1024)
-		}
-	}
-	progress("CPU seconds: %.1f\n%s", cpu, r.all[1].Run(ctx, "node", "list").Stdout)
-	note := fmt.Sprintf("%d rounds of a checkpoint and %.0f transactions on %s orders wrote %.0f MB of WAL in %.0f s",
-		spreadRounds, spreadTransactions*r.share, r.orders(), (end-start)/1e6, took.Seconds())
-	r.addCPU("the busiest node", slices.Max(cpu[1:]), cpu[0], r.busiest, note)
-	r.addCPU("the least busy node", slices.Min(cpu[1:]), cpu[0], r.idlest, "")
-	r.addCPU("all nodes", total, cpu[0], r.total, "")
 	r.report.add(r.layout.String()+": peak memory of a node", "≤ 512 MiB", peak <= 512, 0, "", of("peak", "MiB", peak))
 	return nil
-}
-
-func (r *spreadRun) profiledRounds(ctx context.Context) error {
-	for i, n := range r.all {
-		defer n.profile(ctx, fmt.Sprintf("node%02d", i))()
-	}
-	return r.runRounds(ctx, spreadRounds)
-}
-
-func (r *spreadRun) addCPU(whose string, seconds, single, most float64, note string) {
-	goal := ""
-	if most > 0 {
-		goal = fmt.Sprintf("≤ %g×", most)
-	}
-	r.report.add(r.layout.String()+": CPU time of "+whose, goal, seconds <= most*single, seconds/single, note,
-		of("cluster", "s", seconds), of("a single node", "s", single))
 }

@@ -1,0 +1,262 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+)
+
+// This file runs a shop that several clusters follow at the same time, and counts each node's CPU time. They all get the
+// same WAL on an equally busy machine, so their times can be compared. A single node counts as a cluster.
+
+const (
+	spreadOrders       = 500_000
+	spreadRounds       = 4
+	spreadTransactions = 10_000 // in each round
+	// restPeriod includes one measurement of the nodes' usage, the rarest of their frequent duties.
+	restPeriod = 30 * time.Second
+	// withoutStore is the argument that takes a cluster's object store away.
+	withoutStore = "--store="
+)
+
+// followedShop is the primary and its followers.
+type followedShop struct {
+	*bench
+	name, dir string
+	primary   *pgtest.Server
+	followers []shopFollower
+	rounds    int64 // so far
+}
+
+type shopFollower struct {
+	*servedCluster
+	name    string
+	uploads bool
+}
+
+func (b *bench) newFollowedShop(name string) *followedShop {
+	return &followedShop{bench: b, name: name, dir: filepath.Join(b.work, "spread-"+name)}
+}
+
+func (s *followedShop) orders() string { return strconv.Itoa(int(spreadOrders * s.share)) }
+
+// start makes the primary.
+func (s *followedShop) start(ctx context.Context) (err error) {
+	s.primary, err = pgtest.Start(ctx, pgtest.Config{
+		Dir: filepath.Join(s.dir, "primary"), InitdbArgs: []string{"--data-checksums"},
+		Settings: map[string]string{"shared_buffers": "512MB", "max_wal_size": "8GB", "checkpoint_timeout": "1d", "autovacuum": "off",
+			"max_wal_senders": "30", "max_replication_slots": "30"},
+	})
+	if err != nil {
+		return err
+	}
+	_, err = s.primary.Psql(ctx, "postgres", s.shopLoad.schema, map[string]string{"orders": s.orders()})
+	return err
+}
+
+// close removes all servers and files. It may be called again.
+func (s *followedShop) close() (err error) {
+	for _, f := range s.followers {
+		f.kill()
+	}
+	if s.primary != nil {
+		err = s.primary.Close()
+	}
+	s.followers, s.primary = nil, nil
+	return errors.Join(err, os.RemoveAll(s.dir))
+}
+
+// follow starts a cluster and attaches the primary to it.
+func (s *followedShop) follow(ctx context.Context, binary, name string, nodes int, args ...string) (*servedCluster, error) {
+	c, err := s.serveCluster(ctx, binary, filepath.Join(s.dir, name), nodes, append([]string{"--cluster", name}, args...)...)
+	if err != nil {
+		return nil, err
+	}
+	s.followers = append(s.followers, shopFollower{c, name, !slices.Contains(args, withoutStore)})
+	return c, c.nodes[0].call(ctx, nil, "attach", s.primary.URI("postgres"), "--wait")
+}
+
+// member is a node with what it does in its cluster.
+type member struct {
+	nodetest.Member
+	node    *served
+	hasSlot bool
+}
+
+// membersOf describes the nodes of a cluster, one of which is the leader.
+func (s *followedShop) membersOf(ctx context.Context, c *servedCluster) ([]member, error) {
+	list, err := c.nodes[0].Members(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(list, func(m nodetest.Member) bool { return m.Leader }) {
+		return nil, errors.New("the cluster has no leader")
+	}
+	follower := s.followers[slices.IndexFunc(s.followers, func(f shopFollower) bool { return f.servedCluster == c })]
+	var members []member
+	for i, n := range c.nodes {
+		at := slices.IndexFunc(list, func(m nodetest.Member) bool { return m.Name == nodeName(i) })
+		if at < 0 {
+			return nil, fmt.Errorf("%s is no member", nodeName(i))
+		}
+		slot := pg.SlotName(follower.name, nodeName(i))
+		slots, err := sqlNumber(ctx, s.primary, "select count(*) from pg_replication_slots where active and slot_name = '"+slot+"'")
+		if err != nil {
+			return nil, err
+		}
+		members = append(members, member{list[at], n, slots > 0})
+	}
+	return members, nil
+}
+
+// runRounds runs rounds of a checkpoint and the shop's load, without a limit on its rate.
+func (s *followedShop) runRounds(ctx context.Context, rounds int) error {
+	script := filepath.Join(s.dir, "shop.pgbench")
+	if err := os.WriteFile(script, []byte(s.shopLoad.load), 0o644); err != nil {
+		return err
+	}
+	for range rounds {
+		s.rounds++
+		if _, err := s.primary.SQL(ctx, "postgres", "checkpoint"); err != nil {
+			return err
+		}
+		_, err := s.primary.Pgbench(ctx, "-n", "-M", "prepared", "-c", strconv.Itoa(loadClients), "-f", script, "-D", "orders="+s.orders(),
+			"-t", strconv.Itoa(int(spreadTransactions*s.share/loadClients)), "--random-seed", fmt.Sprint(s.seed+s.rounds))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// drain waits until the nodes have ingested, uploaded and compacted everything.
+func (s *followedShop) drain(ctx context.Context) error {
+	text, err := s.primary.CurrentLSN(ctx)
+	if err != nil {
+		return err
+	}
+	end, err := pg.ParseLSN(text)
+	if err != nil {
+		return err
+	}
+	// Each question to a cluster costs its nodes CPU time, so they are asked only when they seem to be done.
+	if err := s.awaitIdle(ctx); err != nil {
+		return err
+	}
+	for _, f := range s.followers {
+		if err := f.Readable(ctx, end); err != nil {
+			return err
+		}
+		if !f.uploads {
+			continue
+		}
+		if err := f.nodes[0].call(ctx, nil, "backup", "now"); err != nil {
+			return err
+		}
+	}
+	return s.awaitIdle(ctx)
+}
+
+// awaitIdle waits for a second in which all nodes together take less CPU time than one compaction would.
+func (s *followedShop) awaitIdle(ctx context.Context) error {
+	const idleCores = 0.4
+	before, err := s.clocks()
+	if err != nil {
+		return err
+	}
+	for {
+		if err := retry.Sleep(ctx, time.Second); err != nil {
+			return err
+		}
+		now, err := s.clocks()
+		if err != nil {
+			return err
+		}
+		var used float64
+		for n := range now {
+			used += now[n] - before[n]
+		}
+		if used < idleCores {
+			return nil
+		}
+		before = now
+	}
+}
+
+// clocks returns the CPU seconds that each node has used.
+func (s *followedShop) clocks() (map[*served]float64, error) {
+	all := map[*served]float64{}
+	for _, f := range s.followers {
+		seconds, err := f.cpuSeconds()
+		if err != nil {
+			return nil, err
+		}
+		for i, n := range f.nodes {
+			all[n] = seconds[i]
+		}
+	}
+	return all, nil
+}
+
+// period is what happened during a step.
+type period struct {
+	seconds float64
+	wal     float64             // bytes
+	cpu     map[*served]float64 // seconds
+}
+
+// during measures and profiles a step.
+func (s *followedShop) during(ctx context.Context, step string, work func() error) (period, error) {
+	defer s.profile(ctx, step)()
+	start, err := walPosition(ctx, s.primary)
+	if err != nil {
+		return period{}, err
+	}
+	before, err := s.clocks()
+	if err != nil {
+		return period{}, err
+	}
+	began := time.Now()
+	if err := work(); err != nil {
+		return period{}, err
+	}
+	p := period{seconds: time.Since(began).Seconds()}
+	if p.cpu, err = s.clocks(); err != nil {
+		return period{}, err
+	}
+	for n := range p.cpu {
+		p.cpu[n] -= before[n]
+	}
+	end, err := walPosition(ctx, s.primary)
+	p.wal = float64(end - start)
+	return p, err
+}
+
+func (s *followedShop) atRest(ctx context.Context) (period, error) {
+	return s.during(ctx, "rest", func() error { return retry.Sleep(ctx, s.shortened(restPeriod)) })
+}
+
+func (s *followedShop) profile(ctx context.Context, step string) (stop func()) {
+	var stops []func()
+	for _, f := range s.followers {
+		stops = append(stops, f.profile(ctx, s.name+"-"+step+"-"+f.name))
+	}
+	return func() {
+		var stopping sync.WaitGroup
+		for _, stop := range stops {
+			stopping.Go(stop)
+		}
+		stopping.Wait()
+	}
+}
