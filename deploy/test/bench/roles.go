@@ -139,10 +139,10 @@ func (r *rolesRun) pagelessOf(ctx context.Context, c *servedCluster) (pageless, 
 	}
 	members = members[:len(members)-1]
 	if slices.ContainsFunc(members, func(m member) bool { return m.Full+m.Joining > 0 }) {
-		return pageless{}, fmt.Errorf("the shard has left the last node: %+v", members)
+		return pageless{}, errors.New("the shard has left the last node")
 	}
 	if !members[0].Leader || !members[0].hasSlot {
-		return pageless{}, fmt.Errorf("the first node is not a leader with a slot: %+v", members)
+		return pageless{}, errors.New("the first node has lost the lead or its slot; repeat on an idle machine")
 	}
 	p := pageless{leader: members[0].node}
 	for _, m := range members[1:] {
