@@ -22,8 +22,8 @@ import (
 
 const (
 	spreadOrders       = 500_000
-	spreadRounds       = 4
-	spreadTransactions = 10_000 // in each round
+	spreadRounds       = 3
+	spreadTransactions = 14_000 // in each round
 	// restPeriod includes one measurement of the nodes' usage, the rarest of their frequent duties.
 	restPeriod = 30 * time.Second
 	// withoutStore is the argument that takes a cluster's object store away.

@@ -42,6 +42,8 @@ const (
 	baselineRelease = "0.5"
 	// spreadChunk is the number of blocks in a chunk. It gives the shop as many chunks as a database of 512 times its size has.
 	spreadChunk = "256"
+	// warmUpRounds write enough that placement heeds the writes; see minWrites in cmd/node/internal/lead.
+	warmUpRounds = 2
 	// placementDelay covers one measurement of the nodes' usage, and one request of the leader for it.
 	placementDelay = 65 * time.Second
 )
@@ -124,7 +126,7 @@ func (r *spreadRun) prepare(ctx context.Context) error {
 	if err := r.cluster.Settled(ctx, defaultShards*r.replicas); err != nil {
 		return err
 	}
-	if err := r.runRounds(ctx, 1); err != nil {
+	if err := r.runRounds(ctx, warmUpRounds); err != nil {
 		return err
 	}
 	r.placed = time.Now().Add(r.shortened(placementDelay))
