@@ -30,7 +30,7 @@ type pacer struct {
 }
 
 func newPacer(batch time.Duration, demanded func() <-chan struct{}) pacer {
-	// The limit is half the rate of batches, so that a lasting load leaves few tokens for single commits in between.
+	// The limit is half the rate of batches, so that a lasting load uses up all tokens.
 	return pacer{batch, rate.NewLimiter(rate.Every(2*batch), unbatchedBurst), demanded}
 }
 
@@ -50,6 +50,7 @@ func (p pacer) Wait(ctx context.Context) {
 	case <-ctx.Done():
 	case <-p.demanded():
 	case <-time.After(p.batch):
+		p.limit.Allow() // a token that was earned meanwhile would let a single commit through before the next batch
 	}
 }
 

@@ -25,8 +25,11 @@ func TestPacerBatchesOnlyALastingLoad(t *testing.T) {
 		if _, delayed := receive(time.Second); delayed != 0 {
 			t.Errorf("%d occasional commits were delayed", delayed)
 		}
-		if syncs, _ := receive(time.Millisecond); syncs > 850 {
+		if syncs, _ := receive(time.Millisecond); syncs > 620 {
 			t.Errorf("60,000 commits took %d syncs", syncs)
+		}
+		if _, delayed := receive(time.Second); delayed != 0 {
+			t.Errorf("%d occasional commits were delayed after the load", delayed)
 		}
 		began := time.Now()
 		time.AfterFunc(time.Millisecond, func() { close(demanded) })
