@@ -36,6 +36,8 @@ type Client struct {
 
 	source   atomic.Pointer[chosenSource]
 	main     mainBranch
+	rounds   rounds
+	dials    atomic.Uint64 // connections that were opened to any node
 	shardMap atomic.Pointer[placement.Map]
 	adopting sync.Mutex // held while shardMap and cluster change
 	cluster  string     // ID of the cluster that shardMap is of
@@ -72,6 +74,7 @@ func NewClientWith(addresses []string, d *link.Dialer) (*Client, error) {
 		return nil, err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.rounds = rounds{ctx: c.ctx, async: c.goAsync, find: c.findNewest, last: map[uint32]*round{}}
 	return c, nil
 }
 

@@ -22,8 +22,9 @@ import (
 
 // A request is a query's branch, flags (uint32 each), LSN (uint64), relation and fork, wait in milliseconds (uint32 each),
 // the name of its source padded to a multiple of 4 bytes, and blocks (uint32 each), little endian. The lowest byte of the
-// flags has flagMain and flagDefault, the next one the length of the name.
+// flags has the constants below, the next one the length of the name.
 const (
+	requestFlags    = 4 // their offset
 	requestHead     = 36
 	maxQuickRequest = requestHead + 64 + 4*fewPages
 
@@ -31,6 +32,9 @@ const (
 	// flagDefault stands for the name of the default source, which nodes of older releases cannot be sent. They ignore
 	// the flags only with branch 0. Any other branch number belongs to one source anyway.
 	flagDefault = 2
+
+	flagQuestion = 4 // the request is not for pages; see question.go
+	flagReach    = 8 // the question is also for the reach
 )
 
 func (q *query) append(b []byte) []byte {
@@ -64,11 +68,11 @@ func parseQuery(b []byte) (q query, err error) {
 	}
 	le := binary.LittleEndian
 	q.at = Position{Branch: le.Uint32(b), LSN: pg.LSN(le.Uint64(b[8:]))}
-	q.at.Main = q.at.Branch != 0 && b[4]&flagMain != 0
+	q.at.Main = q.at.Branch != 0 && b[requestFlags]&flagMain != 0
 	q.rel = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: le.Uint32(b[16:]), DB: le.Uint32(b[20:]), Rel: le.Uint32(b[24:])}, Fork: pg.ForkNumber(min(le.Uint32(b[28:]), math.MaxUint8))}
 	q.wait = waitOf(le.Uint32(b[32:]))
 	name := b[requestHead:][:b[5]]
-	if b[4]&flagDefault != 0 || string(name) == DefaultSource { // without an allocation
+	if b[requestFlags]&flagDefault != 0 || string(name) == DefaultSource { // without an allocation
 		q.source = DefaultSource
 	} else {
 		q.source = string(name)
@@ -86,6 +90,7 @@ func parseQuery(b []byte) (q query, err error) {
 const (
 	answerPages   = 0
 	answerRefusal = 1
+	answerReport  = 2 // see question.go
 	answerHead    = 28
 )
 
@@ -154,6 +159,9 @@ func (f *framed) quick(request []byte, answer func(...[]byte) error) (bool, erro
 	if err != nil || len(q.blocks) > fewPages {
 		return false, nil
 	}
+	if isQuestion(request) {
+		return s.answerNow(request, q.at.Branch, answer)
+	}
 	var a pagesAnswer
 	if !s.readCached(&q, &a, &f.out) {
 		a.drop()
@@ -170,6 +178,9 @@ func (f *framed) handle(ctx context.Context, request []byte, answer func(...[]by
 	q, err := parseQuery(request)
 	if err != nil {
 		return err
+	}
+	if isQuestion(request) {
+		return answer(f.awaitReport(ctx, request, q.source, q.at.Branch))
 	}
 	var a pagesAnswer
 	out := &pagesOut{pool: f.out.pool, quota: f.out.quota}

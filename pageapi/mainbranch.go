@@ -23,10 +23,15 @@ type mainBranch struct {
 // mainFresh is how long what all nodes said of main is relied on.
 const mainFresh = time.Second
 
-// saw keeps the newer of two reports. Main moves to a lower number when the cluster goes back to an earlier server. Nodes
-// of older releases tell no epoch; among their reports the highest number wins.
+// precedes reports whether a node's main is newer. Main moves to a lower number when the cluster goes back to an earlier
+// server. Nodes of older releases tell no epoch; among their reports the highest number wins.
+func (m *mainBranch) precedes(number uint32, epoch uint64) bool {
+	return epoch > m.epoch || (epoch == 0 && number > m.number.Load())
+}
+
+// saw keeps the newer of two reports.
 func (m *mainBranch) saw(number uint32, epoch uint64) {
-	if epoch > m.epoch || epoch == 0 && number > m.number.Load() {
+	if m.precedes(number, epoch) {
 		m.number.Store(number)
 		m.epoch = max(m.epoch, epoch)
 	}
@@ -56,7 +61,17 @@ func (c *Client) mainBranch(ctx context.Context) (uint32, error) {
 	return c.askMain(ctx)
 }
 
-// askMain asks all nodes. Those that are suspect, or take long once one has answered, are not waited for.
+// learnMain adopts a node's main and shard map if they are newer. It fetches the map only then, if the node allows.
+func (c *Client) learnMain(ctx context.Context, n *node) error {
+	if _, ok := c.question(ctx, n, 0, 0); ok {
+		return nil
+	}
+	_, err := c.fetchMap(ctx, n)
+	return err
+}
+
+// askMain asks all nodes, since any may be the only responsive one that has heard of a failover. Those that are suspect, or
+// take long once one has answered, are not waited for.
 func (c *Client) askMain(ctx context.Context) (uint32, error) {
 	began := time.Since(c.created)
 	nodes, err := c.anyNodes(Position{})
@@ -74,10 +89,7 @@ func (c *Client) askMain(ctx context.Context) (uint32, error) {
 	pending := map[int]bool{} // with whether it is waited for
 	awaited := 0
 	for i, n := range nodes {
-		if !c.goAsync(func() {
-			_, err := c.fetchMap(ctx, n)
-			answers <- answer{i, err}
-		}) {
+		if !c.goAsync(func() { answers <- answer{i, c.learnMain(ctx, n)} }) {
 			return 0, errClosed
 		}
 		if pending[i] = !n.suspect.Load(); pending[i] {

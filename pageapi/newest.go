@@ -6,108 +6,129 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
-// Each node receives and ingests WAL by itself, so that at one moment the newest LSN is not the same on all. Newest, to a client, is what the furthest
-// of the nodes that answer has: what was seen once is seen again, whichever node is asked next. An owner that is behind is waited for.
+// This file finds the latest position of a lineage. Each node ingests WAL by itself, so at any moment their readable LSNs
+// differ. The latest position is on the newest main that the nodes tell, and no earlier than any responsive node could read
+// when the call began. What one client has seen is therefore seen by all, while a node that has it responds. An owner that
+// is behind is waited for.
+//
+// Reads share the search (rounds.go), and leave out nodes that cannot be ahead (promises.go).
 
 // settleWait is how long other nodes may take to say how far they are once one has.
 const settleWait = 250 * time.Millisecond
 
 // reach is how far a node is.
 type reach struct {
-	n      *node
-	branch uint32 // that the node means
-	lsn    pg.LSN
+	n *node
+	Reach
+}
+
+// askFunc asks one node how far it has a lineage.
+type askFunc func(ctx context.Context, n *node, branch uint32) (Reach, error)
+
+// resolveReach is the askFunc that uses gRPC.
+func (c *Client) resolveReach(ctx context.Context, n *node, branch uint32) (Reach, error) {
+	r, err := c.resolveAt(ctx, n, Target{Branch: branch})
+	if err != nil {
+		return Reach{}, err
+	}
+	return Reach{Branch: r.Branch, Readable: r.LSN}, nil
+}
+
+// responsive returns the nodes that are not suspect, or all if there is none.
+func responsive(nodes []*node) []*node {
+	healthy := slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return n.suspect.Load() })
+	if len(healthy) == 0 {
+		return nodes
+	}
+	return healthy
 }
 
 // reaches asks all nodes that are not suspect how far they are, the furthest first. silent are those that did not say.
-func (c *Client) reaches(ctx context.Context, branch uint32) (list []reach, silent int, err error) {
-	list, err = followMove(ctx, c, func() (list []reach, err error) {
-		list, silent, err = askReaches(ctx, c, branch)
-		return list, err
+func (c *Client) reaches(ctx context.Context, branch uint32, ask askFunc) (list []reach, silent int, err error) {
+	var nodes []*node
+	list, err = followMove(ctx, c, func() (_ []reach, err error) {
+		if nodes, err = c.anyNodes(Position{Branch: branch}); err != nil {
+			return nil, err
+		}
+		return c.askReaches(ctx, responsive(nodes), branch, ask)
 	})
-	return list, silent, err
+	return list, len(nodes) - len(list), err
 }
 
-func askReaches(ctx context.Context, c *Client, branch uint32) (list []reach, silent int, err error) {
-	nodes, err := c.anyNodes(Position{Branch: branch})
-	if err != nil {
-		return nil, 0, err
-	}
-	all := len(nodes)
-	if healthy := slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return n.suspect.Load() }); len(healthy) > 0 {
-		nodes = healthy
-	}
+// askReaches returns at least one answer of the given nodes. All are of one lineage, and the furthest comes first.
+func (c *Client) askReaches(ctx context.Context, nodes []*node, branch uint32, ask askFunc) ([]reach, error) {
 	type answer struct {
-		i      int
-		branch uint32
-		lsn    pg.LSN
-		err    error
+		reach
+		err error
 	}
-	outer := ctx
-	ctx, cancel := context.WithCancel(ctx)
+	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answers := make(chan answer, len(nodes))
-	pending := map[int]bool{}
-	for i, n := range nodes {
-		pending[i] = c.goAsync(func() {
-			r, err := c.resolveAt(ctx, n, Target{Branch: branch})
-			a := answer{i: i, err: err}
-			if err == nil {
-				a.lsn, a.branch = r.LSN, r.Branch
-			}
-			answers <- a
+	for _, n := range nodes {
+		started := c.goAsync(func() {
+			r, err := ask(asking, n, branch)
+			answers <- answer{reach{n, r}, err}
 		})
-		if !pending[i] {
-			return nil, all, errClosed
+		if !started {
+			return nil, errClosed
 		}
 	}
+	list := make([]reach, 0, len(nodes))
 	var errs []error
 	var late <-chan time.Time
-	for len(pending) > 0 {
+	for pending := slices.Clone(nodes); len(pending) > 0; {
 		select {
 		case a := <-answers:
-			delete(pending, a.i)
+			pending = slices.DeleteFunc(pending, func(n *node) bool { return n == a.n })
 			if a.err != nil {
-				c.blameCall(nodes[a.i], a.err)
+				c.blameCall(a.n, a.err)
 				errs = append(errs, a.err)
 				continue
 			}
-			nodes[a.i].has(branch, a.lsn)
-			list = append(list, reach{nodes[a.i], a.branch, a.lsn})
+			a.n.has(branch, a.Readable)
+			list = append(list, a.reach)
 			if late == nil {
-				t := time.NewTimer(settleWait)
-				defer t.Stop()
-				late = t.C
+				late = time.After(settleWait)
 			}
 		case <-late:
-			for i := range pending {
-				c.suspect(nodes[i])
+			for _, n := range pending {
+				c.suspect(n)
 			}
-			clear(pending)
-		case <-outer.Done():
-			errs = append(errs, fromGRPC(nodes[0].address, context.Cause(outer)))
-			clear(pending)
+			pending = nil
+		case <-ctx.Done():
+			return nil, worst(append(errs, fromGRPC(pending[0].address, context.Cause(ctx))))
 		}
 	}
 	if len(list) == 0 {
-		return nil, all, worst(errs)
+		return nil, worst(errs)
 	}
-	// A node that has not heard yet that main has moved means another branch by it. That is a lower number after a failover,
-	// and a higher one after a return to an earlier server.
-	if slices.ContainsFunc(list, func(r reach) bool { return r.branch != list[0].branch }) {
-		main, _ := c.askMain(outer) // without an answer, the highest number is taken
-		if slices.ContainsFunc(list, func(r reach) bool { return r.branch == main }) {
-			list = slices.DeleteFunc(list, func(r reach) bool { return r.branch != main })
+	list = c.ofNewestMain(ctx, list)
+	if ctx.Err() != nil { // a node whose answer was cut short is not silent
+		return nil, worst(append(errs, fromGRPC(nodes[0].address, context.Cause(ctx))))
+	}
+	return list, nil
+}
+
+// ofNewestMain sorts answers, and drops those of nodes that have not heard yet that main has moved. These mean another
+// lineage by it: a lower number after a failover, and a higher one after a return to an earlier server.
+func (c *Client) ofNewestMain(ctx context.Context, list []reach) []reach {
+	if slices.ContainsFunc(list, func(r reach) bool { return r.Branch != list[0].Branch }) {
+		main, _ := c.askMain(ctx) // without an answer, the highest number is taken
+		if slices.ContainsFunc(list, func(r reach) bool { return r.Branch == main }) {
+			list = slices.DeleteFunc(list, func(r reach) bool { return r.Branch != main })
 		}
 	}
-	slices.SortStableFunc(list, func(a, b reach) int { return cmp.Or(cmp.Compare(b.branch, a.branch), cmp.Compare(b.lsn, a.lsn)) })
-	newest := list[0].branch
-	list = slices.DeleteFunc(list, func(r reach) bool { return r.branch != newest })
-	return list, all - len(list), nil
+	slices.SortStableFunc(list, func(a, b reach) int {
+		return cmp.Or(cmp.Compare(b.Branch, a.Branch), cmp.Compare(b.Readable, a.Readable))
+	})
+	newest := list[0].Branch
+	return slices.DeleteFunc(list, func(r reach) bool { return r.Branch != newest })
 }
 
 // settle gives a position without an LSN the newest one, and main its number. A single node does that itself.
@@ -127,15 +148,26 @@ func (c *Client) settle(ctx context.Context, at Position) (Position, error) {
 
 // newest is the newest position of a branch that can be read, by its number.
 func (c *Client) newest(ctx context.Context, branch uint32) (Position, error) {
-	list, _, err := c.reaches(ctx, branch)
+	if md, _ := metadata.FromOutgoingContext(ctx); len(md) > 0 { // such as another source, which only gRPC passes on
+		return c.newestOfAll(ctx, branch, c.resolveReach)
+	}
+	return c.rounds.await(ctx, branch)
+}
+
+// findNewest is the work of one round.
+func (c *Client) findNewest(ctx context.Context, branch uint32) (Position, error) {
+	if r, proven := c.furthestOfFew(ctx, branch); proven {
+		return Position{Branch: r.Branch, LSN: r.Readable}, nil
+	}
+	return c.newestOfAll(ctx, branch, c.askReach)
+}
+
+func (c *Client) newestOfAll(ctx context.Context, branch uint32, ask askFunc) (Position, error) {
+	list, _, err := c.reaches(ctx, branch, ask)
 	if err != nil {
 		return Position{}, err
 	}
-	at := Position{Branch: branch, LSN: list[0].lsn}
-	if list[0].branch != 0 {
-		at.Branch = list[0].branch
-	}
-	return at, nil
+	return Position{Branch: cmp.Or(list[0].Branch, branch), LSN: list[0].Readable}, nil
 }
 
 // Resolve resolves a target to an LSN, preferring the node that is furthest ahead.
@@ -143,13 +175,11 @@ func (c *Client) Resolve(ctx context.Context, t Target) (*Resolution, error) {
 	if _, err := c.Map(ctx); err != nil {
 		return nil, err
 	}
-	list, silent, err := c.reaches(ctx, t.Branch)
+	list, silent, err := c.reaches(ctx, t.Branch, c.resolveReach)
 	if err != nil {
 		return nil, err
 	}
-	if list[0].branch != 0 {
-		t.Branch = list[0].branch
-	}
+	t.Branch = cmp.Or(list[0].Branch, t.Branch)
 	var errs []error
 	for _, x := range list {
 		r, err := c.resolveAt(ctx, x.n, t)

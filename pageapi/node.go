@@ -37,6 +37,9 @@ type node struct {
 	confirmed  atomic.Pointer[confirmation]
 	membership atomic.Pointer[membership]
 
+	refusedAtDial atomic.Uint64           // dials when it turned out not to know questions
+	promise       atomic.Pointer[promise] // its last one
+
 	suspect atomic.Bool  // it did not answer, and a probe is waiting until it does
 	waiting atomic.Int32 // requests of pages under way
 
@@ -57,6 +60,7 @@ func (c *Client) newNode(address string) (*node, error) {
 		conn, err := c.dialer.Dial(ctx, address)
 		if err == nil {
 			n.dials.Add(1)
+			c.dials.Add(1)
 		}
 		return conn, err
 	}

@@ -102,6 +102,16 @@ func (f *fakePages) Position(ctx context.Context, at Position, wait time.Duratio
 	return at, nil
 }
 
+func (f *fakePages) ReachNow(uint32) (Reach, bool) {
+	return Reach{Branch: f.main.Load(), Readable: f.Readable(0)}, f.hung.Load() == nil
+}
+
+func (f *fakePages) Reach(ctx context.Context, branch uint32) (Reach, error) {
+	err := f.hang(ctx)
+	r, _ := f.ReachNow(branch)
+	return r, err
+}
+
 // Resolve knows the transactions that ended up to what is readable: each at the LSN that is its number.
 func (f *fakePages) Resolve(ctx context.Context, t Target) (*Resolution, error) {
 	if err := f.hang(ctx); err != nil {

@@ -19,7 +19,7 @@ type Position struct {
 }
 
 // Pages is the storage behind a Server. Its errors carry codes (see Errorf). It may also implement PageCache,
-// BlockScanner and Changes.
+// BlockScanner, Reacher and Changes.
 type Pages interface {
 	// Position waits up to wait for the LSN to become readable; on timeout, the error names the stage that lags. The
 	// returned position has both Branch and LSN set, and may be read repeatedly.

@@ -97,6 +97,8 @@ var steps = map[string]func(*world, *arguments){
 	"check-node":    (*world).checkNode,    // NODE
 	"check-backup":  (*world).checkBackup,  // NODE
 	"check-hold":    (*world).checkHold,
+
+	"read-monotonically": (*world).readMonotonically, // DURATION, which the script must outlast
 }
 
 // commands are those of an operator. They may fail.

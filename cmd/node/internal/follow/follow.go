@@ -7,6 +7,7 @@
 //	Attacher    attach, detach and their checks
 //	imports     base backups, and lineages copied from peers
 //	feed        streaming from the primary or a peer
+//	Promises    to clients, that WAL comes only from the feeder
 //	spools      the open spools, each a lineageWAL
 //	ingester    ingest into the page store
 //	tailKeeper  lineages that are no longer followed
@@ -98,13 +99,16 @@ func (o *Options) spoolKeep() uint64 {
 	return o.SpoolKeep / uint64(o.Sources())
 }
 
-// env holds the settings and services of a source. It is immutable, and gives no access to the state of this package.
+// env holds the settings and services of a source. It is immutable. Of the state of this package it has only the promises,
+// which bind every writer of a spool.
 type env struct {
 	opt     *Options
 	cluster *cluster.Cluster
 	store   *chunk.Store
 	peers   *peer.Peers
 	log     *slog.Logger
+
+	promises *Promises
 }
 
 // applied returns the LSN up to which a lineage is readable.
@@ -120,6 +124,7 @@ type Follower struct {
 	Config   *primaryconf.Config
 	Files    Files
 	Host     *host.Host
+	Promises *Promises
 	Slots    *Slots
 
 	env
@@ -138,8 +143,8 @@ func (o *Options) archives() bool { return o.Objects != nil || o.Cluster.State()
 
 // New returns a Follower, which does nothing until Run is called.
 func New(opt Options) (*Follower, error) {
-	e, archives := env{&opt, opt.Cluster, opt.Store, opt.Peers, opt.Log}, opt.archives
-	f := &Follower{env: e, status: &reporter{log: e.log, last: Status{State: StateDetached}}}
+	e, archives := env{&opt, opt.Cluster, opt.Store, opt.Peers, opt.Log, &Promises{}}, opt.archives
+	f := &Follower{env: e, Promises: e.promises, status: &reporter{log: e.log, last: Status{State: StateDetached}}}
 	f.control = &control{changed: make(chan struct{}), idle: make(chan struct{})}
 	f.control.targetOf = func(s *cluster.State) (target, error) { return targetOf(e.opt, e.cluster.ID(), s) }
 	close(f.control.idle)

@@ -88,6 +88,8 @@ var errOtherFeeder = errors.New("another feeder is to be tried")
 
 // followFeeder appends a feeder's WAL as it arrives there, or in batches.
 func (f *feed) followFeeder(ctx context.Context, feeder survey.Holder) error {
+	f.promises.begin(f.st.Branch, feeder.Address, f.spool.Written)
+	defer f.promises.end()
 	var relaying sync.WaitGroup
 	defer relaying.Wait()
 	following, stop := cancelUnless(ctx, exchangeEvery, f.staysWith(feeder))

@@ -147,7 +147,7 @@ func (s *gapSource) appendUpTo(end pg.LSN) error {
 	for at := s.start; at < end; {
 		n, err := s.ReadWAL(buf[:min(pg.LSN(len(buf)), end-at)], at)
 		if err == nil {
-			err = s.w.spool.Append(at, buf[:n])
+			err = s.w.Append(at, buf[:n])
 		}
 		if err != nil {
 			return err

@@ -42,7 +42,14 @@ func (w *lineageWAL) Resume(context.Context) (stream.Position, error) {
 	return p, nil
 }
 
-func (w *lineageWAL) Append(at pg.LSN, p []byte) error { return w.spool.Append(at, p) }
+func (w *lineageWAL) Append(at pg.LSN, p []byte) error { return w.appendFrom(notPeer, at, p) }
+
+// appendFrom is the only way into the spool, so that the node keeps its promises.
+func (w *lineageWAL) appendFrom(origin string, at pg.LSN, p []byte) error {
+	w.promises.admit(w.st.Branch, origin)
+	defer w.promises.release(origin)
+	return w.spool.Append(at, p)
+}
 
 func (w *lineageWAL) Flush() (pg.LSN, error) { return w.spool.Sync() }
 
@@ -93,7 +100,7 @@ func (w *lineageWAL) seed() error {
 	if err := readFull(src, shared, from); err != nil {
 		return err
 	}
-	if err := w.spool.Append(from, shared); err != nil {
+	if err := w.Append(from, shared); err != nil {
 		return err
 	}
 	durable, err := w.spool.Sync()
@@ -131,7 +138,7 @@ func (w *lineageWAL) copyFrom(ctx context.Context, address string, follow func()
 			_, err := w.spool.Sync()
 			return err
 		}
-		if err := w.spool.Append(r.At, r.Bytes); err != nil {
+		if err := w.appendFrom(address, r.At, r.Bytes); err != nil {
 			return fmt.Errorf("WAL of node %s: %w", address, err)
 		}
 		if r.At+pg.LSN(len(r.Bytes)) < r.Durable {
@@ -163,7 +170,7 @@ func (w *lineageWAL) fillFromStore(ctx context.Context) error {
 // appendArchived appends the intact WAL that an inventory has from an LSN on, and returns its end.
 func (w *lineageWAL) appendArchived(ctx context.Context, inv *archive.Inventory, at pg.LSN) (pg.LSN, error) {
 	download := archive.Download{Store: w.opt.Objects, Inventory: inv, Dir: w.opt.Pack}
-	end, err := download.Copy(ctx, w.st.History, at, inv.End(w.st.History, at), w.spool.Append)
+	end, err := download.Copy(ctx, w.st.History, at, inv.End(w.st.History, at), w.Append)
 	if err != nil {
 		return end, err
 	}

@@ -60,7 +60,7 @@ func (n *Services) behind(branch uint32, lsn pg.LSN) string {
 // awaitLatest waits until this node can say what is latest on a branch.
 func (n *Services) awaitLatest(ctx context.Context, branch uint32) error {
 	if n.cluster.State().Named.Number(branch) == nil {
-		return nil
+		return n.awaitPromises(ctx, branch)
 	}
 	ctx, cancel := context.WithTimeout(ctx, resolveWait)
 	defer cancel()

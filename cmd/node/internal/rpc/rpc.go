@@ -120,7 +120,7 @@ func newServices(opt Options) *Services {
 			opt.Cache.Read(key, at)
 		}
 	}
-	n.pageServer = pageapi.NewServer(n.pages).WithLeases(leases{n}).WithCluster(fingerprints{n})
+	n.pageServer = pageapi.NewServer(reachingPages{n.pages, n}).WithLeases(leases{n}).WithCluster(fingerprints{n})
 	return n
 }
 
