@@ -98,6 +98,8 @@ var steps = map[string]func(*world, *arguments){
 	"check-backup":  (*world).checkBackup,  // NODE
 	"check-hold":    (*world).checkHold,
 
+	"stop-client":        func(_ *world, a *arguments) { a.source().stopClient() }, // its reads end batches
+	"read-fresh":         (*world).readFresh,
 	"read-monotonically": (*world).readMonotonically, // DURATION, which the script must outlast
 }
 

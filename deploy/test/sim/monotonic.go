@@ -1,6 +1,6 @@
 package sim
 
-// This file checks that a read of the latest state, which leaves out some nodes, is never behind one that asked them all.
+// This file checks reads of the latest state. They leave out some nodes, but are never behind one that asked them all.
 
 import (
 	"cmp"
@@ -12,6 +12,21 @@ import (
 
 // monotonicPause is short enough for most reads to rely on the promises that an earlier one got.
 const monotonicPause = 60 * time.Millisecond
+
+// readFresh commits, and requires that a read without an LSN has that commit much sooner than a batch would end.
+func (w *world) readFresh(a *arguments) {
+	s := a.source()
+	client := w.newClient(s.name, w.machinesIn(running)...)
+	defer client.Close()
+	s.commit()
+	last := s.primary.Last()
+	time.Sleep(rushEvery)
+	_, lsn, err := client.RelSize(w.ctx, pageapi.Position{}, last.Relations()[0].Fork)
+	w.must(err)
+	if lsn < last.LSN {
+		w.failf("the latest state is %s, before %s", lsn, describe(last))
+	}
+}
 
 // readMonotonically runs in the background. The guarantee holds only for nodes that respond, so the script must not stop
 // any or cut it off from the client meanwhile. Nor may main return to an earlier lineage.

@@ -314,11 +314,11 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		pending = nil
 	}
 	w := &feed{lineageWAL: spooled, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
-	pace := spooled.newSlotPacer()
+	w.pace = spooled.newSlotPacer()
 	w.receiver, err = stream.NewReceiver(stream.ReceiverOptions{
 		Connector: f.opt.Connector,
 		Conninfo:  st.Conninfo, Name: st.Node, Slot: st.Slot, SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),
-		Newest: st.Newest, Kind: st.Kind, OnState: f.receiverState, Pacer: pace,
+		Newest: st.Newest, Kind: st.Kind, OnState: f.receiverState, Pacer: w.pace,
 	}, spooled)
 	if err != nil {
 		return err
@@ -336,7 +336,7 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		g.Go(func() error { return f.Slots.watch(ctx, st, w.receiver, f.Host.StreamsDirectly) })
 	}
 	if st.Until == 0 && st.Kind != pg.KindReplay { // otherwise a failover or an import waits for the WAL
-		g.Go(func() error { return pace.watch.Run(ctx) })
+		g.Go(func() error { return w.pace.watch.Run(ctx) })
 	}
 	return g.Wait()
 }

@@ -2,6 +2,7 @@ package follow
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -57,10 +58,31 @@ func (p pacer) Wait(ctx context.Context) {
 // slotPacer paces a node that streams from the primary, where commits may wait for it.
 type slotPacer struct {
 	pacer
-	watch *syncrep.Watch
+	watch   *syncrep.Watch
+	holding *atomic.Bool // a batch is being collected
 }
 
 func (p slotPacer) Allow() bool { return p.pacer.Allow() || !p.watch.Asynchronous() }
+
+func (p slotPacer) Wait(ctx context.Context) {
+	p.holding.Store(true)
+	defer p.holding.Store(false)
+	p.pacer.Wait(ctx)
+}
+
+// KeepFresh is for reads of the latest state, and keeps a node that streams from the primary from beginning batches. It
+// returns false instead while one is being collected; a wait in the page store ends that.
+func (f *Follower) KeepFresh(branch uint32) (fresh bool) {
+	w := f.feeding.Load()
+	if w == nil || w.st.Branch != branch || f.Host.Streams.Load() == 0 {
+		return true
+	}
+	if w.pace.holding.Load() {
+		return false
+	}
+	f.store.Demand(branch)
+	return true
+}
 
 // demanded returns a channel that is closed once a read waits for this lineage.
 func (w *lineageWAL) demanded() <-chan struct{} { return w.store.Demanded(w.st.Branch) }
@@ -70,5 +92,5 @@ func (w *lineageWAL) newSlotPacer() slotPacer {
 	connect := func(ctx context.Context) (syncrep.Session, error) {
 		return w.opt.Connector.ConnectOne(ctx, w.st.Conninfo, stream.SQL, "everpage batching", w.st.identity())
 	}
-	return slotPacer{newPacer(shortBatch, w.demanded), syncrep.NewWatch(w.st.Node, w.st.identity(), connect, w.log)}
+	return slotPacer{newPacer(shortBatch, w.demanded), syncrep.NewWatch(w.st.Node, w.st.identity(), connect, w.log), new(atomic.Bool)}
 }

@@ -28,6 +28,7 @@ const exchangeEvery = time.Second
 type feed struct {
 	*lineageWAL
 	receiver *stream.Receiver
+	pace     slotPacer // of receiver
 	control  *control
 	status   *reporter
 	slots    *Slots

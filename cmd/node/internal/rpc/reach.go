@@ -9,6 +9,7 @@ import (
 
 	"everpage/cmd/node/internal/follow"
 	"everpage/pageapi"
+	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
@@ -19,10 +20,32 @@ const (
 	ingestWait = 10 * time.Millisecond
 )
 
-// reachingPages adds pageapi.Reacher to pages.
+// reachingPages adds pageapi.Reacher to pages, and keeps batches from making their latest position stale.
 type reachingPages struct {
 	*pages
 	n *Services
+}
+
+// ReadablePosition implements pageapi.PageCache.
+func (p reachingPages) ReadablePosition(at pageapi.Position) (pageapi.Position, bool) {
+	if at.LSN == 0 && !p.n.follow.KeepFresh(p.branch(at.Branch)) {
+		return at, false
+	}
+	return p.pages.ReadablePosition(at)
+}
+
+// Position implements pageapi.Pages.
+func (p reachingPages) Position(ctx context.Context, at pageapi.Position, wait time.Duration) (pageapi.Position, error) {
+	if branch := p.branch(at.Branch); at.LSN == 0 && !p.n.follow.KeepFresh(branch) {
+		p.awaitBriefly(ctx, branch, p.Readable(branch)+1) // the batch may be empty
+	}
+	return p.pages.Position(ctx, at, wait)
+}
+
+func (p reachingPages) awaitBriefly(ctx context.Context, branch uint32, lsn pg.LSN) {
+	ctx, cancel := context.WithTimeout(ctx, ingestWait)
+	defer cancel()
+	_ = p.store.Wait(ctx, branch, lsn) // the caller takes what is readable then
 }
 
 // ReachNow implements pageapi.Reacher.
@@ -43,9 +66,7 @@ func (p reachingPages) Reach(ctx context.Context, branch uint32) (pageapi.Reach,
 	}
 	r := p.n.reachAt(at)
 	if awaitsIngest(r) {
-		ctx, cancel := context.WithTimeout(ctx, ingestWait)
-		defer cancel()
-		_ = p.store.Wait(ctx, r.Branch, r.Spooled) // the client sees the outcome
+		p.awaitBriefly(ctx, r.Branch, r.Spooled)
 		r.Readable = max(r.Readable, p.Readable(r.Branch))
 	}
 	return r, nil
