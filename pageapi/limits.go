@@ -130,6 +130,7 @@ func (h handshake) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo
 	if h.l.pages != nil {
 		var first byte
 		if conn, first, err = link.Peek(conn); err == nil && first == frames.Greeting[0] {
+			link.ForShortRequests(conn)
 			framed, err = true, frames.Accept(conn)
 		}
 		if err != nil {

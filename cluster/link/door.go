@@ -155,3 +155,16 @@ func (c *checked) Read(p []byte) (int, error) {
 func (n Nodes) Dial(ctx context.Context, address string) (net.Conn, error) {
 	return n.Dialer.Dial(ctx, address)
 }
+
+// ForShortRequests makes it cheaper for an idle process to answer a request on a connection that Peek has returned. It
+// suits requests that are answered within microseconds, by the only goroutine that reads. Call it before another
+// goroutine uses the connection.
+func ForShortRequests(c net.Conn) {
+	switch c := c.(type) {
+	case *tls.Conn:
+		ForShortRequests(c.NetConn())
+	case *begun:
+		ForShortRequests(c.Conn)
+		c.Conn = direct(c.Conn)
+	}
+}
