@@ -46,6 +46,7 @@ type node struct {
 	mu       sync.Mutex
 	speeds   [2]speed // of requests of few and of many pages
 	readable map[uint32]pg.LSN
+	reported time.Time // of the last call of has
 }
 
 const (
@@ -129,7 +130,18 @@ func (n *node) forget() {
 	n.speeds = [2]speed{}
 }
 
+// has records how far the node can read, when it was asked that or has refused a later LSN. Reads beyond that LSN prefer
+// other replicas for the time of forgetAfter.
 func (n *node) has(branch uint32, lsn pg.LSN) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.readable[branch] = max(lsn, n.readable[branch])
+	n.reported = time.Now()
+}
+
+// hasAtLeast records the readable LSN that came with another response. That is no sign of lag: during ingest every
+// node's last response is soon outdated, and a node that was avoided for it would never send a newer one.
+func (n *node) hasAtLeast(branch uint32, lsn pg.LSN) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.readable[branch] = max(lsn, n.readable[branch])
@@ -149,7 +161,8 @@ func (n *node) standing() float64 {
 	return 0
 }
 
-// forgetAfter is how long a node is taken to be as slow as it was last seen; then it is as good as an unknown one, and is tried again.
+// forgetAfter is how long a node is taken to be as slow or as far behind as it was last seen; then it is as good as an
+// unknown one, and is tried again.
 const forgetAfter = 2 * time.Second
 
 // score is about how long the node will take; see ordered.
@@ -157,7 +170,7 @@ func (n *node) score(at Position, pages int) float64 {
 	score := n.standing()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if has := n.readable[at.Branch]; has != 0 && has < at.LSN {
+	if has := n.readable[at.Branch]; has != 0 && has < at.LSN && time.Since(n.reported) <= forgetAfter {
 		score += scoreBehind
 	}
 	// Without a sample of late a node is worth trying, but not before one that is quick.

@@ -148,8 +148,10 @@ func (c *Client) verify(n *node, q *query, id uint64, a *pagesAnswer) (pg.LSN, e
 	if a.broken != nil {
 		return 0, Errorf(Corrupt, "node %s: invalid response for %s: %w", n.address, q, a.broken)
 	}
-	if a.readable != 0 {
+	if a.readable != 0 && a.readable < q.at.LSN {
 		n.has(q.at.Branch, a.readable)
+	} else {
+		n.hasAtLeast(q.at.Branch, a.readable)
 	}
 	if err := errorOf(a.status); err != nil {
 		if a.shardMap != nil {

@@ -244,7 +244,8 @@ func TestOrderOfReplicas(t *testing.T) {
 		{"nothing is known", func(_, _ *node) {}, 0},
 		{"slightly slower", func(a, b *node) { takes(a, 0.0015); takes(b, 0.001) }, 0},
 		{"much slower", func(a, b *node) { takes(a, 0.060); takes(b, 0.001) }, 1},
-		{"faster but behind", func(a, b *node) { a.has(0, 400); takes(b, 0.060) }, 1},
+		{"faster but behind", func(a, b *node) { a.has(0, 400); a.reported = a.reported.Add(time.Hour); takes(b, 0.060) }, 1},
+		{"behind long ago", func(a, _ *node) { a.has(0, 400); a.reported = a.reported.Add(-time.Hour) }, 0},
 		{"suspect", func(a, b *node) { a.suspect.Store(true); b.has(0, 400) }, 1},
 	} {
 		c := newTestClient(t, addresses...)
@@ -256,6 +257,23 @@ func TestOrderOfReplicas(t *testing.T) {
 		if list, err = c.ordered(addresses, Position{LSN: 500}, 1); err != nil || list[0].address != addresses[tc.want] {
 			t.Errorf("%s: replica %d is not tried first (%v)", tc.name, tc.want, err)
 		}
+	}
+}
+
+// During ingest, the replica that answered last must not attract the reads of all others.
+func TestAnOutdatedAnswerIsNoSignOfLag(t *testing.T) {
+	nodes, _ := newCluster(t, 1)
+	nodes[0].readable.Store(500)
+	c := newTestClient(t, nodes[0].address)
+	if err := readOne(t.Context(), c, 500, 0); err != nil {
+		t.Fatal(err)
+	}
+	n, err := c.node(nodes[0].address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if n.score(Position{LSN: 600}, 1) >= scoreBehind {
+		t.Error("a node that has answered every read is avoided for a later LSN")
 	}
 }
 
