@@ -69,7 +69,7 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	unprobed := s.unprobed.Load()
 	if r.Size >= splitBytes && !unprobed {
 		writers = func() int {
-			n := runtime.GOMAXPROCS(0)
+			n := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 			if s.waiting.Load() == 0 {
 				n-- // leave a core for WAL decoding, which is the bottleneck until it waits for this flush
 			}

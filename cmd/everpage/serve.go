@@ -113,6 +113,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 					return usageError{fmt.Errorf("--store-key-file: %w", err)}
 				}
 			}
+			addSpareThreads()
 			limitMemory(memory)
 			if !cmd.Flags().Changed("memory") && memory == defaultMemory {
 				adaptMemoryLimit()

@@ -20,7 +20,8 @@ const plentyOfDisk = 16 << 30
 func Limit(diskBytes int64) int {
 	switch {
 	case diskBytes == 0:
-		return max(2, runtime.GOMAXPROCS(0)/2)
+		cores := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
+		return max(2, cores/2)
 	case diskBytes < plentyOfDisk:
 		return 1
 	}
