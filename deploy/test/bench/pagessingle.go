@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"time"
+
+	"everpage/wal/retry"
 )
 
 const (
@@ -105,7 +107,7 @@ func (r *pagesRun) besideHeavyLoad(ctx context.Context) error {
 			return err
 		}
 		uploads++
-		return tables.look()
+		return nil
 	}
 	shop := func(ctx context.Context) error { return r.runShop(ctx, "-T", "600") }
 	enough := func(elapsed time.Duration) bool {
@@ -114,7 +116,7 @@ func (r *pagesRun) besideHeavyLoad(ctx context.Context) error {
 		}
 		return elapsed >= r.shortened(heavyLoadFor)
 	}
-	turns, err := r.besideEcho(ctx, "heavy", enough, shop, r.checkpointSoon, upload)
+	turns, err := r.besideEcho(ctx, "heavy", enough, shop, r.checkpointSoon, upload, tables.lookSoon)
 	if err != nil {
 		return err
 	}
@@ -201,7 +203,11 @@ type tableWatch struct {
 	gone atomic.Int64 // of those seen, at the last look
 }
 
-func (w *tableWatch) look() error {
+// lookSoon lists the tables after a second.
+func (w *tableWatch) lookSoon(ctx context.Context) error {
+	if err := retry.Sleep(ctx, time.Second); err != nil {
+		return err
+	}
 	present := 0
 	err := filepath.WalkDir(w.dir, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil && !ended(err) {
