@@ -154,7 +154,7 @@ func (r *pagesRun) compareLatest(ctx context.Context, who readers, condition, go
 	peer := of("with an LSN", "µs", figures[who].all...)
 	ratio := ours.Median / peer.Median
 	r.report.add(fmt.Sprintf("all nodes' CPU for a read without an LSN: %s, %s, %s", r.name(), who, condition), goal, ratio <= 2, ratio,
-		"by turns with reads at a fixed LSN. The rate and latencies are those without an LSN", ours, peer,
+		"by turns with reads at a fixed LSN. The rate and latencies are those without an LSN. During ingest, both CPU times include it", ours, peer,
 		medianOnly("rate", "pages/s", f.rate), medianOnly("p50", "µs", f.p50), medianOnly("p99", "µs", f.p99))
 	return nil
 }
