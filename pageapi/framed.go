@@ -69,7 +69,8 @@ func parseQuery(b []byte) (q query, err error) {
 	le := binary.LittleEndian
 	q.at = Position{Branch: le.Uint32(b), LSN: pg.LSN(le.Uint64(b[8:]))}
 	q.at.Main = q.at.Branch != 0 && b[requestFlags]&flagMain != 0
-	q.rel = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: le.Uint32(b[16:]), DB: le.Uint32(b[20:]), Rel: le.Uint32(b[24:])}, Fork: pg.ForkNumber(min(le.Uint32(b[28:]), math.MaxUint8))}
+	q.rel.RelFileLocator = pg.RelFileLocator{Spc: le.Uint32(b[16:]), DB: le.Uint32(b[20:]), Rel: le.Uint32(b[24:])}
+	q.rel.Fork = pg.ForkNumber(min(le.Uint32(b[28:]), math.MaxUint8))
 	q.wait = waitOf(le.Uint32(b[32:]))
 	name := b[requestHead:][:b[5]]
 	if b[requestFlags]&flagDefault != 0 || string(name) == DefaultSource { // without an allocation
