@@ -10,6 +10,8 @@ import (
 
 	"everpage/backup/store"
 	"everpage/chunk"
+	"everpage/cluster/placement"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 
@@ -63,5 +65,70 @@ func TestServedIncludesThePinsOfImageLayers(t *testing.T) {
 	served, err := Served(t.Context(), objects, []string{ref})
 	if err != nil || !slices.Contains(served.Pins, pin) {
 		t.Errorf("the backup serves %+v, which lacks %s: %v", served, pin, err)
+	}
+}
+
+// forgetDropped collects garbage as a node does, and returns the dropped forks that keep their key.
+func (w *world) forgetDropped(objects store.Store, registry Registry) (kept []pg.RelFork) {
+	ctx := w.t.Context()
+	var refs []string
+	for shard := range placement.Shard(w.s.Shards()) {
+		refs = append(refs, registry.Current(testBranch, shard).Ref)
+	}
+	served, err := Served(ctx, objects, refs)
+	w.must(err)
+	_, err = w.s.Collect(ctx, testBranch, chunk.CollectOptions{Backup: func(context.Context) chunk.Served { return served }})
+	w.must(err)
+	w.must(w.s.Forks(ctx, testBranch, w.lsn, func(f chunk.ForkState) error {
+		if !f.Exists {
+			kept = append(kept, f.Fork)
+		}
+		return nil
+	}))
+	return kept
+}
+
+// record ingests one WAL record.
+func (w *world) record(write func(*chunk.Writer)) {
+	wr, err := w.s.Writer(testBranch)
+	w.must(err)
+	defer wr.Close()
+	w.lsn += 8
+	write(wr)
+	p, _ := w.s.Progress(testBranch)
+	p.Readable = w.lsn
+	p.Resume = w.lsn
+	w.must(wr.Commit(p))
+}
+
+// The base layers are older than the drops. Exactly the files of which no layer has a page are forgotten.
+func TestOldBaseLayersKeepOnlyTheirOwnDroppedFiles(t *testing.T) {
+	w := newWorld(t, randtest.Seed(t))
+	objects := store.NewMemory()
+	u, registry := w.uploader(objects, t.TempDir())
+	w.grow(len(w.keys))
+	var forks, written []pg.RelFork
+	for range 3 { // a base layer and two deltas
+		var pages []pg.PageKey
+		for range 40 {
+			fork := w.keys[0].RelFork
+			fork.Rel = pg.Oid(20000 + len(forks))
+			forks = append(forks, fork)
+			w.record(func(wr *chunk.Writer) { w.must(wr.Create(fork, w.lsn)) })
+			if w.rng.IntN(3) == 0 {
+				written = append(written, fork)
+				pages = append(pages, pg.PageKey{RelFork: fork, Block: w.rng.Uint32N(3 * w.s.SegmentBlocks())})
+			}
+		}
+		w.must(w.rewrite(pages))
+		w.must(u.upload(t.Context()))
+	}
+	for _, fork := range forks {
+		w.record(func(wr *chunk.Writer) { w.must(wr.Drop(fork, w.lsn)) })
+	}
+	w.must(u.upload(t.Context()))
+	w.expire(w.lsn)
+	if kept := w.forgetDropped(objects, registry); !slices.Equal(kept, written) {
+		t.Errorf("kept %v, want %v", kept, written)
 	}
 }

@@ -39,7 +39,7 @@ type CollectOptions struct {
 	Resume         bool            // Collect continues the lineage's unfinished pass, if there is one; see LastPass
 
 	// Backup returns what the lineage's layers in the object store still serve: zero if that is unknown, and the largest
-	// From if there is no object store. If it is nil, each dropped fork keeps one size entry.
+	// From if there is no object store. If it is nil, each dropped fork and removed object keeps one version.
 	Backup func(context.Context) Served
 }
 
@@ -54,6 +54,10 @@ type Collected struct {
 const (
 	pieceBytes    = 8 << 20 // value bytes after which a key range ends
 	pieceVersions = 200_000
+
+	// droppedWeight is the garbage that a dropped fork counts for beside its pages. These may be tiny, but keep the fork
+	// from being forgotten.
+	droppedWeight = 64 << 10
 )
 
 // SetHorizon sets the oldest readable LSN of a lineage, and the pins that remain readable below it. It takes effect
@@ -147,9 +151,9 @@ type collector struct {
 	pruner  *pruner
 	began   time.Time
 
-	// The backup is examined only if the pass finds a fork that it might forget.
-	foundDropped bool
-	served       *Served
+	served     *Served // nil until the pass finds a fork that it might forget
+	forgetting forgetting
+	emptied    map[pg.RelFork]bool // dropped forks of which the current key range has pages to delete
 
 	// Keys are visited in ascending order, so that a pass can be resumed.
 	from    format.Prefix            // earlier keys are skipped
@@ -178,13 +182,18 @@ type collector struct {
 	image  []byte
 }
 
-// pagesOf collects the pages of the complete shards, and of the complete individually owned chunks, that wanted
-// accepts.
-func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
+// start prepares for the first key range.
+func (c *collector) start() {
 	c.opt.BytesPerSecond = cmp.Or(c.opt.BytesPerSecond, 32<<20)
 	c.opt.Worth = cmp.Or(c.opt.Worth, 0.25)
 	c.began, c.buf = time.Now(), make(pg.Page, pg.BlockSize)
 	c.pruner = c.s.newPruner(c.b.num)
+}
+
+// pagesOf collects the pages of the complete shards, and of the complete individually owned chunks, that wanted
+// accepts.
+func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
+	c.start()
 	chunks := c.ownedChunks()
 	for i := range placement.Shard(c.s.opt.Shards) {
 		if have := c.b.cover.Load().shard(i); have.Owned && have.Complete && wanted(i, have) {
@@ -246,21 +255,19 @@ func (c *collector) ranges(lo, hi format.Prefix) error {
 		lo = c.from
 	}
 	for lo.Compare(&hi) < 0 {
-		next, err := c.measure(lo, hi)
+		next, err := c.plan(lo, hi)
 		if err != nil {
 			return err
-		}
-		if c.foundDropped && c.served == nil {
-			if err := c.beginForgetting(); err != nil {
-				return err
-			}
-			continue // measure the range again
 		}
 		found := c.piece
 		c.total.Bytes += found.Bytes
 		c.total.Versions += found.Versions
-		worth := found.GoneBytes > 0 && float64(found.GoneBytes) >= c.opt.Worth*float64(found.Bytes)
+		gain := found.GoneBytes + droppedWeight*uint64(len(c.emptied))
+		worth := gain > 0 && float64(gain) >= c.opt.Worth*float64(found.Bytes)
 		if worth && c.write {
+			if err := c.beginForgetting(); err != nil {
+				return err
+			}
 			if err := c.s.compacting.Await(c.ctx, lo[:], next[:]); err != nil {
 				return err
 			}
@@ -285,6 +292,24 @@ func (c *collector) ranges(lo, hi format.Prefix) error {
 		lo = next
 	}
 	return nil
+}
+
+// plan is like measure, but also decides which dropped forks of the range are forgotten.
+func (c *collector) plan(lo, hi format.Prefix) (next format.Prefix, err error) {
+	c.forgetting = forgetting{}
+	next, err = c.measure(lo, hi)
+	if err != nil {
+		return next, err
+	}
+	approved, err := c.approve(c.forgetting.candidates)
+	if err != nil {
+		return next, err
+	}
+	c.forgetting = forgetting{approved: approved}
+	if len(approved) == 0 {
+		return next, nil
+	}
+	return c.measure(lo, next)
 }
 
 // pause enforces the rate limit.
@@ -338,6 +363,8 @@ func (c *collector) acquire() error {
 	c.r = &reader{s: s, st: &readState{}, it: its[1]} // no memtables and no ancestors
 	c.pages = &reader{s: s, st: st, it: its[2], ancestry: lines}
 	c.piece, c.known, c.above = Collected{}, false, false
+	c.forgetting.local = nil
+	c.emptied = map[pg.RelFork]bool{}
 	c.forks = lines.children(c.b.num)
 	// A concurrent collection may have deleted the sizes below a newer horizon. Loading the horizon after opening the
 	// iterators guarantees that they contain its sizes.

@@ -69,7 +69,7 @@ func TestCollectWhileWriting_Slow(t *testing.T) {
 			}
 			done := make(chan result, 1)
 			go func() {
-				got, err := x.s.Collect(ctx, testBranch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
+				got, err := x.s.Collect(ctx, testBranch, emptyBackup(h, nil))
 				done <- result{got, err}
 			}()
 			for running := true; running; {

@@ -161,13 +161,22 @@ func (c *collector) measureObject(p *format.Prefix) error {
 		gone += chain
 	}
 	if gone > 0 && n > 0 {
-		c.piece.GoneBytes += uint64(gone)
-		c.piece.GoneVersions += uint64(n)
+		c.countGone(p, uint64(gone), uint64(n))
 	}
 	if c.piece.Bytes >= pieceBytes || c.piece.Versions >= pieceVersions {
 		return errPieceEnds
 	}
 	return nil
+}
+
+// countGone adds the garbage of the current object to the key range's.
+func (c *collector) countGone(p *format.Prefix, bytes, versions uint64) {
+	c.piece.GoneBytes += bytes
+	c.piece.GoneVersions += versions
+	exists := func(e sizeEntry) bool { return e.exists }
+	if p.Class() == format.ClassPage && !slices.ContainsFunc(c.sizes, exists) {
+		c.emptied[c.fork] = true
+	}
 }
 
 // prunes reports whether a version of the current object is pruned.

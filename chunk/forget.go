@@ -1,104 +1,208 @@
 package chunk
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
 	"everpage/chunk/format"
 	"everpage/cluster/placement"
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
-// This file deletes the last size entry of a dropped relation fork. That entry hides the fork's pages in case
-// PostgreSQL reuses the file name, so it may go only when those pages cannot come back:
+// This file forgets objects that were removed below the horizon: it deletes their last version, which every listing
+// would have to skip. The last size entry of a dropped relation fork hides the fork's pages in case PostgreSQL reuses
+// the file name, so it may go only when those pages cannot come back:
 //
 //   - This store has none of them, and no ancestor knows the fork.
-//   - The backup's base layers start after the drop, and no layer serves an earlier moment at which the fork existed.
+//   - The backup has none of them and will get none; see forget_backup.go.
 //   - A peer that still has some also has the entry. It leaves them out of Versions. It leaves them out of its layers
 //     once it has our horizon and pins, and until then ImportLayer rejects those layers by Progress.Forgotten.
 //
+// The backup must not be read while the tables are locked. Measuring a key range therefore only lists the forks that
+// meet the first condition, as candidates. Those that also meet the second are approved, and the rewrite of the range
+// checks the first one again.
+//
 // SLRU segments keep their entries, because their names are reused all the time.
 
-// Served describes the reads that the layers of a lineage can answer.
-type Served struct {
-	From pg.LSN   // the oldest Layer.Lo of a base layer
-	Pins []pg.LSN // all their Layer.Pins
+// forgetting is a collector's state for the current key range.
+type forgetting struct {
+	candidates []candidate
+	approved   map[pg.RelFork]pg.LSN // with the LSN of the drop; nil while candidates are listed
+	local      *localPages           // for the current iterators; nil until it is needed
 }
 
-// forgets reports whether all size entries of a fork may be deleted. needs is the result of collector.needed.
+// candidate is a dropped fork that only the backup may keep from being forgotten.
+type candidate struct {
+	fork    pg.RelFork
+	dropped pg.LSN
+	absent  []pg.LSN // moments at which the fork is known not to exist
+}
+
+// ForgetDropped is Collect for the sizes of forks only. It is cheap, and useful if the backup has shrunk since the last
+// pass.
+func (s *Store) ForgetDropped(ctx context.Context, branch uint32, opt CollectOptions) (Collected, error) {
+	c, err := newCollector(ctx, s, branch, opt)
+	if err != nil || c.horizon == 0 {
+		return Collected{}, err
+	}
+	c.start()
+	err = c.ranges(branchRange(format.ClassSize, branch))
+	return c.total, err
+}
+
+// forgets reports whether all versions of an object may be deleted. needs is the result of collector.needed.
 func (c *collector) forgets(p *format.Prefix, needs []pg.LSN) (bool, error) {
-	fork := p.PageKey().RelFork
-	if p.Class() != format.ClassSize || fork.Spc == 0 || c.opt.Backup == nil {
+	switch {
+	case c.opt.Backup == nil:
 		return false, nil
+	case p.Class() == format.ClassSize && p.PageKey().Spc != 0:
+		return c.forgetsFork(p.PageKey().RelFork, needs)
+	case p.Class() == format.ClassMeta && slices.Contains(forgettableMeta[:], redo.MetaKind(p.Num(0))):
+		return c.forgetsMeta(p, needs)
 	}
-	last, err := c.pages.sizeAt(c.b.num, fork, ^pg.LSN(0))
-	if err != nil || !last.isDrop() || last.lsn > c.horizon {
-		return false, err
-	}
-	inherited, err := c.pages.sizeAt(c.b.num, fork, c.pages.ancestry[c.b.num].at)
-	if err != nil || inherited.lsn != 0 {
-		return false, err
-	}
-	for _, at := range needs {
-		e, err := c.pages.sizeAt(c.b.num, fork, at)
-		if err != nil || (e.lsn != 0 && !e.isDrop()) {
-			return false, err
-		}
-	}
-	if c.served == nil {
-		c.foundDropped = true
-		return false, nil
-	}
-	endedPin := slices.ContainsFunc(c.served.Pins, func(at pg.LSN) bool { return at < last.lsn && !slices.Contains(needs, at) })
-	if last.lsn > c.served.From || endedPin {
-		return false, nil
-	}
-	for k, have := range c.view.cover.chunks {
-		if k.RelFork == fork && !have.Complete && have.From < last.lsn { // its pages would be fetched as of before the drop
-			return false, nil
-		}
-	}
-	return c.lacksPages(fork)
+	return false, nil
 }
 
-func (e *sizeEntry) isDrop() bool { return e.op == sizeDrop && !e.exists }
+// forgettableMeta lists the kinds for which a removed object equals one that never existed. A tablespace does not; see
+// droppedSpaces.
+var forgettableMeta = [...]redo.MetaKind{redo.MetaRelMap, redo.MetaDatabase, redo.MetaTwoPhase, redo.MetaOrigin}
 
-// lacksPages reports whether the store has no page and no damage marker of a fork, and awaits none. The fork's size is
-// no longer known, so it may have had a chunk in any shard.
-func (c *collector) lacksPages(fork pg.RelFork) (bool, error) {
-	first := pg.PageKey{RelFork: fork}
-	starts := []format.Prefix{format.DamagePrefix(c.b.num, first)}
-	for shard := range placement.Shard(c.s.opt.Shards) {
-		if have := c.view.cover.shard(shard); have.Owned && !have.Complete {
-			return false, nil
-		}
-		starts = append(starts, format.PagePrefix(c.b.num, shard, first))
+// forgetsMeta is forgets for a metadata object. Its older versions cannot come back without the removal, because a store
+// imports metadata only as a whole, and exports no delta that starts below its horizon.
+func (c *collector) forgetsMeta(p *format.Prefix, needs []pg.LSN) (bool, error) {
+	last, found, err := c.pages.newest(p, ^pg.LSN(0))
+	if err != nil || !found || last.value[0] != metaGone || last.lsn > c.horizon {
+		return false, err
 	}
-	it := c.pages.it
-	for _, start := range starts {
-		if !it.SeekGE(start[:]) {
-			if err := it.Error(); err != nil {
-				return false, c.r.corrupt(&start, 0, err)
-			}
-			continue
-		}
-		found, _, known := format.SplitKey(it.Key())
-		found.SetBlock(0)
-		if !known || found == start {
-			return false, nil
+	forkPoint := c.pages.ancestry[c.b.num].at // what the ancestors have there would show again
+	for _, at := range append(slices.Clip(needs), forkPoint) {
+		v, found, err := c.pages.newest(p, at)
+		if err != nil || (found && v.value[0] != metaGone) {
+			return false, err
 		}
 	}
 	return true, nil
 }
 
-// beginForgetting asks for the state of the backup, and durably records up to where entries may be missing from now on.
+// forgetsFork is forgets for the size of a relation fork. It also lists the candidates.
+func (c *collector) forgetsFork(fork pg.RelFork, needs []pg.LSN) (bool, error) {
+	last, err := c.pages.sizeAt(c.b.num, fork, ^pg.LSN(0))
+	if err != nil || !last.isDrop() || last.lsn > c.horizon {
+		return false, err
+	}
+	if parent, forked := c.pages.ancestry[c.b.num]; forked {
+		inherited, err := c.pages.sizeAt(c.b.num, fork, parent.at)
+		if err != nil || inherited.lsn != 0 {
+			return false, err
+		}
+	}
+	for _, at := range dropped(needs, last.lsn) {
+		e, err := c.pages.sizeAt(c.b.num, fork, at)
+		if err != nil || (e.lsn != 0 && !e.isDrop()) {
+			return false, err
+		}
+	}
+	f := &c.forgetting
+	if f.local == nil {
+		f.local = newLocalPages(c.pages, c.b.num, c.view.cover)
+	}
+	lacks, err := f.local.lack(fork)
+	if err != nil || !lacks {
+		return false, err
+	}
+	if f.approved == nil {
+		f.candidates = append(f.candidates, candidate{fork: fork, dropped: last.lsn, absent: needs})
+	}
+	return f.approved[fork] == last.lsn, nil
+}
+
+func (e *sizeEntry) isDrop() bool { return e.op == sizeDrop && !e.exists }
+
+// localPages tells of which forks a store has pages or damage markers, or awaits some. The size of a dropped fork is no
+// longer known, so it may have had a chunk in any shard.
+type localPages struct {
+	r       *reader
+	branch  uint32
+	filling bool                // some shard is incomplete
+	evicted map[pg.RelFork]bool // forks with an incomplete chunk
+
+	// The first key at or after the last fork that was asked for, which spares most searches.
+	nextPage   []format.Prefix // by shard
+	nextDamage format.Prefix
+}
+
+func newLocalPages(r *reader, branch uint32, cover *cover) *localPages {
+	l := &localPages{r: r, branch: branch, evicted: map[pg.RelFork]bool{}, nextPage: make([]format.Prefix, r.s.opt.Shards)}
+	for shard := range placement.Shard(r.s.opt.Shards) {
+		if have := cover.shard(shard); have.Owned && !have.Complete {
+			l.filling = true
+		}
+	}
+	for k, have := range cover.chunks {
+		if !have.Complete {
+			l.evicted[k.RelFork] = true
+		}
+	}
+	return l
+}
+
+// lack reports whether the store has nothing of a fork, and awaits nothing. Forks must be given in ascending order.
+func (l *localPages) lack(fork pg.RelFork) (bool, error) {
+	if l.filling || l.evicted[fork] {
+		return false, nil
+	}
+	first := pg.PageKey{RelFork: fork}
+	for shard := range l.nextPage {
+		lacks, err := l.lackFrom(format.PagePrefix(l.branch, placement.Shard(shard), first), &l.nextPage[shard])
+		if err != nil || !lacks {
+			return false, err
+		}
+	}
+	return l.lackFrom(format.DamagePrefix(l.branch, first), &l.nextDamage)
+}
+
+// lackFrom advances next to the prefix of a fork's block 0, and reports whether it then lies beyond that fork.
+func (l *localPages) lackFrom(start format.Prefix, next *format.Prefix) (bool, error) {
+	if next.Compare(&start) < 0 {
+		found, err := l.seek(start)
+		if err != nil {
+			return false, l.r.corrupt(&start, 0, err)
+		}
+		*next = found
+		next.SetBlock(0)
+	}
+	return *next != start, nil
+}
+
+// seek returns the first object of the tables at or after start, or a prefix after all objects.
+func (l *localPages) seek(start format.Prefix) (format.Prefix, error) {
+	it := l.r.it
+	if !it.SeekGE(start[:]) {
+		return format.Prefix{format.ClassEnd}, it.Error()
+	}
+	found, _, known := format.SplitKey(it.Key())
+	if !known {
+		return found, format.ErrShape
+	}
+	return found, nil
+}
+
+// beginForgetting precedes the deletion of the approved forks. It durably records up to where entries may be missing,
+// and invalidates the running imports, whose layers may be older than those that the backup has now.
 func (c *collector) beginForgetting() error {
-	served := c.opt.Backup(c.ctx)
-	served.From = min(served.From, c.horizon)
+	var upTo pg.LSN
+	for _, at := range c.forgetting.approved {
+		upTo = max(upTo, at)
+	}
+	if upTo == 0 {
+		return nil
+	}
 	c.s.mu.Lock()
-	if p := c.b.current(); p != nil && p.Forgotten < served.From {
+	if p := c.b.current(); p != nil && p.Forgotten < upTo {
 		next := *p
-		next.Forgotten = served.From
+		next.Forgotten = upTo
 		c.b.progress.Store(&next)
 		c.b.dirty = true
 	}
@@ -106,7 +210,11 @@ func (c *collector) beginForgetting() error {
 	if err := c.s.flush(true); err != nil {
 		return err
 	}
-	c.served = &served
+	c.s.covering.Lock()
+	defer c.s.covering.Unlock()
+	for shard := range placement.Shard(c.s.opt.Shards) {
+		c.b.shrink(shard)
+	}
 	return nil
 }
 

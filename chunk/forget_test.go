@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/cluster/placement"
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -28,10 +30,10 @@ func TestDroppedForkIsForgotten(t *testing.T) {
 		backup Served
 		kept   bool
 	}{
-		{"a pin sees the fork", []pg.LSN{150, 250}, Served{400, []pg.LSN{150, 250}}, true},
-		{"the backup still has that pin", []pg.LSN{150}, Served{400, []pg.LSN{150, 250}}, true},
-		{"the backup starts before the drop", []pg.LSN{150}, Served{299, []pg.LSN{150}}, true},
-		{"only a pin from before the fork is left", []pg.LSN{150}, Served{300, []pg.LSN{150}}, false},
+		{"a pin sees the fork", []pg.LSN{150, 250}, Served{From: 400, Pins: []pg.LSN{150, 250}}, true},
+		{"the backup still has that pin", []pg.LSN{150}, Served{From: 400, Pins: []pg.LSN{150, 250}}, true},
+		{"the backup starts before the drop", []pg.LSN{150}, Served{From: 299, Pins: []pg.LSN{150}}, true},
+		{"only a pin from before the fork is left", []pg.LSN{150}, Served{From: 300, Pins: []pg.LSN{150}}, false},
 	} {
 		noError(t, s.SetHorizon(testBranch, 400, c.pins))
 		_, err := s.Collect(t.Context(), testBranch, CollectOptions{Backup: func(context.Context) Served { return c.backup }})
@@ -125,5 +127,113 @@ func TestRunningImportBringsNoForgottenPages(t *testing.T) {
 	_, err = im.Add(t.Context(), &old)
 	if !errors.Is(err, ErrNotHere) {
 		t.Errorf("the import of the old page: %v", err)
+	}
+}
+
+// emptyBackup describes layers that start before all drops, end at an LSN and have no page.
+func emptyBackup(to pg.LSN, failure error) CollectOptions {
+	absent := func(_ context.Context, forks []pg.RelFork, _ pg.LSN) ([]pg.RelFork, error) { return forks, failure }
+	return CollectOptions{Worth: 1e-9, Backup: func(context.Context) Served { return Served{To: to, Absent: absent} }}
+}
+
+// droppedForks lists the forks whose last entry at an LSN is a drop.
+func droppedForks(t *testing.T, s *Store, at pg.LSN) (forks []pg.RelFork) {
+	noError(t, s.Forks(t.Context(), testBranch, at, func(f ForkState) error {
+		if !f.Exists {
+			forks = append(forks, f.Fork)
+		}
+		return nil
+	}))
+	return forks
+}
+
+func TestSearchOfTheBackupMustBeComplete(t *testing.T) {
+	s := droppedFork(t, testPage(5, 0), func(*Store) {})
+	_, err := s.Collect(t.Context(), testBranch, CollectOptions{})
+	noError(t, err)
+	for _, c := range []struct {
+		name string
+		opt  CollectOptions
+		kept int
+	}{
+		{"the layers end before the drop", emptyBackup(299, nil), 1},
+		{"the search fails", emptyBackup(300, errors.New("unavailable")), 1},
+		{"the layers have no page", emptyBackup(300, nil), 0},
+	} {
+		_, err := s.ForgetDropped(t.Context(), testBranch, c.opt)
+		noError(t, err)
+		if kept := droppedForks(t, s, 400); len(kept) != c.kept {
+			t.Errorf("%s: kept %v", c.name, kept)
+		}
+	}
+}
+
+// Another store may have images of a nested copy, and upload them.
+func TestSearchOfTheBackupSparesNestedCopies(t *testing.T) {
+	s, w := openWriter(t, testOptions(vfs.NewMem()))
+	key := testPage(5, 0)
+	dir := func(n uint32) redo.DatabaseDir { return redo.DatabaseDir{Spc: key.Spc, DB: key.DB + n} }
+	noError(t, w.Image(key, 200, Origin{}, image(200)))
+	noError(t, w.CopyDatabase(dir(0), dir(1), 210))
+	noError(t, w.CopyDatabase(dir(1), dir(2), 220))
+	noError(t, w.CopyDatabase(dir(0), dir(3), 230))
+	noError(t, w.DropDatabase(dir(2), 240))
+	noError(t, w.DropDatabase(dir(3), 250))
+	noError(t, w.Commit(Progress{Start: 100, Consistent: 100, Readable: 400, Resume: 400}))
+	noError(t, s.Flush())
+	noError(t, s.SetHorizon(testBranch, 400, nil))
+	_, err := s.Collect(t.Context(), testBranch, emptyBackup(400, nil))
+	noError(t, err)
+	if kept := droppedForks(t, s, 400); len(kept) != 1 || kept[0].DB != dir(2).DB {
+		t.Errorf("kept %v", kept)
+	}
+}
+
+func TestSmallDroppedForksBesideLargeOnesAreForgotten(t *testing.T) {
+	opt := testOptions(vfs.NewMem())
+	opt.Shards = 1
+	s, w := openWriter(t, opt)
+	for block := range pg.BlockNumber(20) {
+		noError(t, w.Image(testPage(4, block), 150, Origin{}, image(150)))
+	}
+	key := testPage(5, 0)
+	noError(t, w.Image(key, 200, Origin{}, image(200)))
+	noError(t, w.Drop(key.RelFork, 300))
+	noError(t, w.Commit(Progress{Start: 100, Consistent: 100, Readable: 400, Resume: 400}))
+	noError(t, s.Flush())
+	noError(t, s.SetHorizon(testBranch, 400, nil))
+	collectDropped(t, s)
+	if kept := droppedForks(t, s, 400); len(kept) != 0 {
+		t.Errorf("kept %v", kept)
+	}
+}
+
+func TestRemovedMetadataIsForgotten(t *testing.T) {
+	s, w := openWriter(t, testOptions(vfs.NewMem()))
+	for xid := range uint32(3) {
+		prepared := pg.LSN(200 + 100*xid)
+		noError(t, w.Meta(redo.MetaTwoPhase, [2]uint32{xid}, prepared, []byte("state")))
+		noError(t, w.Meta(redo.MetaTwoPhase, [2]uint32{xid}, prepared+50, nil))
+	}
+	noError(t, w.Commit(Progress{Start: 100, Consistent: 100, Readable: 500, Resume: 500}))
+	noError(t, s.Flush())
+	noError(t, s.SetHorizon(testBranch, 420, []pg.LSN{220}))
+	_, err := s.Collect(t.Context(), testBranch, emptyBackup(0, nil))
+	noError(t, err)
+
+	r, err := s.reader()
+	noError(t, err)
+	defer r.release()
+	var kept []uint32
+	for xid := range uint32(3) {
+		p := metaPrefix(testBranch, redo.MetaTwoPhase, [2]uint32{xid})
+		_, found, err := r.newest(&p, 500)
+		noError(t, err)
+		if found {
+			kept = append(kept, xid)
+		}
+	}
+	if !slices.Equal(kept, []uint32{0, 2}) {
+		t.Errorf("kept %v, want those that the pin and the horizon see", kept)
 	}
 }

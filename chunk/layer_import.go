@@ -36,11 +36,10 @@ type Import struct {
 	l      Layer  // the target, and the LSN range added so far
 	shrunk uint64 // branchState.shrunk of the shard at the start
 
-	forgotten pg.LSN // Progress.Forgotten at the start
-	resume    pg.LSN // durable Progress.Resume at the start
-	after     pg.LSN // for an unsharded lineage: versions up to here are not imported
-	parts     int
-	last      format.Prefix // last object seen in the current layer
+	resume pg.LSN // durable Progress.Resume at the start
+	after  pg.LSN // for an unsharded lineage: versions up to here are not imported
+	parts  int
+	last   format.Prefix // last object seen in the current layer
 
 	brings   Coverage  // the coverage once the layers reach the local versions
 	base     *Progress // metadata only: from the first layer
@@ -71,7 +70,6 @@ func (s *Store) Import(branch uint32, shard placement.Shard, chunk *placement.Ch
 	}
 	durable, _ := s.Durable(branch)
 	im.resume = durable.Resume
-	im.forgotten = durable.Forgotten
 	return im, nil
 }
 
@@ -112,11 +110,12 @@ func (s *Store) ImportLayer(ctx context.Context, r io.Reader) (Layer, error) {
 	if l.Metadata {
 		return l, fmt.Errorf("import of %s: not a shard layer", l.what())
 	}
-	if err := s.checkNotForgotten(l); err != nil {
-		return l, err
-	}
 	im, err := s.Import(l.Branch, l.Shard, l.Chunk)
 	if err != nil {
+		return l, err
+	}
+	// Whatever is forgotten after this check invalidates the import.
+	if err := s.checkNotForgotten(l); err != nil {
 		return l, err
 	}
 	if err := im.add(ctx, l, in); err != nil {
@@ -495,9 +494,6 @@ func (im *Import) commit(path string, versions uint64, change func(n *cover, cha
 		}
 		if !im.have(old).Owned || b.shrunk[im.l.Shard] != im.shrunk || b.current() == nil {
 			return fmt.Errorf("%w: shards or chunks were dropped during the import; import it again", ErrNotHere)
-		}
-		if p := b.current(); p != nil && p.Forgotten > im.forgotten && im.l.Lo < p.Forgotten {
-			return fmt.Errorf("%w: dropped relations were collected during the import; import it again", ErrNotHere)
 		}
 		changed := map[format.CoverKey]bool{}
 		c := old.clone(s.opt.Shards)

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"everpage/chunk/format"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -39,6 +40,45 @@ func (w *Writer) nest(from, to redo.DatabaseDir) (flat bool, err error) {
 		flat, n = true, 0
 	}
 	return flat, w.Meta(metaNested, [2]uint32{to.Spc, to.DB}, w.lsn, binary.LittleEndian.AppendUint32(nil, n))
+}
+
+// nestedCopies returns the directories that have ever been the copy of a copy. Only those can have images.
+func (s *Store) nestedCopies(branch uint32) (map[redo.DatabaseDir]bool, error) {
+	r, err := s.reader()
+	if err != nil {
+		return nil, err
+	}
+	defer r.release()
+	var copies []redo.DatabaseDir
+	lo := metaPrefix(branch, metaNested, [2]uint32{})
+	hi := metaPrefix(branch, metaNested+1, [2]uint32{})
+	err = r.each(lo, hi, ^pg.LSN(0), func(p *format.Prefix, _ version) error {
+		copies = append(copies, redo.DatabaseDir{Spc: p.Num(1), DB: p.Num(2)})
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	nested := map[redo.DatabaseDir]bool{}
+	for _, from := range copies {
+		p := format.CopyPrefix(branch, from.Spc, from.DB)
+		r.seek(&p, ^pg.LSN(0))
+		for {
+			v, ok, err := r.next()
+			if err != nil {
+				return nil, err
+			}
+			if !ok {
+				break
+			}
+			to := format.Body(v.value)
+			if len(to) != copyBody {
+				return nil, r.corrupt(&p, v.lsn, format.ErrShape)
+			}
+			nested[redo.DatabaseDir{Spc: binary.LittleEndian.Uint32(to), DB: binary.LittleEndian.Uint32(to[4:])}] = true
+		}
+	}
+	return nested, nil
 }
 
 // copyOrigin is the record that copies a database.

@@ -14,12 +14,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
-	"everpage/cluster/fsm"
-	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/peer"
@@ -108,6 +105,7 @@ func (r *Retention) Run(ctx context.Context) error {
 	})
 	g.Go(func() error { return r.publishRetained(ctx) })
 	g.Go(func() error { return r.prune(ctx) })
+	g.Go(func() error { return r.forgetDropped(ctx) })
 	g.Go(func() error { return r.watchStalls(ctx) })
 	return g.Wait()
 }
@@ -229,38 +227,6 @@ func (r *Retention) pass(ctx context.Context, branch uint32, opt chunk.CollectOp
 		r.opt.Log.Debug("garbage-collected versions below the horizon", "branch", branch, "horizon", p.Horizon, "bytes", got.Bytes, "gone", got.GoneBytes, "in", time.Since(began))
 	}
 	return got, err
-}
-
-// servedTimeout bounds the delay of a pass while the object store is unavailable.
-const servedTimeout = 30 * time.Second
-
-// served implements chunk.CollectOptions.Backup.
-func (r *Retention) served(ctx context.Context, branch uint32) chunk.Served {
-	s := r.opt.Cluster.State()
-	if s.Format < fsm.OperationsFormat { // older releases send the pages of dropped relations to their peers
-		return chunk.Served{}
-	}
-	if !r.hasBackup(s) {
-		return chunk.Served{From: ^pg.LSN(0)}
-	}
-	if r.opt.Objects == nil {
-		return chunk.Served{}
-	}
-	var refs []string
-	for shard := range placement.Shard(s.Shards) {
-		m, ok := s.Manifest(branch, shard)
-		if !ok {
-			return chunk.Served{}
-		}
-		refs = append(refs, m.Name)
-	}
-	ctx, cancel := context.WithTimeout(ctx, servedTimeout)
-	defer cancel()
-	served, err := backup.Served(ctx, r.opt.Objects, refs)
-	if err != nil {
-		r.opt.Log.Info("the keys of dropped relations stay until the next pass", "branch", branch, "reason", err)
-	}
-	return served
 }
 
 // Status is how collecting goes.
