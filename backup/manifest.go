@@ -77,8 +77,8 @@ type BaseStats struct {
 	Written time.Time
 	From    pg.LSN     // where the layer's history starts
 	History int64      `json:",omitempty"` // bytes for the versions above From
-	Pages   int64      `json:",omitempty"` // bytes for the pages as of From
-	Blocks  int64      `json:",omitempty"` // size of the shard's relations at From
+	Pages   int64      `json:",omitempty"` // bytes for the pages as of From; metadata: for the sizes of files
+	Blocks  int64      `json:",omitempty"` // size of the shard's relations at From; metadata: the number of files
 	Pins    []PinSize  `json:",omitempty"`
 	Pruned  PruneStats `json:",omitzero"`
 }

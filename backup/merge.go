@@ -215,11 +215,14 @@ func (x *merges) reexport(ctx context.Context, old Current, m *Manifest, s span)
 }
 
 // shardBlocks is how many blocks a shard's relations have at the horizon; -1 if that is unknown. It counts once for each
-// branch and round.
+// branch and round. For the metadata it counts files.
 func (u *Uploader) shardBlocks(ctx context.Context, branch uint32, shard placement.Shard) int64 {
 	history, ok := u.opt.History.(merger)
-	if !ok || shard == placement.Metadata {
+	if !ok {
 		return -1
+	}
+	if shard == placement.Metadata {
+		return u.countFiles(ctx, history, branch)
 	}
 	if u.released(ctx, shardKey{branch, shard}).Readers != 0 { // the relations of an expired lineage no longer change
 		return -1
@@ -234,6 +237,28 @@ func (u *Uploader) shardBlocks(ctx context.Context, branch uint32, shard placeme
 		return -1
 	}
 	return blocks[shard]
+}
+
+// fileBytes estimates what the sizes of one file take in a metadata layer.
+const fileBytes = 64
+
+// countFiles is how many files have a size in the page store, including dropped ones that it has yet to forget; -1 if
+// that is unknown.
+func (u *Uploader) countFiles(ctx context.Context, history merger, branch uint32) int64 {
+	files, counted := u.files[branch]
+	if counted {
+		return files
+	}
+	p, _ := u.opt.History.Progress(branch)
+	err := history.Forks(ctx, branch, p.Readable, func(chunk.ForkState) error {
+		files++
+		return nil
+	})
+	if err != nil {
+		return -1
+	}
+	u.files[branch] = files
+	return files
 }
 
 // countBlocks is how many blocks the relations of each shard have at an LSN; nil if that is unknown, as when the horizon has
@@ -260,6 +285,8 @@ func (u *Uploader) baseStats(ctx context.Context, m *Manifest, l chunk.Layer, by
 		if stats.From = min(oldestOwn(p), l.Hi); stats.From < l.Hi {
 			stats.History = bytes / 2 // a guess: sizes and control files stay, the indexes of commits expire
 		}
+		stats.Blocks = max(u.shardBlocks(ctx, m.Branch, m.Shard), 0)
+		stats.Pages = min(bytes, stats.Blocks*fileBytes)
 		return stats
 	}
 	if l.Usage == nil || l.Usage.Total == 0 {

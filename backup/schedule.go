@@ -114,6 +114,7 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 	defer u.setBegan(time.Time{})
 	u.schedule.roundAt = time.Now()
 	clear(u.blocks)
+	clear(u.files)
 	clear(u.releases)
 	clear(u.extended)
 	if u.opt.Owns != nil {

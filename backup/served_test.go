@@ -132,3 +132,29 @@ func TestOldBaseLayersKeepOnlyTheirOwnDroppedFiles(t *testing.T) {
 		t.Errorf("kept %v, want %v", kept, written)
 	}
 }
+
+func TestMetadataShrinksOnceFilesAreForgotten(t *testing.T) {
+	w := newWorld(t, 3)
+	objects := store.NewMemory()
+	u, registry := w.uploader(objects, t.TempDir())
+	w.uploads(u, 2, len(w.keys))
+	w.record(func(wr *chunk.Writer) {
+		fork := w.keys[0].RelFork
+		for fork.Rel = 20000; fork.Rel < 21000; fork.Rel++ {
+			w.must(wr.Create(fork, w.lsn))
+			w.lsn += 8
+			w.must(wr.Drop(fork, w.lsn))
+		}
+	})
+	metadataBytes := func() int64 {
+		w.must(u.upload(t.Context()))
+		return u.known[shardKey{testBranch, placement.Metadata}].Bytes()
+	}
+	w.must(u.upload(t.Context()))
+	w.expire(w.lsn)
+	before := metadataBytes() // a new base layer, which precedes garbage collection
+	w.forgetDropped(objects, registry)
+	if after := metadataBytes(); after > before/4 {
+		t.Errorf("the metadata takes %d bytes, before %d", after, before)
+	}
+}

@@ -35,6 +35,7 @@ type History interface {
 type merger interface {
 	MergeLayers(ctx context.Context, layers []*chunk.LayerFile, spec chunk.MergeSpec, w io.Writer) (chunk.Layer, error)
 	Relations(ctx context.Context, branch uint32, at pg.LSN, from pg.RelFork, fn func(fork pg.RelFork, blocks uint32) error) error
+	Forks(ctx context.Context, branch uint32, at pg.LSN, fn func(f chunk.ForkState) error) error
 }
 
 // Options configures an Uploader. Log, Report, Known, Owns, PackBytes and Shared are optional.
@@ -91,6 +92,7 @@ type Uploader struct {
 	images   map[shardKey]int64           // bytes that a shard's next image layer is expected to take, where the manifest does not tell
 	extended map[uint32][]placement.Shard // that got a layer in this round, by branch
 	blocks   map[uint32][]int64           // see shardBlocks
+	files    map[uint32]int64             // see countFiles
 	releases map[uint32]lineageRelease    // see released
 
 	rooting chan struct{} // holds one while a root is being written, or must not be; it guards what follows
@@ -134,7 +136,7 @@ func New(opt Options) *Uploader {
 		opt: opt, now: make(chan chan error), tasks: make(chan func(context.Context)), rooting: make(chan struct{}, 1),
 		policy: policy{maxLayers: maxLayers, maxBytes: mergePacks * opt.PackBytes, imageSaves: minImageSaves, imageShare: imageShare, imageSpacing: minImageSpacing},
 		known:  map[shardKey]*Manifest{}, refs: map[shardKey]string{}, releases: map[uint32]lineageRelease{},
-		images: map[shardKey]int64{}, blocks: map[uint32][]int64{}, extended: map[uint32][]placement.Shard{},
+		images: map[shardKey]int64{}, blocks: map[uint32][]int64{}, files: map[uint32]int64{}, extended: map[uint32][]placement.Shard{},
 	}
 	u.schedule = schedule{opt: &u.opt, seen: map[uint32][]pg.LSN{}}
 	u.merges = merges{u: u, avoided: map[layerKey]time.Time{}}
