@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"slices"
 	"sync"
@@ -86,7 +87,6 @@ func (c *Client) newNode(address string) (*node, error) {
 
 // speed is how long a node takes for requests of a kind.
 type speed struct {
-	mean   float64 // seconds, exponentially weighted
 	last   time.Time
 	window [64]float64
 	n      int
@@ -94,10 +94,6 @@ type speed struct {
 }
 
 func (s *speed) add(seconds float64, now time.Time) {
-	if s.n == 0 {
-		s.mean = seconds
-	}
-	s.mean += (seconds - s.mean) / 8
 	s.last = now
 	s.window[s.n%len(s.window)] = seconds
 	s.n++
@@ -107,6 +103,19 @@ func (s *speed) add(seconds float64, now time.Time) {
 		slices.Sort(known)
 		s.p95 = known[len(known)*95/100]
 	}
+}
+
+// slowInARow is how many consecutive answers must be slow for their node to count as slow. Every node has single slow
+// answers, and avoiding it for each would pile the reads onto a few. The saved hedges cover this many.
+const slowInARow = 3
+
+// usual returns the shortest time of the last slowInARow answers, in seconds. There must be that many.
+func (s *speed) usual() float64 {
+	shortest := math.Inf(1)
+	for i := s.n - slowInARow; i < s.n; i++ {
+		shortest = min(shortest, s.window[i%len(s.window)])
+	}
+	return shortest
 }
 
 func kindOf(pages int) int {
@@ -174,14 +183,14 @@ func (n *node) score(at Position, pages int) float64 {
 		score += scoreBehind
 	}
 	// Without a sample of late a node is worth trying, but not before one that is quick.
-	mean := 1e-4
-	if s := &n.speeds[kindOf(pages)]; s.n > 0 {
-		mean = s.mean
+	usual := 1e-4
+	if s := &n.speeds[kindOf(pages)]; s.n >= slowInARow {
+		usual = s.usual()
 		if age := time.Since(s.last); age > forgetAfter {
-			mean = min(mean, 1e-4)
+			usual = min(usual, 1e-4)
 		}
 	}
-	return score + mean*float64(1+n.waiting.Load())
+	return score + usual*float64(1+n.waiting.Load())
 }
 
 // Bounds of how long an answer is waited for before another replica is asked as well.

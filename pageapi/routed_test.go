@@ -234,7 +234,9 @@ func TestOrderOfReplicas(t *testing.T) {
 	nodes, _ := newCluster(t, 2)
 	addresses := []string{nodes[0].address, nodes[1].address}
 	takes := func(n *node, seconds float64) {
-		n.speeds[0].add(seconds, time.Now().Add(time.Hour)) // the sample does not age during the test
+		for range slowInARow {
+			n.speeds[0].add(seconds, time.Now().Add(time.Hour)) // the sample does not age during the test
+		}
 	}
 	for _, tc := range []struct {
 		name   string
@@ -243,6 +245,7 @@ func TestOrderOfReplicas(t *testing.T) {
 	}{
 		{"nothing is known", func(_, _ *node) {}, 0},
 		{"slightly slower", func(a, b *node) { takes(a, 0.0015); takes(b, 0.001) }, 0},
+		{"slow once", func(a, b *node) { takes(a, 0.001); takes(b, 0.001); a.took(1, time.Second) }, 0},
 		{"much slower", func(a, b *node) { takes(a, 0.060); takes(b, 0.001) }, 1},
 		{"faster but behind", func(a, b *node) { a.has(0, 400); a.reported = a.reported.Add(time.Hour); takes(b, 0.060) }, 1},
 		{"behind long ago", func(a, _ *node) { a.has(0, 400); a.reported = a.reported.Add(-time.Hour) }, 0},
