@@ -74,6 +74,7 @@ type limiter struct {
 	audit func(who pki.Identity, from net.Addr, method string, err error)
 	// answers are the streams of messages that were counted and are about to be marshalled, by message.
 	answers sync.Map
+	buffers pagePool // into which those are marshalled
 }
 
 // handshake finds out who connects, and counts connections.
@@ -290,21 +291,25 @@ func (l *limiter) count(ctx context.Context, s *quota.Stream, m any) error {
 	if err := s.TakeResponse(ctx, int64(n), roomWait); err != nil {
 		return toGRPC(Errorf(Exhausted, "%w", err))
 	}
-	l.answers.Store(m, counted{s, n})
+	l.answers.Store(m, counted{s, n, &l.buffers})
 	return nil
 }
 
 // counted is an answer's place in the quota. As a pool it is told when gRPC has sent the answer.
 type counted struct {
-	s *quota.Stream
-	n int
+	s    *quota.Stream
+	n    int
+	pool *pagePool
 }
 
 // Get implements mem.BufferPool. gRPC only gives buffers back.
 func (counted) Get(n int) *[]byte { return new(make([]byte, n)) }
 
 // Put implements mem.BufferPool.
-func (c counted) Put(*[]byte) { c.s.Free(int64(c.n)) }
+func (c counted) Put(b *[]byte) {
+	c.s.Free(int64(c.n))
+	c.pool.put(b)
+}
 
 // marshal is for the codec. It returns false where the message was not counted, or can't be marshalled.
 func (l *limiter) marshal(m any) (mem.BufferSlice, bool) {
@@ -313,7 +318,8 @@ func (l *limiter) marshal(m any) (mem.BufferSlice, bool) {
 		return nil, false
 	}
 	c := v.(counted)
-	b, err := protobuf.MarshalOptions{}.MarshalAppend(make([]byte, 0, c.n), m.(protobuf.Message))
+	buffer := *c.pool.get(c.n)
+	b, err := protobuf.MarshalOptions{}.MarshalAppend(buffer[:0], m.(protobuf.Message))
 	if err != nil {
 		c.s.Drop(int64(c.n))
 		return nil, false
@@ -329,12 +335,22 @@ func sizeClass(n int) int { return bits.Len(uint(n-1) / pg.BlockSize) }
 
 // get is a buffer of n bytes. Its content is whatever was in it.
 func (p *pagePool) get(n int) *[]byte {
+	if sizeClass(n) >= len(p) {
+		return new(make([]byte, n))
+	}
 	b, _ := p[sizeClass(n)].Get().(*[]byte)
 	if b == nil {
 		b = new(make([]byte, pg.BlockSize<<sizeClass(n)))
 	}
 	*b = (*b)[:n]
 	return b
+}
+
+// put keeps a buffer for reuse, if it has one of the pool's sizes.
+func (p *pagePool) put(b *[]byte) {
+	if class := sizeClass(cap(*b)); class < len(p) && cap(*b) == pg.BlockSize<<class {
+		p[class].Put(b)
+	}
 }
 
 // pagesOut are the pages that one stream has under way.
@@ -370,7 +386,7 @@ func (o *pagesOut) Put(b *[]byte) {
 	} else {
 		o.quota.Free(int64(len(*b)))
 	}
-	o.pool[sizeClass(len(*b))].Put(b)
+	o.pool.put(b)
 }
 
 // options make a gRPC server go by the limits.

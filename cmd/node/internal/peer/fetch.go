@@ -6,6 +6,10 @@ import (
 	"fmt"
 	"io"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/proto"
+
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/pageapi"
@@ -97,7 +101,7 @@ type WAL struct {
 	follow  bool
 
 	At      pg.LSN // of the piece that Next read
-	Bytes   []byte
+	Bytes   []byte // valid until the next call of Next
 	Durable pg.LSN // the end of what the peer has
 }
 
@@ -108,7 +112,8 @@ func (p *Peers) WAL(ctx context.Context, address string, branch uint32, tli pg.T
 	if err != nil {
 		return nil, err
 	}
-	s, err := c.FetchWAL(ctx, &pb.FetchWALRequest{Branch: branch, Timeline: tli, From: uint64(from), Follow: follow})
+	codec := &walCodec{CodecV2: encoding.GetCodecV2(proto.Name)}
+	s, err := c.FetchWAL(ctx, &pb.FetchWALRequest{Branch: branch, Timeline: tli, From: uint64(from), Follow: follow}, grpc.ForceCodecV2(codec))
 	if err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
