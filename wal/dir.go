@@ -19,6 +19,7 @@ type Dir struct {
 	path    string
 	size    SegmentSize
 	history History
+	spool   bool              // see OpenSpoolDir
 	files   map[uint64]string // path by segment number
 
 	open   *os.File
@@ -147,6 +148,17 @@ func OpenDir(path string, size SegmentSize, history History) (*Dir, error) {
 	return d, nil
 }
 
+// OpenSpoolDir is OpenDir for the directory of a Spool, whose unfinished files may have zeros after their WAL. Each of
+// those ends with its last complete record, so the bytes can be copied without being decoded.
+func OpenSpoolDir(path string, size SegmentSize, history History) (*Dir, error) {
+	d, err := OpenDir(path, size, history)
+	if err != nil {
+		return nil, err
+	}
+	d.spool = true
+	return d, nil
+}
+
 // OpenFile opens one segment file for reading. Its header determines its position; if the file has a segment name, the
 // two must agree.
 func OpenFile(file string) (*Dir, error) {
@@ -224,6 +236,32 @@ func (d *Dir) openSegment(at pg.LSN) error {
 		return err
 	}
 	d.open, d.number, d.length = f, number, d.usableLength(path, info.Size())
+	if d.spool && info.Size() < int64(d.size) {
+		if err := d.endAtLastRecord(); err != nil {
+			return errors.Join(err, d.Close())
+		}
+	}
+	return nil
+}
+
+// endAtLastRecord shortens d.length to the records of the open file.
+func (d *Dir) endAtLastRecord() error {
+	alone := &Dir{path: d.path, size: d.size, history: d.history, files: map[uint64]string{d.number: d.files[d.number]}}
+	defer alone.Close()
+	r, err := NewReader(alone, ReaderOptions{SegmentSize: d.size, Growing: true})
+	if err != nil {
+		return err
+	}
+	start := d.size.Start(d.number)
+	r.Find(start)
+	for err == nil {
+		_, err = r.Next()
+	}
+	_, invalid := errors.AsType[*CorruptError](err) // zeros, or a torn write
+	if !invalid && !IsEnd(err) {
+		return err
+	}
+	d.length = min(d.length, int64(r.Position()-start))
 	return nil
 }
 

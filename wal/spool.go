@@ -41,6 +41,7 @@ type Spool struct {
 	appending sync.Mutex // one Append at a time
 	syncing   sync.Mutex // one Sync at a time; taken behind appending
 	checker   *Reader    // verifies what was fsynced; under syncing, nil while empty
+	recent    syncCount  // decides about padding
 
 	first   atomic.Uint64 // start of the oldest segment held
 	written atomic.Uint64 // end of the bytes appended, 0: empty
@@ -54,7 +55,7 @@ type Spool struct {
 	failed error // why every call fails: poisoned or closed
 
 	waiting sync.Mutex
-	grown   chan struct{} // closed at the next change; nil while nobody waits
+	waiters map[chan struct{}]pg.LSN // each is closed once Durable is beyond its LSN, or the spool has failed
 }
 
 // spoolFile is a segment file held open.
@@ -63,6 +64,7 @@ type spoolFile struct {
 	number   uint64
 	used     atomic.Int64
 	reserved int64 // so much of it has disk space. For who appends
+	padded   int64 // end of its padding; guarded by appending
 }
 
 // maxSpoolFiles bounds the segment files held open for reading.
@@ -214,6 +216,7 @@ func (s *Spool) write(at pg.LSN, p []byte) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("writing WAL at %s to the spool in %s: %w", at, s.opts.Dir, err)
 	}
+	s.pad(at + pg.LSN(n))
 	begins := s.Written() == 0
 	if begins {
 		s.first.Store(uint64(at))
@@ -247,6 +250,7 @@ func (s *Spool) Sync() (pg.LSN, error) {
 			return 0, s.fail(fmt.Errorf("fsync of WAL up to %s in %s failed; no more WAL can be acknowledged until the node restarts: %w", end, s.opts.Dir, err))
 		}
 		s.synced.Store(uint64(end))
+		s.recent.syncs.Add(1)
 	}
 	if err := s.verify(); err != nil {
 		return 0, s.fail(err)
@@ -286,35 +290,40 @@ func (s *Spool) newChecker() error {
 	return err
 }
 
-// announce wakes those who wait.
+// announce wakes the waiters that are due. The others, such as one for the end of a segment, cost a commit nothing.
 func (s *Spool) announce() {
+	failed := s.Err() != nil
 	s.waiting.Lock()
 	defer s.waiting.Unlock()
-	if s.grown != nil {
-		close(s.grown)
-		s.grown = nil
+	for due, at := range s.waiters {
+		if failed || s.Durable() > at {
+			close(due)
+			delete(s.waiters, due)
+		}
 	}
 }
 
 // WaitDurable blocks until Durable is greater than at. It fails if ctx is done, or the spool is poisoned or closed.
 func (s *Spool) WaitDurable(ctx context.Context, at pg.LSN) error {
-	for {
+	due := make(chan struct{})
+	s.waiting.Lock()
+	s.waiters[due] = at // before the checks, so that no change is missed
+	s.waiting.Unlock()
+	defer func() {
 		s.waiting.Lock()
-		if s.grown == nil {
-			s.grown = make(chan struct{})
-		}
-		grown := s.grown
-		s.waiting.Unlock()
-		if err := s.Err(); err != nil {
-			return err
-		}
-		if s.Durable() > at {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-grown:
-		}
+		defer s.waiting.Unlock()
+		delete(s.waiters, due)
+	}()
+	if err := s.Err(); err != nil {
+		return err
+	}
+	if s.Durable() > at {
+		return nil
+	}
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-due:
+		return s.Err()
 	}
 }

@@ -30,7 +30,7 @@ func OpenSpool(opts SpoolOptions) (*Spool, error) {
 	if err := opts.History.Check(); err != nil {
 		return nil, err
 	}
-	s := &Spool{opts: opts, fs: opts.FS, files: make(map[uint64]*spoolFile)}
+	s := &Spool{opts: opts, fs: opts.FS, files: make(map[uint64]*spoolFile), waiters: make(map[chan struct{}]pg.LSN)}
 	if err := s.makeDir(); err != nil {
 		return nil, err
 	}
@@ -233,11 +233,10 @@ func (s *Spool) cut(number uint64, end pg.LSN) error {
 	if err != nil {
 		return err
 	}
-	zeros := make([]byte, 64<<10)
 	at := int64(end - s.opts.SegmentSize.Start(number))
 	for at < info.Size() {
-		n := min(int64(len(zeros)), info.Size()-at)
-		if _, err := f.WriteAt(zeros[:n], at); err != nil {
+		n := min(pg.BlockSize, info.Size()-at)
+		if _, err := f.WriteAt(zeroPage[:n], at); err != nil {
 			return fmt.Errorf("clearing the torn end of %s: %w", path, err)
 		}
 		at += n

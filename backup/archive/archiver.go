@@ -310,10 +310,7 @@ func (a *Archiver) gather(ctx context.Context, spool Spool, end pg.LSN) (bool, e
 		case <-due.Done():
 		}
 	}()
-	var err error
-	for err == nil && due.Err() == nil && spool.Durable() < boundary {
-		err = spool.WaitDurable(due, max(spool.Durable(), end))
-	}
+	err := spool.WaitDurable(due, boundary-1)
 	late := due.Err() != nil
 	cancel()
 	<-watching

@@ -91,7 +91,7 @@ func (w *lineageWAL) seed() error {
 	if err != nil {
 		return err
 	}
-	src, err := wal.OpenDir(w.st.spool(w.opt.Spool), w.spool.SegmentSize(), history)
+	src, err := wal.OpenSpoolDir(w.st.spool(w.opt.Spool), w.spool.SegmentSize(), history)
 	if err != nil {
 		return err
 	}

@@ -195,7 +195,7 @@ func (f Files) stored(ctx context.Context, c *segmentCopy, b *fsm.Branch, g wal.
 	path := SpoolDir(f.opt.Spool, system.Place)
 	files, _, _ := wal.ListDir(path, c.size)
 	if slices.ContainsFunc(files, func(x wal.Segment) bool { return x.Timeline == history.TimelineAt(c.end-1) && x.Number == g.Number }) {
-		if dir, err := wal.OpenDir(path, c.size, history); err == nil {
+		if dir, err := wal.OpenSpoolDir(path, c.size, history); err == nil {
 			defer dir.Close()
 			if err := c.from(dir); !wal.IsEnd(err) {
 				return err
