@@ -56,6 +56,7 @@ type Raft struct {
 	machine   *fsm.FSM
 	transport *raft.NetworkTransport
 	store     *reserving
+	rests     *rests
 	fresh     bool
 	stop      context.CancelFunc
 	running   sync.WaitGroup
@@ -68,9 +69,6 @@ const (
 	maxPool          = 3
 	transportTimeout = 5 * time.Second
 	keptSnapshots    = 2
-	// One request to a follower at a time: no pipeline. hashicorp's (1.7.3) stands still for good when a follower refuses an entry, as one with a full disk does,
-	// while the next is on its way: that follower gets nothing more from this leader, and the leader can't be shut down.
-	requestsInFlight = 1
 )
 
 // Start starts Raft. A sole voter becomes the leader immediately.
@@ -102,7 +100,9 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	}
 	cfg := raft.DefaultConfig()
 	cfg.LocalID = raft.ServerID(o.ID)
-	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = o.Timeout, o.Timeout, o.Timeout/2
+	cfg.HeartbeatTimeout, cfg.ElectionTimeout = o.Timeout, o.Timeout
+	// A leader steps down after about half the timeout without a quorum. At rest, the last contact is a heartbeat older.
+	cfg.LeaderLeaseTimeout = o.Timeout/2 + o.Timeout/10
 	cfg.CommitTimeout = min(cfg.CommitTimeout, o.Timeout/10)
 	cfg.Logger = log
 	cfg.NoLegacyTelemetry = true
@@ -110,7 +110,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	stream := newStream(o.Listen, o.Advertise, o.Cluster, o.Security)
 	stream.starting = func() bool { return machine.State().ID == "" }
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: stream, MaxPool: maxPool, MaxRPCsInFlight: requestsInFlight, Timeout: transportTimeout,
+		Stream: stream, MaxPool: maxPool, Timeout: transportTimeout,
 		Logger:                &hclogger{log: ratelog.New(log.log)}, // anybody can connect
 		ServerAddressProvider: addresses{o},
 	})
@@ -129,10 +129,10 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 			return nil, fmt.Errorf("new raft log in %s: %w", o.Dir, err)
 		}
 	}
-	r = &Raft{opt: o, machine: machine, transport: transport, store: store, fresh: !has}
+	r = &Raft{opt: o, machine: machine, transport: transport, store: store, rests: newRests(store, 2*o.Timeout), fresh: !has}
 	screened := make(chan raft.RPC)
-	checked := checkedTransport{NetworkTransport: transport, addresses: addresses{o}, log: store, screened: screened}
-	if r.raft, err = raft.NewRaft(cfg, machine, store, store, snapshots, checked); err != nil {
+	checked := checkedTransport{NetworkTransport: transport, addresses: addresses{o}, log: store, rests: r.rests, screened: screened}
+	if r.raft, err = raft.NewRaft(cfg, machine, wakingLog{store, r.rests}, store, snapshots, checked); err != nil {
 		return nil, fmt.Errorf("raft in %s: %w", o.Dir, err)
 	}
 	r.run(&witness{log: store, snapshots: snapshots}, screened, stream.ended)
@@ -142,6 +142,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 // run starts the work that lasts until Close.
 func (r *Raft) run(w *witness, screened chan<- raft.RPC, ended <-chan struct{}) {
 	r.watchDivergence()
+	r.raft.RegisterObserver(r.rests.observer())
 	r.forgotten = make(chan struct{})
 	r.reportForgotten = sync.OnceFunc(func() { close(r.forgotten) })
 	screening, stopScreening := context.WithCancel(context.Background())
@@ -333,6 +334,7 @@ func (r *Raft) Address() string { return string(r.transport.LocalAddr()) }
 func (r *Raft) Close() error {
 	r.stop()
 	r.running.Wait()
+	r.rests.close()
 	return errors.Join(r.raft.Shutdown().Error(), r.transport.Close(), r.store.Close())
 }
 

@@ -12,6 +12,7 @@ type checkedTransport struct {
 	*raft.NetworkTransport
 	addresses addresses
 	log       raft.LogStore
+	rests     *rests
 	screened  <-chan raft.RPC // see Raft.screen
 }
 
@@ -24,7 +25,18 @@ func (t checkedTransport) AppendEntries(id raft.ServerID, at raft.ServerAddress,
 	if err != nil {
 		return err
 	}
-	return t.call(id, &resp.RPCHeader, func() error { return t.NetworkTransport.AppendEntries(id, at, req, resp) })
+	return t.rests.observe(id, req, resp, func() error {
+		return t.call(id, &resp.RPCHeader, func() error { return t.NetworkTransport.AppendEntries(id, at, req, resp) })
+	})
+}
+
+// AppendEntriesPipeline implements raft.Transport. It declines, after the rest that rest.go describes.
+//
+// The pipeline of hashicorp/raft 1.7.3 stalls for good if a follower refuses an entry while the next is in flight, as one
+// with a full disk does. That follower then gets nothing more from this leader, and the leader cannot be shut down.
+func (t checkedTransport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress) (raft.AppendPipeline, error) {
+	t.rests.rest(id)
+	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
 // RequestVote implements raft.Transport.
