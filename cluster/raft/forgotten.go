@@ -121,7 +121,7 @@ func (w *witness) advance(applied uint64) error {
 }
 
 func (w *witness) checkEntries(req *raft.AppendEntriesRequest) error {
-	if req.PrevLogEntry == 0 && len(req.Entries) == 0 { // a heartbeat
+	if isHeartbeat(req) {
 		return nil
 	}
 	if err := w.compare(previousEntry(req)); err != nil {

@@ -129,7 +129,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 			return nil, fmt.Errorf("new raft log in %s: %w", o.Dir, err)
 		}
 	}
-	r = &Raft{opt: o, machine: machine, transport: transport, store: store, rests: newRests(store, 2*o.Timeout), fresh: !has}
+	r = &Raft{opt: o, machine: machine, transport: transport, store: store, rests: newRests(store, o.Timeout), fresh: !has}
 	screened := make(chan raft.RPC)
 	checked := checkedTransport{NetworkTransport: transport, addresses: addresses{o}, log: store, rests: r.rests, screened: screened}
 	if r.raft, err = raft.NewRaft(cfg, machine, wakingLog{store, r.rests}, store, snapshots, checked); err != nil {

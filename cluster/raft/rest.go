@@ -2,40 +2,57 @@ package raft
 
 // This file keeps a leader from repeating itself to followers that know everything.
 //
-// hashicorp/raft runs two loops for each follower. One sends heartbeats, and is left alone. The other replicates: it sends
+// hashicorp/raft runs two loops for each follower. One sends heartbeats. The other replicates: it sends
 // new entries at once, and the commit index every 50 to 100 ms, even if that has not changed. A longer interval would
 // delay every change on the followers. Instead, the second loop rests while its follower is up to date, which means that
 // the follower has acknowledged the leader's whole log as committed.
 //
-// The loop rests in its attempt to open a pipeline, which it makes after each successful request. No message is dropped,
-// delayed or made up, so Raft sees nothing but a slow transport.
+// The loop rests in its attempt to open a pipeline, which it makes after each successful request.
+//
+// Heartbeats come at random intervals of 150 to 300 ms, and most of their cost is waking the process. Those for followers
+// that are up to date therefore leave together on a beat of 300 ms, which does not lengthen the longest silence.
+//
+// No message is dropped, changed or made up, so Raft sees nothing but a slow transport.
 
 import (
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"everpage/wal/retry"
 )
 
 // rests decides when replication to each follower rests.
 type rests struct {
 	log     raft.LogStore
+	beat    time.Duration // the longest interval between Raft's own heartbeats
 	longest time.Duration // bounds a rest, in case a follower has restarted without a failed request
 
-	mu sync.Mutex
-	// upToDate has a channel for each follower that is up to date. It is closed when that becomes uncertain.
-	upToDate map[raft.ServerID]chan struct{}
+	mu       sync.Mutex
+	upToDate map[raft.ServerID]resting
 	// wakes counts the calls of wake and wakeAll. A response proves nothing if one of them came after its request.
 	wakes  uint64
 	closed bool
 }
 
-func newRests(log raft.LogStore, longest time.Duration) *rests {
-	return &rests{log: log, longest: longest, upToDate: map[raft.ServerID]chan struct{}{}}
+// resting is a follower that is up to date.
+type resting struct {
+	woken    chan struct{} // closed when it may no longer be
+	nextBeat time.Time     // the first beat after its last request
 }
 
-// observe sends a request, and notes what its outcome says about the follower.
-func (r *rests) observe(id raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, send func() error) error {
+// newRests takes Options.Timeout.
+func newRests(log raft.LogStore, timeout time.Duration) *rests {
+	return &rests{log: log, beat: timeout / 5, longest: 4 * timeout, upToDate: map[raft.ServerID]resting{}}
+}
+
+// pace sends a request when it is due, and notes what its outcome says about the follower.
+func (r *rests) pace(id raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, send func() error) error {
+	if f, ok := r.find(id); ok && isHeartbeat(req) {
+		f.sleep(time.Until(f.nextBeat))
+	}
+	nextBeat := time.Now().Add(retry.UntilTick(r.beat))
 	r.mu.Lock()
 	before := r.wakes
 	r.mu.Unlock()
@@ -44,20 +61,24 @@ func (r *rests) observe(id raft.ServerID, req *raft.AppendEntriesRequest, resp *
 		r.wake(id) // a follower that restarts forgets the commit index
 		return err
 	}
-	if !r.coversLog(req) {
-		return nil
-	}
+	covered := r.coversLog(req)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.wakes == before && !r.closed && r.upToDate[id] == nil {
-		r.upToDate[id] = make(chan struct{})
+	if f, ok := r.upToDate[id]; ok {
+		r.upToDate[id] = resting{f.woken, nextBeat}
+	} else if covered && r.wakes == before && !r.closed {
+		r.upToDate[id] = resting{make(chan struct{}), nextBeat}
 	}
 	return nil
 }
 
+func isHeartbeat(req *raft.AppendEntriesRequest) bool {
+	return req.PrevLogEntry == 0 && len(req.Entries) == 0
+}
+
 // coversLog reports whether a request has no entries, and says that the log's last one is committed.
 func (r *rests) coversLog(req *raft.AppendEntriesRequest) bool {
-	if req.PrevLogEntry == 0 { // heartbeats must not wait for the disk
+	if isHeartbeat(req) { // it must not wait for the disk
 		return false
 	}
 	last, err := r.log.LastIndex()
@@ -66,15 +87,22 @@ func (r *rests) coversLog(req *raft.AppendEntriesRequest) bool {
 
 // rest waits while a follower is up to date.
 func (r *rests) rest(id raft.ServerID) {
-	r.mu.Lock()
-	woken := r.upToDate[id]
-	r.mu.Unlock()
-	if woken == nil {
-		return
+	if f, ok := r.find(id); ok {
+		f.sleep(r.longest)
 	}
+}
+
+func (r *rests) find(id raft.ServerID) (resting, bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f, ok := r.upToDate[id]
+	return f, ok
+}
+
+func (f resting) sleep(d time.Duration) {
 	select {
-	case <-woken:
-	case <-time.After(r.longest):
+	case <-f.woken:
+	case <-time.After(d):
 	}
 }
 
@@ -83,8 +111,8 @@ func (r *rests) wake(id raft.ServerID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.wakes++
-	if woken := r.upToDate[id]; woken != nil {
-		close(woken)
+	if f, ok := r.upToDate[id]; ok {
+		close(f.woken)
 		delete(r.upToDate, id)
 	}
 }
@@ -94,8 +122,8 @@ func (r *rests) wakeAll() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.wakes++
-	for _, woken := range r.upToDate {
-		close(woken)
+	for _, f := range r.upToDate {
+		close(f.woken)
 	}
 	clear(r.upToDate)
 }

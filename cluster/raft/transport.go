@@ -25,7 +25,7 @@ func (t checkedTransport) AppendEntries(id raft.ServerID, at raft.ServerAddress,
 	if err != nil {
 		return err
 	}
-	return t.rests.observe(id, req, resp, func() error {
+	return t.rests.pace(id, req, resp, func() error {
 		return t.call(id, &resp.RPCHeader, func() error { return t.NetworkTransport.AppendEntries(id, at, req, resp) })
 	})
 }
