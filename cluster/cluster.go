@@ -155,6 +155,7 @@ type member struct {
 	cached  atomic.Pointer[State]           // until the log has come as far
 
 	slots     atomic.Pointer[decryptedSlots]
+	role      atomic.Pointer[chan struct{}] // see LeadershipChanged
 	gathering gathering
 	lease     lease
 
@@ -189,6 +190,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		return nil, err
 	}
 	c.cached.Store(cached)
+	c.role.Store(new(make(chan struct{})))
 	c.gathering.wake = make(chan struct{}, 1)
 	listener, err := c.listen(cfg.Raft, c.id.Raft)
 	if err != nil {
@@ -468,6 +470,9 @@ func (c *Cluster) IsLeader() bool {
 	}
 	return c.lease.valid() && c.State().Source.Lead == c.id.ID && c.Err() == nil
 }
+
+// LeadershipChanged returns a channel that is closed when this node next becomes the Raft leader, or steps down.
+func (c *Cluster) LeadershipChanged() <-chan struct{} { return *c.role.Load() }
 
 // Term returns the current term of the source's leadership: no two leaders have one in common.
 func (c *Cluster) Term() uint64 {

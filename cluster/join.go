@@ -12,6 +12,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/wal/retry"
 )
 
 // joinWait is how long a new node waits for a member to take it.
@@ -223,7 +224,7 @@ func (c *Cluster) stayMember(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(memberEvery):
+		case <-time.After(retry.UntilTick(memberEvery)):
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/raft"
+	"everpage/wal/retry"
 )
 
 const (
@@ -19,7 +20,7 @@ const (
 
 // lead keeps, while this node leads, the log's servers what the state and the gossip say.
 func (c *Cluster) lead(ctx context.Context) error {
-	tick := time.NewTicker(leadEvery)
+	tick := retry.NewTicker(leadEvery)
 	defer tick.Stop()
 	for {
 		_, changed := c.Watch()
@@ -38,6 +39,8 @@ func (c *Cluster) lead(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-c.raft.LeaderChanges():
+			old := c.role.Swap(new(make(chan struct{})))
+			close(*old)
 		case <-changed:
 		case <-c.members.Changed():
 		case <-tick.C:

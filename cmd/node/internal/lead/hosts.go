@@ -41,7 +41,7 @@ type hostPlacer struct {
 func PlaceSources(ctx context.Context, c *cluster.Cluster, peers *peer.Peers, deadAfter time.Duration, duties *duty.Board, log *slog.Logger) error {
 	const task = "assigning nodes to sources"
 	var p *hostPlacer
-	for retry.Sleep(ctx, leadEvery) == nil {
+	for retry.Sleep(ctx, retry.UntilTick(leadEvery)) == nil {
 		if !c.IsLeader() || len(c.State().Sources) == 0 {
 			p = nil
 			duties.Forget(duty.Node, task)

@@ -91,7 +91,7 @@ func (o *Objects) watchDuties(ctx context.Context) error {
 	if o.named() { // there may be hundreds
 		every = duty.Grace / 3
 	}
-	for retry.Sleep(ctx, every) == nil {
+	for retry.Sleep(ctx, retry.UntilTick(every)) == nil {
 		o.ReportDuties()
 		o.reopenBranches(ctx)
 	}

@@ -87,18 +87,23 @@ func (o *Objects) runHeartbeat(ctx context.Context) error {
 	fresh := backup.Heartbeat{Owner: o.Owner, Place: o.Backend.opt.Place}
 	heartbeat := fresh
 	for {
+		elected := o.cluster.LeadershipChanged()
 		pause := upkeepEvery
 		switch {
 		case !o.cluster.IsLeader():
 			heartbeat = fresh // the leader deletes this node's last one
+			pause = retry.UntilTick(leadEvery)
 			o.opt.Duties.Forget(duty.Housekeeping, task)
 		case o.Backend.claimed.Load() && o.State() == reconcile.Reconciled && o.Backend.Identity.IsConfirmed():
 			began := time.Now()
 			o.opt.Duties.Report(duty.Housekeeping, task, o.beat(ctx, &heartbeat))
 			pause = max(pause, backup.HeartbeatInterval-time.Since(began))
 		}
-		if err := retry.Sleep(ctx, pause); err != nil {
-			return err
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-elected:
+		case <-time.After(pause):
 		}
 	}
 }

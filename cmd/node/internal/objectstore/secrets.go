@@ -21,6 +21,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cmd/node/internal/primaryconf"
 	"everpage/wal/disk"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
@@ -64,7 +65,7 @@ func filesHaveSecrets(r *backup.Root) bool {
 func (o *Objects) purgeSecrets(ctx context.Context) (time.Duration, error) {
 	term := o.cluster.Term()
 	if !o.cluster.IsLeader() || term == o.purgedTerm {
-		return upkeepEvery, nil
+		return retry.UntilTick(leadEvery), nil
 	}
 	tainted, err := backup.FindRoots(ctx, o.Store, func(r *backup.Root) bool { return len(secretsIn(r)) > 0 })
 	if err != nil {

@@ -11,6 +11,8 @@ import (
 const (
 	examineEvery = time.Hour
 	upkeepEvery  = 250 * time.Millisecond
+	// leadEvery is how often a task of the leader checks whether this node has been elected.
+	leadEvery = time.Second
 	// upkeepTimeout bounds one attempt at an examination, a claim or a search for passwords.
 	upkeepTimeout = 5 * time.Minute
 )
