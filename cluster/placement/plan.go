@@ -13,6 +13,8 @@ type Load struct {
 type Usage struct {
 	Shards []Load         // by shard, with all chunks of it
 	Chunks map[Chunk]Load // the chunks that stand out
+	// Feeding is what passing WAL on to others costs a node, by ID. Its unit is the cost of storing all writes once.
+	Feeding map[string]float64
 }
 
 // Policy bounds what a plan does.

@@ -26,7 +26,7 @@ type planNode struct {
 	zone    int
 	state   NodeState
 	silent  bool
-	load    load // of the replicas that count
+	load    load // of the replicas that count, and of feeding
 	moving  int  // moves that it takes part in
 	primary int  // places whose primary it is
 }
@@ -103,6 +103,7 @@ func newPlanner(l *Layout, u Usage, policy Policy) *planner {
 		add(Place{Shard: ShardOf(o.Chunk, uint32(len(l.Shards))), Chunk: o.Chunk}, o.Assignment, u.Chunks[o.Chunk])
 	}
 	p.count()
+	p.countFeeding()
 	return p
 }
 
@@ -178,6 +179,19 @@ func (p *planner) count() {
 		if p.mean[d] > 0 {
 			p.scale[d] = weights[d] / (p.mean[d] * p.mean[d])
 		}
+	}
+}
+
+// countFeeding adds the nodes' feeding to their writes. It counts for at most a node's mean writes: that suffices to move
+// the busiest shards away, and more would only fill the other nodes' disks.
+func (p *planner) countFeeding() {
+	var writes float64
+	for i := range p.places {
+		writes += p.places[i].load[byWrites]
+	}
+	for i := range p.nodes {
+		n := &p.nodes[i]
+		n.load[byWrites] += min(p.usage.Feeding[n.id]*writes, p.mean[byWrites])
 	}
 }
 

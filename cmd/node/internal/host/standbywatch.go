@@ -137,6 +137,14 @@ func (h *Host) MayStopStreaming(ctx context.Context) error {
 // Chosen reports whether a node is selected to stream from the primary. The nodes that commits may wait for are
 // selected, as is the importer, and then the first live nodes by name up to a total of Direct.
 func (h *Host) Chosen(s *cluster.State, id string) bool {
+	return h.ChosenAmong(s, id, func(id string) bool {
+		alive, _ := h.Cluster.Alive(id)
+		return alive
+	})
+}
+
+// ChosenAmong is like Chosen, with the caller's view of which nodes are alive.
+func (h *Host) ChosenAmong(s *cluster.State, id string, alive func(id string) bool) bool {
 	standbys := h.standbys(s)
 	switch n := s.Node(id); {
 	case n == nil, fsm.Retired(s, id):
@@ -147,7 +155,7 @@ func (h *Host) Chosen(s *cluster.State, id string) bool {
 	ahead, passed := 0, false
 	for _, x := range s.Nodes {
 		passed = passed || x.ID == id
-		if alive, _ := h.Cluster.Alive(x.ID); alive && (standbys.Lists(x.Name) || !passed && x.State == command.Active) {
+		if alive(x.ID) && (standbys.Lists(x.Name) || (!passed && x.State == command.Active)) {
 			ahead++
 		}
 	}

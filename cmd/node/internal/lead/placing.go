@@ -43,6 +43,8 @@ func (l *leader) plan(ctx context.Context, s *cluster.State) error {
 		gone := l.downFor(id)
 		return gone == 0, gone >= max(l.opt.DeadAfter, 1)
 	})
+	hasSlot := func(id string, alive func(string) bool) bool { return l.opt.Follower.Host.ChosenAmong(s, id, alive) }
+	l.usage.Feeding = feeding(layout, hasSlot, !l.opt.LacksStore())
 	for _, m := range placement.Plan(layout, l.usage, planPolicy()) {
 		l.log.Debug("planned", "move", m.String())
 		if err := l.propose(ctx, commandOf(m)); err != nil {
