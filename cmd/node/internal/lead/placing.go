@@ -32,7 +32,7 @@ func planPolicy() placement.Policy {
 // plan proposes the next steps towards as many replicas as are wanted, over all zones, evenly by number, bytes, reads and writes.
 func (l *leader) plan(ctx context.Context, s *cluster.State) error {
 	b := s.Branch(0)
-	if s.Follow.Importer != "" || b != nil && !b.Imported {
+	if s.Follow.Importer != "" || (b != nil && !b.Imported) {
 		return nil
 	}
 	if time.Since(l.asked) > l.opt.Duties.Scale(inventory.UsageEvery) {
