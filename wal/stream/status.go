@@ -89,7 +89,8 @@ func (s *session) keepTime() {
 		s.send.Lock()
 		due := now.Sub(s.sentAt) >= o.StatusInterval
 		s.send.Unlock()
-		if ping || due {
+		// The server's pings may lie unread while the sink is busy, and wal_sender_timeout may be less than StatusInterval.
+		if ping || due || inSink {
 			_ = s.sendStatus(true, ping)
 		}
 	}
