@@ -45,6 +45,10 @@ const imageAttempts = 2
 
 // fillRecent fills a shard, or one chunk of it, with its history from start on. The target has the versions above have.
 func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manifest, k *placement.Chunk, start, have pg.LSN) error {
+	im, err := f.Target.Import(m.Branch, m.Shard, k)
+	if err != nil {
+		return err
+	}
 	spec := chunk.MergeSpec{From: min(start, have), Chunk: k, WithoutPins: true}
 	layers := m.Layers
 	if last := slices.IndexFunc(layers, func(l Layer) bool { return l.Hi >= have }); last >= 0 {
@@ -54,20 +58,16 @@ func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manif
 	images := slices.DeleteFunc(slices.Clone(m.Images()), func(l Layer) bool { return l.Hi > have || l.Hi < m.Layers[0].Hi })
 	for _, image := range slices.Backward(images[max(0, len(images)-imageAttempts):]) {
 		deltas := slices.DeleteFunc(slices.Clone(layers), func(l Layer) bool { return l.Hi <= image.Hi })
-		err := f.importMerged(ctx, t, m, append([]Layer{image}, deltas...), spec)
+		err := f.importMerged(ctx, t, im.Attempt(), append([]Layer{image}, deltas...), spec)
 		if err == nil || ctx.Err() != nil || isUnavailable(err) {
 			return err
 		}
 		f.Log.Info("could not fill a shard from an image layer; reading older layers", "branch", m.Branch, "shard", m.Shard, "error", err)
 	}
-	return f.importMerged(ctx, t, m, layers, spec)
+	return f.importMerged(ctx, t, im.Attempt(), layers, spec)
 }
 
-func (f *ShardRestorer) importMerged(ctx context.Context, t recentTarget, m *Manifest, layers []Layer, spec chunk.MergeSpec) error {
-	im, err := f.Target.Import(m.Branch, m.Shard, spec.Chunk)
-	if err != nil {
-		return err
-	}
+func (f *ShardRestorer) importMerged(ctx context.Context, t recentTarget, im *chunk.Import, layers []Layer, spec chunk.MergeSpec) error {
 	r, w := io.Pipe()
 	merged := make(chan error, 1)
 	go func() {
@@ -75,7 +75,7 @@ func (f *ShardRestorer) importMerged(ctx context.Context, t recentTarget, m *Man
 		w.CloseWithError(err)
 		merged <- err
 	}()
-	_, err = im.Add(ctx, yielding{ctx, r, f.Source})
+	_, err := im.Add(ctx, yielding{ctx, r, f.Source})
 	r.CloseWithError(err)
 	if err := cmp.Or(err, <-merged); err != nil {
 		return err

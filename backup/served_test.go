@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -156,5 +158,64 @@ func TestMetadataShrinksOnceFilesAreForgotten(t *testing.T) {
 	w.forgetDropped(objects, registry)
 	if after := metadataBytes(); after > before/4 {
 		t.Errorf("the metadata takes %d bytes, before %d", after, before)
+	}
+}
+
+// overtakenTarget calls meanwhile when an import has begun.
+type overtakenTarget struct {
+	*chunk.Store
+	meanwhile func()
+}
+
+func (o overtakenTarget) Import(branch uint32, shard placement.Shard, k *placement.Chunk) (*chunk.Import, error) {
+	defer o.meanwhile()
+	return o.Store.Import(branch, shard, k)
+}
+
+// While a fill reads an image layer, another one completes the shard, and a file is forgotten. The first fill must not
+// go on with other layers of its outdated manifest.
+func TestOvertakenFillBringsNoForgottenPages(t *testing.T) {
+	ctx := t.Context()
+	w := newWorld(t, 3)
+	objects := store.NewMemory()
+	u, registry := w.uploader(objects, t.TempDir())
+	u.policy.imageShare = 1
+	u.policy.imageSaves = 1
+	w.uploads(u, 2, len(w.keys))
+	w.uploads(u, 12, 600)
+	i := slices.IndexFunc(w.manifests(u), func(m *Manifest) bool { return m.Image != nil })
+	if i < 0 {
+		t.Fatal("no shard has an image layer")
+	}
+	key := shardKey{testBranch, w.manifests(u)[i].Shard}
+	page := pg.PageKey{RelFork: w.keys[0].RelFork}
+	page.Rel = 20000
+	for w.s.Shard(page) != key.shard {
+		page.Rel++
+	}
+	w.must(w.rewrite([]pg.PageKey{page}))
+	w.record(func(wr *chunk.Writer) { w.must(wr.Drop(page.RelFork, w.lsn)) })
+	w.must(u.upload(ctx))
+	w.expire(w.lsn)
+	w.must(w.s.EvictShards(ctx, testBranch, key.shard, []pg.LSN{w.lsn}))
+
+	fill := func(target Target) error {
+		f := &ShardRestorer{Source: NewSource(objects, registry), Store: objects, Target: target, Log: slog.New(slog.DiscardHandler)}
+		f.Start = func(uint32, bool) pg.LSN { return w.lsn }
+		return f.fill(ctx, key)
+	}
+	overtake := func() {
+		w.must(fill(w.s))
+		w.must(u.upload(ctx))
+		if slices.Contains(w.forgetDropped(objects, registry), page.RelFork) {
+			t.Fatal("the file was not forgotten")
+		}
+	}
+	if err := fill(overtakenTarget{w.s, sync.OnceFunc(overtake)}); !errors.Is(err, chunk.ErrNotHere) {
+		t.Errorf("the overtaken fill: %v", err)
+	}
+	versions, err := w.s.Versions(ctx, testBranch, page, w.lsn)
+	if err != nil || len(versions) > 0 {
+		t.Errorf("%d versions of the forgotten page are back: %v", len(versions), err)
 	}
 }

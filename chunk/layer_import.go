@@ -73,6 +73,13 @@ func (s *Store) Import(branch uint32, shard placement.Shard, chunk *placement.Ch
 	return im, nil
 }
 
+// Attempt returns an import without layers that counts as begun when im was. It is for trying several sets of layers that
+// were chosen at that time: a later Store.Import would accept them even if their files have been forgotten since.
+func (im *Import) Attempt() *Import {
+	target := Layer{Branch: im.l.Branch, Shard: im.l.Shard, Chunk: im.l.Chunk}
+	return &Import{s: im.s, b: im.b, l: target, shrunk: im.shrunk, resume: im.resume}
+}
+
 // begin checks that no removal is in progress, and records the shard's removal count.
 func (im *Import) begin() error {
 	s := im.s
