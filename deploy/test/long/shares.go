@@ -245,8 +245,8 @@ var shares = []share{
 		tests: []string{"TestKeptPointsOnThreeNodes"},
 	},
 	{
-		name: "expiry", suite: "expiry", minutes: 5, covers: storeCode,
-		tests: []string{"TestRetentionAfterTwentyFailovers", "TestRetentionAfterRestoresInPlace"},
+		name: "expiry", suite: "expiry", minutes: 6, covers: storeCode,
+		tests: []string{"TestRetentionAfterTwentyFailovers", "TestRetentionAfterRestoresInPlace", "TestDroppedFilesAreForgotten"},
 	},
 	{
 		name: "stock-standbys", suite: "standbys", minutes: 4, covers: followCode,
