@@ -45,6 +45,7 @@ type Client struct {
 	learn    retry.Mutex // held while the map is fetched, so that it is fetched once
 	created  time.Time   // the zero of the client's clock
 	budget   hedgeBudget
+	alarms   alarms // of the reads that may be hedged or abandoned
 	counts   struct{ requests, hedges, wrongOwner, suspects atomic.Uint64 }
 }
 
@@ -268,7 +269,7 @@ func (c *Client) newerMap(ctx context.Context) (*placement.Map, error) {
 }
 
 // ordered are the nodes at these addresses in the order in which they should be asked for something at a position: those that answer first, of them
-// those that are known to have the LSN, of them the quickest as far as one knows. Those that are about as quick stay in their order, which is the map's:
+// those that did not just lack the LSN, of them the quickest as far as one knows. Those that are about as quick stay in their order, which is the map's:
 // it spreads the load, and keeps each page in the memory of one node.
 func (c *Client) ordered(addresses []string, at Position, pages int) ([]*node, error) {
 	type scored struct {

@@ -108,7 +108,6 @@ type watch struct {
 	q       query  // a copy, whose dst is the hedge's own
 	dst     []byte // of the request
 	left    time.Duration
-	timer   *time.Timer
 
 	mu     sync.Mutex
 	over   bool               // the primary has answered or failed; it is not touched any more
@@ -130,9 +129,7 @@ func (c *Client) watch(ctx context.Context, s *pageStream, other *node, q *query
 		first = min(limit, s.n.patience(len(q.blocks)))
 	}
 	w.left = limit - first
-	w.mu.Lock()
-	w.timer = time.AfterFunc(first, w.fire)
-	w.mu.Unlock()
+	c.alarms.set(w, first)
 	return w
 }
 
@@ -149,7 +146,7 @@ func (w *watch) fire() {
 		if w.c.budget.take() && !w.launch() {
 			w.c.budget.tokens.Add(100)
 		}
-		w.timer.Reset(w.left)
+		w.c.alarms.set(w, w.left)
 		w.left = 0
 	}
 }
@@ -202,9 +199,9 @@ type watchEnd struct {
 
 // end stops the watch. If the primary failed and a hedge is under way it waits for that, and puts its answer in place.
 func (w *watch) end(ok bool) (e watchEnd) {
-	w.timer.Stop()
 	w.mu.Lock()
 	w.over = true
+	w.c.alarms.cancel(w)
 	cancel := w.cancel
 	e.late, e.cancelled = w.late, w.late || w.won
 	w.mu.Unlock()
