@@ -45,7 +45,7 @@ const imageAttempts = 2
 
 // fillRecent fills a shard, or one chunk of it, with its history from start on. The target has the versions above have.
 func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manifest, k *placement.Chunk, start, have pg.LSN) error {
-	im, err := f.Target.Import(m.Branch, m.Shard, k)
+	im, err := f.beginImport(ctx, m, k)
 	if err != nil {
 		return err
 	}

@@ -371,7 +371,7 @@ func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Ch
 	if start != 0 {
 		return f.fillRecent(ctx, t, m, &k, start, f.Target.ChunkCoverage(branch, k).From)
 	}
-	im, err := f.Target.Import(branch, placement.ShardOf(k, f.Target.Shards()), &k)
+	im, err := f.beginImport(ctx, m, &k)
 	if err != nil {
 		return err
 	}
@@ -410,7 +410,7 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 	} else if start != 0 {
 		return f.fillRecent(ctx, t, m, nil, start, have.From)
 	}
-	im, err := f.Target.Import(key.branch, key.shard, nil)
+	im, err := f.beginImport(ctx, m, nil)
 	if err != nil {
 		return err
 	}
@@ -427,6 +427,27 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 		}
 	}
 	return im.Finish()
+}
+
+// beginImport starts to import a manifest's layers into their shard, or into one chunk of it. Layers that the backup has
+// replaced may have pages of files that the target has forgotten since, so they are refused. Whatever is forgotten after
+// that check invalidates the import.
+func (f *ShardRestorer) beginImport(ctx context.Context, m *Manifest, k *placement.Chunk) (*chunk.Import, error) {
+	im, err := f.Target.Import(m.Branch, m.Shard, k)
+	if err != nil {
+		return nil, err
+	}
+	current, err := f.Source.manifest(ctx, shardKey{m.Branch, m.Shard})
+	if err != nil {
+		return nil, err
+	}
+	kept := slices.Concat(current.Layers, current.Images())
+	for _, l := range slices.Concat(m.Layers, m.Images()) {
+		if !l.Empty && !slices.Contains(kept, l) {
+			return nil, fmt.Errorf("the layers of shard %d of lineage %d were just replaced: %w", m.Shard, m.Branch, chunk.ErrBusy)
+		}
+	}
+	return im, nil
 }
 
 // yielding reads a layer slowly while a restore scans the layers. Somebody waits for the restore, and both need the same network, cores and disk.

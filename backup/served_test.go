@@ -161,20 +161,33 @@ func TestMetadataShrinksOnceFilesAreForgotten(t *testing.T) {
 	}
 }
 
-// overtakenTarget calls meanwhile when an import has begun.
+// overtakenTarget calls meanwhile just before an import begins, or when its first layers are merged.
 type overtakenTarget struct {
 	*chunk.Store
+	before    bool
 	meanwhile func()
 }
 
 func (o overtakenTarget) Import(branch uint32, shard placement.Shard, k *placement.Chunk) (*chunk.Import, error) {
-	defer o.meanwhile()
+	if o.before {
+		o.meanwhile()
+	}
 	return o.Store.Import(branch, shard, k)
 }
 
-// While a fill reads an image layer, another one completes the shard, and a file is forgotten. The first fill must not
-// go on with other layers of its outdated manifest.
+func (o overtakenTarget) MergeLayers(ctx context.Context, layers []*chunk.LayerFile, spec chunk.MergeSpec, w io.Writer) (chunk.Layer, error) {
+	o.meanwhile()
+	return o.Store.MergeLayers(ctx, layers, spec, w)
+}
+
+// After a fill has read its manifest, another one completes the shard, and a file is forgotten. The first fill must not
+// go on with any layers of its outdated manifest.
 func TestOvertakenFillBringsNoForgottenPages(t *testing.T) {
+	t.Run("before its import", func(t *testing.T) { testOvertakenFill(t, true) })
+	t.Run("during its import", func(t *testing.T) { testOvertakenFill(t, false) })
+}
+
+func testOvertakenFill(t *testing.T, before bool) {
 	ctx := t.Context()
 	w := newWorld(t, 3)
 	objects := store.NewMemory()
@@ -211,8 +224,8 @@ func TestOvertakenFillBringsNoForgottenPages(t *testing.T) {
 			t.Fatal("the file was not forgotten")
 		}
 	}
-	if err := fill(overtakenTarget{w.s, sync.OnceFunc(overtake)}); !errors.Is(err, chunk.ErrNotHere) {
-		t.Errorf("the overtaken fill: %v", err)
+	if err := fill(overtakenTarget{w.s, before, sync.OnceFunc(overtake)}); err == nil {
+		t.Error("the overtaken fill succeeded")
 	}
 	versions, err := w.s.Versions(ctx, testBranch, page, w.lsn)
 	if err != nil || len(versions) > 0 {
