@@ -94,6 +94,9 @@ func (h *Host) Run(ctx context.Context) {
 				h.needed.Store(false)
 			}
 			h.watchStandbys(ctx, s)
+			if due := time.Until(h.asked.Add(wait)); due > 0 { // a change of the state must not postpone the next reading
+				wait = due
+			}
 		}
 		select {
 		case <-ctx.Done():
