@@ -25,6 +25,8 @@ const (
 	answerTimeout = 500 * time.Millisecond
 	// matchLasts is the pause after the setting has matched.
 	matchLasts = 20 * time.Second
+	// lastingFailures is after how many consecutive failures their reason is logged.
+	lastingFailures = 3
 )
 
 // failureBackoff grows long, because the server logs each connection that it refuses.
@@ -34,6 +36,7 @@ var errMatches = errors.New("synchronous_standby_names matches this node")
 
 // Session is the part of a *stream.Conn that a Watch uses.
 type Session interface {
+	CheckPolling(context.Context) error
 	SynchronousNames(context.Context, stream.ServerIdentity) (string, error)
 	Close()
 }
@@ -79,10 +82,12 @@ func (w *Watch) Run(ctx context.Context) error {
 			continue
 		}
 		w.unmatched.Store(nil)
-		w.log.Debug("WAL is not batched", "reason", err)
 		pause := matchLasts
 		if !errors.Is(err, errMatches) {
 			failures++
+			if failures == lastingFailures {
+				w.log.Info("WAL is not batched, which costs this node more CPU time", "reason", err)
+			}
 			pause = failureBackoff.After(failures)
 		}
 		if err := retry.Sleep(ctx, pause); err != nil {
@@ -101,6 +106,9 @@ func (w *Watch) runSession(ctx context.Context) error {
 		return err
 	}
 	defer session.Close()
+	if err := session.CheckPolling(ctx); err != nil {
+		return err
+	}
 	for {
 		setting, err := session.SynchronousNames(ctx, w.server)
 		if err != nil {

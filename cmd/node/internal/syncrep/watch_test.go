@@ -16,6 +16,7 @@ import (
 const (
 	refusing = "refusing"
 	frozen   = "frozen"
+	crowded  = "crowded"
 )
 
 type fakeServer struct {
@@ -30,6 +31,13 @@ func (s *fakeServer) connect(context.Context) (Session, error) {
 }
 
 func (s *fakeServer) Close() { s.open.Add(-1) }
+
+func (s *fakeServer) CheckPolling(context.Context) error {
+	if *s.setting.Load() == crowded {
+		return errors.New("too few connections")
+	}
+	return nil
+}
 
 func (s *fakeServer) SynchronousNames(ctx context.Context, _ stream.ServerIdentity) (string, error) {
 	switch setting := *s.setting.Load(); setting {
@@ -53,6 +61,7 @@ func TestWatch(t *testing.T) {
 		"ANY 1 (other, node1)": {0, 1, 3},
 		"other, node1":         {0, 1, 3},
 		refusing:               {0, 1, 8},
+		crowded:                {0, int(sessionLasts/batch) + 2, 9},
 		frozen:                 {0, 5, 8},
 	} {
 		synctest.Test(t, func(t *testing.T) {
