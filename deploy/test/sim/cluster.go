@@ -120,6 +120,9 @@ func (w *world) recoverCluster() {
 	mending := time.AfterFunc(time.Minute, w.mendStore)
 	defer mending.Stop()
 	w.machines[0].awaitUp()
+	// An operator who cannot reach the node gets no join token, and has to mend the network.
+	reconnecting := time.AfterFunc(healLimit/2, w.network.Heal)
+	defer reconnecting.Stop()
 	w.makeToken()
 	for _, s := range w.sources {
 		s.startClient()
