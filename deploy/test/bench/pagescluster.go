@@ -16,6 +16,8 @@ import (
 const (
 	readWindow = 500 * time.Millisecond
 	killWindow = 3 * time.Second
+	// batchingResumes is how long after a waiting read, such as that of caughtUp, all nodes batch again.
+	batchingResumes = 4 * time.Second
 )
 
 // readerCounts are the readers with which every cluster is measured in every condition.
@@ -133,30 +135,42 @@ func (r *pagesRun) withoutLSN(ctx context.Context) error {
 		if r.nodes == 12 && who == sharingReaders {
 			goal = "≤ 2×"
 		}
-		if err := r.compareLatest(ctx, who, "at rest", goal); err != nil {
+		figures, err := r.byTurns(ctx, "latest", who, who.withoutLSN())
+		if err != nil {
 			return err
 		}
+		r.addLatest(who, figures, "at rest", goal)
 	}
-	return whileRepeating(ctx, func(ctx context.Context) error {
-		return r.compareLatest(ctx, sharingReaders, "during ingest", "")
-	}, r.smallCommits)
+	return whileRepeating(ctx, r.withoutLSNDuringIngest, r.smallCommits)
 }
 
-func (r *pagesRun) compareLatest(ctx context.Context, who readers, condition, goal string) error {
-	latest := who
-	latest.latest = true
-	figures, err := r.byTurns(ctx, "latest", who, latest)
-	if err != nil {
+// withoutLSNDuringIngest takes no turns. Reads without an LSN keep the nodes from batching for some seconds, which would
+// make the reads with one look dearer than they are.
+func (r *pagesRun) withoutLSNDuringIngest(ctx context.Context) error {
+	if err := retry.Sleep(ctx, r.shortened(batchingResumes)); err != nil {
 		return err
 	}
-	f := figures[latest]
+	figures := map[readers]*readFigures{}
+	for _, who := range []readers{sharingReaders, sharingReaders.withoutLSN()} {
+		own, err := r.byTurns(ctx, "latest", who)
+		if err != nil {
+			return err
+		}
+		figures[who] = own[who]
+	}
+	r.addLatest(sharingReaders, figures, "during ingest", "")
+	return nil
+}
+
+func (r *pagesRun) addLatest(who readers, figures map[readers]*readFigures, condition, goal string) {
+	f := figures[who.withoutLSN()]
 	ours := of("without an LSN", "µs", f.all...)
 	peer := of("with an LSN", "µs", figures[who].all...)
 	ratio := ours.Median / peer.Median
 	r.report.add(fmt.Sprintf("all nodes' CPU for a read without an LSN: %s, %s, %s", r.name(), who, condition), goal, ratio <= 2, ratio,
-		"by turns with reads at a fixed LSN. The rate and latencies are those without an LSN. During ingest, both CPU times include it", ours, peer,
+		"the rate and latencies are those without an LSN. During ingest, both CPU times include it, and reads without an LSN "+
+			"keep all nodes from batching", ours, peer,
 		medianOnly("rate", "pages/s", f.rate), medianOnly("p50", "µs", f.p50), medianOnly("p99", "µs", f.p99))
-	return nil
 }
 
 // withKills kills the leader once for each number of readers, and starts it again in between.
@@ -210,6 +224,9 @@ func (r *pagesRun) awaitLeader(ctx context.Context) (int, error) {
 
 func (r *pagesRun) killDuringWindow(ctx context.Context, who readers, victim int) error {
 	if err := r.recordPeak(); err != nil {
+		return err
+	}
+	if err := retry.Sleep(ctx, r.shortened(batchingResumes)); err != nil {
 		return err
 	}
 	others := &servedCluster{nodes: slices.Delete(slices.Clone(r.cluster.nodes), victim, victim+1)}

@@ -34,6 +34,11 @@ var (
 	manyReaders     = readers{count: 256}
 )
 
+func (who readers) withoutLSN() readers {
+	who.latest = true
+	return who
+}
+
 func (who readers) String() string {
 	if who.separate {
 		return counted(who.count, "separate client")
