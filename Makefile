@@ -17,7 +17,7 @@ LONG := long,pebblegozstd
 RUN_LONG = $(GO) run ./deploy/test/long
 # The compiler spends less time on its own garbage collection.
 GO_BUILD = GOGC=400 $(GO) build
-PUBLISH_BENCH := -out deploy/test/bench -page docs/performance.md
+PUBLISH_BENCH := -out deploy/test/bench -page docs/reference/performance.md
 PUBLISH_CHAOS := -results deploy/test/chaos/results.json -page docs/internals/chaos-results.md
 
 # run_tests logs to out/TARGET.log, and repeats the failures at the end. Go's cache of results is off, because it does not
@@ -88,7 +88,7 @@ lint: ## formatting, vet, static analysis, generated code, alert rules, layering
 	release=$$(deploy/test/package/before.sh --source $(RELEASE)) && $(GO) run ./deploy/test/compat "$$release" .
 
 .PHONY: docs
-docs: ## regenerate docs/commands.md from the help texts
+docs: ## regenerate docs/reference/commands.md from the help texts
 	$(GO) test -count=1 ./cmd/everpage -run '^TestCommandsPageIsCurrent$$' -update
 
 .PHONY: long
@@ -177,24 +177,24 @@ clean-cache: ## delete the servers, tools, earlier releases and recorded WAL tha
 ##@ Benchmarks
 
 .PHONY: bench
-bench: optimized servers ## measure everything into docs/performance.md, about 100 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
+bench: optimized servers ## measure everything into docs/reference/performance.md, about 100 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
 	$(OPTIMIZING_GO) run ./deploy/test/bench -against deploy/test/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-growth
-bench-growth: optimized servers ## measure a load with ten times the history and the database into docs/performance.md; about 20 minutes and 25 GB of disk
+bench-growth: optimized servers ## measure a load with ten times the history and the database into docs/reference/performance.md; about 20 minutes and 25 GB of disk
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only growth $(PUBLISH_BENCH)
 
 .PHONY: bench-scale
-bench-scale: optimized servers ## measure commands at 2 GB and at 20 GB into docs/performance.md; about 25 minutes and 40 GB of disk
+bench-scale: optimized servers ## measure commands at 2 GB and at 20 GB into docs/reference/performance.md; about 25 minutes and 40 GB of disk
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only scale $(PUBLISH_BENCH)
 
 .PHONY: bench-files
-bench-files: optimized servers ## measure a node with the 135,000 files of a 2 TB database into docs/performance.md; about 5 minutes and 6 GB of disk
+bench-files: optimized servers ## measure a node with the 135,000 files of a 2 TB database into docs/reference/performance.md; about 5 minutes and 6 GB of disk
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only files $(PUBLISH_BENCH)
 
 .PHONY: bench-large
 bench-large: SCALE = 1000
-bench-large: optimized servers ## measure clones of a 15 GB database into docs/performance.md; about 20 minutes, 50 GB of disk and 20 GB of memory
+bench-large: optimized servers ## measure clones of a 15 GB database into docs/reference/performance.md; about 20 minutes, 50 GB of disk and 20 GB of memory
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only large -clone-scale $(SCALE) $(PUBLISH_BENCH)
 
 .PHONY: reports

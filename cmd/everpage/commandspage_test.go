@@ -14,10 +14,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-var update = flag.Bool("update", false, "regenerate docs/commands.md")
+var update = flag.Bool("update", false, "regenerate docs/reference/commands.md")
 
 func TestCommandsPageIsCurrent(t *testing.T) {
-	const path = "../../docs/commands.md"
+	const path = "../../docs/reference/commands.md"
 	want := commandsPage(newRoot())
 	if *update {
 		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
@@ -29,7 +29,7 @@ func TestCommandsPageIsCurrent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(got) != want {
-		t.Error(`docs/commands.md differs from the help texts; run "make docs" and commit the result`)
+		t.Error(`docs/reference/commands.md differs from the help texts; run "make docs" and commit the result`)
 	}
 }
 

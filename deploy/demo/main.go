@@ -35,7 +35,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "demo:", err)
 		os.Exit(1)
 	}
-	fmt.Printf("\nThe demo took %.0f s, and has removed its servers and files. Continue with docs/getting-started.md.\n",
+	fmt.Printf("\nThe demo took %.0f s, and has removed its servers and files. Continue with docs/production.md.\n",
 		time.Since(began).Seconds())
 }
 

@@ -16,8 +16,8 @@ Each value is a median, with the range of the repetitions in parentheses. A base
 same machine. The primary, the nodes, the clients and the S3 server all share that machine's cores and disk. A table
 whose notes name no other data is measured on pgbench's, which compresses five times better than an application's. Goals
 are the project's own.
-[Benchmarking](internals/benchmarking.md) explains how to repeat the measurements, and
-[Bottlenecks](internals/bottlenecks.md) what limits each of them.
+[Benchmarking](../internals/benchmarking.md) explains how to repeat the measurements, and
+[Bottlenecks](../internals/bottlenecks.md) what limits each of them.
 `
 
 // writePage generates the performance page from the results stored in dir, and the tables of a scaling page beside it.

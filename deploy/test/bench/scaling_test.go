@@ -7,7 +7,7 @@ import (
 )
 
 func TestScalingIsCurrent(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/" + scalingPage)
+	page, err := os.ReadFile("../../../docs/reference/" + scalingPage)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -16,7 +16,7 @@ func TestScalingIsCurrent(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(page) != want {
-		t.Error("docs/scaling.md does not match results.json: run make reports")
+		t.Error("docs/reference/scaling.md does not match results.json: run make reports")
 	}
 }
 

@@ -62,7 +62,7 @@ func TestEveryCommand(t *testing.T) {
 	u.certificates()
 	u.offline()
 
-	page, err := os.ReadFile("../../../docs/commands.md")
+	page, err := os.ReadFile("../../../docs/reference/commands.md")
 	u.check(err)
 	commands := regexp.MustCompile(`(?m)^#+ everpage (.+)$`).FindAllStringSubmatch(string(page), -1)
 	for _, m := range commands {

@@ -61,7 +61,7 @@ func (h commandTree) check(arguments []string) error {
 
 // TestCommandsExist also covers what is not run: commands in the text, exempt blocks, and the other pages.
 func TestCommandsExist(t *testing.T) {
-	reference := readFile(t, "docs/commands.md")
+	reference := readFile(t, "docs/reference/commands.md")
 	h := newCommandTree(reference)
 	for _, wrong := range []string{"nothing", "clone nothing", "clone list --nothing", "clone list --xid", "clone create x --time-zone=UTC"} {
 		if h.check(strings.Fields(wrong)) == nil {
@@ -69,9 +69,9 @@ func TestCommandsExist(t *testing.T) {
 		}
 	}
 	for _, p := range allPages(t) {
-		isGuide := slices.Contains(slices.Concat(guides, slices.Concat(separateGuides...)), strings.TrimSuffix(strings.TrimPrefix(p.path, "docs/"), ".md"))
+		isGuide := isInSequence(pageName(p.path))
 		for _, code := range p.code() {
-			if p.path == "docs/upgrading-0.3.md" && code == "--door" { // a former name, which the help omits
+			if p.path == "docs/reference/upgrading-0.3.md" && code == "--door" { // a former name, which the help omits
 				continue
 			}
 			code = quoted.ReplaceAllString(code, "STRING")

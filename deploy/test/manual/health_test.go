@@ -16,19 +16,19 @@ const (
 
 // trueFaults matches the faults that the steps of a page really bring about for a while.
 var trueFaults = map[string][]string{
-	"getting-started": {detached},
-	"primary":         {detached},
-	"sources":         {detached},
-	"cluster":         {nodeDown, notStreaming},
-	"object-store":    {nodeDown, notStreaming, newBackup, "the node has no object store"},
-	"disk":            {nodeDown},
-	"security":        {nodeDown},
-	"restores":        {notStreaming},
-	"failover":        {notStreaming, "no longer needed"},
-	"replicas":        {notStreaming},
-	"lost-primary":    {notStreaming, "no longer needed"},
-	"upgrading":       {nodeDown, notStreaming, "no longer needed"},
-	"troubleshooting": {nodeDown, notStreaming, "no longer needed", newBackup},
+	"production":             {detached},
+	"reference/primary":      {detached},
+	"reference/sources":      {detached},
+	"cluster":                {nodeDown, notStreaming},
+	"reference/object-store": {nodeDown, notStreaming, newBackup, "the node has no object store"},
+	"reference/disk":         {nodeDown},
+	"security":               {nodeDown},
+	"restores":               {notStreaming},
+	"reference/failover":     {notStreaming, "no longer needed"},
+	"reference/replicas":     {notStreaming},
+	"lost-primary":           {notStreaming, "no longer needed"},
+	"upgrading":              {nodeDown, notStreaming, "no longer needed"},
+	"troubleshooting":        {nodeDown, notStreaming, "no longer needed", newBackup},
 }
 
 // checkHealth runs doctor right after a command of a guide. It must report no fault that the guide has not caused.
@@ -46,7 +46,7 @@ func (r *reader) checkHealth(path string, c command) {
 	for _, check := range v.Checks {
 		faults = append(faults, check.Faults...)
 	}
-	page := strings.TrimSuffix(strings.TrimPrefix(path, "docs/"), ".md")
+	page := pageName(path)
 	expected := regexp.MustCompile(strings.Join(append(trueFaults[page], "the disk is nearly full"), "|")) // the test machine's
 	for _, f := range faults {
 		if !expected.MatchString(f.Fault) {

@@ -60,7 +60,7 @@ func TestNamedPagesExist(t *testing.T) {
 			}
 		}
 	}
-	if found < len(guides) {
+	if found < len(otherPages) {
 		t.Errorf("found only %d names of pages", found)
 	}
 }

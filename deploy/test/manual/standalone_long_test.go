@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	versionsGuide = "docs/versioned-buckets.md"
+	versionsGuide = "docs/reference/versioned-buckets.md"
 	guideAsOf     = "2026-03-01T14:05:00Z" // stands for the time that Everpage advises
 
 	lockedURL = "s3://bucket/prefix?endpoint=http://s3.example"
@@ -105,7 +105,7 @@ func (d *disaster) startMinIO() {
 
 func (d *disaster) startCluster() {
 	d.preparePrimary()
-	for _, c := range situations["docs/sources.md#attach-a-second-server"] {
+	for _, c := range situations["docs/reference/sources.md#attach-a-second-server"] {
 		d.must(c.prompt, c.text)
 	}
 	d.must("node1#", "printf '%s\\n' 'store: "+lockedURL+"' 'store-key-file: "+storeKeys+"' 'archive-every: 1s' 'gc-grace: 2s' "+

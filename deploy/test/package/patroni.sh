@@ -12,7 +12,7 @@ bash deploy/test/e2e/fuse.sh
 boot
 inside sh -c "dpkg --install /packages/everpage_*.deb" >"$work/dpkg" 2>&1 || fail "$(cat "$work/dpkg")"
 
-# member N TAGS [FLAGS] starts a member of Patroni's cluster, configured as docs/replicas.md describes.
+# member N TAGS [FLAGS] starts a member of Patroni's cluster, configured as docs/reference/replicas.md describes.
 member() {
 	local i=$1
 	inside sh -c "cat >/etc/patroni/p$i.yml" <<END

@@ -14,7 +14,7 @@ import (
 	"everpage/wal/stream"
 )
 
-// This file observes a followed standby's own supply of WAL. See docs/monitoring.md.
+// This file observes a followed standby's own supply of WAL. See docs/reference/monitoring.md.
 
 const (
 	observeInterval = 10 * time.Second
