@@ -111,7 +111,7 @@ func (r *branchRun) sleeping(ctx context.Context) error {
 		seconds = append(seconds, time.Since(began).Seconds())
 	}
 	created := of("everpage", "s", seconds...)
-	r.report.add("`branch create`", "≤ 0.2 s", created.Median <= 0.2, 0, fmt.Sprintf("of a database of %.0f MB, %d times; the branches stay for the rows below", size/1e6, r.manyBranches), created)
+	r.report.add("`branch create`", "≤ 0.2 s", created.Median <= 0.2, fmt.Sprintf("of a database of %.0f MB, %d times; the branches stay for the rows below", size/1e6, r.manyBranches), created)
 	writers, writing := errgroup.WithContext(ctx)
 	writers.SetLimit(4)
 	for _, uri := range uris {
@@ -127,7 +127,7 @@ func (r *branchRun) sleeping(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.report.add(fmt.Sprintf("memory for %d sleeping branches", r.manyBranches), "≤ 50 MiB", with-without <= 50, 0, "each was woken once and written to. Resident in the node, five seconds after a restart",
+	r.report.add(fmt.Sprintf("memory for %d sleeping branches", r.manyBranches), "≤ 50 MiB", with-without <= 50, "each was woken once and written to. Resident in the node, five seconds after a restart",
 		of("more", "MiB", with-without), of("with them", "MiB", with), of("without", "MiB", without))
 	return nil
 }
@@ -154,7 +154,7 @@ func (r *branchRun) measureWakes(ctx context.Context, what, note, uri string) er
 		}
 	}
 	m := of("everpage", "s", seconds...)
-	r.report.add("from sleep to the first row"+what, "≤ 0.5 s", m.Median <= 0.5, 0, note, m)
+	r.report.add("from sleep to the first row"+what, "≤ 0.5 s", m.Median <= 0.5, note, m)
 	return nil
 }
 
@@ -251,7 +251,7 @@ func (r *branchRun) commits(ctx context.Context) (err error) {
 			}
 		}
 		ours, theirs := of("branch", "tps", rates[0]...), of("a plain server with a synchronous standby", "tps", rates[1]...)
-		r.report.add(fmt.Sprintf("TPC-B with `-c %d`", clients), "≥ 0.6×", ours.Median >= 0.6*theirs.Median, ours.Median/theirs.Median,
+		r.report.compare(fmt.Sprintf("TPC-B with `-c %d`", clients), "≥ 0.6×", ours.Median >= 0.6*theirs.Median,
 			fmt.Sprintf("scale 10, %d s in turns, over TCP without TLS, with %s of shared buffers; all processes share the cores", r.readSeconds, settings["shared_buffers"]), ours, theirs)
 	}
 	return nil
@@ -298,7 +298,7 @@ func (r *branchRun) masking(ctx context.Context) error {
 		plain = append(plain, time.Since(began).Seconds())
 	}
 	ours, theirs := of("`branch create --init`", "s", branch...), of("the script, `VACUUM FULL` and `REFRESH` on a plain server", "s", plain...)
-	r.report.add("masking", "≤ 2×", ours.Median <= 2*theirs.Median, ours.Median/theirs.Median,
+	r.report.compare("masking", "≤ 2×", ours.Median <= 2*theirs.Median,
 		fmt.Sprintf("%d rows with two indexes and a materialized view, in a database without other tables", rows), ours, theirs)
 	return r.node.StartAgain(ctx)
 }

@@ -151,8 +151,8 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		plain = append(plain, t)
 	}
 	we, peer := of("clone", "s", ours...), of("server start on a plain directory", "s", plain...)
-	b.report.add("first row of a clone: "+what, "≤ 0.25 s", we.Median <= 0.25, we.Median/peer.Median,
-		"from clone create to the result of one random primary key lookup in the largest table. Node and supervisor are already running, and no caches are dropped. The ratio is the slowdown", we, peer)
+	b.report.compare("first row of a clone: "+what, "≤ 0.25 s", we.Median <= 0.25,
+		"from clone create to the result of one random primary key lookup in the largest table. Node and supervisor are already running, and no caches are dropped", we, peer)
 	if relations > 0 {
 		return nil
 	}
@@ -231,9 +231,9 @@ func (b *bench) askedBySQL(ctx context.Context, s *pgtest.Server, clones *nodete
 		return err
 	}
 	we, peer := of("everpage sql", "ms", first...), of("clone create and a query", "ms", created...)
-	b.report.add("first connection through everpage sql: "+what, "≤ 50 ms more", we.Median <= peer.Median+50, 0, "", we, peer)
+	b.report.add("first connection through everpage sql: "+what, "≤ 50 ms more", we.Median <= peer.Median+50, "", we, peer)
 	later := of("clone", "ms", next...)
-	b.report.add("later connections through everpage sql: "+what, "≤ 20 ms", later.Median <= 20, 0, "", later)
+	b.report.add("later connections through everpage sql: "+what, "≤ 20 ms", later.Median <= 20, "", later)
 	return nil
 }
 
@@ -258,7 +258,7 @@ func (b *bench) manyClones(ctx context.Context, clones *nodetest.Clones, what st
 	if err != nil {
 		return err
 	}
-	b.report.add(fmt.Sprintf("%d clones at once: %s", many, what), "", true, 0, "start time of the last clones, and the decrease in available memory per clone",
+	b.report.add(fmt.Sprintf("%d clones at once: %s", many, what), "", true, "start time of the last clones, and the decrease in available memory per clone",
 		of("start", "s", starts...), of("memory per clone", "MB", (before-after)/many))
 	return nil
 }
@@ -363,7 +363,7 @@ func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB flo
 	}
 	report := func(load, reach string, least float64, note string, rates [2][]float64) {
 		we, peer := of("clone", "tps", rates[0]...), of("plain directory", "tps", rates[1]...)
-		b.report.add("pgbench on a clone, "+load+": "+what, reach, we.Median >= least*peer.Median, we.Median/peer.Median, note, we, peer)
+		b.report.compare("pgbench on a clone, "+load+": "+what, reach, we.Median >= least*peer.Median, note, we, peer)
 	}
 	const locked = "the two servers run alternately, each with its relations locked in memory"
 	report("reads by key, warm", "≥ 0.9×", 0.9, locked, reads)

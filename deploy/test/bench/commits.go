@@ -110,7 +110,7 @@ func (r *commitsRun) asynchronous(ctx context.Context) error {
 	}
 	note := fmt.Sprintf("%d transactions of `pgbench -N` at %d a second, and a rest in which the node writes its pages. The node has no object store, "+
 		"and the standby makes no restartpoint. Each has a primary of its own, and they work in turn", count, smallCommitRate)
-	r.report.add("CPU time for a small asynchronous commit", "≤ 0.5×", ours <= 0.5*peer, ours/peer, note,
+	r.report.compare("CPU time for a small asynchronous commit", "≤ 0.5×", ours <= 0.5*peer, note,
 		of("node", "µs", ours), of("standby", "µs", peer))
 	return nil
 }
@@ -177,7 +177,7 @@ func (r *commitsRun) compareLatency(ctx context.Context, what, note string, meas
 		}
 	}
 	ours, peer := of("node", "ms", medians[0]...), of("standby", "ms", medians[1]...)
-	r.report.add(what, "≤ 1×", ours.Median <= peer.Median, ours.Median/peer.Median, note, ours, peer,
+	r.report.compare(what, "≤ 1×", ours.Median <= peer.Median, note, ours, peer,
 		of("p99", "ms", all[0].quantile(0.99)), of("the standby's p99", "ms", all[1].quantile(0.99)))
 	return all[0], nil
 }
@@ -221,7 +221,7 @@ func (r *commitsRun) madeSynchronous(ctx context.Context) error {
 	worst := slices.Max(longest)
 	note := fmt.Sprintf("the worst of %d reloads beside that load. Latency is usual from the first %d commits on whose mean is at most twice "+
 		"that of the row above", r.runs, usualCommits)
-	r.report.add("the longest commit while a batching node is made synchronous", "≤ 100 ms", worst <= 100, 0, note,
+	r.report.add("the longest commit while a batching node is made synchronous", "≤ 100 ms", worst <= 100, note,
 		of("longest", "ms", worst), of("until the latency is usual", "ms", delays...))
 	return nil
 }

@@ -66,12 +66,12 @@ func steps(ctx context.Context, all ...func(context.Context) error) (failed erro
 	return failed
 }
 
-// add reports a row. Only the headline run has goals.
-func (c costRun) add(what, goal string, met bool, ratio float64, note string, ours measured, peers ...measured) {
+// goal returns the goal of a row. Only the headline run has goals.
+func (c costRun) goal(goal string) string {
 	if !c.headline {
-		goal = ""
+		return ""
 	}
-	c.report.add(what, goal, met, ratio, note, ours, peers...)
+	return goal
 }
 
 // describe returns the size of a load, for the report.
@@ -83,21 +83,21 @@ func (l *lasting) describe(o outcome) string {
 func (c costRun) addCosts(o outcome) {
 	perWAL := func(name string, bytes float64) measured { return of(name, "", bytes/o.wal) }
 	archive := perWAL("pgBackRest's WAL archive with zstd", o.archive)
-	c.add("layers kept per WAL byte", "≤ 0.25", o.kept <= 0.25*o.wal, o.kept/o.archive,
+	c.report.compare("layers kept per WAL byte", c.goal("≤ 0.25"), o.kept <= 0.25*o.wal,
 		fmt.Sprintf("%s (%s). One node with default settings and a directory as its object store follows the primary, and so do a stock standby and "+
 			"pgBackRest. Image layers count, the first backup does not", c.describe(o), c.origin),
 		perWAL("layers", o.kept), archive)
-	c.add("uploaded per WAL byte, the WAL included", "≤ 0.65", o.uploaded <= 0.65*o.wal, o.uploaded/o.archive, "", perWAL("uploaded", o.uploaded), archive)
-	c.add("growth of the page store per WAL byte", "", true, 0, "", perWAL("page store", o.store))
-	c.add("first backup per database byte", "", true, o.base.kept/o.base.archive, "",
+	c.report.compare("uploaded per WAL byte, the WAL included", c.goal("≤ 0.65"), o.uploaded <= 0.65*o.wal, "", perWAL("uploaded", o.uploaded), archive)
+	c.report.add("growth of the page store per WAL byte", "", true, "", perWAL("page store", o.store))
+	c.report.compare("first backup per database byte", "", true, "",
 		of("layers", "", o.base.kept/c.database), of("pgBackRest's full backup with zstd", "", o.base.archive/c.database))
 	both := o.standby.cpu + o.archiving.cpu
-	c.add("CPU time of the node", "≤ 1×", o.node.cpu <= both, o.node.cpu/both,
+	c.report.compare("CPU time of the node", c.goal("≤ 1×"), o.node.cpu <= both,
 		fmt.Sprintf("until the last upload and all compactions are done. The standby has %d MB of shared buffers, and ends with a restartpoint. "+
 			"Archiving is the primary's archiver with all processes of `archive-push`, and includes no backup", c.buffers),
 		of("node", "s", o.node.cpu), of("a standby and pgBackRest's archiving with zstd", "s", both), of("the archiving alone", "s", o.archiving.cpu))
-	c.add("the same, to a standby alone", "", true, o.node.cpu/o.standby.cpu, "", of("node", "s", o.node.cpu), of("standby", "s", o.standby.cpu))
-	c.add("bytes written per WAL byte", "≤ 1.4×", o.node.written <= 1.4*o.standby.written, o.node.written/o.standby.written,
+	c.report.compare("the same, to a standby alone", "", true, "", of("node", "s", o.node.cpu), of("standby", "s", o.standby.cpu))
+	c.report.compare("bytes written per WAL byte", c.goal("≤ 1.4×"), o.node.written <= 1.4*o.standby.written,
 		"`wchar` of the processes over the same period, uploads included", perWAL("node", o.node.written), perWAL("standby", o.standby.written))
 }
 
@@ -137,15 +137,15 @@ func (c costRun) firstReads(ctx context.Context) error {
 		return err
 	}
 	ours, peer := of("clone", "rows/s", clone.rate...), of("restored directory, not cached", "rows/s", plain.rate...)
-	c.add("first reads by key in a clone", "≥ 0.4×", ours.Median >= 0.4*peer.Median, ours.Median/peer.Median,
+	c.report.compare("first reads by key in a clone", c.goal("≥ 0.4×"), ours.Median >= 0.4*peer.Median,
 		fmt.Sprintf("%d clients read %d random rows as of three fifths of the load. Before each clone the node is restarted and its files are "+
 			"removed from the page cache. Every answer is compared with the primary's", keyClients, c.keys), ours, peer)
 	if c.laterKeys > 0 {
 		ours, peer = of("clone", "rows/s", clone.withLater...), of("restored directory, not cached", "rows/s", plain.withLater...)
-		c.add(fmt.Sprintf("the first %d reads by key", c.keys+c.laterKeys), "≥ 0.7×", ours.Median >= 0.7*peer.Median, ours.Median/peer.Median, "", ours, peer)
+		c.report.compare(fmt.Sprintf("the first %d reads by key", c.keys+c.laterKeys), c.goal("≥ 0.7×"), ours.Median >= 0.7*peer.Median, "", ours, peer)
 	}
 	ours, peer = of("clone", "MB/s", cloneScan...), of("restored directory, not cached", "MB/s", plainScan...)
-	c.add("first scan in a clone", "≥ 0.5×", ours.Median >= 0.5*peer.Median, ours.Median/peer.Median,
+	c.report.compare("first scan in a clone", c.goal("≥ 0.5×"), ours.Median >= 0.5*peer.Median,
 		fmt.Sprintf("a table of %.0f MB at the same moment. The directory's first scan also sets hint bits and writes the pages; its second only reads",
 			c.past.bytes/1e6), ours, peer, of("its second scan, not cached", "MB/s", hintedScan...))
 
@@ -158,8 +158,10 @@ func (c costRun) firstReads(ctx context.Context) error {
 		return fmt.Errorf("pgBackRest: %w", err)
 	}
 	ours, peer = of("clone", "s", clone.firstRow...), of("pgBackRest restore and replay", "s", replayed...)
-	c.add("first row of a clone", "", true, peer.Median/ours.Median, "from the command to the result, for the same moment. The ratio is the speedup", ours, peer)
-	c.add("first row after a full restore", "", true, peer.Median/restored[0], "", of("restore", "s", restored...), peer)
+	c.report.compare("first row of a clone", "", true,
+		fmt.Sprintf("from the command to the result, for the same moment. pgBackRest restores its full backup, and PostgreSQL then replays %.1f GB of WAL",
+			c.past.wal/1e9), ours, peer)
+	c.report.compare("first row after a full restore", "", true, "", of("restore", "s", restored...), peer)
 	return nil
 }
 
@@ -190,7 +192,7 @@ func (c costRun) diff(ctx context.Context) (err error) {
 		return len(r.Rows) > count-loadClients && len(r.Rows) <= count+loadClients
 	}})
 	if err == nil {
-		c.add(fmt.Sprintf("`diff` of %d changed rows", count), "≤ 10 s", seconds <= 10, 0,
+		c.report.add(fmt.Sprintf("`diff` of %d changed rows", count), c.goal("≤ 10 s"), seconds <= 10,
 			fmt.Sprintf("the last changes of the load among %d orders, all printed as JSON, with empty caches", c.tableRows),
 			of("diff", "s", seconds), of("peak memory", "MiB", peak))
 	}
@@ -199,7 +201,7 @@ func (c costRun) diff(ctx context.Context) (err error) {
 
 func (c costRun) memory(context.Context) error {
 	err := c.node.stop()
-	c.add("peak memory of the node", "≤ 512 MiB", c.node.peak <= 512, 0, "the largest resident set during the import, the load and the reads above", of("peak", "MiB", c.node.peak))
+	c.report.add("peak memory of the node", c.goal("≤ 512 MiB"), c.node.peak <= 512, "the largest resident set during the import, the load and the reads above", of("peak", "MiB", c.node.peak))
 	return err
 }
 
@@ -214,11 +216,11 @@ func (c costRun) distant(ctx context.Context) error {
 		return err
 	}
 	first, requests := of("clone", "s", d.firstRow...), of("requests", "", d.requests...)
-	c.add("first row from the object store", "≤ 1.2 s", first.Median <= 1.2, 0, fmt.Sprintf("a clone of the same moment on a recovered node with `--disk-budget %s`, "+
+	c.report.add("first row from the object store", c.goal("≤ 1.2 s"), first.Median <= 1.2, fmt.Sprintf("a clone of the same moment on a recovered node with `--disk-budget %s`, "+
 		"which is restarted before each clone. The object store is an S3 server that answers %s late", c.distantBudget(), storeDelay), first)
-	c.add("requests for a row by key from the object store", "≤ 6", requests.Median <= 6, 0, fmt.Sprintf("the mean of the next %d rows", distantKeys),
+	c.report.add("requests for a row by key from the object store", c.goal("≤ 6"), requests.Median <= 6, fmt.Sprintf("the mean of the next %d rows", distantKeys),
 		requests, of("time", "ms", d.milli...), of("transferred", "kB", d.kilobytes...))
-	c.add("first scan from the object store", "", true, 0, "", of("clone", "MB/s", d.scan...))
+	c.report.add("first scan from the object store", "", true, "", of("clone", "MB/s", d.scan...))
 
 	var recovered series
 	err = c.inRestored(ctx, c.end, func(data string) error {
@@ -236,7 +238,7 @@ func (c costRun) distant(ctx context.Context) error {
 		return err
 	})
 	if err == nil {
-		c.add("first row after the loss of all nodes", "", true, 0, "`serve --recover` from that object store, a full restore of the end of the load, and the start of the server",
+		c.report.add("first row after the loss of all nodes", "", true, "`serve --recover` from that object store, a full restore of the end of the load, and the start of the server",
 			of("recover and restore", "s", recovered...))
 	}
 	return err

@@ -36,11 +36,11 @@ func (b *bench) deleted(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		b.report.add(fmt.Sprintf("undo of a DELETE of %d rows", s.orders), "≤ 3×", undone <= 3*copied, undone/copied,
+		b.report.compare(fmt.Sprintf("undo of a DELETE of %d rows", s.orders), "≤ 3×", undone <= 3*copied,
 			"one run of `undo --apply` for all orders of the shop, which have an indexed foreign key. The baseline loads a file of those rows "+
 				"after another DELETE. Both follow `VACUUM ANALYZE` and a checkpoint, and are verified by a checksum of all rows",
 			of("undo", "s", undone), of("COPY", "s", copied))
-		b.report.add("peak memory of that undo", "≤ 512 MiB", peak <= 512, 0, "", of("peak", "MiB", peak))
+		b.report.add("peak memory of that undo", "≤ 512 MiB", peak <= 512, "", of("peak", "MiB", peak))
 		return nil
 	})
 }

@@ -54,7 +54,7 @@ func (b *bench) files(ctx context.Context) error {
 
 	baseline := fmt.Sprintf("with %d tables", small.pages)
 	compare := func(what, goal string, met bool, note string, many, few cost) {
-		b.report.add(what, goal, met, 0, note, of("large", "s", many.wall...), of(baseline, "s", few.wall...),
+		b.report.add(what, goal, met, note, of("large", "s", many.wall...), of(baseline, "s", few.wall...),
 			of("CPU time", "s", many.cpu...), of("CPU time "+baseline, "s", few.cpu...))
 	}
 	compare("start", "≤ 30 s", of("", "s", large.start.wall...).Median <= 30, fmt.Sprintf(
@@ -64,12 +64,12 @@ func (b *bench) files(ctx context.Context) error {
 	compare("background work after a start", "", true, "until the node has been idle for two seconds", large.settle, small.settle)
 	ours := of("large", "µs", large.latency...)
 	peer := of(baseline, "µs", small.latency...)
-	b.report.add("a cold page", "≤ 2×", ours.Median <= 2*peer.Median, ours.Median/peer.Median,
+	b.report.compare("a cold page", "≤ 2×", ours.Median <= 2*peer.Median,
 		fmt.Sprintf("the median of %d random pages that are in no cache, each from another table", coldPages),
 		ours, peer, of("CPU time for all", "s", large.cold.cpu...), of("CPU time "+baseline, "s", small.cold.cpu...))
 	compare("`backup now` after a change of one page", "", true, "", large.upload, small.upload)
 	compare(fmt.Sprintf("inserting %d rows", loadRows), "", true, "until they are readable on the node", large.load, small.load)
-	b.report.add("peak memory of the node", "≤ 1024 MiB", large.node.peak <= 1024, large.node.peak/small.node.peak,
+	b.report.compare("peak memory of the node", "≤ 1024 MiB", large.node.peak <= 1024,
 		"the largest resident set in all steps", of("large", "MiB", large.node.peak), of(baseline, "MiB", small.node.peak))
 	return nil
 }

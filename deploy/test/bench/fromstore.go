@@ -41,14 +41,14 @@ func (b *bench) fromStore(ctx context.Context) (err error) {
 		}
 	}
 	ours, peer := of("restore", "s", r.seconds...), of("pgBackRest restore", "s", baseline...)
-	b.report.add("`restore --from-store`", "≤ 1.5×", ours.Median <= 1.5*peer.Median, ours.Median/peer.Median,
+	b.report.compare("`restore --from-store`", "≤ 1.5×", ours.Median <= 1.5*peer.Median,
 		fmt.Sprintf("a database of %.0f MB with data checksums (%s), just after a full backup. Both read an uncached directory on the same disk, "+
 			"and sync what they write. pgBackRest has two processes and zstd, and its replay does not count. All rows are compared with the primary's by checksums",
 			r.database/1e6, b.shopLoad.origin), ours, peer)
-	b.report.add("its CPU time", "", true, 0, "", of("CPU", "s", r.cpu...))
+	b.report.add("its CPU time", "", true, "", of("CPU", "s", r.cpu...))
 	memory := of("peak", "MiB", r.memory...)
-	b.report.add("its peak memory", "≤ 768 MiB", memory.Max <= 768, 0, "", memory)
-	b.report.add("its disk space beside the result", "", true, 0, "", of("peak", "MB", r.scratch...))
+	b.report.add("its peak memory", "≤ 768 MiB", memory.Max <= 768, "", memory)
+	b.report.add("its disk space beside the result", "", true, "", of("peak", "MB", r.scratch...))
 	return r.copyTwice(ctx)
 }
 
@@ -153,7 +153,7 @@ func (r *storeRun) copyTwice(ctx context.Context) error {
 		}
 	}
 	first, second := copies[0].Layers, copies[1].Layers
-	r.report.add("layers that a `backup copy` without changes transfers", "0", first > 0 && second == 0, 0, "",
+	r.report.add("layers that a `backup copy` without changes transfers", "0", first > 0 && second == 0, "",
 		of("second copy", "objects", second), of("the first copy", "objects", first))
 	return nil
 }

@@ -41,10 +41,10 @@ func (b *bench) growth(ctx context.Context) (failed error) {
 		"the latest LSN, those from the object store of three fifths of the load", runs[1].size, runs[0].size, p.origin, strings.Join(p.nodeArgs, " ")))
 	b.addGrowth("database", runs[1], runs[2], runs[2].size+". A tenth is the longer run above")
 	large, peak := runs[2], max(runs[0].peak, runs[1].peak, runs[2].peak)
-	b.report.add("peak memory of the node", "≤ 512 MiB", peak <= 512, 0, "", of("all runs", "MiB", peak))
+	b.report.add("peak memory of the node", "≤ 512 MiB", peak <= 512, "", of("all runs", "MiB", peak))
 	half := len(large.nodeDisk) / 2
 	first, second := slices.Max(large.nodeDisk[:half+1]), slices.Max(large.nodeDisk[half:])
-	b.report.add("peak disk of the node", "< 1.33×", second < first*4/3, second/first, "all of `--data` in the second half of the last run",
+	b.report.compare("peak disk of the node", "< 1.33×", second < first*4/3, "all of `--data` in the second half of the last run",
 		of("node", "GB", second/1e9), of("in the first half", "GB", first/1e9), of("once the node is idle", "GB", large.idleDisk/1e9),
 		of("layers in the object store", "GB", (large.base.kept+large.kept)/1e9))
 	return failed
@@ -55,7 +55,7 @@ func (b *bench) addGrowth(dimension string, small, large growthRun, note string)
 	compare := func(what, unit string, value func(growthRun) series) {
 		if len(value(large)) > 0 && len(value(small)) > 0 { // else a step has failed
 			ours, peer := of("large", unit, value(large)...), of("a tenth", unit, value(small)...)
-			b.report.add(dimension+": "+what, "< 1.33×", ours.Median < peer.Median*4/3, ours.Median/peer.Median, note, ours, peer)
+			b.report.compare(dimension+": "+what, "< 1.33×", ours.Median < peer.Median*4/3, note, ours, peer)
 			note = ""
 		}
 	}

@@ -44,11 +44,11 @@ func (b *bench) importBackup(ctx context.Context) (err error) {
 		peak = append(peak, r.node.peak)
 	}
 	ours, peer, memory := of("import", "s", imported...), of("pgBackRest restore and replay", "s", replayed...), of("peak", "MiB", peak...)
-	b.report.add("importing a backup and its archive", "≤ 1.5×", ours.Median <= 1.5*peer.Median, ours.Median/peer.Median,
+	b.report.compare("importing a backup and its archive", "≤ 1.5×", ours.Median <= 1.5*peer.Median,
 		fmt.Sprintf("`import --pgbackrest` of a database of %.0f MB with data checksums, and %.0f MB of WAL (%s). Both read the same uncached "+
 			"repository. The baseline has 512 MB of shared buffers and `fsync` off. All rows of both results are compared with the primary's by checksums",
 			r.database/1e6, float64(r.end-r.start)/1e6, b.shopLoad.origin), ours, peer)
-	b.report.add("peak memory of the node", "≤ 512 MiB", memory.Max <= 512, 0, "the largest resident set during the import and that comparison", memory)
+	b.report.add("peak memory of the node", "≤ 512 MiB", memory.Max <= 512, "the largest resident set during the import and that comparison", memory)
 	return nil
 }
 

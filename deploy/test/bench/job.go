@@ -26,20 +26,20 @@ func (b *bench) job(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.report.add(fmt.Sprintf("finding %d transactions among %d, first run", n, 10*n), "≤ 2 s", r.find.Median <= 2, 0,
+	b.report.add(fmt.Sprintf("finding %d transactions among %d, first run", n, 10*n), "≤ 2 s", r.find.Median <= 2,
 		fmt.Sprintf("`changes` without arguments, after a restart with empty caches. Each transaction deletes one of %d orders", 40*n), r.find, r.findAgain)
-	b.report.add("undoing them", "≤ 30 s", r.undo.Median <= 30, r.byHand.Median/r.undo.Median, "one run of the command that `changes` printed, with "+
+	b.report.compare("undoing them", "≤ 30 s", r.undo.Median <= 30, "one run of the command that `changes` printed, with "+
 		"`--apply`, verified by checksums of all rows. The baseline is told the moment, runs `everpage restore`, and inserts the missing rows. "+
-		"Its time grows with the database, and it loses the updates that those rows got during the job. The ratio is the speedup", r.undo, r.byHand)
-	b.report.add("peak memory of that undo", "≤ 512 MiB", r.peak.Median <= 512, 0, "the command's largest resident set, without the clones and servers", r.peak)
+		"Its time grows with the database, and it loses the updates that those rows got during the job", r.undo, r.byHand)
+	b.report.add("peak memory of that undo", "≤ 512 MiB", r.peak.Median <= 512, "the command's largest resident set, without the clones and servers", r.peak)
 	ten, err := measure(10 * n)
 	if err != nil {
 		return err
 	}
-	find, undo := ten.find.Median/r.find.Median, ten.undo.Median/r.undo.Median
-	b.report.add("finding ten times as many", "≤ 2 s", ten.find.Median <= 2, find,
-		"among ten times as many others; the ratio is to the time above", ten.find, ten.findAgain)
-	b.report.add("undoing ten times as many", "≤ 12×", undo <= 12, undo, "", ten.undo, ten.byHand, ten.peak)
+	b.report.compare("finding ten times as many", "≤ 2 s", ten.find.Median <= 2, "among ten times as many others",
+		ten.find, of("a tenth", "s", r.find.Median), ten.findAgain)
+	b.report.compare("undoing ten times as many", "≤ 12×", ten.undo.Median <= 12*r.undo.Median, "",
+		ten.undo, of("a tenth", "s", r.undo.Median), ten.byHand, ten.peak)
 	return nil
 }
 

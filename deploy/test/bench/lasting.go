@@ -67,6 +67,7 @@ type moment struct {
 	hashes []int64 // of those rows
 	later  int     // how many of them are read last
 	digest string  // of all tables; only the past moment has it
+	wal    float64 // bytes since the first backup; only the past moment has it
 }
 
 // bucket is the directory of the node's object store. It lies where an S3 server in the directory s3 has this bucket.
@@ -291,6 +292,7 @@ func (l *lasting) runRounds(ctx context.Context, start pg.LSN) (round int, err e
 			if l.past, err = l.record(ctx); err != nil {
 				return round, err
 			}
+			l.past.wal = float64(l.past.lsn - start)
 			if l.past.digest, err = digest(ctx, l.primary); err != nil {
 				return round, err
 			}

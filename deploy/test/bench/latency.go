@@ -165,7 +165,7 @@ func (r *latencyRun) readable(ctx context.Context) error {
 			}
 			times = append(times, all.quantile(0.5))
 		}
-		r.report.add("a local commit, and a read of it on "+c.where, "", true, 0, "", of("both", "ms", times...))
+		r.report.add("a local commit, and a read of it on "+c.where, "", true, "", of("both", "ms", times...))
 	}
 	return nil
 }

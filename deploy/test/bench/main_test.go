@@ -13,7 +13,7 @@ import (
 // measuring returns a part that reports one row with the given value and then returns err.
 func measuring(name string, value float64, err error) part {
 	return part{name: name, run: func(b *bench, _ context.Context) error {
-		b.report.add(fmt.Sprintf("%s at %v", name, value), "", true, 0, "", of("x", "MB/s", value))
+		b.report.add(fmt.Sprintf("%s at %v", name, value), "", true, "", of("x", "MB/s", value))
 		return err
 	}}
 }

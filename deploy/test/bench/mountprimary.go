@@ -45,10 +45,10 @@ func (r *mountRun) firstCommit(ctx context.Context) error {
 		}
 	}
 	ours := of("mount", "s", mounted...)
-	r.report.add("first commit of a new primary: "+r.size, "≤ 1 s", ours.Median <= 1, restored/ours.Median,
+	r.report.compare("first commit of a new primary: "+r.size, "≤ 1 s", ours.Median <= 1,
 		fmt.Sprintf("from `restore --in-place --mount` to the commit of an update, after the primary was stopped without a checkpoint and deleted. "+
-			"pgBackRest restores a full backup with two processes, and replays %s of load. Neither its files nor the node's are in the page cache. "+
-			"The ratio is the speedup", r.mount.duration/6), ours, of("pgBackRest restore and replay", "s", restored))
+			"pgBackRest restores a full backup with two processes, and replays %s of load. Neither its files nor the node's are in the page cache",
+			r.mount.duration/6), ours, of("pgBackRest restore and replay", "s", restored))
 	if err := r.awaitComplete(ctx); err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (r *mountRun) throughput(ctx context.Context) error {
 		return err
 	}
 	ours, peer := of("mount", "tps", mounted.first...), of("restored directory, not cached", "tps", plain.first...)
-	r.report.add(fmt.Sprintf("transactions in the first %.0f s: %s", r.mount.duration.Seconds(), r.size), "≥ 0.6×", ours.Median >= 0.6*peer.Median, ours.Median/peer.Median,
+	r.report.compare(fmt.Sprintf("transactions in the first %.0f s: %s", r.mount.duration.Seconds(), r.size), "≥ 0.6×", ours.Median >= 0.6*peer.Median,
 		fmt.Sprintf("%d clients run the shop's load from the start of the server. The node follows both servers, and pgBackRest archives their WAL", loadClients), ours, peer)
 	r.addLaterRates("as root", 0.9, mounted, plain)
 	r.addLaterRates("without root", 0.7, unprivileged, plain)
@@ -126,10 +126,10 @@ func (r *mountRun) throughput(ctx context.Context) error {
 
 func (r *mountRun) addLaterRates(how string, goal float64, mounted, plain rates) {
 	ours, peer := of("mount", "tps", mounted.later...), of("restored directory", "tps", plain.later...)
-	r.report.add("transactions when complete and still mounted: "+r.size+", "+how, fmt.Sprintf("≥ %.1f×", goal), ours.Median >= goal*peer.Median,
-		ours.Median/peer.Median, fmt.Sprintf("the same servers after a checkpoint, in consecutive runs of %s. Root uses passthrough", r.mount.duration/6), ours, peer)
+	r.report.compare("transactions when complete and still mounted: "+r.size+", "+how, fmt.Sprintf("≥ %.1f×", goal), ours.Median >= goal*peer.Median,
+		fmt.Sprintf("the same servers after a checkpoint, in consecutive runs of %s. Root uses passthrough", r.mount.duration/6), ours, peer)
 	ours, peer = of("mount", "MB/s", mounted.copied...), of("restored directory", "MB/s", plain.copied...)
-	r.report.add("COPY when complete and still mounted: "+number(r.exported/1e9)+" GB, "+how, "≥ 0.7×", ours.Median >= 0.7*peer.Median, ours.Median/peer.Median,
+	r.report.compare("COPY when complete and still mounted: "+number(r.exported/1e9)+" GB, "+how, "≥ 0.7×", ours.Median >= 0.7*peer.Median,
 		"one load of orders from a file into a table of text columns without indexes, including the next checkpoint", ours, peer)
 }
 

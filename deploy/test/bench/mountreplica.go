@@ -53,9 +53,9 @@ func (r *mountRun) firstAnswer(ctx context.Context) error {
 		return err
 	}
 	ours := of("mount", "s", mounted...)
-	r.report.add("first answer of a new replica: "+r.size, "≤ 3 s", ours.Median <= 3, copied/ours.Median,
+	r.report.compare("first answer of a new replica: "+r.size, "≤ 3 s", ours.Median <= 3,
 		"from `restore --standby --mount`, right after a checkpoint of an idle primary, to a row by key. The node's files are not in the page cache. "+
-			"The ratio is the speedup. All rows use the shop with data checksums, the default settings of PostgreSQL and of one node, "+
+			"All rows use the shop with data checksums, the default settings of PostgreSQL and of one node, "+
 			"and a directory as the object store", ours, of("pg_basebackup", "s", copied))
 	return nil
 }
@@ -121,14 +121,14 @@ func (r *mountRun) compareReplicas(ctx context.Context, small, stock *pgtest.Ser
 	if err != nil {
 		return err
 	}
-	r.report.add("lag of a small replica at p99: "+r.size, "≤ 1 s at "+steadyRate+" tps", steady.keptUp() && steady.reached(), 0,
+	r.report.compare("lag of a small replica at p99: "+r.size, "≤ 1 s at "+steadyRate+" tps", steady.keptUp() && steady.reached(),
 		fmt.Sprintf("`--disk %s` with `max_wal_size = %s`, over %.0f s after a warm-up of a tenth of that. The time from the primary's flush until it "+
 			"learns of the replay, sampled every %s. The shop, the settings and the store are those of the previous section", smallDisk, smallMaxWAL, duration.Seconds(), lagEvery),
 		of("small replica", "ms", steady.small.p99()), of("stock standby", "ms", steady.stock.p99()),
 		of("load", "tps", steady.transactions), of("changed pages", "/s", steady.pages), of("peak disk", "MiB", float64(peak>>20)))
 	serverCPU, mountCPU, stockCPU := after[0]-before[0], after[1]-before[1], after[2]-before[2]
 	ours := serverCPU + mountCPU
-	r.report.add("CPU time of a small replica with its mount: "+r.size, "≤ 2×", ours <= 2*stockCPU, ours/stockCPU,
+	r.report.compare("CPU time of a small replica with its mount: "+r.size, "≤ 2×", ours <= 2*stockCPU,
 		"over the same period. The node's work for the mount is not included", of("replica", "s", ours), of("stock standby", "s", stockCPU), of("the mount alone", "s", mountCPU))
 	if err := r.varyLoad(ctx, steady); err != nil {
 		return err
@@ -155,7 +155,7 @@ func (r *mountRun) varyLoad(ctx context.Context, steady followedLoad) error {
 		if err != nil {
 			return err
 		}
-		r.report.add(fmt.Sprintf("that lag under another load: %s tps offered", rate), "", true, 0,
+		r.report.add(fmt.Sprintf("that lag under another load: %s tps offered", rate), "", true,
 			fmt.Sprintf("%.0f s at each rate, until the lag crosses 1 s. Changed pages are the primary's `pg_stat_wal.wal_fpi`", r.mount.duration.Seconds()),
 			of("small replica", "ms", load.small.p99()), of("stock standby", "ms", load.stock.p99()),
 			of("load", "tps", load.transactions), of("changed pages", "/s", load.pages))

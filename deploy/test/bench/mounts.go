@@ -335,7 +335,7 @@ func (r *mountRun) addMemory(when string, details ...measured) error {
 	if err != nil {
 		return err
 	}
-	r.report.add("peak memory of the mount: "+r.size+", "+when, "≤ 256 MiB", kib <= 256<<10, 0, "", of("peak", "MiB", kib/1024), details...)
+	r.report.add("peak memory of the mount: "+r.size+", "+when, "≤ 256 MiB", kib <= 256<<10, "", of("peak", "MiB", kib/1024), details...)
 	return nil
 }
 

@@ -31,15 +31,15 @@ func (l *row) compare(old row) string {
 	if old.Ours.Median != 0 {
 		text += fmt.Sprintf(" (%+.0f %%)", 100*(l.Ours.Median/old.Ours.Median-1))
 	}
-	if l.Ratio == 0 || old.Ratio == 0 {
+	if l.ratio() == 0 || old.ratio() == 0 {
 		return text
 	}
 	noise := max(l.noise(), old.noise())
 	verdict := "unchanged"
-	if change := l.Ratio / old.Ratio; math.Abs(math.Log(change)) > math.Log(noise) {
+	if change := l.ratio() / old.ratio(); math.Abs(math.Log(change)) > math.Log(noise) {
 		verdict = fmt.Sprintf("CHANGED by %+.0f %%", 100*(change-1))
 	}
-	return fmt.Sprintf("%s; ratio %s×, was %s× (noise %.0f %%): %s", text, number(l.Ratio), number(old.Ratio), 100*(noise-1), verdict)
+	return fmt.Sprintf("%s; ratio %s, was %s (noise %.0f %%): %s", text, factor(l.ratio()), factor(old.ratio()), 100*(noise-1), verdict)
 }
 
 // leastNoise is what is taken for noise where few runs happen to agree.
@@ -47,13 +47,13 @@ const leastNoise = 1.05
 
 // noise is by which factor the ratio may be off: each side by as much as its runs are off their median.
 func (l *row) noise() float64 {
-	factor := 1.0
-	for _, m := range append([]measured{l.Ours}, l.Peers[:min(1, len(l.Peers))]...) {
+	spread := 1.0
+	for _, m := range []measured{l.Ours, *l.Baseline} {
 		if m.Min > 0 {
-			factor *= max(m.Median/m.Min, m.Max/m.Median)
+			spread *= max(m.Median/m.Min, m.Max/m.Median)
 		}
 	}
-	return max(factor, leastNoise)
+	return max(spread, leastNoise)
 }
 
 func writeLines(w io.Writer, lines []string) error {

@@ -11,7 +11,7 @@ func TestMoved(t *testing.T) {
 		r := &report{Parts: []section{{Part: "node"}}}
 		for _, what := range []string{"steady", "noisy", "faster", "only here"} {
 			if v := ratios[what]; v != nil {
-				r.add(what, "", true, v[1]/10, "", of("ours", "MB/s", v...), of("peer", "MB/s", 10, 10, 10))
+				r.compare(what, "", true, "", of("ours", "MB/s", v...), of("peer", "MB/s", 10, 10, 10))
 			}
 		}
 		return r

@@ -195,11 +195,11 @@ func (b *bench) pages(ctx context.Context, n *served) error {
 		}
 		ours, peer := of("p50", "µs", p50...), of("8 KiB echo, "+way.over, "µs", echo50...)
 		ratio := ours.Median / peer.Median
-		b.report.add("GetPage, warm, one client, "+way.name, "≤ 2×", ratio <= 2, ratio, "median latency for 4096 random pages of all relations; client and node share the cores",
+		b.report.compare("GetPage, warm, one client, "+way.name, "≤ 2×", ratio <= 2, "median latency for 4096 random pages of all relations; client and node share the cores",
 			ours, peer, of("p99", "µs", p99...), of("p99.9", "µs", p999...))
 		ours, peer = of("GetPages", "pages/s", rate...), of("8 KiB echo, "+way.over, "pages/s", echoRate...)
 		ratio = ours.Median / peer.Median
-		b.report.add("GetPage, warm, pipelined, "+way.name, "≥ 0.6×", ratio >= 0.6, ratio, fmt.Sprintf("%d clients with %d pages in flight each", readClients, readBatch), ours, peer)
+		b.report.compare("GetPage, warm, pipelined, "+way.name, "≥ 0.6×", ratio >= 0.6, fmt.Sprintf("%d clients with %d pages in flight each", readClients, readBatch), ours, peer)
 	}
 	return nil
 }

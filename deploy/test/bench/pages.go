@@ -127,7 +127,7 @@ func (r *pagesRun) run(ctx context.Context) (err error) {
 	if err := r.recordPeak(); err != nil {
 		return err
 	}
-	r.report.add(r.name()+": peak memory of a node", "≤ 512 MiB", r.peak <= 512, 0, "", of("peak", "MiB", r.peak))
+	r.report.add(r.name()+": peak memory of a node", "≤ 512 MiB", r.peak <= 512, "", of("peak", "MiB", r.peak))
 	return nil
 }
 

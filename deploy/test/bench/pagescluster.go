@@ -69,7 +69,7 @@ func (r *pagesRun) addReads(condition string, who readers, f *readFigures, note 
 		details = append(details, medianOnly("busiest", "µs", f.busiest))
 	}
 	what := fmt.Sprintf("%s: %s, %s", condition, r.name(), who)
-	r.report.add(what, "", true, 0, note, of("reads", "pages/s", f.rate...), append(details, more...)...)
+	r.report.add(what, "", true, note, of("reads", "pages/s", f.rate...), append(details, more...)...)
 }
 
 func (r *pagesRun) atRest(ctx context.Context) error {
@@ -108,7 +108,7 @@ func (r *pagesRun) addBusiest(who readers, f *readFigures) {
 	ours := of("busiest", "µs", f.busiest...)
 	single := of("a single node", "µs", r.single[who].all...)
 	ratio := ours.Median / single.Median
-	r.report.add(busiestRow(r.nodes, who), goal, ratio <= 0.25, ratio, "", ours, single, medianOnly("all nodes", "µs", f.all))
+	r.report.compare(busiestRow(r.nodes, who), goal, ratio <= 0.25, "", ours, single, medianOnly("all nodes", "µs", f.all))
 }
 
 func (r *pagesRun) duringIngest(ctx context.Context) error {
@@ -167,7 +167,7 @@ func (r *pagesRun) addLatest(who readers, figures map[readers]*readFigures, cond
 	ours := of("without an LSN", "µs", f.all...)
 	peer := of("with an LSN", "µs", figures[who].all...)
 	ratio := ours.Median / peer.Median
-	r.report.add(fmt.Sprintf("all nodes' CPU for a read without an LSN: %s, %s, %s", r.name(), who, condition), goal, ratio <= 2, ratio,
+	r.report.compare(fmt.Sprintf("all nodes' CPU for a read without an LSN: %s, %s, %s", r.name(), who, condition), goal, ratio <= 2,
 		"the rate and latencies are those without an LSN. During ingest, both CPU times include it, and reads without an LSN "+
 			"keep all nodes from batching", ours, peer,
 		medianOnly("rate", "pages/s", f.rate), medianOnly("p50", "µs", f.p50), medianOnly("p99", "µs", f.p99))

@@ -50,7 +50,7 @@ func (r *pagesRun) coldReads(ctx context.Context, where string, prepare func(dir
 			return err
 		}
 	}
-	r.report.add("a cold GetPage at p50: 1 node, "+where, "", true, 0,
+	r.report.add("a cold GetPage at p50: 1 node, "+where, "", true,
 		"after a restart, one client reads one page of each chunk in random order",
 		of("p50", "µs", f.p50...), of("p99", "µs", f.p99...), of("CPU", "µs", f.all...))
 	return nil
@@ -191,7 +191,7 @@ func (r *pagesRun) addTurns(load string, t *echoTurns, note string) {
 	ours := of("p99", "µs", t.reads.micros(0.99))
 	peer := of("echo", "µs", t.echoes.micros(0.99))
 	ratio := ours.Median / peer.Median
-	r.report.add("a cached GetPage at p99 beside "+load+": 1 node", "≤ 2×", ratio <= 2, ratio, note, ours, peer,
+	r.report.compare("a cached GetPage at p99 beside "+load+": 1 node", "≤ 2×", ratio <= 2, note, ours, peer,
 		of("p50", "µs", t.reads.micros(0.5)), of("the echo's", "µs", t.echoes.micros(0.5)),
 		of("p99.9", "µs", t.reads.micros(0.999)), of("the echo's", "µs", t.echoes.micros(0.999)))
 }

@@ -170,9 +170,9 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 		"PostgreSQL finishes with its pages in memory (fsync=off), Everpage with all versions on disk, in a page store of %d MB including the import",
 		last.WALBytes>>20, last.Records, float64(last.WALBytes)/float64(last.Records), float64(last.WALBytes)/peer.Median/float64(last.Records),
 		float64(last.WALBytes)/we.Median/float64(last.Records), last.StoreBytes>>20)
-	b.report.add("ingest, "+k.name, "≥ 2×", ratio >= 2, ratio, note, we, peer)
+	b.report.compare("ingest, "+k.name, "≥ 2×", ratio >= 2, note, we, peer)
 	cpu, peerCPU := of("ingest", "MB", oursCPU...), of("PostgreSQL crash recovery", "MB", recoveredCPU...)
-	b.report.add("ingest per CPU second, "+k.name, "", true, cpu.Median/peerCPU.Median, "", cpu, peerCPU)
+	b.report.compare("ingest per CPU second, "+k.name, "", true, "", cpu, peerCPU)
 	return nil
 }
 

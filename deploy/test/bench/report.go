@@ -32,15 +32,15 @@ type section struct {
 
 func (s *section) empty() bool { return len(s.Rows) == 0 && s.Roles == nil }
 
-// row is one measurement with its baselines.
+// row is one measurement with its baseline, if it has one.
 type row struct {
-	What  string     `json:"what"`
-	Ours  measured   `json:"everpage"`
-	Peers []measured `json:"peers,omitempty"` // the baseline, followed by related values
-	Ratio float64    `json:"ratio,omitempty"` // to the baseline, in the direction that Goal or Note implies
-	Goal  string     `json:"goal,omitempty"`
-	Met   *bool      `json:"met,omitempty"`
-	Note  string     `json:"note,omitempty"` // method
+	What     string     `json:"what"`
+	Ours     measured   `json:"everpage"`
+	Baseline *measured  `json:"baseline,omitempty"` // in the unit of Ours
+	Details  []measured `json:"details,omitempty"`  // related values
+	Goal     string     `json:"goal,omitempty"`
+	Met      *bool      `json:"met,omitempty"`
+	Note     string     `json:"note,omitempty"` // method
 }
 
 // measured summarizes the repetitions of a measurement.
@@ -80,15 +80,23 @@ func number(v float64) string {
 	return fmt.Sprintf("%.2f", v)
 }
 
-// add appends a row to the part that is running.
-func (r *report) add(what, goal string, met bool, ratio float64, note string, ours measured, peers ...measured) {
-	line := row{What: what, Ours: ours, Peers: peers, Ratio: ratio, Goal: goal, Note: note}
-	if goal != "" {
+// add appends a row without a baseline to the part that is running.
+func (r *report) add(what, goal string, met bool, note string, ours measured, details ...measured) {
+	r.appendRow(row{What: what, Ours: ours, Details: details, Goal: goal, Note: note}, met)
+}
+
+// compare appends a row with a baseline, and so with a ratio.
+func (r *report) compare(what, goal string, met bool, note string, ours, baseline measured, details ...measured) {
+	r.appendRow(row{What: what, Ours: ours, Baseline: &baseline, Details: details, Goal: goal, Note: note}, met)
+}
+
+func (r *report) appendRow(line row, met bool) {
+	if line.Goal != "" {
 		line.Met = &met
 	}
 	s := &r.Parts[len(r.Parts)-1]
 	s.Rows = append(s.Rows, line)
-	progress("%s", strings.Join(line.cells()[:3], " | "))
+	progress("%s", strings.Join(line.cells(), " | "))
 }
 
 // section returns the results of a part, or nil.
@@ -99,21 +107,45 @@ func (r *report) section(part string) *section {
 	return nil
 }
 
-var columns = []string{"Measurement", "Everpage", "Baseline and details", "Ratio", "Goal"}
+// ratio returns Everpage's value divided by the baseline's, or 0 without a baseline.
+func (l *row) ratio() float64 {
+	if l.Baseline == nil || l.Baseline.Median == 0 {
+		return 0
+	}
+	return l.Ours.Median / l.Baseline.Median
+}
+
+// factor formats a ratio with at least two significant digits.
+func factor(ratio float64) string {
+	if ratio < 0.1 {
+		return fmt.Sprintf("%#.2g×", ratio)
+	}
+	return number(ratio) + "×"
+}
+
+var columns = []string{"Measurement", "Everpage", "Baseline", "Ratio", "Details"}
 
 func (l *row) cells() []string {
-	ratio, goal := "", l.Goal
-	if l.Ratio != 0 {
-		ratio = number(l.Ratio) + "×"
+	var baseline, ratio string
+	if l.Baseline != nil {
+		baseline = l.Baseline.Name + ": " + l.Baseline.String()
 	}
+	if l.ratio() != 0 {
+		ratio = factor(l.ratio())
+	}
+	var details []string
+	for _, d := range l.Details {
+		details = append(details, d.Name+": "+d.String())
+	}
+	return []string{l.What, l.Ours.String(), baseline, ratio, strings.Join(details, "; ")}
+}
+
+// verdict returns the goal, and whether it was missed.
+func (l *row) verdict() string {
 	if l.Met != nil && !*l.Met {
-		goal += " (missed)"
+		return l.Goal + " (missed)"
 	}
-	var peers []string
-	for _, p := range l.Peers {
-		peers = append(peers, p.Name+": "+p.String())
-	}
-	return []string{l.What, l.Ours.String(), strings.Join(peers, "; "), ratio, goal}
+	return l.Goal
 }
 
 // notes returns the method notes. A measurement that is repeated on several databases has its note only once.
@@ -131,14 +163,14 @@ func (s *section) notes() []string {
 	return notes
 }
 
-// write prints the report for a terminal.
+// write prints the report for a terminal. Unlike the page, it includes the goals.
 func (r *report) write(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, s := range r.Parts {
 		fmt.Fprintf(t, "%s: %s; commit %s, seed %d\n\n", s.Part, s.Run.machine(), s.Run.revision(), s.Run.Seed)
-		fmt.Fprintln(t, strings.Join(columns, "\t"))
+		fmt.Fprintln(t, strings.Join(columns, "\t")+"\tGoal")
 		for _, l := range s.Rows {
-			fmt.Fprintln(t, strings.Join(l.cells(), "\t"))
+			fmt.Fprintln(t, strings.Join(l.cells(), "\t")+"\t"+l.verdict())
 		}
 		fmt.Fprintf(t, "\n%s\n\n", strings.Join(s.notes(), "\n"))
 		if s.Roles != nil {

@@ -69,7 +69,7 @@ func (b *bench) rereplicate(ctx context.Context) (err error) {
 		return err
 	}
 	moved := size * float64(lost) / shards
-	b.report.add("time to full replication after a node is lost", "", true, 0,
+	b.report.add("time to full replication after a node is lost", "", true,
 		fmt.Sprintf("a database of %.0f MB with two replicas on three nodes. %d of %d replicas (about %.0f MB of pages) were rebuilt, starting %s after the kill, up to %d at a time",
 			size/1e6, lost, shards*replicas, moved/1e6, deadAfter, seen),
 		of("from the kill", "s", time.Since(began).Seconds()), of("spent copying", "s", took.Seconds()), of("rate", "MB/s", moved/1e6/took.Seconds()))

@@ -65,14 +65,16 @@ func (r *rowsRun) measure(ctx context.Context, what string, seconds float64, not
 		r.fail(err)
 		return
 	}
-	goal, peers := "", []measured{repeated}
+	goal := ""
 	if seconds > 0 {
 		goal = fmt.Sprintf("≤ %v s", seconds)
 	}
-	if baseline.Median > 0 {
-		peers = []measured{baseline, repeated}
+	met := max(first.Median, repeated.Median) <= seconds
+	if baseline.Median == 0 {
+		r.report.add(what+", first run", goal, met, note, first, repeated)
+		return
 	}
-	r.report.add(what+", first run", goal, max(first.Median, repeated.Median) <= seconds, baseline.Median/first.Median, note, first, peers...)
+	r.report.compare(what+", first run", goal, met, note, first, baseline, repeated)
 }
 
 // addOne is a statement that adds 1 to the totals of some orders.
@@ -110,7 +112,7 @@ func (r *rowsRun) smallTransaction(ctx context.Context) (err error) {
 	r.measure(ctx, "a transaction of 1,000 rows", 3, fmt.Sprintf("`changes --xid` with all rows in JSON. They are spread over a database of %.0f MB (%s). "+
 		"Before every first run the node is restarted and its files are removed from the page cache. Every result is checked against "+
 		"the primary. The baseline runs `everpage restore` to the moment before, copies the table out of both servers, and sorts and "+
-		"compares the files. The ratio is the speedup", size/1e6, r.shopLoad.origin), r.small, r.byHand)
+		"compares the files", size/1e6, r.shopLoad.origin), r.small, r.byHand)
 	return nil
 }
 
@@ -309,15 +311,15 @@ func (r *rowsRun) undo(ctx context.Context, count int) error {
 	}
 	what, undo := fmt.Sprintf("undo of %d rows", count), of("undo", "s", seconds)
 	if count < r.shopAccident {
-		r.report.add(what, "≤ 4×", seconds <= 4*accident.Median, seconds/accident.Median, "", undo, accident)
+		r.report.compare(what, "≤ 4×", seconds <= 4*accident.Median, "", undo, accident)
 		return nil
 	}
-	r.report.add(what, "≤ 3×", seconds <= 3*accident.Median, seconds/accident.Median, "one run of `undo --apply` for an UPDATE of one column in rows "+
+	r.report.compare(what, "≤ 3×", seconds <= 3*accident.Median, "one run of `undo --apply` for an UPDATE of one column in rows "+
 		"all over the table, after later work on other rows. Both follow a checkpoint, and caches are left as they are. Checksums of all rows "+
 		"show that the accident is gone and the later work is kept", undo, accident)
-	r.report.add("peak memory of that undo", "≤ 512 MiB", peak <= 512, 0, "the command's largest resident set, without the clones and servers", of("peak", "MiB", peak))
+	r.report.add("peak memory of that undo", "≤ 512 MiB", peak <= 512, "the command's largest resident set, without the clones and servers", of("peak", "MiB", peak))
 	if accidentWait > 0 { // a small accident may end before the writer's first try
-		r.report.add("a writer's wait for that undo", "≤ 1.5×", undoWait <= 1.5*accidentWait, undoWait/accidentWait,
+		r.report.compare("a writer's wait for that undo", "≤ 1.5×", undoWait <= 1.5*accidentWait,
 			"the longest wait of a session that locks the first affected row ten times a second", of("undo", "s", undoWait), of("for the accident", "s", accidentWait))
 	}
 	return nil

@@ -37,7 +37,7 @@ func (b *bench) scale(ctx context.Context) error {
 		if unit == "MiB" {
 			goal, met = "≤ 512 MiB", ours.Median <= 512
 		}
-		b.report.add(what, goal, met, ours.Median/peer.Median, note, ours, peer)
+		b.report.compare(what, goal, met, note, ours, peer)
 		note = ""
 	}
 	compare("`changes`", "s", large.list, small.list)

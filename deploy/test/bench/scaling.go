@@ -60,9 +60,9 @@ func (r *report) readCost() float64 {
 		return 0
 	}
 	for _, l := range s.Rows {
-		i := slices.IndexFunc(l.Peers, func(m measured) bool { return m.Name == "all nodes" })
+		i := slices.IndexFunc(l.Details, func(m measured) bool { return m.Name == "all nodes" })
 		if i >= 0 && l.What == busiestRow(6, separateReaders) {
-			return l.Peers[i].Median / 1e6
+			return l.Details[i].Median / 1e6
 		}
 	}
 	return 0

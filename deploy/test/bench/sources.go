@@ -118,11 +118,11 @@ func (f *fleet) idle(ctx context.Context) (err error) {
 	what, many := fmt.Sprintf("%d idle sources, beyond one: ", f.idleSources), fmt.Sprintf("%d sources", f.idleSources)
 	all, one := of(many, "MiB", rss[0]...), of("one source", "MiB", rss[1]...)
 	more := all.Median - one.Median
-	f.report.add(what+"memory", "≤ 100 MiB", more <= 100, 0,
+	f.report.add(what+"memory", "≤ 100 MiB", more <= 100,
 		fmt.Sprintf("two nodes with an object store in a directory, each source a primary as initdb made it, without autovacuum; measured for %s, starting %s after the last attach", f.idleFor, 2*f.idleFor),
 		of("resident", "MiB", more), all, one)
-	f.report.add(what+"CPU", "≤ 5 % of a core", cpu[0]-cpu[1] <= 5, 0, "", of("CPU", "% of a core", cpu[0]-cpu[1]), of(many, "%", cpu[0]), of("one source", "%", cpu[1]))
-	f.report.add(what+"disk", "", true, 0, "", of("data directory", "MB", size[0]-size[1]), of(many, "MB", size[0]), of("one source", "MB", size[1]))
+	f.report.add(what+"CPU", "≤ 5 % of a core", cpu[0]-cpu[1] <= 5, "", of("CPU", "% of a core", cpu[0]-cpu[1]), of(many, "%", cpu[0]), of("one source", "%", cpu[1]))
+	f.report.add(what+"disk", "", true, "", of("data directory", "MB", size[0]-size[1]), of(many, "MB", size[0]), of("one source", "MB", size[1]))
 	return nil
 }
 
@@ -176,7 +176,7 @@ func (f *fleet) lag(ctx context.Context) error {
 			return err
 		}
 		longest := slices.Max(lags)
-		f.report.add("longest lag of a source beside "+step.what, "< 2 s", longest < 2, 0, note, of("longest", "s", longest), of(fmt.Sprintf("all %d commits", len(lags)), "s", lags...))
+		f.report.add("longest lag of a source beside "+step.what, "< 2 s", longest < 2, note, of("longest", "s", longest), of(fmt.Sprintf("all %d commits", len(lags)), "s", lags...))
 	}
 	return nil
 }
@@ -272,7 +272,7 @@ func (f *fleet) spread(ctx context.Context) error {
 		return fmt.Errorf("the nodes together have received %.0f %% of the WAL, too little for %d replicas", sum, replicas)
 	}
 	most := slices.Max(decoded)
-	f.report.add("share of all WAL that the busiest node decodes", "≤ 60 %", most <= 60, 0,
+	f.report.add("share of all WAL that the busiest node decodes", "≤ 60 %", most <= 60,
 		fmt.Sprintf("%d equal sources on %d nodes with %d replicas; a node counts with all WAL of each source for which it has a spool", f.spreadSources, nodes, replicas),
 		of("busiest", "%", most), of("all nodes", "%", decoded...))
 	return nil

@@ -170,7 +170,7 @@ func (r *spreadRun) measureRest(ctx context.Context) error {
 			others = append(others, percent(m.node))
 		}
 	}
-	r.report.add(fmt.Sprintf("the leader of %d nodes at rest", r.nodes), "≤ 1.5 %", leader <= 1.5, 0,
+	r.report.add(fmt.Sprintf("the leader of %d nodes at rest", r.nodes), "≤ 1.5 %", leader <= 1.5,
 		fmt.Sprintf("the share of one core during %.0f s, with %d replicas, an object store and an idle primary", rest.seconds, r.replicas),
 		of("leader", "%", leader), of("the other nodes", "%", others...), of("a single node", "%", percent(r.single.nodes[0])))
 	return nil
@@ -194,13 +194,13 @@ func (r *spreadRun) measureLoad(ctx context.Context) error {
 	busiest, baseline := slices.Max(cpu), load.cpu[r.baseline.nodes[0]]
 	note := fmt.Sprintf("%.0f MB of the shop's WAL in %.0f s, until the last upload. All nodes have `--segment-blocks %s`, "+
 		"which models a database of many segments", load.wal/1e6, load.seconds, spreadChunk)
-	r.report.add(r.layout.String()+": CPU time of the busiest node", "≤ 0.45×", busiest <= 0.45*baseline, busiest/baseline, note,
+	r.report.compare(r.layout.String()+": CPU time of the busiest node", "≤ 0.45×", busiest <= 0.45*baseline, note,
 		of("busiest", "s", busiest), of(r.baselineName(), "s", baseline), of("of this release", "s", load.cpu[r.single.nodes[0]]),
 		of("the least busy node", "s", slices.Min(cpu)), of("all nodes", "s", cpu.sum()))
 	peak, err := r.cluster.peakMiB()
 	if err != nil {
 		return err
 	}
-	r.report.add(r.layout.String()+": peak memory of a node", "≤ 512 MiB", peak <= 512, 0, "", of("peak", "MiB", peak))
+	r.report.add(r.layout.String()+": peak memory of a node", "≤ 512 MiB", peak <= 512, "", of("peak", "MiB", peak))
 	return nil
 }
