@@ -74,7 +74,7 @@ var situations = map[string][]command{
 	"docs/branches.md#start-the-sql-endpoint": { // as docs/cluster.md does
 		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
 	},
-	"docs/reference/replicas.md#create-a-replica": {
+	"docs/restores.md#prepare-the-machine": {
 		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
 	},
 	"docs/lost-primary.md#1-fence-the-old-primary": { // so the new primary commits only if the node follows it

@@ -24,6 +24,7 @@ var sequences = []sequence{
 	{name: "accidents", nodes: oneNode, pages: []string{
 		"reference/configuration",
 		"accidents",
+		"reference/candidates",
 		"reference/changes",
 		"reference/undo",
 		"reference/undo-conflicts",
@@ -31,6 +32,8 @@ var sequences = []sequence{
 		"reference/inspecting",
 		"reference/console",
 		"reference/undo-rules",
+		"reference/undo-servers",
+		"reference/rescue-append",
 		"limits",
 		"reference/glossary",
 	}},
@@ -38,7 +41,9 @@ var sequences = []sequence{
 		"restores",
 		"reference/replicas",
 		"lost-primary",
-		"reference/mount-leases",
+		"reference/restores",
+		"reference/mounts",
+		"reference/import",
 	}},
 	{name: "branches", nodes: oneNode, withoutCatchUp: true, pages: []string{
 		"branches",
@@ -82,11 +87,9 @@ var otherPages = map[string]string{
 
 	"containers": "TestInAnOrdinaryContainer_Slow",
 
-	"import":                           "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",
-	"reference/rescue-without-history": "TestWithoutHistory_Slow in cmd/rows/rescue",
-	"reference/sort-order":             "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
-	"reference/series":                 "TestSeries_Slow",
-	"reference/damage":                 "TestDamageCostsOnlyItsPages_Slow",
+	"import":               "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",
+	"reference/sort-order": "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
+	"reference/damage":     "TestDamageCostsOnlyItsPages_Slow",
 
 	"reference/sql-tls": "TestEndpointCanBeVerified_Slow and TestBranchesUnderRealClients",
 

@@ -1,6 +1,6 @@
 // Package undoguard decides whether a server's own history contains the transactions that are to be undone there. A
 // system identifier does not tell: every copy of a server has the same one, and goes on to assign the same transaction
-// IDs and LSNs to other transactions. See also docs/reference/undo-rules.md.
+// IDs and LSNs to other transactions. See also docs/reference/undo-servers.md.
 //
 // # Terms
 //
