@@ -189,7 +189,7 @@ func allPages(t *testing.T) []page {
 			pages = append(pages, readPage(t, path))
 		}
 	}
-	if len(pages) <= len(guides) {
+	if len(pages) <= len(otherPages) {
 		t.Fatalf("found only %d Markdown files", len(pages))
 	}
 	return pages
