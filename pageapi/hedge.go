@@ -54,6 +54,7 @@ func (c *Client) attempt(ctx context.Context, n, other *node, q *query, limit ti
 		if err != nil && end.answered {
 			n.took(len(q.blocks), took)
 			s.cancel()
+			q.answeredBy = other
 			return end.lsn, nil
 		}
 	}
@@ -65,6 +66,7 @@ func (c *Client) attempt(ctx context.Context, n, other *node, q *query, limit ti
 	switch {
 	case err == nil:
 		n.took(len(q.blocks), took)
+		q.answeredBy = n
 		return lsn, nil
 	case ctx.Err() != nil:
 		return 0, fromGRPC(n.address, context.Cause(ctx))

@@ -65,6 +65,20 @@ func (c *Client) pages(ctx context.Context, outage time.Duration, q query) (lsn 
 	return lsn, concludeLoss(err, len(q.blocks))
 }
 
+// TracePage reads one page as Pages does, and also returns the address of the node whose response it used.
+func (c *Client) TracePage(ctx context.Context, at Position, key pg.PageKey, dst *[pg.BlockSize]byte) (lsn pg.LSN, address string, err error) {
+	var q query
+	err = c.retryCall(ctx, at, noOutage, func(at Position) (err error) {
+		q = c.source.Load().query(at, key.RelFork, []pg.BlockNumber{key.Block}, dst[:])
+		lsn, err = c.readChunk(ctx, &q)
+		return err
+	})
+	if err != nil {
+		return 0, "", concludeLoss(err, 1)
+	}
+	return lsn, q.answeredBy.address, nil
+}
+
 // readRuns splits a read by chunk and reads the parts concurrently.
 func (c *Client) readRuns(ctx context.Context, at Position, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte, accept acceptFunc) (_ pg.LSN, err error) {
 	runs := runsOf(c.shardMap.Load(), rel, blocks)
@@ -75,8 +89,7 @@ func (c *Client) readRuns(ctx context.Context, at Position, rel pg.RelFork, bloc
 	}
 	source := c.source.Load()
 	read := func(ctx context.Context, r run) (pg.LSN, error) {
-		q := query{at: at, rel: rel, blocks: blocks[r.from:r.to], dst: dst[r.from*pg.BlockSize : r.to*pg.BlockSize], source: source.name}
-		q.older = source.name == DefaultSource && !source.confirmed
+		q := source.query(at, rel, blocks[r.from:r.to], dst[r.from*pg.BlockSize:r.to*pg.BlockSize])
 		q.accept = accept
 		return c.readChunk(ctx, &q)
 	}
@@ -128,6 +141,13 @@ type query struct {
 	// older is set on a client whose nodes may be of an older release, which would take the name for blocks.
 	older  bool
 	accept acceptFunc // nil accepts all
+
+	answeredBy *node // set once the read has succeeded
+}
+
+// query returns a read of this source.
+func (s *chosenSource) query(at Position, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte) query {
+	return query{at: at, rel: rel, blocks: blocks, dst: dst, source: s.name, older: s.name == DefaultSource && !s.confirmed}
 }
 
 // acceptFunc reports whether a page has the contents that the caller expects.
