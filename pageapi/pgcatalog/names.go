@@ -144,7 +144,7 @@ func (n *Names) Lookup(ctx context.Context, name RelName) (Named, error) {
 	case !known:
 		return Named{}, fmt.Errorf("%w: database %s does not exist at %s", ErrNoRelation, quoted(name.Database), n.at)
 	case len(found) == 0:
-		return Named{}, fmt.Errorf("%w: %s does not exist at %s; run \"everpage rel find %s\" to list the relations that ever had this name", ErrNoRelation, name, n.at, name)
+		return Named{}, fmt.Errorf("%w: %s does not exist at %s; run \"everpage rel find %s\" to list the relations that ever had this name", ErrNoRelation, name, n.at, name.forShell())
 	case len(found) > 1:
 		var list []string
 		for _, f := range found[:min(len(found), 10)] {

@@ -113,6 +113,15 @@ func (n RelName) String() string {
 	return strings.Join(parts, ".")
 }
 
+// forShell is String for a suggested command, in which a shell would remove double quotes and expand a dollar sign.
+func (n RelName) forShell() string {
+	text := n.String()
+	if !strings.ContainsAny(text, `"$`) {
+		return text
+	}
+	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+}
+
 // quoted puts a name in double quotes where it needs them.
 func quoted(name string) string {
 	for i, c := range name {

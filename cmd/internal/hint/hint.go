@@ -130,3 +130,12 @@ func QuoteName(name string) string {
 	}
 	return string(quoted) + "'"
 }
+
+// Capitals returns advice for the end of a message about a name that was not found, if folding it to lower case may be
+// the reason. Otherwise it returns "". The name is as the user typed it, and may have several parts.
+func Capitals(name string) string {
+	if strings.Contains(name, `"`) || name == strings.ToLower(name) {
+		return ""
+	}
+	return "; if the name has capitals, quote it for both the shell and SQL: " + QuoteName(`"`+strings.ReplaceAll(name, ".", `"."`)+`"`)
+}
