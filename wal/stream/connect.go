@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,34 +18,36 @@ import (
 
 // Conn is a connection to a server. It is not safe for concurrent use.
 type Conn struct {
-	pgc     *pgconn.PgConn
-	via     Connector // made it
-	where   string
-	address string
-	user    string
-	mode    Mode
-	major   pg.Major
+	pgc      *pgconn.PgConn
+	via      Connector // made it
+	where    string
+	address  string
+	user     string
+	database string // of an SQL connection
+	mode     Mode
+	major    pg.Major
 }
 
 // Connect opens a connection for SQL or replication. The application name is what pg_stat_replication shows and
 // synchronous_standby_names matches: a node's name when it streams WAL, and something else while it takes a base
 // backup, so that no commit waits for a backup. Errors are a *ConnectError.
 func (via Connector) Connect(ctx context.Context, conninfo string, mode Mode, applicationName string) (*Conn, error) {
-	cfg, err := parseConninfo(conninfo, mode, applicationName)
-	if err != nil {
-		return nil, err
-	}
-	return via.connect(ctx, cfg, mode)
+	return via.ConnectOne(ctx, conninfo, mode, applicationName, ServerIdentity{})
 }
 
 func (via Connector) connect(ctx context.Context, cfg *pgconn.Config, mode Mode) (*Conn, error) {
 	cfg.DialFunc = via.dialFunc()
 	addressOf := traceAddress(cfg)
-	pgc, err := pgconn.ConnectConfig(ctx, cfg)
+	startup := *cfg
+	if mode == Replication {
+		startup.Database = "replication"
+	}
+	pgc, err := pgconn.ConnectConfig(ctx, &startup)
 	if err != nil {
 		return nil, explainConnect(ctx, cfg, mode, err)
 	}
 	c := &Conn{pgc: pgc, via: via, where: describe(cfg), address: addressOf(pgc.Conn().RemoteAddr()), user: cfg.User, mode: mode}
+	c.database = cmp.Or(cfg.Database, cfg.User)
 	if c.major, err = parseMajor(pgc.ParameterStatus("server_version")); err != nil {
 		c.Close()
 		return nil, &ConnectError{Kind: ErrUnsupported, Where: c.where, Err: err, Hint: fmt.Sprintf("use PostgreSQL %s", pg.MajorRange())}
@@ -92,6 +95,9 @@ func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode,
 			}
 			return nil
 		}
+	}
+	if mode == SQL && cfg.Database == "" && cfg.User != MaintenanceDatabase {
+		return via.connectAnyDatabase(ctx, conninfo, cfg)
 	}
 	return via.connect(ctx, cfg, mode)
 }

@@ -58,7 +58,9 @@ func TestConnectErrors(t *testing.T) {
 		{"no such role", base + "user=nobody", stream.Replication, stream.ErrRole, `CREATE ROLE "nobody" REPLICATION LOGIN`},
 		{"role without login", base + "user=nologin", stream.Replication, stream.ErrRole, "LOGIN"},
 		{"no privilege", base + "user=plain password=p", stream.Replication, stream.ErrNoPrivilege, `ALTER ROLE "plain" REPLICATION`},
-		{"no pg_hba.conf line", base + "user=barred", stream.Replication, stream.ErrNoHBA, "host replication barred"},
+		{"no pg_hba.conf line", base + "user=barred", stream.Replication, stream.ErrNoHBA, "'host replication,postgres barred 127.0.0.1/32 scram-sha-256'"},
+		{"no database is named", base + "user=secret passfile=" + allfile, stream.SQL, nil, ""},
+		{"Prisma", fmt.Sprintf("postgresql://postgres@127.0.0.1:%d/postgres?schema=public", s.Port()), stream.SQL, nil, ""},
 		{"no such database", base + "user=postgres dbname=absent", stream.SQL, stream.ErrNoDatabase, "existing database"},
 		{"nobody listens", "host=127.0.0.1 user=postgres port=" + pgtest.ClosedPort(), stream.Replication, stream.ErrUnreachable, "check the host and port"},
 		{"no conninfo", "host=a port=x", stream.SQL, stream.ErrConninfo, "URI or keywords"},
@@ -275,5 +277,13 @@ func TestPreflight(t *testing.T) {
 	}
 	if _, err := stream.Preflight(context.Background(), stream.PlanOptions{Conninfo: s.URI("postgres"), Cluster: "main", Node: "Hold"}); err == nil {
 		t.Fatal("a node may be called hold")
+	}
+}
+
+func TestPreflightReportsAnErrorOnce(t *testing.T) {
+	conninfo := "host=127.0.0.1 sslmode=prefer port=" + pgtest.ClosedPort()
+	_, err := stream.Preflight(t.Context(), stream.PlanOptions{Conninfo: conninfo, Cluster: "main", Node: "a"})
+	if err == nil || strings.Count(err.Error(), "connection refused") != 1 {
+		t.Fatalf("error %v", err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -26,7 +27,7 @@ const (
 )
 
 // libpqIgnored are libpq's own keywords that mean nothing here, or that we do in our own way. The driver would send them to the server as settings.
-var libpqIgnored = []string{"replication", "fallback_application_name", "application_name", "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
+var libpqIgnored = []string{"replication", "fallback_application_name", "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
 	"tcp_user_timeout", "gsslib", "gssdelegation", "sslcompression", "load_balance_hosts", "hostaddr"}
 
 // libpqRefused are libpq's keywords that narrow what the client may trust. To leave them out silently would widen it.
@@ -39,40 +40,17 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 	if err != nil {
 		return nil, malformedConninfo(err)
 	}
-	cfg, err := settings.config()
+	cfg, err := settings.driverConfig()
 	if err != nil {
 		return nil, err
-	}
-	if addr := cfg.RuntimeParams["hostaddr"]; addr != "" && strings.HasPrefix(cfg.Host, "/") {
-		// hostaddr alone: without a host the driver would take the socket, and no TLS with it.
-		settings["host"] = addr
-		if cfg, err = settings.config(); err != nil {
-			return nil, err
-		}
 	}
 	if mode == Replication {
 		// A walsender has no database, and .pgpass names it "replication", as libpq's walreceiver does (libpqrcv_connect).
 		if named, err := pgconn.ParseConfig(settings.with("dbname", "replication")); err == nil && named.Password != "" {
 			cfg.Password = named.Password
 		}
-		cfg.Database = "replication"
 	}
-	for _, k := range libpqRefused {
-		if v, ok := cfg.RuntimeParams[k]; ok && v != "" {
-			return nil, &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: fmt.Errorf("parameter %q is not supported", k), Hint: "omit it if the connection is safe without it"}
-		}
-		delete(cfg.RuntimeParams, k)
-	}
-	if v := cfg.RuntimeParams["gssencmode"]; v == "require" {
-		return nil, &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: errors.New("gssencmode=require is not supported"), Hint: "use TLS (sslmode=verify-full) instead"}
-	}
-	delete(cfg.RuntimeParams, "gssencmode")
-	if err := useHostAddr(cfg); err != nil {
-		return nil, err
-	}
-	for _, k := range libpqIgnored {
-		delete(cfg.RuntimeParams, k)
-	}
+	delete(cfg.RuntimeParams, "application_name")
 	// The server converts nothing: names and paths are bytes, which a conversion changes or refuses.
 	cfg.RuntimeParams["client_encoding"] = "SQL_ASCII"
 	if cfg.ConnectTimeout == 0 || (settings["connect_timeout"] == "" && cfg.ConnectTimeout > connectTimeout) {
@@ -86,6 +64,55 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 		if err := choosePrimary(cfg); err != nil {
 			return nil, err
 		}
+	}
+	return cfg, nil
+}
+
+// ClientConfig parses a connection string for a session of the user's own, with libpq's defaults. It accepts the same
+// strings as a node does.
+func ClientConfig(conninfo string) (*pgconn.Config, error) {
+	settings, err := parseInput(conninfo)
+	if err != nil {
+		return nil, err
+	}
+	if err := settings.checkPasswordPlacement(); err != nil {
+		return nil, err
+	}
+	return settings.driverConfig()
+}
+
+// driverConfig is config, and also handles the keywords that the driver does not know.
+func (s connSettings) driverConfig() (*pgconn.Config, error) {
+	cfg, err := s.config()
+	if err != nil {
+		return nil, err
+	}
+	if addr := cfg.RuntimeParams["hostaddr"]; addr != "" && strings.HasPrefix(cfg.Host, "/") {
+		// hostaddr alone: without a host the driver would take the socket, and no TLS with it.
+		s["host"] = addr
+		if cfg, err = s.config(); err != nil {
+			return nil, err
+		}
+	}
+	for _, k := range libpqRefused {
+		if cfg.RuntimeParams[k] != "" {
+			return nil, &ConnectError{
+				Kind: ErrConninfo, Where: "conninfo", Err: fmt.Errorf("parameter %q is not supported", k),
+				Hint: "omit it if the connection is safe without it",
+			}
+		}
+	}
+	if cfg.RuntimeParams["gssencmode"] == "require" {
+		return nil, &ConnectError{
+			Kind: ErrConninfo, Where: "conninfo", Err: errors.New("gssencmode=require is not supported"),
+			Hint: "use TLS (sslmode=verify-full) instead",
+		}
+	}
+	if err := useHostAddr(cfg); err != nil {
+		return nil, err
+	}
+	for _, k := range slices.Concat(libpqRefused, libpqIgnored, prismaKeywords, []string{"gssencmode"}) {
+		delete(cfg.RuntimeParams, k)
 	}
 	return cfg, nil
 }

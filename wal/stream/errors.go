@@ -1,10 +1,12 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -26,6 +28,14 @@ var (
 	ErrUnsupported  = errors.New("server not supported")
 	ErrConnectOther = errors.New("connection failed")
 )
+
+// errNoConnect is the ErrNoPrivilege of an SQL connection.
+var errNoConnect error = noConnectError{}
+
+type noConnectError struct{}
+
+func (noConnectError) Error() string { return "role lacks CONNECT" }
+func (noConnectError) Unwrap() error { return ErrNoPrivilege }
 
 // ErrLost indicates that an established connection was lost.
 var ErrLost = errors.New("connection lost")
@@ -57,6 +67,9 @@ type ConnectError struct {
 // Error names the server, the cause and the next step.
 func (e *ConnectError) Error() string {
 	s := fmt.Sprintf("connect to %s: %v: %v", e.Where, e.Kind, e.Err)
+	if errors.Is(e.Kind, ErrConninfo) { // no server was dialed
+		s = fmt.Sprintf("%v: %v", e.Kind, e.Err)
+	}
 	if e.Hint != "" {
 		s += "; " + e.Hint
 	}
@@ -120,6 +133,7 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	}
 	if connect, ok := errors.AsType[*pgconn.ConnectError](err); ok {
 		e.Err = connect.Unwrap() // without the database's name, which may be the rest of a password with an unescaped "/"
+		e.Err = distinctLines{e.Err}
 	}
 	if refusal := certificateRefusal(err); refusal != nil {
 		e.Kind, e.Err = ErrCertificate, refusal
@@ -137,10 +151,6 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 		return e
 	}
 	e.Err = serverError(pe)
-	database := cfg.Database
-	if mode == Replication {
-		database = "replication"
-	}
 	switch pe.Code {
 	case codeInvalidPassword:
 		e.Kind, e.Hint = ErrPassword, `specify the role's password in the connection string, or in PGPASSWORD or .pgpass of every node ("everpage serve"); `+
@@ -152,7 +162,7 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 		switch pe.Routine {
 		case "ClientAuthentication":
 			e.Kind = ErrNoHBA
-			e.Hint = fmt.Sprintf("add a line like 'host %s %s <this node's address>/32 scram-sha-256' to pg_hba.conf and reload the server", database, cfg.User)
+			e.Hint = hbaHint(HBALine(cfg.User, cfg.Database, refusedClient(pe.Message)))
 		case "auth_failed":
 			e.Kind, e.Hint = ErrPassword, "see the server's log for the authentication method that failed"
 		default:
@@ -160,16 +170,35 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 		}
 	case codeInsufficient:
 		e.Kind, e.Hint = ErrNoPrivilege, fmt.Sprintf("grant it: ALTER ROLE %s REPLICATION", quoteIdent(cfg.User))
+		if mode == SQL {
+			e.Hint = fmt.Sprintf("grant it: GRANT CONNECT ON DATABASE %s TO %s", quoteIdent(cmp.Or(cfg.Database, cfg.User)), quoteIdent(cfg.User))
+			e.Kind = errNoConnect
+		}
 	case codeTooManyConnections:
 		e.Kind, e.Hint = ErrTooMany, "increase max_wal_senders (replication) or max_connections, or close idle connections"
 	case codeCannotConnectNow, codeAdminShutdown, codeCrashShutdown:
 		e.Kind, e.Hint = ErrStarting, "try again when it accepts connections"
 	case codeNoDatabase:
-		e.Kind, e.Hint = ErrNoDatabase, "specify an existing database in the connection string"
+		e.Kind, e.Hint = ErrNoDatabase, "specify an existing database as dbname in the connection string"
 	case codeProtocolViolation, codeFeatureNotSupported:
 		e.Kind, e.Hint = ErrPooler, "connect directly to PostgreSQL: poolers such as pgbouncer do not support replication connections"
 	}
 	return e
+}
+
+// distinctLines prints each line of an error once. The driver reports a server twice if it tries with and without TLS.
+type distinctLines struct{ error }
+
+func (e distinctLines) Unwrap() error { return e.error }
+
+func (e distinctLines) Error() string {
+	var lines []string
+	for line := range strings.SplitSeq(e.error.Error(), "\n") {
+		if !slices.Contains(lines, line) {
+			lines = append(lines, line)
+		}
+	}
+	return strings.Join(lines, "; ")
 }
 
 // certificateRefusal finds, among all attempts of a connection, one that failed for its client certificate.

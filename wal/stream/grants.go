@@ -3,6 +3,8 @@ package stream
 import (
 	"context"
 	"fmt"
+
+	"everpage/wal/pg"
 )
 
 type grant struct{ privilege, condition string }
@@ -21,6 +23,15 @@ var configurationGrants = []grant{
 	functionGrant("pg_read_binary_file(text, bigint, bigint, boolean)"),
 }
 
+// ConfigurationPrivileges lists what a role must be granted to read a server's configuration. It needs
+// pg_read_server_files only if pg_hba.conf or pg_ident.conf is outside the data directory.
+func ConfigurationPrivileges() (privileges []string) {
+	for _, g := range configurationGrants {
+		privileges = append(privileges, g.privilege)
+	}
+	return privileges
+}
+
 func functionGrant(function string) (g grant) {
 	g.privilege = "EXECUTE ON FUNCTION " + function
 	g.condition = "has_function_privilege(" + quoteLiteral(function) + ", 'execute')"
@@ -29,7 +40,7 @@ func functionGrant(function string) (g grant) {
 
 // grants checks that the role can read the server's configuration. sql is nil if there is no SQL connection.
 func (p *Plan) grants(ctx context.Context, sql *Conn) error {
-	n := Need{What: "grants for the configuration", State: Met}
+	n := Need{What: NeedGrants, State: Met}
 	if sql == nil {
 		n.State, n.Why = Unknown, "no SQL connection"
 		p.add(n)
@@ -47,7 +58,7 @@ func (p *Plan) grants(ctx context.Context, sql *Conn) error {
 	if len(n.Fix) > 0 {
 		n.State, n.Have = Advised, fmt.Sprintf("%d missing", len(n.Fix))
 		n.Why = "restores and clones may lack settings, and the SQL endpoint may be unable to apply pg_hba.conf. " +
-			"Grant them in the database of the connection string; attach with --dry-run to list them"
+			"Grant them in database " + quoteIdent(pg.Text(sql.database)) + "; attach with --dry-run for a script"
 	}
 	p.add(n)
 	return nil

@@ -1,10 +1,10 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -34,6 +34,16 @@ const (
 	Missing NeedState = "missing" // attach would fail
 	Advised NeedState = "advised" // attach works, but see the reason
 	Unknown NeedState = "unknown" // could not be seen with this role
+)
+
+// The names of the needs that other packages act on. A need for a setting has the setting's name.
+const (
+	NeedRole        = "role with REPLICATION and LOGIN"
+	NeedHBA         = "pg_hba.conf line for replication"
+	NeedReplication = "replication connection"
+	NeedSQL         = "SQL connection"
+	NeedBatching    = "batching"
+	NeedGrants      = "grants for the configuration"
 )
 
 // Need is one prerequisite for following a server.
@@ -95,7 +105,7 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 		defer sql.Close()
 	}
 	if replErr != nil && sqlErr != nil {
-		return Plan{}, errors.Join(replErr, sqlErr)
+		return Plan{}, bothRefused(replErr, sqlErr)
 	}
 	seen := repl
 	if replErr != nil {
@@ -116,10 +126,10 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	} else {
 		p.source()
 	}
-	if sqlErr != nil && o.Archives {
-		p.add(Need{What: "SQL connection", State: Advised, Why: "without it, the slot that retains WAL for the object store never advances, and the primary's disk fills: " + sqlErr.Error()})
+	if sqlErr != nil {
+		p.noSQL(sqlErr, o.Archives)
 	}
-	if err := p.room(ctx, sql, sqlErr, otherSlots); err != nil {
+	if err := p.room(ctx, sql, otherSlots); err != nil {
 		return Plan{}, err
 	}
 	p.retention()
@@ -132,6 +142,7 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	if err := p.grants(ctx, sql); err != nil {
 		return Plan{}, err
 	}
+	p.batching(ctx, sql)
 	if o.Kind == pg.KindReplay { // the user does not configure it
 		p.Needs = slices.DeleteFunc(p.Needs, func(n Need) bool { return n.State != Missing })
 	}
@@ -140,19 +151,27 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 
 func (p *Plan) add(n Need) { p.Needs = append(p.Needs, n) }
 
+// bothRefused reports the failure of the SQL connection only if it has another cause.
+func bothRefused(replErr, sqlErr error) error {
+	if refusal, ok := errors.AsType[*ConnectError](sqlErr); ok && errors.Is(replErr, refusal.Kind) {
+		return replErr
+	}
+	return errors.Join(replErr, sqlErr)
+}
+
+// noSQL says what is lost without an SQL connection.
+func (p *Plan) noSQL(err error, archives bool) {
+	effect := "without it, changes of the configuration are not captured, and slots are not monitored"
+	if archives {
+		effect = "without it, the slot that retains WAL for the object store never advances, and the primary's disk fills"
+	}
+	p.add(Need{What: NeedSQL, State: Advised, Why: effect + ": " + err.Error()})
+}
+
 // access: the role's attribute and the pg_hba.conf line.
 func (p *Plan) access(c *Conn, replErr error) {
-	role := Need{What: "role with REPLICATION and LOGIN", State: Met, Have: p.Role}
-	address := "<this node's address>/32"
-	if a, ok := c.LocalAddr().(*net.TCPAddr); ok {
-		bits := 32
-		if a.IP.To4() == nil {
-			bits = 128
-		}
-		address = fmt.Sprintf("%s/%d", a.IP, bits)
-	}
-	hba := Need{What: "pg_hba.conf line for replication", State: Met}
-	line := fmt.Sprintf("host replication %s %s scram-sha-256", p.Role, address)
+	role := Need{What: NeedRole, State: Met, Have: p.Role}
+	hba := Need{What: NeedHBA, State: Met}
 	switch {
 	case replErr == nil:
 	case errors.Is(replErr, ErrNoPrivilege):
@@ -161,10 +180,11 @@ func (p *Plan) access(c *Conn, replErr error) {
 		role.State, role.Why, role.Fix = Missing, replErr.Error(), []string{"CREATE ROLE " + quoteIdent(p.Role) + " REPLICATION LOGIN PASSWORD '…';"}
 	case errors.Is(replErr, ErrNoHBA):
 		role.State = Unknown
+		line := HBALine(p.Role, c.database, cmp.Or(RefusedAddress(replErr.Error()), "ADDRESS"))
 		hba.State, hba.Why, hba.Want, hba.Fix = Missing, replErr.Error(), line, []string{line, "SELECT pg_reload_conf();"}
 	default:
 		role.State, hba.State = Unknown, Unknown
-		p.add(Need{What: "replication connection", State: Missing, Why: replErr.Error()})
+		p.add(Need{What: NeedReplication, State: Missing, Why: replErr.Error()})
 	}
 	p.add(role)
 	p.add(hba)
@@ -191,7 +211,7 @@ func (p *Plan) source() {
 }
 
 // room: free walsenders and slots. While it attaches, a node uses two walsenders.
-func (p *Plan) room(ctx context.Context, sql *Conn, sqlErr error, otherSlots []string) error {
+func (p *Plan) room(ctx context.Context, sql *Conn, otherSlots []string) error {
 	wanted := []string{quoteLiteral(p.Slot)}
 	for _, name := range otherSlots {
 		if name != p.Slot {
@@ -200,8 +220,8 @@ func (p *Plan) room(ctx context.Context, sql *Conn, sqlErr error, otherSlots []s
 	}
 	senders := Need{What: "max_wal_senders", State: Unknown, Have: strconv.Itoa(p.Server.MaxWALSenders)}
 	slots := Need{What: "max_replication_slots", State: Unknown, Have: strconv.Itoa(p.Server.MaxReplicationSlots)}
-	if sqlErr != nil {
-		senders.Why, slots.Why = "no SQL connection: "+sqlErr.Error(), "no SQL connection"
+	if sql == nil {
+		senders.Why, slots.Why = "no SQL connection", "no SQL connection"
 	} else {
 		row, err := sql.row(ctx, `SELECT (SELECT count(*) FROM pg_stat_replication WHERE application_name IS DISTINCT FROM current_setting('application_name')),
 			count(*), count(*) FILTER (WHERE slot_name IN (`+strings.Join(wanted, ", ")+`)) FROM pg_replication_slots`, 3)
@@ -253,6 +273,16 @@ func (p *Plan) durability() {
 			"Name nodes in it only once several of them are streaming: commits hang while too few of the named ones are up"
 	}
 	p.add(n)
+}
+
+// batching: whether an asynchronous node may keep the session that it needs to take WAL in batches.
+func (p *Plan) batching(ctx context.Context, sql *Conn) {
+	if sql == nil || p.Server.SynchronousNames != "" {
+		return
+	}
+	if err := sql.CheckPolling(ctx); err != nil {
+		p.add(Need{What: NeedBatching, State: Advised, Have: "off", Why: err.Error()})
+	}
 }
 
 // size: what the base backup carries.

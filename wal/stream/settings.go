@@ -244,13 +244,32 @@ func (s connSettings) checkPasswordPlacement() error {
 	return nil
 }
 
-// CheckConninfo rejects a connection string that is malformed or has a password in the wrong place.
+// CheckConninfo rejects a connection string that is malformed, is meant for another driver, or has a password in the
+// wrong place.
 func CheckConninfo(conninfo string) error {
-	s, err := parseSettings(conninfo)
+	s, err := parseInput(conninfo)
 	if err != nil {
-		return malformedConninfo(err)
+		return err
 	}
 	return s.checkPasswordPlacement()
+}
+
+// WithPassword returns a connection string with a password, which replaces any that it had.
+func WithPassword(conninfo, password string) (string, error) {
+	s, err := parseInput(conninfo)
+	if err != nil {
+		return "", err
+	}
+	return s.with("password", password), nil
+}
+
+// ConninfoValue returns what a connection string itself gives for a keyword, or "" if it is malformed.
+func ConninfoValue(conninfo, keyword string) string {
+	s, err := parseSettings(conninfo)
+	if err != nil {
+		return ""
+	}
+	return s[keyword]
 }
 
 // WithoutPassword rebuilds a connection string from its harmless settings, in a canonical form. It returns "" for an
