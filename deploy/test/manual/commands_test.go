@@ -71,7 +71,7 @@ func TestCommandsExist(t *testing.T) {
 	for _, p := range allPages(t) {
 		isGuide := isInSequence(pageName(p.path))
 		for _, code := range p.code() {
-			if p.path == "docs/reference/upgrading-0.3.md" && code == "--door" { // a former name, which the help omits
+			if p.path == "docs/reference/upgrading-0.4.md" && code == "--door" { // a former name, which the help omits
 				continue
 			}
 			code = quoted.ReplaceAllString(code, "STRING")

@@ -83,12 +83,28 @@ var situations = map[string][]command{
 	"docs/branches.md#create-and-use-a-branch": {
 		{prompt: "node1#", text: "timeout 60 sh -c 'until pg_isready -q -h 10.0.0.5 -p 5433; do sleep 0.1; done'"},
 	},
+	"docs/reference/cluster.md#join-with-a-node-that-has-already-run": {
+		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
+	},
+	"docs/reference/cluster.md#replicas-and-placement": { // node3 joins as node2 did
+		{prompt: "node1#", text: "everpage node token >token"},
+		{prompt: "node1#", text: "scp token node3:/etc/everpage/token"},
+		{prompt: "node3#", text: "systemctl stop everpage; find /var/lib/everpage -mindepth 1 -delete"},
+		{prompt: "node3#", text: `printf '%s\n' 'node: node3' 'listen: 10.0.0.7:5430' 'join: 10.0.0.5:5430' ` +
+			`'token-file: /etc/everpage/token' >>/etc/everpage/everpage.yaml; systemctl start everpage`},
+		{prompt: "node1#", text: "everpage node list", output: []string{
+			"node2 10.0.0.6:5430 active voter 64 0 streaming ...",
+			"node3 10.0.0.7:5430 active voter 64 0 streaming ...",
+		}},
+	},
+	"docs/reference/second-copy.md#update-it-every-hour": {
+		{prompt: "s3#", text: "mkdir /srv/data/second"},
+	},
 	"docs/troubleshooting.md#a-majority-of-nodes-is-lost": {
 		{prompt: "node1#", text: "systemctl stop everpage"},
 	},
 	"docs/troubleshooting.md#all-nodes-are-lost": {
 		{prompt: "node2#", text: "everpage backup now; systemctl stop everpage"},
-		{prompt: "node1#", text: "find /var/lib/everpage -mindepth 1 -delete"},
 	},
 }
 
@@ -129,7 +145,9 @@ func (r *reader) follow(path string, anchors ...string) {
 		if section != b.anchor {
 			section = b.anchor
 			for _, c := range situations[path+"#"+section] {
-				r.must(c.prompt, c.text)
+				if out, err := r.execute(c); err != nil {
+					t.Fatalf("before %s#%s: %s %s: %v\n%s", path, section, c.prompt, c.text, err, out)
+				}
 			}
 		}
 		commands, err := b.commands()

@@ -59,18 +59,24 @@ var sequences = []sequence{
 	}},
 	{name: "cluster", nodes: threeNodes, pages: []string{
 		"reference/primary",
-		"cluster",
+		"reference/cluster",
+		"storage",
 		"reference/object-store",
 		"reference/retention",
 		"reference/disk",
+		"reference/second-copy",
 		"security",
+		"reference/security",
 		"reference/monitoring",
 		"reference/failover",
+		"reference/histories",
 		"upgrading",
+		"reference/upgrading-0.5",
 		"reference/upgrading-0.4",
-		"reference/upgrading-0.3",
 		"reference/upgrading-older",
+		"cluster", // removes node3
 		"troubleshooting",
+		"reference/messages",
 	}},
 }
 
@@ -94,10 +100,8 @@ var otherPages = map[string]string{
 	"reference/sql-tls": "TestEndpointCanBeVerified_Slow and TestBranchesUnderRealClients",
 
 	"reference/versioned-buckets": "TestBackupStandsAlone",
-	"reference/gaps":              "TestGapIsClosedFromTheArchive_Slow",
 	"reference/clocks":            "TestOneCommitInTheFuture_Slow and the tests of cmd/node/internal/clocks",
 	"reference/disasters":         "TestDrill_Slow, TestNodeSetBack_Slow and TestYearOfOperation",
-	"reference/second-copy":       "TestEveryCommand and the simulation",
 	"reference/store-costs":       "the simulation",
 	"reference/scaling":           "TestNodesShareTheWAL_Slow",
 }

@@ -110,7 +110,8 @@ func TestQuotedMessagesExist(t *testing.T) {
 			code.WriteString(readFile(t, file))
 		}
 	}
-	tables := strings.Split(readFile(t, "docs/troubleshooting.md"), "| Message | Remedy |\n")[1:]
+	pages := readFile(t, "docs/troubleshooting.md") + readFile(t, "docs/reference/messages.md")
+	tables := strings.Split(pages, "| Message | Remedy |\n")[1:]
 	if len(tables) == 0 {
 		t.Fatal("found no table of messages")
 	}
