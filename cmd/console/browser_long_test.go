@@ -369,7 +369,7 @@ func large(t *testing.T, b *browser, node *nodetest.Node, primary *pgtest.Server
 	links := make(chan string, 1)
 	var served errgroup.Group
 	served.Go(func() error {
-		return console.Serve(ctx, l, ask, console.Access{}, func(link string) error { links <- link; return nil })
+		return console.Serve(ctx, console.Site{Listener: l}, ask, console.Access{}, func(link string) error { links <- link; return nil })
 	})
 	defer func() {
 		cancel()

@@ -1,11 +1,9 @@
-// Package console serves a web page that shows how a cluster is, on loopback, to whoever has the link. The page asks what the command line asks: each
-// view is the output of a command in JSON, so that the figures are the same.
+// Package console serves a web page that shows how a cluster is, to whoever has a link. The page asks what the command
+// line asks: each view is the output of a command in JSON, so that the figures are the same.
 package console
 
 import (
 	"context"
-	"crypto/rand"
-	"crypto/subtle"
 	"embed"
 	"encoding/json"
 	"errors"
@@ -24,11 +22,10 @@ type Ask func(ctx context.Context, w io.Writer, args ...string) error
 var ErrDenied = errors.New("permission denied")
 
 const (
-	linkLife     = time.Minute
-	greetingTime = 10 * time.Second // for a request's header
+	greetingTime = 10 * time.Second // for a request to arrive
+	idleTime     = time.Minute      // between the requests of a connection
 	closingTime  = 2 * time.Second  // for answers that are under way at the end
 	largestBody  = 4096
-	tokenHeader  = "X-Everpage-Token"
 )
 
 //go:embed page
@@ -44,17 +41,28 @@ type Access struct {
 	Endpoint string // host:port of the SQL endpoint
 }
 
-// Serve shows the page on a listener until ctx ends. It calls announce with the link once the page can be opened. Commands that the page tells to type
-// use access, so that they reach the same cluster.
-func Serve(ctx context.Context, l net.Listener, ask Ask, access Access, announce func(link string) error) error {
-	s := newServer(l.Addr().String(), ask)
+// Serve shows the page until ctx ends, and closes the site. Unless announce is nil, it is called with a link once the
+// page can be opened. Commands that the page tells to type use access, so that they reach the same cluster.
+func Serve(ctx context.Context, site Site, ask Ask, access Access, announce func(link string) error) error {
+	var linking sync.WaitGroup
+	defer linking.Wait()
+	defer site.Close()
+	if !site.permanent() {
+		site.origins = []origin{{scheme: "http", host: site.Listener.Addr().String()}}
+	}
+	s := newServer(site, ask)
 	s.access = access
-	server := &http.Server{Handler: s, ReadHeaderTimeout: greetingTime, BaseContext: func(net.Listener) context.Context { return ctx }}
-	if err := announce(s.link()); err != nil {
-		return errors.Join(err, l.Close())
+	server := &http.Server{Handler: s, ReadTimeout: greetingTime, IdleTimeout: idleTime, BaseContext: func(net.Listener) context.Context { return ctx }}
+	if announce != nil {
+		if err := announce(s.link()); err != nil {
+			return err
+		}
+	}
+	for _, l := range site.linkSockets {
+		linking.Go(func() { s.giveLinks(l) })
 	}
 	served := make(chan error, 1)
-	go func() { served <- server.Serve(l) }()
+	go func() { served <- server.Serve(site.Listener) }()
 	select {
 	case err := <-served:
 		return err
@@ -75,7 +83,7 @@ func Serve(ctx context.Context, l net.Listener, ask Ask, access Access, announce
 }
 
 type server struct {
-	host   string // HOST:PORT of the page
+	site   Site
 	ask    Ask
 	access Access
 	mux    *http.ServeMux
@@ -83,38 +91,28 @@ type server struct {
 
 	cloning chan struct{} // holds an element for each running command that starts clones
 
-	mu      sync.Mutex
-	once    string // the link's token; "" once it was used
-	expires time.Time
-	session string // the cookie's value; "" before the link was used
-	token   string // that calls which do more than read have to show
+	mu       sync.Mutex
+	links    []unusedLink
+	sessions []session
 }
 
-func newServer(host string, ask Ask) *server {
-	s := &server{host: host, ask: ask, mux: http.NewServeMux(), now: time.Now, cloning: make(chan struct{}, maxCloning)}
+func newServer(site Site, ask Ask) *server {
+	s := &server{site: site, ask: ask, mux: http.NewServeMux(), now: time.Now, cloning: make(chan struct{}, maxCloning)}
 	files, err := fs.Sub(embedded, "page")
 	if err != nil {
 		panic(err) // the directory is embedded above
 	}
 	s.mux.Handle("GET /", http.FileServerFS(files))
 	s.mux.HandleFunc("POST /session", s.begin)
-	s.mux.HandleFunc("GET /session", s.inside(func(w http.ResponseWriter, _ *http.Request) { s.tell(w) }))
+	s.mux.HandleFunc("GET /session", s.inside(s.tell))
 	for name, v := range views {
 		method := "GET"
 		if v.effect != reads {
 			method = "POST"
 		}
-		s.mux.HandleFunc(method+" /view/"+name, s.inside(func(w http.ResponseWriter, r *http.Request) { s.show(w, r, v) }))
+		s.mux.HandleFunc(method+" /view/"+name, s.inside(func(w http.ResponseWriter, r *http.Request, _ session) { s.show(w, r, v) }))
 	}
 	return s
-}
-
-// link makes a link that opens the page once, within a minute. What is behind the # is never sent by itself, so it stands in no log.
-func (s *server) link() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.once, s.expires = rand.Text(), s.now().Add(linkLife)
-	return "http://" + s.host + "/#token=" + s.once
 }
 
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -125,73 +123,22 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	h.Set("Cache-Control", "no-store")
 	// A foreign page can have its own name lead here, but can't have the browser say that it is this one.
-	if r.Host != s.host {
-		refuse(w, http.StatusForbidden, "the console is served at "+s.host+", not at "+r.Host)
+	page, ok := s.site.originOf(r.Host)
+	if !ok {
+		why := "the console is served at " + s.site.origins[0].host + ", not at " + r.Host
+		if s.site.permanent() {
+			why += "; --console-host adds other addresses"
+		}
+		refuse(w, http.StatusForbidden, why)
 		return
 	}
-	origin := r.Header.Get("Origin")
-	if origin != "" && origin != "http://"+s.host || origin == "" && r.Method != http.MethodGet && r.Method != http.MethodHead {
+	sender := r.Header.Get("Origin")
+	plainRead := sender == "" && (r.Method == http.MethodGet || r.Method == http.MethodHead)
+	if !plainRead && sender != page.String() {
 		refuse(w, http.StatusForbidden, "the console accepts requests only from its own page")
 		return
 	}
 	s.mux.ServeHTTP(w, r)
-}
-
-// cookie has the port in its name: browsers send cookies of one port to all others.
-func (s *server) cookie() string {
-	_, port, _ := net.SplitHostPort(s.host)
-	return "everpage-" + port
-}
-
-// begin exchanges the link's token for a cookie.
-func (s *server) begin(w http.ResponseWriter, r *http.Request) {
-	token, err := io.ReadAll(http.MaxBytesReader(w, r.Body, largestBody))
-	if err != nil {
-		refuse(w, http.StatusBadRequest, err.Error())
-		return
-	}
-	s.mu.Lock()
-	ok := same(string(token), s.once) && s.now().Before(s.expires)
-	if ok {
-		s.once, s.session, s.token = "", rand.Text(), rand.Text()
-	}
-	session := s.session
-	s.mu.Unlock()
-	if !ok {
-		refuse(w, http.StatusUnauthorized, "this link has already been used, or is more than a minute old")
-		return
-	}
-	http.SetCookie(w, &http.Cookie{Name: s.cookie(), Value: session, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
-	s.tell(w)
-}
-
-// tell gives the page the token that its calls have to show, and the flags of commands to type.
-func (s *server) tell(w http.ResponseWriter) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	answer(w, http.StatusOK, map[string]string{"token": s.token, "flags": s.access.Flags, "endpoint": s.access.Endpoint})
-}
-
-// inside lets only those in who have the cookie, and who show the token if they do more than read.
-func (s *server) inside(next http.HandlerFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		s.mu.Lock()
-		session, token := s.session, s.token
-		s.mu.Unlock()
-		if c, err := r.Cookie(s.cookie()); err != nil || !same(c.Value, session) {
-			refuse(w, http.StatusUnauthorized, "this browser is not signed in; open the link that the console printed")
-			return
-		}
-		if r.Method == http.MethodPost && !same(r.Header.Get(tokenHeader), token) {
-			refuse(w, http.StatusForbidden, "the request does not carry the page's token")
-			return
-		}
-		next(w, r)
-	}
-}
-
-func same(given, want string) bool {
-	return want != "" && subtle.ConstantTimeCompare([]byte(given), []byte(want)) == 1
 }
 
 func refuse(w http.ResponseWriter, code int, why string) {

@@ -62,7 +62,7 @@ func echo(_ context.Context, w io.Writer, args ...string) error {
 }
 
 func newVisitor(t *testing.T, ask Ask) (v *visitor, token string) {
-	s := newServer(host, ask)
+	s := newServer(Site{origins: []origin{{"http", host}}}, ask)
 	_, token, ok := strings.Cut(s.link(), "/#token=")
 	if !ok {
 		t.Fatal("the link has no token")
@@ -223,7 +223,7 @@ func TestServeEndsWithItsContext(t *testing.T) {
 	link := make(chan string, 1)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- Serve(ctx, l, stuck, Access{}, func(s string) error { link <- s; return nil })
+		ended <- Serve(ctx, Site{Listener: l}, stuck, Access{}, func(s string) error { link <- s; return nil })
 	}()
 	base, token, _ := strings.Cut(<-link, "#token=")
 	r, err := http.NewRequestWithContext(t.Context(), "POST", base+"session", strings.NewReader(token))

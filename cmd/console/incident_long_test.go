@@ -374,7 +374,7 @@ func incomplete(t *testing.T, b *browser, in *incident) {
 	links := make(chan string, 1)
 	var served errgroup.Group
 	served.Go(func() error {
-		return console.Serve(ctx, l, ask, console.Access{}, func(link string) error { links <- link; return nil })
+		return console.Serve(ctx, console.Site{Listener: l}, ask, console.Access{}, func(link string) error { links <- link; return nil })
 	})
 	defer func() {
 		cancel()

@@ -1,4 +1,4 @@
-import { ask, command, enter, h, imply, put, sentence, source, sourceLink, zone } from './dom.js';
+import { ask, command, enter, h, imply, login, put, sentence, source, sourceLink, zone } from './dom.js';
 import accidents from './accidents.js';
 import branches from './branches.js';
 import overview from './overview.js';
@@ -25,7 +25,7 @@ function report(error, what) {
   const text = first ? sentence(first.message) : '';
   if (trouble.shows === text) return;
   trouble.shows = text;
-  trouble.replaceChildren(text, ...(first?.ended || first?.closed ? [' To get a new link, run:', command('everpage console')] : []));
+  trouble.replaceChildren(text, ...(first?.ended || first?.closed ? [' To get a new link, run:', command(login)] : []));
 }
 
 // every repeats a job while its view is shown and the page can be seen.
@@ -113,6 +113,13 @@ function show() {
   else every(signal, 5000, showContext);
   views[chosen](root, { every: (period, job) => every(signal, period, job), report: (error) => signal.aborted || (error?.denied ? refused(error) : report(error, view)), signal, fields: new URLSearchParams(rest.join('?')) });
 }
+
+// A new link that is pasted into an open tab changes only the fragment, which loads nothing.
+addEventListener('hashchange', (e) => {
+  if (!location.hash.startsWith('#token=')) return;
+  e.stopImmediatePropagation();
+  location.reload();
+});
 
 try {
   await enter();

@@ -1,11 +1,12 @@
 // Branches: the branches of all sources, each below its parent.
-import { ask, command, count, h, put, sentence, size, span, table } from './dom.js';
+import { ask, command, count, endpoint, h, put, quote, sentence, size, span, table } from './dom.js';
 import { sign } from './overview.js';
 
 export default function branches(root, { every }) {
   const verdict = h('div', { 'aria-live': 'polite' }, h('p', { class: 'quiet' }, 'Loading…'));
   const list = h('div', { hidden: true }, table('Branches', ['Branch', 'Parent', 'State', 'Owner', 'Size', 'Age', 'Expires'], []));
-  root.append(h('section', { class: 'verdict' }, verdict), h('section', {}, list));
+  const connect = connectSection();
+  root.append(h('section', { class: 'verdict' }, verdict), h('section', {}, list), connect.element);
   every(2000, async () => {
     const { branches: all } = await ask('branches', { source: '' }).catch((e) => {
       root.classList.add('old');
@@ -19,7 +20,34 @@ export default function branches(root, { every }) {
     list.hidden = !all.length;
     const rows = all.map((x) => [x, cells(x)]);
     put(list.querySelector('tbody'), rows, () => rows.map(row));
+    connect.offer(all.filter((x) => !['expired', 'failed', 'revoked'].includes(x.state)).map((x) => x.name));
   });
+}
+
+// connectSection says how to connect to a branch. It shows commands, because a connection string has the password.
+function connectSection() {
+  const commands = h('div', { 'aria-live': 'polite' });
+  const chooser = h('select', { id: 'branch', onchange: explain });
+  const element = h('section', { class: 'connect', hidden: true }, h('h2', {}, 'Connect'),
+    h('p', {}, h('label', { for: 'branch' }, 'Branch '), chooser), commands);
+
+  function explain() {
+    const branch = quote(chooser.value) + (endpoint && ` --endpoint ${quote(endpoint)}`);
+    put(commands, branch, () => [
+      h('p', {}, 'Clients reach a branch through the SQL endpoint, which wakes it. To open psql on it, run:'),
+      command(`everpage branch exec ${branch}`, '--', 'psql'),
+      h('p', {}, 'To print the connection string for an application, with its password, run:'),
+      command(`everpage branch url ${branch}`)]);
+  }
+
+  function offer(names) {
+    const chosen = chooser.value;
+    element.hidden = !names.length;
+    put(chooser, names, () => names.map((name) => h('option', { selected: name === chosen }, name)));
+    explain();
+  }
+
+  return { element, offer };
 }
 
 // roughly leaves out the seconds, so that the table is not redrawn at every refresh.

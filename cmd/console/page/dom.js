@@ -129,17 +129,23 @@ export function working(what, cancel) {
 }
 
 // command shows a line to type. Those of everpage get the flags that reach this cluster and this source, unless
-// they have them. The suggestions of a view lack those that the console's environment sets.
-export function command(line) {
+// they have them. The suggestions of a view lack those that the console's environment sets. The words of tail
+// follow the flags.
+export function command(line, ...tail) {
   if (!line.startsWith('everpage ')) return verbatim(line);
   const words = line.replace(/\\.|'[^']*'|"[^"]*"/g, '').split(/[ =]/); // quoted text is no flag
   const wanted = source && !aboutCluster.test(line) ? [`--source ${quote(source)}`, ...flags] : flags;
-  return verbatim([line, ...wanted.filter((flag) => !words.includes(flag.split(' ')[0]))].join(' '));
+  return verbatim([line, ...wanted.filter((flag) => !words.includes(flag.split(' ')[0])), ...tail].join(' '));
 }
 
 // verbatim is command for a line that has all its flags.
 function verbatim(text) {
   const button = h('button', { type: 'button', 'aria-label': `Copy: ${text}`, onclick: async () => {
+    if (!navigator.clipboard) { // browsers offer it only over TLS or on loopback
+      getSelection().selectAllChildren(button.previousSibling);
+      button.textContent = 'Selected';
+      return;
+    }
     await navigator.clipboard.writeText(text);
     button.textContent = 'Copied';
   } }, 'Copy');
@@ -150,6 +156,7 @@ function verbatim(text) {
 let token = '';
 let flags = []; // each with its quoted value
 const flagWithValue = /--[\w-]+(?: (?!--)(?:'[^']*'|"[^"]*"|\\.|\S)+)?/g;
+export let login = 'everpage console'; // the command that prints a new link
 export let endpoint = ''; // host:port of the SQL endpoint
 
 // source is what all views and buttons are about; empty if the cluster has only the default source. It stands in the
@@ -164,11 +171,12 @@ export function imply(name) {
   history.replaceState(null, '', sourceLink(name, location.hash.slice(1)));
 }
 
-const aboutCluster = /^everpage (serve|node|cluster|cert|source|store|clone (?!create))/;
+const aboutCluster = /^everpage (serve|node|cluster|cert|source|store|console --link|branch (exec|url)|clone (?!create))/;
 
 async function read(response) {
   if (response.ok) return response;
-  const { error, denied } = await response.json().catch(() => ({ error: response.statusText }));
+  const { error, denied, login: told } = await response.json().catch(() => ({ error: response.statusText }));
+  login = told ?? login;
   throw Object.assign(new Error(error), { closed: response.status === 401, denied });
 }
 
@@ -178,7 +186,7 @@ export async function enter() {
   if (given) history.replaceState(null, '', '/');
   const response = await read(await fetch('/session', given ? { method: 'POST', body: given[1] } : {}));
   const session = await response.json();
-  ({ token, endpoint } = session);
+  ({ token, endpoint, login } = session);
   flags = session.flags.match(flagWithValue) ?? [];
 }
 

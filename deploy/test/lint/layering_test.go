@@ -129,7 +129,7 @@ var may = map[string][]string{
 	"cmd":                      {""},
 	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/rows/incident/bisect": {"redo", "wal", "wal/pg"},
-	"cmd/console":              {},
+	"cmd/console":              {"cluster/link", "cmd/internal/hint"},
 	"cmd/doctor":               {"pageapi/pagepb", "wal/pg", "wal/stream"},
 	"cmd/internal":             {"pageapi/datadir", "wal/pg"},
 	"cmd/prove":                {"wal/pg"},
