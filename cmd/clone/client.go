@@ -25,8 +25,9 @@ type Client struct {
 	// standard error at first.
 	Warnings io.Writer
 
-	warned, warnedOfNetwork sync.Once
-	copying                 atomic.Int64 // the size of the copies that are being written
+	warned, warnedOfNetwork     sync.Once
+	notedPartial, notedComplete sync.Once
+	copying                     atomic.Int64 // the size of the copies that are being written
 
 	home    Home
 	program string

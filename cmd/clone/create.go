@@ -58,6 +58,7 @@ type Request struct {
 	Supervisor *Client // will start the clone
 
 	whyCopied string        // why it cannot be mounted, if that is the reason for Copy
+	supplied  bool          // the caller runs a supplier, so such a copy may be partial
 	writes    pg.TimelineID // of KindWriter
 }
 
@@ -69,7 +70,8 @@ func (r *Request) limit() int64 {
 	return r.Disk
 }
 
-// Create makes a durable clone, which a supervisor can then start. What an error leaves behind is removed.
+// Create makes a clone, which a supervisor can then start. It is durable, unless it is a partial copy.
+// What an error leaves behind is removed.
 func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (c *Clone, err error) {
 	account, err := r.check(ctx, home)
 	if err != nil {
@@ -91,6 +93,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, kindFields: r.Kind.fields(), Disk: r.limit(),
 	}
 	c.Hydrate = c.policy().hydrates && c.Mounted && c.Disk == 0
+	c.Partial = r.supplied && r.whyCopied != ""
 	src, err := client.Snapshot(ctx, r.At)
 	if err != nil {
 		return nil, err
@@ -111,7 +114,8 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	c.Timeline = cluster.Control.Copy.Timeline // until the plan has its own
 	c.Branch, c.LSN, c.Prepared, c.NextXID = at.Branch, at.LSN, len(cluster.TwoPhase), uint64(cluster.Control.Copy.NextXID)
 	err = c.make(ctx, client, src, home, r)
-	if c.Lease.ID != 0 && (err != nil || r.Copy) { // what is written needs no pages any more
+	hasAllPages := r.Copy && !c.Partial
+	if c.Lease.ID != 0 && (err != nil || hasAllPages) {
 		short, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaseWait)
 		defer cancel()
 		_, _ = client.Lease(short, pageapi.Lease{ID: c.Lease.ID, Pos: at}, 0) // else it ends by itself
@@ -188,6 +192,9 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		})
 		if c.Mounted {
 			return c.writeOverlay(reading, client, tree, home, r)
+		}
+		if c.Partial {
+			return c.writePartial(reading, tree, home, r)
 		}
 		return c.writeCopy(reading, tree, home, r)
 	})

@@ -46,13 +46,17 @@ type Clone struct {
 	Major     pg.Major      `json:"major"`
 	Bin       string        `json:"bin"` // directory of the server's programs
 	Account   Account       `json:"account"`
-	Mounted   bool          `json:"mounted"`   // its pages are read when they are needed; false: all are in its directory
+	Mounted   bool          `json:"mounted"`   // its pages are read when they are needed; false: it is a copy
 	Port      int           `json:"port"`      // on loopback; 0: it has a Unix socket only
 	Network   bool          `json:"network"`   // it may reach other servers
 	Superuser string        `json:"superuser"` // that may log in
 	Databases []string      `json:"databases,omitempty"`
 
 	kindFields
+
+	// Partial marks a private clone that is not mounted, and whose command copies each relation when it is first used.
+	Partial bool         `json:"partial,omitempty"`
+	leftOut *partialCopy // set by Create, and not stored
 
 	Templates bool `json:"templates,omitempty"` // there may be indexes in templates that this machine sorts differently
 	// Alone has each session of everpage sql get a clone of its own: triggers that run at a login may write, so nobody could tell whether a session did.
@@ -157,6 +161,14 @@ func (c *Clone) pgdata(h Home) string {
 		return h.mount(c.Name)
 	}
 	return h.data(c.Name)
+}
+
+// complete reports whether all pages are in the clone's directory.
+func (c *Clone) complete(h Home) bool {
+	if c.Mounted {
+		return overlay.Complete(h.data(c.Name))
+	}
+	return !c.Partial
 }
 
 // make makes the home if it is absent.
@@ -308,7 +320,7 @@ func (h Home) Reading() ([]*Clone, error) {
 	var list []*Clone
 	for _, name := range names {
 		c, err := h.Get(name)
-		if err == nil && c.Mounted && c.MountID == "" && !overlay.Complete(h.data(name)) { // else it is unfinished, or is being removed
+		if err == nil && c.MountID == "" && !c.complete(h) { // else it is unfinished, or is being removed
 			list = append(list, c)
 		}
 	}

@@ -116,6 +116,9 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	if c.Mounted { // a mount process of release 0.5, which may still be running, has a link to it
 		s.Write = append(s.Write, filepath.Join(h.data(c.Name), "pg_wal"))
 	}
+	if c.Partial {
+		s.Supply = h.supplyOf(c.Name)
+	}
 	if c.Phase == Unchecked && c.Network {
 		s.Args = append(s.Args, "-h", "")
 	}

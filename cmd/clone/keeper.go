@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"everpage/pageapi/fusefs"
+	"everpage/wal/disk"
 )
 
 // keeper manages one clone. Its goroutine is the only one that starts, stops or changes the clone.
@@ -215,6 +216,9 @@ func (k *keeper) handle(ctx context.Context, r request) error {
 	if k.clone.Kind() == KindRestore {
 		return k.handleRestore(ctx, r.verb)
 	}
+	if k.clone.Partial && (r.verb == keep || r.verb == hydrate) {
+		return fmt.Errorf(`clone %q has only the relations that its command needs: make a complete one with "everpage clone create"`, k.name)
+	}
 	switch r.verb {
 	case start:
 		k.used = time.Now()
@@ -386,6 +390,9 @@ func (k *keeper) destroy(ctx context.Context) error {
 		return err
 	}
 	k.endLease(ctx)
+	if k.clone.Partial {
+		k.log.Info("deleting a partial copy", "bytes", disk.Used(k.home.data(k.name)))
+	}
 	return k.home.removeFiles(k.name)
 }
 

@@ -8,7 +8,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/pageapi"
-	"everpage/pageapi/overlay"
 )
 
 // Lease keeps the pages of a clone's LSN on the page server.
@@ -23,7 +22,7 @@ type Lease struct {
 func (c *Clone) takeLease(ctx context.Context, client *pageapi.Client, home Home, d time.Duration) error {
 	source := c.firstSource()
 	var g errgroup.Group
-	if c.Mounted {
+	if c.Mounted || c.Partial {
 		g.Go(func() (err error) {
 			if source, err = source.confirm(ctx, client); err != nil {
 				return err
@@ -47,7 +46,7 @@ func (c *Clone) takeLease(ctx context.Context, client *pageapi.Client, home Home
 
 // keepLease renews the lease long before it ends. A clone whose pages are all here needs none.
 func (k *keeper) keepLease(ctx context.Context) {
-	if k.clone.Lease.ID != 0 && overlay.Complete(k.home.data(k.clone.Name)) {
+	if k.clone.Lease.ID != 0 && k.clone.complete(k.home) {
 		k.dropLease(ctx)
 		return
 	}

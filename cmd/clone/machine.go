@@ -50,7 +50,7 @@ func Lacks(ctx context.Context) (list []Lack) {
 	}
 	if err := canMount(); err != nil {
 		list = append(list, Lack{
-			Effect: "undo, clones and branches first copy all databases here, which takes time and disk space",
+			Effect: "clones and branches first copy all databases here, and undo the tables that it needs, which takes time and disk space",
 			Cause:  err.Error(),
 			Remedy: "install fuse3 and make /dev/fuse accessible; give a container that device and the capability SYS_ADMIN",
 		})

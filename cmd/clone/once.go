@@ -19,28 +19,60 @@ import (
 )
 
 // Once runs fn with the configuration of connections to a clone as of a position, which is removed afterwards. Its
-// prepared transactions are rolled back first.
+// prepared transactions are rolled back first. On a machine that cannot mount, the clone is a partial copy.
 func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error {
-	return p.OnceWithClone(ctx, at, func(_ *Clone, config *pgconn.Config) error { return fn(config) })
+	r := p.Like
+	r.supplied = true
+	return p.once(ctx, r, at, func(_ *Clone, config *pgconn.Config) error { return fn(config) })
 }
 
-// OnceWithClone is Once for a caller that also needs the clone's description.
-func (p *Pool) OnceWithClone(ctx context.Context, at pageapi.Position, fn func(*Clone, *pgconn.Config) error) (err error) {
-	r := p.Like
+// OnceWithClone is Once for a caller that checks the whole clone. It gets the description, and never a partial copy.
+func (p *Pool) OnceWithClone(ctx context.Context, at pageapi.Position, fn func(*Clone, *pgconn.Config) error) error {
+	return p.once(ctx, p.Like, at, fn)
+}
+
+func (p *Pool) once(ctx context.Context, r Request, at pageapi.Position, fn func(*Clone, *pgconn.Config) error) (err error) {
 	r.At, r.Name, r.Kind, r.Supervisor = at, fmt.Sprintf("once-%X-%d", uint64(at.LSN), time.Now().UnixNano()), KindPrivate, p.Supervisor
 	c, err := Create(ctx, p.Pages, p.Home, r)
 	if err != nil {
 		return err
 	}
+	remove := func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }
 	lock, err := p.Home.claim(c.Name)
 	if err != nil {
-		return errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name))
-	}
-	defer lock.Close()
-	if _, err := p.Supervisor.StartNew(ctx, c); err != nil {
+		remove()
 		return err
 	}
-	defer func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }()
+	defer lock.Close()
+	if c.Partial {
+		defer remove()
+		return p.runPartial(ctx, c, fn)
+	}
+	if _, err := p.Supervisor.StartNew(ctx, c); err != nil { // which has removed the clone
+		return err
+	}
+	defer remove()
+	return p.runStarted(ctx, c, fn)
+}
+
+// runPartial starts a partial copy, and supplies its files while fn runs. A failure to do so is the result, whatever fn
+// has made of its lost connections.
+func (p *Pool) runPartial(ctx context.Context, c *Clone, fn func(*Clone, *pgconn.Config) error) (err error) {
+	supplier, err := p.Home.startSupplier(ctx, c)
+	if err != nil {
+		return err
+	}
+	defer func() { err = cmp.Or(supplier.stop(), err) }()
+	state, err := p.Supervisor.Start(ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	supplier.started()
+	return p.runStarted(ctx, state.Clone, fn)
+}
+
+// runStarted runs fn on a private clone that accepts connections.
+func (p *Pool) runStarted(ctx context.Context, c *Clone, fn func(*Clone, *pgconn.Config) error) error {
 	config, err := p.Home.config(c)
 	if err != nil {
 		return err

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"everpage/pageapi"
-	"everpage/pageapi/overlay"
 	"everpage/wal/retry"
 )
 
@@ -50,7 +49,7 @@ func (w *sourceWatch) start(ctx context.Context, k *keeper) {
 			w.report(nil)
 			_ = retry.Sleep(ctx, sourcePoll)
 		}
-		for ; ctx.Err() == nil && !overlay.Complete(k.home.data(c.Name)); _ = retry.Sleep(ctx, sourcePoll) {
+		for ; ctx.Err() == nil && !c.complete(k.home); _ = retry.Sleep(ctx, sourcePoll) {
 			moved, err := p.poll(ctx)
 			if ctx.Err() != nil {
 				return

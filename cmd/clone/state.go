@@ -7,7 +7,6 @@ import (
 
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi"
-	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 )
 
@@ -68,7 +67,7 @@ func (k *keeper) tell(measure bool) State {
 	if (measure && s.Lease.ID != 0) || (s.Kind() == KindRestore && running) {
 		k.source.awaitFirstPoll()
 	}
-	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
+	s.Complete = s.complete(k.home)
 	s.addSourceProblem(k.source.errs())
 	s.Problem = cmp.Or(s.Problem, s.IsolationWarning())
 	if s.MountID != "" && !s.Complete {

@@ -44,7 +44,7 @@ func TestInAnOrdinaryContainer_Slow(t *testing.T) {
 	expect(false, "Accept that with --allow-no-sandbox", "prove")
 	expect(true, "", "doctor") // the history is not at fault
 	expect(false, "cannot mount", "clone", "create", "a", "--mount", "--allow-no-sandbox")
-	expect(true, "note: copying", "undo", "--xid", xid, "--allow-no-sandbox", "--into", s.URI("postgres"), "--apply")
+	expect(true, "note: copying only", "undo", "--xid", xid, "--allow-no-sandbox", "--into", s.URI("postgres"), "--apply")
 	want(t, s.URI("postgres"), "select sum(quantity) from orders", "200")
 
 	d := newEndpointIn(t, n, cloneHome{&nodetest.Clones{Dir: o.home}}, everpage, "--allow-no-sandbox")

@@ -27,13 +27,13 @@ func Main(notify func(chan<- os.Signal, ...os.Signal)) int {
 	return status
 }
 
-func help(control *os.File, signals <-chan os.Signal) (status int, err error) {
+func help(control *os.File, signals chan os.Signal) (status int, err error) {
 	var r request
 	if err := json.NewDecoder(control).Decode(&r); err != nil {
 		return 0, err
 	}
 	var answer report
-	failure := r.confine()
+	watcher, failure := r.prepare()
 	if failure != nil {
 		answer.Error = failure.Error()
 		_, answer.Unavailable = errors.AsType[*UnavailableError](failure)
@@ -45,13 +45,33 @@ func help(control *os.File, signals <-chan os.Signal) (status int, err error) {
 		return 0, fmt.Errorf("the supervisor has exited: %w", err)
 	}
 	control.Close()
+	if watcher != nil {
+		defer watcher.supplier.Close()
+		if err := watcher.start(signals); err != nil {
+			return 0, err
+		}
+	}
 	if r.Namespaces {
 		return r.runInit(signals)
 	}
 	if err := keepOnly(); err != nil {
 		return 0, err
 	}
+	if watcher != nil {
+		return r.runParent(signals)
+	}
 	return 0, fmt.Errorf("%s: %w", r.Args[0], syscall.Exec(r.Args[0], r.Args, r.Env))
+}
+
+// prepare does all that comes before the release. The watcher is nil without a Supply.
+func (r *request) prepare() (w *watcher, err error) {
+	if r.Supply != nil {
+		w, err = r.Supply.connect()
+		if err != nil {
+			return nil, err
+		}
+	}
+	return w, r.confine()
 }
 
 // confine leaves the calling thread with the server's view and account. It keeps its capabilities for now.

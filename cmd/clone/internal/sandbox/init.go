@@ -32,6 +32,21 @@ func (r *request) runInit(signals <-chan os.Signal) (status int, err error) {
 			return 0, fmt.Errorf("%s: %w", r.Args[0], err)
 		}
 	}
+	return r.await(server, signals)
+}
+
+// runParent runs the server as a child, without namespaces. The server shuts down if this process is killed.
+func (r *request) runParent(signals <-chan os.Signal) (status int, err error) {
+	attr := &syscall.ProcAttr{Env: r.Env, Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Pdeathsig: unix.SIGQUIT}}
+	server, err := syscall.ForkExec(r.Args[0], r.Args, attr)
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", r.Args[0], err)
+	}
+	return r.await(server, signals)
+}
+
+// await forwards signals to the server and reaps children until the server has ended.
+func (r *request) await(server int, signals <-chan os.Signal) (status int, err error) {
 	go func() {
 		for s := range signals {
 			_ = unix.Kill(server, s.(syscall.Signal))

@@ -2,7 +2,7 @@
 //
 // The program starts itself again as a helper (see Main). With namespaces the helper builds a new root, becomes the
 // init process of a PID namespace and starts the server. Without them it restricts itself with Landlock, as far as the
-// kernel allows, and is replaced by the server.
+// kernel allows, and is replaced by the server, unless it has to stay for a Supply.
 package sandbox
 
 import (
@@ -35,6 +35,8 @@ type Spec struct {
 
 	Network  bool // the machine's network, instead of only a loopback interface of its own
 	Abstract bool // with Network: abstract Unix sockets of other processes
+
+	Supply *Supply // nil if all of the server's files exist
 }
 
 // UnavailableError says why this machine or account cannot create the namespaces.
