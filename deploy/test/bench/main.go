@@ -92,6 +92,7 @@ var parts = []part{
 	{name: "rows", title: "Changes and undo", run: (*bench).rows},
 	{name: "deleted", title: "An emptied table", run: (*bench).deleted},
 	{name: "job", title: "A runaway job", run: (*bench).job},
+	{name: "nofuse", title: "An undo without FUSE", run: (*bench).withoutFUSE},
 	{name: "import", title: "Importing a backup", run: (*bench).importBackup},
 	{name: "store", title: "A backup without its nodes", run: (*bench).fromStore},
 	{name: "branches", title: "Branches", run: (*bench).branches},
@@ -141,14 +142,14 @@ func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
-		"sources, clones, mounts, replica, rows, deleted, job, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
+		"sources, clones, mounts, replica, rows, deleted, job, nofuse, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
-	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, import, store and files (default 1, 0.1 with -quick)")
+	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, nofuse, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
 	fixtures := flag.String("fixtures", "", "`directory` that keeps the large node of the part files for later runs")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
 	large := flag.Int("clone-scale", 1000, "pgbench `scale` of the large part; 1000 is 15 GB")
-	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the parts cost, growth, rows, job, import and store")
+	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the parts cost, growth, rows, job, nofuse, import and store")
 	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "seed for pgbench and for the choice of pages")
 	against := flag.String("against", "", "directory with the results.json of an earlier run to compare with")
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -21,16 +22,18 @@ type Clones struct {
 	Account    *syscall.Credential // of the supervisor; nil: that of this process
 	made       bool                // by StartClones: Close removes it
 	node       *Node
+	through    []string
 	supervisor *exec.Cmd
 }
 
-// StartClones makes a directory for clones. The caller must Close it.
-func StartClones(n *Node) (*Clones, error) {
+// StartClones makes a directory for clones. The caller must Close it. The supervisor runs through a command such as
+// setpriv, if one is given.
+func StartClones(n *Node, through ...string) (*Clones, error) {
 	dir, err := os.MkdirTemp("/tmp", "evc") // a socket's path is short
 	if err != nil {
 		return nil, err
 	}
-	c, err := StartClonesIn(dir, n)
+	c, err := StartClonesAs(nil, dir, n, through...)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
@@ -42,13 +45,13 @@ func StartClones(n *Node) (*Clones, error) {
 func StartClonesIn(dir string, n *Node) (*Clones, error) { return StartClonesAs(nil, dir, n) }
 
 // StartClonesAs is StartClonesIn for a directory of another account.
-func StartClonesAs(account *syscall.Credential, dir string, n *Node) (*Clones, error) {
+func StartClonesAs(account *syscall.Credential, dir string, n *Node, through ...string) (*Clones, error) {
 	if os.Geteuid() != 0 { // an ordinary user has one account for nodes and clones
 		if err := os.Setenv("EVERPAGE_ALLOW_NODE_ACCOUNT", "true"); err != nil {
 			return nil, err
 		}
 	}
-	c := &Clones{Dir: dir, Account: account, node: n}
+	c := &Clones{Dir: dir, Account: account, node: n, through: through}
 	return c, errors.Join(os.Chmod(dir, 0o711), c.Supervise())
 }
 
@@ -69,7 +72,8 @@ func (c *Clones) Supervise() error {
 		return err
 	}
 	defer log.Close()
-	c.supervisor = exec.Command(c.node.commandBinary(), "clone", "supervise", "--clones", c.Dir)
+	line := slices.Concat(c.through, []string{c.node.commandBinary(), "clone", "supervise", "--clones", c.Dir})
+	c.supervisor = exec.Command(line[0], line[1:]...)
 	c.supervisor.Stderr = log
 	c.supervisor.SysProcAttr = &syscall.SysProcAttr{Credential: c.Account}
 	if err := c.supervisor.Start(); err != nil {
