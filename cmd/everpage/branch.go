@@ -182,8 +182,10 @@ func (f *branchFlags) printOpened(cmd *cobra.Command, b *pb.Branch, olderData []
 			return fmt.Errorf("the script has run, but its outcome could not be read: %w", err)
 		}
 	}
+	var warnings []string
 	for _, note := range b.Notes {
-		if note == masking.NothingChanged {
+		if masking.IsWarning(note) {
+			warnings = append(warnings, note)
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning:", note)
 		} else {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note:", note)
@@ -197,7 +199,7 @@ func (f *branchFlags) printOpened(cmd *cobra.Command, b *pb.Branch, olderData []
 		fmt.Fprintln(cmd.ErrOrStderr(), "warning:", clone.DamageNote)
 	}
 	v := branchlist.New(b, f.endpoint)
-	v.OlderData, v.Notes = olderData, b.Notes
+	v.OlderData, v.Notes, v.MaskingWarnings = olderData, b.Notes, warnings
 	return f.printf(cmd.OutOrStdout(), v, "%s\n", v.URL)
 }
 
@@ -245,7 +247,8 @@ passwords of all other roles are removed.
 
 --init runs an SQL script in the branch's database before anybody is let in, and again at each
 reset. If it fails, the branch is removed. After the script of an admin or a reader, the values
-that it has replaced are erased, so the script can mask data for developers.`,
+that it has replaced are erased, so the script can mask data for developers. The command warns
+of columns that still have copies of a sample of those values.`,
 		Example: `  everpage branch create try-index --ttl 2d
   everpage branch create before-deploy --source billing '2 hours ago'
   everpage branch create staging --init mask.sql --dbname shop

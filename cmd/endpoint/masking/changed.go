@@ -2,20 +2,14 @@ package masking
 
 import (
 	"context"
-	"fmt"
-	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
+	"everpage/cmd/endpoint/masking/leftover"
 	"everpage/cmd/internal/session"
 	"everpage/wal/pg"
 )
-
-// NothingChanged is the note about a script that has changed no table.
-const NothingChanged = "the script changed no table, so it has masked nothing"
-
-// maxChangedBytes bounds the names in the note about the changed tables.
-const maxChangedBytes = 3500
 
 // tableNames returns the name of each table of the user by its OID. A partition has the name of its root.
 func (r *run) tableNames(ctx context.Context) (map[string]string, error) {
@@ -36,41 +30,60 @@ func (r *run) recordNames(ctx context.Context) (err error) {
 	return err
 }
 
-// noteChanged adds a note with the tables that the script has written, created or dropped.
+// outcomesQuery tells whether any of some transactions has committed, and whether any has not. It extends their IDs to
+// 64 bits by their distance from a new one. A subtransaction has committed only if all its ancestors have.
+const outcomesQuery = `SELECT bool_or(status = 'committed'), bool_or(status <> 'committed')
+	FROM CAST(pg_current_xact_id()::text AS int8) newest, unnest(string_to_array($1, ' ')::int8[]) id,
+		pg_xact_status((newest - (newest - id) % 4294967296)::text::xid8) status`
+
+// recordOutcomes records a kind of change to a table if one of the transactions that made it has committed.
+func (r *run) recordOutcomes(ctx context.Context, oid string, change leftover.Change, writers []pg.TransactionID) error {
+	const batchSize = 10_000 // a script may start a subtransaction for each row
+	for batch := range slices.Chunk(writers, batchSize) {
+		var ids []string
+		for _, xid := range batch {
+			ids = append(ids, strconv.FormatUint(uint64(xid), 10))
+		}
+		rows, err := session.Query(ctx, r.conn, outcomesQuery, strings.Join(ids, " "))
+		if err != nil {
+			return err
+		}
+		if rows[0][0] == "t" {
+			r.changes[oid] = max(r.changes[oid], change)
+		}
+		if rows[0][1] == "t" {
+			r.rolledBack[oid] = true
+		}
+	}
+	return nil
+}
+
+// noteChanged adds notes with the tables that the script has written, created or dropped, and with those in which it has
+// rolled back a write.
 func (r *run) noteChanged(ctx context.Context) error {
 	namesAfter, err := r.tableNames(ctx)
 	if err != nil {
 		return err
 	}
-	changed := map[string]bool{}
+	var changed, undone []string
 	for oid, name := range namesAfter {
-		if r.changed[oid] {
-			changed[name] = true
+		if r.changes[oid] != leftover.Unchanged {
+			changed = append(changed, name)
+		}
+		if r.rolledBack[oid] {
+			undone = append(undone, name)
 		}
 	}
 	for oid, name := range r.namesBefore {
 		if namesAfter[oid] == "" {
-			changed[name] = true
+			r.changes[oid] = leftover.Deleted
+			changed = append(changed, name)
 		}
 	}
-	r.notes = append(r.notes, changedNote(slices.Sorted(maps.Keys(changed))))
+	if len(changed) == 0 {
+		r.notes = append(r.notes, nothingChanged)
+	}
+	r.noteList("the script changed these tables", changed)
+	r.noteList(rolledBack, undone)
 	return nil
-}
-
-func changedNote(tables []string) string {
-	if len(tables) == 0 {
-		return NothingChanged
-	}
-	var listed []string
-	size := 0
-	for _, table := range tables {
-		name := pg.Text(table)
-		size += len(name) + len(", ")
-		if size > maxChangedBytes {
-			listed = append(listed, fmt.Sprintf("and %d more", len(tables)-len(listed)))
-			break
-		}
-		listed = append(listed, name)
-	}
-	return "the script changed these tables: " + strings.Join(listed, ", ")
 }

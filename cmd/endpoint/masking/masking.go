@@ -1,4 +1,5 @@
 // Package masking runs an administrator's script in a database, and then erases the old values from the database's files.
+// It reports what the script has changed, and where copies of the old values are left.
 // It needs a server without other clients. After an error, that server must be discarded.
 package masking
 
@@ -6,10 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/endpoint/masking/leftover"
 	"everpage/cmd/internal/session"
 	"everpage/wal/pg"
 )
@@ -37,19 +38,24 @@ type run struct {
 	layouts     map[string]string // by the OID of the table
 	namesBefore map[string]string // likewise
 	keyStates   map[string]string // by the query that computes them
+	sample      *leftover.Sample
 
-	changed map[string]bool // OIDs of the tables that the script is known to have changed
-	written map[string]bool // OIDs of the tables to rewrite
+	changes    map[string]leftover.Change // the committed ones, by the OID of the table
+	rolledBack map[string]bool            // OIDs of the tables with writes that have not committed
+	written    map[string]bool            // OIDs of the tables to rewrite
 }
 
 // Run masks the database of config, which is a superuser's and has session.Params. It returns notes for the administrator.
 func Run(ctx context.Context, config *pgconn.Config, o Options) (notes []string, err error) {
-	r := &run{Options: o, config: config, layouts: map[string]string{}, keyStates: map[string]string{}, changed: map[string]bool{}, written: map[string]bool{}}
+	r := &run{
+		Options: o, config: config, layouts: map[string]string{}, keyStates: map[string]string{},
+		changes: map[string]leftover.Change{}, rolledBack: map[string]bool{}, written: map[string]bool{},
+	}
 	if r.conn, err = pgconn.ConnectConfig(ctx, config); err != nil {
 		return nil, err
 	}
 	defer r.conn.Close(ctx)
-	if err := r.steps(ctx, r.configure, r.dropOrphanedFiles, r.markLargeObjects, r.recordTables, r.recordNames, r.recordKeys); err != nil {
+	if err := r.steps(ctx, r.configure, r.dropOrphanedFiles, r.markLargeObjects, r.takeSample, r.recordTables, r.recordNames, r.recordKeys); err != nil {
 		return nil, fmt.Errorf("could not prepare for the --init script: %w", err)
 	}
 	user := session.ForQuery(config, config.Database)
@@ -61,7 +67,7 @@ func Run(ctx context.Context, config *pgconn.Config, o Options) (notes []string,
 		return nil, err
 	}
 	defer r.owner.conn.Close(ctx)
-	err = r.steps(ctx, r.findWritten, r.noteChanged, r.rewriteTables, r.checkKeys, r.refreshViews, r.eraseCatalogs, r.analyze, r.switchWAL)
+	err = r.steps(ctx, r.findWritten, r.noteChanged, r.rewriteTables, r.checkKeys, r.refreshViews, r.searchLeftovers, r.eraseCatalogs, r.analyze, r.switchWAL)
 	return r.notes, err
 }
 
@@ -109,19 +115,4 @@ func (r *run) value(ctx context.Context, sql string, parameters ...string) (stri
 		return "", err
 	}
 	return rows[0][0], nil
-}
-
-// noteRelations adds a note that lists relations, if there are any.
-func (r *run) noteRelations(text string, relations []relation) {
-	const limit = 5
-	var names []string
-	for _, rel := range relations[:min(limit, len(relations))] {
-		names = append(names, pg.Text(rel.name))
-	}
-	if len(relations) > limit {
-		names = append(names, fmt.Sprintf("and %d more", len(relations)-limit))
-	}
-	if len(names) > 0 {
-		r.notes = append(r.notes, text+": "+strings.Join(names, ", "))
-	}
 }

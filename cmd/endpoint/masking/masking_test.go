@@ -29,6 +29,9 @@ func TestRun_Slow(t *testing.T) {
 		{name: "own commits and no statistics", setup: "create view w as table t",
 			script: "set track_counts = off; update w set v = 'x'; commit; select pg_stat_reset(), pg_switch_wal()"},
 		{name: "no live rows", setup: "delete from t", script: "-- update\nDELETE FROM ONLY public.T"},
+		{name: "rolled back copy", setup: "create table u (v text)", script: "begin; insert into u select v from t; rollback; truncate t",
+			holds: "pg_relation_size('u') = 0"},
+		{name: "open transaction", script: "begin; update t set v = 'x'", refusal: "transaction open"},
 		{name: "dropped column", script: "alter table t drop v"},
 		{name: "only read", setup: "create table u as select 1", script: "update t set v = 'x' from u", holds: "pg_relation_filenode('u') = 'u'::regclass"},
 		{name: "event trigger", script: "delete from t", holds: "evtenabled = 'O' from pg_event_trigger", setup: `create materialized view m as table t;
@@ -112,16 +115,21 @@ func TestChangedTablesAreNoted(t *testing.T) {
 	}
 	config.RuntimeParams = session.Params(major)
 	for _, c := range []struct{ script, want string }{
-		{"update t set a = 2 where false; create temp table x as table t", NothingChanged},
+		{"update t set a = 2 where false; create temp table x as table t", nothingChanged},
+		{"begin; update t set a = 2; truncate emptied; rollback", nothingChanged + "\n" + rolledBack + ": public.t"},
+		{"begin; savepoint s; delete from t; release s; rollback", nothingChanged + "\n" + rolledBack + ": public.t"},
+		{"begin; savepoint s; update t set a = 2; rollback to s; update p set a = 3; release s; commit",
+			"the script changed these tables: public.p\n" + rolledBack + ": public.t"},
 		{`update p set a = 2; drop table "Dropped"; truncate emptied`, `the script changed these tables: public."Dropped", public.emptied, public.p`},
 	} {
 		notes, err := Run(t.Context(), config, Options{Major: major, Script: c.script})
-		if err != nil || !slices.Equal(notes, []string{c.want}) {
+		notes = slices.DeleteFunc(notes, func(note string) bool { return strings.HasPrefix(note, "did not search") })
+		if err != nil || strings.Join(notes, "\n") != c.want {
 			t.Errorf("%s: got %q, %v", c.script, notes, err)
 		}
 	}
-	long := changedNote(slices.Repeat([]string{"a_table"}, 5000))
-	if len(long) > maxChangedBytes+100 || !strings.HasSuffix(long, " more") {
+	long := joinWithin(slices.Repeat([]string{"a_table"}, 5000), maxListBytes)
+	if len(long) > maxListBytes+100 || !strings.HasSuffix(long, " more") {
 		t.Errorf("the note about many tables has %d bytes", len(long))
 	}
 }

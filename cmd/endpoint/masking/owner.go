@@ -34,7 +34,7 @@ func (r *run) relations(ctx context.Context, condition string) ([]relation, erro
 const databaseOID = "(SELECT oid FROM pg_database WHERE datname = current_database())"
 
 // ownerSession runs VACUUM, ANALYZE and REFRESH. PostgreSQL executes the functions that these call as the relation's
-// owner, but without that role's settings.
+// owner, but without that role's settings. It also reads tables, for which the planner parses the functions of their indexes.
 type ownerSession struct {
 	conn        *pgconn.PgConn
 	defaultPath string
@@ -53,10 +53,15 @@ func (r *run) connectOwner(ctx context.Context) (*ownerSession, error) {
 	return &ownerSession{conn: conn, defaultPath: rows[0][0]}, nil
 }
 
-// exec runs a command in which %s stands for the relation. The owner's search path precedes the default one.
+// searchPath returns the path of a relation's owner, followed by the default one.
+func (s *ownerSession) searchPath(rel relation) string {
+	return strings.Trim(rel.searchPath+","+s.defaultPath, ", ")
+}
+
+// exec runs a command in which %s stands for the relation.
 func (s *ownerSession) exec(ctx context.Context, command string, rel relation) error {
 	command = fmt.Sprintf(command, rel.name)
-	_, err := session.Query(ctx, s.conn, "SELECT pg_catalog.set_config('search_path', $1, false)", strings.Trim(rel.searchPath+","+s.defaultPath, ", "))
+	_, err := session.Query(ctx, s.conn, "SELECT pg_catalog.set_config('search_path', $1, false)", s.searchPath(rel))
 	if err == nil {
 		err = session.Exec(ctx, s.conn, command)
 	}

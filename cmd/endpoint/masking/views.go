@@ -28,7 +28,11 @@ func (r *run) refreshViews(ctx context.Context) error {
 				}
 			}
 			if len(blocked) == len(views) {
-				r.noteRelations("materialized views that read foreign data or an unpopulated view were left unpopulated", blocked)
+				var names []string
+				for _, view := range blocked {
+					names = append(names, view.name)
+				}
+				r.noteList("materialized views that read foreign data or an unpopulated view were left unpopulated", names)
 				return nil
 			}
 			views = blocked

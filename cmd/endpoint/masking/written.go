@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/endpoint/masking/leftover"
 	"everpage/cmd/internal/session"
 	"everpage/redo"
 	"everpage/wal"
@@ -54,7 +55,8 @@ func (r *run) recordTables(ctx context.Context) error {
 }
 
 // findWritten adds the tables that the script has changed. Unlike locks and cumulative statistics, the WAL shows the
-// writes of all its transactions and sessions, whatever it has set or reset.
+// writes of all its transactions and sessions, whatever it has set or reset. A write that was rolled back is no change,
+// but its table is rewritten too, since the dead rows may hold copies of old values.
 func (r *run) findWritten(ctx context.Context) error {
 	files, err := r.writtenFiles(ctx)
 	if err != nil {
@@ -69,16 +71,41 @@ func (r *run) findWritten(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		r.changed[row[0]] = files[pg.Oid(filenode)] || r.layouts[row[0]] != row[2]
-		if r.changed[row[0]] || row[3] == "t" {
-			r.written[row[0]] = true
+		oid, writes := row[0], files[pg.Oid(filenode)]
+		for change, xids := range writes {
+			if err := r.recordOutcomes(ctx, oid, change, xids); err != nil {
+				return fmt.Errorf("could not tell which changes of the --init script have committed: %w", err)
+			}
+		}
+		hasNewLayout := r.layouts[oid] != row[2]
+		if hasNewLayout {
+			r.changes[oid] = leftover.Replaced
+		}
+		if writes != nil || hasNewLayout || row[3] == "t" {
+			r.written[oid] = true
 		}
 	}
 	return session.Exec(ctx, r.conn, "SELECT pg_drop_replication_slot('everpage_masking')")
 }
 
+// writers lists the transactions and subtransactions that have made each kind of change to a file.
+type writers map[leftover.Change][]pg.TransactionID
+
+func (w writers) add(record *wal.Record) {
+	const heapOpMask, heapDelete = 0x70, 0x10 // XLOG_HEAP_OPMASK, XLOG_HEAP_DELETE
+	change := leftover.Replaced
+	if record.Rmgr == wal.RmHeap && record.Info&heapOpMask == heapDelete {
+		change = leftover.Deleted
+	}
+	xids := w[change]
+	isRepeated := len(xids) > 0 && xids[len(xids)-1] == record.XID
+	if record.XID != 0 && !isRepeated {
+		w[change] = append(xids, record.XID)
+	}
+}
+
 // writtenFiles returns the filenodes in which rows have changed since startLSN.
-func (r *run) writtenFiles(ctx context.Context) (map[pg.Oid]bool, error) {
+func (r *run) writtenFiles(ctx context.Context) (map[pg.Oid]writers, error) {
 	rows, err := session.Query(ctx, r.conn, flushWAL+", pg_size_bytes(current_setting('wal_segment_size'))")
 	if err != nil {
 		return nil, err
@@ -94,7 +121,7 @@ func (r *run) writtenFiles(ctx context.Context) (map[pg.Oid]bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	files := map[pg.Oid]bool{}
+	files := map[pg.Oid]writers{}
 	for reader.Seek(start); reader.Position() < end; {
 		record, err := reader.Next()
 		if err != nil {
@@ -105,7 +132,11 @@ func (r *run) writtenFiles(ctx context.Context) (map[pg.Oid]bool, error) {
 		}
 		if redo.ChangesRows(record) {
 			for i := range record.Blocks {
-				files[record.Blocks[i].Rel] = true
+				filenode := record.Blocks[i].Rel
+				if files[filenode] == nil {
+					files[filenode] = writers{}
+				}
+				files[filenode].add(record)
 			}
 		}
 	}

@@ -43,8 +43,9 @@ type Branch struct {
 	OlderData        []string `json:"older_data,omitempty"` // after reset --init: its descendants
 	Revert           string   `json:"revert,omitempty"`     // after a restore: the command that takes it back
 
-	Notes          []string `json:"notes,omitempty"`           // after create and reset: about the script
-	RefreshFailure string   `json:"refresh_failure,omitempty"` // in a list: why its last refresh has failed
+	Notes           []string `json:"notes,omitempty"`            // after create and reset: about the script
+	MaskingWarnings []string `json:"masking_warnings,omitempty"` // those of Notes that are printed as warnings
+	RefreshFailure  string   `json:"refresh_failure,omitempty"`  // in a list: why its last refresh has failed
 }
 
 // New describes a branch. It has a URL if endpoint is given.
