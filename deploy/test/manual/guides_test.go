@@ -80,6 +80,10 @@ var situations = map[string][]command{
 	"docs/lost-primary.md#1-fence-the-old-primary": { // so the new primary commits only if the node follows it
 		{prompt: "db$", text: `psql -c "ALTER SYSTEM SET synchronous_standby_names = node1"; pg_ctlcluster 15 main restart; psql -c 'CREATE TABLE last ()'`},
 	},
+	"docs/branches.md#mask-personal-data": {
+		{prompt: "db$", text: `psql shop -c "SET ROLE app; CREATE TABLE customers AS SELECT id, 'buyer' || id || '@mail.example' AS email FROM generate_series(1, 50) id; ` +
+			`CREATE TABLE sign_ins AS SELECT to_jsonb(customers) AS claims FROM customers"`},
+	},
 	"docs/branches.md#create-and-use-a-branch": {
 		{prompt: "node1#", text: "timeout 60 sh -c 'until pg_isready -q -h 10.0.0.5 -p 5433; do sleep 0.1; done'"},
 	},

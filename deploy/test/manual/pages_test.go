@@ -47,12 +47,14 @@ var sequences = []sequence{
 	}},
 	{name: "branches", nodes: oneNode, withoutCatchUp: true, pages: []string{
 		"branches",
+		"reference/branches",
 		"reference/masking",
 		"reference/developers",
 	}},
 	{name: "clones", nodes: oneNode, pages: []string{
 		"reference/clones",
 		"reference/sql",
+		"reference/sql-access",
 	}},
 	{name: "sources", nodes: oneNode, withoutCatchUp: true, pages: []string{
 		"reference/sources",
@@ -96,8 +98,6 @@ var otherPages = map[string]string{
 	"import":               "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",
 	"reference/sort-order": "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
 	"reference/damage":     "TestDamageCostsOnlyItsPages_Slow",
-
-	"reference/sql-tls": "TestEndpointCanBeVerified_Slow and TestBranchesUnderRealClients",
 
 	"reference/versioned-buckets": "TestBackupStandsAlone",
 	"reference/clocks":            "TestOneCommitInTheFuture_Slow and the tests of cmd/node/internal/clocks",
