@@ -15,7 +15,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cmd/attachwait"
+	"everpage/cmd/everpage/internal/prepare"
 	"everpage/cmd/internal/sources"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -23,8 +25,15 @@ import (
 	"everpage/wal/stream"
 )
 
+type attachFlags struct {
+	wait, dryRun, script, newHistory, fromStandby bool
+
+	passwordFile string
+	allowFrom    []string
+}
+
 func newAttach(g *globals) *cobra.Command {
-	var wait, dryRun, anew, fromStandby bool
+	var a attachFlags
 	c := &cobra.Command{
 		Use:   "attach CONNINFO",
 		Short: "Attach a primary and start recording its history",
@@ -53,59 +62,103 @@ The command returns as soon as the cluster has recorded the primary. With --wait
 pages can be read.
 
 --dry-run changes nothing. It checks privileges, pg_hba.conf, settings, disk space and whether the
-history can be resumed, and fails if attaching would fail.`,
+history can be resumed, and fails if attaching would fail. It also prints a psql script with what the
+server lacks: the role, its grants, a line in pg_hba.conf and a limit for replication slots. With
+--script it prints only that, and succeeds even if the role does not exist yet. A new role gets the
+password of CONNINFO or of --password-file; the script contains only its SCRAM verifier.`,
 		Example: `  everpage attach 'postgresql://replicator@db.example/postgres' --dry-run
-  everpage attach 'host=db.example user=replicator' --wait
-  everpage attach 'host=billing.example user=replicator' --source billing
-  everpage attach 'host=standby.example user=replicator' --from-standby
-  everpage attach 'host=db.example user=replicator' --new-history`,
+  everpage attach "$PRIMARY" --password-file password --dry-run --script > prepare.sql
+  everpage attach 'host=db.example user=replicator dbname=postgres' --wait
+  everpage attach 'postgresql://replicator@billing.example/postgres' --source billing
+  everpage attach 'postgresql://replicator@standby.example/postgres' --from-standby
+  everpage attach 'postgresql://replicator@db.example/postgres' --new-history`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := awaitNode(cmd.Context(), g); err != nil {
-				return err
-			}
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			req := &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew}
-			if fromStandby {
-				req.Kind = string(pg.KindStandby)
-			}
-			resp, created, err := attach(cmd.Context(), g, client, req)
-			if err != nil {
-				return err
-			}
-			resp.Checks = append(resp.Checks, sortOrderChecks(cmd.Context(), resp)...)
-			if dryRun || g.output == "json" {
-				if err := g.print(cmd.OutOrStdout(), resp.Checks, func(w io.Writer) error { return printChecks(w, resp.Checks) }); err != nil {
-					return err
-				}
-			} else {
-				printWarnings(os.Stderr, resp.Checks)
-			}
-			warnOfLacks(cmd.Context(), cmd.ErrOrStderr())
-			if dryRun {
-				return failedChecks(resp.Checks)
-			}
-			if created && !g.quiet && g.output == "table" {
-				fmt.Fprintf(cmd.OutOrStdout(), "created source %q\n", g.source)
-			}
-			if !wait {
-				if !g.quiet && g.output == "table" {
-					fmt.Fprintln(cmd.OutOrStdout(), cmp.Or(req.Kind, "primary"), g.hint(`attached; the import runs in the background, and "everpage status --watch" shows its progress`))
-				}
-				return nil
-			}
-			return waitConsistent(cmd.Context(), g, client, resp)
-		},
+		RunE: func(cmd *cobra.Command, args []string) error { return a.run(cmd, g, args[0]) },
 	}
-	c.Flags().BoolVar(&wait, "wait", false, "wait until the initial import is complete and pages can be read")
-	c.Flags().BoolVar(&anew, "new-history", false, "start a new history from a base backup even if the current one could be resumed; the current one is kept")
-	c.Flags().BoolVar(&fromStandby, "from-standby", false, "follow a standby, without a slot on the primary or a connection to it")
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "only check the requirements and print the results")
+	f := c.Flags()
+	f.BoolVar(&a.wait, "wait", false, "wait until the initial import is complete and pages can be read")
+	f.BoolVar(&a.newHistory, "new-history", false, "start a new history from a base backup even if the current one could be resumed; the current one is kept")
+	f.BoolVar(&a.fromStandby, "from-standby", false, "follow a standby, without a slot on the primary or a connection to it")
+	f.BoolVar(&a.dryRun, "dry-run", false, "only check the requirements and print the results")
+	f.BoolVar(&a.script, "script", false, "with --dry-run: print only the psql script that prepares the server")
+	f.StringSliceVar(&a.allowFrom, "allow-from", nil, "with --dry-run: `networks` that the script admits in pg_hba.conf (default: the node's address, if it is refused)")
+	f.StringVar(&a.passwordFile, "password-file", "", "`file` on this machine that contains the role's password")
+	for _, name := range []string{"script", "allow-from", "password-file"} {
+		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"}) // the flag exists
+	}
 	return c
+}
+
+// request checks the command line, and returns what it asks of the node.
+func (a *attachFlags) request(conninfo string) (*pb.AttachRequest, error) {
+	if !a.dryRun && (a.script || len(a.allowFrom) > 0) {
+		return nil, errors.New("--script and --allow-from require --dry-run")
+	}
+	conninfo, err := stream.PlainConninfo(conninfo)
+	if err != nil {
+		return nil, err
+	}
+	for i, text := range a.allowFrom {
+		a.allowFrom[i], err = prepare.ParseNetwork(text)
+		if err != nil {
+			return nil, fmt.Errorf("--allow-from: %w", err)
+		}
+	}
+	if a.passwordFile != "" {
+		conninfo, err = stream.WithPasswordFile(conninfo, a.passwordFile)
+		if err != nil {
+			return nil, fmt.Errorf("--password-file: %w", err)
+		}
+	}
+	req := &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(conninfo), DryRun: a.dryRun, NewHistory: a.newHistory}
+	if a.fromStandby {
+		req.Kind = string(pg.KindStandby)
+	}
+	return req, nil
+}
+
+func (a *attachFlags) run(cmd *cobra.Command, g *globals, conninfo string) error {
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	req, err := a.request(conninfo)
+	if err != nil {
+		return usageError{err}
+	}
+	if err := awaitNode(ctx, g); err != nil {
+		return err
+	}
+	client, err := g.client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	resp, created, err := attach(ctx, g, client, req)
+	if err != nil && a.dryRun {
+		return a.reportDryRun(cmd, g, req.Conninfo, nil, err)
+	}
+	if err != nil {
+		return err
+	}
+	resp.Checks = append(resp.Checks, sortOrderChecks(ctx, resp)...)
+	if a.dryRun {
+		return a.reportDryRun(cmd, g, req.Conninfo, resp.Checks, nil)
+	}
+	if g.output == "table" {
+		printWarnings(os.Stderr, resp.Checks)
+	} else if err := g.print(out, resp.Checks, nil); err != nil {
+		return err
+	}
+	warnOfLacks(ctx, cmd.ErrOrStderr())
+	talks := !g.quiet && g.output == "table"
+	if created && talks {
+		fmt.Fprintf(out, "created source %q\n", g.source)
+	}
+	if a.wait {
+		return waitConsistent(ctx, g, client, resp)
+	}
+	if talks {
+		fmt.Fprintln(out, cmp.Or(req.Kind, "primary"), g.hint(`attached; the import runs in the background, and "everpage status --watch" shows its progress`))
+	}
+	return nil
 }
 
 // awaitNode waits up to --timeout for a node that was started a moment ago. It leaves all other failures to the caller.
@@ -176,37 +229,12 @@ func addSource(ctx context.Context, g *globals, req *pb.AttachRequest) (*pb.Atta
 	return resp, pageapi.CallError(address, err)
 }
 
-func printChecks(w io.Writer, checks []*pb.Preflight) error {
-	rows := [][]string{{"CHECK", "RESULT", "DETAIL"}}
-	for _, c := range checks {
-		rows = append(rows, []string{c.Name, c.Level, c.Message})
-	}
-	if err := columns(w, rows...); err != nil {
-		return err
-	}
-	for _, c := range checks {
-		if c.Remedy != "" {
-			fmt.Fprintf(w, "\n%s:\n%s\n", c.Name, c.Remedy)
-		}
-	}
-	return nil
-}
-
 func printWarnings(w io.Writer, checks []*pb.Preflight) {
 	for _, c := range checks {
 		if c.Level != "ok" {
 			fmt.Fprintf(w, "%s: %s: %s\n", c.Level, c.Name, c.Message)
 		}
 	}
-}
-
-func failedChecks(checks []*pb.Preflight) error {
-	for _, c := range checks {
-		if c.Level == "error" {
-			return fmt.Errorf("attach would fail: %s: %s", c.Name, c.Message)
-		}
-	}
-	return nil
 }
 
 // waitConsistent waits until reads are possible, showing the import's progress.

@@ -91,7 +91,7 @@ var may = map[string][]string{
 	"wal/heap":                 {"wal", "wal/pg"},
 	"wal/waltest":              {"wal", "wal/pg"},
 	"wal/waldump":              {"wal", "wal/pg"},
-	"wal/stream":               {"wal", "wal/pg", "wal/retry"},
+	"wal/stream":               {"wal", "wal/disk", "wal/pg", "wal/retry"},
 	"redo":                     {"wal", "wal/heap", "wal/pg", "redo/page"},
 	"redo/page":                {"wal/pg"},
 	"cluster":                  {"cluster/catalog", "cluster/command", "cluster/fsm", "cluster/link", "cluster/members", "cluster/pki", "cluster/placement", "cluster/raft", "wal/disk", "wal/pg", "wal/retry"},

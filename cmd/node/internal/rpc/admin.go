@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -78,8 +79,9 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 
 // withMissing adds what the preflight found missing: a server with wal_level = minimal, say, refuses us for want of walsenders.
 func withMissing(err error, checks []follow.Check) error {
+	cause := err.Error()
 	for _, c := range checks {
-		if c.Level == follow.LevelError {
+		if c.Level == follow.LevelError && !strings.Contains(c.Message, cause) {
 			err = fmt.Errorf("%w\n%s: %s", err, c.Name, c.Message)
 		}
 	}
