@@ -3,8 +3,6 @@ package doctor
 import (
 	"fmt"
 	"slices"
-	"strings"
-	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -79,16 +77,4 @@ func nodeWarnings(r *Report) (list []Fault) {
 		}
 	}
 	return list
-}
-
-// LastSuccesses says how long ago each of a node's main duties last succeeded; it is empty if none has.
-func LastSuccesses(h *pb.NodeHealth) string {
-	var list []string
-	for _, d := range h.GetDuties() {
-		if d.Subject == "" && d.LastSuccessUs != 0 {
-			age := time.Duration(max(0, h.ClockUs-d.LastSuccessUs)) * time.Microsecond
-			list = append(list, d.Name+" "+seconds(age.Seconds()))
-		}
-	}
-	return strings.Join(list, ", ")
 }

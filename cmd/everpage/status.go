@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,13 +24,16 @@ func newStatus(g *globals) *cobra.Command {
 	var watch bool
 	c := &cobra.Command{
 		Use:   "status",
-		Short: "Show the nodes, the attached primary and the replication lag",
-		Long: `Show the nodes and their resource usage, the attached primary, the progress of the initial import,
-how far WAL ingest lags behind the primary, the active leases and mounts, and any warnings.
+		Short: "Show the recoverable times, the nodes and the replication lag",
+		Long: `Show the times from and to which you can recover, the nodes and their resource usage, the attached
+primary, the progress of the initial import, how far the readable history lags behind the primary,
+the active leases and mounts, and any warnings. The times are those of the first and the last commit
+in the current history. With -o json, the output has the position of each stage of WAL ingest.
 
 If the cluster has several sources and --source is not set, a table of all of them follows.
 
-For the recoverable range, use "everpage info". To diagnose a problem, use "everpage doctor".`,
+For earlier histories, gaps and damage, use "everpage info". To diagnose a problem, use
+"everpage doctor".`,
 		Example: `  everpage status
   everpage status --watch`,
 		Args: cobra.NoArgs,
@@ -65,13 +70,25 @@ func (g *globals) status(ctx context.Context, client *pageapi.Client, w io.Write
 		if err != nil {
 			return detail{}, err
 		}
+		var recoverable recoverableView
+		var asking sync.WaitGroup // both calls wait for nodes that are down
+		asking.Go(func() { recoverable = askRecoverable(ctx, admin, cmp.Or(among.Source, pageapi.DefaultSource)) })
 		st, err := admin.Status(ctx, &pb.StatusRequest{})
+		asking.Wait()
 		if err != nil {
 			return detail{}, pageapi.CallError(address, err)
 		}
 		v := statusJSON(st)
 		v.amongSources = among
-		return detail{v, func(w io.Writer) error { return printStatus(w, st, among.Source) }}, nil
+		v.Recoverable = recoverable
+		v.Recoverable.PagesLost = pagesLost(st)
+		return detail{v, func(w io.Writer) error {
+			if err := columns(w, v.Recoverable.rows(st.Follow, among.Source)...); err != nil {
+				return err
+			}
+			fmt.Fprintln(w)
+			return printStatus(w, st, among.Source)
+		}}, nil
 	})
 }
 
@@ -81,6 +98,8 @@ type statusView struct {
 	Nodes   []*pb.NodeStatus `json:"nodes"`
 	Follow  followView       `json:"follow"`
 	Leases  []leaseView      `json:"leases,omitempty"`
+
+	Recoverable recoverableView `json:"recoverable"`
 	amongSources
 }
 
@@ -192,9 +211,6 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	f := st.Follow
 	fmt.Fprintln(w)
 	for _, n := range st.Nodes {
-		if text := doctor.LastSuccesses(n.Health); text != "" {
-			fmt.Fprintf(w, "%s time since last success: %s\n", n.Name, text)
-		}
 		if text := collectingText(n.Collecting); text != "" {
 			fmt.Fprintf(w, "%s %s\n", n.Name, text)
 		}
@@ -246,15 +262,10 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 		add(name, text)
 	}
 	lsn(server+" at", f.PrimaryLsn)
-	lsn("received", f.ReceivedLsn)
-	lsn("durable (acknowledged)", f.DurableLsn)
 	lsn("readable", f.ReadableLsn)
-	lsn("stored", f.StoredLsn)
-	add("readable from", pg.LSN(f.ConsistentLsn).String())
 	if f.ImportBytesTotal > 0 && f.ConsistentLsn == 0 {
 		add("imported", fmt.Sprintf("%s of %s", values.Size(f.ImportBytesDone), values.Size(f.ImportBytesTotal)))
 	}
-	add("records", strconv.FormatUint(f.Records, 10))
 	for _, l := range leasesJSON(st) {
 		add(fmt.Sprint("lease ", l.ID), leaseText(l))
 		if l.Mount != nil {

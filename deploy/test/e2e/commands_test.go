@@ -168,7 +168,7 @@ func (u *tour) inspection() {
 	u.vars["blocks"] = u.sql("select pg_relation_size('orders') / 8192")[0][0]
 	u.vars["segment"] = u.sql("select pg_walfile_name(pg_switch_wal())")[0][0]
 	u.run("version", "PostgreSQL 14 to 19")
-	u.run("status", "streaming")
+	u.run("status", `(?s)^recoverable from +20.*streaming`)
 	u.run("info", u.sql("select system_identifier from pg_control_system()")[0][0])
 	u.run("rel size orders", `\b$blocks\b`)
 	u.run("rel list", "orders_rescued")

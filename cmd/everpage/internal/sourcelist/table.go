@@ -43,7 +43,7 @@ var (
 // The tables of the commands.
 var (
 	All    = Table{name, state, primary, major, lag, window, retention, local, archive, proof, hosts}
-	Status = Table{name, state, primary, major, lag, archive, hosts}
+	Status = Table{name, state, from, to, primary, major, lag, archive, hosts}
 	Info   = Table{name, state, from, to, retention, archive, upload, proof}
 	Usage  = Table{name, state, window, retention, local, spool, store}
 )

@@ -1,0 +1,85 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/values"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// recoverableView is the range of the current lineage. The times are those of its first and last commit, and are
+// missing if it has none.
+type recoverableView struct {
+	Oldest     pg.LSN `json:"oldest_lsn,omitempty"`
+	Newest     pg.LSN `json:"newest_lsn,omitempty"` // 0 if there is no history
+	OldestTime string `json:"oldest_time,omitempty"`
+	NewestTime string `json:"newest_time,omitempty"`
+	PagesLost  bool   `json:"pages_lost,omitempty"`
+	Error      string `json:"error,omitempty"` // why the range is not known
+}
+
+// askRecoverable finds the range in the list of sources. Unlike Info, that call does not wait for the object store.
+func askRecoverable(ctx context.Context, admin pb.AdminServiceClient, source string) recoverableView {
+	list, err := admin.ListSources(ctx, &pb.ListSourcesRequest{})
+	if err != nil {
+		return recoverableView{Error: err.Error()}
+	}
+	for _, s := range list.Sources {
+		if s.Name == source {
+			return recoverableOf(s.Progress)
+		}
+	}
+	return recoverableView{}
+}
+
+func recoverableOf(p *pb.SourceProgress) recoverableView {
+	if p == nil {
+		return recoverableView{Error: "no node has reported it in time"}
+	}
+	v := recoverableView{Oldest: pg.LSN(p.OldestLsn), Newest: pg.LSN(p.NewestLsn)}
+	if p.OldestTimeUs != nil && p.NewestTimeUs != nil {
+		v.OldestTime = values.Time(pg.Timestamp(*p.OldestTimeUs))
+		v.NewestTime = values.Time(pg.Timestamp(*p.NewestTimeUs))
+	}
+	return v
+}
+
+// pagesLost reports whether a node has found a shard without any replica.
+func pagesLost(st *pb.StatusResponse) bool {
+	for _, n := range st.Nodes {
+		for _, d := range n.GetHealth().GetDuties() {
+			if len(d.GetFailure().GetLosses()) > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// rows are the first lines of status. An old end needs an explanation: the primary may be idle, or not be followed.
+func (v recoverableView) rows(f *pb.FollowStatus, source string) [][]string {
+	switch {
+	case v.Error != "":
+		return [][]string{{"recoverable", "unknown: " + v.Error + hint.For(source, `; try "everpage info"`)}}
+	case v.Newest == 0 && f.State == "detached":
+		return [][]string{{"recoverable", "nothing, because no primary is attached"}}
+	case v.Newest == 0:
+		return [][]string{{"recoverable", "nothing of the current history, until its base backup is complete"}}
+	}
+	from, to, remark := v.OldestTime, v.NewestTime, "the last commit received"
+	if from == "" {
+		from, to, remark = v.Oldest.String(), v.Newest.String(), "no commit in this range"
+	}
+	if f.State != "streaming" {
+		remark += "; the node is " + f.State
+	}
+	to = fmt.Sprintf("%s  (%s)", to, remark)
+	if v.PagesLost {
+		loss := hint.For(source, `some pages are lost; run "everpage doctor" for the remedy`)
+		return [][]string{{"recorded from", from}, {"recorded to", to}, {"unreadable", loss}}
+	}
+	return [][]string{{"recoverable from", from}, {"recoverable to", to}}
+}
