@@ -77,6 +77,9 @@ func primary(r *Report) (list []Fault) {
 			(f.GetState() == "streaming" && strings.Contains(c.Message, tooManyConnections))
 		if c.Level == "error" && !occupied {
 			cure := strings.ReplaceAll(c.Remedy, "\n", " ")
+			if c.Name == stream.NeedHBA {
+				cure = "run the output of this command with psql on the " + server + ": " + attach + " --dry-run --script"
+			}
 			if c.Name == "wal_level" {
 				cure += " Then restart the server"
 			}
@@ -107,7 +110,9 @@ func primary(r *Report) (list []Fault) {
 }
 
 func slots(r *Report) []Fault {
-	list, unbounded, server := stalled(r, "slot"), false, followed(r)
+	list, server := stalled(r, "slot"), followed(r)
+	// The attach checks see the setting even without an SQL connection.
+	unbounded := slices.ContainsFunc(r.Primary, func(c *pb.Preflight) bool { return c.Name == "max_slot_wal_keep_size" && c.Remedy != "" })
 	if pg.ServerKind(r.Status.GetFollow().GetKind()) == pg.KindReplay { // the import manages its server
 		return list
 	}
@@ -152,7 +157,7 @@ func slots(r *Report) []Fault {
 	}
 	if unbounded && len(list) == 0 {
 		list = append(list, Fault{
-			Fault: "the WAL that the " + server + " retains for Everpage is unlimited", warning: true,
+			Fault: "the WAL that the " + server + " retains for Everpage is unlimited", warning: true, Risk: riskUnlimitedSlots,
 			Cause: "max_slot_wal_keep_size is -1: while a node or the object store is unavailable, " +
 				"WAL accumulates until the " + server + "'s disk is full",
 			Cure: "on the " + server + ": " + limitSlots,

@@ -62,7 +62,8 @@ type Fault struct {
 	Duty   string `json:"duty,omitempty"` // the node's background duty that fails, if it is about one
 	Fault  string `json:"fault"`
 	Cause  string `json:"cause"`
-	Cure   string `json:"cure"` // a command to type, where there is one
+	Cure   string `json:"cure"`           // a command to type, where there is one
+	Risk   string `json:"risk,omitempty"` // names a warning that may be a deliberate choice; see Accept
 
 	warning bool   // it is a risk, or may pass
 	shared  string // identifies a fault that all sources have in common; empty for any other
@@ -121,13 +122,15 @@ func checks(r *Report) []check {
 		{"mounts", "all mounts report, and no primary depends on the nodes", mounts, nil, hasMounts, ofSource},
 		{"sort order", sortorder.NoDifference.String(), sortOrder, sortOrderUnchecked, sortsByLibrary, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
+		{"production", "the role has its grants, and there are a retention, an object store and a proof", production, productionUnchecked, recordsServer, ofSource},
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
 		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},
 		{"masking", "no refresh has failed, and no masked branch is known to hold older data", masking, nil, hasMasking, ofCluster},
 		{"clocks", "the clocks of the nodes and of this machine agree, and commit times are in order", clocks, silentNodes, nil, ofClusterAndDuties},
 	}
 	if ReadOnly(r.Status) { // it has no primary and makes no backup
-		return slices.DeleteFunc(all, func(c check) bool { return slices.Contains([]string{"primary", "slots", "store key", "lag"}, c.name) })
+		omitted := []string{"primary", "slots", "store key", "lag", "production"}
+		return slices.DeleteFunc(all, func(c check) bool { return slices.Contains(omitted, c.name) })
 	}
 	return all
 }

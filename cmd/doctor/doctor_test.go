@@ -28,15 +28,24 @@ func healthy() *Report {
 		}
 	}
 	backups := func() *pb.BackupsResponse {
-		return &pb.BackupsResponse{Archive: &pb.WalArchive{EndLsn: 10 << 30, LagSeconds: 3}, LagSeconds: 60, Branches: []*pb.BranchBackup{{Branch: 1, NewestLsn: 9 << 30}}}
+		return &pb.BackupsResponse{
+			Archive: &pb.WalArchive{EndLsn: 10 << 30, LagSeconds: 3}, LagSeconds: 60,
+			Branches: []*pb.BranchBackup{{Branch: 1, NewestLsn: 9 << 30}},
+		}
 	}
 	return &Report{
 		Began: now, Ended: now.Add(100 * time.Millisecond), Version: "1.0",
 		Status: &pb.StatusResponse{
 			Leader: "node1", Nodes: []*pb.NodeStatus{node("node1"), node("node2")}, Follow: &pb.FollowStatus{State: "streaming", PrimaryLsn: 10<<30 + 1000},
 		},
-		Info:         &pb.InfoResponse{Branches: []*pb.BranchInfo{{Number: 1, Alias: "main"}}, Proof: &pb.Proof{BeganUs: now.Add(-24 * time.Hour).UnixMicro(), Branch: 1, Lsn: 5 << 30}},
-		Retention:    &pb.RetentionResponse{Branches: []*pb.BranchHorizon{{Branch: 1, PlannedLsn: 5 << 30, AppliedLsn: 5 << 30, OldestLeaseLsn: 6 << 30, Leases: 1}}},
+		Info: &pb.InfoResponse{
+			Branches: []*pb.BranchInfo{{Number: 1, Alias: "main"}},
+			Proof:    &pb.Proof{BeganUs: now.Add(-24 * time.Hour).UnixMicro(), Branch: 1, Lsn: 5 << 30},
+		},
+		Retention: &pb.RetentionResponse{
+			Seconds:  86400,
+			Branches: []*pb.BranchHorizon{{Branch: 1, PlannedLsn: 5 << 30, AppliedLsn: 5 << 30, OldestLeaseLsn: 6 << 30, Leases: 1}},
+		},
 		Primary:      []*pb.Preflight{{Name: "wal_level", Level: "ok"}, {Name: "max_wal_senders", Level: "error", Message: "too few are free"}, {Name: "synchronous_standby_names", Level: "warning"}},
 		Stores:       []Store{{Node: "node1", Backups: backups(), Examined: true}, {Node: "node2", Backups: backups(), Examined: true}},
 		Clones:       []Clone{{Name: "before", Branch: 1, LSN: 6 << 30}},
@@ -201,7 +210,7 @@ func TestNeitherFaultNorOK(t *testing.T) {
 		want   string // "?" marks a check that is incomplete, "!" one that warns
 	}{
 		{"healthy", func(*Report) {}, ""},
-		{"no object store", func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}, {Node: "node2", Absent: true}} }, "object store?"},
+		{"no object store", func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}, {Node: "node2", Absent: true}} }, "object store? production!"},
 		{"unbounded slot", func(r *Report) { r.Status.Nodes[0].Health.Slots[0].SafeBytes = nil }, "slots!"},
 		{"slots not seen", func(r *Report) {
 			r.Status.Nodes[0].Health.Slots, r.Status.Nodes[0].Health.SlotsError = nil, "no pg_hba.conf entry"
@@ -213,7 +222,7 @@ func TestNeitherFaultNorOK(t *testing.T) {
 		{"one failed upload", func(r *Report) { stall(r, "wal", false) }, "lag! duties?"},
 		{"archive not listed yet", func(r *Report) { r.Stores[0].Backups.Archive = &pb.WalArchive{LagSeconds: 1e6} }, "archive? lag?"},
 		{"a former leader's lag", func(r *Report) { r.Stores[1].Backups.Archive.LagSeconds = 1e6 }, ""},
-		{"never proved", func(r *Report) { r.Info.Proof = nil }, "proof?"},
+		{"never proved", func(r *Report) { r.Info.Proof = nil }, "proof? production!"},
 		{"first backup under way", func(r *Report) {
 			for i, n := range r.Status.Nodes {
 				n.Health.VerifiedUs, r.Stores[i].Backups.Branches = 0, nil

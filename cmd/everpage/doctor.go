@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -20,6 +21,7 @@ import (
 
 func newDoctor(g *globals) *cobra.Command {
 	var clones string
+	var accepted []string
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose the whole deployment and suggest remedies",
@@ -30,19 +32,30 @@ A check is reported as "ok" only if it could be performed; otherwise it is liste
 with the reason. A warning is a risk, or an error that may be transient. The exit code is 1 if there
 is a fault.
 
+The command also warns of what the installation lacks for production, such as grants, a retention or
+an object store. If that is deliberate, --accept-risk ends the warning.
+
 Without --source, all sources are checked, each within --timeout, and a fault in any of them counts.
 
 Each node tests the object store by writing and deleting one object for each source. Nothing else is
 changed.` + checksHelp,
 		Example: `  everpage doctor
+  everpage doctor --accept-risk no-retention
   everpage doctor -o json --server 10.0.0.5:5430`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			for i, risk := range accepted {
+				accepted[i] = strings.ToLower(strings.TrimSpace(risk))
+				if !slices.Contains(doctor.Risks, accepted[i]) {
+					return usageError{fmt.Errorf("--accept-risk: unknown risk %q; use %s", risk, strings.Join(doctor.Risks, ", "))}
+				}
+			}
 			results, err := g.diagnose(cmd.Context(), clone.Home(clones))
 			if err != nil {
 				return err
 			}
 			results = append(results, diagnoseMachine(cmd.Context())...)
+			doctor.Accept(results, accepted)
 			v, faults := doctorJSON(results)
 			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printDoctor(w, results) }); err != nil || v.Healthy {
 				return err
@@ -51,6 +64,7 @@ changed.` + checksHelp,
 		},
 	}
 	cmd.Flags().StringVar(&clones, "clones", defaultClones(), "`directory` that holds this account's clones")
+	cmd.Flags().StringSliceVar(&accepted, "accept-risk", nil, "do not warn of these `risks`: "+strings.Join(doctor.Risks, ", "))
 	return cmd
 }
 
@@ -112,6 +126,9 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 				where += ", " + f.Node
 			}
 			fmt.Fprintf(b, "\n%-6s %s: %s\ncause  %s\nremedy %s\n", label, where, f.Fault, f.Cause, f.Cure)
+			if f.Risk != "" {
+				fmt.Fprintf(b, "       if this is deliberate: everpage doctor --accept-risk %s\n", f.Risk)
+			}
 		}
 	}
 	for _, c := range results {
