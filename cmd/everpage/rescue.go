@@ -27,6 +27,7 @@ import (
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // rescued is what rescue prints.
@@ -321,10 +322,9 @@ func connectInto(ctx context.Context, conninfo string, stderr io.Writer) (*pgcon
 }
 
 func parseInto(conninfo string, stderr io.Writer) (*pgconn.Config, error) {
-	config, err := pgconn.ParseConfig(conninfo)
+	config, err := stream.ClientConfig(conninfo)
 	if err != nil {
-		// The parser's message quotes the string, and does not always hide the password in it.
-		return nil, usageError{errors.New("--into is not a valid connection string, or names a service or certificate file that cannot be read")}
+		return nil, usageError{fmt.Errorf("--into: %w", err)}
 	}
 	delete(config.RuntimeParams, "timezone") // PGTZ is the zone of the command line, and would hide that of the server
 	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {

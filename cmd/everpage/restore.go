@@ -156,6 +156,8 @@ type restore struct {
 
 	allowSortOrder bool
 	sortWarning    *sortWarning // nil if no difference was found
+
+	configWarnings []string
 }
 
 // restored is what the command prints.
@@ -178,6 +180,8 @@ type restored struct {
 	SortOrder *sortWarning     `json:"sort_order,omitempty"`
 	Damaged   []string         `json:"damaged,omitempty"` // relations of a mount
 	Salvage   *datadir.Salvage `json:"salvage,omitempty"`
+
+	ConfigurationWarnings []string `json:"configuration_warnings,omitempty"`
 }
 
 // ending is the last transaction that the restored server knows the end of.
@@ -225,6 +229,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	if r.g.backup != nil {
 		v.Notes = append(v.Notes, unreservedNote(tree))
 	}
+	v.ConfigurationWarnings = r.configWarnings
 	r.addDamage(&v, tree)
 	for _, m := range tree.Missing {
 		v.Missing = append(v.Missing, fmt.Sprintf("%s %s (%s): %v", m.Kind, m.Name, m.Path, m.Err))
@@ -291,6 +296,7 @@ func printRestored(w io.Writer, v restored) error {
 	for _, m := range v.Missing {
 		fmt.Fprintln(w, "omitted:", m)
 	}
+	printPrefixed(w, "warning:", v.ConfigurationWarnings)
 	printSalvage(w, v.Salvage)
 	if v.SortOrder != nil {
 		v.SortOrder.print(w)

@@ -15,6 +15,8 @@ import (
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // plan resolves the target, reserves a timeline and describes the directory.
@@ -68,6 +70,7 @@ func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.T
 	if err != nil {
 		return nil, nil, err
 	}
+	r.configWarnings = r.configurationWarnings(cluster)
 	if err := datadir.CheckMapping(targets, cluster.Tablespaces); err != nil {
 		return nil, nil, usageError{err}
 	}
@@ -113,6 +116,10 @@ func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary
 		return pageapi.Position{}, nil, fmt.Errorf("%s cannot have a standby, because its WAL is not continuous across its sleeps: "+
 			"omit --standby for a copy of its present state", label)
 	}
+	primary, err := stream.PlainConninfo(primary)
+	if err != nil {
+		return pageapi.Position{}, nil, usageError{fmt.Errorf("--primary: %w", err)}
+	}
 	program, err := os.Executable()
 	if err != nil {
 		return pageapi.Position{}, nil, err
@@ -149,3 +156,16 @@ func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary
 
 // inPlaceLease is for how long the LSN of a copy is kept that is to take the primary's place.
 const inPlaceLease = 7 * 24 * time.Hour
+
+// configurationWarnings says why a restored server may admit other clients than its source did.
+func (r *restore) configurationWarnings(c *datadir.Cluster) (warnings []string) {
+	hasRules := slices.ContainsFunc(c.Files, func(f datadir.ConfigFile) bool { return f.Path == "pg_hba.conf" || f.Path == pg.ExpandedHBA })
+	if !hasRules {
+		warnings = append(warnings, "the source's pg_hba.conf was not captured; check the copy's access rules before clients connect")
+	}
+	if c.FilesKnown == datadir.LastFilesKnown && r.g.backup == nil { // --from-store never asks the source
+		warnings = append(warnings, "the source could not be asked for its configuration, so the copy has the settings and access rules "+
+			"that were captured last; repeat any later change")
+	}
+	return warnings
+}
