@@ -29,6 +29,7 @@ const copyPatience = 15 * time.Second
 type backupCopy struct {
 	g                         *globals
 	store, fromStore, keyFile string
+	credentials               storeCredentials
 	prune, recheck            bool
 	maxAge                    time.Duration
 }
@@ -65,6 +66,7 @@ space for four objects in $TMPDIR (default /var/tmp). The cluster records the co
 	f.StringVar(&b.store, "store", "", "`URL` of the cluster's object store (default: that of the node)")
 	f.StringVar(&b.fromStore, "from-store", "", "`URL` of an object store to copy without contacting any node")
 	f.StringVar(&b.keyFile, "store-key-file", "", "`file` with the encryption keys (default: that of the node, if the node also supplies the URL)")
+	b.credentials.flag(f)
 	f.BoolVar(&b.prune, "prune", false, "remove expired objects from the copy once it is complete, and replace corrupt ones")
 	f.BoolVar(&b.recheck, "recheck", false, "also read and verify the objects that the copy already has")
 	values.SpanVar(f, &b.maxAge, "max-age", "`duration` after which \"everpage doctor\" reports this copy as stale (0: never)")
@@ -80,6 +82,9 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 		return usageError{errors.New("--from-store: the value is empty (is a variable not set?)")}
 	case b.maxAge < 0:
 		return usageError{errors.New("--max-age must not be negative")}
+	}
+	if err := b.credentials.use(cmp.Or(b.fromStore, b.store)); err != nil {
+		return err
 	}
 	ctx := cmd.Context()
 	opt, err := b.options(ctx, destination)

@@ -35,11 +35,16 @@ func (g *globals) acceptFromStore(root *cobra.Command) {
 		}
 		url := c.Flags().String(fromStoreFlag, "", "read the object store at this `URL`, without a node")
 		keyFile := c.Flags().String("store-key-file", "", "with --from-store: `file` with the encryption keys of the object store")
+		var credentials storeCredentials
+		credentials.flag(c.Flags())
 		commandLineOnly(c.Flags(), fromStoreFlag)
 		run := c.RunE
 		c.RunE = func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed(fromStoreFlag) {
 				return run(cmd, args)
+			}
+			if err := credentials.use(*url); err != nil {
+				return err
 			}
 			return g.withTemporaryNode(cmd.Context(), strings.TrimSpace(*url), *keyFile, func(ctx context.Context) error {
 				cmd.SetContext(ctx)

@@ -60,8 +60,12 @@ type proof struct {
 	latest *pageapi.Position // of the object store, if that is tested without a target
 }
 
+func defaultProof(g *globals) *proof {
+	return &proof{globals: g, sample: 1 << 30, duration: 15 * time.Minute, database: "postgres"}
+}
+
 func newProve(g *globals) *cobra.Command {
-	p := &proof{globals: g, sample: 1 << 30, duration: 15 * time.Minute}
+	p := defaultProof(g)
 	c := &cobra.Command{
 		Use:   "prove [--lsn L | --time T | --xid X | --name N] [--query SQL --database DB]",
 		Short: "Test recovery: start PostgreSQL at a random LSN and run amcheck",
@@ -111,7 +115,7 @@ To repeat a run with the same sample, specify its --seed and --lsn.` + checksHel
 	values.SizeVar(f, &p.sample, "sample", "total `size` of the tables and indexes to check")
 	values.SpanVar(f, &p.duration, "sample-time", "stop checking tables and indexes after this `duration`")
 	f.StringVar(&p.query, "query", "", "`SQL` statement that must neither fail nor return false")
-	f.StringVar(&p.database, "database", "postgres", "`name` of the database to run the query in")
+	f.StringVar(&p.database, "database", p.database, "`name` of the database to run the query in")
 	p.on.flags(f)
 	return c
 }

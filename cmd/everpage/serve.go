@@ -1,20 +1,18 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
 	"everpage/backup/store"
-	"everpage/cluster/link"
+	"everpage/cmd/everpage/internal/retain"
 	"everpage/cmd/everpage/internal/routine"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
@@ -26,8 +24,9 @@ func newServe(g *globals) *cobra.Command {
 	c.Speedup, _ = strconv.Atoi(os.Getenv("EVERPAGE_TEST_SPEEDUP")) // 0, the real timers, unless a test sets it
 	var logLevel string
 	memory := int64(defaultMemory)
-	var key, keyFile, storeKeyFile, sql string
-	var proxy sqlFlags
+	var key, keyFile, storeKeyFile, retention string
+	var parts partFlags
+	var credentials storeCredentials
 	var tlsRoles, restoreCommands []string
 	localRoles := []string{"postgres=reader"}
 	cmd := &cobra.Command{
@@ -35,6 +34,11 @@ func newServe(g *globals) *cobra.Command {
 		Short: "Run a node, which stores the history",
 		Long: `Run a node. The node streams WAL from the primary specified with "everpage attach", stores the
 history in --data, and serves requests on --listen. Only one process at a time can use --data.
+
+The settings can describe a whole installation. --attach-primary and --attach-retention apply to a
+cluster that has never had a primary, and not with --recover or --join; "everpage doctor" reports
+later differences. --sql, --console-listen and --prove-every start clones, so they require root,
+--allow-node-account or the package's systemd units.
 
 A single node is a complete installation and needs no other service. To add a node, start it with
 --join and the address of one or more members; the shards are then distributed over all nodes. A
@@ -67,6 +71,9 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 --memtable-size to 1/64.`,
 		Example: `  everpage serve --data /var/lib/everpage
 
+  # Take all settings from a file
+  everpage serve --config /etc/everpage/everpage.yaml
+
   # Accept other machines, and back up to an object store
   everpage serve --data /var/lib/everpage --listen 10.0.0.5:5430 --store s3://backups/everpage
 
@@ -83,6 +90,12 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 				return usageError{fmt.Errorf("invalid --log-level %q: use debug, info, warn or error", logLevel)}
 			}
 			c.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
+			if err := parts.check(c); err != nil {
+				return usageError{err}
+			}
+			if cmd.Flags().Changed("only") {
+				return parts.runAlone(cmd.Context(), g, c)
+			}
 			if c.Data == "" {
 				return usageError{errors.New("--data is required: specify the directory in which this node stores its history")}
 			}
@@ -113,19 +126,18 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 					return usageError{fmt.Errorf("--store-key-file: %w", err)}
 				}
 			}
+			if c.Declared.Retention, err = parseDeclaredRetention(retention); err != nil {
+				return usageError{err}
+			}
+			if err := credentials.use(c.Store); err != nil {
+				return err
+			}
 			addSpareThreads()
 			limitMemory(memory)
 			if !cmd.Flags().Changed("memory") && memory == defaultMemory {
 				adaptMemoryLimit()
 			}
-			if sql != "" && os.Geteuid() != 0 && !proxy.like.NodeAccount {
-				return usageError{errors.New(`--sql: clones must not run under the node's account; run "everpage sql" under another account, ` +
-					"run the node as root, or accept the risk with --allow-node-account, or for all commands of this shell with: export EVERPAGE_ALLOW_NODE_ACCOUNT=true")}
-			}
-			if proxy.key != "" && proxy.cert == "" {
-				return usageError{errors.New("--sql-tls-key requires --sql-tls-cert")}
-			}
-			err = runNode(cmd.Context(), g, c, sql, proxy)
+			err = parts.runWithNode(cmd.Context(), g, c)
 			if _, ok := errors.AsType[*node.ConfigError](err); ok {
 				return usageError{err}
 			}
@@ -176,37 +188,24 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	values.SizeVar(f, &c.RunBytes, "memtable-size", "`size` of the page versions buffered in memory before they are flushed to disk")
 	f.Uint32Var(&c.SegmentBlocks, "segment-blocks", c.SegmentBlocks, "`number` of blocks in a chunk; used only when the data directory is created")
 	f.MarkHidden("segment-blocks") // for tests, which cross chunks and shards with small relations
-	f.StringVar(&sql, "sql", "", "also run the SQL endpoint (see \"everpage sql\") on this `host:port`; requires running as root, or --allow-node-account")
-	proxy.serveFlags(f)
+	f.StringVar(&c.Declared.Primary, "attach-primary", "", "`conninfo` of the primary that a new cluster attaches, as for \"everpage attach\"")
+	f.StringVar(&c.Declared.PasswordFile, "attach-password-file", "", "`file` with the password for --attach-primary")
+	f.StringVar(&retention, "attach-retention", "", "`retention` of a new cluster, such as 7d, 100GB or forever")
+	credentials.flag(f)
+	parts.flags(cmd)
 	values.SizeVar(f, &memory, "memory", "soft limit on the `size` of the Go runtime's memory; unless it is set, it grows as a large node needs")
 	f.StringVar(&logLevel, "log-level", "info", "log `level`: debug, info, warn or error")
 	return cmd
 }
 
-// runNode runs a node, and beside it what lets ordinary clients ask the past, if that has an address. Both end together.
-func runNode(ctx context.Context, g *globals, c node.Config, sql string, proxy sqlFlags) error {
-	if sql == "" {
-		return node.Run(ctx, c, tellSystemd)
+// parseDeclaredRetention reads --attach-retention. It returns nil for an empty one.
+func parseDeclaredRetention(text string) (*node.Retention, error) {
+	if text == "" {
+		return nil, nil
 	}
-	host, port, err := net.SplitHostPort(c.Listen)
+	window, err := retain.ParseWindow(text)
 	if err != nil {
-		return usageError{fmt.Errorf("--listen %s: %w", c.Listen, err)}
+		return nil, fmt.Errorf("--attach-retention: %w", err)
 	}
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-	here := *g
-	here.server, here.access = net.JoinHostPort(host, port), link.Access{} // the node's own certificate is for others
-	return node.Run(ctx, c, func(ctx context.Context, n node.Running) error {
-		proxy.node = &n
-		both, ctx := errgroup.WithContext(ctx)
-		both.Go(func() error { return tellSystemd(ctx, n) })
-		both.Go(func() error {
-			if err := proxy.serve(ctx, &here, sql); err != nil {
-				return fmt.Errorf("--sql: %w", err)
-			}
-			return nil
-		})
-		return both.Wait()
-	})
+	return &node.Retention{Duration: time.Duration(window.Seconds) * time.Second, WALBytes: window.WalBytes}, nil
 }

@@ -41,7 +41,6 @@ type sqlFlags struct {
 
 // commonFlags are those that everpage sql and serve --sql spell alike.
 func (s *sqlFlags) commonFlags(f *pflag.FlagSet) {
-	s.cloneFlags.flags(f)
 	f.StringVar(&s.hba, "hba", "", "`file` in pg_hba.conf format that controls who may connect, read at each login (default: the primary's pg_hba.conf)")
 	f.IntVar(&s.maxServers, "max-servers", clone.DefaultMaxServers, "maximum `number` of clones running for sessions at once; one role can use at most half of them")
 	f.IntVar(&s.branches.Max, "max-branches", 32, "maximum `number` of branches that are awake here at once")
@@ -78,6 +77,7 @@ func (d branchDisk) Set(text string) error {
 }
 
 func (s *sqlFlags) flags(f *pflag.FlagSet) {
+	s.cloneFlags.flags(f)
 	s.commonFlags(f)
 	f.StringVar(&s.cert, "tls-cert", "", "PEM `file` with the server certificate presented to clients (default: one from the cluster's CA)")
 	f.StringVar(&s.key, "tls-key", "", "PEM `file` with the private key (default: the file of --tls-cert)")
@@ -91,6 +91,7 @@ func (s *sqlFlags) serveFlags(serve *pflag.FlagSet) {
 	f.StringVar(&s.cert, "sql-tls-cert", "", "PEM `file` with the server certificate presented to clients (default: that of --tls-cert, or one from the cluster's CA)")
 	f.StringVar(&s.key, "sql-tls-key", "", "PEM `file` with the private key (default: the file of --sql-tls-cert)")
 	f.VisitAll(func(flag *pflag.Flag) { flag.Usage = "with --sql: " + flag.Usage })
+	s.cloneFlags.flags(serve) // for the clones of all parts
 	serve.AddFlagSet(f)
 }
 

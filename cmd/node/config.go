@@ -49,6 +49,8 @@ type Config struct {
 	TLSRoles   map[string]pki.Role // roles of clients with such certificates, by common name
 	LocalRoles map[string]pki.Role // roles of local operating system accounts, by name
 
+	Declared Declared // the primary and the retention with which a new cluster begins
+
 	Direct    int           // number of nodes that stream from the primary; the others stream from them
 	Shards    uint32        // number of shards; fixed when the cluster is created
 	DeadAfter time.Duration // delay before the shards of an unreachable node are reassigned
@@ -122,6 +124,9 @@ func Defaults() Config {
 // complete fills in defaults and checks the rest. Its error is a *ConfigError.
 func (c *Config) complete() error {
 	if err := c.fillIn(); err != nil {
+		return &ConfigError{err}
+	}
+	if err := c.Declared.check(); err != nil {
 		return &ConfigError{err}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 
 	"everpage/cluster/pki"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/rpc"
 )
 
@@ -26,6 +27,11 @@ func (r Running) Certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, erro
 		return nil, nil
 	}
 	return own.Server().GetCertificate(hello)
+}
+
+// Report records how a task beside the node is going. Doctor shows a failure with its remedy, until nil is reported.
+func (r Running) Report(task string, failure error, remedy string) {
+	r.home.Parts().Duties.Report(duty.Node, task, duty.WithRemedy(failure, remedy))
 }
 
 // Health returns a one-line summary of the node's state. It takes locks that reads and ingest need, so it blocks if the

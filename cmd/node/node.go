@@ -195,6 +195,9 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 		nodes := reconcile.Nodes{Cluster: n.cluster, Peers: n.peers}
 		parts = append(parts, func(ctx context.Context) error { return nodes.RunWithoutStore(ctx, &n.duties) })
 	}
+	if cfg.Declared != (Declared{}) && !cfg.ReadOnly {
+		parts = append(parts, home.runDeclared)
+	}
 	if cfg.HTTP != "" {
 		l, err := link.OrSystem(cfg.Network).Listen("tcp", cfg.HTTP)
 		if err != nil {

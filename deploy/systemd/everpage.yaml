@@ -5,13 +5,29 @@
 # ReadWritePaths=/srv/everpage under [Service].
 data: /var/lib/everpage
 
+# The primary, and how much of its history to keep. These apply only to a new installation; afterwards, use
+# "everpage attach" and "everpage retention set". Every account can read this file, so secrets have files of their own.
+#attach-primary: postgresql://replicator@db.example/postgres
+#attach-password-file: /etc/everpage/node-secrets/password
+#attach-retention: 7d
+
 # In a cluster, each node needs a unique name and an address that the other nodes can reach.
 #node: node1
 #listen: 10.0.0.5:5430
 #join: 10.0.0.6:5430
+#token-file: /etc/everpage/node-secrets/token
 
 # The object store, which keeps a backup of all history and WAL.
 #store: s3://bucket/prefix
+#store-credentials-file: /etc/everpage/node-secrets/store-credentials
+
+# How often to test a recovery, and to read the whole backup.
+#prove-every: 1d
+#verify-every: 7d
+
+# The SQL endpoint for branches and past states, and the web console. These and prove-every start services as root.
+#sql: 127.0.0.1:5433
+#console-listen: 127.0.0.1:8430
 
 # Fetches WAL that the primary has removed from your own archive, which the user everpage must be able to read.
 #restore-command: pgbackrest --stanza=main archive-get %f %p

@@ -80,7 +80,7 @@ func TestInstallAndUninstall(t *testing.T) {
 			t.Errorf("%s has mode %v, want %v", name, files[name], want)
 		}
 	}
-	for _, name := range []string{"everpage", "everpage-clones", "everpage-sql", "everpage-prove", "everpage-prove@", "everpage-copy"} {
+	for _, name := range []string{"everpage", "everpage-clones", "everpage-sql", "everpage-prove", "everpage-prove@", "everpage-copy", "everpage-part@"} {
 		unit, err := os.ReadFile(filepath.Join(root, "lib/systemd/system", name+".service"))
 		if want := "\nExecStart=\"" + prefix + "/bin/everpage\" "; err != nil || !strings.Contains(string(unit), want) {
 			t.Errorf("unit %s lacks %q: %v\n%s", name, want, err, unit)

@@ -15,8 +15,11 @@ expect "the unit after installing" active "$(inside systemctl is-active everpage
 expect "the clones' unit after installing" disabled "$(inside systemctl is-enabled everpage-clones || true)"
 expect "the SQL endpoint's unit after installing" disabled "$(inside systemctl is-enabled everpage-sql || true)"
 expect "the proof's timer after installing" disabled "$(inside systemctl is-enabled everpage-prove.timer || true)"
+for unit in everpage-clones everpage-part@{sql,console,checks}; do
+	expect "$unit after installing" inactive "$(inside systemctl is-active "$unit" || true)"
+done
 expect "the node's user" everpage "$(inside sh -c 'stat -c %U "/proc/$(systemctl show --property MainPID --value everpage)"')"
-expect "systemd-analyze verify" "" "$(inside systemd-analyze verify everpage.service everpage-clones.service everpage-clones@postgres.service everpage-sql.service everpage-prove.service everpage-prove.timer everpage-prove@billing.service everpage-prove@billing.timer everpage-copy.service everpage-copy.timer 2>&1)"
+expect "systemd-analyze verify" "" "$(inside systemd-analyze verify everpage.service everpage-clones.service everpage-clones@postgres.service everpage-sql.service everpage-prove.service everpage-prove.timer everpage-prove@billing.service everpage-prove@billing.timer everpage-copy.service everpage-copy.timer everpage-part@sql.service 2>&1)"
 inside systemd-analyze security --no-pager --threshold=20 everpage.service >"$work/security" || fail "$(tail -1 "$work/security")"
 inside man --pager=cat everpage-clone-create >"$work/man"
 grep -q "clone create before-accident" "$work/man" || fail "everpage-clone-create(1) lacks its example"
@@ -74,4 +77,42 @@ grep -q "history in /var/lib/everpage is kept" "$work/dpkg" || fail "purge does 
 inside test ! -e /etc/everpage || fail "purge leaves /etc/everpage"
 inside dpkg --install "$next" >"$work/dpkg" 2>&1 || fail "$(cat "$work/dpkg")"
 expect "the page after a purge" "$want" "$(page)"
+
+step "an installation from one file, written before the package is installed"
+inside everpage detach >/dev/null
+inside dpkg --purge everpage >"$work/dpkg" 2>&1 || fail "$(cat "$work/dpkg")"
+inside rm -r /var/lib/everpage /etc/default/everpage
+inside mkdir -p /etc/everpage/node-secrets
+inside sh -c "umask 077 && echo secret >/etc/everpage/node-secrets/password"
+inside tee /etc/everpage/everpage.yaml >/dev/null <<END
+data: /var/lib/everpage/data
+attach-primary: host=127.0.0.1 user=replicator dbname=postgres
+attach-password-file: /etc/everpage/node-secrets/password
+attach-retention: 7d
+store: file:///var/lib/everpage/objects
+prove-every: 1d
+verify-every: 7d
+sql: 127.0.0.1:5433
+END
+inside install -d -o everpage -g everpage /var/lib/everpage /var/lib/everpage/objects
+inside dpkg --force-confold --install "$next" >"$work/dpkg" 2>&1 || fail "$(cat "$work/dpkg")"
+expect "the password file" "root everpage 640" "$(inside stat -c '%U %G %a' /etc/everpage/node-secrets/password)"
+doctor_says() { [[ "$(inside everpage doctor 2>&1)" == *"$1"* ]]; }
+patience=180 eventually doctor_says "ok     proof: everpage verify and everpage prove passed"
+inside everpage branch create dev >/dev/null
+branch_rows() { inside everpage branch exec dev -- psql -XAtc "select count(*) from pg_class where relname = 't'"; }
+expect "the branch's table" 1 "$(branch_rows)"
+
+step "the parts follow the file and the node"
+inside sed -i 's/^prove-every.*/console-listen: 127.0.0.1:8430/' /etc/everpage/everpage.yaml
+inside systemctl restart everpage
+eventually inside everpage console --link
+expect "the checks' unit without prove-every" inactive "$(inside systemctl is-active everpage-part@checks || true)"
+inside systemctl kill --signal=KILL everpage
+eventually restarted
+eventually branch_rows
+inside systemctl stop everpage-part@console
+eventually doctor_says "the unit for --console-listen is not running"
+inside systemctl stop everpage
+expect "the endpoint's unit without the node" inactive "$(inside systemctl is-active everpage-part@sql || true)"
 step "done"

@@ -30,7 +30,7 @@ type State struct {
 // Fault reports whether the duty's failure needs the operator's attention. Any other failure is only a warning.
 func (s State) Fault() bool {
 	switch s.Kind {
-	case Housekeeping, Clock:
+	case Housekeeping, Clock, Settings:
 		return false
 	case Verify, Prove, Recover, Copy:
 		return s.Err != nil

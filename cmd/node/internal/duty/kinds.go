@@ -6,6 +6,8 @@ type Kind string
 // The duties of a node.
 const (
 	Follow       Kind = "follow"        // receive and ingest the primary's WAL
+	Attach       Kind = "attach"        // apply a setting to a new cluster; the subject names it
+	Settings     Kind = "settings"      // compare such a setting with the cluster's state
 	Standby      Kind = "standby"       // check that a followed standby receives WAL
 	Commits      Kind = "commits"       // acknowledge the primary's commits as a synchronous standby
 	Slots        Kind = "slots"         // drop replication slots that are no longer needed
@@ -69,6 +71,9 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Verify:       {"proof", "the last run of everpage verify found a problem", "correct that, then run: everpage verify"},
 	Prove:        {"proof", "the last run of everpage prove found a problem", "correct that, then run: everpage prove"},
 	Copy:         {"object store", "a copy of the object store is stale or damaged", "run everpage backup copy again"},
+
+	Attach:   {"primary", "a setting could not be applied yet", retried},
+	Settings: {"nodes", "a setting differs from the cluster's state", retried},
 
 	Recover: {"archive", "the recovery from the object store was incomplete", retried},
 	Repair: {"archive", "the backup is damaged, and no node could repair it",

@@ -38,6 +38,7 @@ rm -f /etc/default/everpage /etc/default/everpage-prove
 id everpage >/dev/null 2>&1 || useradd --system --no-log-init --home-dir /var/lib/everpage everpage
 install -d -o everpage -g everpage -m 700 /var/lib/everpage
 install -d -o postgres -g postgres /var/lib/postgresql /var/log/postgresql /run/postgresql
+install -d -g everpage -m 2750 /etc/everpage/node-secrets
 cp /usr/local/bin/units/everpage.yaml /etc/everpage/
 
 echo up
