@@ -17,8 +17,8 @@
 // line of output must appear in the real output, in order; see matchOutput. Commands that only report a state are
 // repeated until they show it.
 //
-// The test departs from the text in three ways: the values in "examples" are replaced, testdata/systemctl stands in
-// for systemd, and scp copies between the machines without SSH.
+// The test departs from the text in three ways: the values in "examples" are replaced, testdata/systemctl and
+// testdata/apt stand in for systemd and the package, and scp copies between the machines without SSH.
 //
 // A block that cannot run must be listed in "notRun". TestCommandsExist still checks its everpage commands and flags,
 // as it does those in the text and on all other pages.

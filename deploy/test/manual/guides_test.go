@@ -118,7 +118,7 @@ var (
 	// inBackground matches the end of a command that keeps running, and ready what such a command prints first.
 	inBackground = regexp.MustCompile(` &( +#.*)?$`)
 	ready        = regexp.MustCompile(`node is up|can ask the past|http://127`)
-	scp          = regexp.MustCompile(`^scp (\S+) (\S+)$`)
+	scp          = regexp.MustCompile(`^scp (?:-rp )?(\S+) (\S+)$`)
 	// aboutRows matches the commands whose numbers are counts and values of rows.
 	aboutRows = regexp.MustCompile(`^everpage (changes|diff|undo|row|rescue|bisect)\b`)
 )
@@ -389,7 +389,7 @@ func machinePrograms(t *testing.T) string {
 		{"testdata/tools.sh"},
 		{"bash", filepath.Join(root, "deploy/test/e2e/fuse.sh")},
 		{"cp", binary(t), filepath.Join(bin, "everpage")},
-		{"cp", s3, "testdata/systemctl", "testdata/shop.sql", bin},
+		{"cp", s3, "testdata/systemctl", "testdata/apt", "testdata/shop.sql", bin},
 		{"cp", "-r", filepath.Join(root, "deploy/systemd"), filepath.Join(bin, "units")},
 		{"chmod", "-R", "a+rX", bin},
 	} {

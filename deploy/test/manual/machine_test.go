@@ -137,11 +137,16 @@ func (n *network) background(prompt, script string) (output func() string) {
 }
 
 // copy does what "scp FILE HOST:PATH" does: the new file has the mode of the original, and belongs to the remote user.
+// A directory is copied into PATH, as with -rp.
 func (n *network) copy(prompt, file, destination string) (string, error) {
 	host, path, _ := strings.Cut(destination, ":")
 	user := "#"
 	if rest, ok := strings.CutPrefix(host, "postgres@"); ok {
 		host, user = rest, "$"
+	}
+	if n.must(prompt, "stat -c %F "+file) == "directory" {
+		archive := n.must(prompt, fmt.Sprintf("tar -cz -C %s %s | base64", filepath.Dir(file), filepath.Base(file)))
+		return n.run(host+user, fmt.Sprintf("base64 -d <<<'%s' | tar -xzp --no-same-owner -C %s", archive, path))
 	}
 	mode, content := n.must(prompt, "stat -c %a "+file), n.must(prompt, "base64 "+file)
 	return n.run(host+user, fmt.Sprintf("base64 -d >%s <<<'%s'; chmod %s %[1]s", path, content, mode))

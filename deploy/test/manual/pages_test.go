@@ -93,6 +93,8 @@ var otherPages = map[string]string{
 	"install":    "make package-test and the tests of deploy/test/package",
 	"production": "TestProduction_Slow",
 
+	"reference/settings": "TestAttachSettings_Slow and make package-test",
+
 	"containers": "TestInAnOrdinaryContainer_Slow",
 
 	"import":               "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",
