@@ -18,7 +18,7 @@ func TestMistakesHaveTheirExitCode(t *testing.T) {
 		{"page get base/5/1 minus", exitUsage}, {"page get base/5/1 4294967295", exitUsage}, {"page get base/5/1 0 --fork side", exitUsage},
 		{"page get base/5/1 0 --lsn 16", exitUsage}, {"page get base/5/1 0 --lsn 0/0 --server " + closed, exitUsage},
 		{"status --nope", exitUsage}, {"-o xml status", exitUsage}, {"serve", exitUsage}, {"wal verify --base x", exitUsage},
-		{"lsn --lsn 0/1 --xid 4", exitUsage}, {"lsn --time yesterday", exitUsage}, {"lsn --time -2h --timeout 2s --server " + closed, exitUnreachable}, {"status --timeout 2s --server " + closed, exitUnreachable},
+		{"lsn --lsn 0/1 --xid 4", exitUsage}, {"lsn --time yesteryear", exitUsage}, {"lsn --time -2h --timeout 2s --server " + closed, exitUnreachable}, {"status --timeout 2s --server " + closed, exitUnreachable},
 		{"wal dump /nonexistent", exitFailed}, {"version", exitOK}, {"page --help", exitOK},
 	} {
 		root := newRoot()

@@ -118,7 +118,8 @@ A duration is written as 90s, 1h30m, 7d or '1 month'. The unit m means minutes.
 
 A time is written as PostgreSQL's log, psql or date print it, or as 18:35, 'yesterday 14:00',
 '10 minutes ago', 2h (two hours ago) or now. A time without a zone is read in the zone of PGTZ, of
-TZ, or of this machine, in that order. Times are printed in the same zone.
+TZ, or of this machine, in that order. Times are printed in the same zone. A day without a time,
+such as yesterday, means 00:00 on that day.
 
 An LSN is written as in PostgreSQL: 0/16B3740. The state at an LSN includes every WAL record that
 ends at or before it.

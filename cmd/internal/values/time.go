@@ -72,6 +72,9 @@ func (w *WrittenTime) Resolve(c Context) (Reading, error) {
 	if !fixed && r.Note == "" && w.zone != "" {
 		r.Note = w.seasonNote(c, r.At, wall)
 	}
+	if w.dayWord != "" && !w.hasClock {
+		r.Note = ", the start of that day" + r.Note
+	}
 	return r, nil
 }
 

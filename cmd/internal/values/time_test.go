@@ -114,6 +114,8 @@ func TestLocalTimes(t *testing.T) {
 		{"Europe/Berlin", plain, "1 year ago", "2025-12-17 00:10:00+01:00"},
 		{"Europe/Berlin", plain, "00:05", "2026-12-17 00:05:00+01:00"},
 		{"Europe/Berlin", plain, "22:35 UTC", "2026-12-16 22:35:00+00:00"},
+		{"Europe/Berlin", plain, "yesterday", "2026-12-16 00:00:00+01:00 the start of that day"},
+		{"Europe/Berlin", plain, "Today", "2026-12-17 00:00:00+01:00 the start of that day"},
 		{"Europe/Berlin", plain, "Yesterday at 6pm", "2026-12-16 18:00:00+01:00"},
 		{"Europe/Berlin", plain, "today 12:05 AM", "2026-12-17 00:05:00+01:00"},
 		{"Europe/Berlin", plain, "Dec 16 18:35", "2026-12-16 18:35:00+01:00"},
@@ -132,7 +134,6 @@ func TestLocalTimes(t *testing.T) {
 		{"Europe/Berlin", plain, "20261216T203602Z", "2026-12-16 20:36:02+00:00"},
 		{"Europe/Berlin", plain, "1797453362.799", "2026-12-16 20:36:02.799+00:00"},
 
-		{"Europe/Berlin", plain, "yesterday", "time of day is missing"},
 		{"Europe/Berlin", plain, "", "empty"},
 		{"Europe/Berlin", plain, "+2h", "unexpected"},
 		{"Europe/Berlin", plain, "- ago", "unexpected"},

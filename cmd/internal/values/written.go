@@ -48,6 +48,7 @@ var (
 
 // ParseTime reads a time as PostgreSQL's log, psql in any DateStyle and date(1) print it, or as people say it: now,
 // 18:35, 'yesterday 14:00', 'an hour ago', 1h. Case does not matter, and blanks may be written as underscores.
+// A day without a time is its start, as in PostgreSQL.
 func ParseTime(text string) (*WrittenTime, error) {
 	text = tidy(text)
 	if len(text) > 1 && (text[0] == '\'' || text[0] == '"') && text[len(text)-1] == text[0] {
@@ -275,7 +276,7 @@ func (w *WrittenTime) finish() error {
 		return fmt.Errorf("it has both %q and a date: %s", w.dayWord, timeForms)
 	case dated && (w.month == 0 || w.day == 0):
 		return errors.New("the date is incomplete: " + timeForms)
-	case !dated && !w.hasClock:
+	case !dated && !w.hasClock && w.dayWord == "":
 		return errors.New("the time of day is missing: " + timeForms)
 	case w.meridiem == "":
 		return nil

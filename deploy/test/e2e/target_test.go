@@ -315,7 +315,7 @@ func TestTargets(t *testing.T) {
 	}{
 		{2, []string{"at most one of --lsn, --time, --xid and --name"}, []string{"--xid", x1, "--name", "between"}},
 		{2, []string{"--before requires a target"}, []string{"--before"}},
-		{2, []string{"time of day is missing"}, []string{"--time", "yesterday"}},
+		{4, []string{"the start of that day"}, []string{"--time", "yesterday"}},
 		{2, []string{"in the future"}, []string{"--time", "2199-01-01 00:00:00+00"}},
 		{2, []string{"--time", "empty"}, []string{"--time", ""}},
 		{2, nil, []string{"--lsn", "12"}},
