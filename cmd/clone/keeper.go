@@ -379,10 +379,11 @@ func (k *keeper) stop(ctx context.Context, how syscall.Signal, why error) error 
 
 // destroy shuts the clone down, releases its lease and deletes its files. Those of a mounted restore are elsewhere.
 func (k *keeper) destroy(ctx context.Context) error {
-	if err := k.stopServer(ctx, syscall.SIGQUIT); err != nil {
-		return err
+	if k.Server.alive() {
+		k.Server.signal(syscall.SIGQUIT)
 	}
 	// Nothing has to become durable. A mount that is asked to exit would wait for its copies in other mount namespaces.
+	// It ends before the server, whose processes cannot exit while they wait for a page that no node serves.
 	if k.Mount.alive() {
 		k.Mount.signal(syscall.SIGKILL)
 	}
