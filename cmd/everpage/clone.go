@@ -264,8 +264,11 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 		name += " of source " + v.Source
 	}
 	fmt.Fprintf(w, "clone %s is running PostgreSQL %d as of %s (started in %.1f s)\n", name, v.Major, v.LSN, v.Seconds)
+	if _, err := fmt.Fprintf(w, "connect with: psql %s\n\n", hint.Quote(v.URI)); err != nil {
+		return err
+	}
 	if len(r.Around) > 0 || r.Note != "" {
-		fmt.Fprint(w, "\nthe target is ")
+		fmt.Fprint(w, "the target is ")
 		if err := printResolution(w, r); err != nil {
 			return err
 		}
@@ -286,8 +289,7 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	for _, n := range slices.Concat(v.Notes, v.Differences) {
 		fmt.Fprintln(w, "note:", n)
 	}
-	_, err := fmt.Fprintf(w, "connect with: psql %s\n", hint.Quote(v.URI))
-	return err
+	return nil
 }
 
 // withClone returns the RunE of a command whose argument is a clone.
