@@ -96,7 +96,7 @@ func (c *columnRestorer) addColumn(ctx context.Context, typed string) error {
 		return err
 	}
 	if len(rows) == 0 {
-		return &absentError{"column " + typed + " of table " + c.Table}
+		return &absentError{"column " + typed + " of table " + c.Table, typed}
 	}
 	found := t.columns[slices.IndexFunc(t.columns, func(k column) bool { return k.name == rows[0][0] })]
 	if !found.builtinType {

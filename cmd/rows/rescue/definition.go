@@ -88,7 +88,7 @@ func (r *restorer) prepare(ctx context.Context, from *source, encoding string) (
 func (s *source) findSchema(ctx context.Context, typed string) (string, error) {
 	name, err := session.Encode(ctx, s.conn, typed)
 	if err != nil {
-		return "", fmt.Errorf("%w: %w", &absentError{"schema " + typed}, err)
+		return "", fmt.Errorf("%w: %w", &absentError{"schema " + typed, typed}, err)
 	}
 	if err := session.Exec(ctx, s.conn, "SET search_path = pg_catalog"); err != nil {
 		return "", err
@@ -98,7 +98,7 @@ func (s *source) findSchema(ctx context.Context, typed string) (string, error) {
 	case err != nil:
 		return "", err
 	case len(rows) == 0:
-		return "", &absentError{"schema " + typed}
+		return "", &absentError{"schema " + typed, typed}
 	case rows[0][1] == "t":
 		return "", fmt.Errorf("cannot rescue the system schema %s", name)
 	}

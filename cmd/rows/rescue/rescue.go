@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/schema/sequences"
 	"everpage/cmd/rows/sqlscript"
@@ -86,9 +87,12 @@ func (e *NotFoundError) Error() string {
 }
 
 // absentError is the NotFoundError of a schema or a column.
-type absentError struct{ what string }
+type absentError struct{ what, typed string }
 
-func (e *absentError) Error() string { return e.what + " did not exist at the recovery target" }
+func (e *absentError) Error() string {
+	return e.what + " did not exist at the recovery target" + hint.Capitals(e.typed)
+}
+
 func (e *absentError) Unwrap() error { return &NotFoundError{} }
 
 // sink receives the statements and rows of one transaction.

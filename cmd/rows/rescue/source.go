@@ -35,7 +35,7 @@ func FindDatabase(ctx context.Context, config *pgconn.Config, name string) (stri
 
 // FindDatabaseOfSchema returns the one database that has a schema of the given name.
 func FindDatabaseOfSchema(ctx context.Context, config *pgconn.Config, name string) (string, error) {
-	return findDatabase(ctx, config, "schema "+name, &absentError{"schema " + name}, func(s *source) error {
+	return findDatabase(ctx, config, "schema "+name, &absentError{"schema " + name, name}, func(s *source) error {
 		_, err := s.findSchema(ctx, name)
 		return err
 	})

@@ -27,7 +27,7 @@ func (p *Program) resolveAddBack() error {
 		// c.OID is that of the counter's table, or 0 if none was found. SkippedXIDs are the transactions that
 		// --skip-transactions has left out of the plan.
 		if c.OID == 0 && len(p.options.Staying.SkippedXIDs) == 0 { // the transactions that stay may be all that changed it
-			return c.Errorf("the transactions changed no table with such a column; for a partition, name its partitioned table")
+			return c.NotFound()
 		}
 		for _, s := range p.steps {
 			if s.Table.OID != c.OID {

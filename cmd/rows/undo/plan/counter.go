@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
@@ -33,6 +34,11 @@ func (c *Counter) isFound() bool { return c.OID != 0 }
 // Errorf returns the error for a counter that cannot be used.
 func (c *Counter) Errorf(format string, args ...any) error {
 	return pageapi.Errorf(pageapi.Invalid, "cannot use --add-back %s: %s", rowout.Escape(c.text), fmt.Sprintf(format, args...))
+}
+
+// NotFound returns the error for a counter that is in none of the changed tables.
+func (c *Counter) NotFound() error {
+	return c.Errorf("the transactions changed no table with such a column; for a partition, name its partitioned table%s", hint.Capitals(c.text))
 }
 
 // parseCounters sets Plan.Counters. It refuses if the history cannot tell what has been added back already.
