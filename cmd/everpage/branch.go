@@ -230,6 +230,30 @@ func (f *branchFlags) noteMissingEndpoint(ctx context.Context, w io.Writer) {
 	}
 }
 
+// parentNamed returns the source or branch that the --from of a new branch selects. As with --branch, main is the
+// source's own data, unless a branch or a source has that name.
+func (g *globals) parentNamed(cmd *cobra.Command, from string) (string, error) {
+	if from != "main" {
+		return cmp.Or(from, g.source), nil
+	}
+	onlyFind := func(context.Context, *pageapi.Client, pb.BranchServiceClient) (*pb.Branch, error) { return nil, nil }
+	_, err := g.callBranch(cmd.Context(), from, onlyFind)
+	if pageapi.CodeOf(err) != pageapi.NotFound {
+		return from, err
+	}
+	branches, err := g.listBranches(cmd.Context())
+	if err != nil {
+		return "", err
+	}
+	fmt.Fprintln(cmd.ErrOrStderr(), "note: no branch is named main, so --from main selects the source's own data")
+	for _, b := range branches {
+		if b.Name == g.source { // --from takes precedence over a selected branch
+			return b.Source, nil
+		}
+	}
+	return g.source, nil
+}
+
 const keepLargeObjectsUsage = "with --init, keep the source's large objects in the branches of developers"
 
 func newBranchCreate(g *globals) *cobra.Command {
@@ -267,7 +291,11 @@ of columns that still have copies of a sample of those values.`,
 			}
 			req.Database = cmp.Or(database, req.Database)
 			req.Name, req.TtlSeconds = args[0], uint64(ttl/time.Second)
-			b, err := g.callBranch(ctx, cmp.Or(from, g.source), func(_ context.Context, c *pageapi.Client, service pb.BranchServiceClient) (_ *pb.Branch, err error) {
+			parent, err := g.parentNamed(cmd, from)
+			if err != nil {
+				return err
+			}
+			b, err := g.callBranch(ctx, parent, func(_ context.Context, c *pageapi.Client, service pb.BranchServiceClient) (_ *pb.Branch, err error) {
 				if req.At, err = f.point(ctx, c); err != nil {
 					return nil, err
 				}
@@ -305,7 +333,7 @@ of columns that still have copies of a sample of those values.`,
 	}
 	f.at.allFlags(c.Flags())
 	f.endpointFlag(c)
-	c.Flags().StringVar(&from, "from", "", "`name` of the branch to start from; it takes precedence over --source and --branch")
+	c.Flags().StringVar(&from, "from", "", "`name` of the branch to start from, or main for the source; it takes precedence over --source and --branch")
 	c.Flags().StringVar(&script, "init", "", "`file` with SQL to run before anybody is let in")
 	c.Flags().StringVar(&req.Database, "dbname", "", "`database` of the connection string and of --init (default: that of --from, or the only one besides postgres)")
 	c.Flags().StringVar(&database, "database", "", "`name` of that database, as in other commands; it takes precedence over --dbname")

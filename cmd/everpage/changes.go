@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 
@@ -84,6 +85,7 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 			return f.list(cmd, g, pool, tables)
 		},
 	}
+	acceptTableFlag(c)
 	f.flags(c.Flags(), "24 hours before --to")
 	c.Flags().Int64Var(&f.minRows, "min-rows", changelist.MinRows, "without a table: `number` of rows from which a transaction stands out")
 	f.rows.flags(c)
@@ -92,9 +94,12 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 	return c
 }
 
+// xidList is an argument that stands for --xid. A table with such a name needs double quotes, or --table.
+var xidList = regexp.MustCompile(`^(xid-)?[0-9,]+$`)
+
 // check validates the command line, and returns the table that it names, if any.
-func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.RelName, error) {
-	if len(args) > 0 && args[0] != "" && strings.Trim(args[0], "0123456789,") == "" { // such a name needs double quotes
+func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]relation.Name, error) {
+	if len(args) > 0 && !cmd.Flags().Changed("table") && xidList.MatchString(args[0]) {
 		f.xids = append(f.xids, args[0])
 		args = nil
 	}
@@ -112,7 +117,7 @@ func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.Rel
 	return f.parseTables(args)
 }
 
-func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []pgcatalog.RelName) error {
+func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []relation.Name) error {
 	ctx, client := cmd.Context(), pool.Pages
 	var list *changelist.List
 	what := fmt.Sprintf("Transactions with DDL or at least %d rows,", f.minRows)
@@ -122,8 +127,13 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, ta
 	targets := g.targets(client, "changes")
 	err := targets.WithSpan(ctx, f.span.SpanSpec, func(span rowout.Span) (err error) {
 		if len(tables) > 0 {
-			what = "Changes to " + tables[0].String()
-			list, err = f.ofTable(cmd, g, pool, span, tables[0])
+			var table pgcatalog.RelName
+			table, err = tables[0].Resolve(ctx, targets, pageapi.Position{Branch: span.Branch, LSN: span.To})
+			if err != nil {
+				return err
+			}
+			what = "Changes to " + table.String()
+			list, err = f.ofTable(cmd, g, pool, span, table)
 		} else {
 			p := newProgress(os.Stderr, g.quiet)
 			list, err = changelist.Notable(ctx, client, span, f.minRows, func(done, total int) {
@@ -143,7 +153,7 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, ta
 	})
 	switch {
 	case len(tables) > 0 && (err == nil || exitCode(err) == exitNotFound):
-		g.pointToOtherSources(cmd, searchRelation(tables[0], "changes", cmd.Flags().Arg(0), f.Database))
+		g.pointToOtherSources(cmd, searchRelation(tables[0], "changes", f.Database))
 	case len(tables) == 0 && list != nil:
 		g.pointToOtherSources(cmd, f.searchNotable(list.Span))
 	}

@@ -21,7 +21,6 @@ import (
 	"everpage/cmd/target"
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
-	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -40,7 +39,7 @@ type transactionHead struct {
 	Messages  []changelist.Message   `json:"messages"` // of the last
 }
 
-func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []pgcatalog.RelName) error {
+func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool, written []relation.Name) error {
 	ctx, targets := cmd.Context(), g.targets(pool.Pages, "changes")
 	wanted, err := target.Spec{Branch: f.span.Branch}.Parse()
 	if err != nil {
@@ -64,6 +63,10 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 	err = f.withSet(cmd, g, targets, source, wanted.Branch, func(set *rowchange.Set) error {
 		t := set.Last()
 		end = pageapi.Position{Branch: set.Branch, LSN: t.End}
+		tables, err := relation.ResolveAll(ctx, targets, end, written)
+		if err != nil {
+			return err
+		}
 		advisor, err := f.advisor(cmd, g, pool.Pages, set.Branch)
 		if err != nil {
 			return err

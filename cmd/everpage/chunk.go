@@ -45,9 +45,9 @@ func chunkOf(ctx context.Context, g *globals, rel *relFlags, text string) (*pb.C
 		return nil, err
 	}
 	found := which.File
-	if which.Name.Relation != "" {
+	if which.Name != nil {
 		err = g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
-			r, _, err := which.Find(ctx, c, pageapi.Position{})
+			r, _, err := which.Find(ctx, g.targets(c, "read"), pageapi.Position{})
 			found = r.RelFork
 			return err
 		})

@@ -48,6 +48,7 @@ starts two private clones. It fails for an unlogged table, whose rows are not in
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return d.run(cmd, g, args[0]) },
 	}
+	acceptTableFlag(c)
 	d.span.flags(c.Flags(), "")
 	d.rows.flags(c)
 	c.Flags().StringVar(&d.database, "database", "", "`name` of the table's database, if several databases have such a table")
@@ -56,7 +57,7 @@ starts two private clones. It fails for an unlogged table, whose rows are not in
 }
 
 func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
-	table, err := relation.ParseName(name, d.database)
+	written, err := relation.ParseName(name, d.database)
 	switch {
 	case err != nil:
 		return err
@@ -69,7 +70,12 @@ func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
 		return err
 	}
 	defer client.Close()
-	return g.targets(client, "diff").WithSpan(ctx, d.span.SpanSpec, func(span rowout.Span) error {
+	targets := g.targets(client, "diff")
+	return targets.WithSpan(ctx, d.span.SpanSpec, func(span rowout.Span) error {
+		table, err := written.Resolve(ctx, targets, pageapi.Position{Branch: span.Branch, LSN: span.To})
+		if err != nil {
+			return err
+		}
 		return d.compare(cmd, g, pool, span, table)
 	}, nil)
 }

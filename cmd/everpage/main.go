@@ -115,8 +115,12 @@ func (g *globals) newRoot() *cobra.Command {
 brings the data back, and keeps the work done since. It records every version of every page of an
 unmodified PostgreSQL ` + pg.MajorRange() + `, so it also makes branches, clones and restores as of any time.
 
-Nodes, clones and restores require Linux; the other commands also run on macOS. To try Everpage
-without root, let clones run under the node's account: export EVERPAGE_ALLOW_NODE_ACCOUNT=true`,
+Nodes and restores require Linux. So does all that starts a server, such as undo, diff, rescue,
+import, branches and clones; it also needs the primary's major version of PostgreSQL. The other
+commands run on macOS too.
+
+To try Everpage without root, let clones run under the node's account:
+export EVERPAGE_ALLOW_NODE_ACCOUNT=true`,
 		Example: `  # Before the accident: start a node, then attach the primary from another terminal
   everpage serve --data everpage-data --sql 127.0.0.1:5433
   everpage attach 'postgresql://replicator@db.example/postgres' --wait
@@ -147,6 +151,7 @@ without root, let clones run under the node's account: export EVERPAGE_ALLOW_NOD
 	g.noteImpliedSource(root)
 	g.acceptBranch(root)
 	g.acceptFromStore(root)
+	acceptAliases(root)
 	explainUsage(root)
 	guardFlags(root)
 	return root

@@ -41,16 +41,18 @@ func newPageGet(g *globals) *cobra.Command {
 	var at targetFlags
 	var rel relFlags
 	var format string
+	var showRoute bool
 	c := &cobra.Command{
 		Use:   "get REL BLOCK",
 		Short: "Print a page as of an LSN or time",
-		Long: `Print one page as of an LSN or time. --format raw writes exactly 8192 bytes.
+		Long: `Print one page as of a target. --format raw writes exactly 8192 bytes.
 
 In the text format, STATE shows what the transaction in XMAX did to a row: it locked, updated or
 deleted the row, or changed it and rolled back.
 
 ` + relHelp,
 		Example: `  everpage page get shop.public.orders 0 --time 'yesterday 14:00'
+  everpage page get orders 0 --xid 4711 --before --route
   everpage page get base/5/16384 7 --lsn 0/16B3740 --format raw > page`,
 		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -67,18 +69,31 @@ deleted the row, or changed it and rolled back.
 				return usageError{fmt.Errorf("invalid --format %q: use text, hex or raw", format)}
 			}
 			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.Find(ctx, c, pos)
+				rel, pos, err := which.Find(ctx, g.targets(c, "read"), pos)
 				if err != nil {
 					return err
 				}
-				page := make([]byte, pg.BlockSize)
-				lsn, err := c.Pages(ctx, pos, rel.RelFork, []pg.BlockNumber{block}, page)
+				var page [pg.BlockSize]byte
+				key := pg.PageKey{RelFork: rel.RelFork, Block: block}
+				lsn, address, err := c.TracePage(ctx, pos, key, &page)
 				if err != nil {
 					return rel.Wrap(err)
 				}
-				shown := shownPage{rel, block, lsn, page, abortedAt(ctx, c, pageapi.Position{Branch: pos.Branch, LSN: lsn})}
+				var route *pageRoute
+				if showRoute {
+					route, err = routeOf(ctx, c, key, address)
+					if err != nil {
+						return err
+					}
+				}
+				shown := shownPage{rel, block, lsn, page[:], abortedAt(ctx, c, pageapi.Position{Branch: pos.Branch, LSN: lsn})}
 				if g.output == "json" && format != "raw" {
-					return g.print(cmd.OutOrStdout(), pageJSON(shown), nil)
+					view := pageJSON(shown)
+					view.Route = route
+					return g.print(cmd.OutOrStdout(), view, nil)
+				}
+				if showRoute {
+					fmt.Fprintln(cmd.ErrOrStderr(), route)
 				}
 				return show(cmd.OutOrStdout(), shown)
 			})
@@ -87,6 +102,8 @@ deleted the row, or changed it and rolled back.
 	at.readFlags(c.Flags())
 	rel.flags(c.Flags())
 	c.Flags().StringVar(&format, "format", "text", "`format` of the page: text, hex or raw")
+	c.Flags().BoolVar(&showRoute, "route", false, "also show which nodes store the page, and which of them answered")
+	commandLineOnly(c.Flags(), "route")
 	return c
 }
 
@@ -169,7 +186,7 @@ not committed.
 				return err
 			}
 			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.Find(ctx, c, pos)
+				rel, pos, err := which.Find(ctx, g.targets(c, "read"), pos)
 				if err != nil {
 					return err
 				}

@@ -28,6 +28,7 @@ type pageView struct {
 	PruneXID uint32     `json:"prune_xid"`
 	New      bool       `json:"new"`
 	Items    []itemView `json:"items"`
+	Route    *pageRoute `json:"route,omitempty"`
 }
 
 type itemView struct {

@@ -36,9 +36,7 @@ func (r *relFlags) parse(text string) (relation.Ref, error) {
 	if err != nil {
 		return relation.Ref{}, usageError{err}
 	}
-	ref, err := relation.Parse(text, r.database)
-	ref.File.Fork = fork
-	return ref, err
+	return relation.Parse(text, fork, r.database)
 }
 
 func newRel(g *globals) *cobra.Command {
@@ -71,7 +69,7 @@ func newRelSize(g *globals) *cobra.Command {
 				return err
 			}
 			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.Find(ctx, c, pos)
+				rel, pos, err := which.Find(ctx, g.targets(c, "read"), pos)
 				if err != nil {
 					return err
 				}

@@ -81,7 +81,7 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 				if err != nil {
 					return err
 				}
-				defer g.pointToOtherSources(cmd, searchRelation(which, "rel find", args[0], database))
+				defer g.pointToOtherSources(cmd, searchRelation(which, "rel find", database))
 				if len(lives) == 0 {
 					return pageapi.Errorf(pageapi.NotFound, "no relation named %s exists in the retained history", which)
 				}
@@ -106,8 +106,8 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 }
 
 // searchRelation searches another source for a relation, which a subcommand was given as an argument and --database.
-func searchRelation(name pgcatalog.RelName, subcommand, argument, database string) sourceSearch {
-	command := "everpage " + subcommand + " " + hint.Quote(argument)
+func searchRelation(name relation.Name, subcommand, database string) sourceSearch {
+	command := "everpage " + subcommand + " " + hint.Quote(name.String())
 	if database != "" {
 		command += " --database " + hint.Quote(database)
 	}

@@ -254,6 +254,7 @@ func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, 
 	b := &rescue.Batch{Columns: r.columns, EmptyUnlogged: r.emptyUnlogged, AllowPartial: r.allowPartial, SkipConflicts: r.each.SkipConflicts}
 	b.TrustKeys = r.each.TrustKeys
 	b.SettingsOf = r.settingsOf
+	given := r.database
 	in := func(database, name string) error {
 		if r.database = cmp.Or(r.database, database); database != "" && database != r.database {
 			return usageError{fmt.Errorf("%s is in database %s, not in %s: one rescue reads one database", name, database, r.database)}
@@ -268,16 +269,28 @@ func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, 
 		if err := in(name.Schema, schema); err != nil {
 			return nil, err
 		}
-		b.Schemas = append(b.Schemas, pgcatalog.RelName{Relation: name.Relation}.String())
-	}
-	for _, table := range r.tables {
-		if name, err := pgcatalog.ParseRelName(table); err == nil && len(r.tables) > 1 {
-			if err := in(name.Database, table); err != nil {
-				return nil, err
-			}
+		local := pgcatalog.RelName{Relation: name.Relation}.String()
+		if written := schema[strings.LastIndex(schema, ".")+1:]; strings.EqualFold(written, local) {
+			local = written // it means the same, and a message can then advise on its capitals
 		}
+		b.Schemas = append(b.Schemas, local)
 	}
-	for i, table := range r.tables {
+	var tables []pgcatalog.RelName
+	for _, text := range r.tables {
+		written, err := relation.ParseName(text, given)
+		if err != nil {
+			return nil, err
+		}
+		table, err := written.Resolve(ctx, g.targets(c, "rescue"), at)
+		if err != nil {
+			return nil, err
+		}
+		if err := in(table.Database, text); err != nil {
+			return nil, err
+		}
+		tables = append(tables, table)
+	}
+	for i, table := range tables {
 		request := r.each
 		if r.database, request.Table, err = tableAt(ctx, g, c, at, r.database, table); err != nil {
 			return nil, err
@@ -447,12 +460,9 @@ func printRescued(w io.Writer, v rescued, appended bool) {
 // tableAt splits a table's name into its database and the name that it has there. Without a database in the name or
 // beside it, the one is meant that has such a table. The database stays empty for a name that is not ASCII: its bytes
 // depend on each database's encoding, so only a server can look for it.
-func tableAt(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position, database, table string) (db, name string, err error) {
-	which, err := relation.ParseName(table, database)
-	if err != nil {
-		return "", "", err
-	}
-	if which.Database == "" && !strings.ContainsFunc(table, func(c rune) bool { return c >= utf8.RuneSelf }) {
+func tableAt(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position, database string, which pgcatalog.RelName) (db, name string, err error) {
+	which.Database = cmp.Or(which.Database, database)
+	if which.Database == "" && !strings.ContainsFunc(which.String(), func(c rune) bool { return c >= utf8.RuneSelf }) {
 		ctx, cancel := context.WithTimeout(ctx, g.timeout)
 		defer cancel()
 		found, _, err := relation.Lookup(ctx, c, at, which)

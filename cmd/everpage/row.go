@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 
 	"github.com/spf13/cobra"
 
@@ -13,7 +12,6 @@ import (
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
-	"everpage/pageapi/pgcatalog"
 )
 
 func newRow(g *globals) *cobra.Command {
@@ -45,8 +43,9 @@ VACUUM has removed, and across deletes, TRUNCATE, rewrites and changes of the ta
 transaction makes at most one version, and none if it left all values as they were.
 
 The columns must identify at most one row at a time. If a B-tree index begins with them, only the
-pages that had the row are read; otherwise all pages of the table are. Write values as in SQL, but
-without quotes. Times in values are UTC unless they have a zone. The command starts a private clone.
+pages that had the row are read; otherwise all pages of the table are. Write values without quotes,
+or as other commands print them. Times in values are UTC unless they have a zone. The command starts
+a private clone.
 
 The output ends with an "everpage changes --xid" for each kind of change. That shows the whole
 transaction, and whether it is one of a series.
@@ -60,6 +59,7 @@ transaction, and whether it is one of a series.
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return h.run(cmd, g, args[0], args[1:]) },
 	}
+	acceptTableFlag(c)
 	h.span.flags(c.Flags(), "the start of the history")
 	h.rows.flags(c)
 	c.Flags().Lookup("limit").Usage = "print only this `number` of versions, the newest (default: 20, or all with -o json and -o csv)"
@@ -68,36 +68,14 @@ transaction, and whether it is one of a series.
 	return c
 }
 
-// conditionText is COLUMN=VALUE. A quoted column name may contain an equals sign.
-var conditionText = regexp.MustCompile(`(?s)^((?:"[^"]*")+|[^="]+)=(.*)$`)
-
-func parseRowKey(args []string) ([]rowhistory.Condition, error) {
-	if len(args) == 0 {
-		return nil, usageError{errors.New("specify the row by its key, such as id=42")}
-	}
-	var key []rowhistory.Condition
-	for _, arg := range args {
-		m := conditionText.FindStringSubmatch(arg)
-		if m == nil {
-			return nil, usageError{fmt.Errorf("%q is not of the form COLUMN=VALUE, such as id=42", arg)}
-		}
-		name, err := pgcatalog.ParseRelName(m[1])
-		if err != nil || name.Schema != "" {
-			return nil, usageError{fmt.Errorf("%q is not a column name; write it as in psql", m[1])}
-		}
-		key = append(key, rowhistory.Condition{Column: name.Relation, Value: m[2]})
-	}
-	return key, nil
-}
-
 func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, conditions []string) error {
-	which, err := relation.ParseName(table, h.database)
+	written, err := relation.ParseName(table, h.database)
 	if err != nil {
 		return err
 	}
-	key, err := parseRowKey(conditions)
+	key, err := rowhistory.ParseKey(conditions)
 	if err != nil {
-		return err
+		return usageError{err}
 	}
 	client, pool, err := h.on.connect(g)
 	if err != nil {
@@ -107,14 +85,19 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 	ctx := cmd.Context()
 	var span rowout.Span
 	var history *rowhistory.History
-	read := func(held rowout.Span) (err error) {
+	targets := g.targets(client, "row history")
+	read := func(held rowout.Span) error {
 		span = held
+		which, err := written.Resolve(ctx, targets, pageapi.Position{Branch: span.Branch, LSN: span.To})
+		if err != nil {
+			return err
+		}
 		p := newProgress(os.Stderr, g.quiet)
 		defer p.done()
-		history, err = rowhistory.Read(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
-			Table: which, Key: key, Branch: span.Branch, From: span.From, To: span.To,
+		history, err = rowhistory.ReadWritten(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
+			Table: which, Branch: span.Branch, From: span.From, To: span.To,
 			Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
-		})
+		}, key)
 		if errors.Is(err, rowhistory.ErrKey) {
 			return usageError{err}
 		}
@@ -126,12 +109,12 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 			return err
 		}
 		flags := g.inheritedFlags(cmd)
-		if h.span.Branch != "" || h.span.To != "" && g.branch == "" { // either can select another lineage than main
+		if h.span.Branch != "" || (h.span.To != "" && g.branch == "") { // either can select another lineage than main
 			flags = fmt.Sprint(" --branch ", span.Branch, flags)
 		}
 		return history.Print(cmd.OutOrStdout(), span, options, flags)
 	}
-	return g.targets(client, "row history").WithSpan(ctx, h.span.SpanSpec, read, func() error {
+	return targets.WithSpan(ctx, h.span.SpanSpec, read, func() error {
 		return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, show)
 	})
 }

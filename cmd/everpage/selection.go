@@ -17,7 +17,6 @@ import (
 	"everpage/cmd/target"
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
-	"everpage/pageapi/pgcatalog"
 )
 
 const selectionHelp = `--from with --touching selects the transactions of a span that changed a table; --kind and
@@ -33,7 +32,7 @@ type selectionFlags struct {
 	xids                 []string
 	episodes             []string
 	codes                []changelist.Code
-	touching             []pgcatalog.RelName
+	touching             []relation.Name
 }
 
 // targetList is a repeatable flag that counts as empty if one of its values is.
@@ -117,7 +116,7 @@ func splitCommas(values []string) (words []string) {
 	return words
 }
 
-func (s *selectionFlags) parseTables(texts []string) (tables []pgcatalog.RelName, err error) {
+func (s *selectionFlags) parseTables(texts []string) (tables []relation.Name, err error) {
 	for _, text := range texts {
 		table, err := relation.ParseName(text, s.Database)
 		if err != nil {
@@ -136,9 +135,13 @@ func (s *selectionFlags) withSet(cmd *cobra.Command, g *globals, targets *target
 	typed := slices.Clone(s.XIDs) // without those of episodes, which are unambiguous
 	read := func(span rowout.Span) error {
 		s.From, s.To = span.From, span.To
+		touching, err := relation.ResolveAll(ctx, targets, pageapi.Position{Branch: span.Branch, LSN: span.To}, s.touching)
+		if err != nil {
+			return err
+		}
 		stop := showElapsed(g, "selecting transactions")
 		set, err := plan.Select(ctx, source, rowchange.Selection{
-			XIDs: s.XIDs, Branch: span.Branch, From: s.From, To: s.To, Touching: s.touching, Kinds: s.Kinds, Matching: s.Matching,
+			XIDs: s.XIDs, Branch: span.Branch, From: s.From, To: s.To, Touching: touching, Kinds: s.Kinds, Matching: s.Matching,
 		})
 		stop()
 		if err != nil {

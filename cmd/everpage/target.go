@@ -16,22 +16,27 @@ const momentHelp = target.Help
 // targetFlags choose a point in history.
 type targetFlags struct{ target.Spec }
 
-// readFlags are the target flags of reads: an LSN or a time.
-func (t *targetFlags) readFlags(f *pflag.FlagSet) {
+func (t *targetFlags) flags(f *pflag.FlagSet) {
 	f.StringVar(&t.LSN, "lsn", "", "target `LSN`; includes every record that ends at or before it (default: the latest commit)")
 	f.StringVar(&t.Time, "time", "", "target `time`, such as '2026-03-01 12:00:00 CET', 'yesterday 14:00' or '10 minutes ago'; stops just before the first later commit")
 	f.StringVar(&t.Branch, "branch", "main", branchUsage)
+	f.StringVar(&t.XID, "xid", "", "target transaction `ID`; stops just after its commit or rollback")
+	f.StringVar(&t.Name, "name", "", "`name` of a kept point, or of a restore point from pg_create_restore_point(); of several restore points the first is used")
+	f.BoolVar(&t.Before, "before", false, "exclude the target: stop just before the commit, the restore point, or the record that ends at the LSN")
+}
+
+// readFlags are the target flags of reads, which stay on one lineage.
+func (t *targetFlags) readFlags(f *pflag.FlagSet) {
+	t.flags(f)
+	commandLineOnly(f, "xid", "name", "before") // a setting for restores must not change what is read
 }
 
 // allFlags are the target flags of restore.
 func (t *targetFlags) allFlags(f *pflag.FlagSet) {
-	t.readFlags(f)
+	t.flags(f)
 	f.Lookup("branch").Usage = branchUsage + " (default: main, or the only other lineage that contains the target)"
 	f.Lookup("branch").DefValue = ""
 	t.Branch, t.Anywhere = "", true
-	f.StringVar(&t.XID, "xid", "", "target transaction `ID`; stops just after its commit or rollback")
-	f.StringVar(&t.Name, "name", "", "`name` of a kept point, or of a restore point from pg_create_restore_point(); of several restore points the first is used")
-	f.BoolVar(&t.Before, "before", false, "exclude the target: stop just before the commit, the restore point, or the record that ends at the LSN")
 }
 
 // setMoment takes the target from a command's optional last argument.

@@ -25,6 +25,7 @@ type undoFlags struct {
 	tables     []string
 	file, into string
 	apply      bool
+	dryRun     bool
 
 	skipTransactions bool
 }
@@ -50,6 +51,8 @@ func (u *undoFlags) define(c *cobra.Command) {
 	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
 	f.StringVar(&u.into, "into", "", "with --apply: `conninfo` of the database")
 	f.BoolVar(&u.apply, "apply", false, "run the undo in the database of --into")
+	f.BoolVar(&u.dryRun, "dry-run", false, "only rehearse the undo, which is the default")
+	commandLineOnly(f, "dry-run")
 	u.rows.flags(c)
 	u.on.flags(f)
 }
@@ -64,6 +67,8 @@ func (u *undoFlags) check(f *pflag.FlagSet) error {
 		return errors.New("--from and --to require --touching or --kind, which select the transactions of the span")
 	case !u.byID() && !u.bySpan():
 		return errors.New(`a transaction ID or --xid is required, or --from with --touching; "everpage changes" lists transactions`)
+	case u.dryRun && (u.apply || u.into != ""):
+		return errors.New("--dry-run cannot be used with --into or --apply: it rehearses on a clone, and they write to a database")
 	case u.file != "" && (u.into != "" || u.apply):
 		return errors.New("specify either a script with --file, or a database with --into and --apply")
 	case u.skipTransactions && u.running.SkipConflicts:

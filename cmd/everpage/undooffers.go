@@ -42,7 +42,7 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 		add("--skip-conflicts undoes no row.")
 	case v.Blocked():
 	case v.Mode == undoScript && u.file != "-":
-		add("Wrote the script. To run it:", fmt.Sprintf("psql -X -f %s %s", hint.Quote(u.file), hint.QuoteName(psqlDatabase(v.Database))))
+		steps = append(steps, u.scriptStep(cmd, g, v.Database))
 	case v.Mode == undoRehearsal && v.Writes() && v.unscriptable:
 		add("To apply it as a superuser:", again+" --into CONNINFO --apply")
 	case v.Mode == undoRehearsal && v.Writes():

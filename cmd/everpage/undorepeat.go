@@ -19,7 +19,7 @@ import (
 func (u *undoFlags) repeat(cmd *cobra.Command, selection changelist.Selection, without ...string) string {
 	selection.Database = ""
 	line := cmd.CommandPath() + " " + selection.String()
-	omitted := []string{"xid", "episode", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file", "output"}
+	omitted := []string{"xid", "episode", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "dry-run", "file", "output"}
 	omitted = append(omitted, without...)
 	if u.Database != "" && len(u.tables)+len(selection.Touching) == 0 {
 		omitted = append(omitted, "database")
@@ -50,12 +50,4 @@ func (u *undoFlags) inherited(cmd *cobra.Command, g *globals) string {
 		return g.inheritedFlags(cmd)
 	}
 	return g.inheritedFlags(cmd) + " --branch " + hint.Quote(u.span.Branch)
-}
-
-// psqlDatabase returns the argument for a database, whose name psql might take for an option or a connection string.
-func psqlDatabase(name string) string {
-	if !strings.ContainsAny(name, "=:") && !strings.HasPrefix(name, "-") {
-		return name
-	}
-	return "dbname='" + strings.NewReplacer(`\`, `\\`, "'", `\'`).Replace(name) + "'"
 }

@@ -14,6 +14,7 @@ import (
 	"everpage/cmd/rows/undo/remedy"
 	"everpage/cmd/rows/undo/undoguard"
 	"everpage/cmd/target"
+	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 )
 
@@ -21,7 +22,8 @@ import (
 
 func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	ctx := cmd.Context()
-	if u.planning.Tables, err = u.parseTables(u.tables); err != nil {
+	tables, err := u.parseTables(u.tables)
+	if err != nil {
 		return err
 	}
 	u.running.Merge = u.running.Merge || len(u.planning.AddBack) > 0
@@ -45,6 +47,10 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	defer func() { err = g.locateDamage(cmd, pool, before, err) }()
 	targets := g.targets(client, "undo")
 	now, err := targets.Readable(ctx, target.Spec{Branch: u.span.Branch})
+	if err != nil {
+		return err
+	}
+	u.planning.Tables, err = relation.ResolveAll(ctx, targets, now, tables)
 	if err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func unknownCommand(parent *cobra.Command, name string) error {
 	var search func(c *cobra.Command)
 	search = func(c *cobra.Command) {
 		for _, sub := range c.Commands() {
-			if sub.Name() == name && sub.IsAvailableCommand() {
+			if (sub.Name() == name || sub.HasAlias(name)) && sub.IsAvailableCommand() {
 				similar = append(similar, sub.CommandPath())
 			}
 			search(sub)
@@ -96,14 +96,42 @@ func flagError(cmd *cobra.Command, err error) error {
 	if args := cmd.Flags().Args(); cmd.HasSubCommands() && len(args) > 0 { // the flag may be right for the command that was meant
 		return unknownCommand(cmd, args[0])
 	}
-	if cmd.Name() == "restore" && slices.Contains([]string{"table", "schema"}, unknown.GetSpecifiedName()) {
-		return usageError{fmt.Errorf(`%w; restore writes a whole data directory, and "everpage rescue" recovers tables`, err)}
+	if advice := flagAdvice(cmd, unknown.GetSpecifiedName()); advice != "" {
+		return usageError{fmt.Errorf("%w; %s", err, advice)}
 	}
 	flags := &cobra.Command{} // cobra suggests only names of commands
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		flags.AddCommand(&cobra.Command{Use: "--" + f.Name, Hidden: f.Hidden, Run: func(*cobra.Command, []string) {}})
 	})
 	return usageError{fmt.Errorf("%w%s", err, didYouMean(similarNames(flags, "--"+unknown.GetSpecifiedName())))}
+}
+
+// targetWords are the flags by which people try to name a moment.
+var targetWords = []string{"time", "lsn", "xid", "at", "as-of", "target", "target-time", "before", "after", "since", "until", "from", "to"}
+
+// flagAdvice says how a command does what an unknown flag asks for. It returns "" if the flag may be a typing error.
+func flagAdvice(cmd *cobra.Command, name string) string {
+	has := func(flag string) bool { return cmd.Flags().Lookup(flag) != nil }
+	isTarget := slices.Contains(targetWords, name)
+	switch {
+	case cmd.Name() == "restore" && (name == "table" || name == "schema"):
+		return `restore writes a whole data directory, and "everpage rescue" recovers tables`
+	case isTarget && cmd.Name() == "undo":
+		return `undo reverts transactions: "everpage changes --from TIME" lists them, and --from TIME --touching TABLE selects them`
+	case isTarget && has("from") && has("to"):
+		return "specify a span with --from and --to"
+	case isTarget && has("time"):
+		return "specify one target with --time, --lsn, --xid or --name"
+	case name == "time":
+		return "this command takes no time"
+	case name == "json", name == "csv" && cmd.Annotations[csvAnnotation] != "":
+		return "use -o " + name
+	case name == "format":
+		return "-o selects the output format"
+	case name == "dry-run":
+		return "this command has no dry run, and nothing was done"
+	}
+	return ""
 }
 
 // similarNames returns the subcommands that begin with name or are closest to it, at most two edits away.

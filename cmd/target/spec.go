@@ -2,6 +2,7 @@ package target
 
 import (
 	"strconv"
+	"strings"
 
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -58,7 +59,7 @@ func (s Spec) Parse() (pageapi.Target, error) {
 		}
 		target.Time = new(pg.Timestamp)
 	case s.XID != "":
-		x, err := strconv.ParseUint(s.XID, 10, 32)
+		x, err := strconv.ParseUint(strings.TrimPrefix(s.XID, "xid-"), 10, 32)
 		if err != nil {
 			return target, invalid("invalid --xid %q: use a 32-bit transaction ID, as printed by pg_current_xact_id()::xid", s.XID)
 		}

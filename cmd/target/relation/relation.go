@@ -18,36 +18,36 @@ import (
 // Ref is a relation as the user wrote it: a file or a name.
 type Ref struct {
 	File pg.RelFork
-	Name pgcatalog.RelName // zero for a file
+	Name *Name // nil for a file
 }
 
-// Parse reads a path or a name without asking the cluster. database is the value of --database, and may be empty.
-func Parse(text, database string) (a Ref, err error) {
-	if strings.Contains(text, "/") && !strings.Contains(text, `"`) {
-		a.File.RelFileLocator, err = pg.ParseRel(text)
-	} else {
-		a.Name, err = pgcatalog.ParseRelName(text)
+// Parse reads a path or a name without asking the cluster. fork and database are the values of --fork and --database.
+// A path may end with its own fork, as "everpage rel list" prints it.
+func Parse(text string, fork pg.ForkNumber, database string) (a Ref, err error) {
+	a.File.Fork = fork
+	if !isPath(text) {
+		name, err := ParseName(text, database)
+		a.Name = &name
+		return a, err
 	}
-	switch {
-	case err != nil:
+	path := strings.TrimSpace(text)
+	for _, own := range []pg.ForkNumber{pg.FSMFork, pg.VMFork, pg.InitFork} {
+		if rest, ok := strings.CutSuffix(path, "_"+own.String()); ok {
+			path, a.File.Fork = rest, own
+			break
+		}
+	}
+	if fork != pg.MainFork && fork != a.File.Fork {
+		return a, pageapi.Errorf(pageapi.Invalid, "%s is the %s fork, but --fork specifies %s", text, a.File.Fork, fork)
+	}
+	a.File.RelFileLocator, err = pg.ParseRel(path)
+	if err != nil {
 		return a, pageapi.Errorf(pageapi.Invalid, "%w", err)
-	case database == "" || a.Name.Relation == "" || a.Name.Database == database:
-	case a.Name.Database != "":
-		return a, pageapi.Errorf(pageapi.Invalid, "%s is in database %s, but --database specifies %s", text, a.Name.Database, database)
-	default:
-		a.Name.Database = database
 	}
 	return a, nil
 }
 
-// ParseName is Parse for a command that accepts no path.
-func ParseName(text, database string) (pgcatalog.RelName, error) {
-	a, err := Parse(text, database)
-	if err == nil && a.Name.Relation == "" {
-		err = pageapi.Errorf(pageapi.Invalid, "%s is a file path; specify a name, as in psql", text)
-	}
-	return a.Name, err
-}
+func isPath(text string) bool { return strings.Contains(text, "/") && !strings.Contains(text, `"`) }
 
 // Fork is a relation fork with its name, which is empty if it is unknown.
 type Fork struct {
@@ -75,13 +75,17 @@ func (r Fork) Wrap(err error) error {
 }
 
 // Find looks up the relation. It also returns the position, which has an LSN if a name was looked up.
-func (a Ref) Find(ctx context.Context, c *pageapi.Client, at pageapi.Position) (Fork, pageapi.Position, error) {
+func (a Ref) Find(ctx context.Context, targets *target.Resolver, at pageapi.Position) (Fork, pageapi.Position, error) {
 	r := Fork{RelFork: a.File}
-	if a.Name.Relation == "" {
-		r.Name = nameOf(ctx, c, at, a.File.RelFileLocator)
+	if a.Name == nil {
+		r.Name = nameOf(ctx, targets.Client, at, a.File.RelFileLocator)
 		return r, at, nil
 	}
-	named, resolved, err := Lookup(ctx, c, at, a.Name)
+	name, err := a.Name.Resolve(ctx, targets, at)
+	if err != nil {
+		return r, at, err
+	}
+	named, resolved, err := Lookup(ctx, targets.Client, at, name)
 	if err != nil {
 		return r, at, err
 	}
@@ -162,12 +166,16 @@ func NamesAt(ctx context.Context, c *pageapi.Client, at pageapi.Position) (*pgca
 }
 
 // History lists the relations that had a name at any time up to a target.
-func History(ctx context.Context, targets *target.Resolver, until target.Spec, name pgcatalog.RelName) (lives []pgcatalog.Life, err error) {
+func History(ctx context.Context, targets *target.Resolver, until target.Spec, written Name) (lives []pgcatalog.Life, err error) {
 	pos, err := targets.Readable(ctx, until)
 	if err != nil {
 		return nil, err
 	}
-	err = targets.WithHistory(ctx, pos, func() (err error) {
+	err = targets.WithHistory(ctx, pos, func() error {
+		name, err := written.Resolve(ctx, targets, pos)
+		if err != nil {
+			return err
+		}
 		ctx, cancel := context.WithTimeout(ctx, targets.Timeout)
 		defer cancel()
 		lives, err = pgcatalog.Find(ctx, datadir.CatalogHistory(targets.Client.Past(pos.Branch)), pos.LSN, name)

@@ -157,11 +157,7 @@ func (r *report) printCSV(w *bufio.Writer, o rowout.Options) error {
 // printTable writes the report for a terminal. previous is the version before the first that is shown, if the limit
 // omitted any.
 func (r *report) printTable(w io.Writer, key []Condition, previous shownVersion) error {
-	var conditions []string
-	for _, k := range key {
-		conditions = append(conditions, k.Column+"="+k.Value)
-	}
-	fmt.Fprintf(w, "%s\n\n", rowout.Escape(fmt.Sprintf("Versions of %s in %s.%s %s", strings.Join(conditions, " "), r.Database, r.Table, r.Span)))
+	fmt.Fprintf(w, "Versions of %s in %s %s\n\n", formatKey(key), rowout.Escape(r.Database+"."+r.Table), r.Span)
 	switch {
 	case r.Total == 0:
 		fmt.Fprintln(w, "No row had this key.")

@@ -28,7 +28,11 @@ import (
 var ErrKey = errors.New("invalid key")
 
 // Condition is the value of one key column, as the user typed it.
-type Condition struct{ Column, Value string }
+type Condition struct {
+	Column, Value string
+
+	unfolded string // Column before it was folded to lower case; commands print columns without quotes
+}
 
 // Request names a row and a span of a lineage.
 type Request struct {
@@ -85,7 +89,7 @@ type reader struct {
 
 // Read returns all versions of a row, or an error. The caller must keep garbage collection away from the span.
 func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, error) {
-	r := &reader{Request: req, pages: src.Pages, past: pageread.NewLineage(src.Pages, req.Branch), history: History{Key: req.Key}}
+	r := &reader{Request: req, pages: src.Pages, past: pageread.NewLineage(src.Pages, req.Branch), history: History{Key: slices.Clone(req.Key)}}
 	r.catalogs = tabledef.Cached(datadir.CatalogSource(r.past), math.MaxInt)
 	var err error
 	// Convert the name from UTF-8 to its database's encoding.
@@ -212,17 +216,19 @@ func (r *reader) findKey(ctx context.Context, src *rowchange.Source, periods []*
 	if last == nil {
 		return fmt.Errorf("%w: %s did not exist from %s to %s", pgcatalog.ErrNoRelation, r.history.Table, r.From, r.To)
 	}
-	for _, k := range r.Key {
-		i := slices.Index(last.columnNames(), k.Column)
-		if i < 0 && utf8.RuneCountInString(k.Column) < len(k.Column) { // the database may have another encoding
-			err := r.withPrinter(ctx, src, last.to, func(out *stored.Printer) error {
-				name, err := session.Encode(ctx, out.Conn, k.Column)
-				i = slices.Index(last.columnNames(), name)
-				return err
-			})
+	for n, k := range r.Key {
+		i, err := r.findColumn(ctx, src, last, k.Column)
+		if err != nil {
+			return err
+		}
+		if k.unfolded != k.Column && i < 0 {
+			r.history.Key[n].Column = k.unfolded
+			i, err = r.findColumn(ctx, src, last, k.unfolded)
 			if err != nil {
 				return err
 			}
+		} else if k.unfolded != k.Column && slices.Contains(last.columnNames(), k.unfolded) {
+			r.note(`%s is read as the column %s, as in psql; for the other one, write '"%[1]s"'`, k.unfolded, k.Column)
 		}
 		if i < 0 {
 			return fmt.Errorf("%w: %s has no stored column %q; it has %q", ErrKey, r.history.Table, k.Column, last.columnNames())
@@ -240,6 +246,20 @@ func (r *reader) findKey(ctx context.Context, src *rowchange.Source, periods []*
 		}
 	}
 	return nil
+}
+
+// findColumn returns the position in p.columns of a name in UTF-8, or -1.
+func (r *reader) findColumn(ctx context.Context, src *rowchange.Source, p *period, name string) (int, error) {
+	i := slices.Index(p.columnNames(), name)
+	if i >= 0 || utf8.RuneCountInString(name) == len(name) {
+		return i, nil
+	}
+	err := r.withPrinter(ctx, src, p.to, func(out *stored.Printer) error { // the database may have another encoding
+		encoded, err := session.Encode(ctx, out.Conn, name)
+		i = slices.Index(p.columnNames(), encoded)
+		return err
+	})
+	return i, err
 }
 
 // keyOf returns the positions of the key columns in p.columns, or nil if the table lacks one of them.
