@@ -78,7 +78,7 @@ func (c *Clone) writePartial(ctx context.Context, tree *datadir.Tree, home Home,
 	p.client.notedPartial.Do(func() {
 		fmt.Fprintf(p.client.Warnings, "note: copying only the relations that this command needs to %s (%s)\n", home, r.whyCopied)
 	})
-	return datadir.Write(ctx, rest, p.dir, datadir.WriteOptions{Owner: p.owner, Unsynced: true})
+	return datadir.Write(ctx, rest, p.dir, datadir.WriteOptions{Owner: p.owner, Unsynced: true, Sparse: true})
 }
 
 // relative converts a path of the server's, whose working directory is the data directory.

@@ -32,6 +32,8 @@ type WriteOptions struct {
 	Owner *Owner
 	// Unsynced skips fsync. The caller must make the directory durable before it is relied on.
 	Unsynced bool
+	// Sparse reserves no disk space for the unused part of a WAL segment.
+	Sparse bool
 }
 
 // IncompleteError indicates that a directory was only partly written. It has no pg_control, so no server starts on it.
@@ -318,7 +320,7 @@ func (w *writer) make(ctx context.Context, files []*Entry, work chan<- []part) e
 		}
 		out := &output{File: f, e: e}
 		end := e.Size
-		if p, ok := e.content.(padded); ok && disk.Allocate(f, 0, e.Size, false) == nil { // else the zeros behind it are written, too
+		if p, ok := e.content.(padded); ok && w.extend(f, e.Size) == nil { // else the zeros behind it are written, too
 			end = int64(len(p))
 			w.count(e.Size-end, 0)
 		}
@@ -335,6 +337,14 @@ func (w *writer) make(ctx context.Context, files []*Entry, work chan<- []part) e
 		}
 	}
 	return nil
+}
+
+// extend gives a new file its size without writing to it.
+func (w *writer) extend(f *os.File, size int64) error {
+	if w.o.Sparse {
+		return f.Truncate(size)
+	}
+	return disk.Allocate(f, 0, size, false)
 }
 
 // readParts reads what one worker has taken.

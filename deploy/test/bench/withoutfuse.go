@@ -60,7 +60,7 @@ func (s *shop) compareWithoutFUSE(ctx context.Context, confined *shop) error {
 	s.report.compare("show, rehearse and apply an undo of 1,000 rows", "≤ 3×", ours.Median <= 3*baseline.Median, note, ours, baseline)
 	runs := float64(s.runs)
 	copied := of("all copies", "MB", bytes/runs/1e6)
-	note = "the disk space of all temporary data directories of the three commands, added up, with catalogs and WAL segments; mean of the runs"
+	note = "the disk space of all temporary data directories of the three commands, added up, with catalogs and WAL; mean of the runs"
 	s.report.add("copied for that undo", "< 200 MB", copied.Median < 200, note, copied, of("temporary servers", "", float64(copies)/runs))
 	return nil
 }
