@@ -65,11 +65,7 @@ func primary(r *Report) (list []Fault) {
 		attach += " --from-standby"
 	}
 	if f.GetState() == "detached" {
-		return []Fault{{
-			Fault: "no primary is attached",
-			Cause: "everpage attach has not been run, or the primary was detached",
-			Cure:  "everpage attach CONNINFO --wait",
-		}}
+		return []Fault{unattached(r)}
 	}
 	for _, c := range r.Primary {
 		// That few walsenders and slots are free says something before attach only: the nodes use them now.
