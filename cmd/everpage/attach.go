@@ -62,8 +62,8 @@ The command returns as soon as the cluster has recorded the primary. With --wait
 pages can be read.
 
 --dry-run changes nothing. It checks privileges, pg_hba.conf, settings, disk space and whether the
-history can be resumed, and fails if attaching would fail. It also prints a psql script with what the
-server lacks: the role, its grants, a line in pg_hba.conf and a limit for replication slots. With
+history can be resumed, and fails if attaching would fail. It also prints a psql script with what
+the server lacks: the role, its grants, a line in pg_hba.conf and a limit for the slots. With
 --script it prints only that, and succeeds even if the role does not exist yet. A new role gets the
 password of CONNINFO or of --password-file; the script contains only its SCRAM verifier.`,
 		Example: `  everpage attach 'postgresql://replicator@db.example/postgres' --dry-run
