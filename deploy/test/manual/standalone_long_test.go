@@ -21,7 +21,7 @@ const (
 	copyURL   = "s3://second/prefix?endpoint=http://s3.example"
 
 	aws       = "aws --endpoint-url http://s3.example "
-	storeKeys = "/etc/everpage/store.keys"
+	storeKeys = "/etc/everpage/node-secrets/store.keys"
 	withKeys  = " --store-key-file " + storeKeys
 	pgBin     = "/usr/lib/postgresql/15/bin/"
 
