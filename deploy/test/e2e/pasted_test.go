@@ -57,7 +57,10 @@ func TestPastedInput_Slow(t *testing.T) {
 		}
 	}
 	dev := u.run("branch create dev --from main $endpoint", uriPattern)
-	runScript("undo xid-$xid --branch dev --file $dir/dev.sql $clones")
+	want(t, dev, `update "User" set n = n + 3 where "userId" = 1 returning n`, "3")
+	u.vars["inBranch"], err = pgtest.Query(t.Context(), dev, `delete from "User" where "userId" = 1 returning txid_current()`)
+	u.check(err)
+	runScript("undo xid-$inBranch --branch dev --file $dir/dev.sql $clones")
 	want(t, dev, total, "3")
 	want(t, u.run("branch create other --source dev --from main $endpoint", uriPattern), total, "0")
 	u.run("branch create main --from dev $endpoint", uriPattern)
