@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
+	"regexp"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,6 +13,9 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
+// oneServer matches how a node describes its primary, unless the connection string lists several servers.
+var oneServer = regexp.MustCompile(`^(\S+) port (\d+) as `)
+
 // scriptStep says how to run the script of an undo. The command always names a server, since psql's default one may be
 // another.
 func (u *undoFlags) scriptStep(cmd *cobra.Command, g *globals, database string) nextStep {
@@ -21,15 +24,15 @@ func (u *undoFlags) scriptStep(cmd *cobra.Command, g *globals, database string) 
 		command := fmt.Sprintf("everpage branch exec %s --server %s%s -- psql %s", g.branch, hint.Quote(g.server), g.accessFlags(), script)
 		return nextStep{"Wrote the script. To run it:", []string{command}}
 	}
-	host, port, err := net.SplitHostPort(g.followedPrimary(cmd.Context()))
-	if err != nil || u.span.Branch != "main" {
-		host, port = "HOST", "PORT"
+	host, port := "HOST", "PORT"
+	if m := oneServer.FindStringSubmatch(g.followedPrimary(cmd.Context())); m != nil && u.span.Branch == "main" {
+		host, port = m[1], m[2]
 	}
 	command := fmt.Sprintf("psql -h %s -p %s -U postgres %s", hint.Quote(host), hint.Quote(port), script)
 	return nextStep{"Wrote the script. To run it as a superuser:", []string{command}}
 }
 
-// followedPrimary returns the address at which the nodes reach the primary. It is empty if they follow none or a
+// followedPrimary returns the nodes' description of the primary. It is empty if they follow none or a
 // standby, or do not answer.
 func (g *globals) followedPrimary(ctx context.Context) string {
 	var follow *pb.FollowStatus
