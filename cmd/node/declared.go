@@ -34,6 +34,16 @@ func (r Retention) command() *command.SetRetention {
 	return &command.SetRetention{Retention: r.Duration, Bytes: r.WALBytes}
 }
 
+func retentionOf(s *fsm.State) Retention {
+	return Retention{Duration: s.Retention, WALBytes: s.RetentionBytes}
+}
+
+// mayReplace reports whether a declared retention may take the place of that of a new source. The operator may have
+// set a limit since the node's last start, so it is only ever extended. No limit is the default, and gives way.
+func (r Retention) mayReplace(current Retention) bool {
+	return r == (Retention{}) || (r.Duration >= current.Duration && r.WALBytes >= current.WALBytes)
+}
+
 func (d Declared) check() error {
 	if d.Primary == "" {
 		if d.PasswordFile != "" {
@@ -130,7 +140,11 @@ func (s *source) setDeclaredRetention(ctx context.Context) error {
 	if err != nil || !applies {
 		return err
 	}
-	_, err = s.cluster.Propose(ctx, s.node.cfg.Declared.Retention.command())
+	declared := s.node.cfg.Declared.Retention
+	if !declared.mayReplace(retentionOf(s.cluster.State())) {
+		return nil // reportDifferences tells doctor
+	}
+	_, err = s.cluster.Propose(ctx, declared.command())
 	return err
 }
 
@@ -150,6 +164,9 @@ func (s *source) attachDeclared(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := s.checkNoSlots(ctx, conninfo); err != nil {
+		return err
+	}
 	applies, err := s.stillApplies(ctx)
 	if err != nil || !applies {
 		return err
@@ -159,6 +176,24 @@ func (s *source) attachDeclared(ctx context.Context) error {
 	}
 	s.log.Info("attached the primary of attach-primary", "primary", stream.WithoutPassword(conninfo))
 	return nil
+}
+
+// checkNoSlots fails if the primary has slots with this source's names. The source has never had a primary, so they
+// belong to another history: the node's volume is not mounted, its cluster lives on in other nodes, or its settings were
+// copied. Using them would discard WAL that the other history needs, so only the operator may decide on that.
+func (s *source) checkNoSlots(ctx context.Context, conninfo string) error {
+	attach := s.node.cfg.Declared.attachCommand()
+	slots, err := s.follower.Attacher.ExistingSlots(ctx, conninfo)
+	if err != nil {
+		err = fmt.Errorf("could not check the primary for the replication slots of another installation: %w", err)
+		return duty.WithRemedy(err, "correct that; the node retries. To attach without this check, run: "+attach)
+	}
+	if len(slots) == 0 {
+		return nil
+	}
+	err = fmt.Errorf("the node has no history, but the primary already has the replication slot %s, which retains WAL for one", slots[0].Name)
+	return duty.WithRemedy(err, "if that history still exists, start the node with its data directory, or with an empty one and "+
+		"--join or --recover; a separate installation needs an empty one and another --cluster. If it is lost, run: "+attach)
 }
 
 // checkPrimary returns the first reason why a server cannot be followed.

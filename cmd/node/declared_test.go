@@ -29,6 +29,22 @@ func TestDeclaredAppliesOnlyToANewSource(t *testing.T) {
 	}
 }
 
+func TestDeclaredRetentionShortensNoLimit(t *testing.T) {
+	var forever Retention
+	hour, day, size := Retention{Duration: time.Hour}, Retention{Duration: 24 * time.Hour}, Retention{WALBytes: 1 << 30}
+	for _, c := range []struct {
+		declared, current Retention
+		want              bool
+	}{
+		{hour, forever, true}, {size, forever, true}, {day, hour, true}, {forever, day, true},
+		{hour, day, false}, {size, hour, false}, {day, size, false},
+	} {
+		if got := c.declared.mayReplace(c.current); got != c.want {
+			t.Errorf("%+v: got %t", c, got)
+		}
+	}
+}
+
 func TestDifferenceOfThePrimaryHasNoPassword(t *testing.T) {
 	declared := Declared{Primary: "postgresql://r:hidden1@db/postgres"}
 	same := &fsm.State{Follow: fsm.Follow{Conninfo: "user=r host=db dbname=postgres password=hidden1"}}

@@ -61,7 +61,7 @@ func (d Declared) primaryDifference(s *fsm.State) error {
 }
 
 func (d Declared) retentionDifference(s *fsm.State) error {
-	current := Retention{Duration: s.Retention, WALBytes: s.RetentionBytes}
+	current := retentionOf(s)
 	if d.Retention == nil || *d.Retention == current {
 		return nil
 	}

@@ -72,10 +72,12 @@ store: file:///srv/store
 END
 systemctl start everpage`)
 	r.awaitOutput("everpage doctor", "could not be applied yet: attach-primary")
+	r.awaitOutput("everpage retention show", "7d")
+	r.must("node1#", "everpage retention set 14d")
 	r.must("node1#", "kill -KILL $(cat /run/everpage.pid); systemctl restart everpage")
 	r.preparePrimary()
 	r.awaitOutput("everpage status", "streaming")
-	r.awaitOutput("everpage retention show", "7d")
+	r.awaitOutput("everpage doctor", "the setting is 7d, but the retention is 14d")
 	r.awaitOutput("everpage backup now && echo finished", "finished")
 
 	r.must("node1#", "everpage retention set 30d; everpage detach; systemctl restart everpage")
@@ -93,6 +95,23 @@ systemctl start everpage`)
 	r.must("node1#", "systemctl stop everpage; find /var/lib/everpage -mindepth 1 -delete; systemctl start everpage")
 	r.awaitOutput("everpage doctor | grep -A2 'could not be applied yet: attach-primary'", "--recover")
 	r.awaitOutput("everpage status", "detached")
+
+	// Without an object store, only the slots show that there is another history.
+	r.must("node1#", `systemctl stop everpage
+find /var/lib/everpage -mindepth 1 -delete
+sed -i /^store:/d /etc/everpage/everpage.yaml
+systemctl start everpage`)
+	out = r.awaitOutput("everpage doctor", "already has the replication slot")
+	r.must("node1#", regexp.MustCompile(`If it is lost, run: (.*)`).FindStringSubmatch(out)[1])
+	r.awaitOutput("everpage status", "streaming")
+}
+
+func TestPartsHaveTheVariablesOfTheNode_Slow(t *testing.T) {
+	bin := machinePrograms(t)
+	t.Parallel()
+	r := newReader(t, bin, "db", "node1")
+	r.must("node1#", "echo EVERPAGE_CONSOLE_LISTEN=127.0.0.1:8431 >>/etc/default/everpage; systemctl start everpage")
+	r.awaitOutput("everpage console --link", "127.0.0.1:8431")
 }
 
 // awaitOutput repeats a command on node1 until it prints a text, whatever its exit code.

@@ -36,6 +36,19 @@ func (a *Attacher) Preflight(ctx context.Context, conninfo string, kind pg.Serve
 	return preflight(ctx, a.opt, options, slots)
 }
 
+// ExistingSlots returns those of the source's replication slots that a server has. It needs an SQL connection.
+func (a *Attacher) ExistingSlots(ctx context.Context, conninfo string) ([]stream.SlotStatus, error) {
+	names, err := a.slots.all()
+	if err != nil {
+		return nil, err
+	}
+	hold, err := stream.HoldSlot(a.opt.SlotOwner)
+	if err != nil {
+		return nil, err
+	}
+	return querySlots(ctx, a.opt.Connector, target{Conninfo: conninfo}, append(names, hold))
+}
+
 // checkConninfo must precede the first connection to a server.
 func checkConninfo(conninfo string, kind pg.ServerKind) error {
 	if err := stream.CheckConninfo(conninfo); err != nil || kind == pg.KindPrimary {
