@@ -96,7 +96,7 @@ long: $(if $(SUITE),servers) ## run the long tests of SUITE=NAME, with the flags
 	@$(RUN_LONG) -suite '$(SUITE)' -- $(ARGS)
 
 .PHONY: cluster
-cluster: build ## three nodes, a primary and pgbench on loopback; deploy/local-cluster.sh status and stop
+cluster: build ## three nodes, a primary and pgbench on loopback; see deploy/local-cluster.sh help
 	@deploy/local-cluster.sh start
 
 ##@ More tests

@@ -1,162 +1,293 @@
 #!/bin/bash
-# local-cluster.sh start|stop|status: three Everpage nodes, a PostgreSQL primary and pgbench on this machine's loopback address, for trying things out.
-# All data and logs are in one folder, $EVERPAGE_CLUSTER_DIR (default /tmp/everpage-cluster); stop ends everything and removes it.
+# Runs three Everpage nodes, a PostgreSQL primary and pgbench on this machine's loopback address, for trying things out.
+# Each page is stored on two of the three nodes, so clients have to route their reads.
 set -euo pipefail
-here=$(cd "$(dirname "$0")/.." && pwd)
-dir=${EVERPAGE_CLUSTER_DIR:-/tmp/everpage-cluster}
-everpage=${EVERPAGE:-$here/bin/everpage}
-pgport=${EVERPAGE_CLUSTER_PGPORT:-5439}
+
+usage() {
+	cat <<END
+usage: $0 COMMAND
+
+  start          start everything on free ports, and read a page
+  status         show the processes and the nodes
+  servers        print the nodes' addresses, for --server or EVERPAGE_SERVER
+  kill NODE      kill node1, node2 or node3 with SIGKILL
+  restart NODE   start that node again, after stopping it if it is running
+  stop           stop everything, and delete its data and logs
+
+  EVERPAGE                  the program (default: bin/everpage of this checkout, or else the installed one)
+  EVERPAGE_CLUSTER_DIR      the directory for data and logs (default: /tmp/everpage-cluster)
+  EVERPAGE_CLUSTER_PGPORT   the primary's port (default: 5439 if it is free)
+  EVERPAGE_CLUSTER_SCALE    pgbench's scale (default: 5)
+END
+}
+
+checkout=$(cd "$(dirname "$0")/.." && pwd)
+dir=$(realpath -m "${EVERPAGE_CLUSTER_DIR:-/tmp/everpage-cluster}")
+pgport=${EVERPAGE_CLUSTER_PGPORT:-}
 scale=${EVERPAGE_CLUSTER_SCALE:-5}
 nodes=(node1 node2 node3)
-export EVERPAGE_SERVER=127.0.0.1:5430,127.0.0.1:5440,127.0.0.1:5450
+shards=64
+replicas=2
 
-say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
-port() { echo $((5430 + ($1 - 1) * 10 + $2)); } # of node $1: 0 pages, 1 raft, 2 gossip, 3 http
-
-# as_server runs a command as the user that PostgreSQL runs as: it refuses root.
-as_server() {
-  if [ "$(id -u)" = 0 ]; then runuser -u "$pguser" -- "$@"; else "$@"; fi
-}
-pguser=$(id -un)
-if [ "$(id -u)" = 0 ]; then
-  pguser=nobody
-  id postgres >/dev/null 2>&1 && pguser=postgres
+everpage=${EVERPAGE:-$checkout/bin/everpage}
+if [ -z "${EVERPAGE:-}" ] && [ ! -x "$everpage" ]; then
+	everpage=everpage
 fi
 
-alive() { [ -f "$dir/$1.pid" ] && kill -0 "$(cat "$dir/$1.pid")" 2>/dev/null; }
+# Settings that are meant for a real installation, such as its object store, must not reach these servers.
+for variable in "${!EVERPAGE_@}" "${!PG@}"; do
+	[ "$variable" = EVERPAGE_TEST_SERVERS ] || unset "$variable"
+done
 
-# background NAME CMD…: starts a process that outlives this script; its log is NAME.log.
+say() { printf '\n== %s\n' "$*"; }
+
+fail() {
+	echo "local-cluster.sh: $*" >&2
+	exit 1
+}
+
+# Ports
+
+# port_in_use PORT reports whether a TCP or UDP socket has that local port. State 06 is TIME_WAIT.
+port_in_use() {
+	awk -v port="$(printf ':%04X$' "$1")" '$2 ~ port && $4 != "06" { found = 1 } END { exit !found }' /proc/net/{tcp,udp}*
+}
+
+# take_port NAME [PREFERRED] assigns a free port to a name. The spare ones lie below the kernel's ephemeral ports.
+spare_port=25430
+take_port() {
+	local port=${2:-}
+	while [ -z "$port" ] || port_in_use "$port" || grep -q " $port\$" "$dir/ports"; do
+		port=$((spare_port++))
+	done
+	echo "$1 $port" >>"$dir/ports"
+}
+
+port() { awk -v name="$1" '$1 == name { print $2 }' "$dir/ports"; }
+address() { echo "127.0.0.1:$(port "$1")"; }
+servers() { echo "$(address node1),$(address node2),$(address node3)"; }
+
+# Processes
+
+# alive NAME reports whether a process is running. Each has the directory among its arguments, which distinguishes it
+# from a later process with the same ID.
+alive() {
+	[ -f "$dir/$1.pid" ] && grep -qsF "$dir/" "/proc/$(cat "$dir/$1.pid")/cmdline"
+}
+
+# background NAME COMMAND… starts a process that outlives this script, and logs to NAME.log.
 background() {
-  local name=$1
-  shift
-  setsid nohup "$@" >>"$dir/$name.log" 2>&1 </dev/null &
-  echo $! >"$dir/$name.pid"
+	local name=$1
+	shift
+	setsid "$@" >>"$dir/$name.log" 2>&1 </dev/null &
+	echo $! >"$dir/$name.pid"
+	until alive "$name" || ! kill -0 $! 2>/dev/null; do
+		sleep 0.05
+	done
 }
 
-# end NAME: asks a process to end, and waits for it.
-end() {
-  alive "$1" || return 0
-  local pid
-  pid=$(cat "$dir/$1.pid")
-  kill "$pid" 2>/dev/null || true
-  for _ in $(seq 300); do
-    kill -0 "$pid" 2>/dev/null || return 0
-    sleep 0.1
-  done
-  echo "$1 (process $pid) does not end; it is killed" >&2
-  kill -9 "$pid"
+# terminate NAME SIGNAL sends the signal, and waits until the process has exited.
+terminate() {
+	alive "$1" || return 0
+	local pid deadline=$((SECONDS + 30))
+	pid=$(cat "$dir/$1.pid")
+	kill "-$2" "$pid" 2>/dev/null || true
+	while alive "$1"; do
+		if ((SECONDS > deadline)); then
+			echo "$1 (process $pid) did not stop within 30 s, and is killed" >&2
+			kill -KILL "$pid"
+			return
+		fi
+		sleep 0.1
+	done
 }
 
-# await WHAT SECONDS CMD…: repeats a command until it succeeds.
+# await NAME WHAT COMMAND… repeats a command until it succeeds. It fails at once if the process NAME exits.
 await() {
-  local what=$1 seconds=$2
-  shift 2
-  for _ in $(seq $((seconds * 5))); do
-    "$@" >/dev/null 2>&1 && return 0
-    sleep 0.2
-  done
-  echo "not within $seconds s: $what; logs are in $dir" >&2
-  return 1
+	local name=$1 what=$2 deadline=$((SECONDS + 180))
+	shift 2
+	until "$@" >/dev/null 2>&1; do
+		alive "$name" || fail "$name has exited; its log ends with:"$'\n'"$(tail -n 5 "$dir/$name.log")"
+		((SECONDS < deadline)) || fail "timed out waiting for $what; see $dir/$name.log"
+		sleep 0.2
+	done
 }
 
-spread() { # every node has its shards, and follows
-  local list
-  list=$("$everpage" node list -o json) || return 1
-  [ "$(grep -c '"full_shards": 64' <<<"$list")" = 3 ] && [ "$(grep -c '"follow": "streaming"' <<<"$list")" = 3 ]
+# The cluster
+
+client() { "$everpage" --server "$(servers)" "$@"; }
+sql() { "$bin/psql" -qAtX -h "$dir/primary" -p "$(port primary)" -U postgres -c "$1" postgres; }
+
+# exists reports whether the directory holds a cluster. It refuses any other content, which stop would delete.
+exists() {
+	[ -e "$dir" ] || return 1
+	[ -O "$dir" ] || fail "$dir belongs to another account: set EVERPAGE_CLUSTER_DIR"
+	[ -n "$(ls -A "$dir")" ] || return 1
+	[ -f "$dir/initdb.log" ] || fail "$dir was not created by this script: set EVERPAGE_CLUSTER_DIR to a new directory"
+}
+
+require_cluster() {
+	if ! exists; then
+		echo "there is no cluster in $dir; start one with: $0 start" >&2
+		exit 3
+	fi
+}
+
+start_primary() {
+	local account as_account=(env -C /)
+	mkdir -m 700 "$dir/primary"
+	if [ "$(id -u)" = 0 ]; then # PostgreSQL refuses to run as root
+		account=$(id -un postgres 2>/dev/null || echo nobody)
+		as_account+=(setpriv --reuid "$account" --regid "$(id -g "$account")" --init-groups)
+		chown "$account" "$dir/primary"
+	fi
+	"${as_account[@]}" "$bin/initdb" -D "$dir/primary" -U postgres --auth=trust --encoding=UTF8 --no-locale \
+		--data-checksums --no-sync >"$dir/initdb.log"
+	cat >>"$dir/primary/postgresql.conf" <<END
+listen_addresses = '127.0.0.1'
+port = $(port primary)
+unix_socket_directories = '$dir/primary'
+max_wal_senders = 20
+max_replication_slots = 20
+max_slot_wal_keep_size = 10GB
+END
+	background primary "${as_account[@]}" "$bin/postgres" -D "$dir/primary"
+	await primary "the primary" sql 'SELECT 1'
+}
+
+start_node() {
+	local node=$1 role=(--join "$(address node1)")
+	if [ "$node" = node1 ]; then
+		role=(--shards "$shards" --replicas "$replicas")
+	fi
+	background "$node" "$everpage" serve --data "$dir/$node" --node "$node" --zone "${node/node/zone}" "${role[@]}" \
+		--listen "$(address "$node")" --raft "$(address "$node-raft")" --gossip "$(address "$node-gossip")" \
+		--http "$(address "$node-http")"
+	await "$node" "$node to respond" "$everpage" --server "$(address "$node")" --timeout 2s node list
+}
+
+# replicated reports whether all nodes stream WAL and store shards, and no shard is being copied.
+replicated() {
+	client node list -o json | awk -v want=$((shards * replicas)) '
+		/"full_shards"/ { full += $2; storing += ($2 + 0 > 0) }
+		/"joining_shards"/ { joining += $2 }
+		/"follow": "streaming"/ { streaming++ }
+		END { exit !(full == want && storing == 3 && joining == 0 && streaming == 3) }'
 }
 
 start() {
-  [ -x "$everpage" ] || { echo "$everpage is not there: make build"; exit 1; }
-  if [ -d "$dir" ]; then
-    for n in primary "${nodes[@]}"; do
-      if alive "$n"; then echo "it runs already, in $dir; $0 status shows it, $0 stop ends it"; exit 1; fi
-    done
-    rm -rf "$dir" # of a machine that went down
-  fi
-  bin=$("$here/deploy/postgres/fetch.sh" 15)
-  mkdir -p "$dir"
-  chmod 755 "$dir"
-  trap 'echo "start failed; logs are in $dir, $0 stop cleans up" >&2' ERR
+	local name pgbench lsn preferred=5430
+	command -v "$everpage" >/dev/null || fail "$everpage was not found: run make build"
+	if exists; then
+		for name in primary "${nodes[@]}"; do
+			! alive "$name" || fail "a cluster is already running in $dir; stop it with: $0 stop"
+		done
+		rm -rf "$dir" # left behind by a reboot
+	fi
+	if [ -n "$pgport" ] && port_in_use "$pgport"; then
+		fail "port $pgport of EVERPAGE_CLUSTER_PGPORT is in use"
+	fi
+	bin=$("$checkout/deploy/postgres/fetch.sh" 15)
+	install -d -m 755 "$dir"
+	touch "$dir/initdb.log" "$dir/ports"
+	trap 'echo "the start failed; the logs are in $dir; clean up with: $0 stop" >&2' EXIT
 
-  say "A PostgreSQL 15 primary on port $pgport, with pgbench's tables"
-  mkdir "$dir/primary"
-  [ "$(id -u)" != 0 ] || chown "$pguser" "$dir/primary"
-  chmod 700 "$dir/primary"
-  (cd / && as_server "$bin/initdb" -D "$dir/primary" -U postgres --auth=trust --encoding=UTF8 --no-locale --data-checksums >"$dir/initdb.log")
-  cat >>"$dir/primary/postgresql.conf" <<CONF
-listen_addresses = '127.0.0.1'
-port = $pgport
-unix_socket_directories = '$dir/primary'
-wal_level = replica
-max_wal_senders = 20
-max_replication_slots = 20
-CONF
-  touch "$dir/primary.log"
-  [ "$(id -u)" != 0 ] || chown "$pguser" "$dir/primary.log"
-  (cd / && background primary $([ "$(id -u)" != 0 ] || echo runuser -u "$pguser" --) "$bin/postgres" -D "$dir/primary")
-  await "the primary answers" 60 "$bin/pg_isready" -q -h 127.0.0.1 -p "$pgport"
-  pgbench=$(command -v pgbench || echo "$bin/pgbench")
-  "$pgbench" -h 127.0.0.1 -p "$pgport" -U postgres -i -q -s "$scale" postgres >"$dir/pgbench-init.log" 2>&1
+	take_port primary "${pgport:-5439}"
+	for name in "${nodes[@]}"; do
+		take_port "$name" "$preferred"
+		take_port "$name-raft"
+		take_port "$name-gossip"
+		take_port "$name-http"
+		preferred=$((preferred + 10))
+	done
 
-  say "Three nodes: pages on ports $(port 1 0), $(port 2 0) and $(port 3 0)"
-  local join=()
-  for i in 1 2 3; do
-    background "node$i" "$everpage" serve --data "$dir/node$i" --node "node$i" --zone "zone$i" --listen "127.0.0.1:$(port $i 0)" --raft "127.0.0.1:$(port $i 1)" \
-      --gossip "127.0.0.1:$(port $i 2)" --http "127.0.0.1:$(port $i 3)" "${join[@]}"
-    await "node$i answers" 60 "$everpage" --server "127.0.0.1:$(port $i 0)" node list
-    join=(--join "127.0.0.1:$(port 1 0)")
-  done
-  "$everpage" attach "postgresql://postgres@127.0.0.1:$pgport/postgres" --wait --quiet
-  await "every node has its replicas" 180 spread
+	say "A PostgreSQL 15 primary on port $(port primary), with pgbench's tables"
+	start_primary
+	pgbench=("$bin/pgbench" -h "$dir/primary" -p "$(port primary)" -U postgres)
+	"${pgbench[@]}" -i -q -s "$scale" postgres >"$dir/pgbench.log" 2>&1
 
-  say "pgbench, whose commits wait for two of the three nodes"
-  "$bin/psql" -qX -h 127.0.0.1 -p "$pgport" -U postgres -c "alter system set synchronous_standby_names = 'ANY 2 (node1, node2, node3)'" -c "select pg_reload_conf()" postgres >/dev/null
-  background pgbench "$pgbench" -h 127.0.0.1 -p "$pgport" -U postgres -n -c 2 -R 50 -T 86400 -P 60 postgres
-  trap - ERR
-  status
-  cat <<END
+	say "Three nodes at $(servers), with each page on two of them"
+	for name in "${nodes[@]}"; do
+		start_node "$name"
+	done
+	client attach "postgresql://postgres@$(address primary)/postgres" --wait --quiet >"$dir/attach.log" 2>&1 ||
+		fail "$(cat "$dir/attach.log")"
+	await node1 "the replicas of all shards" replicated
+	client node list
 
-Try:  export EVERPAGE_SERVER=$EVERPAGE_SERVER
-      $everpage info
-      $everpage shard list
-      kill -9 \$(cat $dir/node2.pid); $everpage node list
-End:  $0 stop
+	say "pgbench, whose commits wait for two of the three nodes"
+	sql "ALTER SYSTEM SET synchronous_standby_names = 'ANY 2 (node1, node2, node3)'"
+	sql 'SELECT pg_reload_conf()' >/dev/null
+	lsn=$(sql 'SELECT pg_current_wal_flush_lsn()')
+	background pgbench "${pgbench[@]}" -n -c 2 -R 50 -T 86400 -P 60 postgres
+	echo "pgbench began at LSN $lsn"
+
+	say "A page as it was at that LSN, from a node that stores it"
+	client page get pgbench_branches 0 --lsn "$lsn" --route
+	trap - EXIT
+	cat <<END
+
+Kill the node that answered, and read the page again:
+  $0 kill NODE
+  $everpage page get pgbench_branches 0 --lsn $lsn --route --server $(servers)
+  $0 restart NODE
+When you have finished:
+  $0 stop
 END
 }
 
 status() {
-  if [ ! -d "$dir" ]; then
-    echo "no cluster in $dir; $0 start makes one"
-    return 3
-  fi
-  say "In $dir"
-  for n in primary "${nodes[@]}" pgbench; do
-    if alive "$n"; then printf '  %-8s runs, process %s, log %s\n' "$n" "$(cat "$dir/$n.pid")" "$dir/$n.log"; else printf '  %-8s does not run\n' "$n"; fi
-  done
-  echo
-  "$everpage" node list
+	local name
+	for name in primary "${nodes[@]}" pgbench; do
+		if alive "$name"; then
+			printf '%-8s process %s, log %s\n' "$name" "$(cat "$dir/$name.pid")" "$dir/$name.log"
+		else
+			printf '%-8s is not running\n' "$name"
+		fi
+	done
+	echo
+	client node list
 }
 
 stop() {
-  if [ ! -d "$dir" ]; then
-    echo "no cluster in $dir"
-    return 0
-  fi
-  for n in pgbench "${nodes[@]}"; do end "$n"; done
-  if alive primary && [ -f "$dir/primary/postmaster.pid" ]; then # a fast stop; the process of the pid file may be runuser's
-    kill -INT "$(head -1 "$dir/primary/postmaster.pid")" 2>/dev/null || true
-    for _ in $(seq 300); do
-      [ -f "$dir/primary/postmaster.pid" ] || break
-      sleep 0.1
-    done
-  fi
-  rm -rf "$dir"
-  echo "ended, and $dir removed"
+	local name
+	if ! exists; then
+		echo "there is no cluster in $dir"
+		return
+	fi
+	for name in pgbench "${nodes[@]}"; do
+		terminate "$name" TERM
+	done
+	terminate primary QUIT
+	rm -rf "$dir"
+	echo "stopped the cluster, and deleted $dir"
 }
 
-case ${1:-} in
-  start) start ;;
-  stop) stop ;;
-  status) status ;;
-  *) echo "usage: $0 start|stop|status" >&2; exit 2 ;;
+case $* in
+start | stop)
+	"$1"
+	;;
+status | servers)
+	require_cluster
+	"$1"
+	;;
+"kill node"[123])
+	require_cluster
+	alive "$2" || fail "$2 is not running"
+	terminate "$2" KILL
+	echo "killed $2"
+	;;
+"restart node"[123])
+	require_cluster
+	terminate "$2" TERM
+	start_node "$2"
+	echo "$2 is running"
+	;;
+help | --help | -h)
+	usage
+	;;
+*)
+	usage >&2
+	exit 2
+	;;
 esac

@@ -2,8 +2,8 @@
 //
 // TestREADME and TestGuides_Slow run the shell blocks of the README and of the guides in docs/ as they are written, on
 // the machines that they name. A machine is a set of Linux namespaces with its own address, processes, /etc and
-// /var/lib (see testdata/machine.sh), so the tests need root. The guides run in the order of the list "guides", each on
-// the state that the previous one left. With -v the tests print every command and its output, and -last-guide stops
+// /var/lib (see testdata/machine.sh), so the tests need root. Within each of the "sequences", a page runs on the state
+// that the previous one left. With -v the tests print every command and its output, and -last-guide stops
 // the guides early. TestTutorial_Slow runs the tutorial as root, as an ordinary user, and without FUSE and namespaces.
 //
 // Two kinds of fenced block are run:

@@ -61,6 +61,9 @@ func (e examples) replace(text string) string {
 
 // situations bring about what a section assumes, before its first block runs.
 var situations = map[string][]command{
+	"README.md#replace-a-lost-primary": {
+		{prompt: "db#", text: "pg_ctlcluster 15 main stop -m immediate; rm -r /var/lib/postgresql/15/main"},
+	},
 	"docs/reference/sql.md#connect": { // instead of typing the passwords
 		{prompt: "node1#", text: "umask 077; echo '*:*:*:app:app-secret' >>.pgpass; echo '*:*:*:replicator:secret' >>.pgpass"},
 	},
@@ -307,19 +310,6 @@ GRANT EXECUTE ON FUNCTION pg_show_all_file_settings(), pg_stat_file(text, boolea
 EOF`)
 	r.must("db$", "echo 'host replication,postgres replicator 10.0.0.0/24 scram-sha-256' >>/etc/postgresql/15/main/pg_hba.conf")
 	r.must("db$", "psql -c 'SELECT pg_reload_conf()'")
-}
-
-// The README needs no step from another page, and works with and without root.
-func TestREADME(t *testing.T) {
-	bin := machinePrograms(t)
-	for name, rootless := range map[string]bool{"root": false, "rootless": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			r := newReader(t, bin, "db", "node1")
-			r.pasted, r.rootless = true, rootless
-			r.follow("README.md")
-		})
-	}
 }
 
 // The tutorial creates its own server and data, so it starts on an empty machine.

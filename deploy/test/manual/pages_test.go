@@ -34,7 +34,10 @@ var sequences = []sequence{
 		"reference/undo-rules",
 		"reference/undo-servers",
 		"reference/rescue-append",
+		"concepts",
 		"limits",
+		"reference/README",
+		"reference/limits",
 		"reference/glossary",
 	}},
 	{name: "restores", nodes: oneNode, withoutCatchUp: true, pages: []string{

@@ -66,6 +66,7 @@ func TestNamedPagesExist(t *testing.T) {
 }
 
 func TestEveryPageIsListed(t *testing.T) {
+	const referenceIndex = "docs/reference/README.md"
 	var table strings.Builder
 	for line := range strings.Lines(readPage(t, "README.md").prose) {
 		if strings.HasPrefix(line, "| [") {
@@ -73,12 +74,13 @@ func TestEveryPageIsListed(t *testing.T) {
 		}
 	}
 	lists := map[string][]string{
-		"docs":           page{path: "README.md", prose: table.String()}.links(),
+		"docs":           append(page{path: "README.md", prose: table.String()}.links(), "docs/CONTRIBUTING.md"),
+		"docs/reference": append(readPage(t, referenceIndex).links(), referenceIndex),
 		"docs/internals": append(readPage(t, "ARCHITECTURE.md").links(), readPage(t, "docs/internals/testing.md").links()...),
 	}
 	for _, p := range allPages(t) {
 		if strings.HasPrefix(p.path, "docs/") && !slices.Contains(lists[path.Dir(p.path)], p.path) {
-			t.Errorf("%s is not listed: list it in the README's table, or a page on internals in ARCHITECTURE.md", p.path)
+			t.Errorf("%s is not listed: add it to the README's table, %s or ARCHITECTURE.md", p.path, referenceIndex)
 		}
 	}
 }

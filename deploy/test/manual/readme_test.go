@@ -1,0 +1,79 @@
+package manual
+
+import (
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const localClusterSection = "getpagelsn-on-a-local-cluster"
+
+// The README's quick start needs nothing but a server as Debian creates it: no database, password or setting.
+func TestREADME(t *testing.T) {
+	r := newBareReader(t, machinePrograms(t), "db")
+	r.pasted = true
+	r.must("db#", "pg_createcluster 15 main --start -- --no-sync")
+	sections := slices.DeleteFunc(slices.Clone(readPage(t, "README.md").anchors), func(anchor string) bool {
+		return anchor == localClusterSection
+	})
+	r.follow("README.md", sections...)
+}
+
+// newLocalClusterReader starts a machine that has the script of the local cluster in root's home directory.
+func newLocalClusterReader(t *testing.T) *reader {
+	bin := machinePrograms(t)
+	cp := exec.CommandContext(t.Context(), "cp", "--parents", "deploy/local-cluster.sh", "deploy/postgres/fetch.sh", bin)
+	cp.Dir = root
+	if out, err := cp.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", cp, err, out)
+	}
+	r := newBareReader(t, bin, "node1")
+	r.pasted = true
+	r.must("node1#", "cp -r /usr/local/bin/deploy .")
+	return r
+}
+
+func TestLocalClusterOfTheREADME_Slow(t *testing.T) {
+	t.Parallel()
+	newLocalClusterReader(t).follow("README.md", localClusterSection)
+}
+
+// The local cluster starts beside other servers, and returns the same page while any one node is dead.
+func TestLocalCluster_Slow(t *testing.T) {
+	t.Parallel()
+	r := newLocalClusterReader(t)
+	r.must("node1#", "pg_createcluster 15 main --start -- --no-sync; systemctl start everpage")
+
+	out, err := r.run("node1#", "EVERPAGE_CLUSTER_PGPORT=5432 deploy/local-cluster.sh start")
+	if err == nil || !strings.Contains(out, "in use") {
+		t.Errorf("start on a port that is in use: %v\n%s", err, out)
+	}
+	out, err = r.run("node1#", "EVERPAGE_CLUSTER_DIR=deploy deploy/local-cluster.sh stop")
+	if err == nil || !strings.Contains(out, "not created by this script") {
+		t.Fatalf("stop in a foreign directory: %v\n%s", err, out)
+	}
+
+	out = r.must("node1#", "EVERPAGE_CLUSTER_SCALE=1 EVERPAGE_STORE=file:///srv/store deploy/local-cluster.sh start")
+	get := regexp.MustCompile(`everpage page get .*`).FindString(out)
+	if get == "" {
+		t.Fatalf("start suggests no read:\n%s", out)
+	}
+	r.must("node1#", "test ! -e /srv/store")
+	r.must("node1#", get+" --format raw >first")
+
+	route := regexp.MustCompile(`is on node\d, node\d; (node\d) .*answered`)
+	for _, node := range threeNodes {
+		r.must("node1#", "deploy/local-cluster.sh kill "+node)
+		out = r.must("node1#", get+" --format raw | cmp - first")
+		if m := route.FindStringSubmatch(out); m == nil || m[1] == node {
+			t.Errorf("the route without %s: %s", node, out)
+		}
+		r.must("node1#", "deploy/local-cluster.sh restart "+node)
+	}
+	r.must("node1#", "deploy/local-cluster.sh stop; test ! -e /tmp/everpage-cluster")
+	if out, err := r.run("node1#", "pgrep -af '/tmp/[e]verpage-cluster'"); err == nil {
+		t.Errorf("processes are left:\n%s", out)
+	}
+}
