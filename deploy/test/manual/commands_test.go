@@ -59,6 +59,9 @@ func (h commandTree) check(arguments []string) error {
 	return nil
 }
 
+// aliases are spellings that the help omits. The tests of cmd/everpage cover them.
+var aliases = []string{"--since", "--until", "--db", "branch delete", "node rm", "branch add", "keep create", "page show"}
+
 // TestCommandsExist also covers what is not run: commands in the text, exempt blocks, and the other pages.
 func TestCommandsExist(t *testing.T) {
 	reference := readFile(t, "docs/reference/commands.md")
@@ -72,6 +75,9 @@ func TestCommandsExist(t *testing.T) {
 		isGuide := isInSequence(pageName(p.path))
 		for _, code := range p.code() {
 			if p.path == "docs/reference/upgrading-0.4.md" && code == "--door" { // a former name, which the help omits
+				continue
+			}
+			if slices.Contains(aliases, code) && p.path == "docs/reference/configuration.md" {
 				continue
 			}
 			code = quoted.ReplaceAllString(code, "STRING")

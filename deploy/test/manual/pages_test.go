@@ -58,6 +58,7 @@ var sequences = []sequence{
 		"reference/clones",
 		"reference/sql",
 		"reference/sql-access",
+		"reference/without-fuse",
 	}},
 	{name: "sources", nodes: oneNode, withoutCatchUp: true, pages: []string{
 		"reference/sources",
@@ -82,6 +83,7 @@ var sequences = []sequence{
 		"cluster", // removes node3
 		"troubleshooting",
 		"reference/messages",
+		"reference/metrics",
 	}},
 }
 
