@@ -18,7 +18,7 @@ func newStore(g *globals) *cobra.Command {
 		Short: "Manage the encryption keys of the object store",
 		Long: `Create the keys that encrypt the object store, and confirm that a copy of them exists. Nodes read
 the keys from the file given to "everpage serve --store-key-file".`,
-		Example: `  everpage store new-key /etc/everpage/store.keys
+		Example: `  everpage store new-key /etc/everpage/node-secrets/store.keys
   everpage store confirm-copy /mnt/safe/store.keys`,
 	}
 	cmd.AddCommand(newStoreKey(), newConfirmCopy(g))
@@ -69,8 +69,9 @@ encrypt, and all keys are used to decrypt. If the first line is "plain", nothing
 
 Keep a copy of the file elsewhere. The backup cannot be read without the key, and a lost key cannot
 be recreated.`,
-		Example: `  everpage store new-key /etc/everpage/store.keys
-  everpage store new-key /etc/everpage/store.keys --name after-audit`,
+		Example: `  everpage store new-key /etc/everpage/node-secrets/store.keys
+  chmod g+r /etc/everpage/node-secrets/store.keys    # for the package's node
+  everpage store new-key /etc/everpage/node-secrets/store.keys --name after-audit`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := store.AddKey(args[0], name); err != nil {
