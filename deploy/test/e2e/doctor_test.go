@@ -211,3 +211,13 @@ func segmentsBelow(t *testing.T, dir string) (list []string) {
 	slices.SortFunc(list, func(a, b string) int { return strings.Compare(segmentOf(a), segmentOf(b)) })
 	return list
 }
+
+func TestDoctorIsNotAuditedAsAnAttach_Slow(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.Must(t, "attach", newPrimary(t).URI("postgres"))
+	n.Run(t.Context(), "doctor", "--clones", t.TempDir())
+	if calls := strings.Count(n.Log(), "call=AdminService/Attach"); calls != 1 {
+		t.Errorf("the audit log has %d attaches, want 1:\n%s", calls, n.Log())
+	}
+}
