@@ -161,6 +161,9 @@ func (r *report) printTable(w io.Writer, key []Condition, previous shownVersion)
 	switch {
 	case r.Total == 0:
 		fmt.Fprintln(w, "No row had this key.")
+		if slices.ContainsFunc(key, Condition.mayHaveLostApostrophe) {
+			fmt.Fprintln(w, `If a value has an apostrophe, keep the shell from removing it with double quotes: "name='O''Brien'"`)
+		}
 	case len(r.Versions) < r.Total:
 		fmt.Fprintf(w, "(the newest %d of %d versions; use --limit, -o csv or -o json for more)\n", len(r.Versions), r.Total)
 	}

@@ -114,6 +114,13 @@ func parseTuple(columnList, valueList string) (conditions []Condition, _ error) 
 	return conditions, nil
 }
 
+// mayHaveLostApostrophe reports whether a value is a text without apostrophes. A shell removes those of a printed key
+// together with its quotes, and leaves no sign of them.
+func (c Condition) mayHaveLostApostrophe() bool {
+	isText := rowout.Value([]byte(c.Value)) != c.Value
+	return isText && !strings.Contains(c.Value, "'")
+}
+
 // formatKey prints a key as the other commands on rows do.
 func formatKey(key []Condition) string {
 	var conditions []string

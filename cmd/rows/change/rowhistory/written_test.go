@@ -44,3 +44,13 @@ func TestIncompleteKeys(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingRowAdvisesOnApostrophes(t *testing.T) {
+	for value, want := range map[string]bool{"OBrien": true, "O'Brien": false, "7": false} {
+		var out strings.Builder
+		err := new(report).printTable(&out, []Condition{{Column: "name", Value: value}}, shownVersion{})
+		if err != nil || strings.Contains(out.String(), "apostrophe") != want {
+			t.Errorf("%s: want advice: %t, error: %v\n%s", value, want, err, &out)
+		}
+	}
+}
