@@ -73,20 +73,61 @@ func TestClonesThatCannotBe_Slow(t *testing.T) {
 	outlivesItsLease(t, n, s, h, c)
 }
 
-// waitsForTheNode checks that a statement waits while the node is away, and then answers.
-func waitsForTheNode(t *testing.T, n *nodetest.Node, c clone.State) {
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+// A clone can be removed while one of its statements waits, without a limit, for a node that is gone.
+func TestCloneIsRemovedWithoutANode_Slow(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	s := shopPrimary(t, n)
+	h := newCloneHome(t, n)
+	s.MustSQL(t, "shop", "create table one as select generate_series(1, 1000) as id")
+	c := h.create(t, "a", "--lsn", caughtUp(t, n, s).String(), "--page-wait", "0")
+	result := countWithoutNode(t, n, c)
+
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	reader, err := pgx.Connect(ctx, c.URI)
-	if err != nil {
+	if r := n.Run(ctx, "clone", "rm", "a", "--clones", h.Dir); r.Code != 0 {
+		t.Errorf("clone rm: %+v", r)
+	}
+	if left := naming(filepath.Join(h.Dir, "a") + "/"); len(left) > 0 {
+		t.Errorf("processes of the clone are left: %q", left)
+	}
+	if err := n.StartAgain(t.Context()); err != nil { // which ends the wait, if the removal has not
 		t.Fatal(err)
 	}
-	defer reader.Close(ctx)
+	if got := <-result; got.err == nil {
+		t.Errorf("the statement of a removed clone counts %d rows", got.rows)
+	}
+}
+
+// waitsForTheNode checks that a statement waits while the node is away, and then answers.
+func waitsForTheNode(t *testing.T, n *nodetest.Node, c clone.State) {
+	result := countWithoutNode(t, n, c)
+	if err := n.StartAgain(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-result; got.err != nil || got.rows != 1000 {
+		t.Errorf("the statement that waited counts %d rows; error: %v", got.rows, got.err)
+	}
+}
+
+type delayedCount struct {
+	rows int
+	err  error
+}
+
+// countWithoutNode kills the node, and begins to count the rows of table one. It returns when that waits for a page.
+func countWithoutNode(t *testing.T, n *nodetest.Node, c clone.State) <-chan delayedCount {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	t.Cleanup(cancel)
 	watcher, err := pgx.Connect(ctx, c.URI)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer watcher.Close(ctx)
+	reader, err := pgx.Connect(ctx, c.URI)
+	if err != nil {
+		t.Fatal(err)
+	}
 	query := fmt.Sprintf("select coalesce(wait_event, '') from pg_stat_activity where pid = %d", reader.PgConn().PID())
 	waiting := func() (bool, string) {
 		var event string
@@ -95,18 +136,15 @@ func waitsForTheNode(t *testing.T, n *nodetest.Node, c clone.State) {
 	}
 	waiting() // this reads the catalogs that the watcher needs
 	n.Kill9()
-	var reading sync.WaitGroup
-	defer reading.Wait()
-	reading.Go(func() {
-		var rows int
-		if err := reader.QueryRow(ctx, "select count(*) from one").Scan(&rows); err != nil || rows != 1000 {
-			t.Errorf("the statement that waited counts %d rows; error: %v", rows, err)
-		}
-	})
+	result := make(chan delayedCount, 1)
+	go func() {
+		defer reader.Close(ctx)
+		var got delayedCount
+		got.err = reader.QueryRow(ctx, "select count(*) from one").Scan(&got.rows)
+		result <- got
+	}()
 	eventually(t, "the statement waits for a page", waiting)
-	if err := n.StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
+	return result
 }
 
 // outlivesItsLease lets the lease of a clone run out, and history move on. Statements then fail, even if they may wait without limit.
