@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/target"
@@ -100,16 +101,35 @@ func (n Name) Resolve(ctx context.Context, targets *target.Resolver, at pageapi.
 		}
 		return n.literal, err
 	}
-	if err != nil || !literalUsed {
+	if err != nil {
+		return n.sql, nil
+	}
+	if !literalUsed {
+		n.noteIfUndecided(ctx, targets, at)
 		return n.sql, nil
 	}
 	sqlUsed, err := wasUsed(ctx, targets, at, n.sql)
 	if err == nil && !sqlUsed {
 		return n.literal, nil
 	}
-	fmt.Fprintf(targets.Messages, "warning: %s is read as %s, as in psql; if you mean %s, write %s\n",
-		n, n.sql, n.literal, hint.QuoteName(n.literal.String()))
+	fmt.Fprintln(targets.Messages, "warning:", n.foldingAdvice())
 	return n.sql, nil
+}
+
+// noteIfUndecided says how to write the literal name if the history shows neither reading of a name that is not ASCII.
+// A database with another encoding than UTF-8 may still have either, since only a server can convert the name.
+func (n Name) noteIfUndecided(ctx context.Context, targets *target.Resolver, at pageapi.Position) {
+	if utf8.RuneCountInString(n.text) == len(n.text) {
+		return
+	}
+	sqlUsed, err := wasUsed(ctx, targets, at, n.sql)
+	if err == nil && !sqlUsed {
+		fmt.Fprintln(targets.Messages, "note:", n.foldingAdvice())
+	}
+}
+
+func (n Name) foldingAdvice() string {
+	return fmt.Sprintf("%s is read as %s, as in psql; if you mean %s, write %s", n, n.sql, n.literal, hint.QuoteName(n.literal.String()))
 }
 
 // ResolveAll is Resolve for several names.

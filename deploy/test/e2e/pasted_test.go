@@ -38,6 +38,7 @@ func TestPastedInput_Slow(t *testing.T) {
 	refuses(3, `'"Sales"'`, "rescue --schema Sales --file -")
 	refuses(2, `'"User"."n"'`, "undo --add-back User.n "+u.vars["xid"])
 	refuses(2, "no relation is named", "changes no-table")
+	refuses(3, `write '"Künde"'`, "row history Künde id=1")
 
 	u.run("row history User userId=1, name='O''Brien' $clones", "$xid +update")
 	u.run("row history User name='x' $clones", "(?s)userId=3.*another row had the key name='x'")
