@@ -367,4 +367,15 @@ func TestKeyFiles(t *testing.T) {
 	if _, err := store.ReadKeys(path); err == nil || !strings.Contains(err.Error(), "chmod 600") {
 		t.Errorf("a file that all can read: %v", err)
 	}
+
+	advice := "chmod 600"
+	if os.Geteuid() == 0 {
+		advice = "chmod 640" // a node reads root's file through its group
+	}
+	if err := os.Chmod(path, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := store.ReadKeys(path); err == nil || !strings.Contains(err.Error(), advice) {
+		t.Errorf("got %v, want the advice %s", err, advice)
+	}
 }

@@ -90,7 +90,7 @@ func checkMode(info fs.FileInfo) error {
 		allowed = 0o740
 	}
 	if mode&^allowed != 0 {
-		return fmt.Errorf("mode %04o allows group or world access to the keys; run chmod 600", mode)
+		return fmt.Errorf("mode %04o allows group or world access to the keys; run chmod %o", mode, mode&allowed)
 	}
 	return nil
 }
