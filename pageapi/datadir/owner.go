@@ -80,6 +80,19 @@ func makeAll(dir string) error {
 	return os.Chmod(dir, 0o700)
 }
 
+// syncDir makes a directory durable, also on a thread with an owner's rights. The owner may be allowed only to pass the
+// directory above its own, and in a container root cannot lend it the right to read. Another goroutine then syncs
+// that directory, because it has the rights of the process.
+func syncDir(dir string) error {
+	err := disk.Sync(dir)
+	if !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	done := make(chan error, 1)
+	go func() { done <- disk.Sync(dir + "/") }() // the slash keeps a link from leading to anything but a directory
+	return <-done
+}
+
 // handOver gives the owner a directory that only root can make or give: the first one on the way to dir that is absent, or dir itself. Root goes only where nobody
 // else can change the way.
 func (o *Owner) handOver(dir string) error {

@@ -226,7 +226,7 @@ func (w *writer) sync(dirs ...string) error {
 		return nil
 	}
 	for _, d := range dirs {
-		if err := disk.Sync(d); err != nil {
+		if err := syncDir(d); err != nil {
 			return err
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	"everpage/deploy/test/nodetest"
 )
 
-// Without these capabilities, as in an ordinary container, nothing can be mounted or isolated.
-var unprivileged = []string{"setpriv", "--bounding-set", "-sys_admin,-net_admin"}
+// With only the default capabilities of a container, nothing can be mounted or isolated.
+var unprivileged = []string{"setpriv", "--bounding-set", "-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+sys_chroot"}
 
 func TestInAnOrdinaryContainer_Slow(t *testing.T) {
 	t.Parallel()
