@@ -33,6 +33,7 @@ var ErrMachine = errors.New("this machine")
 
 // Lack is something that clones need, and that this machine or account does not provide.
 type Lack struct {
+	Name                  string // "sandbox" or "fuse"
 	Effect, Cause, Remedy string
 }
 
@@ -43,6 +44,7 @@ func Lacks(ctx context.Context) (list []Lack) {
 	}
 	if err := canIsolate(ctx); err != nil {
 		list = append(list, Lack{
+			Name:   "sandbox",
 			Effect: "undo, clones and other commands that start a server need --allow-no-sandbox here, and developers' branches cannot run",
 			Cause:  err.Error(),
 			Remedy: "export EVERPAGE_ALLOW_NO_SANDBOX=true, or " + allowNamespaces,
@@ -50,6 +52,7 @@ func Lacks(ctx context.Context) (list []Lack) {
 	}
 	if err := canMount(); err != nil {
 		list = append(list, Lack{
+			Name:   "fuse",
 			Effect: "clones and branches first copy all databases here, and undo the tables that it needs, which takes time and disk space",
 			Cause:  err.Error(),
 			Remedy: "install fuse3 and make /dev/fuse accessible; give a container that device and the capability SYS_ADMIN",
@@ -59,7 +62,7 @@ func Lacks(ctx context.Context) (list []Lack) {
 }
 
 const allowNamespaces = "allow namespaces: give a container the capabilities SYS_ADMIN and NET_ADMIN, " +
-	"or on Ubuntu load the AppArmor profile that docs/containers.md describes"
+	"or on Ubuntu load the AppArmor profile that docs/reference/containers.md describes"
 
 // canMount returns why this process cannot mount file systems, or nil.
 func canMount() error {

@@ -18,11 +18,13 @@ const (
 	riskNoProof        = "no-proof"
 	riskNoBatching     = "no-batching"
 	riskUnlimitedSlots = "unlimited-slots"
+	riskNoSandbox      = "no-sandbox"
+	riskNoFUSE         = "no-fuse"
 	riskSlotTimeout    = "slot-timeout"
 )
 
 // Risks lists the values of Fault.Risk.
-var Risks = []string{riskNoSQL, riskNoGrants, riskNoRetention, riskNoStore, riskNoProof, riskNoBatching, riskUnlimitedSlots, riskSlotTimeout}
+var Risks = []string{riskNoSQL, riskNoGrants, riskNoRetention, riskNoStore, riskNoProof, riskNoBatching, riskUnlimitedSlots, riskSlotTimeout, riskNoSandbox, riskNoFUSE}
 
 // Accept removes the warnings of some risks. A check that has lost one says so, instead of claiming that all is well.
 func Accept(results []Result, risks []string) {

@@ -28,6 +28,9 @@ func TestRisks(t *testing.T) {
 	}
 	warns := func(r Result) bool { return len(r.Warnings) > 0 }
 	for i, risk := range Risks {
+		if risk == riskNoSandbox || risk == riskNoFUSE {
+			continue // they are about the command's machine, and not in a Report
+		}
 		r := healthy()
 		changes[risk](r)
 		results := Run(r)

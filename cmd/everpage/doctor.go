@@ -72,7 +72,7 @@ changed.` + checksHelp,
 func diagnoseMachine(ctx context.Context) []doctor.Result {
 	r := doctor.Result{Name: "this machine"}
 	for _, lack := range clone.Lacks(ctx) {
-		r.Warnings = append(r.Warnings, doctor.Fault{Check: r.Name, Fault: lack.Effect, Cause: lack.Cause, Cure: lack.Remedy})
+		r.Warnings = append(r.Warnings, doctor.Fault{Check: r.Name, Fault: lack.Effect, Cause: lack.Cause, Cure: lack.Remedy, Risk: "no-" + lack.Name})
 	}
 	if len(r.Warnings) == 0 {
 		return nil
