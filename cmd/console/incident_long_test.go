@@ -198,7 +198,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.picture("incident-conflict")
 	b.do(chromedp.Click(`.way button`))
 	file := "undo-" + in.update + "-merge.sql"
-	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -X -f "+file+" shop",
+	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -h HOST -U postgres -X -f "+file+" shop",
 		"The undo may be incomplete", "shop.public.cart")
 	b.picture("incident-script")
 	script := downloaded(t, downloads, file)

@@ -77,6 +77,7 @@ func TestConsoleListsBranches(t *testing.T) {
 		b.shows(".branches tbody tr:nth-child(2)", want)
 	}
 	b.shows(".branches tbody tr:nth-child(3)", "retry")
+	b.shows(".connect", "everpage branch url staging", "everpage branch exec staging --endpoint 127.0.0.1:5433 --server "+node.Address()+" -- psql")
 	b.picture("branches")
 	for len(b.complaints) > 0 {
 		t.Errorf("the browser complains: %s", <-b.complaints)

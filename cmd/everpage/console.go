@@ -197,7 +197,7 @@ type deniedView struct{ error }
 func (e *deniedView) Unwrap() []error { return []error{e.error, console.ErrDenied} }
 
 // viewCloneFlags are the flags for clones that the command which runs a console passes on to its views.
-var viewCloneFlags = []string{"clones", "user", "pg-bin", "without", "allow-read", "allow-node-account", "allow-no-sandbox"}
+var viewCloneFlags = []string{"clones", "user", "pg-bin", "without", "allow-read", "allow-network", "allow-node-account", "allow-no-sandbox"}
 
 // viewSettings returns the values of the flags that views take from cmd. How to reach the cluster comes from g, because
 // in serve the same flags describe the node itself.

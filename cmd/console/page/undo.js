@@ -108,7 +108,7 @@ export function undo(selected, branch, signal) {
       warnings(report), omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
       netEffect(report, h('h3', {}, 'Net effect of the undo')),
       h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
-      command(`psql -X -f ${fileOf(way)} ${quote(connection(report.database))}`),
+      command(`psql -h HOST -U postgres -X -f ${fileOf(way)} ${quote(connection(report.database))}`),
       objects('Restored', report.restored), objects('Kept', report.kept), affected(report), notes(report), wider(report, way));
     link.click();
   };
