@@ -1,8 +1,10 @@
-# docker build -f deploy/Dockerfile -t everpage .
-# docker run -v everpage:/var/lib/everpage --network host everpage
-# The image runs a node and the commands that need no PostgreSQL server. For undo and import, add
-# --target postgres --build-arg PG_MAJOR=15; docs/install.md has the privileges that they need.
+# An image for everything, built on the Debian-based image that your PostgreSQL runs in:
+#   docker build -f deploy/Dockerfile --target postgres --build-arg POSTGRES_IMAGE=postgres:18-trixie -t everpage:postgres .
+# A small image for a node and the commands that need no PostgreSQL server:
+#   docker build -f deploy/Dockerfile -t everpage .
+# docs/containers.md says how to run them.
 ARG PG_MAJOR=17
+ARG POSTGRES_IMAGE=postgres:${PG_MAJOR}-bookworm
 FROM golang:1.26-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./
@@ -10,17 +12,21 @@ RUN go mod download
 COPY . .
 RUN deploy/package/binary.sh /everpage && mkdir -p /dirs/var/lib/everpage
 
-FROM postgres:${PG_MAJOR}-bookworm AS postgres
+FROM ${POSTGRES_IMAGE} AS postgres
 ARG PACKAGES=pgbackrest
+USER root
+RUN command -v apt-get >/dev/null && id postgres >/dev/null || \
+	{ echo "POSTGRES_IMAGE must be based on Debian, and have the account postgres" >&2; exit 1; }
 # The node has the user ID of the default image, so the two can use the same volume.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates tini $PACKAGES && \
+RUN apt-get update && apt-get install -y --no-install-recommends --no-upgrade ca-certificates tini $PACKAGES && \
 	rm -rf /var/lib/apt/lists/* && groupadd --gid 65532 everpage && \
 	useradd --uid 65532 --gid 65532 --home-dir /var/lib/everpage everpage && \
-	install -d -o everpage -g everpage /var/lib/everpage
+	install -d -o everpage -g everpage /var/lib/everpage && install -d /var/lib/everpage-clones
 COPY --from=build /everpage /usr/bin/everpage
 USER 65532
-VOLUME /var/lib/everpage
-EXPOSE 5430 5431 5480 5481 5481/udp
+VOLUME /var/lib/everpage /var/lib/everpage-clones
+EXPOSE 5430 5431 5433 5480 5481 5481/udp 8430
+STOPSIGNAL SIGTERM
 HEALTHCHECK --start-period=10m CMD ["everpage", "status", "--timeout", "5s"]
 # tini reaps the processes of clones, which outlive the commands that start them.
 ENTRYPOINT ["tini", "--", "everpage"]

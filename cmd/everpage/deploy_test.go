@@ -12,6 +12,7 @@ func TestDeploymentsUseKnownFlags(t *testing.T) {
 		"../../deploy/systemd/everpage.yaml":    `(?m)^#?([a-z-]+): `,
 		"../../deploy/systemd/everpage.service": ` --([a-z-]+)`,
 		"../../deploy/kubernetes/everpage.yaml": `(?m)^ +- --([a-z-]+)=`,
+		"../../deploy/compose/compose.yaml":     `(?m)^[ #]+- --([a-z-]+)=`,
 		"../../deploy/Dockerfile":               `"--([a-z-]+)"`,
 	} {
 		text, err := os.ReadFile(path)

@@ -1,12 +1,5 @@
-# A cluster of Everpage nodes. The first node makes the cluster, the others join it. Run this where everpage.yaml is:
-#
-#   kubectl apply -f everpage.yaml                 # one node
-#   kubectl rollout status statefulset everpage
-#   kubectl create configmap everpage --from-literal=join=everpage-0.everpage:5430,everpage-1.everpage:5430,everpage-2.everpage:5430
-#   kubectl create secret generic everpage --from-literal=token="$(kubectl exec everpage-0 -- everpage node token --nodes 2)"
-#   kubectl scale statefulset everpage --replicas 3
-#   kubectl rollout status statefulset everpage
-#   kubectl exec everpage-0 -- everpage attach 'postgresql://replicator@db.example/postgres' --wait
+# A cluster of Everpage nodes, each with the SQL endpoint and the console. The first node makes the cluster, and the others
+# join it. Edit the three lines that are marked CHANGE; docs/containers.md has the commands that create the Secrets.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,6 +15,17 @@ spec:
     - {name: gossip, port: 5481}
     - {name: gossip-udp, port: 5481, protocol: UDP}
     - {name: http, port: 5480}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: everpage-sql # branches, and SQL on the past, through any pod that is ready
+  labels: {app: everpage}
+spec:
+  clusterIP: None
+  selector: {app: everpage}
+  ports:
+    - {name: sql, port: 5433}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -47,12 +51,10 @@ spec:
       labels: {app: everpage}
     spec:
       terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      enableServiceLinks: false # their variables would begin with EVERPAGE_, and be read as settings
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
+        runAsUser: 0 # so that copies can run as postgres, which cannot read the node's files or the Secrets
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
@@ -62,7 +64,7 @@ spec:
                 matchLabels: {app: everpage}
       containers:
         - name: everpage
-          image: everpage:latest # built by deploy/Dockerfile
+          image: everpage:postgres # CHANGE: the target postgres of deploy/Dockerfile, built on your primary's image
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -73,7 +75,22 @@ spec:
             # Only this name is in the pod's own /etc/hosts. DNS may still have the address of the pod that was here before.
             - --advertise=$(POD_NAME).everpage.$(POD_NAMESPACE).svc.cluster.local
             - --token-file=/etc/everpage/token # read when a node joins
+            - --attach-primary=postgresql://replicator@db.example/postgres # CHANGE
+            - --attach-password-file=/etc/everpage-credentials/replicator.secret
+            - --attach-retention=7d
+            - --store=s3://backups/everpage?endpoint=https://s3.example # CHANGE
+            - --store-credentials-file=/etc/everpage-credentials/store.secret
+            - --prove-every=1d
+            - --verify-every=7d
+            - --sql=0.0.0.0:5433
+            - --sql-advertise=$(POD_NAME).everpage.$(POD_NAMESPACE).svc.cluster.local:5433
+            - --sql-host=everpage-sql.$(POD_NAMESPACE).svc
+            - --console-listen=127.0.0.1:8430 # kubectl port-forward reaches it, and other pods do not
           env:
+            # This is --allow-no-sandbox for all commands in the pod. Without privileges, a copy cannot be cut off from the
+            # network, so its superusers and triggers can reach whatever the pod can.
+            - {name: EVERPAGE_ALLOW_NO_SANDBOX, value: "true"}
+            - {name: EVERPAGE_ACCEPT_RISK, value: "no-sandbox,no-fuse"} # so that doctor does not warn of that
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
@@ -86,7 +103,10 @@ spec:
             - name: EVERPAGE_JOIN # a node that is a member already doesn't need it
               valueFrom:
                 configMapKeyRef: {name: everpage, key: join, optional: true}
+            - name: EVERPAGE_ENDPOINT # for the connection strings of branches
+              value: everpage-sql.$(POD_NAMESPACE).svc:5433
           ports:
+            - {name: sql, containerPort: 5433}
             - {name: grpc, containerPort: 5430}
             - {name: raft, containerPort: 5431}
             - {name: gossip, containerPort: 5481}
@@ -108,18 +128,29 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            capabilities: {drop: [ALL], add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/everpage}
+            - {name: copies, mountPath: /var/lib/everpage-clones}
             - {name: tmp, mountPath: /tmp}
+            - {name: credentials, mountPath: /etc/everpage-credentials, readOnly: true}
             - {name: token, mountPath: /etc/everpage, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {}}
         - name: token
-          secret: {secretName: everpage, optional: true}
+          secret: {secretName: everpage, optional: true, defaultMode: 0400}
+        - name: credentials
+          secret: {secretName: everpage-credentials, defaultMode: 0400}
   volumeClaimTemplates:
     - metadata:
         name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 100Gi
+    - metadata:
+        name: copies # each clone, awake branch and running proof takes the size of all databases
       spec:
         accessModes: [ReadWriteOnce]
         resources:

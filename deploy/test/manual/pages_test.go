@@ -100,7 +100,8 @@ var otherPages = map[string]string{
 
 	"reference/settings": "TestAttachSettings_Slow and make package-test",
 
-	"containers": "TestInAnOrdinaryContainer_Slow",
+	"containers":           "make container-test",
+	"reference/containers": "make container-test and TestInAnOrdinaryContainer_Slow",
 
 	"import":               "TestBackupToolsAreImported and TestBackupsOfEachMajor in deploy/test/e2e",
 	"reference/sort-order": "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",

@@ -1,0 +1,12 @@
+# docker compose -f compose.yaml -f compose.sandbox.yaml up --wait
+#
+# Lets Everpage cut its copies off from the network, which developers' branches require, and mount them instead of
+# writing them to disk. With these privileges, treat root in the container as root on the host.
+services:
+  everpage:
+    environment:
+      EVERPAGE_ALLOW_NO_SANDBOX: "false"
+      EVERPAGE_ACCEPT_RISK: ""
+    devices: [/dev/fuse]
+    cap_add: [SYS_ADMIN, NET_ADMIN]
+    security_opt: [apparmor=unconfined, seccomp=unconfined]
