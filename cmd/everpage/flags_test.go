@@ -135,3 +135,15 @@ func TestGossipKeyWithByteOrderMark(t *testing.T) {
 		t.Errorf("%q, %v", key, err)
 	}
 }
+
+func TestFlagWithoutItsValue(t *testing.T) {
+	for line, want := range map[string]string{
+		"restore dir --from-store --config a.yaml": "--from-store needs its URL, but is followed by --config",
+		"prove --from-store -o json":               "--from-store needs its URL, but is followed by -o",
+		"undo --xid --into host=db":                "--xid needs its ID, but is followed by --into",
+	} {
+		if code, err := invoke(t, t.Context(), strings.Fields(line)...); code != exitUsage || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
+}

@@ -52,6 +52,9 @@ func argumentsFor(flag string) cobra.PositionalArgs {
 
 // argumentProblem names the first missing or surplus argument of a call that check has rejected.
 func argumentProblem(cmd *cobra.Command, check cobra.PositionalArgs, args []string) string {
+	if problem := missingValue(cmd.Flags()); problem != "" {
+		return problem
+	}
 	for n := len(args) - 1; n >= 0; n-- {
 		if check(cmd, args[:n]) != nil {
 			continue
@@ -66,6 +69,25 @@ func argumentProblem(cmd *cobra.Command, check cobra.PositionalArgs, args []stri
 		return "missing argument " + names[len(args)]
 	}
 	return "missing argument"
+}
+
+// missingValue describes a flag that has taken the next flag for its value. It returns "" if there is none.
+func missingValue(flags *pflag.FlagSet) (problem string) {
+	flags.Visit(func(f *pflag.Flag) {
+		given := []string{f.Value.String()}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			given = list.GetSlice()
+		}
+		for _, value := range given {
+			isLong := strings.HasPrefix(value, "--") && flags.Lookup(value[2:]) != nil
+			isShort := len(value) == 2 && value[0] == '-' && flags.ShorthandLookup(value[1:]) != nil
+			if isLong || isShort {
+				kind, _ := pflag.UnquoteUsage(f)
+				problem = fmt.Sprintf("--%s needs its %s, but is followed by %s", f.Name, kind, value)
+			}
+		}
+	})
+	return problem
 }
 
 // unknownCommand suggests the subcommands of parent with a similar name, and commands of that name elsewhere.
