@@ -149,6 +149,9 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, ta
 		if stale := targets.Staleness(); stale != "" && g.output == "json" { // for the console
 			list.Notes = append(list.Notes, stale)
 		}
+		if g.output == "json" {
+			list.Notes = append(list.Notes, targets.Omissions()...)
+		}
 		return f.printList(cmd, g, list, what)
 	})
 	switch {

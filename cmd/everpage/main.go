@@ -57,6 +57,7 @@ func run(args []string) int {
 		return exitOK
 	}
 	err = ended(ctx, err)
+	err = g.suggestTime(ctx, command, err)
 	fmt.Fprintln(os.Stderr, "everpage:", g.hint(err.Error()))
 	code := exitCode(err)
 	if command.CommandPath() == "everpage wal fetch" {

@@ -36,7 +36,8 @@ type Resolver struct {
 	// warn, if a node that cannot be reached may have later commits.
 	RequireLatest bool
 
-	latest *Point // of main, once a node has waited for the primary
+	latest    *Point // of main, once a node has waited for the primary
+	omissions []string
 }
 
 // Point is a resolved target.

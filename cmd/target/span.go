@@ -34,6 +34,7 @@ func (r *Resolver) spanEnd(ctx context.Context, s SpanSpec) (span rowout.Span, e
 	if err != nil {
 		return span, err
 	}
+	r.warnOfOmission(omittedByTo(s.To, last))
 	to, err := r.await(ctx, last.Position())
 	if err != nil {
 		return span, err
@@ -99,6 +100,7 @@ func (r *Resolver) resolveFrom(ctx context.Context, s SpanSpec, span *rowout.Spa
 	if err != nil {
 		return fmt.Errorf("--from %q: %w", s.From, err)
 	}
+	r.warnOfOmission(omittedByFrom(from))
 	span.From, span.FromTime = from.LSN, from.Reading.At
 	if s.To == "" && !lsnText.MatchString(s.From) { // more WAL may have arrived since the end was found
 		span.From = min(span.From, span.To)

@@ -183,7 +183,7 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 			switch {
 			case want != 0 && (got.LSN != want || got.Note != ""):
 				t.Errorf("step %d, before %t: %s (%s), want %s", step, before, got.LSN, got.Note, want)
-			case want == 0 && (got.LSN < ours[len(ours)-1].end || !strings.Contains(got.Note, "after the last commit")):
+			case want == 0 && (got.LSN < ours[len(ours)-1].end || !strings.Contains(got.Note, "the last commit received")):
 				t.Errorf("step %d, before %t, is past the last commit: %s, note %q", step, before, got.LSN, got.Note)
 			}
 		}

@@ -166,6 +166,9 @@ func sourceProgress(ctx context.Context, n *Services) *pb.SourceProgress {
 	main := state.MainBranch()
 	if at, ok := n.store.Progress(main); ok && at.Consistent != 0 {
 		oldest := n.store.Oldest(main)
+		if planned := oldestLeasable(state, main, oldest); planned <= at.Readable {
+			oldest = planned
+		}
 		p.OldestLsn, p.NewestLsn = uint64(oldest), uint64(at.Readable)
 		// The times are left out if the commit index cannot be read; "everpage info" reports that error.
 		if _, first, err := n.store.Neighbours(main, oldest); err == nil && first != nil {
@@ -193,4 +196,22 @@ func sourceProgress(ctx context.Context, n *Services) *pb.SourceProgress {
 		}
 	}
 	return p
+}
+
+// oldestLeasable moves the oldest readable LSN of a lineage up to the planned horizon, below which no restore can begin.
+func oldestLeasable(s *fsm.State, branch uint32, oldest pg.LSN) pg.LSN {
+	for range len(s.Branches) + len(s.Named) { // a bound, should parents ever go in a circle
+		b := s.Branch(branch)
+		if b == nil {
+			break
+		}
+		if planned := s.Horizon(branch).Planned; planned > b.Fork {
+			return max(oldest, planned)
+		}
+		if oldest >= b.Fork { // the parent's history is not part of the range
+			break
+		}
+		branch = b.Parent
+	}
+	return oldest
 }

@@ -11,6 +11,7 @@ import (
 
 	"everpage/cluster/fsm"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 )
 
 func TestDescribeSource(t *testing.T) {
@@ -68,4 +69,21 @@ func TestInspectOutlastsSourceThatHangs(t *testing.T) {
 			t.Errorf("%d goroutines wait for the source, want %d", n, maxInspectors)
 		}
 	})
+}
+
+func TestRangeBeginsAtPlannedHorizon(t *testing.T) {
+	for _, c := range []struct{ parent, child, oldest, want pg.LSN }{
+		{oldest: 10, want: 10},
+		{parent: 50, oldest: 10, want: 50},
+		{parent: 50, child: 150, oldest: 10, want: 150},
+		{parent: 200, oldest: 100, want: 100},
+	} {
+		s := &fsm.State{
+			Branches: []fsm.Branch{{Number: 1}, {Number: 2, Parent: 1, Fork: 100}},
+			Horizons: []fsm.Horizon{{Branch: 1, Planned: c.parent}, {Branch: 2, Planned: c.child}},
+		}
+		if got := oldestLeasable(s, 2, c.oldest); got != c.want {
+			t.Errorf("%+v: %s", c, got)
+		}
+	}
 }

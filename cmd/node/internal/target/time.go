@@ -54,6 +54,8 @@ func (rs *Resolver) timeTarget(ctx context.Context, branch uint32, progress chun
 	case p.After != nil:
 	case p.Before == nil:
 		r.Note = fmt.Sprintf("%s is after the last commit received; using the latest readable LSN %s", text, r.LSN)
+	case p.Before.Time == t:
+		r.Note = fmt.Sprintf("%s is the time of the last commit received; using the latest readable LSN %s", text, r.LSN)
 	default:
 		r.Note = fmt.Sprintf("%s is after the last commit received (%s, LSN %s); using the latest readable LSN %s",
 			text, p.Before.Time.Time().Format(timeLayout), p.Before.End, r.LSN)
