@@ -43,8 +43,6 @@ type globals struct {
 	branch       string // the name that --branch has, if any
 	wholeCluster bool   // the command is not about one source, so only the command line can set source
 
-	serverErr error // why the configuration file leaves the node in doubt; only a command that connects fails
-
 	others *otherSources     // nil unless the command is about the implied source
 	backup *fromstore.Backup // with --from-store, it takes the place of the cluster
 }
@@ -186,9 +184,6 @@ func knownFlag(c *cobra.Command, name string) bool {
 func (g *globals) client() (*pageapi.Client, error) {
 	if g.backup != nil {
 		return g.backup.Client(g.source)
-	}
-	if g.serverErr != nil {
-		return nil, usageError{fmt.Errorf("%w; name the node with --server, or with the key server", g.serverErr)}
 	}
 	servers := strings.Split(g.server, ",")
 	for i, s := range servers {

@@ -12,8 +12,10 @@ import (
 // nodeKeys mark a configuration file as a node's. The key listen does not, because "everpage sql" has it too.
 var nodeKeys = []string{"data", "raft", "gossip", "join", "attach-primary"}
 
-// useNodeFile points a command that has no server at the node that its configuration file describes. It removes the keys
-// that the command would mistake for its own.
+// useNodeFile points a command that has no server at the node that its configuration file describes. It removes the key
+// listen, which the SQL endpoint would mistake for its own.
+//
+// Scripts may share listen between the endpoint and other commands, so a doubt about the node causes only a warning.
 func (g *globals) useNodeFile(cmd *cobra.Command, file map[string]fileValue) {
 	has := func(key string) bool {
 		_, ok := file[key]
@@ -26,25 +28,25 @@ func (g *globals) useNodeFile(cmd *cobra.Command, file map[string]fileValue) {
 	isEndpoint := cmd.CommandPath() == "everpage sql"
 	if !slices.ContainsFunc(nodeKeys, has) {
 		if has("listen") && !isEndpoint {
-			g.serverErr = fmt.Errorf("%s has listen but no data, so that address may be a node's or an SQL endpoint's", g.config)
+			g.warnOfServer(cmd, fmt.Errorf("%s has listen but no data, so that address may be a node's or an SQL endpoint's", g.config))
 		}
 		return
 	}
 	listen := strings.TrimSpace(strings.Join(file["listen"], ","))
 	delete(file, "listen")
-	if !isEndpoint { // which presents the node's certificate to its clients, as it does in serve
-		delete(file, "tls-cert")
-		delete(file, "tls-key")
-	}
 	local, err := g.ofLocalNode(listen)
 	if err != nil {
-		g.serverErr = fmt.Errorf("%s: %w", g.config, err)
+		g.warnOfServer(cmd, fmt.Errorf("%s: %w", g.config, err))
 		return
 	}
 	g.server = local.server
 	if env, other, ok := fromEnv("listen"); ok && !isEndpoint && portOf(other) != portOf(g.server) {
-		g.serverErr = fmt.Errorf("%s and %s disagree about the node's port", g.config, env)
+		g.warnOfServer(cmd, fmt.Errorf("%s and %s disagree about the node's port", g.config, env))
 	}
+}
+
+func (g *globals) warnOfServer(cmd *cobra.Command, doubt error) {
+	fmt.Fprintf(cmd.ErrOrStderr(), "warning: %v; using the node at %s unless you set --server, or the key server\n", doubt, g.server)
 }
 
 // portOf returns "" for an invalid address.

@@ -22,8 +22,7 @@ func TestNodeFileSelectsItsNode(t *testing.T) {
 	}
 	expect("status", "join: a:1\nlisten: 10.0.0.5:5430", "server", "10.0.0.5:5430")
 	expect("status", "data: /d", "server", "127.0.0.1:5430")
-	expect("status", node, "tls-cert", "")
-	expect("status --tls-cert /mine.pem", node, "tls-key", "")
+	expect("status", node, "tls-cert", "/node.crt")
 	expect("sql", node, "listen", "127.0.0.1:5433")
 	expect("sql", node, "tls-cert", "/node.crt")
 	expect("sql", "listen: a:1", "listen", "a:1")
@@ -36,7 +35,7 @@ func TestNodeFileSelectsItsNode(t *testing.T) {
 	expect("status", node, "server", "a:1")
 }
 
-func TestUncertainNodeIsRefused(t *testing.T) {
+func TestUncertainNodeGetsAWarning(t *testing.T) {
 	t.Setenv("EVERPAGE_LISTEN", "127.0.0.1:7430")
 	for file, cause := range map[string]string{
 		"listen: 127.0.0.1:6430":           "listen but no data",
@@ -45,12 +44,14 @@ func TestUncertainNodeIsRefused(t *testing.T) {
 	} {
 		g := &globals{}
 		root := g.newRoot()
+		var messages strings.Builder
+		root.SetErr(&messages)
 		g.config = configFile(t, file)
-		if err := g.complete(root); err != nil { // a command that needs no node still works
+		if err := g.complete(root); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := g.client(); exitCode(err) != exitUsage || !strings.Contains(err.Error(), cause) {
-			t.Errorf("%q: %v", file, err)
+		if !strings.Contains(messages.String(), cause) {
+			t.Errorf("%q: the warning is %q", file, &messages)
 		}
 	}
 }
