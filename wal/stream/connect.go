@@ -42,7 +42,7 @@ func (via Connector) connect(ctx context.Context, cfg *pgconn.Config, mode Mode)
 	if mode == Replication {
 		startup.Database = "replication"
 	}
-	pgc, err := pgconn.ConnectConfig(ctx, &startup)
+	pgc, err := ConnectConfig(ctx, &startup)
 	if err != nil {
 		return nil, explainConnect(ctx, cfg, mode, err)
 	}
@@ -53,6 +53,14 @@ func (via Connector) connect(ctx context.Context, cfg *pgconn.Config, mode Mode)
 		return nil, &ConnectError{Kind: ErrUnsupported, Where: c.where, Err: err, Hint: fmt.Sprintf("use PostgreSQL %s", pg.MajorRange())}
 	}
 	return c, nil
+}
+
+// ConnectConfig is pgconn.ConnectConfig with PostgreSQL's normalization of passwords. It dials as cfg says, so a node
+// must use a Connector instead.
+func ConnectConfig(ctx context.Context, cfg *pgconn.Config) (*pgconn.PgConn, error) {
+	own := *cfg
+	choosePassword(&own)
+	return pgconn.ConnectConfig(ctx, &own)
 }
 
 // ServerIdentity selects among the hosts of a conninfo. A server must have this system identifier, and a timeline no

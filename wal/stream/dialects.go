@@ -29,9 +29,14 @@ var (
 	variableName = regexp.MustCompile(`^(db|pg|postgres|database|server|host|user|ssl)_|_(host|hostname|server|port|url|uri|dsn)$`)
 	// swallowedServer matches a value that goes on with the server's address, after a separator that libpq does not know.
 	swallowedServer = regexp.MustCompile(`(?i)[;,&](host|server|port)=`)
+	// driverScheme matches the beginning of a URL of SQLAlchemy, and anyScheme that of any URL.
+	driverScheme = regexp.MustCompile(`^postgres(?:ql)?(\+\w+)://`)
+	anyScheme    = regexp.MustCompile(`^[^=]*://`)
 	// mayHavePassword matches strings of which no part can be quoted in an error.
 	mayHavePassword = regexp.MustCompile(`(?i)pass|pwd|secret|_key|@`)
 )
+
+var errScheme = errors.New("a URI must begin with postgresql:// or postgres://")
 
 // PlainConninfo returns a connection string without the parameters of Prisma, and otherwise unchanged. It refuses one
 // that is malformed or is meant for another driver. It reads neither files nor the environment.
@@ -61,6 +66,10 @@ func parseInput(conninfo string) (connSettings, error) {
 		return s, nil
 	case strings.HasPrefix(conninfo, "jdbc:"):
 		err = errors.New(`it is a JDBC URL; remove "jdbc:" and the parameters that only JDBC has`)
+	case driverScheme.MatchString(conninfo):
+		err = fmt.Errorf("it is an SQLAlchemy URL; remove %q", driverScheme.FindStringSubmatch(conninfo)[1])
+	case anyScheme.MatchString(conninfo) && !strings.HasPrefix(conninfo, "postgresql://") && !strings.HasPrefix(conninfo, "postgres://"):
+		err = errScheme
 	case strings.Contains(conninfo, ";") && !strings.Contains(conninfo, "://"):
 		err = fmt.Errorf("%w; the form of Npgsql and ODBC, with semicolons, is not supported", err)
 	}
@@ -72,7 +81,7 @@ func (s connSettings) checkDialect(quote bool) error {
 	for _, keyword := range slices.Sorted(maps.Keys(s)) {
 		switch {
 		case strings.Contains(keyword, "://"):
-			return errors.New("a URI must begin with postgresql:// or postgres://")
+			return errScheme
 		case knownKeyword(keyword):
 		case quote:
 			return fmt.Errorf("libpq has no parameter %q", keyword)

@@ -18,7 +18,9 @@ func TestOtherDialectsAreRefused(t *testing.T) {
 		"password=HIDDEN;host=db":                                "Npgsql",
 		"Driver={PostgreSQL};Server=db":                          "ODBC",
 		"pgsql:host=db;dbname=shop":                              "semicolons",
-		"postgresql+psycopg://r:HIDDEN@db/shop?sslmode=require":  "must begin",
+		"postgresql+psycopg://r:HIDDEN@db/shop?sslmode=require":  "SQLAlchemy",
+		"postgresql+psycopg2://r:HIDDEN@db/shop":                 `remove "+psycopg2"`,
+		"postgis://r:HIDDEN@db/shop":                             "must begin",
 		" postgresql://r:HIDDEN@db/shop?sslmode=require":         "must begin",
 		"DATABASE_URL=postgresql://r:HIDDEN@db/shop":             "does not know",
 		"spring.datasource.url=jdbc:postgresql://db/shop":        "no parameter",
@@ -83,8 +85,17 @@ func TestRefusedAddress(t *testing.T) {
 		`no pg_hba.conf entry for host "[local]", user "r"`:  LocalSocket,
 		`pg_hba.conf`: "",
 	} {
-		if got := RefusedAddress(hbaHint(HBALine("a b", "all", refusedClient(message)))); got != want {
+		if got := RefusedAddress(hbaHint("a b", "all", refusedClient(message))); got != want {
 			t.Errorf("%s: %q, want %q", message, got, want)
+		}
+	}
+}
+
+func TestNoLineIsAdvisedForAPattern(t *testing.T) {
+	t.Parallel()
+	for _, names := range [][2]string{{"/re", ""}, {"r", "/db"}, {"a\nb", ""}, {"r", "a\rb"}} {
+		if advice := hbaHint(names[0], names[1], "all"); !strings.Contains(advice, "cannot name") {
+			t.Errorf("%q: %s", names, advice)
 		}
 	}
 }

@@ -153,16 +153,20 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	e.Err = serverError(pe)
 	switch pe.Code {
 	case codeInvalidPassword:
-		e.Kind, e.Hint = ErrPassword, `specify the role's password in the connection string, or in PGPASSWORD or .pgpass of every node ("everpage serve"); `+
+		e.Kind, e.Hint = ErrPassword, `specify the role's password with --password-file or in the connection string, `+
+			`or in PGPASSWORD or .pgpass of every node ("everpage serve"); `+
 			`the environment of "everpage attach" is not used, nor is the node's if attach ran on another machine`
 		if cfg.Password == "" {
 			e.Hint += "; no password was found, and a .pgpass must be in UTF-8 without a byte order mark"
+		}
+		if _, err := SCRAMPassword(cfg.Password); err != nil {
+			e.Hint = err.Error()
 		}
 	case codeInvalidAuth:
 		switch pe.Routine {
 		case "ClientAuthentication":
 			e.Kind = ErrNoHBA
-			e.Hint = hbaHint(HBALine(cfg.User, cfg.Database, refusedClient(pe.Message)))
+			e.Hint = hbaHint(cfg.User, cfg.Database, refusedClient(pe.Message))
 		case "auth_failed":
 			e.Kind, e.Hint = ErrPassword, "see the server's log for the authentication method that failed"
 		default:

@@ -15,12 +15,30 @@ import (
 const LocalSocket = "[local]"
 
 // HBALine returns the line that admits both connections of a role from an address, a network or LocalSocket.
-func HBALine(role, database, from string) string {
+func HBALine(role, database, from string) (string, error) {
+	if err := CheckHBANames(role, database); err != nil {
+		return "", err
+	}
 	who := "replication," + hbaName(cmp.Or(database, MaintenanceDatabase)) + " " + hbaName(role)
 	if from == LocalSocket {
-		return "local " + who + " scram-sha-256"
+		return "local " + who + " scram-sha-256", nil
 	}
-	return "host " + who + " " + from + " scram-sha-256"
+	return "host " + who + " " + from + " scram-sha-256", nil
+}
+
+// CheckHBANames refuses names that pg_hba.conf cannot express literally, even in quotes. The server's version does not
+// matter, because the file outlasts upgrades.
+func CheckHBANames(role, database string) error {
+	for _, name := range []string{role, database} {
+		if strings.HasPrefix(name, "/") {
+			return fmt.Errorf("pg_hba.conf cannot name %q: since PostgreSQL 16, a leading slash makes it a regular expression; "+
+				"use another name", name)
+		}
+		if strings.ContainsAny(name, "\r\n") {
+			return fmt.Errorf("pg_hba.conf cannot name %q, which has a line break; use another name", name)
+		}
+	}
+	return nil
 }
 
 var (
@@ -52,7 +70,11 @@ func refusedClient(message string) string {
 	return "ADDRESS"
 }
 
-func hbaHint(line string) string {
+func hbaHint(role, database, from string) string {
+	line, err := HBALine(role, database, from)
+	if err != nil {
+		return err.Error()
+	}
 	return fmt.Sprintf("add the line '%s' to pg_hba.conf, above any line that rejects the role, and reload the server", line)
 }
 

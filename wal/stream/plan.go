@@ -39,6 +39,7 @@ const (
 // The names of the needs that other packages act on. A need for a setting has the setting's name.
 const (
 	NeedRole        = "role with REPLICATION and LOGIN"
+	NeedPassword    = "password"
 	NeedHBA         = "pg_hba.conf line for replication"
 	NeedReplication = "replication connection"
 	NeedSQL         = "SQL connection"
@@ -180,8 +181,11 @@ func (p *Plan) access(c *Conn, replErr error) {
 		role.State, role.Why, role.Fix = Missing, replErr.Error(), []string{"CREATE ROLE " + quoteIdent(p.Role) + " REPLICATION LOGIN PASSWORD '…';"}
 	case errors.Is(replErr, ErrNoHBA):
 		role.State = Unknown
-		line := HBALine(p.Role, c.database, cmp.Or(RefusedAddress(replErr.Error()), "ADDRESS"))
-		hba.State, hba.Why, hba.Want, hba.Fix = Missing, replErr.Error(), line, []string{line, "SELECT pg_reload_conf();"}
+		hba.State, hba.Why = Missing, replErr.Error()
+		line, err := HBALine(p.Role, c.database, cmp.Or(RefusedAddress(replErr.Error()), "ADDRESS"))
+		if err == nil { // otherwise replErr says why there is no line
+			hba.Want, hba.Fix = line, []string{line, "SELECT pg_reload_conf();"}
+		}
 	default:
 		role.State, hba.State = Unknown, Unknown
 		p.add(Need{What: NeedReplication, State: Missing, Why: replErr.Error()})

@@ -111,7 +111,7 @@ func TestServersThatCannotBeAttached(t *testing.T) {
 	as := func(user, password string) string {
 		return fmt.Sprintf("host=127.0.0.1 port=%d user=%s password=%s dbname=postgres sslmode=disable", s.Port(), user, password)
 	}
-	refused(t, n, 1, []string{"password refused", "secret"}, "attach", as("secret", "wrong"))
+	refused(t, n, 1, []string{"password refused", "secret", "--password-file"}, "attach", as("secret", "wrong"))
 	refused(t, n, 1, []string{"REPLICATION", "ALTER ROLE"}, "attach", as("plain", "x"))
 	refused(t, n, 1, []string{"does not exist", "CREATE ROLE"}, "attach", as("nobody_here", "x"))
 	refused(t, n, 2, []string{"invalid connection string"}, "attach", "host=127.0.0.1 port=what")

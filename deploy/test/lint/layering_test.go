@@ -143,7 +143,7 @@ var may = map[string][]string{
 	"cmd/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/rows":                  rows,
 	"cmd/endpoint":              {"pageapi/datadir", "wal/pg"},
-	"cmd/rows/undo":             append([]string{"wal", "wal/retry"}, rows...),
+	"cmd/rows/undo":             append([]string{"wal", "wal/retry", "wal/stream"}, rows...),
 	"cmd/internal/hba":          {"pageapi/datadir", "wal/disk", "wal/pg"},
 
 	"cmd/endpoint/backend":          {"cluster/command", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},

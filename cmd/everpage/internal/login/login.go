@@ -15,6 +15,7 @@ import (
 	"golang.org/x/term"
 
 	"everpage/wal/disk"
+	"everpage/wal/stream"
 )
 
 const codeInvalidPassword = "28P01"
@@ -23,7 +24,7 @@ const codeInvalidPassword = "28P01"
 // is a terminal.
 // It leaves a password that was typed in config, for further connections.
 func Connect(ctx context.Context, config *pgconn.Config, in *os.File, prompt io.Writer) (*pgconn.PgConn, error) {
-	conn, err := pgconn.ConnectConfig(ctx, config)
+	conn, err := stream.ConnectConfig(ctx, config)
 	if config.Password != "" || !passwordRefused(err) {
 		return conn, err
 	}
@@ -36,7 +37,7 @@ func Connect(ctx context.Context, config *pgconn.Config, in *os.File, prompt io.
 	if err != nil {
 		return nil, fmt.Errorf("could not read the password: %w", err)
 	}
-	return pgconn.ConnectConfig(ctx, config)
+	return stream.ConnectConfig(ctx, config)
 }
 
 // passwordRefused looks at the last of the driver's attempts, which go to each host with and without TLS.

@@ -96,12 +96,16 @@ func Script(r Request) (string, error) {
 			s.Restart = append(s.Restart, remedy)
 		}
 	}
-	networks, err := r.networks()
+	networks, err := r.networks(s.Role, s.Database)
 	if err != nil {
 		return "", err
 	}
 	for _, network := range networks {
-		s.HBALines = append(s.HBALines, stream.HBALine(s.Role, s.Database, network))
+		line, err := stream.HBALine(s.Role, s.Database, network)
+		if err != nil {
+			return "", err
+		}
+		s.HBALines = append(s.HBALines, line)
 	}
 
 	namesRole := s.Login || s.Grants || len(s.HBALines) > 0
@@ -135,7 +139,7 @@ func (r Request) check(name string) *pb.Preflight {
 }
 
 // networks returns what pg_hba.conf must admit. Without AllowFrom that is nothing, unless the server has said so.
-func (r Request) networks() ([]string, error) {
+func (r Request) networks(role, database string) ([]string, error) {
 	if len(r.AllowFrom) > 0 {
 		return r.AllowFrom, nil
 	}
@@ -146,7 +150,11 @@ func (r Request) networks() ([]string, error) {
 	if address := stream.RefusedAddress(refusals); address != "" {
 		return []string{address}, nil
 	}
-	if strings.Contains(refusals, stream.ErrNoHBA.Error()) { // as from a node of an older release
+	if strings.Contains(refusals, stream.ErrNoHBA.Error()) {
+		// The node has advised no line, because there is none for these names, or because it runs an older release.
+		if err := stream.CheckHBANames(role, database); err != nil {
+			return nil, err
+		}
 		return nil, errors.New("the node's address is not known; specify it with --allow-from")
 	}
 	return nil, nil

@@ -1,6 +1,7 @@
 package prepare
 
 import (
+	"errors"
 	"fmt"
 	"net/url"
 	"os"
@@ -16,7 +17,7 @@ import (
 // The script takes a server that refuses the node to one that lacks nothing, whatever the names contain.
 func TestScriptPreparesServer(t *testing.T) {
 	const odd = "a'b\"c\\ :d $$ `e` %s,é"
-	const password = "it's \\ sécret"
+	const password = "it's \\ sécret²"
 	s := pgtest.New(t, pgtest.Config{})
 	s.MustSQL(t, "postgres", `CREATE DATABASE "`+strings.ReplaceAll(odd, `"`, `""`)+`"`)
 	hba := filepath.Join(s.DataDir(), "pg_hba.conf")
@@ -76,7 +77,7 @@ func TestScriptHasOnlyWhatIsMissing(t *testing.T) {
 	if err != nil || !strings.Contains(script, "host replication,postgres r 10.0.0.0/24 scram-sha-256") || strings.Contains(script, " ROLE ") {
 		t.Errorf("%v\n%s", err, script)
 	}
-	for _, r.Conninfo = range []string{"host=db", "service=db user=r", "user='a\nb'"} {
+	for _, r.Conninfo = range []string{"host=db", "service=db user=r", "user='a\nb'", "user=/re", "user=r dbname=/db"} {
 		if script, err := Script(r); err == nil {
 			t.Errorf("%q:\n%s", r.Conninfo, script)
 		}
@@ -89,6 +90,58 @@ func TestParseNetwork(t *testing.T) {
 	} {
 		if got, err := ParseNetwork(text); got != want || (err == nil) != (want != "") {
 			t.Errorf("%q: %q, %v", text, got, err)
+		}
+	}
+}
+
+// The node logs in with every method, whether the server or the script has hashed the password.
+func TestUnicodePasswords(t *testing.T) {
+	s := pgtest.New(t, pgtest.Config{HBA: []string{"host all clear all password", "host all hashed,server,script all md5"}})
+	s.MustSQL(t, "postgres", "CREATE USER clear; CREATE USER hashed; CREATE USER server; CREATE USER script")
+	for _, password := range []string{"pass²", "ﬁx", "a\u200bb\u00ad", "\u00ad", "e\u0301", "²\U0001F130", "²\u05d0a", "😀\u00a0"} {
+		stored, err := verifier(password)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.MustSQL(t, "postgres", fmt.Sprintf(`ALTER USER script PASSWORD '%s'; ALTER USER server PASSWORD '%s';
+			SET LOCAL password_encryption = md5; ALTER USER hashed PASSWORD '%[2]s'; ALTER USER clear PASSWORD '%[2]s'`, stored, password))
+		for _, role := range []string{"clear", "hashed", "server", "script"} {
+			conninfo := fmt.Sprintf("host=127.0.0.1 port=%d dbname=postgres require_auth=!none max_protocol_version=3.2", s.Port())
+			conn, err := stream.Connect(t.Context(), conninfo+" user="+role+" password="+password, stream.SQL, "")
+			if err != nil {
+				t.Errorf("%+q: %v", password, err)
+				continue
+			}
+			conn.Close()
+		}
+	}
+	if _, err := verifier("\u05d0\u00a0a"); err == nil {
+		t.Error("the script accepts a password with which the node cannot log in")
+	}
+}
+
+// Quotes take the special meaning from all names that HBALine accepts.
+func TestLinesNameRolesLiterally(t *testing.T) {
+	roles := []string{"+other", "@other", "all", "a,other", "#a", `"other"`, `"`, `a\`}
+	var lines []string
+	for _, role := range roles {
+		line, err := stream.HBALine(role, "", "all")
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines = append(lines, line)
+	}
+	s := pgtest.New(t, pgtest.Config{HBA: lines})
+	s.MustSQL(t, "postgres", "CREATE USER other")
+	for _, role := range append(roles, "other") {
+		uri := url.URL{Scheme: "postgresql", User: url.User(role), Host: fmt.Sprint("127.0.0.1:", s.Port()), Path: "/postgres"}
+		conn, err := stream.Connect(t.Context(), uri.String(), stream.SQL, "")
+		if err == nil {
+			conn.Close()
+		}
+		matched := errors.Is(err, stream.ErrPassword) // the server's other lines say trust
+		if matched != (role != "other") {
+			t.Errorf("%q: %v", role, err)
 		}
 	}
 }

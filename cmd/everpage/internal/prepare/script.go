@@ -39,10 +39,11 @@ func quote(text string) string {
 
 // verifier returns what the server stores for a password, so that neither the script nor a log has the password.
 func verifier(password string) (string, error) {
-	client, err := scram.SHA256.NewClient("", password, "")
-	if err != nil { // PostgreSQL uses a password as it is if SASLprep rejects it
-		client, err = scram.SHA256.NewClientUnprepped("", password, "")
+	password, err := stream.SCRAMPassword(password)
+	if err != nil {
+		return "", err
 	}
+	client, err := scram.SHA256.NewClientUnprepped("", password, "")
 	if err != nil {
 		return "", err
 	}

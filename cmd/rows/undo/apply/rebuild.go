@@ -16,6 +16,7 @@ import (
 	"everpage/cmd/rows/undo/plan"
 	"everpage/cmd/rows/undo/report"
 	"everpage/cmd/rows/undo/undoguard"
+	"everpage/wal/stream"
 )
 
 // This file restores a dropped database whose name is free. rebuildcopy.go copies its contents.
@@ -78,7 +79,7 @@ SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET idle_
 SET standard_conforming_strings = on; SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'`
 
 func connectForMaintenance(ctx context.Context, config *pgconn.Config) (database, error) {
-	conn, err := pgconn.ConnectConfig(ctx, config)
+	conn, err := stream.ConnectConfig(ctx, config)
 	if err != nil {
 		return database{}, err
 	}
