@@ -53,6 +53,13 @@ func TestValuesAndTheirCopies(t *testing.T) {
 		{old: `(1,unquoted1)`, isList: true, cell: "unquoted1", found: true},
 		{old: "customer 12", cell: "customer 123"},
 		{old: "1@example.com", cell: "customer1@example.com"},
+		{old: "+49 170 555 0161", cell: "call +491705550161 now", found: true},
+		{old: "01705550161", cell: "call 0170 555 0161 now", found: true},
+		{old: "0170 555 0161", cell: "017055501612"},
+		{old: "a b c de", cell: "a b c de", found: true},
+		{old: "Jürgen O'Müller61", cell: "SET name = 'Jürgen O''Müller61'", found: true},
+		{old: "Jürgen İnan", cell: "Ju\u0308rgen I\u0307nan", found: true},
+		{old: "Ju\u0308rgen Example", cell: `J\u00dcRGEN Example`, found: true},
 		{old: "short", cell: "short"},
 		{old: "broken escapes", cell: `\ud83d \u12 &#; %4 broken escapes &\`, found: true},
 	} {

@@ -7,11 +7,13 @@ import (
 	"unicode"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"golang.org/x/text/unicode/norm"
 )
 
 // normalize returns a form of text that is the same however a copy of it was quoted. It decodes the escapes of JSON,
-// arrays, URLs and HTML, and lowers the case. Each run of white space and double quotes becomes one space, or none at
-// either end. The result reuses buffer.
+// arrays, URLs and HTML, composes accents, and lowers the case. Each run of white space and double quotes becomes one
+// space, or none at either end. Each run of apostrophes, which SQL doubles, becomes one. The result reuses buffer.
 func normalize(buffer, text []byte) []byte {
 	if bytes.ContainsRune(text, '%') {
 		text = decodePercents(text)
@@ -30,13 +32,17 @@ func normalize(buffer, text []byte) []byte {
 			size += more
 		}
 		text = text[size:]
+		if r == '\'' && bytes.HasSuffix(out, []byte("'")) {
+			continue
+		}
 		if r != '"' && !unicode.IsSpace(r) {
-			out = utf8.AppendRune(out, unicode.ToLower(r))
+			out = utf8.AppendRune(out, r)
 		} else if len(out) > 0 && out[len(out)-1] != ' ' {
 			out = append(out, ' ')
 		}
 	}
-	return bytes.TrimSuffix(out, []byte(" "))
+	composed := norm.NFC.Bytes(bytes.TrimSuffix(out, []byte(" ")))
+	return append(out[:0], bytes.ToLower(composed)...)
 }
 
 // decodeRune takes a byte that is not UTF-8 as Latin-1. In other encodings, equal bytes still give equal results.
