@@ -68,6 +68,10 @@ func primary(r *Report) (list []Fault) {
 		return []Fault{unattached(r)}
 	}
 	for _, c := range r.Primary {
+		if c.Name == stream.NeedPassword {
+			list = append(list, Fault{Fault: "the node cannot connect to the " + server, Cause: c.Message, Cure: c.Remedy})
+			continue
+		}
 		// That few walsenders and slots are free says something before attach only: the nodes use them now.
 		occupied := c.Name == "max_wal_senders" || c.Name == "max_replication_slots" ||
 			(f.GetState() == "streaming" && strings.Contains(c.Message, tooManyConnections))

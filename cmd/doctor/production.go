@@ -3,6 +3,7 @@ package doctor
 import (
 	"slices"
 
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
@@ -119,7 +120,8 @@ func serverRisks(r *Report) (list []Fault) {
 
 func productionUnchecked(r *Report) []string {
 	reasons := historyUnchecked(r)
-	if r.PrimaryError != "" {
+	refused := slices.ContainsFunc(r.Primary, func(c *pb.Preflight) bool { return c.Name == stream.NeedPassword })
+	if r.PrimaryError != "" || refused {
 		reasons = append(reasons, "the "+followed(r)+" could not be asked for the role's grants")
 	}
 	for _, c := range r.Primary {

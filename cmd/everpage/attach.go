@@ -156,7 +156,8 @@ func (a *attachFlags) run(cmd *cobra.Command, g *globals, conninfo string) error
 		return waitConsistent(ctx, g, client, resp)
 	}
 	if talks {
-		fmt.Fprintln(out, cmp.Or(req.Kind, "primary"), g.hint(`attached; the import runs in the background, and "everpage status --watch" shows its progress`))
+		const next = `"everpage status --watch" shows its state, and the progress of a base backup if one is needed`
+		fmt.Fprintln(out, cmp.Or(req.Kind, "primary"), "attached;", g.hint(next))
 	}
 	return nil
 }

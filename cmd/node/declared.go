@@ -11,6 +11,7 @@ import (
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/follow"
+	"everpage/pageapi"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
@@ -82,6 +83,23 @@ func (d Declared) attachCommand() string {
 		return text + " --password-file " + hint.Quote(d.PasswordFile)
 	case passwordOf(d.Primary) != "":
 		return text + " --password-file FILE"
+	}
+	return text
+}
+
+// attachAgainCommand returns the command that attaches the followed server with a password. After a failover that is not
+// the declared primary, but the declared password file still fits if the role is the same.
+func (s *source) attachAgainCommand(conninfo string, kind pg.ServerKind) string {
+	declared := s.node.cfg.Declared
+	name := s.cluster.State().SourceName()
+	sameRole := stream.ConninfoValue(conninfo, "user") == stream.ConninfoValue(declared.Primary, "user")
+	file := "FILE"
+	if name == pageapi.DefaultSource && sameRole && declared.PasswordFile != "" {
+		file = declared.PasswordFile
+	}
+	text := "everpage attach " + hint.Quote(stream.WithoutPassword(conninfo)) + " --source " + name + " --password-file " + hint.Quote(file)
+	if kind == pg.KindStandby {
+		text += " --from-standby"
 	}
 	return text
 }

@@ -53,7 +53,7 @@ func TestDifferenceOfThePrimaryHasNoPassword(t *testing.T) {
 	}
 	for attached, want := range map[string]string{
 		"":                                    "no primary is attached",
-		"postgresql://r:hidden2@db2/postgres": "host=db2",
+		"postgresql://r:hidden2@db2/postgres": `change attach-primary to "dbname=postgres host=db2 user=r"`,
 		"postgresql://r:hidden2@db/postgres":  "the password in the settings",
 	} {
 		err := declared.primaryDifference(&fsm.State{Follow: fsm.Follow{Conninfo: attached}})

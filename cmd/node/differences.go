@@ -9,6 +9,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/node/internal/duty"
+	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
 
@@ -53,7 +54,12 @@ func (d Declared) primaryDifference(s *fsm.State) error {
 	case s.Follow.Conninfo == "":
 		return withChoice(fmt.Errorf("the setting is %q, but no primary is attached", declared), d.attachCommand())
 	case declared != attached:
-		return withChoice(fmt.Errorf("the setting is %q, but the cluster follows %q", declared, attached), d.attachCommand())
+		difference := fmt.Errorf("the setting is %q, but the cluster follows %q", declared, attached)
+		if s.Follow.Kind != pg.KindPrimary { // which the setting cannot name
+			return withChoice(difference, d.attachCommand())
+		}
+		return duty.WithRemedy(difference, fmt.Sprintf("if the setting is outdated, as after a failover, change attach-primary to %q "+
+			"in the node's settings and restart the node; only if the setting names the current primary, run: %s", attached, d.attachCommand()))
 	case passwordOf(conninfo) != "" && passwordOf(conninfo) != passwordOf(s.Follow.Conninfo):
 		return withChoice(errors.New("the password in the settings is not the one that the cluster uses"), d.attachCommand())
 	}

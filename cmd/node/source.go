@@ -170,6 +170,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Spool:        s.path(spoolDir),
 		Address:      cfg.Listen,
 		Dialer:       n.dialer,
+		AttachAgain:  s.attachAgainCommand,
 		Grace:        cfg.GCGrace,
 		StoreURL:     cfg.Store,
 		StoreKeyFile: cfg.StoreKeys.File(),

@@ -4,6 +4,9 @@ package e2e
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -28,6 +31,19 @@ func TestRecoveredWithoutPassword(t *testing.T) {
 		return f.State != "streaming" && strings.Contains(f.Message, "password refused") && strings.Contains(f.Message, "attach again")
 	})
 	s.MustSQL(t, "postgres", "insert into t select generate_series(1, 1000)")
+
+	report := n.Run(t.Context(), "doctor").Stdout
+	remedy := regexp.MustCompile(`everpage attach '(.*)' --source default --password-file FILE`).FindStringSubmatch(report)
+	if remedy == nil {
+		t.Fatalf("doctor has no command for the recorded primary:\n%s", report)
+	}
+	file := filepath.Join(t.TempDir(), "password")
+	if err := os.WriteFile(file, []byte("right"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out := n.Must(t, "attach", remedy[1], "--source", "default", "--password-file", file); strings.Contains(out, "import") {
+		t.Errorf("attach announces an import: %s", out)
+	}
 	n.Must(t, "attach", conninfo, "--wait", "--quiet")
 	restored(t, n)
 	compareStopped(t, n, s)

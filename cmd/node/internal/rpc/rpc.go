@@ -42,6 +42,9 @@ type Options struct {
 	Address                    string        // of this node's page service
 	Dialer                     *link.Dialer  // connects to it, and to the others
 
+	// AttachAgain returns the command that gives a followed server's password to the cluster.
+	AttachAgain func(conninfo string, kind pg.ServerKind) string
+
 	Server    *Server
 	Cluster   *cluster.Cluster
 	Store     *chunk.Store
