@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"everpage/cmd/clone/internal/sandbox"
+	"everpage/cmd/internal/session"
 )
 
 // supplyOf tells the sandbox of a partial copy whom to ask for files, and about which directories.
@@ -72,7 +73,10 @@ func (s *supplier) stop() error {
 	err := s.failure()
 	s.cancel(nil)
 	s.running.Wait()
-	return err
+	if err != nil {
+		return &session.StoppedError{Cause: err}
+	}
+	return nil
 }
 
 // serve responds to the sandbox of one server.

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/rows/change/neteffect"
 	"everpage/cmd/rows/change/rowchange"
@@ -115,5 +116,5 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 	} else if w != nil {
 		err = w.Abort(err)
 	}
-	return errors.Join(err, decoder.Close())
+	return session.JoinClose(err, decoder.Close())
 }

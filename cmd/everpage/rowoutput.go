@@ -3,13 +3,13 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"math"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/pageapi"
 )
@@ -49,5 +49,5 @@ func (r *rowFlags) options(cmd *cobra.Command, g *globals, decoder *rowout.Decod
 // withDecoder runs fn with a decoder that starts a clone at a position if text needs to be converted.
 func withDecoder(ctx context.Context, pool *clone.Pool, at pageapi.Position, fn func(*rowout.Decoder) error) error {
 	decoder := rowout.NewDecoder(ctx, func(fn func(*pgconn.Config) error) error { return pool.Once(ctx, at, fn) })
-	return errors.Join(fn(decoder), decoder.Close())
+	return session.JoinClose(fn(decoder), decoder.Close())
 }

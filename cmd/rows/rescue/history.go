@@ -122,7 +122,7 @@ func (j *job) readMappings(ctx context.Context, oid string) (mappings []conversi
 		for _, note := range reader.Notes {
 			j.note(note)
 		}
-		return errors.Join(err, reader.Close())
+		return session.JoinClose(err, reader.Close())
 	})
 	return mappings, later, err
 }

@@ -7,9 +7,9 @@ package neteffect
 
 import (
 	"context"
-	"errors"
 	"slices"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/read/stored"
@@ -56,7 +56,7 @@ type columnID struct {
 // Run is Source.NetChanges, but also returns the effect.
 func (q Query) Run(ctx context.Context, fn func(rowchange.Change) error) (_ *rowchange.Report, _ *rowout.Effect, err error) {
 	s := &summary{Query: q, tables: map[tableID]*table{}, clones: stored.Clones{Clone: q.Source.Clone, Branch: q.Now.Branch}}
-	defer func() { err = errors.Join(err, s.clones.Close()) }()
+	defer func() { err = session.JoinClose(err, s.clones.Close()) }()
 	report, err := q.Source.NetChanges(ctx, q.Set, q.Filter, func(c rowchange.Change) error {
 		t := s.tableOf(&c)
 		t.add(&c)

@@ -3,11 +3,11 @@ package rowchange
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi/mvcc"
@@ -73,7 +73,7 @@ func (t *tally) countOnClones(ctx context.Context, a *Activity, tables map[pg.Oi
 	}
 	c.fn = func(Change) error { return nil }
 	c.clones = t.source.newClones(c.before, c.after)
-	defer func() { err = errors.Join(err, c.clones.Close()) }()
+	defer func() { err = session.JoinClose(err, c.clones.Close()) }()
 	d, err := openDatabase(ctx, c.before, c.after, t.Database)
 	if err != nil {
 		return err

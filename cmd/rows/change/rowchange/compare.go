@@ -3,12 +3,12 @@ package rowchange
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
@@ -119,7 +119,7 @@ func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filte
 	}
 	c.fn = fn
 	c.clones = s.newClones(c.before, c.after)
-	defer func() { err = errors.Join(err, c.clones.Close()) }()
+	defer func() { err = session.JoinClose(err, c.clones.Close()) }()
 	c.Filter, c.transaction = f, t
 	if len(f.Tables) > 0 {
 		err = c.namedTables(ctx, span.Since, f.Tables)

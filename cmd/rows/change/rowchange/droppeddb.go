@@ -2,9 +2,9 @@ package rowchange
 
 import (
 	"context"
-	"errors"
 	"maps"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -24,7 +24,7 @@ func (s *Source) DroppedRows(ctx context.Context, drop *Transaction, db pg.Oid, 
 	c.Filter = f
 	c.transaction = drop
 	c.clones = s.newClones(c.before, c.before)
-	defer func() { err = errors.Join(err, c.clones.Close()) }()
+	defer func() { err = session.JoinClose(err, c.clones.Close()) }()
 	d, err := openDatabase(ctx, c.before, c.after, db)
 	if err != nil {
 		return nil, err

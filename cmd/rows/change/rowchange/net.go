@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/timeline"
 	"everpage/pageapi"
@@ -37,7 +38,7 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 	c.Filter = f
 	c.fn = fn
 	c.clones = s.newClones(c.before, c.after)
-	defer func() { err = errors.Join(err, c.clones.Close()) }()
+	defer func() { err = session.JoinClose(err, c.clones.Close()) }()
 	n := &netting{comparison: c, set: set, writers: map[filenode][]*Transaction{}}
 	// Another transaction may have run DDL before the first member began, and commit between the members. Beyond
 	// maxListed transactions, reading whole catalogs is cheaper than finding the oldest.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/tabledef"
 	"everpage/cmd/rows/read/timeline"
@@ -41,7 +42,7 @@ func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) 
 		return nil, err
 	}
 	c.clones = s.newClones(c.before, c.after)
-	if err := errors.Join(r.run(ctx), c.clones.Close()); err != nil {
+	if err := session.JoinClose(r.run(ctx), c.clones.Close()); err != nil {
 		return nil, err
 	}
 	set := &Set{Branch: c.after.At.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/undo/report"
 	"everpage/wal/pg"
@@ -26,7 +27,9 @@ func (p *Program) listRows(db database, r *report.Report) (err error) {
 	decoder := rowout.NewDecoder(db.ctx, func(fn func(*pgconn.Config) error) error {
 		return p.plan.Outline.Source.Clone(db.ctx, p.plan.Outline.Now, fn)
 	})
-	defer func() { err = errors.Join(err, decoder.Close(), r.Conflicts.Flush(), r.Merged.Flush()) }()
+	defer func() {
+		err = errors.Join(session.JoinClose(err, decoder.Close()), r.Conflicts.Flush(), r.Merged.Flush())
+	}()
 	for _, s := range p.steps {
 		if r.ConflictCount > 0 {
 			if err := p.list(db, decoder, &r.Conflicts, s, conflictingRows); err != nil {

@@ -3,10 +3,10 @@ package plan
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/trace/conversion"
 	"everpage/wal/pg"
@@ -76,7 +76,7 @@ func (p *planner) checkConversions(ctx context.Context) (err error) {
 		Pages: o.Source.Pages, Clone: o.Source.Clone, From: o.Set.First().Start, Newest: o.Set.Last().Start, Until: o.Now,
 		Selected: o.Set.Contains, Undos: o.Undos.Without(o.Set.Contains), DatabaseAt: o.databaseAt,
 	})
-	defer func() { err = errors.Join(err, reader.Close()) }()
+	defer func() { err = session.JoinClose(err, reader.Close()) }()
 	now, err := o.CatalogOf(ctx, p.DatabaseOID, o.Now.LSN)
 	if err != nil {
 		return err

@@ -3,13 +3,13 @@ package plan
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
@@ -97,5 +97,5 @@ func (h *history) findCounters(ctx context.Context) (err error) {
 			h.addBack = append(h.addBack, column.Name)
 		}
 	}
-	return errors.Join(err, decoder.Close())
+	return session.JoinClose(err, decoder.Close())
 }
