@@ -186,6 +186,9 @@ func serveConsoleOfNode(ctx context.Context, serve *cobra.Command, g *globals, s
 		host = site.Hostname()
 	}
 	access := console.Access{Flags: g.consoleCommandFlags(serve), Endpoint: net.JoinHostPort(host, port)}
+	if _, endpoint, ok := fromEnv("endpoint"); ok && endpoint != "" { // serve has no such flag, but the page's commands would override it
+		access.Endpoint = endpoint
+	}
 	fmt.Fprintf(serve.ErrOrStderr(), "The console listens on %s. To sign in, run: %s\n", site.Listener.Addr(), site.LinkCommand())
 	return console.Serve(ctx, site, g.asker(serve), access, nil)
 }
