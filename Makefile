@@ -153,7 +153,7 @@ install-test: ## install from a fresh clone, delete the clone, and run the demo 
 	@deploy/test/package/install-test.sh
 
 .PHONY: container-test
-container-test: ## build the image, run it, and run a cluster on a Kubernetes of three nodes; as root, some minutes
+container-test: ## build the images, and run the Compose file under Podman and the manifest on Kubernetes; as root, about 15 minutes
 	@deploy/test/package/container.sh
 
 .PHONY: patroni

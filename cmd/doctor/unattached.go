@@ -1,5 +1,7 @@
 package doctor
 
+import pb "everpage/pageapi/pagepb/everpage/v1"
+
 // unattached is the fault of a source without a primary. If a node is trying to attach the one of its settings, the
 // remedy is not "everpage attach": the node may be holding back to protect a recovery.
 func unattached(r *Report) Fault {
@@ -8,13 +10,21 @@ func unattached(r *Report) Fault {
 		Cause: "everpage attach has not been run, or the primary was detached",
 		Cure:  "everpage attach CONNINFO --wait",
 	}
-	for _, n := range r.Status.GetNodes() {
+	if node, d := PendingAttach(r.Status); d != nil {
+		f.Cause = "node " + node + " has not been able to apply its setting " + d.Subject
+		f.Cure = d.Failure.Remedy
+	}
+	return f
+}
+
+// PendingAttach returns a node that has failed so far to apply its attach settings, and that duty. Otherwise the duty is nil.
+func PendingAttach(status *pb.StatusResponse) (node string, duty *pb.Duty) {
+	for _, n := range status.GetNodes() {
 		for _, d := range n.GetHealth().GetDuties() {
 			if d.Name == "attach" && d.Failure != nil {
-				f.Cause = "node " + n.Name + " has not been able to apply its setting " + d.Subject
-				f.Cure = d.Failure.Remedy
+				return n.Name, d
 			}
 		}
 	}
-	return f
+	return "", nil
 }

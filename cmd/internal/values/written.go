@@ -283,7 +283,8 @@ func (w *WrittenTime) finish() error {
 	case w.clock < time.Hour || w.clock >= 13*time.Hour:
 		return fmt.Errorf("with %s the hour must be from 1 to 12", strings.ToUpper(w.meridiem))
 	}
-	if w.clock %= 12 * time.Hour; w.meridiem == "pm" {
+	w.clock %= 12 * time.Hour
+	if w.meridiem == "pm" {
 		w.clock += 12 * time.Hour
 	}
 	return nil

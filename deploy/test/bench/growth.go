@@ -33,7 +33,8 @@ func (b *bench) growth(ctx context.Context) (failed error) {
 	for i, factor := range []struct{ history, database int }{{1, 1}, {10, 1}, {10, 10}} {
 		grown := p
 		grown.rounds, grown.tableRows = p.rounds*factor.history, p.tableRows*factor.database
-		if failed = errors.Join(failed, b.growthOf(ctx, grown, &runs[i])); runs[i].wal == 0 {
+		failed = errors.Join(failed, b.growthOf(ctx, grown, &runs[i]))
+		if runs[i].wal == 0 {
 			return failed
 		}
 	}

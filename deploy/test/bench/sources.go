@@ -165,7 +165,8 @@ func (f *fleet) lag(ctx context.Context) error {
 		var failed error
 		stop := repeat(func() {
 			seconds, err := commitLag(ctx, n.Source("small"), small)
-			if lags = append(lags, seconds); failed == nil {
+			lags = append(lags, seconds)
+			if failed == nil {
 				failed = err
 			}
 			time.Sleep(100 * time.Millisecond)

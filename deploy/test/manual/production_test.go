@@ -94,7 +94,7 @@ systemctl start everpage`)
 	// On a new disk, the node must leave the slots to a recovery.
 	r.must("node1#", "systemctl stop everpage; find /var/lib/everpage -mindepth 1 -delete; systemctl start everpage")
 	r.awaitOutput("everpage doctor | grep -A2 'could not be applied yet: attach-primary'", "--recover")
-	r.awaitOutput("everpage status", "detached")
+	r.awaitOutput("everpage status | grep -A2 detached", "attach-primary is not applied yet")
 
 	// Without an object store, only the slots show that there is another history.
 	r.must("node1#", `systemctl stop everpage

@@ -161,7 +161,8 @@ func reportSources(ctx context.Context, home *Services, names []string) map[stri
 func sourceProgress(ctx context.Context, n *Services) *pb.SourceProgress {
 	f, state := n.follow.Status(), n.cluster.State()
 	p := &pb.SourceProgress{
-		State: f.State, Message: pg.Text(f.Message), PrimaryLsn: uint64(f.PrimaryEnd), LocalBytes: n.store.Stats().DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool)),
+		State: f.State, Message: pg.Text(f.Message), PrimaryLsn: uint64(f.PrimaryEnd),
+		LocalBytes: n.store.Stats().DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool)),
 	}
 	main := state.MainBranch()
 	if at, ok := n.store.Progress(main); ok && at.Consistent != 0 {
