@@ -1,4 +1,4 @@
-//go:build long && container
+//go:build long
 
 package console_test
 

@@ -71,6 +71,9 @@ func TestExamplesAreValid(t *testing.T) {
 	for _, c := range documented(newRoot()) {
 		own := false
 		for _, args := range exampleCalls(c.Example) {
+			if i := slices.Index(args, "--config"); i >= 0 { // this machine need not have the example's file
+				args[i+1] = configFile(t, "data: /var/lib/everpage")
+			}
 			root := newRoot()
 			called, _, err := root.Find(args)
 			if err == nil {

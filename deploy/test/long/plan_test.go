@@ -40,6 +40,7 @@ func longTests(t *testing.T) map[string]bool {
 func TestSharesNameEachLongTestOnce(t *testing.T) {
 	left := longTests(t)
 	delete(left, "deploy/test/package.TestCommandTypeChecksOnOtherPlatforms") // make lint runs it
+	delete(left, "cmd/console.TestConsoleOfContainer")                        // make container-test runs it
 	for _, s := range shares {
 		for _, test := range s.tests {
 			name, _, _ := strings.Cut(test, "/")

@@ -91,7 +91,7 @@ accident() {
 
 # browse DIRECTORY COMMAND opens the link that the command prints in Chromium, and looks at the accident and the branch.
 browse() {
-	[ -e "$work/browser" ] || go test -c -vet=off -tags long,container,pebblegozstd -o "$work/browser" ./cmd/console
+	[ -e "$work/browser" ] || go test -c -vet=off -tags long,pebblegozstd -o "$work/browser" ./cmd/console
 	shell "$1" <<<"$work/browser -test.run TestConsoleOfContainer -xid $xid -link-command '$2'" >"$work/log" 2>&1 || fail "$(cat "$work/log")"
 	not_logged "no tests to run"
 }
