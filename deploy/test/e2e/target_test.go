@@ -180,10 +180,11 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 					break
 				}
 			}
+			note := noteAtTheEnd(at, ours[len(ours)-1].at)
 			switch {
 			case want != 0 && (got.LSN != want || got.Note != ""):
 				t.Errorf("step %d, before %t: %s (%s), want %s", step, before, got.LSN, got.Note, want)
-			case want == 0 && (got.LSN < ours[len(ours)-1].end || !strings.Contains(got.Note, "the last commit received")):
+			case want == 0 && (got.LSN < ours[len(ours)-1].end || !strings.Contains(got.Note, note)):
 				t.Errorf("step %d, before %t, is past the last commit: %s, note %q", step, before, got.LSN, got.Note)
 			}
 		}
@@ -332,4 +333,12 @@ func TestTargets(t *testing.T) {
 			t.Fatalf("restore %s failed and wrote to its directory: %v", strings.Join(c.args, " "), err)
 		}
 	}
+}
+
+// noteAtTheEnd returns what Everpage says of a time that no commit follows.
+func noteAtTheEnd(at, lastCommit time.Time) string {
+	if at.Equal(lastCommit) {
+		return "is the time of the last commit received"
+	}
+	return "is after the last commit received"
 }
