@@ -106,7 +106,7 @@ test-all: test test-slow ## make test and make test-slow
 
 .PHONY: ci-long
 ci-long: MINUTES = 20
-ci-long: servers ## the slices of long tests that CI takes at this commit, within MINUTES; SHARE=NAME and MAJOR=N choose one
+ci-long: servers ## the slow tests and the slices of long tests that CI takes at this commit, within MINUTES; SHARE=NAME and MAJOR=N choose one
 	@release=$$(deploy/test/package/before.sh --commit $(RELEASE)) && \
 		$(RUN_LONG) -ci -suite '$(SHARE)' -major $(or $(MAJOR),0) -since "$$release" -minutes $(MINUTES) -- $(ARGS)
 

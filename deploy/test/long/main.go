@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,35 +22,43 @@ var (
 	ci      = flag.Bool("ci", false, "run the slices that CI takes; the commit chooses them unless -suite does")
 	major   = flag.Int("major", 0, "with -ci: the major version of PostgreSQL; 0: the commit chooses it")
 	since   = flag.String("since", "HEAD", "with -ci: add the shares of the code that changed after this commit")
-	minutes = flag.Int("minutes", 0, "with -ci: add those only while they are expected to end within this time")
+	minutes = flag.Int("minutes", 0, "with -ci: start an optional share only if it is expected to end within this time")
 )
 
 func main() {
 	flag.Parse()
-	var err error
-	switch {
-	case *ci:
-		err = runSlices()
-	case *suite != "":
-		err = runSuite()
-	default:
-		list()
-	}
-	if err != nil {
+	if err := run(); err != nil {
 		fmt.Fprintln(os.Stderr, "long:", err)
 		os.Exit(1)
 	}
 }
 
-func list() {
+func run() error {
+	slow, err := slowShares(os.DirFS("."))
+	if err != nil {
+		return err
+	}
+	all := slices.Concat(shares, slow)
+	switch {
+	case *ci:
+		return runSlices(all)
+	case *suite != "":
+		return runSuite(all)
+	default:
+		list(all)
+		return nil
+	}
+}
+
+func list(all []share) {
 	fmt.Printf("Choose a suite or a share with make long SUITE=NAME.\n\n%-13s%-18s%s\n", "SUITE", "SHARE", "MINUTES IN CI")
-	for _, s := range shares {
+	for _, s := range all {
 		fmt.Printf("%-13s%-18s%d\n", s.suite, s.name, s.minutes)
 	}
 }
 
-func runSuite() error {
-	found, err := find(*suite)
+func runSuite(all []share) error {
+	found, err := find(all, *suite)
 	if err != nil {
 		return err
 	}
@@ -60,7 +69,7 @@ func runSuite() error {
 	return r.err()
 }
 
-func runSlices() error {
+func runSlices(all []share) error {
 	deadline := time.Now().Add(time.Duration(*minutes) * time.Minute)
 	commit, err := git("rev-parse", "HEAD")
 	if err != nil {
@@ -75,10 +84,10 @@ func runSlices() error {
 	if err != nil {
 		return err
 	}
-	required, optional := choose(random, strings.Split(changed, "\n"))
+	required, optional := choose(all, random, strings.Split(changed, "\n"))
 	if *suite != "" {
 		optional = nil
-		required, err = find(*suite)
+		required, err = find(all, *suite)
 		if err != nil {
 			return err
 		}
@@ -100,7 +109,7 @@ func runSlices() error {
 		run(s)
 	}
 	if len(omitted) > 0 {
-		fmt.Printf("No time was left for these shares of changed code: %s\n", strings.Join(omitted, ", "))
+		fmt.Printf("No time was left for these shares: %s\n", strings.Join(omitted, ", "))
 	}
 	return r.err()
 }

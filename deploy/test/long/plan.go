@@ -83,12 +83,12 @@ func pattern(tests []string) string {
 }
 
 // find returns the shares of a suite, or else the share with a name or a position in the table.
-func find(name string) ([]share, error) {
-	suite := slices.DeleteFunc(slices.Clone(shares), func(s share) bool { return s.suite != name })
+func find(all []share, name string) ([]share, error) {
+	suite := slices.DeleteFunc(slices.Clone(all), func(s share) bool { return s.suite != name })
 	if len(suite) > 0 {
 		return suite, nil
 	}
-	for i, s := range shares {
+	for i, s := range all {
 		if name == s.name || name == strconv.Itoa(i+1) {
 			return []share{s}, nil
 		}
@@ -96,23 +96,24 @@ func find(name string) ([]share, error) {
 	return nil, fmt.Errorf(`no suite or share is named %q; "make long" lists them`, name)
 }
 
-// choose returns the shares of a CI run. The required ones run in any case: those of every run, and one of the rotation.
-// The optional ones cover a changed file. Their order is random, so that all get their turn when time is short.
-func choose(random *rand.Rand, changed []string) (required, optional []share) {
+// choose returns the shares of a CI run. The required ones run in any case. The optional ones run while there is time:
+// the preferred ones, then any one of the rotation, then those that cover a changed file. The order within each group is
+// random, so that all get their turn when time is short.
+func choose(all []share, random *rand.Rand, changed []string) (required, optional []share) {
 	var rotation []share
-	for _, s := range shares {
+	for _, index := range random.Perm(len(all)) {
+		s := all[index]
 		switch s.when {
 		case always:
 			required = append(required, s)
+		case preferred:
+			optional = append(optional, s)
 		case inRotation:
 			rotation = append(rotation, s)
 		}
 	}
-	for i, index := range random.Perm(len(rotation)) {
-		s := rotation[index]
-		if i == 0 {
-			required = append(required, s)
-		} else if slices.ContainsFunc(changed, s.coversFile) {
+	for i, s := range rotation {
+		if i == 0 || slices.ContainsFunc(changed, s.coversFile) {
 			optional = append(optional, s)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path"
 	"regexp"
 	"slices"
@@ -12,6 +13,14 @@ import (
 )
 
 var repository = os.DirFS("../../..")
+
+func allShares(t *testing.T) []share {
+	slow, err := slowShares(repository)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.Concat(shares, slow)
+}
 
 // longTests returns the tests with the build tag long, as DIRECTORY.NAME.
 func longTests(t *testing.T) map[string]bool {
@@ -57,8 +66,9 @@ func TestSharesNameEachLongTestOnce(t *testing.T) {
 }
 
 func TestSharesCanBeFoundAndNameExistingFiles(t *testing.T) {
-	for _, s := range shares {
-		found, err := find(s.name)
+	all := allShares(t)
+	for _, s := range all {
+		found, err := find(all, s.name)
 		if err != nil || len(found) != 1 || found[0].suite != s.suite {
 			t.Errorf("the name %s selects %d shares: %v", s.name, len(found), err)
 		}
@@ -68,29 +78,54 @@ func TestSharesCanBeFoundAndNameExistingFiles(t *testing.T) {
 			}
 		}
 	}
-	if _, err := find("nothing"); err == nil {
+	if _, err := find(all, "nothing"); err == nil {
 		t.Error("an unknown name is accepted")
 	}
 }
 
-func TestRotationReachesEveryShareAndAddsThoseOfChangedCode(t *testing.T) {
-	const runs = 1000
-	random := rand.New(rand.NewPCG(1, 1))
-	requiredIn := map[string]int{}
-	for range runs {
-		required, optional := choose(random, []string{"deploy/systemd/everpage.service", "docs/install.md"})
-		for _, s := range required {
-			requiredIn[s.name]++
+func TestEachSlowTestIsInAShare(t *testing.T) {
+	grep := exec.Command("grep", "-ro", "--include=*_test.go", `^func Test.*_Slow\b`, ".") // as in make test-slow
+	grep.Dir = "../../.."
+	out, err := grep.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	all := allShares(t)
+	for line := range strings.Lines(string(out)) {
+		file, name, _ := strings.Cut(strings.TrimSpace(line), ":func ")
+		runsIt := func(s share) bool {
+			return slices.Contains(s.tests, name) && slices.Contains(s.packages, path.Dir(file))
 		}
-		all := slices.Concat(required, optional)
-		if len(optional) > 1 || all[len(all)-1].name != "debian" {
-			t.Fatalf("a changed unit selects %v", all)
+		if !slices.ContainsFunc(all, runsIt) {
+			t.Errorf("%s of %s is in no share", name, file)
 		}
 	}
-	for _, s := range shares {
-		n := requiredIn[s.name]
-		if (n == runs) != (s.when == always) || (n == 0) != (s.when == onRequest) {
-			t.Errorf("%s is required in %d of %d runs", s.name, n, runs)
+}
+
+func TestRotationReachesEveryShareAndAddsThoseOfChangedCode(t *testing.T) {
+	all := allShares(t)
+	random := rand.New(rand.NewPCG(1, 1))
+	leadsItsGroup := map[string]bool{}
+	for range 1000 {
+		required, optional := choose(all, random, []string{"deploy/systemd/everpage.service", "docs/install.md"})
+		if len(required) != 1 || required[0].name != "released-data" {
+			t.Fatalf("these shares run regardless of the time: %v", required)
+		}
+		slow := optional[:slowShareCount]
+		if slices.ContainsFunc(slow, func(s share) bool { return s.suite != "slow" }) {
+			t.Fatalf("the slow tests do not come first: %v", optional)
+		}
+		rotation := optional[slowShareCount:]
+		if len(rotation) > 2 || rotation[len(rotation)-1].name != "debian" {
+			t.Fatalf("a changed unit selects %v", rotation)
+		}
+		for _, group := range [][]share{required, slow, rotation} {
+			leadsItsGroup[group[0].name] = true
+		}
+	}
+	for _, s := range all {
+		if want := s.when != onRequest; leadsItsGroup[s.name] != want {
+			t.Errorf("%s comes first in some run: %t, want %t", s.name, leadsItsGroup[s.name], want)
 		}
 	}
 }

@@ -27,6 +27,7 @@ type schedule int
 const (
 	inRotation schedule = iota
 	always
+	preferred // in every run that has the time, before the rotation
 	onRequest // only make long runs it
 )
 
