@@ -58,6 +58,9 @@ func steps(ctx context.Context, all ...func(context.Context) error) (failed erro
 		}
 		bounded, cancel := context.WithTimeout(ctx, limit)
 		if err := step(bounded); err != nil {
+			if errors.Is(bounded.Err(), context.DeadlineExceeded) {
+				err = fmt.Errorf("timed out after %s: %w", limit, err)
+			}
 			progress("a step has failed: %v", err)
 			failed = errors.Join(failed, err)
 		}

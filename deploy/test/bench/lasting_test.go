@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"everpage/deploy/test/pgtest"
 )
@@ -72,4 +73,16 @@ func TestAStepFails(t *testing.T) {
 	if !errors.Is(err, failure) || !ran {
 		t.Errorf("got error %v; the next step ran: %v", err, ran)
 	}
+}
+
+func TestAStepSaysThatItTimedOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		err := steps(t.Context(), func(ctx context.Context) error {
+			<-ctx.Done()
+			return errors.New("signal: killed")
+		})
+		if err == nil || !strings.Contains(err.Error(), "timed out after") {
+			t.Errorf("the error is %v", err)
+		}
+	})
 }

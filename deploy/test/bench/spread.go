@@ -58,7 +58,9 @@ type spreadRun struct {
 
 // spread measures how the cost of one primary is shared among the nodes of a cluster.
 func (b *bench) spread(ctx context.Context) error {
-	return steps(ctx, b.compareLayouts, b.measureRoles)
+	compareErr := b.compareLayouts(ctx) // its steps have their own time limits
+	rolesErr := steps(ctx, b.measureRoles)
+	return errors.Join(compareErr, rolesErr)
 }
 
 // compareLayouts prepares all layouts before it measures the first, so that they wait for their placement together.
@@ -71,7 +73,7 @@ func (b *bench) compareLayouts(ctx context.Context) (err error) {
 		progress("spread: preparing %s", l)
 		r := &spreadRun{followedShop: b.newFollowedShop(l.step()), layout: l}
 		defer func() { err = errors.Join(err, r.close()) }()
-		if err := r.prepare(ctx); err != nil {
+		if err := steps(ctx, r.prepare); err != nil {
 			return fmt.Errorf("%s: %w", l, err)
 		}
 		measurements = append(measurements, func(ctx context.Context) error {
