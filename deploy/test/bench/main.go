@@ -139,7 +139,7 @@ func exit(err error) {
 }
 
 func run(ctx context.Context) (err error) {
-	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
+	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of hours")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
 		"sources, clones, mounts, replica, rows, deleted, job, nofuse, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
