@@ -122,7 +122,7 @@ func TestOlderUndoBetweenAccidents_Slow(t *testing.T) {
 	s.wantText(text, "undo the transactions after it first")
 	applyUndo(t, s.Recording, undoOptions{}, deletion.XID)
 	_, text = applyUndo(t, s.Recording, undoOptions{SkipConflicts: true}, load.XID)
-	s.wantText(text, "counted as restored", "t id=4: an undo of older transactions relies")
+	s.wantText(text, "counted as restored", "t id=4: an undo of other transactions relies")
 	s.wantRows("t", "(1,10) (2,20) (3,)")
 }
 

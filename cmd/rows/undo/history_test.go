@@ -163,3 +163,39 @@ func TestPriorUndos_Slow(t *testing.T) {
 			- undo X => 0 (1,50,)`,
 	})
 }
+
+func TestOverlappingUndos_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"a column that the first undo kept": `
+			X update @ set b = 1
+			Y update @ set a = 0, b = 0
+			- undo XY => 0 (1,50,0) (2,50,0)
+			Z delete from @ where id = 1
+			- undo YZ => 0 (1,50,0) (2,50,0)`,
+		"added back from the middle": `
+			X update t set a = a - 1
+			Y update t set a = a - 10
+			Z update t set a = a - 20
+			- undo Y add => 0 (1,29,0) (2,29,0)
+			- undo XYZ add => 0 (1,50,0) (2,50,0)`,
+		"added back, and taken away again": `
+			X update t set a = a - 10
+			- update t set a = a + 1
+			U undo X add => 0 (1,51,0) (2,51,0)
+			- update t set a = a + 1
+			- undo U add => 0 (1,42,0) (2,42,0)
+			- undo X add => 0 (1,52,0) (2,52,0)`,
+		"differences that offset each other": `
+			X update t set a = a - 10
+			Y update t set a = a + 10 where id = 1
+			- undo XY => 0 (1,50,0) (2,50,0)
+			- undo X add => 1 (1,50,0) (2,50,0)`,
+		"a change that seems to cancel an undone one": `
+			X update t set a = 40
+			Y update t set a = 50 where id = 1
+			- undo XY => 0 (1,50,0) (2,50,0)
+			Z update t set a = 40 where id = 1
+			- undo YZ => 1 (1,40,0) (2,50,0)
+			- undo XYZ => 0 (1,50,0) (2,50,0)`,
+	})
+}

@@ -35,10 +35,12 @@ const (
 	Unidentified              // it may exist, but nothing shows which row it is
 	StoredAgain               // others have stored all its values again, and so may want them as they are
 
-	// These depend on other rows or on older transactions, so it is not Fold that finds them.
-	ReliedOn        // an undo of older transactions may have left the row alone because of these changes
+	// These mostly depend on other rows or on older transactions, which Fold does not see.
+	ReliedOn        // an undo of other transactions may have left the row alone because of these changes
 	ReplacementGone // the row was deleted, and another transaction has deleted the row that replaced it
 )
+
+func (s State) isConflict() bool { return s >= Gone }
 
 // Reversal is what remains to be undone in a row.
 type Reversal struct {
@@ -54,6 +56,8 @@ type Reversal struct {
 	Writer pg.TransactionID
 	// The values in Old were those of the row at positions from ValidFrom through ValidUntil.
 	ValidFrom, ValidUntil pg.LSN
+
+	attempts []attempt // see offset.go
 }
 
 // HasRemainingWrite reports whether the row has a selected write that nothing has canceled.
@@ -83,7 +87,7 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	deleted := slices.ContainsFunc(f.existence.standing(), func(w *write) bool { return w.Selected && w.Kind == Delete })
 	for _, w := range f.existence.standing() {
 		if w.Selected {
-			f.noteRemaining(w.Event)
+			f.noteRemaining(w.At)
 		}
 	}
 	for i := range columns {
@@ -100,6 +104,9 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 		if slices.ContainsFunc(life, func(e Event) bool { return e.isUnselectedUndo() }) {
 			f.State = Undone
 		}
+		if !inserted && !insertionCanceled {
+			f.findOffsets()
+		}
 		return f.Reversal
 	case inserted:
 		f.Kind = Insert
@@ -109,6 +116,9 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 		f.New = nil
 	}
 	f.State = f.state(sameKey)
+	if !inserted {
+		f.findOffsets()
+	}
 	return f.Reversal
 }
 
@@ -139,12 +149,12 @@ func (f *folding) start() {
 	}
 }
 
-// noteRemaining records that something of a selected event has yet to be undone.
-func (f *folding) noteRemaining(e *Event) {
-	if !f.HasRemainingWrite() || e.At < f.ValidFrom {
-		f.ValidFrom = e.At
+// noteRemaining records that something of the selected event at a position has yet to be undone.
+func (r *Reversal) noteRemaining(at pg.LSN) {
+	if !r.HasRemainingWrite() || at < r.ValidFrom {
+		r.ValidFrom = at
 	}
-	f.ValidUntil = max(f.ValidUntil, e.At)
+	r.ValidUntil = max(r.ValidUntil, at)
 }
 
 // foldColumn divides the standing writes of a column into three parts. From the top, they are the writes after the last
@@ -184,10 +194,7 @@ func (f *folding) foldColumn(i int, inserted bool) {
 		}
 		return
 	}
-	n := len(rest)
-	for n > 0 && rest[n-1].Selected {
-		n--
-	}
+	n := startOfSelected(rest, all)
 	restorableBelowLaterWrite := f.properties[i].Counter || f.properties[i].Dropped
 	switch top := rest[n:]; {
 	case len(top) == 0:
@@ -195,9 +202,30 @@ func (f *folding) foldColumn(i int, inserted bool) {
 		f.ReportedEarlier = append(f.ReportedEarlier, i)
 	case f.properties[i].Dropped || !equal(top[0].Old[i], f.New[i]):
 		f.Old[i] = top[0].Old[i]
-		f.noteRemaining(top[0].Event)
+		f.noteRemaining(top[0].At)
 	}
 	f.foldBuried(i, rest[:n])
+}
+
+// startOfSelected returns where the selected writes at the top of some standing ones begin. all is their whole stack.
+// They end at a gap, across which the values do not show what the selected writes did.
+func startOfSelected(writes, all stack) int {
+	var gaps stack
+	for _, w := range all {
+		if !w.inEffect() && !w.canceledBy.onlyCancels {
+			gaps = append(gaps, w)
+		}
+	}
+	n := len(writes)
+	for n > 0 && writes[n-1].Selected {
+		// An undo has added this write back, but the values of the next one still include its difference.
+		separates := func(w *write) bool { return writes[n-1].At < w.At && w.At < writes[n].At && writes[n].At < w.canceledBy.At }
+		if n < len(writes) && slices.ContainsFunc(gaps, separates) {
+			break
+		}
+		n--
+	}
+	return n
 }
 
 // isLater reports whether a write to a column follows the last selected event, or goes to the column's successor.
@@ -207,7 +235,7 @@ func (f *folding) isLater(w *write, column int) bool {
 	return w.followsLastSelected() || writesSuccessor
 }
 
-// foldBuried accounts for the selected writes in a stack whose top is another transaction's write. There are three cases:
+// foldBuried accounts for the selected writes below another transaction's write or a gap. There are three cases:
 //
 //   - The column is a counter, and their differences are added back to Old.
 //   - An earlier undo has merged the row without them, and the column is ReportedEarlier.
@@ -231,7 +259,7 @@ func (f *folding) foldBuried(i int, writes stack) {
 	default:
 		f.flag(&f.Unrevertible, i)
 	}
-	f.noteRemaining(buried[0].Event)
+	f.noteRemaining(buried[0].At)
 }
 
 // mergedWithout reports whether a standing undo that names some writes has merged the row without them. An undo fills a
@@ -268,6 +296,9 @@ func (f *folding) lastWriter() pg.TransactionID {
 func (f *folding) stands(e *Event) bool {
 	has := func(s stack) bool {
 		return slices.ContainsFunc(s, func(w *write) bool { return w.Event == e && w.inEffect() && !w.onlyCancels })
+	}
+	if e.IsUndo() && slices.ContainsFunc(f.columns, has) { // it may have a write in a column that it did not change
+		return true
 	}
 	if e.Kind != Update || len(e.Changed) > 0 || e.IdentityUnknown {
 		return has(f.existence) || has(f.unknownLinks) || slices.ContainsFunc(e.Changed, func(i int) bool { return has(f.columns[i]) })

@@ -58,7 +58,9 @@ func (s stack) revertibleBy(undo *undomark.Mark) (list stack) {
 // revert pushes the write of an undo. restores tests whether that gave the element the value from before an event.
 //
 // If it restored no such value, it added a difference back, or also reverted transactions from before the life's first
-// event. The selected writes that it names then count as undone, but its own stands like any other transaction's.
+// event. The selected writes that it names then count as undone, but its own stands like any other transaction's. The
+// same holds if a whole undo names more selected writes than the restored value accounts for. Thus the top standing write
+// always has the present value.
 func (s stack) revert(e *Event, restores func(*Event) bool) stack {
 	own := &write{Event: e}
 	top := s.revertibleBy(e.Undo)
@@ -68,20 +70,27 @@ func (s stack) revert(e *Event, restores func(*Event) bool) stack {
 	for _, w := range top {
 		w.canceledBy = own
 	}
-	own.onlyCancels = len(top) > 0
+	unaccounted := e.Undo.Whole && s.awaits(e.Undo)
+	own.onlyCancels = len(top) > 0 && !unaccounted
 	if !own.onlyCancels {
-		s.cancelSelected(own)
+		s.cancelNamed(own)
 	}
 	return append(s, own)
 }
 
-// cancelSelected cancels the selected writes that an undo names, wherever they are.
-func (s stack) cancelSelected(undo *write) {
-	for _, w := range s {
-		if w.Selected && w.inEffect() && w.namedBy(undo.Undo) {
+// cancelNamed cancels the selected writes and the earlier undos that an undo names, wherever they are. It begins at the
+// top, because canceling an undo revives the writes below it.
+func (s stack) cancelNamed(undo *write) {
+	for _, w := range slices.Backward(s) {
+		if (w.Selected || w.IsUndo()) && w.inEffect() && w.namedBy(undo.Undo) {
 			w.canceledBy = undo
 		}
 	}
+}
+
+// awaits reports whether the stack has a selected write that an undo names, and that is still in effect.
+func (s stack) awaits(undo *undomark.Mark) bool {
+	return slices.ContainsFunc(s, func(w *write) bool { return w.Selected && w.inEffect() && w.namedBy(undo) })
 }
 
 // ledger has the stacks of a row.
@@ -143,7 +152,7 @@ func (l *ledger) addRepetition(e *Event, columns []Column) {
 
 // addUndo enters an event of an earlier undo: first for the row's existence, then for its unknown links, then for each
 // column. An undo that deleted the row, or that left nothing out, has also dealt with the selected writes to columns
-// that it did not change.
+// that it did not change. In the second case it counts as a write of the value that it kept.
 func (l *ledger) addUndo(e *Event, columns []Column) {
 	always := func(*Event) bool { return true }
 	// Releases before 0.5 removed a row by overwriting it with the one whose key it had taken.
@@ -162,16 +171,18 @@ func (l *ledger) addUndo(e *Event, columns []Column) {
 		l.unknownLinks = l.unknownLinks.revert(e, always)
 	}
 	for i, s := range l.columns {
+		restores := func(other *Event) bool {
+			return other.OldHashes != nil && e.NewHashes != nil && other.OldHashes[i] == e.NewHashes[i]
+		}
+		keptValue := e.Kind != Delete && e.Undo.Whole && s.awaits(e.Undo)
 		switch {
 		case columns[i].Dropped && len(s.revertibleBy(e.Undo)) > 0: // the lost value may equal the successor's default
 			l.columns[i] = s.revert(e, always)
-		case slices.Contains(e.Changed, i):
-			l.columns[i] = s.revert(e, func(other *Event) bool { return other.OldHashes != nil && other.OldHashes[i] == e.NewHashes[i] })
+		case slices.Contains(e.Changed, i), keptValue:
+			l.columns[i] = s.revert(e, restores)
 		}
 		if e.Kind == Delete {
-			s.cancelSelected(l.existence[len(l.existence)-1])
-		} else if e.Undo.Whole {
-			s.cancelSelected(&write{Event: e})
+			s.cancelNamed(l.existence[len(l.existence)-1])
 		}
 	}
 }

@@ -38,7 +38,7 @@ const (
 
 var (
 	restatedReason     = reason{codeUpdated, "a later transaction wrote the row again with the same values"}
-	reliedOnReason     = reason{codeUpdated, "an undo of older transactions relies on this change; select those too"}
+	reliedOnReason     = reason{codeUpdated, "an undo of other transactions relies on this change; select those too"}
 	replacedReason     = reason{codeReplaced, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
 	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
 	replacementReason  = reason{codeReusedKey, "it took the key of a row that is in conflict"}

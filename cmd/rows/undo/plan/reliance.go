@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"everpage/cmd/rows/change/rowchange"
-	"everpage/cmd/rows/life/rowlife"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/trace/rowtrace"
@@ -110,15 +109,12 @@ func (s *sharedRowSearch) flush(ctx context.Context) error {
 
 // applyReliance judges the selected steps that remain to be undone in a row.
 func (s *spooler) applyReliance(r *resolved) {
-	if r.State != rowlife.Pending {
-		return
-	}
+	folded := r.Reversal
 	for _, u := range s.olderUndos {
 		for _, step := range r.change.Steps {
-			remains := step.Selected && r.ValidFrom <= step.At && step.At <= r.ValidUntil
+			remains := step.Selected && folded.DependsOn(step.At)
 			if remains && step.At < u.End && s.reliesOn(u, step) {
-				r.State = rowlife.ReliedOn
-				r.Writer = u.XID
+				r.SetReliedOn(u.XID)
 				s.noteReliance(u)
 			}
 		}
