@@ -57,7 +57,7 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	switch {
 	case v.Blocked():
 		fmt.Fprintf(w, "The undo of %s is in conflict with later changes.\n", what)
-	case !v.Writes() && v.AlreadyUndone > 0:
+	case !v.Writes() && v.AlreadyUndone > 0 && v.ConflictCount == 0:
 		fmt.Fprintf(w, "Nothing is left to undo of %s: %s undone already.\n", what, count(int(v.AlreadyUndone), "row"))
 	case v.UndoXID != 0:
 		fmt.Fprintf(w, "Undid %s in transaction %d: %s written.\n", what, v.UndoXID, rows)

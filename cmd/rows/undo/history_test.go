@@ -190,6 +190,14 @@ func TestOverlappingUndos_Slow(t *testing.T) {
 			Y update t set a = a + 10 where id = 1
 			- undo XY => 0 (1,50,0) (2,50,0)
 			- undo X add => 1 (1,50,0) (2,50,0)`,
+		"a deletion and a return that offset each other": `
+			X insert into @ values (3, 3, 3)
+			Y delete from @ where id = 3; update t set b = 1 where id = 1
+			Z insert into @ values (3, 3, 3)
+			- undo YZ => 0 (1,50,0) (2,50,0) (3,3,3)
+			- undo Y => 1 (1,50,0) (2,50,0) (3,3,3)
+			- undo XY => 2 (1,50,0) (2,50,0) (3,3,3)
+			- undo XYZ => 0 (1,50,0) (2,50,0)`,
 		"a change that seems to cancel an undone one": `
 			X update t set a = 40
 			Y update t set a = 50 where id = 1

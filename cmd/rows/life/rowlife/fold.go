@@ -104,7 +104,9 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 		if slices.ContainsFunc(life, func(e Event) bool { return e.isUnselectedUndo() }) {
 			f.State = Undone
 		}
-		if !inserted && !insertionCanceled {
+		if inserted {
+			f.findOffsetDeletion()
+		} else if !insertionCanceled {
 			f.findOffsets()
 		}
 		return f.Reversal

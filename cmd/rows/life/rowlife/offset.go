@@ -42,6 +42,24 @@ func (f *folding) findOffsets() {
 	}
 }
 
+// findOffsetDeletion is for a row that selected transactions inserted and deleted. An undo of the deletion may have kept
+// it in two ways: it also names the row's return, or it left the row's fate unknown and does not name the insertion. The
+// insertion then remains, and is a conflict.
+func (f *folding) findOffsetDeletion() {
+	writes := f.existence.standing()
+	exists := writes[len(writes)-1].Kind != Delete
+	deletion := slices.IndexFunc(writes, func(w *write) bool { return w.Selected && w.Kind == Delete })
+	for _, undo := range writes[deletion].UndoneBy {
+		namesReturn := exists && slices.ContainsFunc(writes, func(w *write) bool { return !w.Selected && w.namedBy(undo) })
+		leftUnknown := slices.ContainsFunc(f.unknownLinks.standing(), func(w *write) bool { return w.XID == undo.XID })
+		if undo.Standing && (namesReturn || (leftUnknown && !f.life[0].namedBy(undo))) {
+			f.Kind = Insert
+			f.Old = nil
+			f.SetReliedOn(undo.XID)
+		}
+	}
+}
+
 // DependsOn reports whether the reversal has no conflict, and assumes that the selected event at a position has yet to be
 // undone. That includes an event which seems to be canceled out by other selected ones.
 func (r *Reversal) DependsOn(at pg.LSN) bool {

@@ -61,7 +61,8 @@ func (t *Tracer) UndoInsertsExplained() bool {
 // although an undo of its deletion inserted rows, it becomes RowNotRestored, and UndoInsertsExplained decides later.
 //
 // A wider undo, which also names other transactions, inserts rows that have no trace, and may restore this one under an
-// earlier key. The row then also gets a doubtful event.
+// earlier key. The row then also gets a doubtful event. Without a key, that holds even if the undo inserted nothing: it
+// may have kept an equal row that one of those transactions inserted.
 func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 	if r.Fate != RowDeleted {
 		return nil
@@ -79,7 +80,8 @@ func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 			}
 			a.inserted = &n
 		}
-		if *a.inserted == 0 {
+		mayHaveKeptEqual := t.namesUnselected[undo] && len(r.last.table.Key) == 0
+		if *a.inserted == 0 && !mayHaveKeptEqual {
 			continue
 		}
 		r.Fate = RowNotRestored
