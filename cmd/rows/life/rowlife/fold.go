@@ -221,7 +221,9 @@ func startOfSelected(writes, all stack) int {
 	n := len(writes)
 	for n > 0 && writes[n-1].Selected {
 		// An undo has added this write back, but the values of the next one still include its difference.
-		separates := func(w *write) bool { return writes[n-1].At < w.At && w.At < writes[n].At && writes[n].At < w.canceledBy.At }
+		separates := func(w *write) bool {
+			return writes[n-1].At < w.At && w.At < writes[n].At && writes[n].At < w.canceledBy.At
+		}
 		if n < len(writes) && slices.ContainsFunc(gaps, separates) {
 			break
 		}
@@ -318,7 +320,10 @@ func (f *folding) state(sameKey bool) State {
 	if len(f.unknownLinks.standing()) > 0 {
 		return Unidentified
 	}
-	if f.Kind == Insert && slices.ContainsFunc(f.life, f.restoresEqualRow) {
+	if i := slices.IndexFunc(f.life, f.restoresEqualRow); i >= 0 && f.Kind == Insert {
+		if !namesAll(f.life[:i], f.life[i].Undo) {
+			return Unidentified
+		}
 		return Undone
 	}
 	writes := f.existence.standing()
@@ -350,10 +355,16 @@ func (f *folding) state(sameKey bool) State {
 	return Pending
 }
 
-// restoresEqualRow reports whether an event is an insertion by an undo that names the row's own insertion. Such an undo
-// never brings this row back, so it has restored an older one with equal values, which must stay.
+// restoresEqualRow reports whether an event is an insertion by an undo that names the row's own insertion. If it names
+// all events before it, it has restored an older row with equal values, which must stay. Otherwise one of the others may
+// have inserted this row again, and the undo may have restored that.
 func (f *folding) restoresEqualRow(e Event) bool {
 	return e.Kind == Insert && e.isUnselectedUndo() && e.Undo.Standing && slices.Contains(f.life[0].UndoneBy, e.Undo)
+}
+
+// namesAll reports whether an undo names each of some events.
+func namesAll(events []Event, undo *undomark.Mark) bool {
+	return !slices.ContainsFunc(events, func(e Event) bool { return !e.namedBy(undo) })
 }
 
 func equal(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }

@@ -83,6 +83,8 @@ func TestFoldAfterPartialUndoOfReturnedRow(t *testing.T) {
 	for _, h := range []undomodel.History{
 		{commit(), commit(insert), again, update(0), undo(1, 2), undo(1)},
 		{commit(), commit(insert), again, update(2), undo(1, 3), undo(1, 2, 3)},
+		{commit(), commit(insert), again, commit(undomodel.Statement{Kind: undomodel.Delete}), undo(1, 3), undo(1)},
+		{commit(), commit(insert), again, commit(undomodel.Statement{Kind: undomodel.Delete}), undo(1, 3), undo(1, 2, 3)},
 	} {
 		if r := run(h); r.fault != "" {
 			t.Error(r.script, r.fault)

@@ -58,9 +58,7 @@ func (s stack) revertibleBy(undo *undomark.Mark) (list stack) {
 // revert pushes the write of an undo. restores tests whether that gave the element the value from before an event.
 //
 // If it restored no such value, it added a difference back, or also reverted transactions from before the life's first
-// event. The selected writes that it names then count as undone, but its own stands like any other transaction's. The
-// same holds if a whole undo names more selected writes than the restored value accounts for. Thus the top standing write
-// always has the present value.
+// event. The selected writes that it names then count as undone, but its own stands like any other transaction's.
 func (s stack) revert(e *Event, restores func(*Event) bool) stack {
 	own := &write{Event: e}
 	top := s.revertibleBy(e.Undo)
@@ -70,12 +68,23 @@ func (s stack) revert(e *Event, restores func(*Event) bool) stack {
 	for _, w := range top {
 		w.canceledBy = own
 	}
-	unaccounted := e.Undo.Whole && s.awaits(e.Undo)
-	own.onlyCancels = len(top) > 0 && !unaccounted
+	own.onlyCancels = len(top) > 0
 	if !own.onlyCancels {
 		s.cancelNamed(own)
 	}
 	return append(s, own)
+}
+
+// revertColumn is revert for a column. A whole undo has dealt with all selected writes that it names. If the restored
+// value does not account for them, its own write stands, so that the top standing write always has the present value.
+func (s stack) revertColumn(e *Event, restores func(*Event) bool) stack {
+	s = s.revert(e, restores)
+	if e.Undo.Whole && s.awaits(e.Undo) {
+		own := s[len(s)-1]
+		own.onlyCancels = false
+		s.cancelNamed(own)
+	}
+	return s
 }
 
 // cancelNamed cancels the selected writes and the earlier undos that an undo names, wherever they are. It begins at the
@@ -177,9 +186,9 @@ func (l *ledger) addUndo(e *Event, columns []Column) {
 		keptValue := e.Kind != Delete && e.Undo.Whole && s.awaits(e.Undo)
 		switch {
 		case columns[i].Dropped && len(s.revertibleBy(e.Undo)) > 0: // the lost value may equal the successor's default
-			l.columns[i] = s.revert(e, always)
+			l.columns[i] = s.revertColumn(e, always)
 		case slices.Contains(e.Changed, i), keptValue:
-			l.columns[i] = s.revert(e, restores)
+			l.columns[i] = s.revertColumn(e, restores)
 		}
 		if e.Kind == Delete {
 			s.cancelNamed(l.existence[len(l.existence)-1])
