@@ -198,6 +198,19 @@ func TestOverlappingUndos_Slow(t *testing.T) {
 			- undo Y => 1 (1,50,0) (2,50,0) (3,3,3)
 			- undo XY => 2 (1,50,0) (2,50,0) (3,3,3)
 			- undo XYZ => 0 (1,50,0) (2,50,0)`,
+		"restored as another transaction's row": `
+			X insert into @ values (3, 3, 3)
+			Y delete from @ where id = 3; insert into @ values (3, 3, 3)
+			Z delete from @ where id = 3
+			- undo XZ => 0 (1,50,0) (2,50,0) (3,3,3)
+			- undo XYZ => 2 (1,50,0) (2,50,0) (3,3,3)`,
+		"reverted after a return": `
+			X update @ set b = 1 where id = 1
+			Y update @ set b = 0 where id = 1
+			Z delete from k where id = 1; insert into k values (1, 50, 0)
+			- undo YZ => 0 (1,50,1) (2,50,0)
+			- undo XY => 1 (1,50,1) (2,50,0)
+			- undo XYZ => 0 (1,50,0) (2,50,0)`,
 		"a change that seems to cancel an undone one": `
 			X update t set a = 40
 			Y update t set a = 50 where id = 1

@@ -21,7 +21,8 @@ type attempt struct {
 	column int
 }
 
-// findOffsets sets attempts. It makes the row a conflict if the undo of one also names an unselected write to its column.
+// findOffsets sets attempts. It makes the row a conflict if the undo of one also names an unselected write to its column,
+// or a deletion that seems to stand: without a key, the undo may have written the row after an unrecognized return.
 func (f *folding) findOffsets() {
 	var relying *undomark.Mark
 	for i, column := range f.columns {
@@ -31,7 +32,8 @@ func (f *folding) findOffsets() {
 					continue
 				}
 				f.attempts = append(f.attempts, attempt{at: w.At, column: i})
-				if slices.ContainsFunc(column, func(other *write) bool { return !other.Selected && other.namedBy(undo) }) {
+				alsoNamed := func(other *write) bool { return !other.Selected && other.namedBy(undo) }
+				if slices.ContainsFunc(column, alsoNamed) || slices.ContainsFunc(f.existence.standing(), alsoNamed) {
 					relying = undo
 				}
 			}
@@ -42,9 +44,11 @@ func (f *folding) findOffsets() {
 	}
 }
 
-// findOffsetDeletion is for a row that selected transactions inserted and deleted. An undo of the deletion may have kept
-// it in two ways: it also names the row's return, or it left the row's fate unknown and does not name the insertion. The
-// insertion then remains, and is a conflict.
+// findOffsetDeletion is for a row that selected transactions inserted and deleted. Its insertion remains, as a conflict, if
+// an undo of the deletion may have kept or restored it:
+//
+//   - The undo also names the row's return.
+//   - It left the row's fate unknown, and either does not name the insertion, or MayHaveSplit the life.
 func (f *folding) findOffsetDeletion() {
 	writes := f.existence.standing()
 	exists := writes[len(writes)-1].Kind != Delete
@@ -52,12 +56,25 @@ func (f *folding) findOffsetDeletion() {
 	for _, undo := range writes[deletion].UndoneBy {
 		namesReturn := exists && slices.ContainsFunc(writes, func(w *write) bool { return !w.Selected && w.namedBy(undo) })
 		leftUnknown := slices.ContainsFunc(f.unknownLinks.standing(), func(w *write) bool { return w.XID == undo.XID })
-		if undo.Standing && (namesReturn || (leftUnknown && !f.life[0].namedBy(undo))) {
-			f.Kind = Insert
-			f.Old = nil
+		switch {
+		case !undo.Standing:
+		case namesReturn, leftUnknown && !f.life[0].namedBy(undo):
 			f.SetReliedOn(undo.XID)
+		case leftUnknown && MayHaveSplit(f.life, undo):
+			f.State = Unidentified
 		}
 	}
+	if f.State.isConflict() {
+		f.Kind = Insert
+		f.Old = nil
+	}
+}
+
+// MayHaveSplit reports whether an undo may have seen two rows in one life, and so restored a row whose insertion it names.
+// That takes a selected event which it does not name: what appears as an update may be a deletion and a return.
+func MayHaveSplit(life []Event, undo *undomark.Mark) bool {
+	unnamed := func(e Event) bool { return e.Selected && !e.namedBy(undo) }
+	return life[0].Kind == Insert && life[0].namedBy(undo) && slices.ContainsFunc(life, unnamed)
 }
 
 // DependsOn reports whether the reversal has no conflict, and assumes that the selected event at a position has yet to be

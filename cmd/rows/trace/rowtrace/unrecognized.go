@@ -80,12 +80,13 @@ func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 			}
 			a.inserted = &n
 		}
-		mayHaveKeptEqual := t.namesUnselected[undo] && len(r.last.table.Key) == 0
+		keyless := len(r.last.table.Key) == 0
+		mayHaveKeptEqual := t.namesUnselected[undo] && keyless
 		if *a.inserted == 0 && !mayHaveKeptEqual {
 			continue
 		}
 		r.Fate = RowNotRestored
-		if t.namesUnselected[undo] {
+		if t.namesUnselected[undo] || (keyless && rowlife.MayHaveSplit(r.Events, undo)) {
 			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: undo.XID, At: undo.Start, IdentityUnknown: true})
 		}
 	}
