@@ -177,7 +177,7 @@ clean-cache: ## delete the servers, tools, earlier releases and recorded WAL tha
 ##@ Benchmarks
 
 .PHONY: bench
-bench: optimized servers ## measure everything into docs/reference/performance.md, about three hours; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
+bench: optimized servers ## measure everything into docs/reference/performance.md, about four hours; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
 	$(OPTIMIZING_GO) run ./deploy/test/bench -against deploy/test/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-growth
