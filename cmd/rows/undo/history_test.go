@@ -211,6 +211,13 @@ func TestOverlappingUndos_Slow(t *testing.T) {
 			- undo YZ => 0 (1,50,1) (2,50,0)
 			- undo XY => 1 (1,50,1) (2,50,0)
 			- undo XYZ => 0 (1,50,0) (2,50,0)`,
+		"deleted twice, and restored into another file": `
+			X delete from @
+			- undo X => 0 (1,50,0) (2,50,0)
+			Y delete from @
+			- truncate @
+			- undo XY => 0 (1,50,0) (2,50,0)
+			- undo XY => 0 (1,50,0) (2,50,0)`,
 		"a change that seems to cancel an undone one": `
 			X update t set a = 40
 			Y update t set a = 50 where id = 1

@@ -225,7 +225,7 @@ func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 		if len(list) == 0 || list[0].order != uint64(undo.End) {
 			continue
 		}
-		if a, ok := index.take(list, keyed); ok {
+		if a, ok := index.take(list, keyed || s.overlapsLaterLife()); ok {
 			s.candidates = append(s.candidates, a)
 			break
 		}
@@ -246,6 +246,14 @@ func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 	}
 	s.candidates = append(s.candidates, later...)
 	slices.SortStableFunc(s.candidates, func(a, b arrival) int { return cmp.Compare(a.order, b.order) })
+}
+
+// overlapsLaterLife reports whether a selected transaction has deleted the row after it returned. That deletion has a trace
+// of its own. Without a key this one must not use up the restored tuple, or the other would have the row restored again.
+func (s *search) overlapsLaterLife() bool {
+	return slices.ContainsFunc(s.Events, func(e rowlife.Event) bool {
+		return e.Kind == rowlife.Delete && !e.Selected && s.last.tracer.selects(e.XID)
+	})
 }
 
 // takeEqual makes a candidate of the first of some equal rows without a key that no other trace has taken. The rows of
