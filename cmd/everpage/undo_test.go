@@ -1,10 +1,13 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/rows/incident/changelist"
+	"everpage/cmd/rows/undo/report"
+	"everpage/wal/pg"
 )
 
 func TestSuggestedUndoCommands(t *testing.T) {
@@ -23,6 +26,20 @@ func TestSuggestedUndoCommands(t *testing.T) {
 	} {
 		if c[0] != c[1] {
 			t.Errorf("got %s, want %s", c[0], c[1])
+		}
+	}
+}
+
+func TestSkippedConflictsAreLeftToUndo(t *testing.T) {
+	for skipped, want := range []string{"Nothing is left to undo of transaction 7", "The undo of transaction 7 wrote nothing."} {
+		result := &report.Report{AlreadyUndone: 1, ConflictCount: int64(skipped), Skipped: int64(skipped)}
+		var u undoFlags
+		var out strings.Builder
+		if err := u.print(newRoot(), &globals{}, &out, undone{Mode: undoApplied, XIDs: []pg.TransactionID{7}, Report: result}); err != nil {
+			t.Fatal(err)
+		}
+		if !strings.HasPrefix(out.String(), want) {
+			t.Errorf("%d skipped: got %q, want %q", skipped, out.String(), want)
 		}
 	}
 }

@@ -2,6 +2,8 @@ package undo_test
 
 import (
 	"fmt"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -17,13 +19,14 @@ import (
 
 // play runs a script on table t and its copy k, which has no key. Each line has a one-letter label and either SQL, in
 // which @ stands for each table and $X for an xid, or "undo LABELS OPTION... => CONFLICTS ROWS". The rows of k follow
-// those of t if they differ.
+// those of t if they differ. The label * stands for the selection that the previous undo suggested.
 func play(t *testing.T, scripts map[string]string) {
 	r := recording.New(t)
 	for name, script := range scripts {
 		r.Commit(`drop table if exists t, k, c; create table t (id int primary key, a numeric, b int);
 			insert into t values (1, 50, 0), (2, 50, 0); create table k as table t`)
 		xids := map[rune]pg.TransactionID{}
+		var notes []string
 		for line := range strings.Lines(strings.TrimSpace(script)) {
 			line = strings.TrimSpace(line)
 			command, want, isUndo := strings.Cut(strings.ReplaceAll(line[2:], "$X", fmt.Sprint(xids['X'])), " => ")
@@ -38,6 +41,9 @@ func play(t *testing.T, scripts map[string]string) {
 			var selected []pg.TransactionID
 			for _, label := range words[1] {
 				selected = append(selected, xids[label])
+			}
+			if words[1] == "*" {
+				selected = suggestedSelection(t, notes)
 			}
 			var o undoOptions
 			for _, option := range words[2:] {
@@ -58,6 +64,7 @@ func play(t *testing.T, scripts map[string]string) {
 			}
 			report, text := applyUndo(t, r, o, selected...)
 			xids[rune(line[0])] = report.UndoXID
+			notes = report.Notes
 			rows := r.Primary.MustSQL(t, recording.Database, sortedRows("t"), sortedRows("k"))
 			got := fmt.Sprint(report.ConflictCount, " ", rows[0][0])
 			if strings.Contains(script, "@") && rows[1][0] != rows[0][0] {
@@ -69,6 +76,23 @@ func play(t *testing.T, scripts map[string]string) {
 			}
 		}
 	}
+}
+
+// suggestedSelection returns the transactions of the only note that suggests any.
+func suggestedSelection(t *testing.T, notes []string) (xids []pg.TransactionID) {
+	t.Helper()
+	found := regexp.MustCompile(`select --xid ([\d,]+)`).FindAllStringSubmatch(strings.Join(notes, "\n"), -1)
+	if len(found) != 1 {
+		t.Fatalf("got %d suggestions, want one: %q", len(found), notes)
+	}
+	for text := range strings.SplitSeq(found[0][1], ",") {
+		xid, err := strconv.ParseUint(text, 10, 32)
+		if err != nil {
+			t.Fatal(err)
+		}
+		xids = append(xids, pg.TransactionID(xid))
+	}
+	return xids
 }
 
 func TestAddBack(t *testing.T) {
@@ -225,5 +249,25 @@ func TestOverlappingUndos_Slow(t *testing.T) {
 			Z update t set a = 40 where id = 1
 			- undo YZ => 1 (1,40,0) (2,50,0)
 			- undo XYZ => 0 (1,50,0) (2,50,0)`,
+	})
+}
+
+func TestSuggestedSelectionResolvesReliance_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"offset by an older and a newer transaction": `
+			X update t set a = a + 10 where id = 1
+			Y update t set a = a - 10; insert into t values (3, 3, 3)
+			Z update t set a = a + 10 where id = 2
+			- undo XYZ => 0 (1,50,0) (2,50,0)
+			- undo Y add => 2 (1,50,0) (2,50,0)
+			- undo * add => 0 (1,50,0) (2,50,0)`,
+		"two undos": `
+			X insert into t values (3, 3, 3)
+			Y insert into t values (4, 4, 4)
+			Z delete from t where id > 1
+			- undo X => 0 (1,50,0)
+			- undo Y => 0 (1,50,0)
+			- undo Z => 2 (1,50,0)
+			- undo * => 0 (1,50,0) (2,50,0)`,
 	})
 }

@@ -24,8 +24,6 @@ type history struct {
 	// lives returns a trace for each change. It is tracer.Lives, and the only way in which resolve reads pages.
 	lives func(context.Context, []rowchange.Change) ([]rowtrace.Trace, error)
 
-	notedOffsets []pg.TransactionID // the undos for which the plan has the note of noteOffset
-
 	// Of the partition tree whose rows are being resolved.
 	table   *rowchange.Table
 	addBack []string                              // the names of its columns in Options.AddBack
@@ -89,7 +87,7 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 		sameKey := trace.Fate != rowtrace.RowRekeyed // a row whose key others have changed is a conflict
 		rows[i] = resolved{rowlife.Fold(trace.Events, h.describe(c.Table), sameKey), c, trace}
 		if rows[i].State == rowlife.ReliedOn {
-			h.noteOffset(rows[i].Writer)
+			h.plan.addRelyingUndo(rows[i].Writer)
 		}
 		for _, column := range rows[i].ReportedEarlier {
 			h.plan.LeavesColumnsUnreverted = true
@@ -97,17 +95,6 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 		}
 	}
 	return rows, nil
-}
-
-// noteOffset names the selection that includes all changes which may have offset each other in an earlier undo.
-func (h *history) noteOffset(undo pg.TransactionID) {
-	if slices.Contains(h.notedOffsets, undo) {
-		return
-	}
-	h.notedOffsets = append(h.notedOffsets, undo)
-	outline := h.plan.Outline
-	h.plan.note("the undo in transaction %d relies on selected changes; to include all transactions that it undid, select %s",
-		undo, xidFlag(slices.Concat(outline.XIDs(), outline.Undos.Of(undo).Undoes)))
 }
 
 // describe is describeColumns with a cache.

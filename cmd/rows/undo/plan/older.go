@@ -38,7 +38,6 @@ type olderUndo struct {
 
 	scopeCache map[tableID]bool // a cache of inScope
 	sharedRows sharedRows       // the rows that both X and Y wrote
-	noted      bool             // the plan has the note of noteReliance
 }
 
 // readOlderUndos sets planner.claims, planner.olderUndos and Restoration.IncompleteColumns.

@@ -22,6 +22,7 @@ type planner struct {
 	history               *history           // applies the work of other transactions to rows
 	claims                claims             // the inserted rows on which an earlier undo relies
 	olderUndos            []*olderUndo       // the earlier undos whose rows have been traced
+	relyingUndos          []pg.TransactionID // the earlier undos that rely on selected changes; see noteReliance
 	reloads               map[pg.Oid]*reload // the tables that were dropped and loaded again; nil without Options.EmptyNewTables
 	largeObjectCandidates map[pg.Oid]bool    // the OIDs in removed values, which may be those of large objects
 }
@@ -77,6 +78,7 @@ func (p *planner) read(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	p.noteReliance()
 	if err := p.refuseRewrittenClaims(); err != nil {
 		return err
 	}

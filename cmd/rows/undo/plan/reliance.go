@@ -8,6 +8,7 @@ import (
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/trace/rowtrace"
+	"everpage/cmd/rows/undo/report"
 	"everpage/wal/pg"
 )
 
@@ -115,20 +116,31 @@ func (s *spooler) applyReliance(r *resolved) {
 			remains := step.Selected && folded.DependsOn(step.At)
 			if remains && step.At < u.End && s.reliesOn(u, step) {
 				r.SetReliedOn(u.XID)
-				s.noteReliance(u)
+				s.addRelyingUndo(u.XID)
 			}
 		}
 	}
 }
 
-// noteReliance names the selection in which the changes that an older undo relies on are no conflicts.
-func (s *spooler) noteReliance(u *olderUndo) {
-	if u.noted {
+func (p *planner) addRelyingUndo(undo pg.TransactionID) {
+	if !slices.Contains(p.relyingUndos, undo) {
+		p.relyingUndos = append(p.relyingUndos, undo)
+	}
+}
+
+// noteReliance names one selection for all undos that rely on selected changes. A selection for only one of them would
+// still be in conflict with the others. Claimed rows do not count, because they can remain conflicts in a wider selection.
+func (p *planner) noteReliance() {
+	var missing []pg.TransactionID
+	for _, undo := range p.relyingUndos {
+		missing = append(missing, p.Outline.Undos.Of(undo).Undoes...)
+	}
+	missing = slices.DeleteFunc(missing, p.Outline.Set.Contains)
+	if len(missing) == 0 {
 		return
 	}
-	u.noted = true
-	s.note("the undo in transaction %d relies on selected changes; to include the older transactions that it undid, select %s",
-		u.XID, xidFlag(slices.Concat(s.Outline.XIDs(), u.olderXIDs)))
+	p.note("what was undone in %s relies on selected changes; to include the undone transactions, select %s",
+		report.Describe(slices.Sorted(slices.Values(p.relyingUndos))), xidFlag(slices.Concat(p.Outline.XIDs(), missing)))
 }
 
 // reliesOn reports whether an older undo may rely on a step of Y, by the table at the top of this file. If Y is another
