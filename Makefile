@@ -67,7 +67,7 @@ quick: ## the tests that need neither servers, network nor root: after each chan
 	$(GO) test -short -ldflags=-s ./...
 
 .PHONY: test
-test: servers ## every package, every command against a real server, and redo on all majors; under 10 minutes. PKG=./DIR and RUN=PATTERN select
+test: servers ## every package, every command against a real server, and redo on all majors. PKG=./DIR and RUN=PATTERN select
 	@$(call run_tests,$(or $(PKG),./...) $(if $(RUN),-run '$(RUN)',-skip '_Slow$$'))
 
 .PHONY: test-slow
