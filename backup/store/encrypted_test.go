@@ -7,9 +7,11 @@ import (
 	"encoding/hex"
 	"errors"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -151,15 +153,18 @@ func TestChangedObjectsAreRefused(t *testing.T) {
 		"another name": y, "only the header": x[:head], "one frame less": x[:head+3*frame], "cut within a frame": x[:head+frame+100], "one byte more": append(bytes.Clone(x), 0),
 		"a frame twice": swap(x, x, 1, 0), "another object's frame": swap(x, y, 1, 1), "another object's header": append(bytes.Clone(y[:head]), x[head:]...),
 	}
+	// Without its magic, an object is a plain one: see TestObjectWithoutMagicIsReturnedAsStored.
+	const magic = len("EPCRYPT1")
 	for range randtest.Rounds(200) {
-		b, at := bytes.Clone(x), r.IntN(len(x))
+		b, at := bytes.Clone(x), magic+r.IntN(len(x)-magic)
 		if r.IntN(4) == 0 {
-			at = len("EPCRYPT1") + r.IntN(head-len("EPCRYPT1")) // else it is no encrypted object, but one that is read as it is: whoever reads finds that
+			at = magic + r.IntN(head-magic)
 		}
 		b[at] ^= 1 << r.IntN(8)
 		changed["bit flipped at "+hex.EncodeToString([]byte{byte(at >> 16), byte(at >> 8), byte(at)})] = b
 	}
-	for what, b := range changed {
+	for _, what := range slices.Sorted(maps.Keys(changed)) {
+		b := changed[what]
 		raw(t, m, "x", b)
 		got, err := store.ReadAll(t.Context(), store.Encrypt(m, keys), "x", 0, -1)
 		if err == nil {
@@ -172,6 +177,26 @@ func TestChangedObjectsAreRefused(t *testing.T) {
 				t.Errorf("%s: wrong bytes at %d", what, from)
 			}
 		}
+	}
+}
+
+// A store can have plain objects from before its encryption. One with a corrupt magic is taken for such an object, and
+// is left to the checksum of its own format.
+func TestObjectWithoutMagicIsReturnedAsStored(t *testing.T) {
+	keys := keyFile(t, line("a", 1))
+	m := store.NewMemory()
+	if err := store.Encrypt(m, keys).Put(t.Context(), "x", store.Bytes([]byte("body"))); err != nil {
+		t.Fatal(err)
+	}
+	stored, err := store.ReadAll(t.Context(), m, "x", 0, -1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stored[0] ^= 1
+	raw(t, m, "x", stored)
+	got, err := store.ReadAll(t.Context(), store.Encrypt(m, keys), "x", 0, -1)
+	if err != nil || !bytes.Equal(got, stored) {
+		t.Errorf("read %q: %v", got, err)
 	}
 }
 

@@ -11,6 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"pgregory.net/rapid"
+
+	"everpage/deploy/test/randtest"
 )
 
 func TestWithoutPassword(t *testing.T) {
@@ -39,6 +41,7 @@ func TestWithoutPassword(t *testing.T) {
 func TestNoPasswordSurvives(t *testing.T) {
 	t.Parallel()
 	letters := rapid.SampledFrom([]rune("Zq9^@:/?#&=%'\"\\ ,;[]+$<>|\tä"))
+	randtest.Rapid(t)
 	rapid.Check(t, func(t *rapid.T) {
 		password := "S3" + rapid.StringOfN(letters, 0, 12, -1).Draw(t, "password") + "T4"
 		keyword := rapid.SampledFrom(secretKeywords).Draw(t, "keyword")

@@ -23,13 +23,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestAccidents_Slow runs each kind of accident once, with a fixed seed unless EVERPAGE_SEED is set.
+// TestAccidents_Slow runs each kind of accident once.
 func TestAccidents_Slow(t *testing.T) {
 	t.Parallel()
-	seed := uint64(1)
-	if os.Getenv("EVERPAGE_SEED") != "" {
-		seed = randtest.Seed(t)
-	}
+	seed := randtest.SeedOr(t, 1)
 	testAccidents(t, pgtest.Config{Major: pgtest.DefaultMajor}, seed, func(kind string) bool { return kind == "counter" || kind == "drop_table" })
 }
 

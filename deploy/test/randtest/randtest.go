@@ -3,20 +3,32 @@ package randtest
 
 import (
 	"flag"
+	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"strconv"
 	"testing"
 )
 
-// Seed is the seed of a test: what EVERPAGE_SEED says, or a new one. It is printed, so that a failure can be had again.
+// Seed returns the seed of a test, and logs it. By default it is fixed, and differs only between tests. EVERPAGE_SEED
+// overrides it with a number, or with "new" for a random one.
 func Seed(tb testing.TB) uint64 {
 	tb.Helper()
-	seed := rand.Uint64()
-	if text := os.Getenv("EVERPAGE_SEED"); text != "" {
+	return SeedOr(tb, uint64(crc32.ChecksumIEEE([]byte(tb.Name()))))
+}
+
+// SeedOr is like [Seed], with a default of the caller's choice.
+func SeedOr(tb testing.TB, seed uint64) uint64 {
+	tb.Helper()
+	switch text := os.Getenv("EVERPAGE_SEED"); text {
+	case "":
+	case "new":
+		seed = rand.Uint64()
+	default:
 		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			tb.Fatalf("EVERPAGE_SEED: %v", err)
+		seed, err = strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			tb.Fatalf(`EVERPAGE_SEED must be a number or "new": %v`, err)
 		}
 	}
 	tb.Logf("EVERPAGE_SEED=%d", seed)
@@ -37,7 +49,8 @@ func Rounds(n int) int {
 	return n
 }
 
-// EachCall has fn inject a fault into one call after another, until there is none with that number. Under -short it takes one call of eight, others each time.
+// EachCall has fn inject a fault into one call after another, until there is none with that number.
+// Under -short it takes one call of eight, which the seed selects.
 func EachCall(tb testing.TB, fn func(at int) (reached bool)) {
 	tb.Helper()
 	at, step := 0, 1

@@ -10,8 +10,21 @@ func TestSeedIsTakenBack(t *testing.T) {
 	if a, b := New(t).Uint64(), New(t).Uint64(); a != b {
 		t.Errorf("%d and %d of one seed", a, b)
 	}
+}
+
+func TestSeedIsFixedUnlessANewOneIsRequested(t *testing.T) {
 	t.Setenv("EVERPAGE_SEED", "")
+	fixed := Seed(t)
+	if again := Seed(t); again != fixed {
+		t.Errorf("the seed changed from %d to %d", fixed, again)
+	}
+	t.Run("subtest", func(t *testing.T) {
+		if Seed(t) == fixed {
+			t.Error("two tests have one seed")
+		}
+	})
+	t.Setenv("EVERPAGE_SEED", "new")
 	if a, b := Seed(t), Seed(t); a == b {
-		t.Error("two tests have one seed")
+		t.Error("a new seed was repeated")
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"everpage/deploy/test/sim/simpg"
@@ -82,7 +81,7 @@ func (w *world) sleepBranch(a *arguments) error {
 // It must succeed, since the branch's state would otherwise be unknown.
 func (w *world) writeBranch(a *arguments) {
 	b, commits := a.branch(), a.number(a.next())
-	request := &pb.WakeBranchRequest{Epoch: rand.Uint64() | 1, Replace: b.epoch, Door: clientIP + ":41005"}
+	request := &pb.WakeBranchRequest{Epoch: chance.Uint64() | 1, Replace: b.epoch, Door: clientIP + ":41005"}
 	b.epoch = request.Epoch
 	var granted *pb.WakeBranchResponse
 	w.await("waking branch "+b.name, healLimit, func() error {

@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"io"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,10 +26,10 @@ type storeMode func(operation string) store.Fault
 var storeModes = map[string]storeMode{
 	"down":  func(string) store.Fault { return store.Fault{Err: errUnavailable} },
 	"hangs": func(string) store.Fault { return store.Fault{Delay: time.Minute, Err: errUnavailable} },
-	"slow":  func(string) store.Fault { return store.Fault{Delay: rand.N(5 * time.Second)} },
+	"slow":  func(string) store.Fault { return store.Fault{Delay: randomDuration(5 * time.Second)} },
 	"flaky": func(string) store.Fault {
 		outcomes := []store.Fault{{Err: errUnavailable}, {After: errUnavailable}, {Truncate: true}, {}, {}, {}, {}, {}}
-		return outcomes[rand.IntN(len(outcomes))]
+		return outcomes[chance.IntN(len(outcomes))]
 	},
 	"loses-replies": onWrites(store.Fault{After: errUnavailable}),
 	"read-only":     onWrites(store.Fault{Err: errDenied}),

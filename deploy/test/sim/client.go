@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -44,7 +43,7 @@ func (c *backgroundClient) repeat(ctx context.Context, commits int64, action fun
 		for ctx.Err() == nil {
 			action(ctx)
 			mean := time.Duration(commits * c.source.w.pace.Load())
-			_ = retry.Sleep(ctx, rand.N(2*mean)) // the loop ends with ctx
+			_ = retry.Sleep(ctx, randomDuration(2*mean)) // the loop ends with ctx
 		}
 	})
 }
@@ -59,7 +58,7 @@ func (s *source) stopClient() {
 	s.client = nil
 }
 
-func pick[T any](list []T) T { return list[rand.IntN(len(list))] }
+func pick[T any](list []T) T { return list[chance.IntN(len(list))] }
 
 func (c *backgroundClient) list(ctx context.Context) {
 	if list, err := c.source.lineages(ctx, c.pages); err == nil {

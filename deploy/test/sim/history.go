@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -284,7 +283,7 @@ func (p *span) checkWrites(ctx context.Context) error {
 
 // checkChangedBlocks asks for a few commits only, since a long span changes all pages. More blocks may be listed.
 func (p *span) checkChangedBlocks(ctx context.Context) error {
-	commits := p.commits[rand.IntN(len(p.commits)):]
+	commits := p.commits[chance.IntN(len(p.commits)):]
 	commits = commits[:min(3, len(commits))]
 	listed := map[pg.RelFileLocator][]pg.BlockNumber{}
 	from, to := commits[0].Parent.LSN, p.at(commits[len(commits)-1])

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
+	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/sim/simnet"
 	"everpage/deploy/test/sim/simpg"
 	"everpage/wal/retry"
@@ -35,6 +36,7 @@ type Options struct {
 // A process can play only one script, because libraries keep channels in global pools, and a channel belongs to one
 // bubble. A failed check exits the process, because a cluster that hangs cannot be stopped.
 func Play(t *testing.T, path string, opt Options) {
+	seedChance(randtest.Seed(t))
 	directives := 0
 	datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 		directives++

@@ -6,7 +6,6 @@ package sim
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -85,7 +84,7 @@ func (s *source) checkDebts(client *pageapi.Client, list lineages, debts []debt)
 			return fmt.Errorf("source %s has lost %s:%s", s.name, describe(d.Commit), list)
 		}
 	}
-	random := rand.IntN(len(debts))
+	random := chance.IntN(len(debts))
 	for i, d := range debts {
 		first := i == 0 || debts[i-1].Timeline != d.Timeline || debts[i-1].moment
 		last := i == len(debts)-1 || debts[i+1].Timeline != d.Timeline

@@ -25,6 +25,7 @@ import (
 var (
 	scripts  = flag.String("scripts", "testdata/*", "pattern of the files that TestScripts plays")
 	duration = flag.Duration("for", 0, "real time during which TestSeeds starts further seeds")
+	seeds    = flag.Uint64("seeds", 1, "minimum number of seeds that TestSeeds plays")
 	days     = flag.Int("days", 0, "let each seed cover so many days, with a retention of one")
 	workers  = flag.Int("workers", runtime.GOMAXPROCS(0), "number of seeds that run at once")
 	reports  = flag.String("reports", "../../../out/sim", "directory for the logs of failed scripts")
@@ -73,13 +74,10 @@ func playFiles(t *testing.T, pattern string) {
 	}
 }
 
-// TestSeeds plays consecutive seeds for the time of -for. Without any flag or EVERPAGE_SEED, it plays only the first.
+// TestSeeds plays consecutive seeds until both -seeds and -for are reached.
 func TestSeeds(t *testing.T) {
 	simpg.Load(t)
-	first := uint64(1)
-	if *duration > 0 || *days > 0 || os.Getenv("EVERPAGE_SEED") != "" {
-		first = randtest.Seed(t)
-	}
+	first := randtest.SeedOr(t, 1)
 	end := time.Now().Add(*duration)
 	var begun, passed, faults atomic.Uint64
 	var running sync.WaitGroup
@@ -87,7 +85,7 @@ func TestSeeds(t *testing.T) {
 		running.Go(func() {
 			for {
 				i := begun.Add(1) - 1
-				if i > 0 && time.Now().After(end) {
+				if i >= *seeds && time.Now().After(end) {
 					return
 				}
 				script := Generate(first + i)

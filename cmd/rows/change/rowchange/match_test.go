@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"everpage/deploy/test/randtest"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -28,6 +29,7 @@ func TestMatcherFindsTheNetChanges(t *testing.T) {
 	value := rapid.SampledFrom([][]byte{nil, {}, []byte("9"), []byte("10"), []byte("1a"), []byte("a")})
 	rows := rapid.SliceOfN(rapid.SliceOfN(value, 2, 2), 0, 40)
 	tables := []*Table{{OID: 1}, {OID: 2}}
+	randtest.Rapid(t)
 	rapid.Check(t, func(t *rapid.T) {
 		key := rapid.SampledFrom([][]int{nil, {0}, {1, 0}}).Draw(t, "key")
 		m := newMatcher(key, make([]Column, 2))

@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"pgregory.net/rapid"
+
+	"everpage/deploy/test/randtest"
 )
 
 var orders = &Table{Database: "shop", Name: "public.orders", Encoding: "UTF8", Columns: []Column{{Name: "id", Key: true}, {Name: "note"}}}
@@ -128,6 +130,7 @@ func TestPartialOutputDoesNotLookComplete(t *testing.T) {
 }
 
 func TestJSONHasTheExactText(t *testing.T) {
+	randtest.Rapid(t)
 	rapid.Check(t, func(t *rapid.T) {
 		name, value := rapid.String().Draw(t, "name"), rapid.String().Draw(t, "value")
 		text, err := Object{Names: []string{name}, Values: [][]byte{[]byte(value)}}.MarshalJSON()
