@@ -64,11 +64,12 @@ npm_pin() { source=npm version=$1 integrity=$2; }
 # The same for the newest build of a release that is not pinned, with the checksum that its source has for it.
 unpinned() {
 	local found
-	if found=$(conda_search "postgresql=$1"); then
+	found=$(conda_search "postgresql=$1") || fail "could not search conda-forge for PostgreSQL $1"
+	if grep -q '^"build":' <<<"$found"; then
 		conda_pin "$(sed -n 's/^"build":"\(.*\)"/\1/p' <<<"$found" | head -1)" "$(sed -n 's/^"sha256":"\(.*\)"/\1/p' <<<"$found" | head -1)"
 		return
 	fi
-	version=$(npm_versions | grep -F "$1." | tail -1)
+	version=$(npm_versions | awk -v prefix="$1." 'index($0, prefix) == 1' | tail -1)
 	[ -n "$version" ] || fail "neither conda-forge nor npm has PostgreSQL $1"
 	integrity=$(npm_run view "$npm_package@$version" dist.integrity)
 	case $integrity in
