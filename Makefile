@@ -3,7 +3,7 @@ SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
 # The newest release in the table of docs/upgrading.md. Programs that were written for it must keep working.
-RELEASE := 0.5
+RELEASE := 0.6
 
 # Building, the demo, lint and the tests use the same flags, so they share Go's build cache. The flags leave out the
 # profile, debug information, and inlining in large modules whose speed hardly counts. Packages and benchmarks use the
@@ -34,6 +34,10 @@ PKG :=
 RUN :=
 ARGS :=
 SCRIPT :=
+PARTS :=
+
+# Random tests have fixed seeds, except in these targets.
+long sim release-check: export EVERPAGE_SEED ?= new
 
 .DEFAULT_GOAL := build
 
@@ -63,15 +67,15 @@ demo: $(BIN) ## the main job in under a minute: an UPDATE without WHERE, good wo
 
 # Each package's tests are a binary of their own. It is linked sooner without debug information.
 .PHONY: quick
-quick: ## the tests that need neither servers, network nor root: after each change, within a minute. EVERPAGE_SEED=N repeats what was random
+quick: ## the tests that need neither servers, network nor root: after each change, within a minute
 	$(GO) test -short -ldflags=-s ./...
 
 .PHONY: test
-test: servers ## every package, every command against a real server, and redo on all majors. PKG=./DIR and RUN=PATTERN select
+test: $(if $(PKG),,requirements) servers ## every package, every command against a real server, and redo on all majors. PKG=./DIR and RUN=PATTERN select
 	@$(call run_tests,$(or $(PKG),./...) $(if $(RUN),-run '$(RUN)',-skip '_Slow$$'))
 
 .PHONY: test-slow
-test-slow: servers ## the tests that make test leaves out, whose names end in _Slow; about 25 minutes
+test-slow: requirements servers ## the tests that make test leaves out, whose names end in _Slow; about 25 minutes
 	@$(call run_tests,$$(grep -rl --include='*_test.go' '^func Test.*_Slow\b' . | xargs dirname | sort -u) -run '_Slow$$')
 
 .PHONY: lint
@@ -101,14 +105,9 @@ cluster: build ## three nodes, a primary and pgbench on loopback; see deploy/loc
 
 ##@ More tests
 
-.PHONY: test-all
-test-all: test test-slow ## make test and make test-slow
-
-.PHONY: ci-long
-ci-long: MINUTES = 20
-ci-long: servers ## the slow tests and the slices of long tests that CI takes at this commit, within MINUTES; SHARE=NAME and MAJOR=N choose one
-	@release=$$(deploy/test/package/before.sh --commit $(RELEASE)) && \
-		$(RUN_LONG) -ci -suite '$(SHARE)' -major $(or $(MAJOR),0) -since "$$release" -minutes $(MINUTES) -- $(ARGS)
+.PHONY: release-check
+release-check: requirements servers ## every test, with new seeds, for about eight hours; it resumes, and PARTS=NAME,... or PARTS=all repeats parts
+	@$(RUN_LONG) -check-after $(RELEASE) -parts '$(PARTS)'
 
 .PHONY: sim
 sim: MINUTES = 5
@@ -164,6 +163,10 @@ patroni: ## let Patroni mount replicas, and follow it through a switchover, a re
 reboot-test: ## replace a lost primary with a mount under systemd, reboot, and kill the mount; as root, some minutes
 	@deploy/test/package/lost-primary.sh
 
+.PHONY: requirements
+requirements:
+	@deploy/test/requirements.sh $(firstword $(GO))
+
 .PHONY: servers
 servers: ## fetch the PostgreSQL and S3 servers and the backup tools that tests run against
 	@for release in 14 15 16 17 17.10 18 18.4 19; do deploy/postgres/fetch.sh $$release >/dev/null || exit 1; done
@@ -211,28 +214,9 @@ optimized: ## build bin/everpage with the profile cmd/everpage/default.pgo, as i
 
 .PHONY: package
 package: export PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
-package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.6.0 names a release
+package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.7.0 names a release
 	@deploy/package/build.sh $(VERSION)
 
 .PHONY: uninstall
 uninstall: ## remove what make install put below PREFIX; history and settings are kept
 	@deploy/package/install.sh uninstall
-
-# These targets are short for make long SUITE=NAME.
-
-.PHONY: branches imports kept-points longrun loss majors primary race rolling rows sources standbys storefaults
-branches imports kept-points longrun loss majors primary race rolling rows sources standbys storefaults: servers
-	@$(RUN_LONG) -suite $@ -- $(ARGS)
-
-.PHONY: arm64-test package-test
-arm64-test package-test:
-	@$(RUN_LONG) -suite $(@:-test=)
-
-.PHONY: console-test
-console-test: servers
-	@mkdir -p out/console
-	@$(RUN_LONG) -suite console -- -pictures $(abspath out/console)
-
-.PHONY: year
-year: servers
-	@$(RUN_LONG) -suite year -- $(if $(STEPS),-year-steps $(STEPS)) -year-events '$(EVENTS)'

@@ -17,7 +17,7 @@ var emulatedBinary = flag.String("emulated", "", "command that runs everpage of 
 // A node of another architecture returns the pages of the primary, and a native node can take over its data directory.
 func TestEmulatedNode(t *testing.T) {
 	if *emulatedBinary == "" {
-		t.Fatal("-emulated is not set: run make arm64-test")
+		t.Fatal("-emulated is not set: run make long SUITE=arm64")
 	}
 	s := newPrimary(t)
 	config := nodetest.Config{Binary: *emulatedBinary, Data: filepath.Join(t.TempDir(), "node"), Args: []string{"--segment-blocks", "16"}}

@@ -9,7 +9,7 @@ import (
 	"everpage/deploy/test/randtest"
 )
 
-// TestNodesAreLost_Slow is the short form of `make loss`.
+// TestNodesAreLost_Slow is the short form of `make long SUITE=loss`.
 func TestNodesAreLost_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)

@@ -50,7 +50,7 @@ var (
 	})
 )
 
-// CI runs a long test only now and then, so a change that breaks its variant must show here.
+// CI does not run the long tests, so a change that breaks its variant must show here.
 func TestVariantsFitTheCode(t *testing.T) {
 	for _, edit := range slices.Concat(pacedHydration, fewBuffers, withoutDifferences) {
 		if err := edit.Check("../../.."); err != nil {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,10 +15,15 @@ type command []string
 // newestWithDump is the newest major whose test build has pg_dump.
 const newestWithDump = 18
 
-// sliceCommands returns what CI runs of a share.
-func (s share) sliceCommands(major int, extra []string) []command {
-	flags := slices.Concat([]string{"-timeout=30m"}, s.slice, extra)
+// sliceCommands returns what the release check runs of a share.
+func (s share) sliceCommands(major int) []command {
+	flags := slices.Concat([]string{"-timeout=45m"}, s.slice)
 	return s.withSetup(s.test(s.tests, flags, major))
+}
+
+// dependsOnMajor reports whether the slice differs between majors.
+func (s share) dependsOnMajor() bool {
+	return !slices.EqualFunc(s.sliceCommands(postgres.Oldest), s.sliceCommands(postgres.Newest), slices.Equal)
 }
 
 // fullCommands returns what make long runs of a share.
@@ -82,44 +86,16 @@ func pattern(tests []string) string {
 	return strings.Join(alternatives, "|")
 }
 
-// find returns the shares of a suite, or else the share with a name or a position in the table.
+// find returns the shares of a suite, or else the share with that name.
 func find(all []share, name string) ([]share, error) {
 	suite := slices.DeleteFunc(slices.Clone(all), func(s share) bool { return s.suite != name })
 	if len(suite) > 0 {
 		return suite, nil
 	}
-	for i, s := range all {
-		if name == s.name || name == strconv.Itoa(i+1) {
+	for _, s := range all {
+		if name == s.name {
 			return []share{s}, nil
 		}
 	}
 	return nil, fmt.Errorf(`no suite or share is named %q; "make long" lists them`, name)
-}
-
-// choose returns the shares of a CI run. The required ones run in any case. The optional ones run while there is time:
-// the preferred ones, then any one of the rotation, then those that cover a changed file. The order within each group is
-// random, so that all get their turn when time is short.
-func choose(all []share, random *rand.Rand, changed []string) (required, optional []share) {
-	var rotation []share
-	for _, index := range random.Perm(len(all)) {
-		s := all[index]
-		switch s.when {
-		case always:
-			required = append(required, s)
-		case preferred:
-			optional = append(optional, s)
-		case inRotation:
-			rotation = append(rotation, s)
-		}
-	}
-	for i, s := range rotation {
-		if i == 0 || slices.ContainsFunc(changed, s.coversFile) {
-			optional = append(optional, s)
-		}
-	}
-	return required, optional
-}
-
-func (s share) coversFile(file string) bool {
-	return slices.ContainsFunc(s.covers, func(dir string) bool { return strings.HasPrefix(file, dir+"/") })
 }

@@ -2,14 +2,14 @@ package main
 
 import (
 	"io/fs"
-	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"everpage/deploy/postgres"
 )
 
 var repository = os.DirFS("../../..")
@@ -22,20 +22,27 @@ func allShares(t *testing.T) []share {
 	return slices.Concat(shares, slow)
 }
 
-// longTests returns the tests with the build tag long, as DIRECTORY.NAME.
-func longTests(t *testing.T) map[string]bool {
-	declaration := regexp.MustCompile(`(?m)^func (Test\w+)\(t `)
-	tests := map[string]bool{}
+// declaredTest is a test function of the repository.
+type declaredTest struct {
+	dir, name string
+	long      bool // its file has that build tag
+}
+
+func declaredTests(t *testing.T) []declaredTest {
+	declaration := regexp.MustCompile(`(?m)^func (Test\w+)\(\w* ?\*testing\.T\)`)
+	tag := regexp.MustCompile(`(?m)^//go:build .*\blong\b`)
+	var tests []declaredTest
 	err := fs.WalkDir(repository, ".", func(file string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(file, "_test.go") {
 			return err
 		}
 		text, err := fs.ReadFile(repository, file)
-		if err != nil || !strings.HasPrefix(string(text), "//go:build long") {
+		if err != nil {
 			return err
 		}
-		for _, m := range declaration.FindAllStringSubmatch(string(text), -1) {
-			tests[path.Dir(file)+"."+m[1]] = true
+		long := tag.Match(text)
+		for _, m := range declaration.FindAllSubmatch(text, -1) {
+			tests = append(tests, declaredTest{dir: path.Dir(file), name: string(m[1]), long: long})
 		}
 		return nil
 	})
@@ -45,23 +52,60 @@ func longTests(t *testing.T) map[string]bool {
 	return tests
 }
 
-// A long test runs only if a share names it, and go test ignores a name that matches nothing.
-func TestSharesNameEachLongTestOnce(t *testing.T) {
-	left := longTests(t)
-	delete(left, "deploy/test/package.TestCommandTypeChecksOnOtherPlatforms") // make lint runs it
-	delete(left, "cmd/console.TestConsoleOfContainer")                        // make container-test runs it
+// selectedBy reports whether a command line of go test names the test and its package.
+func (d declaredTest) selectedBy(c command) bool {
+	namesIt := func(arg string) bool { return strings.HasPrefix(arg, "-run=") && strings.Contains(arg, "^"+d.name+"$") }
+	return slices.Contains(c, "./"+d.dir) && slices.ContainsFunc(c, namesIt)
+}
+
+func TestReleaseCheckRunsEachSlowAndLongTest(t *testing.T) {
+	// These tests are run by the script or the make target of a part.
+	indirect := map[string]string{
+		"TestCommandTypeChecksOnOtherPlatforms": "lint",
+		"TestConsoleOfContainer":                "container-test",
+		"TestEmulatedNode":                      "arm64",
+	}
+	parts := releaseParts(allShares(t))
+	for _, test := range declaredTests(t) {
+		if !test.long && !strings.HasSuffix(test.name, "_Slow") {
+			continue
+		}
+		runsIt := func(p part) bool {
+			return p.name == indirect[test.name] || slices.ContainsFunc(p.commands, test.selectedBy)
+		}
+		if !slices.ContainsFunc(parts, runsIt) {
+			t.Errorf("%s of %s belongs to no part of the release check", test.name, test.dir)
+		}
+	}
+}
+
+// go test ignores a name that matches nothing.
+func TestListsNameExistingTestsOnce(t *testing.T) {
+	left := map[declaredTest]bool{}
+	for _, test := range declaredTests(t) {
+		left[test] = true
+	}
+	take := func(list string, test declaredTest) {
+		if !left[test] {
+			t.Errorf("%s: %s is not such a test of %s, or is named twice", list, test.name, test.dir)
+		}
+		delete(left, test)
+	}
 	for _, s := range shares {
 		for _, test := range s.tests {
 			name, _, _ := strings.Cut(test, "/")
-			name = s.directories()[0] + "." + name
-			if !left[name] {
-				t.Errorf("share %s: %s is no long test, or is named twice", s.name, name)
-			}
-			delete(left, name)
+			take("share "+s.name, declaredTest{dir: s.directories()[0], name: name, long: true})
 		}
 	}
-	for name := range left {
-		t.Errorf("%s is in no share", name)
+	list, err := fs.ReadFile(repository, ".ci/slow-tests")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(list)) {
+		dir, name, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if dir != "" && dir != "#" {
+			take(".ci/slow-tests", declaredTest{dir: dir, name: name})
+		}
 	}
 }
 
@@ -72,7 +116,7 @@ func TestSharesCanBeFoundAndNameExistingFiles(t *testing.T) {
 		if err != nil || len(found) != 1 || found[0].suite != s.suite {
 			t.Errorf("the name %s selects %d shares: %v", s.name, len(found), err)
 		}
-		for _, file := range append([]string{s.setup, s.script}, s.covers...) {
+		for _, file := range []string{s.setup, s.script} {
 			if _, err := fs.Stat(repository, path.Clean(file)); err != nil {
 				t.Errorf("share %s: %v", s.name, err)
 			}
@@ -83,56 +127,35 @@ func TestSharesCanBeFoundAndNameExistingFiles(t *testing.T) {
 	}
 }
 
-func TestEachSlowTestIsInAShare(t *testing.T) {
-	grep := exec.Command("grep", "-ro", "--include=*_test.go", `^func Test.*_Slow\b`, ".") // as in make test-slow
-	grep.Dir = "../../.."
-	out, err := grep.Output()
+func TestPartsAreDistinctAndCoverAllMajors(t *testing.T) {
+	makefile, err := fs.ReadFile(repository, "Makefile")
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := allShares(t)
-	for line := range strings.Lines(string(out)) {
-		file, name, _ := strings.Cut(strings.TrimSpace(line), ":func ")
-		runsIt := func(s share) bool {
-			return slices.Contains(s.tests, name) && slices.Contains(s.packages, path.Dir(file))
+	names := map[string]bool{}
+	majors := map[int]int{}
+	for _, p := range releaseParts(allShares(t)) {
+		if names[p.name] {
+			t.Errorf("two parts are named %s, and would share a result", p.name)
 		}
-		if !slices.ContainsFunc(all, runsIt) {
-			t.Errorf("%s of %s is in no share", name, file)
-		}
-	}
-}
-
-func TestRotationReachesEveryShareAndAddsThoseOfChangedCode(t *testing.T) {
-	all := allShares(t)
-	random := rand.New(rand.NewPCG(1, 1))
-	leadsItsGroup := map[string]bool{}
-	for range 1000 {
-		required, optional := choose(all, random, []string{"deploy/systemd/everpage.service", "docs/install.md"})
-		if len(required) != 1 || required[0].name != "released-data" {
-			t.Fatalf("these shares run regardless of the time: %v", required)
-		}
-		slow := optional[:slowShareCount]
-		if slices.ContainsFunc(slow, func(s share) bool { return s.suite != "slow" }) {
-			t.Fatalf("the slow tests do not come first: %v", optional)
-		}
-		rotation := optional[slowShareCount:]
-		if len(rotation) > 2 || rotation[len(rotation)-1].name != "debian" {
-			t.Fatalf("a changed unit selects %v", rotation)
-		}
-		for _, group := range [][]share{required, slow, rotation} {
-			leadsItsGroup[group[0].name] = true
+		names[p.name] = true
+		majors[p.major]++
+		for _, c := range p.commands {
+			if c[0] == "make" && !strings.Contains(string(makefile), "\n"+c[1]+":") {
+				t.Errorf("part %s: the Makefile has no target %s", p.name, c[1])
+			}
 		}
 	}
-	for _, s := range all {
-		if want := s.when != onRequest; leadsItsGroup[s.name] != want {
-			t.Errorf("%s comes first in some run: %t, want %t", s.name, leadsItsGroup[s.name], want)
+	for major := postgres.Oldest; major <= postgres.Newest; major++ {
+		if majors[major] < 2 {
+			t.Errorf("%d parts run on PostgreSQL %d", majors[major], major)
 		}
 	}
 }
 
 func TestMajorsInCommands(t *testing.T) {
 	s := share{tests: []string{"TestA/$major", "TestB"}, slice: []string{"-dump=$dumpMajor"}}
-	slice := s.sliceCommands(19, nil)[0]
+	slice := s.sliceCommands(19)[0]
 	if !slices.Contains(slice, "-run=^TestA$/^19$|^TestB$") || !slices.Contains(slice, "-dump=18") {
 		t.Errorf("the slice is %q", slice)
 	}

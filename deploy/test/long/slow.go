@@ -14,13 +14,13 @@ const slowShareCount = 6
 
 var slowDeclaration = regexp.MustCompile(`(?m)^func (Test\w*_Slow)\(`)
 
-// slowShares divides the tests of make test-slow into shares, so that CI can stop between them on a slow machine. The
+// slowShares divides the tests of make test-slow into shares, so that the release check can resume between them. The
 // tests are assigned round-robin, so that each share has a sample of every subject.
 func slowShares(repository fs.FS) ([]share, error) {
 	divided := make([]share, slowShareCount)
 	for i := range divided {
 		divided[i] = share{
-			name: fmt.Sprintf("slow-%d", i+1), suite: "slow", minutes: 5, when: preferred,
+			name: fmt.Sprintf("slow-%d", i+1), suite: "slow", minutes: 8,
 			packages: []string{e2e}, // it takes longest, so it starts first
 		}
 	}
