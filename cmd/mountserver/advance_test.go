@@ -1,0 +1,59 @@
+package mountserver
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+func TestBaseMovesOnlyWithinTheServersHistory(t *testing.T) {
+	for name, c := range map[string]struct {
+		node     fakeNode
+		timeline pg.TimelineID // of the server
+		refusal  string
+	}{
+		"the same history":              {fakeNode{}, 1, ""},
+		"a failover that both follow":   {fakeNode{failover: baseLSN + 8}, 2, ""},
+		"the server missed a failover":  {fakeNode{failover: baseLSN + 8}, 1, errDiverged.Error()},
+		"the nodes missed a failover":   {fakeNode{}, 2, errNodesBehind.Error()},
+		"a failover before the base":    {fakeNode{failover: baseLSN - 8}, 2, errDiverged.Error()},
+		"other WAL at the base":         {fakeNode{state: 1}, 1, errDiverged.Error()},
+		"the position cannot be pinned": {fakeNode{refusesPins: true}, 1, "cannot be pinned"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			e := newEvictor(t, c.node, pageapi.MountStandby)
+			err := e.advance(t.Context(), endOf(c.timeline))
+			if c.refusal == "" {
+				must(t, err)
+			} else if err == nil || !strings.Contains(err.Error(), c.refusal) {
+				t.Errorf("%v, want %q", err, c.refusal)
+			}
+			if moved := e.dir.Base().LSN != baseLSN; moved != (c.refusal == "") {
+				t.Errorf("the base is at %s", e.dir.Base().LSN)
+			}
+		})
+	}
+}
+
+func endOf(timeline pg.TimelineID) goalFinder {
+	return func(context.Context, pg.ControlFile) (goal, error) { return goal{endLSN, timeline}, nil }
+}
+
+func TestMoveIsDescribedByOneCluster(t *testing.T) {
+	e := newEvictor(t, fakeNode{}, pageapi.MountStandby)
+	if err := e.checkContinues(t.Context(), 1, "predecessor"); err == nil || !strings.Contains(err.Error(), "was replaced") {
+		t.Errorf("after a recovery: %v", err)
+	}
+}
+
+func TestPromotedStandbyStopsEvicting(t *testing.T) {
+	e := newEvictor(t, fakeNode{}, pageapi.MountPrimary)
+	must(t, e.advance(t.Context(), endOf(1)))
+	e.evictUntilPromoted(t.Context(), e.budget)
+	if base := e.dir.Base(); base.LSN != baseLSN || !base.Final {
+		t.Errorf("the base is at %s, and final: %t", base.LSN, base.Final)
+	}
+}
