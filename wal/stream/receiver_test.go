@@ -97,7 +97,9 @@ func testSynchronousCommit(t *testing.T, s *pgtest.Server, sink *memorySink) {
 	}()
 	eventually(t, "the commit waits for the standby and the write is acknowledged", func() bool {
 		waits := s.MustSQL(t, "postgres", "select count(*) from pg_stat_activity where wait_event = 'SyncRep'")[0][0] == "1"
-		row := s.MustSQL(t, "postgres", "select write_lsn <= pg_current_wal_flush_lsn(), flush_lsn < write_lsn, replay_lsn <= flush_lsn from pg_stat_replication")[0]
+		var written pg.LSN
+		sink.set(func(m *memorySink) { written = m.pos.First + pg.LSN(len(m.wal)) })
+		row := s.MustSQL(t, "postgres", "select write_lsn = '"+written.String()+"', flush_lsn < write_lsn, replay_lsn <= flush_lsn from pg_stat_replication")[0]
 		return waits && row[0] == "t" && row[1] == "t" && row[2] == "t"
 	})
 	select {
