@@ -59,3 +59,25 @@ func TestOutlineOfDroppedDatabase(t *testing.T) {
 	run("postgres", "create database app template template0 encoding 'LATIN1' locale 'C'")
 	wantOutline(t, r, now, "another encoding", drop)
 }
+
+// A rename is reverted only if the version tells that it belongs to a rollback.
+func TestOutlineOfVersionedMigration(t *testing.T) {
+	r := recording.New(t, `create table t (c0 int); create function f() returns int return 1;
+		create table alembic_version (version_num varchar(32) primary key); insert into alembic_version values ('3');
+		create table schema_migrations (version bigint primary key, dirty bool); insert into schema_migrations values (9, false)`)
+	const keeps, reverts = "[] <nil>", "[--revert-definitions] <nil>"
+	migration := r.Commit("create or replace function f() returns int return 2; update alembic_version set version_num = '2'")
+	wantOutline(t, r, migration, reverts, migration.XID)
+
+	for i, c := range []struct{ record, want string }{
+		{"update alembic_version set version_num = '1'", keeps},
+		{"delete from alembic_version", reverts},
+		{"update schema_migrations set version = 10", keeps},
+		{"truncate schema_migrations; insert into schema_migrations values (9, false)", reverts},
+	} {
+		migration = r.Commit(fmt.Sprintf("alter table t rename c%d to c%d; %s", i, i+1, c.record))
+		wantOutline(t, r, migration, c.want, migration.XID)
+	}
+	later := r.Commit("update schema_migrations set version = 11")
+	wantOutline(t, r, later, keeps, migration.XID)
+}

@@ -25,21 +25,8 @@ import (
 // inheritance children. It follows the table through renames, and includes other tables that had its name. Most counts need
 // no clone.
 func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (*TableHistory, error) {
-	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, anyCommits)
+	t, err := s.fillLedgers(ctx, branch, from, to, table)
 	if err != nil {
-		return nil, err
-	}
-	t := &tally{scope: c.scope(), byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{}}
-	if table, err = s.encodeName(ctx, table, c.before, c.after); err != nil {
-		return nil, err
-	}
-	if err := t.findTable(ctx, table); err != nil {
-		return nil, err
-	}
-	if t.Since, err = pageread.Since(ctx, s.Pages, t.Before, t.After.At); err != nil {
-		return nil, err
-	}
-	if err := t.run(ctx); err != nil {
 		return nil, err
 	}
 	for _, end := range slices.Sorted(maps.Keys(t.byEnd)) {
@@ -63,6 +50,50 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	}
 	t.history.Notes = t.notes
 	return &t.history, nil
+}
+
+// Writers is Transactions without counts, and needs no clone if the name is in the database's encoding. It includes the
+// transactions of which only a clone could tell that they changed nothing. It returns none if part of the table is
+// unreadable.
+func (s *Source) Writers(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (xids []pg.TransactionID, _ error) {
+	t, err := s.fillLedgers(ctx, branch, from, to, table)
+	if err != nil || len(t.history.Unreadable) > 0 {
+		return nil, err
+	}
+	for _, end := range slices.Sorted(maps.Keys(t.byEnd)) {
+		e := t.byEnd[end]
+		wrote := len(e.Events) > 0
+		for oid, l := range e.ledgers {
+			n, decided := l.count(t.tables[oid])
+			wrote = wrote || !decided || n.Inserted+n.Updated+n.Deleted > 0
+		}
+		if wrote {
+			xids = append(xids, e.XID)
+		}
+	}
+	return xids, nil
+}
+
+// fillLedgers returns the tally of a table in (from, to].
+func (s *Source) fillLedgers(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (*tally, error) {
+	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, anyCommits)
+	if err != nil {
+		return nil, err
+	}
+	t := &tally{scope: c.scope(), byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{}}
+	if table, err = s.encodeName(ctx, table, c.before, c.after); err != nil {
+		return nil, err
+	}
+	if err := t.findTable(ctx, table); err != nil {
+		return nil, err
+	}
+	if t.Since, err = pageread.Since(ctx, s.Pages, t.Before, t.After.At); err != nil {
+		return nil, err
+	}
+	if err := t.run(ctx); err != nil {
+		return nil, err
+	}
+	return t, nil
 }
 
 // countOnClones adds the counts of some tables to an Activity by comparing their rows as Changes does.
@@ -100,7 +131,7 @@ type entry struct {
 	ledgers map[pg.Oid]*ledger // by table
 }
 
-// tally is one call of Transactions.
+// tally is one call of Transactions or Writers.
 type tally struct {
 	*scope
 	tables  map[pg.Oid]*Table // under their latest names

@@ -20,7 +20,7 @@ type CloneFunc = func(ctx context.Context, at pageapi.Position, fn func(*pgconn.
 
 // Clones are private clones of one lineage, at most one for each LSN. They are for one goroutine.
 type Clones struct {
-	Clone  CloneFunc
+	Clone  CloneFunc // if nil, every Start fails
 	Branch uint32
 	Err    error // set once a clone has failed to start; every later Start returns it
 
@@ -47,6 +47,11 @@ func (c *Clones) Launch(ctx context.Context, lsn pg.LSN) {
 	}
 	k := &clone{ready: make(chan struct{}), release: make(chan struct{})}
 	c.all[lsn] = k
+	if c.Clone == nil {
+		k.err = errors.New("this operation reads only pages")
+		close(k.ready)
+		return
+	}
 	c.running.Go(func() {
 		k.err = c.Clone(ctx, pageapi.Position{Branch: c.Branch, LSN: lsn}, func(config *pgconn.Config) error {
 			k.config = config

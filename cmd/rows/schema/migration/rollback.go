@@ -46,7 +46,8 @@ type Selection struct {
 	Until  pg.LSN              // the position of Now
 }
 
-// FindRollbacks returns the rollbacks among the transactions. Those of a table are in the order of their commits.
+// FindRollbacks returns the rollbacks among the transactions. Those of a table are in the order of their commits. It
+// starts no clone, because "everpage changes" calls it for the commands that it suggests.
 func (s Selection) FindRollbacks(ctx context.Context) ([]Rollback, error) {
 	rollbacks, err := s.findDeletions(ctx)
 	if err != nil {
