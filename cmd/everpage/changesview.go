@@ -47,8 +47,9 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 		return err
 	}
 	if len(f.XIDs) > 0 {
+		newest := slices.MaxFunc(f.XIDs, func(a, b pg.TransactionID) int { return int(int32(a - b)) }) // IDs wrap around
 		// This waits for a transaction that has only just committed. Find also knows subtransactions and other lineages.
-		if _, err := targets.Resolve(ctx, target.Spec{XID: fmt.Sprint(slices.Max(f.XIDs)), Branch: f.span.Branch}); pageapi.CodeOf(err) == pageapi.Unavailable {
+		if _, err := targets.Resolve(ctx, target.Spec{XID: fmt.Sprint(newest), Branch: f.span.Branch}); pageapi.CodeOf(err) == pageapi.Unavailable {
 			return err
 		}
 		if stale := targets.Staleness(); stale != "" {

@@ -54,10 +54,15 @@ func (p *Program) undoneXIDs() string {
 //
 // The xmin is widened to the first 64-bit ID from Base on. That of a frozen row may then lie in the future, for which
 // pg_xact_status would fail. An ID whose status is no longer kept counts as committed.
+//
+// The special IDs at the start of each epoch are never assigned. No snapshot has seen them end, but pg_xact_status
+// reports them as committed or unknown.
 func (s *snapshot) isNewer(xmin string) string {
 	full := fmt.Sprintf("(((%s::pg_catalog.text::bigint - %d) & %d) + %[2]d)", xmin, s.Base, int64(math.MaxUint32))
 	return fmt.Sprintf(`(CASE WHEN %s < (SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint) AND NOT %s
-    THEN coalesce(pg_catalog.pg_xact_status(%[1]s::pg_catalog.text::pg_catalog.xid8) = 'committed', true) END)`, full, s.Seen.Has(full))
+    AND (%[1]s & %[3]d) >= %[4]d
+    THEN coalesce(pg_catalog.pg_xact_status(%[1]s::pg_catalog.text::pg_catalog.xid8) = 'committed', true) END)`,
+		full, s.Seen.Has(full), int64(math.MaxUint32), pg.FirstNormalXID)
 }
 
 // lacksCommitBefore tests whether a transaction with an ID below a bound has committed after the snapshot. It asks for

@@ -2,7 +2,6 @@ package plan
 
 import (
 	"fmt"
-	"slices"
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
@@ -173,15 +172,15 @@ func (s *spooler) applyClaim(r *resolved) {
 // refuseRewrittenClaims fails if selected transactions have written a claimed row after the older undo. Its net change is
 // then an insertion, or none at all, and does not tell how to restore the row as that undo left it.
 func (p *planner) refuseRewrittenClaims() error {
-	var undos []pg.TransactionID
+	var last *olderUndo
 	for _, c := range p.claims {
-		if !c.confirmed {
-			undos = append(undos, c.undo.XID)
+		if !c.confirmed && (last == nil || c.undo.End > last.End) {
+			last = c.undo
 		}
 	}
-	if len(undos) == 0 {
+	if last == nil {
 		return nil
 	}
 	return fmt.Errorf("cannot undo %s together: the undo in transaction %d came between them, and may rely on rows that they inserted; "+
-		"undo the transactions after it first, and then the others", p.Subject(), slices.Max(undos))
+		"undo the transactions after it first, and then the others", p.Subject(), last.XID)
 }

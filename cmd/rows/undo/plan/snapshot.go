@@ -42,9 +42,12 @@ func (p *Plan) SnapshotAt(ctx context.Context, lsn pg.LSN) (*Snapshot, error) {
 	return s, nil
 }
 
-// lacks reports whether a committed xmin may be newer than the snapshot: it is not before Base, and in none of the
-// half-open ranges of Seen.
+// lacks reports whether a committed xmin may be newer than the snapshot: it is a normal ID, not before Base, and in
+// none of the half-open ranges of Seen.
 func (s *Snapshot) lacks(xmin pg.TransactionID) bool {
+	if xmin < pg.FirstNormalXID {
+		return false
+	}
 	full := s.Base + int64(int32(xmin-pg.TransactionID(s.Base)))
 	i := sort.Search(len(s.Seen), func(i int) bool { return s.Seen[i][1] > full })
 	return full >= s.Base && (i == len(s.Seen) || s.Seen[i][0] > full)
