@@ -26,11 +26,11 @@ const everyPart = `create domain d as int constraint positive check (value > 0);
 	alter table leaf alter n set not null; create table base (n int default 1); create table heir () inherits (base)`
 
 // forgetfulPrograms returns a directory whose pg_dump omits indexes, keys, triggers and policies.
-func (s *objectScene) forgetfulPrograms(t *testing.T) string {
+func forgetfulPrograms(t *testing.T, bin string) string {
 	dir := t.TempDir()
-	script := fmt.Sprintf("#!/bin/sh\nexec '%s/pg_dump' \"$@\" --section=pre-data --section=data\n", s.bin)
+	script := fmt.Sprintf("#!/bin/sh\nexec '%s/pg_dump' \"$@\" --section=pre-data --section=data\n", bin)
 	succeed(t, os.WriteFile(filepath.Join(dir, "pg_dump"), []byte(script), 0o755))
-	succeed(t, os.Symlink(filepath.Join(s.bin, "pg_restore"), filepath.Join(dir, "pg_restore")))
+	succeed(t, os.Symlink(filepath.Join(bin, "pg_restore"), filepath.Join(dir, "pg_restore")))
 	return dir
 }
 
@@ -44,7 +44,7 @@ func wantLack(t *testing.T, err error, objects string) {
 func TestIncompleteDumpRollsBack_Slow(t *testing.T) {
 	const omitted = "constraint t_pkey of table public.t, index public.i, index public.whole, policy p of table public.t, trigger g of table public.t"
 	s := newObjectScene(t, everyPart, "create database gone template "+recording.Database)
-	s.options.Bin = s.forgetfulPrograms(t)
+	s.options.Bin = forgetfulPrograms(t, s.bin)
 	s.options.SkipConflicts = true
 	ctx := t.Context()
 	accident := s.Commit("drop table t, tree; drop domain d")

@@ -81,8 +81,8 @@ func TestDatabaseSettings(t *testing.T) {
 	s.wantRows("c", "(1,1) (2,2)")
 }
 
-// TestSettingsInDoubt undoes as an owner who is no superuser, on a server whose configuration has the zone of New York.
-func TestSettingsInDoubt(t *testing.T) {
+// The undo runs as an owner who is no superuser, on a server whose configuration has the zone of New York.
+func TestSettingsInDoubt_Slow(t *testing.T) {
 	s := stage{t, recording.New(t, "alter system set timezone = 'America/New_York'", `select pg_reload_conf();
 		create role owner login; create role "Bäck\end" login; grant all on schema public to owner; create schema "Bäck\end" authorization owner; set role owner;
 		create function day(timestamptz) returns date immutable language sql as 'select $1::date';
