@@ -35,6 +35,11 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Run("0.5 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.5")) })
 	t.Run("0.5 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.5"), 3) })
 	t.Run("0.5 small replica", func(t *testing.T) { testReleasedReplica(t, releaseBefore(t, "0.5"), 3) })
+	t.Run("0.6", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.6"), allowsDowngrade) })
+	t.Run("0.6 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.6")) })
+	t.Run("0.6 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.6"), 3) })
+	t.Run("0.6 small replica", func(t *testing.T) { testReleasedEviction(t, releaseBefore(t, "0.6"), 3) })
+	t.Run("0.6 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.6"), 3) })
 }
 
 // upgradeEnd is what follows the upgrade of the last node.

@@ -39,7 +39,19 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		t.Parallel()
 		testReleasedReplica(t, releaseBefore(t, "0.5"), 1)
 	})
-	for _, version := range []string{"0.3", "0.4", "0.5"} {
+	t.Run("0.6 mounted primary", func(t *testing.T) {
+		t.Parallel()
+		testReleasedPrimary(t, releaseBefore(t, "0.6"), 1)
+	})
+	t.Run("0.6 small replica", func(t *testing.T) {
+		t.Parallel()
+		testReleasedEviction(t, releaseBefore(t, "0.6"), 1)
+	})
+	t.Run("0.6 second copy", func(t *testing.T) {
+		t.Parallel()
+		testReleasedCopy(t, releaseBefore(t, "0.6"), 1)
+	})
+	for _, version := range []string{"0.3", "0.4", "0.5", "0.6"} {
 		t.Run(version+" sources", func(t *testing.T) {
 			t.Parallel()
 			testReleasedSources(t, releaseBefore(t, version))
@@ -58,6 +70,8 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		{name: "0.4 encrypted", version: "0.4", encrypted: true},
 		{name: "0.5", version: "0.5", clones: true},
 		{name: "0.5 encrypted", version: "0.5", encrypted: true},
+		{name: "0.6", version: "0.6", clones: true},
+		{name: "0.6 encrypted", version: "0.6", encrypted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"encoding/binary"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -152,41 +153,110 @@ func testReleasedPrimary(t *testing.T, release string, nodes int) {
 
 // testReleasedReplica upgrades a small replica that has evicted pages.
 func testReleasedReplica(t *testing.T, release string, nodes int) {
-	const pages = 24_000
-	primary := newPrimary(t, map[string]string{"max_wal_size": "32MB", "min_wal_size": "32MB", "checkpoint_warning": "0", "autovacuum": "off"})
+	r := newReleasedReplica(t, release, nodes)
+	r.replay(wideTable("wide", releasedReplicaPages, 10))
+	r.awaitEviction("wide")
+	r.upgradeNodes()
+	r.checkUpgradedMount()
+}
+
+// testReleasedEviction also requires that pages are still evicted when the mount's process is replaced, and that some of them
+// differ from the nodes' version.
+func testReleasedEviction(t *testing.T, release string, nodes int) {
+	const hinted = 1000 // pages, which fit into the replica's buffers
+	r := newReleasedReplica(t, release, nodes, "--data-checksums")
+	// Hint bits that the replica sets in a dirty page change its checksum, so eviction must keep them. The updates fit into the
+	// new WAL segment, so no checkpoint cleans the pages first. The second update allows the hints for the first.
+	r.replay(wideTable("wide", hinted, 10) + "; select pg_switch_wal()")
+	r.stock.MustSQL(t, "postgres", "update wide set version = -1", "update wide set version = -2")
+	r.awaitReplay()
+	r.wantRows(r.server, "true")
+	r.replay(fmt.Sprintf("insert into wide select i, 0, repeat(md5(i::text), 24) from generate_series(%d, %d) i", hinted, releasedReplicaPages-1))
+	r.awaitEviction("wide")
+	r.upgradeNodes()
+	evicted, differing := r.evictedPages("wide")
+	t.Logf("the earlier release has evicted %d pages, of which %d differ from the nodes'", evicted, differing)
+	if evicted < releasedReplicaPages/8 || differing == 0 {
+		t.Fatal("too few pages: this proves nothing")
+	}
+	r.checkUpgradedMount()
+}
+
+// releasedReplica is a mounted standby with --disk. Its primary is the stock server.
+type releasedReplica struct{ *releasedMount }
+
+// releasedReplicaPages is the size of a table that makes the replica evict pages.
+const releasedReplicaPages = 24_000
+
+func newReleasedReplica(t *testing.T, release string, nodes int, initdbArgs ...string) releasedReplica {
+	settings := primarySettings(map[string]string{"max_wal_size": "32MB", "min_wal_size": "32MB", "checkpoint_warning": "0", "autovacuum": "off"})
+	primary := pgtest.New(t, pgtest.Config{Settings: settings, InitdbArgs: initdbArgs})
 	primary.MustSQL(t, "postgres", "select pg_create_physical_replication_slot('small', true)")
 	r := newReleasedMount(t, release, nodes, primary)
 	r.tables = []string{"wide"}
 	r.mount("--standby", "--disk", "256MB", "--primary", primary.ConnString("postgres"))
 	appendTo(t, filepath.Join(r.dir, "postgresql.auto.conf"), "primary_slot_name = 'small'\n")
 	r.server = r.startServer(freePort(t))
-	replay := func(statement string) { // the restartpoint keeps a recovery from writing the pages again
-		primary.MustSQL(t, "postgres", statement, "checkpoint")
-		awaitQuery(t, r.server, fmt.Sprintf("select pg_last_wal_replay_lsn() >= '%s'", flushed(t, primary)))
-		r.server.MustSQL(t, "postgres", "checkpoint")
-	}
-	awaitEviction := func(table string) {
-		file := filepath.Join(r.overlay(), mustQuery(t, primary.URI("postgres"), "select pg_relation_filepath('"+table+"')"))
-		eventually(t, "the replica evicts pages of "+table, func() (bool, string) {
-			local := allocatedPages(file)
-			return local < pages*3/4, fmt.Sprint(local, " are local")
-		})
-	}
-	replay(wideTable("wide", pages, 10))
-	awaitEviction("wide")
+	return releasedReplica{r}
+}
 
+// replay ends with a restartpoint, which keeps a recovery from writing the pages again.
+func (r releasedReplica) replay(statement string) {
+	r.stock.MustSQL(r.t, "postgres", statement, "checkpoint")
+	r.awaitReplay()
+	r.server.MustSQL(r.t, "postgres", "checkpoint")
+}
+
+func (r releasedReplica) awaitReplay() {
+	awaitQuery(r.t, r.server, fmt.Sprintf("select pg_last_wal_replay_lsn() >= '%s'", flushed(r.t, r.stock)))
+}
+
+func (r releasedReplica) awaitEviction(table string) {
+	file := filepath.Join(r.overlay(), mustQuery(r.t, r.stock.URI("postgres"), "select pg_relation_filepath('"+table+"')"))
+	eventually(r.t, "the replica evicts pages of "+table, func() (bool, string) {
+		local := allocatedPages(file)
+		return local < releasedReplicaPages*3/4, fmt.Sprint(local, " are local")
+	})
+}
+
+// evictedPages counts a table's evicted pages, and those of them with a difference. It reads the files of release 0.6 without
+// package overlay, whose formats may change.
+func (r releasedReplica) evictedPages(table string) (evicted, differing int) {
+	const mapHeader, stateEvicted, entrySize, lengthOffset = 512, 2, 16, 12
+	const mapName = "select concat_ws('.', dattablespace, oid, pg_relation_filenode('%s'), 0, 0) from pg_database where datname = 'postgres'"
+	path := filepath.Join(r.overlay(), ".everpage", "pages", mustQuery(r.t, r.stock.URI("postgres"), fmt.Sprintf(mapName, table)))
+	pageMap, err := os.ReadFile(path)
+	noError(r.t, err)
+	differences, err := os.ReadFile(path + ".diff")
+	noError(r.t, err)
+	for block, state := range pageMap[mapHeader:] {
+		if state != stateEvicted {
+			continue
+		}
+		evicted++
+		if binary.BigEndian.Uint32(differences[block*entrySize+lengthOffset:]) > 0 {
+			differing++
+		}
+	}
+	return evicted, differing
+}
+
+func (r releasedReplica) upgradeNodes() {
 	next := 0
 	r.upgrade(func() {
-		replay(fmt.Sprintf("update wide set version = 1 where id between %d and %[1]d + 20", next))
+		r.replay(fmt.Sprintf("update wide set version = 1 where id between %d and %[1]d + 20", next))
 		next += 256
 		r.wantRows(r.server, fmt.Sprint("id < ", next))
 	})
+}
+
+func (r releasedReplica) checkUpgradedMount() {
 	r.upgradeMount()
 	r.wantRows(r.server, "true")
 
 	// This release moves the base, to which the old differences refer.
-	replay("update wide set version = 2 where id % 50 = 0; " + wideTable("later", pages, 10))
-	awaitEviction("later")
+	r.replay("update wide set version = 2 where id % 50 = 0; " + wideTable("later", releasedReplicaPages, 10))
+	r.awaitEviction("later")
 	r.tables = append(r.tables, "later")
 	r.crashMount(r.server)
 	r.wantRows(r.server, "true")
