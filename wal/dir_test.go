@@ -227,6 +227,16 @@ func TestFlippedBytesAreFound(t *testing.T) {
 			}
 			continue
 		}
+		// The last page has no next one. A longer record there looks like one that the requested end cuts, so the WAL ends
+		// before it.
+		if end, ok := errors.AsType[*wal.EndError](err); ok && n < len(w.want) {
+			const lengthSize = 4
+			start, flipped := w.want[n].start, w.Base()+pg.LSN(at)
+			onLastPage := start/pg.BlockSize == (w.End()-1)/pg.BlockSize
+			if onLastPage && flipped >= start && flipped < start+lengthSize && end.LSN == start {
+				continue
+			}
+		}
 		if payload[at] || n != len(w.want) {
 			t.Fatalf("flipped byte at %s not found: %d of %d records, %v", w.Base()+pg.LSN(at), n, len(w.want), err)
 		}
