@@ -349,6 +349,7 @@ func TestUploadFaults(t *testing.T) {
 }
 
 func TestUploadFaults_Slow(t *testing.T) {
+	TestUploadFaults(t)
 	testUploadFaults(t, map[string]store.Fault{
 		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: store.ErrInjected}},
 		"denied":  {Err: &store.Error{Kind: store.ErrAuth, Err: store.ErrInjected}},

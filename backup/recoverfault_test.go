@@ -34,6 +34,8 @@ func TestRecoveryFaults(t *testing.T) {
 	}
 }
 
+func TestRecoveryFaults_Slow(t *testing.T) { TestRecoveryFaults(t) }
+
 // again repeats what failed for the one fault that there is.
 func again(t *testing.T, at int, fn func() error) {
 	t.Helper()

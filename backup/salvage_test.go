@@ -132,3 +132,7 @@ func TestSalvageTakesNoFailedRequestForDamage(t *testing.T) {
 		})
 	}
 }
+
+func TestSalvageTakesNoFailedRequestForDamage_Slow(t *testing.T) {
+	TestSalvageTakesNoFailedRequestForDamage(t)
+}

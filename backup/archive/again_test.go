@@ -118,7 +118,7 @@ func TestGapIsFilledLater(t *testing.T) {
 
 // TestHurry: what is durable is due at once, also where a segment became whole just then.
 func TestHurry(t *testing.T) {
-	for seed := range uint64(randtest.Rounds(50)) {
+	for seed := range uint64(randtest.Sample(t, 50)) {
 		synctest.Test(t, func(t *testing.T) {
 			b := someWAL(rand.New(rand.NewPCG(11, seed)), 3<<19)
 			s := newSpool(b)
@@ -137,6 +137,8 @@ func TestHurry(t *testing.T) {
 		})
 	}
 }
+
+func TestHurry_Slow(t *testing.T) { TestHurry(t) }
 
 // TestScrubWhileArchiving: pieces go while they are read, when their segment is whole.
 func TestScrubWhileArchiving(t *testing.T) {

@@ -393,6 +393,8 @@ func TestFaultAtEveryCall(t *testing.T) {
 	}
 }
 
+func TestFaultAtEveryCall_Slow(t *testing.T) { TestFaultAtEveryCall(t) }
+
 func faultAt(t *testing.T, fault store.Fault, at int) (reached bool) {
 	rnd := rand.New(rand.NewPCG(4, 1))
 	b := someWAL(rnd, 300_000)

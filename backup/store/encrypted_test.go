@@ -320,6 +320,8 @@ func TestEncryptedFaults(t *testing.T) {
 	}
 }
 
+func TestEncryptedFaults_Slow(t *testing.T) { TestEncryptedFaults(t) }
+
 // TestBodyIsReadInAnyOrder: an upload reads it more than once, in parts, and must send the same bytes.
 func TestBodyIsReadInAnyOrder(t *testing.T) {
 	r := randtest.New(t)

@@ -177,7 +177,7 @@ func (s *sink) Close() error                { return nil }
 func TestSnapshotAndLogAgree(t *testing.T) {
 	seed := randtest.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 1))
-	for round := range 80 {
+	for round := range randtest.Sample(t, 80) {
 		whole := New(nil)
 		entries := [][]byte{}
 		add := func(c command.Command) {
@@ -228,6 +228,8 @@ func TestSnapshotAndLogAgree(t *testing.T) {
 		}
 	}
 }
+
+func TestSnapshotAndLogAgree_Slow(t *testing.T) { TestSnapshotAndLogAgree(t) }
 
 func TestNewerCommandsStopTheMachine(t *testing.T) {
 	good, _ := command.Encode(&command.Sync{})

@@ -132,8 +132,8 @@ func TestSnapshotOfAnOlderRelease(t *testing.T) {
 	}
 }
 
-// TestMillionChunksInTheState measures what a million chunks cost the log, the state and its snapshots, which go through Raft's own files.
-func TestMillionChunksInTheState(t *testing.T) {
+// TestMillionChunksInTheState_Slow measures what a million chunks cost the log, the state and its snapshots, which go through Raft's own files.
+func TestMillionChunksInTheState_Slow(t *testing.T) {
 	const n, limit, entryBytes = 1_000_000, 64, 256 << 10
 	const seed = 5
 	r := rand.New(rand.NewPCG(seed, 0))

@@ -2,6 +2,7 @@
 package randtest
 
 import (
+	"strings"
 	"flag"
 	"hash/crc32"
 	"math/rand/v2"
@@ -49,12 +50,25 @@ func Rounds(n int) int {
 	return n
 }
 
+// Sample returns n in a slow test, and an eighth of that in its regular counterpart.
+func Sample(tb testing.TB, n int) int {
+	if isSlow(tb) {
+		return n
+	}
+	return (n + 7) / 8
+}
+
+func isSlow(tb testing.TB) bool {
+	name, _, _ := strings.Cut(tb.Name(), "/")
+	return strings.HasSuffix(name, "_Slow")
+}
+
 // EachCall has fn inject a fault into one call after another, until there is none with that number.
-// Under -short it takes one call of eight, which the seed selects.
+// Except in a slow test, it takes one call of eight, which the seed selects.
 func EachCall(tb testing.TB, fn func(at int) (reached bool)) {
 	tb.Helper()
 	at, step := 0, 1
-	if testing.Short() {
+	if !isSlow(tb) {
 		step = 8
 		at = New(tb).IntN(step)
 	}

@@ -14,13 +14,13 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("first-seed", 0, "of TestDaysOfWork")
-	runs      = flag.Uint64("runs", 26, "of TestDaysOfWork")
+	firstSeed = flag.Uint64("first-seed", 0, "of TestDaysOfWork_Slow")
+	runs      = flag.Uint64("runs", 26, "of TestDaysOfWork_Slow")
 )
 
-// TestDaysOfWork generates histories of two to eight days, each with an accident on its last day, and measures how often
+// TestDaysOfWork_Slow generates histories of two to eight days, each with an accident on its last day, and measures how often
 // the user is led to exactly that.
-func TestDaysOfWork(t *testing.T) {
+func TestDaysOfWork_Slow(t *testing.T) {
 	var unlisted, split, notFromRow, badUndo, total float64
 	kinds := slices.Sorted(maps.Keys(accidentKinds))
 	for seed := *firstSeed; seed < *firstSeed+*runs; seed++ {

@@ -3,6 +3,8 @@ package episode
 import (
 	"testing"
 	"time"
+
+	"everpage/deploy/test/randtest"
 )
 
 // phase is deletes at equal gaps.
@@ -51,7 +53,7 @@ func TestRunIsSeparatedFromNormalTraffic(t *testing.T) {
 
 // A job has up to three phases of different rates, perhaps with pauses. All commits arrive as Poisson processes.
 func TestPartOfJobIsReported(t *testing.T) {
-	for seed := range uint64(300) {
+	for seed := range uint64(randtest.Sample(t, 300)) {
 		w := newWorld(seed, 0)
 		oneOf := func(choices ...time.Duration) time.Duration { return choices[w.IntN(len(choices))] }
 		w.to = oneOf(hour/3, 2*hour, day)
@@ -78,3 +80,5 @@ func TestPartOfJobIsReported(t *testing.T) {
 		}
 	}
 }
+
+func TestPartOfJobIsReported_Slow(t *testing.T) { TestPartOfJobIsReported(t) }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// This file generates the histories of TestDaysOfWork.
+// This file generates the histories of TestDaysOfWork_Slow.
 
 // shop is an application with its ordinary work.
 type shop struct {
