@@ -2,12 +2,12 @@
 package randtest
 
 import (
-	"strings"
 	"flag"
 	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"strconv"
+	"strings"
 	"testing"
 )
 
