@@ -29,8 +29,10 @@ const (
 	SupersededRoot = 4
 	// MountsRoot is the format of a root that lists the leases of mounts, which an older release would let expire.
 	MountsRoot = 5
+	// TakeOversRoot is the format of a root that records take-overs, whose fence an older release would lift.
+	TakeOversRoot = 6
 
-	rootFormat = MountsRoot
+	rootFormat = TakeOversRoot
 )
 
 // Root is the starting point for recovering a source: everything that a new cluster needs to continue from the store
@@ -74,6 +76,9 @@ type Root struct {
 
 	// Files holds the primary's configuration files. It is opaque to this package.
 	Files json.RawMessage `json:",omitempty"`
+
+	// TakeOvers says which servers are fenced. It is opaque to this package.
+	TakeOvers json.RawMessage `json:",omitempty"`
 
 	Named []NamedRoot `json:",omitempty"` // parents first
 

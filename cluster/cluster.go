@@ -159,6 +159,7 @@ type member struct {
 	gathering gathering
 	lease     lease
 
+	saving        retry.Mutex     // held during SaveState
 	removing      retry.Mutex     // held during RemoveMember
 	configuring   retry.Mutex     // held while the Raft configuration is compared with the state and changed
 	membership    context.Context // ends when this node is excluded

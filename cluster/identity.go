@@ -168,6 +168,19 @@ func (c *Cluster) keepCache(ctx context.Context) error {
 	}
 }
 
+// SaveState makes the current state durable. After a restart the node has at least that state, even without a quorum.
+func (c *Cluster) SaveState() error {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	s := *c.newer(c.machine.State())
+	s.Inventory = nil
+	b, err := s.Encode()
+	if err != nil {
+		return err
+	}
+	return disk.Replace(filepath.Join(c.cfg.Dir, cacheFile), b)
+}
+
 // writeCache writes what is newer than what was kept, and answers when it wants to be called again.
 func (c *Cluster) writeCache(k *kept, last bool) time.Duration {
 	s := c.newer(c.machine.State()) // with what is sealed in it
@@ -176,18 +189,12 @@ func (c *Cluster) writeCache(k *kept, last bool) time.Duration {
 	}
 	err := func() error {
 		if s.Index > k.index {
-			small := *s
-			small.Inventory = nil
-			b, err := small.Encode()
-			if err == nil {
-				err = disk.Replace(filepath.Join(c.cfg.Dir, cacheFile), b)
-			}
-			if err != nil {
+			if err := c.SaveState(); err != nil {
 				return err
 			}
 			k.index = s.Index
 		}
-		if s.Inventory == k.chunks || time.Since(k.at) < chunksEvery && !last {
+		if s.Inventory == k.chunks || (time.Since(k.at) < chunksEvery && !last) {
 			return nil
 		}
 		list := s.Inventory

@@ -52,6 +52,14 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 	return tree, nil
 }
 
+// PlanTrial plans a restore without reserving a timeline, to find out whether it would be refused and how large it is.
+// The result must not be written.
+func PlanTrial(ctx context.Context, s *Snapshot, o datadir.Options) (*datadir.Tree, error) {
+	o.At, o.Parents, o.Now = s.LSN(), s.History(), time.Now()
+	o.Timeline = s.state.Cluster.Control.Copy.Timeline + 1
+	return datadir.Plan(ctx, s, o)
+}
+
 // branchOff reserves a timeline that begins at a snapshot, and reports whether that is below the horizon.
 func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options, keep time.Duration) (belowHorizon bool, err error) {
 	tail, err := c.Tail(ctx, s)
@@ -60,6 +68,7 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 	}
 	salvaged := o.Zero.Pages() > 0
 	reserve := &pb.ReserveTimelineRequest{Branch: s.pos.Branch, Changed: o.AllowMissing || salvaged, LeaseSeconds: uint32(keep.Seconds())}
+	reserve.Purpose = o.Purpose.String()
 	if tail != nil {
 		reserve.ForkLsn = uint64(tail.End)
 	} else {
@@ -79,6 +88,7 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 	if o.InPlace {
 		o.Reason, o.Planned = datadir.InPlaceReason(pg.LSN(reserve.ForkLsn)), reserved.Planned
 	}
+	o.Reason += o.Purpose.String()
 	if salvaged {
 		o.Reason += datadir.SalvagedMark
 	}

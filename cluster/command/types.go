@@ -88,6 +88,9 @@ const (
 	kindSetStoreMark
 	kindRecordCopy
 	kindAcceptBranchLoss
+	kindBeginTakeOver
+	kindRevokeTakeOver
+	kindRecoverTakeOvers
 )
 
 // known are all commands, once each.
@@ -103,6 +106,7 @@ var known = []Command{
 	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
 	&ExpireLineage{}, &ForgetLineage{}, &PutMount{}, &SetMountBackup{}, &AgeMounts{},
 	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{}, &AcceptBranchLoss{},
+	&BeginTakeOver{}, &RevokeTakeOver{}, &RecoverTakeOvers{},
 }
 
 // types are the known commands by kind.
@@ -199,6 +203,8 @@ type BeginHistory struct {
 	Timeline pg.TimelineID // the server's timeline; hosts on older ones are skipped
 	Reason   string        // why main cannot continue
 	Epoch    uint64        // Follow.Epoch as seen by the proposer
+
+	Succession Succession `json:",omitzero"`
 }
 
 // DropHistory marks a lineage and its descendants as deleted, or undoes that.
@@ -356,6 +362,8 @@ type ForkBranch struct {
 	Fork     pg.LSN // where the parent's timeline was left
 	Timeline pg.TimelineID
 	History  []byte // the .history file of Timeline
+
+	Succession Succession `json:",omitzero"`
 }
 
 // DropBranches discards all lineages and the record of the followed primary. Allocated timeline IDs stay reserved.
@@ -382,6 +390,8 @@ type ReserveTimeline struct {
 	// Reclaim lets a restore in place take a number that an older release gave to a clone, and keeps its record in
 	// preference to those of other copies. Only nodes of fsm.TimelineFormat know it.
 	Reclaim bool `json:",omitempty"`
+	// Purpose is the suffix of the reason in its timeline history file. It requires fsm.TakeOverFormat.
+	Purpose string `json:",omitempty"`
 }
 
 // Of is the shard that a command is about, or one chunk that has replicas of its own.

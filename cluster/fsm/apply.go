@@ -97,6 +97,13 @@ func (s *State) apply(c command.Command) (any, error) {
 		return s.setBranch(c)
 	case *command.ForkBranch:
 		return s.forkBranch(c)
+	case *command.BeginTakeOver:
+		return nil, beginTakeOver(s, c)
+	case *command.RevokeTakeOver:
+		return nil, revokeTakeOver(s, c)
+	case *command.RecoverTakeOvers:
+		s.TakeOvers = c.TakeOvers
+		return nil, nil
 	case *command.DropBranches:
 		return nil, s.dropBranches()
 	case *command.SetHole:

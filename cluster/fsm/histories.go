@@ -88,6 +88,9 @@ func (s *State) beginHistory(c *command.BeginHistory) error {
 	if err := cmp.Or(s.refuseRemoved(), s.CheckKind(c.Kind, false)); err != nil {
 		return err
 	}
+	if err := s.succeed(c.Succession, c.Timeline); err != nil {
+		return err
+	}
 	switch {
 	case c.Conninfo == "" || c.SystemIdentifier == 0 || c.Major == 0 || c.WALSegmentSize == 0:
 		return refuse("a primary requires a connection string, a system identifier, a major version and a segment size")

@@ -191,6 +191,9 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 			return b.Number, nil // said twice, or by another node
 		}
 	}
+	if err := s.succeed(c.Succession, c.Timeline); err != nil {
+		return nil, err
+	}
 	restored, isCopy := s.Copy(c.Timeline, c.Parent, c.Fork)
 	switch {
 	case s.Main != c.Parent && s.Keeper(s.Main, c.Fork) != c.Parent && !isCopy:

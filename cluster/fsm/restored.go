@@ -16,7 +16,7 @@ func (s *State) reserveTimeline(c *command.ReserveTimeline) (any, error) {
 	if len(s.Branches) == 0 {
 		return nil, refuse("the cluster has no history yet")
 	}
-	r := Restored{Branch: s.Keeper(c.Branch, c.Fork), Fork: c.Fork, Begin: c.Begin, Changed: c.Changed}
+	r := Restored{Branch: s.Keeper(c.Branch, c.Fork), Fork: c.Fork, Begin: c.Begin, Changed: c.Changed, Purpose: c.Purpose}
 	if c.Branch != 0 {
 		if s.Branch(c.Branch) == nil {
 			return nil, refuse("lineage %d does not exist", c.Branch)

@@ -30,7 +30,8 @@ import (
 //   - 10: the stamps of roots, the membership epoch, removed nodes, expired lineages, the leases of mounts, and the
 //     refreshes of branches
 //   - 11: the mark of the object store
-const Format = BackupFormat
+//   - 12: take-overs
+const Format = TakeOverFormat
 
 // BackupFormat is the cluster format of release 0.6.
 const BackupFormat = 11
@@ -98,6 +99,8 @@ type State struct {
 	Inventory *catalog.Catalog `json:"-"`
 
 	Restored []Restored `json:",omitempty"` // the newest ones, oldest first
+
+	TakeOvers command.TakeOvers `json:",omitzero"`
 
 	// Files holds the configuration files newer than the base backup, by LSN within each lineage.
 	Files []command.FilesVersion `json:",omitempty"`
@@ -199,6 +202,7 @@ type Restored struct {
 	Begin    pg.LSN `json:",omitempty"`
 	Lease    uint64 `json:",omitempty"`
 	Changed  bool   `json:",omitempty"`
+	Purpose  string `json:",omitempty"`
 }
 
 // System identifies the PostgreSQL system of a history.

@@ -83,14 +83,27 @@ func (r Restore) entry() *Clone {
 	}
 }
 
+func (r Restore) entryOf(tree *datadir.Tree) *Clone {
+	entry := r.entry()
+	entry.Tablespaces = slices.Sorted(maps.Values(tree.Tablespaces()))
+	entry.wal = walSizesOf(tree.Settings)
+	return entry
+}
+
+// PrepareRestore fails if MountRestore would refuse a tree. It leaves nothing but empty directories.
+func (c *Client) PrepareRestore(ctx context.Context, r Restore, tree *datadir.Tree) error {
+	if err := r.entryOf(tree).prepareRestore(tree); err != nil {
+		return err
+	}
+	return c.replaceOutdated(ctx)
+}
+
 // MountRestore writes the overlay of a tree of a lineage and mounts it. It returns the registration once a server can
 // start. After an error nothing is left but empty directories.
 func (c *Client) MountRestore(ctx context.Context, pages *pageapi.Client, r Restore, lineage uint32, tree *datadir.Tree) (pageapi.Mount, error) {
-	entry := r.entry()
+	entry := r.entryOf(tree)
 	entry.Source = cmp.Or(pages.Source(), pageapi.DefaultSource)
 	entry.Branch, entry.LSN, entry.Major, entry.Timeline = lineage, tree.At, tree.Major, tree.Timeline
-	entry.Tablespaces = slices.Sorted(maps.Values(tree.Tablespaces()))
-	entry.wal = walSizesOf(tree.Settings)
 	if err := entry.prepareRestore(tree); err != nil {
 		return pageapi.Mount{}, err
 	}

@@ -52,7 +52,7 @@ func nodes(r *Report) (list []Fault) {
 const tooManyConnections = "SQLSTATE 53300"
 
 const ifLost = `; if the primary is lost, fence it as "The primary is lost" (docs/lost-primary.md) describes, then run: ` +
-	"everpage restore DIR --in-place --mount"
+	"everpage restore DIR --in-place --mount --take-over"
 
 // primary tells whether WAL comes in, and what of the primary's settings is wrong.
 func primary(r *Report) (list []Fault) {
@@ -63,6 +63,9 @@ func primary(r *Report) (list []Fault) {
 	server, attach := followed(r), "everpage attach CONNINFO"
 	if server == "standby" {
 		attach += " --from-standby"
+	}
+	if f.GetRemedy() != "" {
+		return []Fault{notFollowed(f)}
 	}
 	if f.GetState() == "detached" {
 		return []Fault{unattached(r)}

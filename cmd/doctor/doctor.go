@@ -108,6 +108,7 @@ func checks(r *Report) []check {
 	all := []check{
 		{"nodes", "all nodes respond", nodes, silentNodes, nil, ofCluster},
 		{"primary", "the " + followed(r) + " is attached and correctly configured", primary, primaryUnchecked, nil, ofSource},
+		{"commits", "the primary has all commits of its predecessors", leftBehind, nil, hasLeftBehind, ofSource},
 		{"slots", "the " + followed(r) + " retains WAL for the nodes, within a limit", slots, slotsUnchecked, nil, ofSource},
 		{"disk", "the nodes have enough free disk space", disks, disksUnchecked, nil, ofBoth},
 		{"object store", "all nodes reach the object store, and it has the required capabilities", objectStore, storeUnchecked, nil, ofSource},

@@ -29,6 +29,7 @@ type attachFlags struct {
 	wait, dryRun, script, newHistory, fromStandby bool
 
 	passwordFile string
+	accept       string
 	allowFrom    []string
 }
 
@@ -58,6 +59,10 @@ Attaching a different server, or one that was upgraded with pg_upgrade, starts a
 old history is kept. If you attach the old server again, its history resumes, provided that the
 server still has the WAL written in the meantime.
 
+The nodes follow a promoted standby by themselves, but not every restore. Attaching such a server
+alone accepts it. If it is on a host that is attached already, --accept does so without CONNINFO,
+and keeps the other hosts. The command prints the commits of main that the server lacks.
+
 The command returns as soon as the cluster has recorded the primary. With --wait it returns when
 pages can be read.
 
@@ -71,9 +76,20 @@ password of CONNINFO or of --password-file; the script contains only its SCRAM v
   everpage attach 'host=db.example user=replicator dbname=postgres' --wait
   everpage attach 'postgresql://replicator@billing.example/postgres' --source billing
   everpage attach 'postgresql://replicator@standby.example/postgres' --from-standby
-  everpage attach 'postgresql://replicator@db.example/postgres' --new-history`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.run(cmd, g, args[0]) },
+  everpage attach 'postgresql://replicator@db.example/postgres' --new-history
+  everpage attach --accept db2.example:5432`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if a.accept != "" {
+				return nil // runAccept checks them
+			}
+			return cobra.ExactArgs(1)(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if a.accept != "" {
+				return a.runAccept(cmd, g, args)
+			}
+			return a.run(cmd, g, args[0])
+		},
 	}
 	f := c.Flags()
 	f.BoolVar(&a.wait, "wait", false, "wait until the initial import is complete and pages can be read")
@@ -83,7 +99,8 @@ password of CONNINFO or of --password-file; the script contains only its SCRAM v
 	f.BoolVar(&a.script, "script", false, "with --dry-run: print only the psql script that prepares the server")
 	f.StringSliceVar(&a.allowFrom, "allow-from", nil, "with --dry-run: `networks` that the script admits in pg_hba.conf (default: the node's address, if it is refused)")
 	f.StringVar(&a.passwordFile, "password-file", "", "`file` on this machine that contains the role's password")
-	for _, name := range []string{"script", "allow-from", "password-file"} {
+	f.StringVar(&a.accept, "accept", "", "in place of CONNINFO: follow the server at this `HOST:PORT`, which is one of the attached hosts")
+	for _, name := range []string{"accept", "script", "allow-from", "password-file"} {
 		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"}) // the flag exists
 	}
 	return c
@@ -118,7 +135,7 @@ func (a *attachFlags) request(conninfo string) (*pb.AttachRequest, error) {
 }
 
 func (a *attachFlags) run(cmd *cobra.Command, g *globals, conninfo string) error {
-	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	ctx := cmd.Context()
 	req, err := a.request(conninfo)
 	if err != nil {
 		return usageError{err}
@@ -142,6 +159,34 @@ func (a *attachFlags) run(cmd *cobra.Command, g *globals, conninfo string) error
 	if a.dryRun {
 		return a.reportDryRun(cmd, g, req.Conninfo, resp.Checks, nil)
 	}
+	return a.report(cmd, g, client, resp, created)
+}
+
+// runAccept attaches the server on one of the attached hosts.
+func (a *attachFlags) runAccept(cmd *cobra.Command, g *globals, args []string) error {
+	if len(args) > 0 || a.dryRun || a.script || a.fromStandby || a.passwordFile != "" || len(a.allowFrom) > 0 {
+		return usageError{errors.New("--accept takes no CONNINFO, and can be combined only with --new-history and --wait")}
+	}
+	client, err := g.client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	admin, address, err := client.Admin(cmd.Context())
+	if err != nil {
+		return err
+	}
+	resp, err := admin.AcceptServer(cmd.Context(), &pb.AcceptServerRequest{Address: a.accept, NewHistory: a.newHistory})
+	if err != nil {
+		return pageapi.CallError(address, err)
+	}
+	resp.Checks = append([]*pb.Preflight{}, resp.Checks...) // an array in JSON
+	return a.report(cmd, g, client, resp, false)
+}
+
+// report prints the outcome of attaching, and waits if that was requested.
+func (a *attachFlags) report(cmd *cobra.Command, g *globals, client *pageapi.Client, resp *pb.AttachResponse, created bool) error {
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
 	if g.output == "table" {
 		printWarnings(os.Stderr, resp.Checks)
 	} else if err := g.print(out, resp.Checks, nil); err != nil {
@@ -157,7 +202,7 @@ func (a *attachFlags) run(cmd *cobra.Command, g *globals, conninfo string) error
 	}
 	if talks {
 		const next = `"everpage status --watch" shows its state, and the progress of a base backup if one is needed`
-		fmt.Fprintln(out, cmp.Or(req.Kind, "primary"), "attached;", g.hint(next))
+		fmt.Fprintln(out, cmp.Or(resp.Kind, "primary"), "attached;", g.hint(next))
 	}
 	return nil
 }

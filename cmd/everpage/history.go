@@ -25,7 +25,7 @@ func newHistory(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "history",
 		Short: "List, delete and undelete histories",
-		Long: `List histories, delete one, or cancel a deletion.
+		Long: `List histories, delete one, or cancel a deletion or a take-over.
 
 A history starts with a base backup. A new history is started when the current one cannot be
 resumed: after the primary has removed WAL that is available nowhere else, after pg_resetwal or
@@ -34,7 +34,7 @@ and can be read and restored with --branch.`,
 		Example: `  everpage history list
   everpage history drop 1`,
 	}
-	c.AddCommand(newHistoryList(g), newHistoryDrop(g), newHistoryUndrop(g))
+	c.AddCommand(newHistoryList(g), newHistoryDrop(g), newHistoryUndrop(g), newHistoryGiveBack(g))
 	return c
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
@@ -41,7 +42,8 @@ With --in-place the copy is meant to replace the primary, and keeps all settings
 and start the copy at its address. The cluster then streams from the copy immediately, without a new
 base backup. Changes that the old primary made after the target remain readable on the old lineage
 (see "everpage info"). Regardless of the retention policy, the target is retained for 7 days, or
-until the cluster streams from the copy.
+until the cluster streams from the copy. A copy without a target waits for "everpage attach" if the
+old primary has committed more.` + restoreTakeOverHelp + `
 
 With --standby the directory is a new standby, starting at the last checkpoint. The primary is not
 involved until the standby starts streaming. The standby receives WAL from the server that --primary
@@ -73,7 +75,7 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
   everpage restore /srv/before-the-delete --xid 4711 --before
   everpage restore /srv/postgres-new --time '10 minutes ago' --in-place
   everpage restore /srv/standby --standby --primary 'host=db.example user=replicator'
-  everpage restore /srv/postgres --in-place --mount
+  everpage restore /srv/postgres --in-place --take-over --mount
   everpage restore /srv/reports --standby --mount --disk 20GB --primary 'host=db.example'
   everpage restore /srv/copy --from-store s3://backups/everpage --store-key-file store.keys
   everpage restore /srv/copy --lsn 0/16B3740 --tablespace-mapping /mnt/fast=/mnt/copy`,
@@ -97,6 +99,7 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 	}
 	r.at.allFlags(c.Flags())
 	r.mountFlags.flags(c.Flags())
+	r.takeOverFlags.flags(c.Flags())
 	c.Flags().StringArrayVarP(&r.mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")
 	c.Flags().BoolVar(&r.allowMissing, "allow-missing", false, "omit damaged indexes, mark them invalid and exit with code 1, instead of writing nothing")
 	c.Flags().BoolVar(&r.salvage, "salvage", false, "write zeros for damaged pages, list them and exit with code 1, instead of failing")
@@ -113,6 +116,9 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 
 func (r *restore) checkFlags() error {
 	if err := r.mountFlags.check(r.standby); err != nil {
+		return usageError{err}
+	}
+	if err := r.takeOverFlags.check(r.inPlace); err != nil {
 		return usageError{err}
 	}
 	if err := r.checkSalvage(); err != nil {
@@ -138,14 +144,18 @@ func (r *restore) checkFlags() error {
 
 type restore struct {
 	mountFlags
-	lineage      uint32 // of what is restored
-	release      func() // of the lease of what is restored
-	warning      string // about the target
+	takeOverFlags
+	purpose      datadir.Purpose
+	began        time.Time
+	lineage      uint32   // of what is restored
+	releases     []func() // of the leases of what is restored
+	warning      string   // about the target
 	g            *globals
 	client       *pageapi.Client
 	at           *targetFlags
 	dir          string
 	mappings     []string
+	relocations  map[string]string // the parsed mappings
 	allowMissing bool
 	salvage      bool
 	scan         bool
@@ -182,6 +192,8 @@ type restored struct {
 	Salvage   *datadir.Salvage `json:"salvage,omitempty"`
 
 	ConfigurationWarnings []string `json:"configuration_warnings,omitempty"`
+
+	TakeOver *takenOver `json:"take_over,omitempty"`
 }
 
 // ending is the last transaction that the restored server knows the end of.
@@ -192,31 +204,65 @@ type ending struct {
 	Time jsonTime `json:"time"`
 }
 
+// written is a directory on which a server can start.
+type written struct {
+	tree       *datadir.Tree
+	resolution pageapi.Resolution
+	mountNotes []string
+	takenOver  *takenOver // nil without --take-over
+}
+
+// write reserves a timeline, and copies or mounts the directory.
+func (r *restore) write(ctx context.Context, point target.Point, dir string, owner owner) (*written, error) {
+	src, options, err := r.examine(ctx, &point, dir)
+	if err != nil {
+		return nil, err
+	}
+	var keep time.Duration
+	if r.inPlace {
+		keep = inPlaceLease
+	}
+	tree, err := r.client.PlanDirectory(ctx, src, options, keep)
+	if err != nil {
+		return nil, err
+	}
+	result := &written{tree: tree, resolution: point.Resolution}
+	if !r.mount {
+		return result, r.copyTree(ctx, tree, dir, owner)
+	}
+	result.mountNotes, err = r.mountTree(ctx, tree, dir, owner)
+	return result, err
+}
+
+func (r *restore) releaseLeases() {
+	for _, release := range r.releases {
+		release()
+	}
+}
+
 func (r *restore) run(ctx context.Context, w io.Writer) error {
-	began := time.Now()
+	r.began = time.Now()
+	defer r.releaseLeases()
 	dir, owner, err := r.prepare(ctx)
 	if err != nil {
 		return err
 	}
-	tree, resolution, err := r.plan(ctx, dir, owner)
-	if r.release != nil {
-		defer r.release()
-	}
+	point, err := r.resolve(ctx, owner)
 	if err != nil {
 		return r.adviseOnDamage(err)
 	}
-	var mountNotes []string
-	if r.mount {
-		mountNotes, err = r.mountTree(ctx, tree, dir, owner)
-	} else {
-		err = r.copyTree(ctx, tree, dir, owner)
+	write := r.write
+	if r.takeOver {
+		write = r.writeAsSuccessor
 	}
+	result, err := write(ctx, point, dir, owner)
 	if err != nil {
 		return r.adviseOnDamage(err)
 	}
+	tree, resolution := result.tree, result.resolution
 	v := restored{
 		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,
-		Seconds: time.Since(began).Seconds(), Missing: []string{}, Notes: append([]string{}, tree.Notes...),
+		Seconds: time.Since(r.began).Seconds(), Missing: []string{}, Notes: append([]string{}, tree.Notes...),
 		Warning: r.warning, SortOrder: r.sortWarning, Mounted: r.mount, StartWith: r.startCommand(dir, tree.Settings, owner),
 	}
 	for _, e := range resolution.Around {
@@ -225,7 +271,8 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 		}
 	}
 	v.Notes = append(v.Notes, ownerNote(tree, dir, owner)...)
-	v.Notes = append(v.Notes, mountNotes...)
+	v.Notes = append(v.Notes, result.mountNotes...)
+	v.TakeOver = result.takenOver
 	if r.g.backup != nil {
 		v.Notes = append(v.Notes, unreservedNote(tree))
 	}
@@ -300,6 +347,9 @@ func printRestored(w io.Writer, v restored) error {
 	printSalvage(w, v.Salvage)
 	if v.SortOrder != nil {
 		v.SortOrder.print(w)
+	}
+	if v.TakeOver != nil {
+		v.TakeOver.print(w)
 	}
 	_, err := fmt.Fprintf(w, "start it with: %s\n", v.StartWith)
 	return err

@@ -15,43 +15,55 @@ import (
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
 
-// plan resolves the target, reserves a timeline and describes the directory.
-func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.Tree, *pageapi.Resolution, error) {
-	targets := map[string]string{}
+// resolve finds the target, and records whether that is simply the latest state.
+func (r *restore) resolve(ctx context.Context, owner owner) (target.Point, error) {
+	r.relocations = map[string]string{}
 	for _, m := range r.mappings {
 		from, to, err := datadir.ParseTablespaceMapping(m)
 		if err != nil {
-			return nil, nil, usageError{err}
+			return target.Point{}, usageError{err}
 		}
-		targets[filepath.Clean(from)] = to
+		r.relocations[filepath.Clean(from)] = to
 	}
 	if r.standby {
 		if err := checkRestoreCommand(ctx, r.g, owner); err != nil {
-			return nil, nil, err
+			return target.Point{}, err
 		}
 	}
 	resolver := r.g.targets(r.client, "restore")
-	resolver.RequireLatest = r.inPlace && r.mount
+	resolver.RequireLatest = r.inPlace && !r.takeOver
+	resolver.Provisional = r.takeOver
 	point, err := r.g.resolve(ctx, resolver, r.at.Spec)
-	if err == nil {
-		for _, note := range r.g.reusedTargetNotes(ctx, r.client, r.at.Spec, point.Branch) {
-			point.Note = target.JoinNotes(point.Note, note)
-		}
+	if err != nil {
+		return point, err
+	}
+	for _, note := range r.g.reusedTargetNotes(ctx, r.client, r.at.Spec, point.Branch) {
+		point.Note = target.JoinNotes(point.Note, note)
 	}
 	r.warning = point.Warning
-	pos, resolution := point.Position(), &point.Resolution
+	asked, err := r.at.Parse()
+	// A time that no commit follows counts as a target only once it has passed. "now" has no reading.
+	isPast := !point.Reading.At.IsZero() && point.Reading.At.Before(r.began)
+	r.purpose.Latest = point.AtEnd && asked.Branch == 0 && !isPast
+	return point, err
+}
+
+// examine pins a point and checks it, and returns what is needed to plan its directory.
+func (r *restore) examine(ctx context.Context, point *target.Point, dir string) (_ *pageapi.Snapshot, o datadir.Options, err error) {
+	pos := point.Position()
 	short, cancel := context.WithTimeout(ctx, r.g.timeout)
 	defer cancel()
 	var standby *datadir.Standby
-	if r.standby && err == nil {
+	if r.standby {
 		pos, standby, err = newStandby(short, r.g, r.client, r.primary)
-	}
-	if err != nil {
-		return nil, nil, err
+		if err != nil {
+			return nil, o, err
+		}
 	}
 	if pos.Branch == 0 { // main may move while a directory is written
 		if pinned, err := r.client.Resolve(short, pageapi.Target{LSN: pos.LSN}); err == nil {
@@ -60,7 +72,7 @@ func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.T
 	}
 	src, err := r.client.Snapshot(short, pos)
 	if err != nil {
-		return nil, nil, err
+		return nil, o, err
 	}
 	r.lineage = src.Position().Branch
 	if r.disk > 0 {
@@ -68,47 +80,58 @@ func (r *restore) plan(ctx context.Context, dir string, owner owner) (*datadir.T
 	}
 	cluster, err := src.Cluster(short, src.LSN())
 	if err != nil {
-		return nil, nil, err
+		return nil, o, err
 	}
-	r.configWarnings = r.configurationWarnings(cluster)
-	if err := datadir.CheckMapping(targets, cluster.Tablespaces); err != nil {
-		return nil, nil, usageError{err}
+	if err := datadir.CheckMapping(r.relocations, cluster.Tablespaces); err != nil {
+		return nil, o, usageError{err}
 	}
-	if r.release, err = target.Pin(short, r.client, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()}); err != nil {
-		return nil, nil, err
+	release, err := target.Pin(short, r.client, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()})
+	if err != nil {
+		return nil, o, err
 	}
+	r.releases = append(r.releases, release)
 	// What surrounds the target is known only now that it has been received.
 	if found, err := r.client.Resolve(short, pageapi.Target{Branch: pos.Branch, LSN: src.LSN()}); err == nil {
-		resolution.Around = found.Around
+		point.Around = found.Around
 	}
-	if err := r.checkSortOrder(ctx, src); err != nil {
-		return nil, nil, err
-	}
-	if r.scan && !r.salvage {
-		if err := r.scanAll(ctx, src); err != nil {
-			return nil, nil, err
+	if fenced := r.purpose.TakeOver != ""; !fenced {
+		if err := r.checkSnapshot(ctx, src, cluster); err != nil {
+			return nil, o, err
 		}
 	}
 	lost, err := r.findLost(ctx, src)
 	if err != nil {
-		return nil, nil, err
+		return nil, o, err
 	}
-	o := datadir.Options{
+	o = datadir.Options{
+		Purpose: r.purpose,
 		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing && !r.salvage, KeepDamage: r.mount, Zero: lost,
-		TablespaceTarget: datadir.TablespacesBeside(dir, targets),
+		TablespaceTarget: datadir.TablespacesBeside(dir, r.relocations),
 		LocaleExists:     clone.Locales(),
 		PathExists: func(path string) bool {
 			_, err := os.Stat(path)
 			return err == nil
 		},
 	}
-	var keep time.Duration
-	if r.inPlace {
-		keep = inPlaceLease
-	}
-	tree, err := r.client.PlanDirectory(ctx, src, o, keep)
-	return tree, resolution, err
+	return src, o, nil
 }
+
+// checkSnapshot runs the checks that may take long. Those of a take-over's trial stand for its slightly later position.
+func (r *restore) checkSnapshot(ctx context.Context, src *pageapi.Snapshot, cluster *datadir.Cluster) error {
+	r.configWarnings = r.configurationWarnings(cluster)
+	if r.replacesLatest() && cluster.FilesKnown != datadir.AllFilesKnown {
+		r.configWarnings = append(r.configWarnings, r.configurationAge(ctx)...)
+	}
+	if err := r.checkSortOrder(ctx, src); err != nil {
+		return err
+	}
+	if r.scan && !r.salvage {
+		return r.scanAll(ctx, src)
+	}
+	return nil
+}
+
+func (r *restore) replacesLatest() bool { return r.inPlace && r.purpose.Latest }
 
 // newStandby finds where a new standby begins, and tells it where its WAL comes from.
 func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary string) (pageapi.Position, *datadir.Standby, error) {
@@ -163,9 +186,42 @@ func (r *restore) configurationWarnings(c *datadir.Cluster) (warnings []string) 
 	if !hasRules {
 		warnings = append(warnings, "the source's pg_hba.conf was not captured; check the copy's access rules before clients connect")
 	}
-	if c.FilesKnown == datadir.LastFilesKnown && r.g.backup == nil { // --from-store never asks the source
+	if c.FilesKnown == datadir.LastFilesKnown && r.g.backup == nil && !r.replacesLatest() { // --from-store never asks the source
 		warnings = append(warnings, "the source could not be asked for its configuration, so the copy has the settings and access rules "+
 			"that were captured last; repeat any later change")
 	}
 	return warnings
+}
+
+// configurationAge warns unless a node has captured the primary's configuration since the command began.
+func (r *restore) configurationAge(ctx context.Context) []string {
+	when := "at an unknown time, since the node that did so has restarted or does not respond"
+	if ages := r.captureAges(ctx); len(ages) > 0 {
+		if slices.Min(ages) <= time.Since(r.began) {
+			return nil
+		}
+		when = slices.Min(ages).Round(time.Second).String() + " ago"
+	}
+	return []string{"the source could not be asked for its configuration, so the copy has the settings and access rules " +
+		"that were captured last, " + when + "; repeat any later change"}
+}
+
+// captureAges returns how long ago the nodes have captured the configuration, as far as they can be asked.
+func (r *restore) captureAges(ctx context.Context) (ages []time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, r.g.timeout)
+	defer cancel()
+	admin, _, err := r.client.Admin(ctx)
+	if err != nil {
+		return nil
+	}
+	status, err := admin.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return nil
+	}
+	for _, node := range status.Nodes {
+		if h := node.Health; h != nil && h.ConfigurationSeconds != nil {
+			ages = append(ages, time.Duration(*h.ConfigurationSeconds*float64(time.Second)))
+		}
+	}
+	return ages
 }

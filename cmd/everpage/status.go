@@ -172,6 +172,9 @@ type followView struct {
 	Kind       string            `json:"kind,omitempty"`
 	Standby    *pb.StandbyStatus `json:"standby,omitempty"`
 	LastCommit time.Time         `json:"last_commit,omitzero"`
+
+	TakeOver   *pb.PendingTakeOver `json:"take_over,omitempty"`
+	LeftBehind []*pb.LeftBehind    `json:"left_behind,omitempty"`
 }
 
 func statusJSON(st *pb.StatusResponse) statusView {
@@ -181,6 +184,7 @@ func statusJSON(st *pb.StatusResponse) statusView {
 		Primary_: pg.LSN(f.PrimaryLsn), Received: pg.LSN(f.ReceivedLsn), Durable: pg.LSN(f.DurableLsn), Readable: pg.LSN(f.ReadableLsn),
 		Stored: pg.LSN(f.StoredLsn), Consistent: pg.LSN(f.ConsistentLsn), ImportDone: f.ImportBytesDone, ImportTotal: f.ImportBytesTotal,
 		Records: f.Records, Rate: f.WalBytesPerSecond, Warnings: append([]string{}, f.Warnings...), Kind: f.Kind, Standby: f.Standby,
+		TakeOver: f.TakeOver, LeftBehind: f.LeftBehind,
 	}
 	if f.LastCommitUs != 0 {
 		v.LastCommit = time.UnixMicro(f.LastCommitUs).UTC()

@@ -160,7 +160,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Log:      s.log,
 		Duties:   s.duties,
 	})
-	waiter := latest.New(cfg.connector(), s.store, s.cluster.State, s.follower.RecordEnd, s.log)
+	waiter := latest.New(s.follower.Connector(), s.store, s.cluster.State, s.follower.RecordEnd, s.log)
 	s.services = rpc.New(rpc.Options{
 		Node:         cfg.Node,
 		ClusterName:  cfg.Cluster,
@@ -199,7 +199,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		SlotOwner:     fsm.SlotOwner(cfg.Cluster, s.name),
 		Cluster:       s.cluster,
 		Peers:         s.peers,
-		Connector:     cfg.connector(),
+		Connector:     s.follower.Connector(),
 		Follower:      s.follower,
 		Retention:     horizons,
 		Usage:         usage,

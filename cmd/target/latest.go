@@ -45,6 +45,7 @@ func (r *Resolver) lookUpCurrent(ctx context.Context, s Spec) (Point, error) {
 	case stale == "":
 	case err != nil:
 		err = fmt.Errorf("%w; %s", err, stale)
+	case r.Provisional && p.Reading.At.IsZero():
 	case p.AtEnd || p.Branch != r.latest.Branch:
 		p.Warning = JoinNotes(p.Warning, stale)
 	}

@@ -70,6 +70,10 @@ var Table = map[string]Rule{
 
 	"AdminService/Attach":            {Roles: admin, Changes: true},
 	"AdminService/Detach":            {Roles: admin, Changes: true},
+	"AdminService/AcceptServer":      {Roles: admin, Changes: true},
+	"AdminService/TakeOver":          {Roles: admin, Changes: true},
+	"AdminService/GiveBack":          {Roles: admin, Changes: true},
+	"AdminService/ConfirmTakeOver":   {Roles: admin},
 	"AdminService/DropHistory":       {Roles: admin, Changes: true},
 	"AdminService/Status":            {Roles: status, Scope: SourceOrCluster},
 	"AdminService/Info":              {Roles: reader, Branch: true},
@@ -138,6 +142,7 @@ var Table = map[string]Rule{
 	"NodeService/Join":           {Roles: node, Scope: WholeCluster},
 	"NodeService/Propose":        {Roles: node, Scope: WholeCluster},
 	"NodeService/State":          {Roles: node, Scope: BetweenNodes},
+	"NodeService/Witness":        {Roles: node, Scope: BetweenNodes},
 	"NodeService/FetchWAL":       {Roles: node, Scope: BetweenNodes},
 	"NodeService/ArchiveSegment": {Roles: node, Scope: BetweenNodes},
 	"NodeService/FindMark":       {Roles: node, Scope: BetweenNodes},

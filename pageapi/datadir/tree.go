@@ -44,6 +44,8 @@ type Options struct {
 	Planned map[pg.TimelineID][]byte
 	// Reason is the human-readable reason in the new history file.
 	Reason string
+	// Purpose is appended to the reason by the client that reserves the timeline of a restore.
+	Purpose Purpose
 	// Begun, if set, is called as soon as the tree's Head is known, before relations are listed. It needs
 	// Configuration.
 	Begun func(*Tree) error

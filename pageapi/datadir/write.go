@@ -74,6 +74,24 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 	if err != nil {
 		return err
 	}
+	if err := Prepare(t, dir, o.Owner); err != nil {
+		return err
+	}
+	w := &writer{tree: t, dir: dir, o: o, started: time.Now()}
+	if w.o.Workers <= 0 {
+		w.o.Workers = 4
+	}
+	if w.o.Every <= 0 {
+		w.o.Every = time.Second
+	}
+	if err := o.Owner.as(func() error { return w.write(ctx) }); err != nil {
+		return &IncompleteError{dir, err}
+	}
+	return nil
+}
+
+// Prepare is the first step of Write. It checks the locations of a tree and their free space, and creates them empty.
+func Prepare(t *Tree, dir string, owner *Owner) error {
 	if err := CheckEmpty(dir); err != nil && !t.rest {
 		return err
 	}
@@ -87,17 +105,7 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 	if err := CheckSpace(t, dir, 0); err != nil {
 		return err
 	}
-	w := &writer{tree: t, dir: dir, o: o, started: time.Now()}
-	if w.o.Workers <= 0 {
-		w.o.Workers = 4
-	}
-	if w.o.Every <= 0 {
-		w.o.Every = time.Second
-	}
-	if err := w.makePlaces(); err != nil {
-		return &IncompleteError{dir, err}
-	}
-	if err := o.Owner.as(func() error { return w.write(ctx) }); err != nil {
+	if err := makePlaces(t, dir, owner); err != nil {
 		return &IncompleteError{dir, err}
 	}
 	return nil
@@ -133,15 +141,15 @@ type writer struct {
 func (w *writer) path(e *Entry) string { return filepath.Join(w.dir, filepath.FromSlash(e.Path)) }
 
 // makePlaces makes the directory and those of tablespaces.
-func (w *writer) makePlaces() error {
-	if !w.tree.rest {
-		if err := w.o.Owner.claim(w.dir); err != nil {
+func makePlaces(t *Tree, dir string, owner *Owner) error {
+	if !t.rest {
+		if err := owner.claim(dir); err != nil {
 			return err
 		}
 	}
-	for _, e := range w.tree.Entries() {
+	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
-			if err := w.o.Owner.claim(e.Link); err != nil {
+			if err := owner.claim(e.Link); err != nil {
 				return fmt.Errorf("tablespace: %w", err)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -91,14 +92,15 @@ func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode,
 		return nil, err
 	}
 	if l.SystemID != 0 && hosts(cfg) > 1 {
-		before := cfg.ValidateConnect
+		before, addressOf := cfg.ValidateConnect, traceAddress(cfg)
 		cfg.ValidateConnect = func(ctx context.Context, c *pgconn.PgConn) error {
 			if before != nil {
 				if err := before(ctx, c); err != nil {
 					return err
 				}
 			}
-			if err := l.validate(ctx, c, mode); err != nil {
+			address := addressOf(c.Conn().RemoteAddr())
+			if err := via.validate(ctx, &Conn{pgc: c, where: address, address: address, mode: mode}, l); err != nil {
 				return fmt.Errorf("%s: %w", c.Conn().RemoteAddr(), err)
 			}
 			return nil
@@ -110,49 +112,65 @@ func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode,
 	return via.connect(ctx, cfg, mode)
 }
 
-// hosts counts the servers that a configuration names. One server is there several times where it is tried with and without TLS.
-func hosts(cfg *pgconn.Config) int {
-	seen := map[string]bool{}
-	seen[net.JoinHostPort(cfg.Host, strconv.Itoa(int(cfg.Port)))] = true
+// hosts counts the servers that a configuration names.
+func hosts(cfg *pgconn.Config) int { return len(addresses(cfg)) }
+
+// addresses lists the servers of a configuration, which repeats those that are tried with and without TLS.
+func addresses(cfg *pgconn.Config) []string {
+	list := []string{net.JoinHostPort(cfg.Host, strconv.Itoa(int(cfg.Port)))}
 	for _, f := range cfg.Fallbacks {
-		seen[net.JoinHostPort(f.Host, strconv.Itoa(int(f.Port)))] = true
+		if address := net.JoinHostPort(f.Host, strconv.Itoa(int(f.Port))); !slices.Contains(list, address) {
+			list = append(list, address)
+		}
 	}
-	return len(seen)
+	return list
 }
 
-// validate asks a server for its line.
-func (l ServerIdentity) validate(ctx context.Context, c *pgconn.PgConn, mode Mode) error {
-	if mode == Replication {
-		id, err := pglogrepl.IdentifySystem(ctx, c)
-		if err != nil {
-			return err
-		}
-		systemID, err := strconv.ParseUint(id.SystemID, 10, 64)
-		if err != nil {
-			return err
-		}
-		return l.check(systemID, pg.TimelineID(id.Timeline))
-	}
-	results, err := c.Exec(ctx, "SELECT system_identifier, CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_walfile_name(pg_current_wal_lsn()) END FROM pg_control_system()").ReadAll()
+// validate rejects a host that does not match an identity, or that the Filter does not admit.
+func (via Connector) validate(ctx context.Context, c *Conn, l ServerIdentity) error {
+	server, err := c.systemAndTimeline(ctx)
 	if err != nil {
 		return err
 	}
-	if len(results) != 1 || len(results[0].Rows) != 1 || len(results[0].Rows[0]) != 2 {
-		return errors.New("the server did not report its system identifier")
+	if via.Filter != nil && server.SystemID == l.SystemID { // it knows more of the reason than the identity does
+		candidate := Candidate{Address: c.address, Server: server}
+		if c.mode == Replication {
+			history, err := TimelineHistory(ctx, c, server.Timeline)
+			if err != nil {
+				return err
+			}
+			candidate.History = &history
+		}
+		if err := via.Filter.Admit(ctx, candidate); err != nil {
+			return err
+		}
 	}
-	row := results[0].Rows[0]
+	return l.check(server.SystemID, server.Timeline)
+}
+
+// systemAndTimeline returns a Server with only SystemID, Timeline and InRecovery. Over SQL, it fails for a standby.
+func (c *Conn) systemAndTimeline(ctx context.Context) (Server, error) {
+	if c.mode == Replication {
+		id, err := pglogrepl.IdentifySystem(ctx, c.pgc)
+		if err != nil {
+			return Server{}, err
+		}
+		systemID, err := strconv.ParseUint(id.SystemID, 10, 64)
+		return Server{SystemID: systemID, Timeline: pg.TimelineID(id.Timeline), InRecovery: c.pgc.ParameterStatus("in_hot_standby") == "on"}, err
+	}
+	row, err := c.row(ctx, "SELECT system_identifier, CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_walfile_name(pg_current_wal_lsn()) END FROM pg_control_system()", 2)
+	if err != nil {
+		return Server{}, err
+	}
 	if len(row[1]) < 8 {
-		return ErrStandby
+		return Server{}, ErrStandby
 	}
 	systemID, err := strconv.ParseUint(string(row[0]), 10, 64)
 	if err != nil {
-		return err
+		return Server{}, err
 	}
 	timeline, err := strconv.ParseUint(string(row[1][:8]), 16, 32)
-	if err != nil {
-		return err
-	}
-	return l.check(systemID, pg.TimelineID(timeline))
+	return Server{SystemID: systemID, Timeline: pg.TimelineID(timeline)}, err
 }
 
 // parseMajor reads server_version: 15.18 (Debian …), 18beta1, 17devel.

@@ -21,6 +21,8 @@ type Network interface {
 type Connector struct {
 	// Network, if set, carries all connections, including cancel requests. It must detect dead peers itself.
 	Network Network
+	// Filter, if set, is asked about each server that a Receiver connects to, and wherever ConnectOne chooses a host.
+	Filter Filter
 }
 
 // dialFunc returns the function with which the driver dials.

@@ -219,7 +219,7 @@ func (r *Receiver) stream(ctx context.Context, failures *int) error {
 func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) {
 	setup, cancel := context.WithTimeoutCause(ctx, setupTimeout, fmt.Errorf("%w: no response within %v", ErrSilent, setupTimeout))
 	defer cancel()
-	via := Connector{Network: socketNetwork{r.o.Connector}}
+	via := Connector{Network: socketNetwork{r.o.Connector}, Filter: r.o.Connector.Filter}
 	c, err := via.ConnectOne(setup, r.o.Conninfo, Replication, r.o.Name, ServerIdentity{r.o.SystemID, max(pos.Timeline, r.o.Newest), r.o.Kind})
 	if err != nil {
 		return nil, err
@@ -237,6 +237,9 @@ func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) 
 	}
 	h, err := TimelineHistory(setup, c, server.Timeline)
 	if err != nil {
+		return nil, err
+	}
+	if err := r.admit(setup, c, Candidate{Address: c.address, Server: server, History: &h}); err != nil {
 		return nil, err
 	}
 	from, err := locate(pos, server, h, r.o.SegmentSize)
@@ -259,4 +262,23 @@ func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) 
 	s.flushed.Store(uint64(pos.Next))
 	s.serverEnd.Store(uint64(server.Position))
 	return s, nil
+}
+
+// admit asks the Filter, if there is one, and then adds the server's synchronous_standby_names to the status.
+func (r *Receiver) admit(ctx context.Context, c *Conn, candidate Candidate) error {
+	filter := r.o.Connector.Filter
+	if filter == nil {
+		return nil
+	}
+	if err := filter.Admit(ctx, candidate); err != nil {
+		return err
+	}
+	names, err := c.SynchronousNames(ctx, ServerIdentity{Kind: r.o.Kind})
+	if err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.status.Server.SynchronousNames = names
+	return nil
 }

@@ -26,7 +26,7 @@ var (
 
 // refusals end Run: no retry mends them without someone's decision.
 var refusals = []error{ErrSystem, ErrMajor, ErrSegment, ErrTimeline, ErrBehind, ErrDiverged, ErrWALRemoved, ErrWALLevel, ErrSlotMissing, ErrSlotLost, ErrSlotLogical,
-	ErrUnsupported, ErrConninfo}
+	ErrUnsupported, ErrConninfo, ErrNotFollowed}
 
 // Refused reports whether an error is permanent: another cluster, diverged WAL, a gap, or WAL that a sink found invalid
 // or different from what it holds.

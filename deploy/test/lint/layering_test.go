@@ -174,6 +174,7 @@ var may = map[string][]string{
 	"cmd/node/internal/named":       engine("cmd/node/internal/peer"),
 	"cmd/node/internal/reconcile":   engine("pageapi/pagepb"),
 	"cmd/node/internal/syncrep":     engine(),
+	"cmd/node/internal/succession":  engine("pageapi/datadir"),
 	"cmd/node/internal/slotkeeper":  engine(),
 	"cmd/node/internal/survey":      {"cluster", "cmd/node/internal/peer", "pageapi/pagepb", "wal/pg"},
 	"cmd/node/internal/keys":        engine(),

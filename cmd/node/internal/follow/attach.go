@@ -14,6 +14,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/host"
+	"everpage/cmd/node/internal/succession"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
@@ -38,11 +39,12 @@ func (stateError) Unwrap() error   { return ErrState }
 // Attacher attaches and detaches primaries.
 type Attacher struct {
 	env
-	control *control
-	status  *reporter
-	slots   *Slots
-	host    *host.Host
-	current func() Status // Follower.Status
+	admission *admission
+	control   *control
+	status    *reporter
+	slots     *Slots
+	host      *host.Host
+	current   func() Status // Follower.Status
 
 	mu retry.Mutex // serializes Attach and Detach
 }
@@ -50,18 +52,26 @@ type Attacher struct {
 // Attach records the primary to follow, and Follower.Run acts on that. A server that cannot continue the current
 // history starts a new one, as does any server with newHistory. A server that was followed earlier resumes its own
 // history.
-//
-// It returns the start of the server's current WAL segment. Only a history that ends before it can turn out to have a gap.
-func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) (segment pg.LSN, _ error) {
-	server, where, err := a.identify(ctx, conninfo)
+func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) (Attached, error) {
+	p, err := a.admission.examine(ctx, conninfo)
 	if err != nil {
-		return 0, err
+		return Attached{}, err
 	}
-	return server.SegmentSize.Floor(server.Position), a.record(ctx, server, conninfo, where, kind, newHistory)
+	if !p.IsMain() || p.verdict != succession.Follow { // the verdict must not rest on a stale state
+		if err := a.syncState(ctx); err != nil {
+			return Attached{}, err
+		}
+		p.judgment, err = a.admission.judge(ctx, a.cluster.State(), p.candidate)
+		if err != nil {
+			return Attached{}, err
+		}
+	}
+	return p.outcome(), a.record(ctx, p, conninfo, kind, newHistory)
 }
 
-// record is Attach for a server that has been identified.
-func (a *Attacher) record(ctx context.Context, server stream.Server, conninfo, where string, kind pg.ServerKind, newHistory bool) error {
+// record is Attach for a server that has been examined.
+func (a *Attacher) record(ctx context.Context, p applicant, conninfo string, kind pg.ServerKind, newHistory bool) error {
+	server, where := p.server(), p.where
 	if err := server.CheckKind(kind); err != nil {
 		return err
 	}
@@ -80,16 +90,16 @@ func (a *Attacher) record(ctx context.Context, server stream.Server, conninfo, w
 	}
 	to := attachCommand(conninfo, where, kind, server, cmp.Or(a.cluster.Leader(), a.cluster.ID()), slots)
 	st := a.control.view()
-	step, err := planAttach(a.cluster.State(), st, server, conninfo, where, kind, newHistory)
+	step, err := planAttach(a.cluster.State(), st, p, conninfo, kind, newHistory)
 	if err != nil {
 		return err
 	}
-	if err := a.checkAttach(ctx, step, conninfo, kind, server); err != nil {
+	if err := a.checkAttach(ctx, step, conninfo, kind, p); err != nil {
 		return err
 	}
 	switch step { // doctor recognizes these reasons by their text
 	case attachNewHistory:
-		return a.begin(ctx, to, server, "a new history was asked for")
+		return a.begin(ctx, to, p, "a new history was asked for")
 	case attachOther:
 		if !newHistory {
 			resumes, err := a.resumeHistory(ctx, conninfo, kind, server, slots)
@@ -100,22 +110,35 @@ func (a *Attacher) record(ctx context.Context, server stream.Server, conninfo, w
 				to.Importer = ""
 			}
 		}
-		return a.begin(ctx, to, server, fmt.Sprintf("PostgreSQL %d of system %d was attached", server.Major, server.SystemID))
+		return a.begin(ctx, to, p, fmt.Sprintf("PostgreSQL %d of system %d was attached", server.Major, server.SystemID))
 	case attachAgain:
 		if kind != pg.KindReplay || !st.Imported { // a new replay at the same address needs slots
 			return a.retryImport(ctx)
 		}
 	}
-	if st.Imported {
-		// The history continues after a detach, which dropped the slots, or on a promoted standby, which never had
-		// them. The receivers find out whether the server still has the intervening WAL.
-		st.Conninfo, st.Kind = conninfo, kind
-		if err := a.slots.ensureAll(ctx, st, slots); err != nil {
+	return a.resume(ctx, to, p)
+}
+
+// resume continues the current history with a server, or starts the first.
+func (a *Attacher) resume(ctx context.Context, to command.Attach, p applicant) error {
+	if p.isCopy() { // first, because this fails if a take-over has been given back, and the old address must then stay
+		if err := a.changeRound(ctx, func() error { return a.forkToCopy(ctx, p.judgment, a.status) }); err != nil {
 			return err
 		}
 	}
-	_, err = a.cluster.Propose(ctx, &to)
-	return err
+	st := a.control.view()
+	if st.Imported {
+		// The history continues after a detach, which dropped the slots, or on a promoted standby, which never had
+		// them. The receivers find out whether the server still has the intervening WAL.
+		st.Conninfo, st.Kind = to.Conninfo, to.Kind
+		if err := a.slots.ensureAll(ctx, st, to.Slots); err != nil {
+			return err
+		}
+	}
+	return a.changeRound(ctx, func() error {
+		_, err := a.cluster.Propose(ctx, &to)
+		return err
+	})
 }
 
 // attachStep is the effect of attaching a server.
@@ -129,7 +152,11 @@ const (
 )
 
 // planAttach decides what attaching a server does, or refuses it. A dry run and the real one share it.
-func planAttach(s *cluster.State, st target, server stream.Server, conninfo, where string, kind pg.ServerKind, newHistory bool) (step attachStep, err error) {
+func planAttach(s *cluster.State, st target, p applicant, conninfo string, kind pg.ServerKind, newHistory bool) (step attachStep, err error) {
+	if p.verdict == succession.Fenced || p.verdict == succession.Revoked {
+		return step, StateErrorf("%v", p.judgment)
+	}
+	server, where := p.server(), p.where
 	same := st.SystemIdentifier == server.SystemID && st.Major == server.Major && st.WALSegmentSize == uint32(server.SegmentSize)
 	if err := checkKind(s, server, kind, same && !newHistory && !st.Deleted); err != nil {
 		return step, err
@@ -142,6 +169,8 @@ func planAttach(s *cluster.State, st target, server stream.Server, conninfo, whe
 		step = attachNewHistory
 	case !same && st.SystemIdentifier != 0, st.Deleted, st.Branch == 0 && len(s.Branches) > 0:
 		step = attachOther
+	case p.isCopy():
+		return attachContinue, p.checkCopy(st.Conninfo == conninfo)
 	case st.Conninfo == conninfo && st.Kind == kind:
 		return attachAgain, nil
 	case st.Imported && server.Timeline < st.Timeline && !server.InRecovery:
@@ -168,22 +197,23 @@ func checkKind(s *cluster.State, server stream.Server, kind pg.ServerKind, conti
 }
 
 // DryAttach reports what Attach would do to the cluster's history, or why it would refuse. It reports nothing for a
-// server that cannot be identified: Preflight does.
-func (a *Attacher) DryAttach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) []Check {
+// server that cannot be identified: Preflight does. See Attached for parting.
+func (a *Attacher) DryAttach(ctx context.Context, conninfo string, kind pg.ServerKind, newHistory bool) (_ []Check, parting command.Position) {
 	st := a.control.view()
 	applied := a.applied(st.Branch) // before the server's position is read
-	server, where, err := a.identify(ctx, conninfo)
+	p, err := a.admission.examine(ctx, conninfo)
 	if err != nil {
-		return nil
+		return nil, command.Position{}
 	}
+	server, where := p.server(), p.where
 	c := Check{Name: "history", Level: levelOK}
 	s := a.cluster.State()
-	step, err := planAttach(s, st, server, conninfo, where, kind, newHistory)
+	step, err := planAttach(s, st, p, conninfo, kind, newHistory)
 	if err == nil && conninfo != s.Follow.Conninfo {
 		err = a.refuseShared(ctx, s, s.SourceName(), conninfo, where)
 	}
 	if err == nil {
-		err = a.checkAttach(ctx, step, conninfo, kind, server)
+		err = a.checkAttach(ctx, step, conninfo, kind, p)
 	}
 	switch {
 	case err != nil:
@@ -203,7 +233,7 @@ func (a *Attacher) DryAttach(ctx context.Context, conninfo string, kind pg.Serve
 	default:
 		c.Message = "the current history will continue if the server still has the intervening WAL, or a node's --restore-command finds it"
 	}
-	return []Check{c}
+	return []Check{c}, p.outcome().Parting
 }
 
 func attachCommand(conninfo, where string, kind pg.ServerKind, server stream.Server, importer string, slots []string) command.Attach {
@@ -296,17 +326,19 @@ func (a *Attacher) stopFollowing(ctx context.Context) error {
 
 // checkAttach fails if attaching would end the streams that the present primary's commits need: for good if the nodes
 // move to another server, or for the duration of a base backup. It also keeps one import from displacing another.
-func (a *Attacher) checkAttach(ctx context.Context, step attachStep, conninfo string, kind pg.ServerKind, server stream.Server) error {
+func (a *Attacher) checkAttach(ctx context.Context, step attachStep, conninfo string, kind pg.ServerKind, p applicant) error {
 	s := a.cluster.State()
 	switch {
-	case step == attachAgain, s.Follow.Conninfo == "":
+	case step == attachAgain, s.Follow.Conninfo == "", p.state.TakeOvers.Pending.ID != "":
 		return nil
 	case kind == pg.KindReplay:
 		if _, where, err := a.identify(ctx, s.Follow.Conninfo); err == nil {
 			return StateErrorf("another import into source %q is running on %s", s.SourceName(), where)
 		}
 		return nil
-	case step == attachContinue && a.host.StreamsFrom(ctx, s, conninfo, server.Timeline == s.FollowedTimeline()):
+	case step == attachContinue && p.isCopy() && hasLineage(s, *p.Copy): // the nodes have just followed it
+		return nil
+	case step == attachContinue && !p.isCopy() && a.host.StreamsFrom(ctx, s, conninfo, p.server().Timeline == s.FollowedTimeline()):
 		// It is the same server.
 		return nil
 	case !a.host.StreamsFrom(ctx, s, s.Follow.Conninfo, a.current().State == StateStreaming): // there is no stream to end
@@ -321,17 +353,32 @@ func (a *Attacher) checkAttach(ctx context.Context, step attachStep, conninfo st
 func allNodes(fsm.Node) bool { return true }
 
 // begin commits the start of a new history, or the return to an earlier one if to.Importer is empty.
-func (a *Attacher) begin(ctx context.Context, to command.Attach, server stream.Server, reason string) error {
+func (a *Attacher) begin(ctx context.Context, to command.Attach, p applicant, reason string) error {
 	s := a.cluster.State()
 	if !s.AllKnow(fsm.SeveralFormat) {
 		return StateErrorf("%s: cannot start another history until all nodes run a release that supports multiple histories", reason)
 	}
-	idle := a.control.whenIdle()
-	if _, err := a.cluster.Propose(ctx, &command.BeginHistory{Attach: to, Timeline: server.Timeline, Reason: reason, Epoch: s.Follow.Epoch}); err != nil {
+	return a.changeRound(ctx, func() error {
+		begin := &command.BeginHistory{Attach: to, Timeline: p.server().Timeline, Reason: reason, Epoch: s.Follow.Epoch, Succession: p.succession()}
+		_, err := a.cluster.Propose(ctx, begin)
+		return err
+	})
+}
+
+// changeRound commits a change. If that ends the current round, it also clears the round's failure from the status, so
+// that the client does not mistake it for a new one.
+func (a *Attacher) changeRound(ctx context.Context, commit func() error) error {
+	changed, idle := a.control.currentRound()
+	if err := commit(); err != nil {
 		return err
 	}
 	if err := a.control.refresh(a.cluster.State()); err != nil {
 		return err
+	}
+	select {
+	case <-changed:
+	default:
+		return nil
 	}
 	select { // wait until the old round can no longer update the status
 	case <-idle:

@@ -105,11 +105,11 @@ func (c *control) setPaused(paused bool) <-chan struct{} {
 	return c.idle
 }
 
-// whenIdle returns the idle channel of the current round.
-func (c *control) whenIdle() <-chan struct{} {
+// currentRound returns the channels of the current round.
+func (c *control) currentRound() (changed, idle <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.idle
+	return c.changed, c.idle
 }
 
 // untilChanged runs fn with a context that is canceled when changed is closed.

@@ -5,6 +5,8 @@
 //
 //	control     the target and its phase; restarting and pausing Run
 //	Attacher    attach, detach and their checks
+//	admission   which servers are followed
+//	contactLog  what a take-over must know of a lost primary
 //	imports     base backups, and lineages copied from peers
 //	feed        streaming from the primary or a peer
 //	Promises    to clients, that WAL comes only from the feeder
@@ -128,14 +130,16 @@ type Follower struct {
 	Slots    *Slots
 
 	env
-	control  *control
-	status   *reporter
-	spools   *spools
-	imports  *imports
-	ingester *ingester
-	tails    *tailKeeper
-	throttle historyThrottle
-	feeding  atomic.Pointer[feed] // nil while no lineage is being received
+	admission *admission
+	contact   *contactLog
+	control   *control
+	status    *reporter
+	spools    *spools
+	imports   *imports
+	ingester  *ingester
+	tails     *tailKeeper
+	throttle  historyThrottle
+	feeding   atomic.Pointer[feed] // nil while no lineage is being received
 }
 
 // archives reports whether the cluster archives WAL, even if this node has no object store.
@@ -145,6 +149,8 @@ func (o *Options) archives() bool { return o.Objects != nil || o.Cluster.State()
 func New(opt Options) (*Follower, error) {
 	e, archives := env{&opt, opt.Cluster, opt.Store, opt.Peers, opt.Log, &Promises{}}, opt.archives
 	f := &Follower{env: e, Promises: e.promises, status: &reporter{log: e.log, last: Status{State: StateDetached}}}
+	f.admission = &admission{env: e, localReplay: f.LocalReplay}
+	opt.Connector.Filter = f.admission
 	f.control = &control{changed: make(chan struct{}), idle: make(chan struct{})}
 	f.control.targetOf = func(s *cluster.State) (target, error) { return targetOf(e.opt, e.cluster.ID(), s) }
 	close(f.control.idle)
@@ -153,7 +159,7 @@ func New(opt Options) (*Follower, error) {
 	f.Slots = &Slots{owner: opt.SlotOwner, cluster: e.cluster, connector: opt.Connector, archived: archives, keeper: keeper}
 	f.Host = &host.Host{
 		Cluster: e.cluster, Peers: e.peers, Connector: opt.Connector, Log: e.log, Duties: opt.Duties, Node: opt.Node, Direct: opt.Direct,
-		Archives: archives, WALRanges: f.spools.ranges, PrimaryUp: f.primaryUp, MayLeave: opt.MayLeave,
+		Archives: archives, WALRanges: f.spools.ranges, PrimaryUp: f.primaryUp, MayLeave: opt.MayLeave, OnSetting: f.observeSetting,
 	}
 	f.Config = primaryconf.New(primaryconf.Options{
 		Cluster: e.cluster, Store: e.store, Connector: opt.Connector, Log: e.log, Duties: opt.Duties, Streaming: f.status.streaming,
@@ -163,8 +169,9 @@ func New(opt Options) (*Follower, error) {
 			return primaryconf.Primary{Conninfo: st.Conninfo, Identity: st.identity(), Branch: st.Branch}, ok
 		},
 	})
+	f.contact = openContactLog(opt.Data, e.log, f.Config.Changed)
 	f.Archiver = &Archiver{env: e, inUse: f.control.inUse, status: f.status, host: f.Host, keeper: keeper, by: map[uint32]*archive.Archiver{}}
-	f.Attacher = &Attacher{env: e, control: f.control, status: f.status, slots: f.Slots, host: f.Host, current: f.Status}
+	f.Attacher = &Attacher{env: e, admission: f.admission, control: f.control, status: f.status, slots: f.Slots, host: f.Host, current: f.Status}
 	f.Files = Files{env: e, spools: f.spools, current: f.Status}
 	f.imports = &imports{env: e, control: f.control, status: f.status, slots: f.Slots, spools: f.spools, announced: f.Config.Trigger}
 	f.ingester = &ingester{announce: f.imports.announce, onLoss: opt.Loss, unredone: unredone{log: e.log, types: map[string]*UnredoneType{}}}
@@ -183,6 +190,9 @@ func New(opt Options) (*Follower, error) {
 
 // Refresh applies a new cluster state.
 func (f *Follower) Refresh(s *cluster.State) error { return f.control.refresh(s) }
+
+// Connector returns a Connector that skips the hosts whose servers are not followed.
+func (f *Follower) Connector() stream.Connector { return f.opt.Connector }
 
 // ServerIdentity returns the system identifier and timeline that the primary must have.
 func (f *Follower) ServerIdentity() stream.ServerIdentity { return f.control.view().identity() }
@@ -313,12 +323,12 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		}
 		pending = nil
 	}
-	w := &feed{lineageWAL: spooled, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
+	w := &feed{lineageWAL: spooled, admission: f.admission, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
 	w.pace = spooled.newSlotPacer()
 	w.receiver, err = stream.NewReceiver(stream.ReceiverOptions{
 		Connector: f.opt.Connector,
 		Conninfo:  st.Conninfo, Name: st.Node, Slot: st.Slot, SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),
-		Newest: st.Newest, Kind: st.Kind, OnState: f.receiverState, Pacer: w.pace,
+		Newest: st.Newest, Kind: st.Kind, OnState: func(s stream.Status) { f.receiverState(st, s) }, Pacer: w.pace,
 	}, spooled)
 	if err != nil {
 		return err

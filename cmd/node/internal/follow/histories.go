@@ -8,6 +8,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/succession"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -51,12 +52,16 @@ func (f *feed) restartHistory(ctx context.Context, hole string, reason error) er
 			"increase max_slot_wal_keep_size on the primary, or reduce its write load; "+
 			`to start it now, run "everpage attach CONNINFO --new-history"`, reason, wait.Round(time.Second))
 	}
-	server, where, err := f.identify(ctx, st.Conninfo)
+	found, err := f.admission.examine(ctx, st.Conninfo)
 	if err != nil {
 		return errors.Join(reason, err)
 	}
+	server := found.server()
 	if server.SystemID != st.SystemIdentifier || server.Major != st.Major || server.Timeline < st.Newest {
 		return withAttachHint(reason)
+	}
+	if found.verdict != succession.Follow && !server.InRecovery {
+		return errors.Join(reason, found.judgment)
 	}
 	if err := f.checkSpace(ctx, st.Conninfo); err != nil {
 		return fmt.Errorf("%w; could not start a new history: %w", reason, err)
@@ -70,8 +75,8 @@ func (f *feed) restartHistory(ctx context.Context, hole string, reason error) er
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
 	defer cancel()
 	_, err = f.cluster.Propose(ctx, &command.BeginHistory{
-		Attach:   attachCommand(st.Conninfo, where, st.Kind, server, f.cluster.ID(), slots),
-		Timeline: server.Timeline, Reason: hole, Epoch: f.cluster.State().Follow.Epoch,
+		Attach:   attachCommand(st.Conninfo, found.where, st.Kind, server, f.cluster.ID(), slots),
+		Timeline: server.Timeline, Reason: hole, Epoch: f.cluster.State().Follow.Epoch, Succession: found.succession(),
 	})
 	var refused *cluster.RejectedError
 	if err == nil {

@@ -10,6 +10,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/succession"
 	"everpage/pageapi/datadir"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -124,6 +125,7 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 	}
 	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
 		Parent: f.cluster.State().Keeper(st.Branch, end.Switch), Fork: end.Switch, Timeline: end.Next, History: history.Format(),
+		Succession: command.Succession{Epoch: st.TakeOverEpoch},
 	})
 	var refused *cluster.RejectedError
 	if errors.As(err, &refused) && f.cluster.State().Main != st.Branch {
@@ -136,39 +138,61 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 	return f.control.refresh(f.cluster.State())
 }
 
-// restored commits a lineage for a restored copy that has replaced the primary but does not descend from main. It
-// returns elsewhere if the server is not a known copy.
+// restored commits a lineage for a restored copy that the receiver has admitted, but that does not descend from main. It
+// returns elsewhere if the server is no such copy.
 func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) error {
 	s := f.cluster.State()
-	h := elsewhere.History
-	for i := len(h.Parents) - 1; i >= 0; i-- {
-		next := h.Timeline
-		if i+1 < len(h.Parents) {
-			next = h.Parents[i+1].Timeline
-		}
-		parent := restoredFrom(s, wal.History{Timeline: h.Parents[i].Timeline, Parents: h.Parents[:i]}, next, h.Parents[i].Switch)
-		if parent == 0 {
-			continue
-		}
-		history := wal.History{Timeline: next, Parents: h.Parents[:i+1]}
-		if err := checkFollowable(s, parent, history); err != nil {
-			return err
-		}
-		number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
-			Parent: parent, Fork: h.Parents[i].Switch, Timeline: next, History: history.Format(),
-		})
-		if err != nil {
-			return errors.Join(elsewhere, err)
-		}
-		f.status.warn(fmt.Sprintf("the primary was restored to %s of lineage %d; it continues as lineage %d, which is now main", h.Parents[i].Switch, parent, number))
-		if next < f.st.Timeline {
-			f.status.warn(fmt.Sprintf("the new primary's timeline %d is lower than the old primary's timeline %d: "+
-				"a recovery from your own archive requires recovery_target_timeline = %[1]d, "+
-				"and the next failover may reuse a timeline ID; restore in place again to get a new timeline", next, f.st.Timeline))
-		}
-		return f.control.refresh(f.cluster.State())
+	if s.Main != f.st.Branch || s.TakeOvers.Epoch != f.st.TakeOverEpoch {
+		return f.control.refresh(s) // the admission is outdated, and so is this round
 	}
-	return elsewhere
+	j := &judgment{Descent: succession.Trace(f.st.History, elsewhere.History), state: s}
+	if j.Copy == nil {
+		return elsewhere
+	}
+	if err := f.forkToCopy(ctx, j, f.status); err != nil {
+		return errors.Join(elsewhere, err)
+	}
+	return f.control.refresh(f.cluster.State())
+}
+
+// forkToCopy makes the timeline of a restore main. The caller has admitted or accepted its server.
+func (e env) forkToCopy(ctx context.Context, j *judgment, status *reporter) error {
+	const startOver = `run "everpage attach CONNINFO --new-history", which keeps the present history`
+	s, fork := j.state, j.Copy
+	from := wal.History{Timeline: fork.From, Parents: j.CopyHistory.Parents[:len(j.CopyHistory.Parents)-1]}
+	parent := restoredFrom(s, from, fork.To, fork.LSN)
+	if parent == 0 && j.Continues && fork.LSN == j.Parting { // a recovery keeps no records of restores
+		parent = s.Keeper(s.Main, fork.LSN)
+		// The copy has only the last segment of its parent's WAL.
+		if have := e.applied(parent); have < wal.SegmentSize(s.SystemOf(0).WALSegmentSize).Floor(fork.LSN) {
+			return StateErrorf("the server was restored to %s, but lineage %d is readable only up to %s; if it has no more WAL to replay, %s",
+				fork.LSN, parent, have, startOver)
+		}
+	}
+	if parent == 0 {
+		return StateErrorf("the cluster has no record of the restore that started timeline %d; %s", fork.To, startOver)
+	}
+	if err := checkFollowable(s, parent, j.CopyHistory); err != nil {
+		return StateErrorf("%v", err)
+	}
+	number, err := cluster.ProposeFor[uint32](ctx, e.cluster, &command.ForkBranch{
+		Parent: parent, Fork: fork.LSN, Timeline: fork.To, History: j.CopyHistory.Format(), Succession: j.succession(),
+	})
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("the primary was restored to %s of lineage %d; it continues as lineage %d, which is now main", fork.LSN, parent, number)
+	if fork.TakeOver != "" { // that was requested, and needs no attention
+		e.log.Info(text)
+	} else {
+		status.warn(text)
+	}
+	if old := s.FollowedTimeline(); fork.To < old {
+		status.warn(fmt.Sprintf("the new primary's timeline %d is lower than the old primary's timeline %d: "+
+			"a recovery from your own archive requires recovery_target_timeline = %[1]d, "+
+			"and the next failover may reuse a timeline ID; restore in place again to get a new timeline", fork.To, old))
+	}
+	return nil
 }
 
 // checkFollowable fails unless a new timeline can continue a lineage. A salvage changes pages without WAL. It is recognized
@@ -189,7 +213,7 @@ func checkTimelineFree(s *cluster.State, parent uint32, h wal.History) error {
 		if b.Timeline != h.Timeline || !s.SameHistory(b.Number, parent) {
 			continue
 		}
-		if have, err := HistoryOf(b); err == nil && !slices.EqualFunc(have.Parents, h.Parents, sameSwitch) {
+		if have, err := HistoryOf(b); err == nil && !slices.Equal(succession.Forks(have), succession.Forks(h)) {
 			return fmt.Errorf("the server is on timeline %d, which lineage %d has already used for other WAL: if the server is a restored copy, restore it again to get a new timeline; "+
 				"otherwise run everpage attach CONNINFO --new-history, which keeps the present history", h.Timeline, b.Number)
 		}

@@ -185,7 +185,7 @@ func (p *primary) answer(command []string) (row []any, refused *pgproto3.ErrorRe
 	case "IDENTIFY_SYSTEM":
 		return []any{p.system, p.history.Timeline, p.end(p.history.Timeline), nil}, nil
 	case "SHOW":
-		settings := map[string]string{"wal_segment_size": "1MB", "in_hot_standby": "off", "wal_level": "replica"}
+		settings := map[string]string{"wal_segment_size": "1MB", "in_hot_standby": "off", "wal_level": "replica", "synchronous_standby_names": ""}
 		if v, ok := settings[name]; ok {
 			return []any{v}, nil
 		}

@@ -27,13 +27,14 @@ const exchangeEvery = time.Second
 // feed receives the WAL of one lineage into its spool.
 type feed struct {
 	*lineageWAL
-	receiver *stream.Receiver
-	pace     slotPacer // of receiver
-	control  *control
-	status   *reporter
-	slots    *Slots
-	host     *host.Host
-	throttle *historyThrottle
+	receiver  *stream.Receiver
+	pace      slotPacer // of receiver
+	admission *admission
+	control   *control
+	status    *reporter
+	slots     *Slots
+	host      *host.Host
+	throttle  *historyThrottle
 
 	restoring   restoreState
 	gapSearches int // so far; only the receiving goroutine uses it
@@ -50,6 +51,9 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
+		if f.st.TakeOver != "" {
+			return f.awaitSuccessor(ctx)
+		}
 		for ctx.Err() == nil {
 			if f.usesPrimary() {
 				if err := f.receiveDirectly(ctx); err != nil {
@@ -115,7 +119,8 @@ func (f *feed) receiveDirectly(ctx context.Context) error {
 func (f *feed) exchange(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilTick(exchangeEvery)) == nil {
 		streaming := f.receiver.Status().State == stream.Streaming && !f.behindSuccessor()
-		if streaming || !f.usesPrimary() || f.spool.Written() == 0 {
+		fenced := f.st.TakeOver != ""
+		if !fenced && (streaming || !f.usesPrimary() || f.spool.Written() == 0) {
 			continue
 		}
 		err := f.fill(ctx)

@@ -75,6 +75,7 @@ func (f *Follower) Warn(text string) { f.status.warn(text) }
 type Status struct {
 	State   string // one of the constants above; Message gives the reason
 	Message string
+	Remedy  string // if the reason is a server that is not followed
 
 	Primary          string // address and user, without secrets
 	Kind             pg.ServerKind
@@ -123,6 +124,9 @@ func (f *Follower) Status() Status {
 	}
 	if w := f.feeding.Load(); w != nil {
 		s.Received, s.Durable, s.PrimaryEnd = w.spool.Written(), w.spool.Durable(), w.receiver.Status().ServerEnd
+		if j := bestJudgment(w.receiver.Status().Err); j != nil && s.State == StateStopped {
+			s.Remedy = j.remedy()
+		}
 	}
 	if err := f.store.Stats().WriteErr; err != nil {
 		s.Warnings = append(s.Warnings, "could not write to the page store: "+err.Error())
@@ -155,9 +159,12 @@ func (f *Follower) Behind(branch uint32, lsn pg.LSN) string {
 }
 
 // receiverState updates the status when the receiver's state changes.
-func (f *Follower) receiverState(s stream.Status) {
+func (f *Follower) receiverState(st target, s stream.Status) {
 	switch s.State {
 	case stream.Streaming:
+		if s.Server.Timeline == st.Timeline {
+			f.contact.reached(st.Place, s.Server) // before the first acknowledgement
+		}
 		f.log.Info("streaming", "from", s.Server.Position, "timeline", s.Server.Timeline)
 		f.status.set(StateStreaming, "")
 		f.Config.Trigger()

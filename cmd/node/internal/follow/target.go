@@ -62,6 +62,8 @@ type target struct {
 	Place            uint32 // locates the history's WAL; see fsm.System
 	Several          bool   // each new history gets its own Place
 	Phase            phase
+	TakeOver         string // ID of the pending take-over, which fences the primary
+	TakeOverEpoch    uint64
 
 	// The lineage, which is main unless the target comes from target.of or imports.adopt.
 	Branch   uint32
@@ -85,6 +87,7 @@ func targetOf(opt *Options, id string, s *cluster.State) (target, error) {
 	st := target{
 		Node: opt.Node, Conninfo: f.Conninfo, Primary: f.Primary, Major: f.Major, SystemIdentifier: f.SystemIdentifier, WALSegmentSize: f.WALSegmentSize,
 		Kind: f.Kind, Importer: f.Importer, Phase: phaseOf(s, id), Several: f.Several, Known: s.BranchesAnd(nil),
+		TakeOver: s.TakeOvers.Pending.ID, TakeOverEpoch: s.TakeOvers.Epoch,
 	}
 	var err error
 	if st.Slot, err = stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
@@ -135,6 +138,8 @@ func HistoryOf(b *fsm.Branch) (wal.History, error) {
 func (s target) needsRestart(next target, using uint32) bool {
 	gone := func(branch uint32) bool { return !slices.Contains(next.Known, branch) }
 	switch {
+	case s.TakeOverEpoch != next.TakeOverEpoch:
+		return true
 	case slices.ContainsFunc(s.Known, gone) && !next.Phase.imports(): // the next round drops deleted lineages
 		return true
 	case s.Conninfo != next.Conninfo || s.Kind != next.Kind || s.Slot != next.Slot || s.SystemIdentifier != next.SystemIdentifier || s.Major != next.Major:

@@ -140,7 +140,10 @@ func (f *Follower) Reread(ctx context.Context, from pg.LSN) error {
 	if err := f.spools.fetchSegments(ctx, st); err != nil {
 		return fmt.Errorf("could not replay WAL from %s on: %w", from, err)
 	}
-	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{Parent: main.Number, Fork: from, Timeline: main.Timeline, History: main.History})
+	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
+		Parent: main.Number, Fork: from, Timeline: main.Timeline, History: main.History,
+		Succession: command.Succession{Epoch: s.TakeOvers.Epoch},
+	})
 	if err != nil {
 		return err
 	}

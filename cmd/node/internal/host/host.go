@@ -49,6 +49,7 @@ type Host struct {
 
 	WALRanges func(*cluster.State) ([]WALRange, error) // returns this node's WAL of each lineage
 	PrimaryUp func(connectErr error) bool              // reports whether the primary runs although a connection failed
+	OnSetting func(string)                             // receives each value of synchronous_standby_names; may be nil
 	MayLeave  func(context.Context) error              // fails while branches or histories need this node; may be nil
 
 	// Streams counts the receivers that may acknowledge new WAL to the primary. A receiver increments it first and then
@@ -57,10 +58,11 @@ type Host struct {
 	// ChecksGap is set while a leader that is not chosen must find out whether the primary has removed needed WAL.
 	ChecksGap atomic.Bool
 
-	obstacle atomic.Pointer[string]           // why the node has not left
-	needed   atomic.Bool                      // the node is not chosen, but commits would hang without it
-	seen     atomic.Pointer[command.Standbys] // synchronous_standby_names as last read by this node
-	handover handover
+	obstacle  atomic.Pointer[string]           // why the node has not left
+	needed    atomic.Bool                      // the node is not chosen, but commits would hang without it
+	seen      atomic.Pointer[command.Standbys] // synchronous_standby_names as last read by this node
+	connected atomic.Pointer[[]stream.Standby] // the primary's standbys, when this node last checked its commits
+	handover  handover
 
 	// Only Run's goroutine uses the remaining fields.
 	activity   stream.Activity // as of the last checkCommits

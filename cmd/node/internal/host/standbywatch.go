@@ -45,8 +45,11 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 	reports := (c.IsLeader() || !led) && s.Follow.Conninfo != ""
 	if !reports {
 		h.forgetDuties()
+		h.connected.Store(nil)
 	}
-	if (!reports && s.Source.ID != "") || !h.standbysDue(s, reports) {
+	// A synchronous standby reads the setting itself, since a take-over may have to do without the lead.
+	synchronous := s.Source.Standbys.Any > 0 || s.Source.Standbys.Lists(h.Node)
+	if (!reports && !synchronous && s.Source.ID != "") || !h.standbysDue(s, reports) {
 		return
 	}
 	setting, known := h.readStandbys(ctx, s)
@@ -102,7 +105,20 @@ func (h *Host) readStandbys(ctx context.Context, s *cluster.State) (setting stri
 		return "", false
 	}
 	h.seen.Store(new(syncrep.Parse(setting).Standbys()))
+	if h.OnSetting != nil {
+		h.OnSetting(setting)
+	}
 	return setting, true
+}
+
+// LastStandbys returns the names of the primary's standbys when this node last checked its commits, as the lead does.
+func (h *Host) LastStandbys() (names []string) {
+	if connected := h.connected.Load(); connected != nil {
+		for _, standby := range *connected {
+			names = append(names, standby.Name)
+		}
+	}
+	return names
 }
 
 // checkCommits returns why synchronous commits hang on the primary, as far as that can be seen.
@@ -120,6 +136,7 @@ func (h *Host) checkCommits(ctx context.Context, s *cluster.State, setting strin
 		return nil
 	}
 	h.activity = now
+	h.connected.Store(&now.Standbys)
 	return syncrep.Blocked(before, now)
 }
 

@@ -39,6 +39,7 @@ var (
 	errImported   = errors.New("the history was imported, and no server is attached")
 	errArchive    = errors.New("WAL comes from an archive")
 	errNewHistory = errors.New("the base backup of a new history is still being imported")
+	errFenced     = errors.New("the primary is fenced by a pending take-over")
 	errNoAnswer   = errors.New("the primary could not be asked for its latest commit")
 	errSetBack    = errors.New("the primary has less WAL than the history")
 	errBehind     = errors.New("the node did not catch up with the primary within the timeout")
@@ -72,6 +73,8 @@ func (w *Waiter) Wait(ctx context.Context) error {
 		return errImported
 	case s.Follow.Kind == pg.KindReplay:
 		return errArchive
+	case s.TakeOvers.Pending.ID != "":
+		return errFenced
 	case !s.Beginning():
 		if standby := w.observe(ctx); standby != nil {
 			return w.awaitStandby(ctx, s, standby)

@@ -4,6 +4,7 @@ package objectstore
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"time"
@@ -321,7 +322,8 @@ func (o *Objects) root() (backup.Root, bool) {
 			return r, false
 		}
 	}
-	return r, describeNamed(s, &r) == nil
+	err = errors.Join(describeNamed(s, &r), describeTakeOvers(s, &r))
+	return r, err == nil
 }
 
 // Lag is how far the store's layers are behind what can be read here.

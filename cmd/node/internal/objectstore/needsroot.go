@@ -29,6 +29,8 @@ func NeedsRoot(s, saved *fsm.State) bool {
 	outline := Outline(s)
 	// A recovery must not connect to a primary that a standby has replaced.
 	moved := s.Follow.Kind != saved.Follow.Kind || (s.Follow.Kind != pg.KindPrimary && s.Follow.Conninfo != saved.Follow.Conninfo)
+	// The address of a successor is attached after its lineage is committed.
+	takenOver := s.TakeOvers.Epoch != saved.TakeOvers.Epoch || (s.TakeOvers.Epoch != 0 && s.Follow.Conninfo != saved.Follow.Conninfo)
 	forked := len(s.Manifests) > 0 && !sameLineages(s, saved) // the first root comes with the first layers
-	return (s.Main != 0 || outline != "") && (moved || forked || !sameKept(s, saved) || outline != Outline(saved))
+	return (s.Main != 0 || outline != "") && (moved || takenOver || forked || !sameKept(s, saved) || outline != Outline(saved))
 }

@@ -58,6 +58,7 @@ type Config struct {
 	trial       sortTrial     // guarded by asking
 	wanted      chan struct{} // signals Watch
 	captured    atomic.Pointer[captureMark]
+	changed     atomic.Bool // this node has seen a change that it has yet to capture
 	rejectedHBA atomic.Bool // the primary's pg_hba.conf was invalid when it was last read
 }
 
@@ -71,6 +72,7 @@ func New(opt Options) *Config {
 type captureMark struct {
 	branch uint32
 	upTo   pg.LSN
+	at     time.Time
 }
 
 // loadedFiles identifies one load of the configuration by a server.
@@ -163,7 +165,7 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 	}
 	defer func() {
 		if err == nil {
-			c.captured.Store(&captureMark{st.Branch, p.Readable})
+			c.captured.Store(&captureMark{st.Branch, p.Readable, time.Now()})
 		}
 	}()
 	files, known, partly, err := c.At(st.Branch, p.Readable)
@@ -283,14 +285,29 @@ func (c *Config) Trigger() {
 	}
 }
 
-// Watch captures the files periodically while this node is the leader and is streaming, until ctx ends.
+// Changed makes Watch capture the files at once, even if this node is not the leader.
+func (c *Config) Changed() {
+	c.changed.Store(true)
+	c.Trigger()
+}
+
+// Age returns how long ago this node last captured the files of a lineage. ok is false if it has not since its start.
+func (c *Config) Age(branch uint32) (age time.Duration, ok bool) {
+	mark := c.captured.Load()
+	if mark == nil || mark.branch != branch {
+		return 0, false
+	}
+	return time.Since(mark.at), true
+}
+
+// Watch captures the files while this node is streaming, until ctx ends: periodically on the leader, and after Changed.
 func (c *Config) Watch(ctx context.Context, receiver *stream.Receiver) error {
 	tick := time.NewTicker(c.opt.Duties.Scale(filesEvery))
 	defer tick.Stop()
 	const task = "capturing the primary's configuration files for restores"
 	defer c.opt.Duties.Forget(duty.Housekeeping, task)
 	for {
-		if receiver.Status().State == stream.Streaming && c.opt.Cluster.IsLeader() {
+		if receiver.Status().State == stream.Streaming && (c.changed.Swap(false) || c.opt.Cluster.IsLeader()) {
 			err := c.capture(ctx, true)
 			if err == nil && c.rejectedHBA.Load() {
 				err = errors.New("the primary's pg_hba.conf is invalid, so its last valid version is kept; see pg_hba_file_rules on the primary")

@@ -69,16 +69,18 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 	}
 	if req.DryRun {
 		if !req.Followed {
-			resp.Checks = append(resp.Checks, checksToWire(a.n.follow.Attacher.DryAttach(ctx, req.Conninfo, kind, req.NewHistory))...)
+			history, parting := a.n.follow.Attacher.DryAttach(ctx, req.Conninfo, kind, req.NewHistory)
+			resp.Checks = slices.Concat(resp.Checks, checksToWire(history), a.n.checkLeftBehind(ctx, parting))
 		}
 		return resp, nil
 	}
-	segment, err := a.n.follow.Attacher.Attach(ctx, req.Conninfo, kind, req.NewHistory)
+	attached, err := a.n.follow.Attacher.Attach(ctx, req.Conninfo, kind, req.NewHistory)
 	if err != nil {
 		return nil, adminError(withMissing(err, checks))
 	}
 	resp.Recorded = true
-	resp.SegmentLsn = uint64(segment)
+	resp.SegmentLsn = uint64(attached.Segment)
+	resp.Checks = append(resp.Checks, a.n.checkLeftBehind(ctx, attached.Parting)...)
 	return resp, nil
 }
 
@@ -133,6 +135,7 @@ func adminError(err error) error {
 func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	resp := a.n.clusterStatus(ctx)
 	s := a.n.cluster.State()
+	a.n.describeSuccession(ctx, s, resp.Follow)
 	addLeases(resp, s, time.Now())
 	for i, l := range s.Leases {
 		resp.Leases[i].Mount = a.n.MountStatus(s, l)
@@ -169,7 +172,7 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		info.Alias = "main"
 	}
 	info.Parent, info.ForkLsn = p.Parent, uint64(p.Fork)
-	if at, left := n.cluster.State().MainLeft(b); left && (p.Horizon > at || n.cluster.State().ReadAgain(b)) {
+	if at, left := leftAt(n.cluster.State(), b); left && (p.Horizon > at || n.cluster.State().ReadAgain(b)) {
 		// The abandoned commits have expired, so they cannot be listed.
 		info.LeftLsn = uint64(at)
 	} else if left {

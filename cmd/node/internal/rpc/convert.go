@@ -13,6 +13,7 @@ func followToWire(s follow.Status) *pb.FollowStatus {
 	return &pb.FollowStatus{
 		State:             s.State,
 		Message:           s.Message,
+		Remedy:            s.Remedy,
 		Primary:           s.Primary,
 		Major:             uint32(s.Major),
 		SystemIdentifier:  s.SystemIdentifier,

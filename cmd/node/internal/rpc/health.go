@@ -25,6 +25,9 @@ func (n *Services) health(writeErr error) *pb.NodeHealth {
 	if writeErr != nil {
 		h.WriteError = writeErr.Error()
 	}
+	if age, ok := n.follow.Config.Age(n.cluster.State().Main); ok {
+		h.ConfigurationSeconds = new(age.Seconds())
+	}
 	h.Store = n.StoreHealth()
 	seen := n.follow.Slots.Last()
 	if seen.Err != nil {

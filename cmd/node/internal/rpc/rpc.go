@@ -80,6 +80,7 @@ type Services struct {
 	pageServer *pageapi.Server
 	began      time.Time // when the node was ready to answer, which may be long after its start
 	saver      leaseSaver
+	counted    leftBehindCache
 	inspectors atomic.Int32 // see Inspect
 
 	isBranch bool      // they are the view of a branch, whose name source has

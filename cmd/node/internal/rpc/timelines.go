@@ -5,6 +5,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/follow"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -19,6 +20,9 @@ func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequ
 	belowHorizon := c.Branch != 0 && s.Horizon(s.Keeper(c.Branch, c.Fork)).Excludes(c.Fork) && len(s.Points) > 0
 	if belowHorizon {
 		c.Seconds = 0
+	}
+	if s.Format >= fsm.TakeOverFormat {
+		c.Purpose = datadir.ParsePurpose(req.Purpose).String()
 	}
 	c.Reclaim = s.WantsReclaim(c.Seconds != 0)
 	tli, err := cluster.ProposeFor[pg.TimelineID](ctx, a.n.cluster, c)
@@ -37,7 +41,7 @@ func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequ
 			continue
 		}
 		if h, err := follow.HistoryOf(s.Branch(r.Branch)); err == nil {
-			left := wal.HistoryEntry{Timeline: h.Timeline, Switch: r.Fork, Reason: datadir.InPlaceReason(r.Fork)}
+			left := wal.HistoryEntry{Timeline: h.Timeline, Switch: r.Fork, Reason: datadir.InPlaceReason(r.Fork) + r.Purpose}
 			resp.Planned[r.Timeline] = wal.History{Timeline: r.Timeline, Parents: append(h.Parents, left)}.Format()
 		}
 	}

@@ -67,6 +67,20 @@ func (s Setting) count(names []string) (matches int) {
 	return matches
 }
 
+// Quorum returns the number of standbys that a commit waits for.
+func (s Setting) Quorum() int { return s.wanted }
+
+// Matching returns those of some standbys that can confirm a commit, each once.
+func (s Setting) Matching(names []string) (matching []string) {
+	for _, name := range names {
+		listed := slices.ContainsFunc(matching, func(other string) bool { return strings.EqualFold(other, name) })
+		if s.priority(name) >= 0 && !listed {
+			matching = append(matching, name)
+		}
+	}
+	return matching
+}
+
 // Needs reports whether commits depend on any of the leaving standbys, because too few of the staying ones match.
 func (s Setting) Needs(leaving, staying []string) bool {
 	return s.count(leaving) > 0 && s.count(staying) < s.wanted

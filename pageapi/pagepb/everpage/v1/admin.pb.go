@@ -598,6 +598,503 @@ func (x *Preflight) GetRemedy() string {
 	return ""
 }
 
+type AcceptServerRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"` // host and port, as in the attached connection string
+	NewHistory    bool                   `protobuf:"varint,2,opt,name=new_history,json=newHistory,proto3" json:"new_history,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptServerRequest) Reset() {
+	*x = AcceptServerRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptServerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptServerRequest) ProtoMessage() {}
+
+func (x *AcceptServerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptServerRequest.ProtoReflect.Descriptor instead.
+func (*AcceptServerRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *AcceptServerRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *AcceptServerRequest) GetNewHistory() bool {
+	if x != nil {
+		return x.NewHistory
+	}
+	return false
+}
+
+type TakeOverRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`                                 // random, of up to 32 digits and lowercase letters
+	Holder        string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`                         // the successor's machine and directory, for display
+	HasTarget     bool                   `protobuf:"varint,3,opt,name=has_target,json=hasTarget,proto3" json:"has_target,omitempty"` // the caller accepts the loss of commits
+	Mount         bool                   `protobuf:"varint,4,opt,name=mount,proto3" json:"mount,omitempty"`                          // the successor can start at once, so the primary may still be running
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOverRequest) Reset() {
+	*x = TakeOverRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOverRequest) ProtoMessage() {}
+
+func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
+func (*TakeOverRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *TakeOverRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *TakeOverRequest) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *TakeOverRequest) GetHasTarget() bool {
+	if x != nil {
+		return x.HasTarget
+	}
+	return false
+}
+
+func (x *TakeOverRequest) GetMount() bool {
+	if x != nil {
+		return x.Mount
+	}
+	return false
+}
+
+type TakeOverResponse struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Branch         uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
+	EndLsn         uint64                 `protobuf:"varint,2,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // meaningful only without has_target; it may not be readable yet
+	PrimaryAnswers bool                   `protobuf:"varint,3,opt,name=primary_answers,json=primaryAnswers,proto3" json:"primary_answers,omitempty"`
+	Setting        *string                `protobuf:"bytes,4,opt,name=setting,proto3,oneof" json:"setting,omitempty"` // synchronous_standby_names as last seen
+	Warnings       []string               `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *TakeOverResponse) Reset() {
+	*x = TakeOverResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOverResponse) ProtoMessage() {}
+
+func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
+func (*TakeOverResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TakeOverResponse) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *TakeOverResponse) GetEndLsn() uint64 {
+	if x != nil {
+		return x.EndLsn
+	}
+	return 0
+}
+
+func (x *TakeOverResponse) GetPrimaryAnswers() bool {
+	if x != nil {
+		return x.PrimaryAnswers
+	}
+	return false
+}
+
+func (x *TakeOverResponse) GetSetting() string {
+	if x != nil && x.Setting != nil {
+		return *x.Setting
+	}
+	return ""
+}
+
+func (x *TakeOverResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type ConfirmTakeOverRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmTakeOverRequest) Reset() {
+	*x = ConfirmTakeOverRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmTakeOverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmTakeOverRequest) ProtoMessage() {}
+
+func (x *ConfirmTakeOverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmTakeOverRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmTakeOverRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ConfirmTakeOverRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type GiveBackRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	MayBeUnknown  bool                   `protobuf:"varint,2,opt,name=may_be_unknown,json=mayBeUnknown,proto3" json:"may_be_unknown,omitempty"` // the outcome of TakeOver is uncertain, so it must not take effect later
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GiveBackRequest) Reset() {
+	*x = GiveBackRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GiveBackRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GiveBackRequest) ProtoMessage() {}
+
+func (x *GiveBackRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GiveBackRequest.ProtoReflect.Descriptor instead.
+func (*GiveBackRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *GiveBackRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *GiveBackRequest) GetMayBeUnknown() bool {
+	if x != nil {
+		return x.MayBeUnknown
+	}
+	return false
+}
+
+type TakeOverOutcome struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Unstored      string                 `protobuf:"bytes,1,opt,name=unstored,proto3" json:"unstored,omitempty"` // why the object store may not know the change; empty if it does, or if there is none
+	Pending       *PendingTakeOver       `protobuf:"bytes,2,opt,name=pending,proto3" json:"pending,omitempty"`   // which may be another one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeOverOutcome) Reset() {
+	*x = TakeOverOutcome{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeOverOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeOverOutcome) ProtoMessage() {}
+
+func (x *TakeOverOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeOverOutcome.ProtoReflect.Descriptor instead.
+func (*TakeOverOutcome) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *TakeOverOutcome) GetUnstored() string {
+	if x != nil {
+		return x.Unstored
+	}
+	return ""
+}
+
+func (x *TakeOverOutcome) GetPending() *PendingTakeOver {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+type PendingTakeOver struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Holder        string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`
+	BeganUs       int64                  `protobuf:"fixed64,3,opt,name=began_us,json=beganUs,proto3" json:"began_us,omitempty"` // unix time
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingTakeOver) Reset() {
+	*x = PendingTakeOver{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingTakeOver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingTakeOver) ProtoMessage() {}
+
+func (x *PendingTakeOver) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingTakeOver.ProtoReflect.Descriptor instead.
+func (*PendingTakeOver) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PendingTakeOver) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *PendingTakeOver) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *PendingTakeOver) GetBeganUs() int64 {
+	if x != nil {
+		return x.BeganUs
+	}
+	return 0
+}
+
+// LeftBehind summarizes the commits of a lineage that main lacks.
+type LeftBehind struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
+	AfterLsn      uint64                 `protobuf:"varint,2,opt,name=after_lsn,json=afterLsn,proto3" json:"after_lsn,omitempty"`
+	Commits       uint64                 `protobuf:"varint,3,opt,name=commits,proto3" json:"commits,omitempty"`
+	FirstUs       int64                  `protobuf:"fixed64,4,opt,name=first_us,json=firstUs,proto3" json:"first_us,omitempty"` // unix time
+	LastUs        int64                  `protobuf:"fixed64,5,opt,name=last_us,json=lastUs,proto3" json:"last_us,omitempty"`
+	Description   string                 `protobuf:"bytes,6,opt,name=description,proto3" json:"description,omitempty"`
+	Remedy        string                 `protobuf:"bytes,7,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeftBehind) Reset() {
+	*x = LeftBehind{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeftBehind) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeftBehind) ProtoMessage() {}
+
+func (x *LeftBehind) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeftBehind.ProtoReflect.Descriptor instead.
+func (*LeftBehind) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *LeftBehind) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *LeftBehind) GetAfterLsn() uint64 {
+	if x != nil {
+		return x.AfterLsn
+	}
+	return 0
+}
+
+func (x *LeftBehind) GetCommits() uint64 {
+	if x != nil {
+		return x.Commits
+	}
+	return 0
+}
+
+func (x *LeftBehind) GetFirstUs() int64 {
+	if x != nil {
+		return x.FirstUs
+	}
+	return 0
+}
+
+func (x *LeftBehind) GetLastUs() int64 {
+	if x != nil {
+		return x.LastUs
+	}
+	return 0
+}
+
+func (x *LeftBehind) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *LeftBehind) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
 type DetachRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	KeepData      bool                   `protobuf:"varint,1,opt,name=keep_data,json=keepData,proto3" json:"keep_data,omitempty"`       // must be set, or older releases delete the history; newer ones always keep it
@@ -609,7 +1106,7 @@ type DetachRequest struct {
 
 func (x *DetachRequest) Reset() {
 	*x = DetachRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[8]
+	mi := &file_everpage_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +1118,7 @@ func (x *DetachRequest) String() string {
 func (*DetachRequest) ProtoMessage() {}
 
 func (x *DetachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[8]
+	mi := &file_everpage_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +1131,7 @@ func (x *DetachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachRequest.ProtoReflect.Descriptor instead.
 func (*DetachRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DetachRequest) GetKeepData() bool {
@@ -669,7 +1166,7 @@ type DropHistoryRequest struct {
 
 func (x *DropHistoryRequest) Reset() {
 	*x = DropHistoryRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[9]
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -681,7 +1178,7 @@ func (x *DropHistoryRequest) String() string {
 func (*DropHistoryRequest) ProtoMessage() {}
 
 func (x *DropHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[9]
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -694,7 +1191,7 @@ func (x *DropHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropHistoryRequest.ProtoReflect.Descriptor instead.
 func (*DropHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DropHistoryRequest) GetBranch() uint32 {
@@ -726,7 +1223,7 @@ type DropHistoryResponse struct {
 
 func (x *DropHistoryResponse) Reset() {
 	*x = DropHistoryResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[10]
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -738,7 +1235,7 @@ func (x *DropHistoryResponse) String() string {
 func (*DropHistoryResponse) ProtoMessage() {}
 
 func (x *DropHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[10]
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -751,7 +1248,7 @@ func (x *DropHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropHistoryResponse.ProtoReflect.Descriptor instead.
 func (*DropHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 type DetachResponse struct {
@@ -765,7 +1262,7 @@ type DetachResponse struct {
 
 func (x *DetachResponse) Reset() {
 	*x = DetachResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[11]
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -777,7 +1274,7 @@ func (x *DetachResponse) String() string {
 func (*DetachResponse) ProtoMessage() {}
 
 func (x *DetachResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[11]
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -790,7 +1287,7 @@ func (x *DetachResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachResponse.ProtoReflect.Descriptor instead.
 func (*DetachResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DetachResponse) GetDroppedSlots() []string {
@@ -823,7 +1320,7 @@ type ForgetServerRequest struct {
 
 func (x *ForgetServerRequest) Reset() {
 	*x = ForgetServerRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -835,7 +1332,7 @@ func (x *ForgetServerRequest) String() string {
 func (*ForgetServerRequest) ProtoMessage() {}
 
 func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -848,7 +1345,7 @@ func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerRequest.ProtoReflect.Descriptor instead.
 func (*ForgetServerRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ForgetServerRequest) GetAddress() string {
@@ -868,7 +1365,7 @@ type ForgetServerResponse struct {
 
 func (x *ForgetServerResponse) Reset() {
 	*x = ForgetServerResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +1377,7 @@ func (x *ForgetServerResponse) String() string {
 func (*ForgetServerResponse) ProtoMessage() {}
 
 func (x *ForgetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +1390,7 @@ func (x *ForgetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerResponse.ProtoReflect.Descriptor instead.
 func (*ForgetServerResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ForgetServerResponse) GetSlots() []string {
@@ -918,7 +1415,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +1427,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +1440,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 type StatusResponse struct {
@@ -963,7 +1460,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1472,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1485,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StatusResponse) GetCluster() string {
@@ -1070,7 +1567,7 @@ type LeaseStatus struct {
 
 func (x *LeaseStatus) Reset() {
 	*x = LeaseStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[16]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1579,7 @@ func (x *LeaseStatus) String() string {
 func (*LeaseStatus) ProtoMessage() {}
 
 func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[16]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1592,7 @@ func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseStatus.ProtoReflect.Descriptor instead.
 func (*LeaseStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LeaseStatus) GetLease() uint64 {
@@ -1170,7 +1667,7 @@ type MountReport struct {
 
 func (x *MountReport) Reset() {
 	*x = MountReport{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1679,7 @@ func (x *MountReport) String() string {
 func (*MountReport) ProtoMessage() {}
 
 func (x *MountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1692,7 @@ func (x *MountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountReport.ProtoReflect.Descriptor instead.
 func (*MountReport) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MountReport) GetRole() string {
@@ -1267,7 +1764,7 @@ type MountStatus struct {
 
 func (x *MountStatus) Reset() {
 	*x = MountStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1776,7 @@ func (x *MountStatus) String() string {
 func (*MountStatus) ProtoMessage() {}
 
 func (x *MountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1789,7 @@ func (x *MountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountStatus.ProtoReflect.Descriptor instead.
 func (*MountStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MountStatus) GetReport() *MountReport {
@@ -1345,7 +1842,7 @@ type ReportMountRequest struct {
 
 func (x *ReportMountRequest) Reset() {
 	*x = ReportMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1357,7 +1854,7 @@ func (x *ReportMountRequest) String() string {
 func (*ReportMountRequest) ProtoMessage() {}
 
 func (x *ReportMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1370,7 +1867,7 @@ func (x *ReportMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMountRequest.ProtoReflect.Descriptor instead.
 func (*ReportMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReportMountRequest) GetId() string {
@@ -1432,7 +1929,7 @@ type ReleaseMountRequest struct {
 
 func (x *ReleaseMountRequest) Reset() {
 	*x = ReleaseMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1941,7 @@ func (x *ReleaseMountRequest) String() string {
 func (*ReleaseMountRequest) ProtoMessage() {}
 
 func (x *ReleaseMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1954,7 @@ func (x *ReleaseMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMountRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReleaseMountRequest) GetId() string {
@@ -1485,7 +1982,7 @@ type CheckMountRequest struct {
 
 func (x *CheckMountRequest) Reset() {
 	*x = CheckMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1994,7 @@ func (x *CheckMountRequest) String() string {
 func (*CheckMountRequest) ProtoMessage() {}
 
 func (x *CheckMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +2007,7 @@ func (x *CheckMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckMountRequest.ProtoReflect.Descriptor instead.
 func (*CheckMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CheckMountRequest) GetId() string {
@@ -1545,7 +2042,7 @@ type MountResponse struct {
 
 func (x *MountResponse) Reset() {
 	*x = MountResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +2054,7 @@ func (x *MountResponse) String() string {
 func (*MountResponse) ProtoMessage() {}
 
 func (x *MountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +2067,7 @@ func (x *MountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountResponse.ProtoReflect.Descriptor instead.
 func (*MountResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MountResponse) GetNoStore() bool {
@@ -1621,7 +2118,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1633,7 +2130,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1646,7 +2143,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -1855,13 +2352,16 @@ type FollowStatus struct {
 	Standby           *StandbyStatus         `protobuf:"bytes,20,opt,name=standby,proto3" json:"standby,omitempty"`                                   // absent unless a server in recovery is followed
 	LastCommitUs      int64                  `protobuf:"fixed64,21,opt,name=last_commit_us,json=lastCommitUs,proto3" json:"last_commit_us,omitempty"` // unix time of the history's last commit; 0: none, or a primary is followed
 	Beginning         bool                   `protobuf:"varint,22,opt,name=beginning,proto3" json:"beginning,omitempty"`                              // the LSNs are those of a new history, which is not main yet
+	Remedy            string                 `protobuf:"bytes,23,opt,name=remedy,proto3" json:"remedy,omitempty"`                                     // for a server that is not followed, or for take_over
+	TakeOver          *PendingTakeOver       `protobuf:"bytes,24,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	LeftBehind        []*LeftBehind          `protobuf:"bytes,25,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"` // of the last seven days
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
 
 func (x *FollowStatus) Reset() {
 	*x = FollowStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1873,7 +2373,7 @@ func (x *FollowStatus) String() string {
 func (*FollowStatus) ProtoMessage() {}
 
 func (x *FollowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1886,7 +2386,7 @@ func (x *FollowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStatus.ProtoReflect.Descriptor instead.
 func (*FollowStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FollowStatus) GetState() string {
@@ -2043,6 +2543,27 @@ func (x *FollowStatus) GetBeginning() bool {
 	return false
 }
 
+func (x *FollowStatus) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *FollowStatus) GetTakeOver() *PendingTakeOver {
+	if x != nil {
+		return x.TakeOver
+	}
+	return nil
+}
+
+func (x *FollowStatus) GetLeftBehind() []*LeftBehind {
+	if x != nil {
+		return x.LeftBehind
+	}
+	return nil
+}
+
 type StandbyStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	WalSource     string                 `protobuf:"bytes,1,opt,name=wal_source,json=walSource,proto3" json:"wal_source,omitempty"`        // stream, archive, none or unknown
@@ -2056,7 +2577,7 @@ type StandbyStatus struct {
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2589,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2602,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StandbyStatus) GetWalSource() string {
@@ -2128,7 +2649,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2661,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2674,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RepairRequest) GetDryRun() bool {
@@ -2174,7 +2695,7 @@ type RepairResponse struct {
 
 func (x *RepairResponse) Reset() {
 	*x = RepairResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2707,7 @@ func (x *RepairResponse) String() string {
 func (*RepairResponse) ProtoMessage() {}
 
 func (x *RepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2720,7 @@ func (x *RepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairResponse.ProtoReflect.Descriptor instead.
 func (*RepairResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RepairResponse) GetFromLsn() uint64 {
@@ -2237,7 +2758,7 @@ type DamagedRelation struct {
 
 func (x *DamagedRelation) Reset() {
 	*x = DamagedRelation{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2770,7 @@ func (x *DamagedRelation) String() string {
 func (*DamagedRelation) ProtoMessage() {}
 
 func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2783,7 @@ func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRelation.ProtoReflect.Descriptor instead.
 func (*DamagedRelation) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DamagedRelation) GetPath() string {
@@ -2308,7 +2829,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2841,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2854,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 type InfoResponse struct {
@@ -2349,7 +2870,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2882,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2895,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *InfoResponse) GetCluster() string {
@@ -2429,7 +2950,7 @@ type Proof struct {
 
 func (x *Proof) Reset() {
 	*x = Proof{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2441,7 +2962,7 @@ func (x *Proof) String() string {
 func (*Proof) ProtoMessage() {}
 
 func (x *Proof) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2454,7 +2975,7 @@ func (x *Proof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proof.ProtoReflect.Descriptor instead.
 func (*Proof) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Proof) GetBeganUs() int64 {
@@ -2522,7 +3043,7 @@ type ReportProofRequest struct {
 
 func (x *ReportProofRequest) Reset() {
 	*x = ReportProofRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +3055,7 @@ func (x *ReportProofRequest) String() string {
 func (*ReportProofRequest) ProtoMessage() {}
 
 func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +3068,7 @@ func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofRequest.ProtoReflect.Descriptor instead.
 func (*ReportProofRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReportProofRequest) GetProof() *Proof {
@@ -2565,7 +3086,7 @@ type ReportProofResponse struct {
 
 func (x *ReportProofResponse) Reset() {
 	*x = ReportProofResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +3098,7 @@ func (x *ReportProofResponse) String() string {
 func (*ReportProofResponse) ProtoMessage() {}
 
 func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +3111,7 @@ func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofResponse.ProtoReflect.Descriptor instead.
 func (*ReportProofResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 type BranchInfo struct {
@@ -2633,7 +3154,7 @@ type BranchInfo struct {
 
 func (x *BranchInfo) Reset() {
 	*x = BranchInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +3166,7 @@ func (x *BranchInfo) String() string {
 func (*BranchInfo) ProtoMessage() {}
 
 func (x *BranchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +3179,7 @@ func (x *BranchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchInfo.ProtoReflect.Descriptor instead.
 func (*BranchInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *BranchInfo) GetNumber() uint32 {
@@ -2896,7 +3417,7 @@ type RestorePoint struct {
 
 func (x *RestorePoint) Reset() {
 	*x = RestorePoint{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2908,7 +3429,7 @@ func (x *RestorePoint) String() string {
 func (*RestorePoint) ProtoMessage() {}
 
 func (x *RestorePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2921,7 +3442,7 @@ func (x *RestorePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePoint.ProtoReflect.Descriptor instead.
 func (*RestorePoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RestorePoint) GetName() []byte {
@@ -2956,7 +3477,7 @@ type LostCommit struct {
 
 func (x *LostCommit) Reset() {
 	*x = LostCommit{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3489,7 @@ func (x *LostCommit) String() string {
 func (*LostCommit) ProtoMessage() {}
 
 func (x *LostCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3502,7 @@ func (x *LostCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostCommit.ProtoReflect.Descriptor instead.
 func (*LostCommit) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LostCommit) GetXid() uint32 {
@@ -3013,7 +3534,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3025,7 +3546,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3038,7 +3559,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 type CheckResponse struct {
@@ -3053,7 +3574,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3586,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3599,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CheckResponse) GetViolation() string {
@@ -3118,13 +3639,14 @@ type ReserveTimelineRequest struct {
 	BeginLsn      uint64                 `protobuf:"varint,3,opt,name=begin_lsn,json=beginLsn,proto3" json:"begin_lsn,omitempty"`             // start of the copy's WAL, if there is a gap after fork_lsn
 	LeaseSeconds  uint32                 `protobuf:"varint,4,opt,name=lease_seconds,json=leaseSeconds,proto3" json:"lease_seconds,omitempty"` // how long to retain fork_lsn while the timeline is not yet followed
 	Changed       bool                   `protobuf:"varint,5,opt,name=changed,proto3" json:"changed,omitempty"`                               // the copy's pages differ from the lineage's
+	Purpose       string                 `protobuf:"bytes,6,opt,name=purpose,proto3" json:"purpose,omitempty"`                                // suffix of the reason in the copy's history file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReserveTimelineRequest) Reset() {
 	*x = ReserveTimelineRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3658,7 @@ func (x *ReserveTimelineRequest) String() string {
 func (*ReserveTimelineRequest) ProtoMessage() {}
 
 func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3671,7 @@ func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineRequest.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReserveTimelineRequest) GetBranch() uint32 {
@@ -3187,6 +3709,13 @@ func (x *ReserveTimelineRequest) GetChanged() bool {
 	return false
 }
 
+func (x *ReserveTimelineRequest) GetPurpose() string {
+	if x != nil {
+		return x.Purpose
+	}
+	return ""
+}
+
 type ReserveTimelineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Timeline      uint32                 `protobuf:"varint,1,opt,name=timeline,proto3" json:"timeline,omitempty"`
@@ -3199,7 +3728,7 @@ type ReserveTimelineResponse struct {
 
 func (x *ReserveTimelineResponse) Reset() {
 	*x = ReserveTimelineResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3740,7 @@ func (x *ReserveTimelineResponse) String() string {
 func (*ReserveTimelineResponse) ProtoMessage() {}
 
 func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3753,7 @@ func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineResponse.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReserveTimelineResponse) GetTimeline() uint32 {
@@ -3265,7 +3794,7 @@ type ReadTailRequest struct {
 
 func (x *ReadTailRequest) Reset() {
 	*x = ReadTailRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3806,7 @@ func (x *ReadTailRequest) String() string {
 func (*ReadTailRequest) ProtoMessage() {}
 
 func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3819,7 @@ func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailRequest.ProtoReflect.Descriptor instead.
 func (*ReadTailRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReadTailRequest) GetBranch() uint32 {
@@ -3319,7 +3848,7 @@ type ReadTailResponse struct {
 
 func (x *ReadTailResponse) Reset() {
 	*x = ReadTailResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3860,7 @@ func (x *ReadTailResponse) String() string {
 func (*ReadTailResponse) ProtoMessage() {}
 
 func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3873,7 @@ func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailResponse.ProtoReflect.Descriptor instead.
 func (*ReadTailResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReadTailResponse) GetLastLsn() uint64 {
@@ -3379,7 +3908,7 @@ type ReadWALFileRequest struct {
 
 func (x *ReadWALFileRequest) Reset() {
 	*x = ReadWALFileRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3920,7 @@ func (x *ReadWALFileRequest) String() string {
 func (*ReadWALFileRequest) ProtoMessage() {}
 
 func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3933,7 @@ func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadWALFileRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReadWALFileRequest) GetBranch() uint32 {
@@ -3440,7 +3969,7 @@ type ReadWALFileResponse struct {
 
 func (x *ReadWALFileResponse) Reset() {
 	*x = ReadWALFileResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3981,7 @@ func (x *ReadWALFileResponse) String() string {
 func (*ReadWALFileResponse) ProtoMessage() {}
 
 func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3994,7 @@ func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadWALFileResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReadWALFileResponse) GetEndLsn() uint64 {
@@ -3507,7 +4036,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3519,7 +4048,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3532,7 +4061,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SetNodeRequest) GetName() string {
@@ -3564,7 +4093,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3576,7 +4105,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3589,7 +4118,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 type ListShardsRequest struct {
@@ -3600,7 +4129,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3612,7 +4141,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3625,7 +4154,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 type ListShardsResponse struct {
@@ -3638,7 +4167,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +4179,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +4192,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListShardsResponse) GetEpoch() uint64 {
@@ -3691,7 +4220,7 @@ type ShardInfo struct {
 
 func (x *ShardInfo) Reset() {
 	*x = ShardInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3703,7 +4232,7 @@ func (x *ShardInfo) String() string {
 func (*ShardInfo) ProtoMessage() {}
 
 func (x *ShardInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3716,7 +4245,7 @@ func (x *ShardInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardInfo.ProtoReflect.Descriptor instead.
 func (*ShardInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ShardInfo) GetShard() uint32 {
@@ -3751,7 +4280,7 @@ type ShardReplica struct {
 
 func (x *ShardReplica) Reset() {
 	*x = ShardReplica{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +4292,7 @@ func (x *ShardReplica) String() string {
 func (*ShardReplica) ProtoMessage() {}
 
 func (x *ShardReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +4305,7 @@ func (x *ShardReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplica.ProtoReflect.Descriptor instead.
 func (*ShardReplica) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ShardReplica) GetNode() string {
@@ -3811,7 +4340,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +4352,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +4365,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveShardRequest) GetShard() uint32 {
@@ -3868,7 +4397,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +4409,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +4422,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 type SetClusterRequest struct {
@@ -3906,7 +4435,7 @@ type SetClusterRequest struct {
 
 func (x *SetClusterRequest) Reset() {
 	*x = SetClusterRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +4447,7 @@ func (x *SetClusterRequest) String() string {
 func (*SetClusterRequest) ProtoMessage() {}
 
 func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +4460,7 @@ func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterRequest.ProtoReflect.Descriptor instead.
 func (*SetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetClusterRequest) GetKey() string {
@@ -3956,7 +4485,7 @@ type SetClusterResponse struct {
 
 func (x *SetClusterResponse) Reset() {
 	*x = SetClusterResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4497,7 @@ func (x *SetClusterResponse) String() string {
 func (*SetClusterResponse) ProtoMessage() {}
 
 func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4510,7 @@ func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterResponse.ProtoReflect.Descriptor instead.
 func (*SetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 type ListChunksRequest struct {
@@ -3999,7 +4528,7 @@ type ListChunksRequest struct {
 
 func (x *ListChunksRequest) Reset() {
 	*x = ListChunksRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4011,7 +4540,7 @@ func (x *ListChunksRequest) String() string {
 func (*ListChunksRequest) ProtoMessage() {}
 
 func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4024,7 +4553,7 @@ func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksRequest.ProtoReflect.Descriptor instead.
 func (*ListChunksRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListChunksRequest) GetBranch() uint32 {
@@ -4086,7 +4615,7 @@ type ChunkName struct {
 
 func (x *ChunkName) Reset() {
 	*x = ChunkName{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4098,7 +4627,7 @@ func (x *ChunkName) String() string {
 func (*ChunkName) ProtoMessage() {}
 
 func (x *ChunkName) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4111,7 +4640,7 @@ func (x *ChunkName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkName.ProtoReflect.Descriptor instead.
 func (*ChunkName) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ChunkName) GetRel() *RelFork {
@@ -4138,7 +4667,7 @@ type ListChunksResponse struct {
 
 func (x *ListChunksResponse) Reset() {
 	*x = ListChunksResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4150,7 +4679,7 @@ func (x *ListChunksResponse) String() string {
 func (*ListChunksResponse) ProtoMessage() {}
 
 func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4163,7 +4692,7 @@ func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksResponse.ProtoReflect.Descriptor instead.
 func (*ListChunksResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListChunksResponse) GetChunks() []*ChunkInfo {
@@ -4200,7 +4729,7 @@ type ChunkInfo struct {
 
 func (x *ChunkInfo) Reset() {
 	*x = ChunkInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4212,7 +4741,7 @@ func (x *ChunkInfo) String() string {
 func (*ChunkInfo) ProtoMessage() {}
 
 func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4225,7 +4754,7 @@ func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkInfo.ProtoReflect.Descriptor instead.
 func (*ChunkInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ChunkInfo) GetChunk() *ChunkName {
@@ -4323,7 +4852,7 @@ type MoveChunkRequest struct {
 
 func (x *MoveChunkRequest) Reset() {
 	*x = MoveChunkRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4335,7 +4864,7 @@ func (x *MoveChunkRequest) String() string {
 func (*MoveChunkRequest) ProtoMessage() {}
 
 func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4348,7 +4877,7 @@ func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkRequest.ProtoReflect.Descriptor instead.
 func (*MoveChunkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MoveChunkRequest) GetChunk() *ChunkName {
@@ -4380,7 +4909,7 @@ type MoveChunkResponse struct {
 
 func (x *MoveChunkResponse) Reset() {
 	*x = MoveChunkResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4392,7 +4921,7 @@ func (x *MoveChunkResponse) String() string {
 func (*MoveChunkResponse) ProtoMessage() {}
 
 func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4405,7 +4934,7 @@ func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkResponse.ProtoReflect.Descriptor instead.
 func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 type MakeTokenRequest struct {
@@ -4418,7 +4947,7 @@ type MakeTokenRequest struct {
 
 func (x *MakeTokenRequest) Reset() {
 	*x = MakeTokenRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4430,7 +4959,7 @@ func (x *MakeTokenRequest) String() string {
 func (*MakeTokenRequest) ProtoMessage() {}
 
 func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4443,7 +4972,7 @@ func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MakeTokenRequest) GetSeconds() uint64 {
@@ -4469,7 +4998,7 @@ type MakeTokenResponse struct {
 
 func (x *MakeTokenResponse) Reset() {
 	*x = MakeTokenResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +5010,7 @@ func (x *MakeTokenResponse) String() string {
 func (*MakeTokenResponse) ProtoMessage() {}
 
 func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +5023,7 @@ func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenResponse.ProtoReflect.Descriptor instead.
 func (*MakeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MakeTokenResponse) GetToken() string {
@@ -4519,7 +5048,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4531,7 +5060,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4544,7 +5073,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *IssueCertificateRequest) GetName() string {
@@ -4599,7 +5128,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4611,7 +5140,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4624,7 +5153,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *IssueCertificateResponse) GetCertificate() []byte {
@@ -4649,7 +5178,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4661,7 +5190,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4674,7 +5203,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 type ListCertificatesResponse struct {
@@ -4686,7 +5215,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4698,7 +5227,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4711,7 +5240,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
@@ -4736,7 +5265,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4748,7 +5277,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4761,7 +5290,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Certificate) GetSerial() string {
@@ -4823,7 +5352,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4835,7 +5364,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4848,7 +5377,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RevokeCertificateRequest) GetSerial() string {
@@ -4873,7 +5402,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4885,7 +5414,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4898,7 +5427,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 type RotateSecretsRequest struct {
@@ -4912,7 +5441,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4924,7 +5453,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4937,7 +5466,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RotateSecretsRequest) GetAuthority() bool {
@@ -4970,7 +5499,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4982,7 +5511,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4995,7 +5524,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RotateSecretsResponse) GetVersion() uint64 {
@@ -5017,7 +5546,7 @@ type ListNotableRequest struct {
 
 func (x *ListNotableRequest) Reset() {
 	*x = ListNotableRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5029,7 +5558,7 @@ func (x *ListNotableRequest) String() string {
 func (*ListNotableRequest) ProtoMessage() {}
 
 func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5042,7 +5571,7 @@ func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableRequest.ProtoReflect.Descriptor instead.
 func (*ListNotableRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListNotableRequest) GetBranch() uint32 {
@@ -5084,7 +5613,7 @@ type ListNotableResponse struct {
 
 func (x *ListNotableResponse) Reset() {
 	*x = ListNotableResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5625,7 @@ func (x *ListNotableResponse) String() string {
 func (*ListNotableResponse) ProtoMessage() {}
 
 func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5638,7 @@ func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableResponse.ProtoReflect.Descriptor instead.
 func (*ListNotableResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListNotableResponse) GetTransactions() []*NotableTransaction {
@@ -5143,7 +5672,7 @@ type LSNRange struct {
 
 func (x *LSNRange) Reset() {
 	*x = LSNRange{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5684,7 @@ func (x *LSNRange) String() string {
 func (*LSNRange) ProtoMessage() {}
 
 func (x *LSNRange) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5697,7 @@ func (x *LSNRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LSNRange.ProtoReflect.Descriptor instead.
 func (*LSNRange) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *LSNRange) GetAfter() uint64 {
@@ -5204,7 +5733,7 @@ type NotableTransaction struct {
 
 func (x *NotableTransaction) Reset() {
 	*x = NotableTransaction{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5216,7 +5745,7 @@ func (x *NotableTransaction) String() string {
 func (*NotableTransaction) ProtoMessage() {}
 
 func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5229,7 +5758,7 @@ func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableTransaction.ProtoReflect.Descriptor instead.
 func (*NotableTransaction) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *NotableTransaction) GetXid() uint32 {
@@ -5323,7 +5852,7 @@ type NotableFile struct {
 
 func (x *NotableFile) Reset() {
 	*x = NotableFile{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5335,7 +5864,7 @@ func (x *NotableFile) String() string {
 func (*NotableFile) ProtoMessage() {}
 
 func (x *NotableFile) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5348,7 +5877,7 @@ func (x *NotableFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableFile.ProtoReflect.Descriptor instead.
 func (*NotableFile) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *NotableFile) GetSpc() uint32 {
@@ -5404,7 +5933,7 @@ type LogicalMessage struct {
 
 func (x *LogicalMessage) Reset() {
 	*x = LogicalMessage{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5416,7 +5945,7 @@ func (x *LogicalMessage) String() string {
 func (*LogicalMessage) ProtoMessage() {}
 
 func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5429,7 +5958,7 @@ func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogicalMessage.ProtoReflect.Descriptor instead.
 func (*LogicalMessage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LogicalMessage) GetPrefix() []byte {
@@ -5466,7 +5995,7 @@ type ListWritesRequest struct {
 
 func (x *ListWritesRequest) Reset() {
 	*x = ListWritesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +6007,7 @@ func (x *ListWritesRequest) String() string {
 func (*ListWritesRequest) ProtoMessage() {}
 
 func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +6020,7 @@ func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesRequest.ProtoReflect.Descriptor instead.
 func (*ListWritesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListWritesRequest) GetBranch() uint32 {
@@ -5544,7 +6073,7 @@ type ListWritesResponse struct {
 
 func (x *ListWritesResponse) Reset() {
 	*x = ListWritesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5556,7 +6085,7 @@ func (x *ListWritesResponse) String() string {
 func (*ListWritesResponse) ProtoMessage() {}
 
 func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5569,7 +6098,7 @@ func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesResponse.ProtoReflect.Descriptor instead.
 func (*ListWritesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListWritesResponse) GetAt() uint64 {
@@ -5639,7 +6168,7 @@ type CommitWrites struct {
 
 func (x *CommitWrites) Reset() {
 	*x = CommitWrites{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5651,7 +6180,7 @@ func (x *CommitWrites) String() string {
 func (*CommitWrites) ProtoMessage() {}
 
 func (x *CommitWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5664,7 +6193,7 @@ func (x *CommitWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitWrites.ProtoReflect.Descriptor instead.
 func (*CommitWrites) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *CommitWrites) GetXid() uint32 {
@@ -5747,7 +6276,7 @@ type WriteBucket struct {
 
 func (x *WriteBucket) Reset() {
 	*x = WriteBucket{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5759,7 +6288,7 @@ func (x *WriteBucket) String() string {
 func (*WriteBucket) ProtoMessage() {}
 
 func (x *WriteBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5772,7 +6301,7 @@ func (x *WriteBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBucket.ProtoReflect.Descriptor instead.
 func (*WriteBucket) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *WriteBucket) GetSpc() uint32 {
@@ -5848,7 +6377,7 @@ type IssueEndpointCertificateRequest struct {
 
 func (x *IssueEndpointCertificateRequest) Reset() {
 	*x = IssueEndpointCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5860,7 +6389,7 @@ func (x *IssueEndpointCertificateRequest) String() string {
 func (*IssueEndpointCertificateRequest) ProtoMessage() {}
 
 func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5873,7 +6402,7 @@ func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueEndpointCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueEndpointCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *IssueEndpointCertificateRequest) GetRequest() []byte {
@@ -5898,7 +6427,7 @@ type ListAuthoritiesRequest struct {
 
 func (x *ListAuthoritiesRequest) Reset() {
 	*x = ListAuthoritiesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5910,7 +6439,7 @@ func (x *ListAuthoritiesRequest) String() string {
 func (*ListAuthoritiesRequest) ProtoMessage() {}
 
 func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5923,7 +6452,7 @@ func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 type ListAuthoritiesResponse struct {
@@ -5935,7 +6464,7 @@ type ListAuthoritiesResponse struct {
 
 func (x *ListAuthoritiesResponse) Reset() {
 	*x = ListAuthoritiesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5947,7 +6476,7 @@ func (x *ListAuthoritiesResponse) String() string {
 func (*ListAuthoritiesResponse) ProtoMessage() {}
 
 func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5960,7 +6489,7 @@ func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListAuthoritiesResponse) GetAuthorities() [][]byte {
@@ -6023,7 +6552,46 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05level\x18\x02 \x01(\tR\x05level\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x16\n" +
-	"\x06remedy\x18\x04 \x01(\tR\x06remedy\"c\n" +
+	"\x06remedy\x18\x04 \x01(\tR\x06remedy\"P\n" +
+	"\x13AcceptServerRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1f\n" +
+	"\vnew_history\x18\x02 \x01(\bR\n" +
+	"newHistory\"n\n" +
+	"\x0fTakeOverRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x1d\n" +
+	"\n" +
+	"has_target\x18\x03 \x01(\bR\thasTarget\x12\x14\n" +
+	"\x05mount\x18\x04 \x01(\bR\x05mount\"\xb3\x01\n" +
+	"\x10TakeOverResponse\x12\x16\n" +
+	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x17\n" +
+	"\aend_lsn\x18\x02 \x01(\x04R\x06endLsn\x12'\n" +
+	"\x0fprimary_answers\x18\x03 \x01(\bR\x0eprimaryAnswers\x12\x1d\n" +
+	"\asetting\x18\x04 \x01(\tH\x00R\asetting\x88\x01\x01\x12\x1a\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarningsB\n" +
+	"\n" +
+	"\b_setting\"(\n" +
+	"\x16ConfirmTakeOverRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"G\n" +
+	"\x0fGiveBackRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
+	"\x0emay_be_unknown\x18\x02 \x01(\bR\fmayBeUnknown\"e\n" +
+	"\x0fTakeOverOutcome\x12\x1a\n" +
+	"\bunstored\x18\x01 \x01(\tR\bunstored\x126\n" +
+	"\apending\x18\x02 \x01(\v2\x1c.everpage.v1.PendingTakeOverR\apending\"T\n" +
+	"\x0fPendingTakeOver\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x19\n" +
+	"\bbegan_us\x18\x03 \x01(\x10R\abeganUs\"\xc9\x01\n" +
+	"\n" +
+	"LeftBehind\x12\x16\n" +
+	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x1b\n" +
+	"\tafter_lsn\x18\x02 \x01(\x04R\bafterLsn\x12\x18\n" +
+	"\acommits\x18\x03 \x01(\x04R\acommits\x12\x19\n" +
+	"\bfirst_us\x18\x04 \x01(\x10R\afirstUs\x12\x17\n" +
+	"\alast_us\x18\x05 \x01(\x10R\x06lastUs\x12 \n" +
+	"\vdescription\x18\x06 \x01(\tR\vdescription\x12\x16\n" +
+	"\x06remedy\x18\a \x01(\tR\x06remedy\"c\n" +
 	"\rDetachRequest\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1f\n" +
@@ -6136,7 +6704,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x06health\x18\x18 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\x12>\n" +
 	"\rlocal_history\x18\x19 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\x12\x1f\n" +
 	"\vwrite_share\x18\x1a \x01(\x01R\n" +
-	"writeShare\"\xe8\x05\n" +
+	"writeShare\"\xf5\x06\n" +
 	"\fFollowStatus\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
@@ -6163,7 +6731,11 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x04kind\x18\x13 \x01(\tR\x04kind\x124\n" +
 	"\astandby\x18\x14 \x01(\v2\x1a.everpage.v1.StandbyStatusR\astandby\x12$\n" +
 	"\x0elast_commit_us\x18\x15 \x01(\x10R\flastCommitUs\x12\x1c\n" +
-	"\tbeginning\x18\x16 \x01(\bR\tbeginning\"\xbe\x01\n" +
+	"\tbeginning\x18\x16 \x01(\bR\tbeginning\x12\x16\n" +
+	"\x06remedy\x18\x17 \x01(\tR\x06remedy\x129\n" +
+	"\ttake_over\x18\x18 \x01(\v2\x1c.everpage.v1.PendingTakeOverR\btakeOver\x128\n" +
+	"\vleft_behind\x18\x19 \x03(\v2\x17.everpage.v1.LeftBehindR\n" +
+	"leftBehind\"\xbe\x01\n" +
 	"\rStandbyStatus\x12\x1d\n" +
 	"\n" +
 	"wal_source\x18\x01 \x01(\tR\twalSource\x12!\n" +
@@ -6260,13 +6832,14 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\tviolation\x18\x01 \x01(\tR\tviolation\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x04R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x12\n" +
-	"\x04done\x18\x04 \x01(\bR\x04done\"\xa7\x01\n" +
+	"\x04done\x18\x04 \x01(\bR\x04done\"\xc1\x01\n" +
 	"\x16ReserveTimelineRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x19\n" +
 	"\bfork_lsn\x18\x02 \x01(\x04R\aforkLsn\x12\x1b\n" +
 	"\tbegin_lsn\x18\x03 \x01(\x04R\bbeginLsn\x12#\n" +
 	"\rlease_seconds\x18\x04 \x01(\rR\fleaseSeconds\x12\x18\n" +
-	"\achanged\x18\x05 \x01(\bR\achanged\"\xf4\x02\n" +
+	"\achanged\x18\x05 \x01(\bR\achanged\x12\x18\n" +
+	"\apurpose\x18\x06 \x01(\tR\apurpose\"\xf4\x02\n" +
 	"\x17ReserveTimelineResponse\x12\x1a\n" +
 	"\btimeline\x18\x01 \x01(\rR\btimeline\x12Q\n" +
 	"\thistories\x18\x02 \x03(\v23.everpage.v1.ReserveTimelineResponse.HistoriesEntryR\thistories\x12K\n" +
@@ -6465,10 +7038,14 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\"\x18\n" +
 	"\x16ListAuthoritiesRequest\";\n" +
 	"\x17ListAuthoritiesResponse\x12 \n" +
-	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xb1\x15\n" +
+	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xe7\x17\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
-	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
+	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12M\n" +
+	"\fAcceptServer\x12 .everpage.v1.AcceptServerRequest\x1a\x1b.everpage.v1.AttachResponse\x12G\n" +
+	"\bTakeOver\x12\x1c.everpage.v1.TakeOverRequest\x1a\x1d.everpage.v1.TakeOverResponse\x12T\n" +
+	"\x0fConfirmTakeOver\x12#.everpage.v1.ConfirmTakeOverRequest\x1a\x1c.everpage.v1.TakeOverOutcome\x12F\n" +
+	"\bGiveBack\x12\x1c.everpage.v1.GiveBackRequest\x1a\x1c.everpage.v1.TakeOverOutcome\x12P\n" +
 	"\vDropHistory\x12\x1f.everpage.v1.DropHistoryRequest\x1a .everpage.v1.DropHistoryResponse\x12A\n" +
 	"\x06Status\x12\x1a.everpage.v1.StatusRequest\x1a\x1b.everpage.v1.StatusResponse\x12;\n" +
 	"\x04Info\x12\x18.everpage.v1.InfoRequest\x1a\x19.everpage.v1.InfoResponse\x12\\\n" +
@@ -6519,7 +7096,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),                 // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),                // 1: everpage.v1.ActivityResponse
@@ -6529,214 +7106,233 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*AttachRequest)(nil),                   // 5: everpage.v1.AttachRequest
 	(*AttachResponse)(nil),                  // 6: everpage.v1.AttachResponse
 	(*Preflight)(nil),                       // 7: everpage.v1.Preflight
-	(*DetachRequest)(nil),                   // 8: everpage.v1.DetachRequest
-	(*DropHistoryRequest)(nil),              // 9: everpage.v1.DropHistoryRequest
-	(*DropHistoryResponse)(nil),             // 10: everpage.v1.DropHistoryResponse
-	(*DetachResponse)(nil),                  // 11: everpage.v1.DetachResponse
-	(*ForgetServerRequest)(nil),             // 12: everpage.v1.ForgetServerRequest
-	(*ForgetServerResponse)(nil),            // 13: everpage.v1.ForgetServerResponse
-	(*StatusRequest)(nil),                   // 14: everpage.v1.StatusRequest
-	(*StatusResponse)(nil),                  // 15: everpage.v1.StatusResponse
-	(*LeaseStatus)(nil),                     // 16: everpage.v1.LeaseStatus
-	(*MountReport)(nil),                     // 17: everpage.v1.MountReport
-	(*MountStatus)(nil),                     // 18: everpage.v1.MountStatus
-	(*ReportMountRequest)(nil),              // 19: everpage.v1.ReportMountRequest
-	(*ReleaseMountRequest)(nil),             // 20: everpage.v1.ReleaseMountRequest
-	(*CheckMountRequest)(nil),               // 21: everpage.v1.CheckMountRequest
-	(*MountResponse)(nil),                   // 22: everpage.v1.MountResponse
-	(*NodeStatus)(nil),                      // 23: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),                    // 24: everpage.v1.FollowStatus
-	(*StandbyStatus)(nil),                   // 25: everpage.v1.StandbyStatus
-	(*RepairRequest)(nil),                   // 26: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),                  // 27: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),                 // 28: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),                     // 29: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),                    // 30: everpage.v1.InfoResponse
-	(*Proof)(nil),                           // 31: everpage.v1.Proof
-	(*ReportProofRequest)(nil),              // 32: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),             // 33: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                      // 34: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),                    // 35: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                      // 36: everpage.v1.LostCommit
-	(*CheckRequest)(nil),                    // 37: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),                   // 38: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),          // 39: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),         // 40: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),                 // 41: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),                // 42: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),              // 43: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),             // 44: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),                  // 45: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),                 // 46: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),               // 47: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),              // 48: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                       // 49: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),                    // 50: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),                // 51: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),               // 52: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),               // 53: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),              // 54: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),               // 55: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                       // 56: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),              // 57: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                       // 58: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),                // 59: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),               // 60: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),                // 61: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),               // 62: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),         // 63: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 64: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),         // 65: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),        // 66: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),                     // 67: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),        // 68: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil),       // 69: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),            // 70: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),           // 71: everpage.v1.RotateSecretsResponse
-	(*ListNotableRequest)(nil),              // 72: everpage.v1.ListNotableRequest
-	(*ListNotableResponse)(nil),             // 73: everpage.v1.ListNotableResponse
-	(*LSNRange)(nil),                        // 74: everpage.v1.LSNRange
-	(*NotableTransaction)(nil),              // 75: everpage.v1.NotableTransaction
-	(*NotableFile)(nil),                     // 76: everpage.v1.NotableFile
-	(*LogicalMessage)(nil),                  // 77: everpage.v1.LogicalMessage
-	(*ListWritesRequest)(nil),               // 78: everpage.v1.ListWritesRequest
-	(*ListWritesResponse)(nil),              // 79: everpage.v1.ListWritesResponse
-	(*CommitWrites)(nil),                    // 80: everpage.v1.CommitWrites
-	(*WriteBucket)(nil),                     // 81: everpage.v1.WriteBucket
-	(*IssueEndpointCertificateRequest)(nil), // 82: everpage.v1.IssueEndpointCertificateRequest
-	(*ListAuthoritiesRequest)(nil),          // 83: everpage.v1.ListAuthoritiesRequest
-	(*ListAuthoritiesResponse)(nil),         // 84: everpage.v1.ListAuthoritiesResponse
-	nil,                                     // 85: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                                     // 86: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                      // 87: everpage.v1.Collecting
-	(*DiskBudget)(nil),                      // 88: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                      // 89: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),                    // 90: everpage.v1.LocalHistory
-	(*RelFork)(nil),                         // 91: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),                // 92: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),              // 93: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),             // 94: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),             // 95: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),            // 96: everpage.v1.RemoveSourceResponse
+	(*AcceptServerRequest)(nil),             // 8: everpage.v1.AcceptServerRequest
+	(*TakeOverRequest)(nil),                 // 9: everpage.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),                // 10: everpage.v1.TakeOverResponse
+	(*ConfirmTakeOverRequest)(nil),          // 11: everpage.v1.ConfirmTakeOverRequest
+	(*GiveBackRequest)(nil),                 // 12: everpage.v1.GiveBackRequest
+	(*TakeOverOutcome)(nil),                 // 13: everpage.v1.TakeOverOutcome
+	(*PendingTakeOver)(nil),                 // 14: everpage.v1.PendingTakeOver
+	(*LeftBehind)(nil),                      // 15: everpage.v1.LeftBehind
+	(*DetachRequest)(nil),                   // 16: everpage.v1.DetachRequest
+	(*DropHistoryRequest)(nil),              // 17: everpage.v1.DropHistoryRequest
+	(*DropHistoryResponse)(nil),             // 18: everpage.v1.DropHistoryResponse
+	(*DetachResponse)(nil),                  // 19: everpage.v1.DetachResponse
+	(*ForgetServerRequest)(nil),             // 20: everpage.v1.ForgetServerRequest
+	(*ForgetServerResponse)(nil),            // 21: everpage.v1.ForgetServerResponse
+	(*StatusRequest)(nil),                   // 22: everpage.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 23: everpage.v1.StatusResponse
+	(*LeaseStatus)(nil),                     // 24: everpage.v1.LeaseStatus
+	(*MountReport)(nil),                     // 25: everpage.v1.MountReport
+	(*MountStatus)(nil),                     // 26: everpage.v1.MountStatus
+	(*ReportMountRequest)(nil),              // 27: everpage.v1.ReportMountRequest
+	(*ReleaseMountRequest)(nil),             // 28: everpage.v1.ReleaseMountRequest
+	(*CheckMountRequest)(nil),               // 29: everpage.v1.CheckMountRequest
+	(*MountResponse)(nil),                   // 30: everpage.v1.MountResponse
+	(*NodeStatus)(nil),                      // 31: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),                    // 32: everpage.v1.FollowStatus
+	(*StandbyStatus)(nil),                   // 33: everpage.v1.StandbyStatus
+	(*RepairRequest)(nil),                   // 34: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),                  // 35: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),                 // 36: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),                     // 37: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),                    // 38: everpage.v1.InfoResponse
+	(*Proof)(nil),                           // 39: everpage.v1.Proof
+	(*ReportProofRequest)(nil),              // 40: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),             // 41: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                      // 42: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),                    // 43: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                      // 44: everpage.v1.LostCommit
+	(*CheckRequest)(nil),                    // 45: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),                   // 46: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),          // 47: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),         // 48: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),                 // 49: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),                // 50: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),              // 51: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),             // 52: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),                  // 53: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),                 // 54: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),               // 55: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),              // 56: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                       // 57: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),                    // 58: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),                // 59: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),               // 60: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),               // 61: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),              // 62: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),               // 63: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                       // 64: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),              // 65: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                       // 66: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),                // 67: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),               // 68: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),                // 69: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),               // 70: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),         // 71: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 72: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),         // 73: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),        // 74: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),                     // 75: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),        // 76: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),       // 77: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),            // 78: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),           // 79: everpage.v1.RotateSecretsResponse
+	(*ListNotableRequest)(nil),              // 80: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),             // 81: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                        // 82: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),              // 83: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),                     // 84: everpage.v1.NotableFile
+	(*LogicalMessage)(nil),                  // 85: everpage.v1.LogicalMessage
+	(*ListWritesRequest)(nil),               // 86: everpage.v1.ListWritesRequest
+	(*ListWritesResponse)(nil),              // 87: everpage.v1.ListWritesResponse
+	(*CommitWrites)(nil),                    // 88: everpage.v1.CommitWrites
+	(*WriteBucket)(nil),                     // 89: everpage.v1.WriteBucket
+	(*IssueEndpointCertificateRequest)(nil), // 90: everpage.v1.IssueEndpointCertificateRequest
+	(*ListAuthoritiesRequest)(nil),          // 91: everpage.v1.ListAuthoritiesRequest
+	(*ListAuthoritiesResponse)(nil),         // 92: everpage.v1.ListAuthoritiesResponse
+	nil,                                     // 93: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                                     // 94: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                      // 95: everpage.v1.Collecting
+	(*DiskBudget)(nil),                      // 96: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                      // 97: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),                    // 98: everpage.v1.LocalHistory
+	(*RelFork)(nil),                         // 99: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),                // 100: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 101: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 102: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),             // 103: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 104: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
-	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
-	3,  // 1: everpage.v1.ActivityResponse.relations:type_name -> everpage.v1.RelationActivity
-	4,  // 2: everpage.v1.ActivityResponse.others:type_name -> everpage.v1.WALAmounts
-	4,  // 3: everpage.v1.KindActivity.wal:type_name -> everpage.v1.WALAmounts
-	4,  // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
-	7,  // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
-	23, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	24, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
-	16, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	18, // 9: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
-	17, // 10: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
-	17, // 11: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
-	87, // 12: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	88, // 13: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	89, // 14: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	90, // 15: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	25, // 16: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
-	28, // 17: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	34, // 18: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	31, // 19: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	31, // 20: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	36, // 21: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	28, // 22: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	35, // 23: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	85, // 24: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	86, // 25: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	49, // 26: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	50, // 27: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	91, // 28: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	56, // 29: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	91, // 30: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	58, // 31: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	56, // 32: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	50, // 33: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	56, // 34: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	67, // 35: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	75, // 36: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	74, // 37: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	76, // 38: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	77, // 39: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	74, // 40: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	80, // 41: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	81, // 42: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	77, // 43: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
-	5,  // 44: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	8,  // 45: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	9,  // 46: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	14, // 47: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	29, // 48: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	39, // 49: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	19, // 50: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	20, // 51: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	21, // 52: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	41, // 53: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	43, // 54: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	37, // 55: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	26, // 56: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	45, // 57: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	47, // 58: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	51, // 59: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	53, // 60: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	12, // 61: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	55, // 62: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	59, // 63: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	61, // 64: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	63, // 65: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	82, // 66: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	83, // 67: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	65, // 68: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	68, // 69: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	70, // 70: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	32, // 71: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 72: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	72, // 73: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	78, // 74: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	92, // 75: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	93, // 76: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	94, // 77: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,  // 78: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 79: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 80: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	15, // 81: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	30, // 82: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	40, // 83: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	22, // 84: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	22, // 85: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	22, // 86: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	42, // 87: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	44, // 88: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	38, // 89: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	27, // 90: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	46, // 91: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	48, // 92: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	52, // 93: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	54, // 94: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	13, // 95: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	57, // 96: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	60, // 97: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	62, // 98: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	64, // 99: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	64, // 100: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	84, // 101: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	66, // 102: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	69, // 103: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	71, // 104: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	33, // 105: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 106: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	73, // 107: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	79, // 108: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,  // 109: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	95, // 110: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	96, // 111: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	78, // [78:112] is the sub-list for method output_type
-	44, // [44:78] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	2,   // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
+	3,   // 1: everpage.v1.ActivityResponse.relations:type_name -> everpage.v1.RelationActivity
+	4,   // 2: everpage.v1.ActivityResponse.others:type_name -> everpage.v1.WALAmounts
+	4,   // 3: everpage.v1.KindActivity.wal:type_name -> everpage.v1.WALAmounts
+	4,   // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
+	7,   // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
+	14,  // 6: everpage.v1.TakeOverOutcome.pending:type_name -> everpage.v1.PendingTakeOver
+	31,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	32,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	24,  // 9: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
+	26,  // 10: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
+	25,  // 11: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
+	25,  // 12: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
+	95,  // 13: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	96,  // 14: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	97,  // 15: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	98,  // 16: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	33,  // 17: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
+	14,  // 18: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
+	15,  // 19: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
+	36,  // 20: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	42,  // 21: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	39,  // 22: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	39,  // 23: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	44,  // 24: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	36,  // 25: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	43,  // 26: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	93,  // 27: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	94,  // 28: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	57,  // 29: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	58,  // 30: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	99,  // 31: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	64,  // 32: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	99,  // 33: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	66,  // 34: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	64,  // 35: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	58,  // 36: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	64,  // 37: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	75,  // 38: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	83,  // 39: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	82,  // 40: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	84,  // 41: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	85,  // 42: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	82,  // 43: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	88,  // 44: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	89,  // 45: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	85,  // 46: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,   // 47: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	16,  // 48: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	8,   // 49: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
+	9,   // 50: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
+	11,  // 51: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
+	12,  // 52: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
+	17,  // 53: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 54: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	37,  // 55: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	47,  // 56: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	27,  // 57: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	28,  // 58: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	29,  // 59: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	49,  // 60: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	51,  // 61: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	45,  // 62: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	34,  // 63: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	53,  // 64: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	55,  // 65: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	59,  // 66: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	61,  // 67: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 68: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	63,  // 69: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	67,  // 70: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	69,  // 71: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	71,  // 72: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	90,  // 73: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	91,  // 74: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	73,  // 75: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	76,  // 76: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	78,  // 77: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	40,  // 78: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 79: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	80,  // 80: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	86,  // 81: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	100, // 82: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	101, // 83: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	102, // 84: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 85: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 86: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 87: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 88: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 89: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 90: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	18,  // 91: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 92: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	38,  // 93: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	48,  // 94: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	30,  // 95: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	30,  // 96: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	30,  // 97: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	50,  // 98: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	52,  // 99: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	46,  // 100: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	35,  // 101: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	54,  // 102: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	56,  // 103: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	60,  // 104: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	62,  // 105: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 106: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	65,  // 107: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	68,  // 108: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	70,  // 109: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	72,  // 110: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	72,  // 111: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	92,  // 112: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	74,  // 113: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	77,  // 114: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	79,  // 115: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	41,  // 116: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 117: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	81,  // 118: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	87,  // 119: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 120: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	103, // 121: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	104, // 122: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	85,  // [85:123] is the sub-list for method output_type
+	47,  // [47:85] is the sub-list for method input_type
+	47,  // [47:47] is the sub-list for extension type_name
+	47,  // [47:47] is the sub-list for extension extendee
+	0,   // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -6746,14 +7342,15 @@ func file_everpage_v1_admin_proto_init() {
 	}
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
-	file_everpage_v1_admin_proto_msgTypes[34].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   87,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -20,6 +20,10 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	AdminService_Attach_FullMethodName                   = "/everpage.v1.AdminService/Attach"
 	AdminService_Detach_FullMethodName                   = "/everpage.v1.AdminService/Detach"
+	AdminService_AcceptServer_FullMethodName             = "/everpage.v1.AdminService/AcceptServer"
+	AdminService_TakeOver_FullMethodName                 = "/everpage.v1.AdminService/TakeOver"
+	AdminService_ConfirmTakeOver_FullMethodName          = "/everpage.v1.AdminService/ConfirmTakeOver"
+	AdminService_GiveBack_FullMethodName                 = "/everpage.v1.AdminService/GiveBack"
 	AdminService_DropHistory_FullMethodName              = "/everpage.v1.AdminService/DropHistory"
 	AdminService_Status_FullMethodName                   = "/everpage.v1.AdminService/Status"
 	AdminService_Info_FullMethodName                     = "/everpage.v1.AdminService/Info"
@@ -62,6 +66,15 @@ const (
 type AdminServiceClient interface {
 	Attach(ctx context.Context, in *AttachRequest, opts ...grpc.CallOption) (*AttachResponse, error)
 	Detach(ctx context.Context, in *DetachRequest, opts ...grpc.CallOption) (*DetachResponse, error)
+	// AcceptServer follows the server on one of the attached hosts, although the nodes would not do so by themselves.
+	AcceptServer(ctx context.Context, in *AcceptServerRequest, opts ...grpc.CallOption) (*AttachResponse, error)
+	// TakeOver fences the primary, and returns the end of the acknowledged WAL. After FailedPrecondition, no fence of this
+	// take-over remains. After an error such as a timeout, the caller must call GiveBack.
+	TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error)
+	// ConfirmTakeOver fails with FailedPrecondition if a take-over was given back or replaced.
+	ConfirmTakeOver(ctx context.Context, in *ConfirmTakeOverRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error)
+	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
+	GiveBack(ctx context.Context, in *GiveBackRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error)
 	// DropHistory marks a lineage and its descendants as deleted, or undoes that. The data is removed after a day.
 	DropHistory(ctx context.Context, in *DropHistoryRequest, opts ...grpc.CallOption) (*DropHistoryResponse, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
@@ -147,6 +160,46 @@ func (c *adminServiceClient) Detach(ctx context.Context, in *DetachRequest, opts
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DetachResponse)
 	err := c.cc.Invoke(ctx, AdminService_Detach_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) AcceptServer(ctx context.Context, in *AcceptServerRequest, opts ...grpc.CallOption) (*AttachResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AttachResponse)
+	err := c.cc.Invoke(ctx, AdminService_AcceptServer_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TakeOverResponse)
+	err := c.cc.Invoke(ctx, AdminService_TakeOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ConfirmTakeOver(ctx context.Context, in *ConfirmTakeOverRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TakeOverOutcome)
+	err := c.cc.Invoke(ctx, AdminService_ConfirmTakeOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GiveBack(ctx context.Context, in *GiveBackRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TakeOverOutcome)
+	err := c.cc.Invoke(ctx, AdminService_GiveBack_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -508,6 +561,15 @@ func (c *adminServiceClient) RemoveSource(ctx context.Context, in *RemoveSourceR
 type AdminServiceServer interface {
 	Attach(context.Context, *AttachRequest) (*AttachResponse, error)
 	Detach(context.Context, *DetachRequest) (*DetachResponse, error)
+	// AcceptServer follows the server on one of the attached hosts, although the nodes would not do so by themselves.
+	AcceptServer(context.Context, *AcceptServerRequest) (*AttachResponse, error)
+	// TakeOver fences the primary, and returns the end of the acknowledged WAL. After FailedPrecondition, no fence of this
+	// take-over remains. After an error such as a timeout, the caller must call GiveBack.
+	TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error)
+	// ConfirmTakeOver fails with FailedPrecondition if a take-over was given back or replaced.
+	ConfirmTakeOver(context.Context, *ConfirmTakeOverRequest) (*TakeOverOutcome, error)
+	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
+	GiveBack(context.Context, *GiveBackRequest) (*TakeOverOutcome, error)
 	// DropHistory marks a lineage and its descendants as deleted, or undoes that. The data is removed after a day.
 	DropHistory(context.Context, *DropHistoryRequest) (*DropHistoryResponse, error)
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
@@ -584,6 +646,18 @@ func (UnimplementedAdminServiceServer) Attach(context.Context, *AttachRequest) (
 }
 func (UnimplementedAdminServiceServer) Detach(context.Context, *DetachRequest) (*DetachResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Detach not implemented")
+}
+func (UnimplementedAdminServiceServer) AcceptServer(context.Context, *AcceptServerRequest) (*AttachResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AcceptServer not implemented")
+}
+func (UnimplementedAdminServiceServer) TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method TakeOver not implemented")
+}
+func (UnimplementedAdminServiceServer) ConfirmTakeOver(context.Context, *ConfirmTakeOverRequest) (*TakeOverOutcome, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfirmTakeOver not implemented")
+}
+func (UnimplementedAdminServiceServer) GiveBack(context.Context, *GiveBackRequest) (*TakeOverOutcome, error) {
+	return nil, status.Error(codes.Unimplemented, "method GiveBack not implemented")
 }
 func (UnimplementedAdminServiceServer) DropHistory(context.Context, *DropHistoryRequest) (*DropHistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DropHistory not implemented")
@@ -734,6 +808,78 @@ func _AdminService_Detach_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).Detach(ctx, req.(*DetachRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_AcceptServer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AcceptServerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).AcceptServer(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_AcceptServer_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).AcceptServer(ctx, req.(*AcceptServerRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_TakeOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TakeOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).TakeOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_TakeOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).TakeOver(ctx, req.(*TakeOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ConfirmTakeOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfirmTakeOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ConfirmTakeOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ConfirmTakeOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ConfirmTakeOver(ctx, req.(*ConfirmTakeOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GiveBack_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GiveBackRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GiveBack(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GiveBack_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GiveBack(ctx, req.(*GiveBackRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1307,6 +1453,22 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Detach",
 			Handler:    _AdminService_Detach_Handler,
+		},
+		{
+			MethodName: "AcceptServer",
+			Handler:    _AdminService_AcceptServer_Handler,
+		},
+		{
+			MethodName: "TakeOver",
+			Handler:    _AdminService_TakeOver_Handler,
+		},
+		{
+			MethodName: "ConfirmTakeOver",
+			Handler:    _AdminService_ConfirmTakeOver_Handler,
+		},
+		{
+			MethodName: "GiveBack",
+			Handler:    _AdminService_GiveBack_Handler,
 		},
 		{
 			MethodName: "DropHistory",

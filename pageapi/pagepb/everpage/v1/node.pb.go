@@ -749,6 +749,175 @@ func (x *BranchProgress) GetArchived() uint64 {
 	return 0
 }
 
+type WitnessRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`                 // of the node that is meant
+	FollowEpoch   uint64                 `protobuf:"varint,2,opt,name=follow_epoch,json=followEpoch,proto3" json:"follow_epoch,omitempty"` // that its state must have reached
+	TakeOver      string                 `protobuf:"bytes,3,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`           // whose fence must be durable before the answer; empty: ask the primary instead
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WitnessRequest) Reset() {
+	*x = WitnessRequest{}
+	mi := &file_everpage_v1_node_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WitnessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WitnessRequest) ProtoMessage() {}
+
+func (x *WitnessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WitnessRequest.ProtoReflect.Descriptor instead.
+func (*WitnessRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *WitnessRequest) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *WitnessRequest) GetFollowEpoch() uint64 {
+	if x != nil {
+		return x.FollowEpoch
+	}
+	return 0
+}
+
+func (x *WitnessRequest) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
+}
+
+// WitnessResponse is a succession.Report.
+type WitnessResponse struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	EndLsn          uint64                 `protobuf:"varint,1,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"`
+	FirstContactLsn uint64                 `protobuf:"varint,2,opt,name=first_contact_lsn,json=firstContactLsn,proto3" json:"first_contact_lsn,omitempty"`
+	InGap           bool                   `protobuf:"varint,3,opt,name=in_gap,json=inGap,proto3" json:"in_gap,omitempty"`
+	Setting         *string                `protobuf:"bytes,4,opt,name=setting,proto3,oneof" json:"setting,omitempty"`
+	SettingAgeUs    int64                  `protobuf:"varint,5,opt,name=setting_age_us,json=settingAgeUs,proto3" json:"setting_age_us,omitempty"`
+	PrimaryAnswers  bool                   `protobuf:"varint,6,opt,name=primary_answers,json=primaryAnswers,proto3" json:"primary_answers,omitempty"`
+	Asynchronous    bool                   `protobuf:"varint,7,opt,name=asynchronous,proto3" json:"asynchronous,omitempty"`
+	Standbys        []string               `protobuf:"bytes,8,rep,name=standbys,proto3" json:"standbys,omitempty"`
+	Promoted        string                 `protobuf:"bytes,9,opt,name=promoted,proto3" json:"promoted,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *WitnessResponse) Reset() {
+	*x = WitnessResponse{}
+	mi := &file_everpage_v1_node_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WitnessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WitnessResponse) ProtoMessage() {}
+
+func (x *WitnessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WitnessResponse.ProtoReflect.Descriptor instead.
+func (*WitnessResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *WitnessResponse) GetEndLsn() uint64 {
+	if x != nil {
+		return x.EndLsn
+	}
+	return 0
+}
+
+func (x *WitnessResponse) GetFirstContactLsn() uint64 {
+	if x != nil {
+		return x.FirstContactLsn
+	}
+	return 0
+}
+
+func (x *WitnessResponse) GetInGap() bool {
+	if x != nil {
+		return x.InGap
+	}
+	return false
+}
+
+func (x *WitnessResponse) GetSetting() string {
+	if x != nil && x.Setting != nil {
+		return *x.Setting
+	}
+	return ""
+}
+
+func (x *WitnessResponse) GetSettingAgeUs() int64 {
+	if x != nil {
+		return x.SettingAgeUs
+	}
+	return 0
+}
+
+func (x *WitnessResponse) GetPrimaryAnswers() bool {
+	if x != nil {
+		return x.PrimaryAnswers
+	}
+	return false
+}
+
+func (x *WitnessResponse) GetAsynchronous() bool {
+	if x != nil {
+		return x.Asynchronous
+	}
+	return false
+}
+
+func (x *WitnessResponse) GetStandbys() []string {
+	if x != nil {
+		return x.Standbys
+	}
+	return nil
+}
+
+func (x *WitnessResponse) GetPromoted() string {
+	if x != nil {
+		return x.Promoted
+	}
+	return ""
+}
+
 type FetchWALRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
@@ -761,7 +930,7 @@ type FetchWALRequest struct {
 
 func (x *FetchWALRequest) Reset() {
 	*x = FetchWALRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[8]
+	mi := &file_everpage_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +942,7 @@ func (x *FetchWALRequest) String() string {
 func (*FetchWALRequest) ProtoMessage() {}
 
 func (x *FetchWALRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[8]
+	mi := &file_everpage_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,7 +955,7 @@ func (x *FetchWALRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchWALRequest.ProtoReflect.Descriptor instead.
 func (*FetchWALRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FetchWALRequest) GetBranch() uint32 {
@@ -828,7 +997,7 @@ type FetchWALResponse struct {
 
 func (x *FetchWALResponse) Reset() {
 	*x = FetchWALResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[9]
+	mi := &file_everpage_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +1009,7 @@ func (x *FetchWALResponse) String() string {
 func (*FetchWALResponse) ProtoMessage() {}
 
 func (x *FetchWALResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[9]
+	mi := &file_everpage_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +1022,7 @@ func (x *FetchWALResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchWALResponse.ProtoReflect.Descriptor instead.
 func (*FetchWALResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FetchWALResponse) GetAt() uint64 {
@@ -888,7 +1057,7 @@ type ArchiveSegmentRequest struct {
 
 func (x *ArchiveSegmentRequest) Reset() {
 	*x = ArchiveSegmentRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[10]
+	mi := &file_everpage_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -900,7 +1069,7 @@ func (x *ArchiveSegmentRequest) String() string {
 func (*ArchiveSegmentRequest) ProtoMessage() {}
 
 func (x *ArchiveSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[10]
+	mi := &file_everpage_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -913,7 +1082,7 @@ func (x *ArchiveSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveSegmentRequest.ProtoReflect.Descriptor instead.
 func (*ArchiveSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ArchiveSegmentRequest) GetBranch() uint32 {
@@ -946,7 +1115,7 @@ type ArchiveSegmentResponse struct {
 
 func (x *ArchiveSegmentResponse) Reset() {
 	*x = ArchiveSegmentResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[11]
+	mi := &file_everpage_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1127,7 @@ func (x *ArchiveSegmentResponse) String() string {
 func (*ArchiveSegmentResponse) ProtoMessage() {}
 
 func (x *ArchiveSegmentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[11]
+	mi := &file_everpage_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1140,7 @@ func (x *ArchiveSegmentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveSegmentResponse.ProtoReflect.Descriptor instead.
 func (*ArchiveSegmentResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ArchiveSegmentResponse) GetUploadedBytes() uint64 {
@@ -995,7 +1164,7 @@ type FetchLayerRequest struct {
 
 func (x *FetchLayerRequest) Reset() {
 	*x = FetchLayerRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[12]
+	mi := &file_everpage_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1176,7 @@ func (x *FetchLayerRequest) String() string {
 func (*FetchLayerRequest) ProtoMessage() {}
 
 func (x *FetchLayerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[12]
+	mi := &file_everpage_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1189,7 @@ func (x *FetchLayerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchLayerRequest.ProtoReflect.Descriptor instead.
 func (*FetchLayerRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FetchLayerRequest) GetBranch() uint32 {
@@ -1074,7 +1243,7 @@ type FetchLayerResponse struct {
 
 func (x *FetchLayerResponse) Reset() {
 	*x = FetchLayerResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[13]
+	mi := &file_everpage_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1255,7 @@ func (x *FetchLayerResponse) String() string {
 func (*FetchLayerResponse) ProtoMessage() {}
 
 func (x *FetchLayerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[13]
+	mi := &file_everpage_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1268,7 @@ func (x *FetchLayerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchLayerResponse.ProtoReflect.Descriptor instead.
 func (*FetchLayerResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FetchLayerResponse) GetData() []byte {
@@ -1118,7 +1287,7 @@ type FetchSmallRequest struct {
 
 func (x *FetchSmallRequest) Reset() {
 	*x = FetchSmallRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[14]
+	mi := &file_everpage_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1299,7 @@ func (x *FetchSmallRequest) String() string {
 func (*FetchSmallRequest) ProtoMessage() {}
 
 func (x *FetchSmallRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[14]
+	mi := &file_everpage_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1312,7 @@ func (x *FetchSmallRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSmallRequest.ProtoReflect.Descriptor instead.
 func (*FetchSmallRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FetchSmallRequest) GetBranch() uint32 {
@@ -1162,7 +1331,7 @@ type FetchSmallResponse struct {
 
 func (x *FetchSmallResponse) Reset() {
 	*x = FetchSmallResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[15]
+	mi := &file_everpage_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1343,7 @@ func (x *FetchSmallResponse) String() string {
 func (*FetchSmallResponse) ProtoMessage() {}
 
 func (x *FetchSmallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[15]
+	mi := &file_everpage_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1356,7 @@ func (x *FetchSmallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSmallResponse.ProtoReflect.Descriptor instead.
 func (*FetchSmallResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FetchSmallResponse) GetData() []byte {
@@ -1209,7 +1378,7 @@ type FetchVersionsRequest struct {
 
 func (x *FetchVersionsRequest) Reset() {
 	*x = FetchVersionsRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[16]
+	mi := &file_everpage_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1390,7 @@ func (x *FetchVersionsRequest) String() string {
 func (*FetchVersionsRequest) ProtoMessage() {}
 
 func (x *FetchVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[16]
+	mi := &file_everpage_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1403,7 @@ func (x *FetchVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchVersionsRequest.ProtoReflect.Descriptor instead.
 func (*FetchVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FetchVersionsRequest) GetBranch() uint32 {
@@ -1275,7 +1444,7 @@ type FetchVersionsResponse struct {
 
 func (x *FetchVersionsResponse) Reset() {
 	*x = FetchVersionsResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[17]
+	mi := &file_everpage_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1456,7 @@ func (x *FetchVersionsResponse) String() string {
 func (*FetchVersionsResponse) ProtoMessage() {}
 
 func (x *FetchVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[17]
+	mi := &file_everpage_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1469,7 @@ func (x *FetchVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchVersionsResponse.ProtoReflect.Descriptor instead.
 func (*FetchVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FetchVersionsResponse) GetHere() bool {
@@ -1328,7 +1497,7 @@ type StoredVersion struct {
 
 func (x *StoredVersion) Reset() {
 	*x = StoredVersion{}
-	mi := &file_everpage_v1_node_proto_msgTypes[18]
+	mi := &file_everpage_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1509,7 @@ func (x *StoredVersion) String() string {
 func (*StoredVersion) ProtoMessage() {}
 
 func (x *StoredVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[18]
+	mi := &file_everpage_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1522,7 @@ func (x *StoredVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredVersion.ProtoReflect.Descriptor instead.
 func (*StoredVersion) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StoredVersion) GetLsn() uint64 {
@@ -1378,7 +1547,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[19]
+	mi := &file_everpage_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1559,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[19]
+	mi := &file_everpage_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1572,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 type UsageResponse struct {
@@ -1415,7 +1584,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[20]
+	mi := &file_everpage_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1596,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[20]
+	mi := &file_everpage_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1609,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UsageResponse) GetPlaces() []*PlaceUsage {
@@ -1465,7 +1634,7 @@ type PlaceUsage struct {
 
 func (x *PlaceUsage) Reset() {
 	*x = PlaceUsage{}
-	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	mi := &file_everpage_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1646,7 @@ func (x *PlaceUsage) String() string {
 func (*PlaceUsage) ProtoMessage() {}
 
 func (x *PlaceUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	mi := &file_everpage_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1659,7 @@ func (x *PlaceUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceUsage.ProtoReflect.Descriptor instead.
 func (*PlaceUsage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlaceUsage) GetShard() uint32 {
@@ -1545,7 +1714,7 @@ type FetchSecretsRequest struct {
 
 func (x *FetchSecretsRequest) Reset() {
 	*x = FetchSecretsRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[22]
+	mi := &file_everpage_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1726,7 @@ func (x *FetchSecretsRequest) String() string {
 func (*FetchSecretsRequest) ProtoMessage() {}
 
 func (x *FetchSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[22]
+	mi := &file_everpage_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1739,7 @@ func (x *FetchSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretsRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FetchSecretsRequest) GetToken() string {
@@ -1596,7 +1765,7 @@ type FetchSecretsResponse struct {
 
 func (x *FetchSecretsResponse) Reset() {
 	*x = FetchSecretsResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[23]
+	mi := &file_everpage_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1777,7 @@ func (x *FetchSecretsResponse) String() string {
 func (*FetchSecretsResponse) ProtoMessage() {}
 
 func (x *FetchSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[23]
+	mi := &file_everpage_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1790,7 @@ func (x *FetchSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretsResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FetchSecretsResponse) GetSecrets() []byte {
@@ -1640,7 +1809,7 @@ type FindMarkRequest struct {
 
 func (x *FindMarkRequest) Reset() {
 	*x = FindMarkRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[24]
+	mi := &file_everpage_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1821,7 @@ func (x *FindMarkRequest) String() string {
 func (*FindMarkRequest) ProtoMessage() {}
 
 func (x *FindMarkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[24]
+	mi := &file_everpage_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1834,7 @@ func (x *FindMarkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMarkRequest.ProtoReflect.Descriptor instead.
 func (*FindMarkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FindMarkRequest) GetMark() string {
@@ -1687,7 +1856,7 @@ type FindMarkResponse struct {
 
 func (x *FindMarkResponse) Reset() {
 	*x = FindMarkResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[25]
+	mi := &file_everpage_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1699,7 +1868,7 @@ func (x *FindMarkResponse) String() string {
 func (*FindMarkResponse) ProtoMessage() {}
 
 func (x *FindMarkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[25]
+	mi := &file_everpage_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1712,7 +1881,7 @@ func (x *FindMarkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMarkResponse.ProtoReflect.Descriptor instead.
 func (*FindMarkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FindMarkResponse) GetNode() string {
@@ -1751,7 +1920,7 @@ type RenewMarkRequest struct {
 
 func (x *RenewMarkRequest) Reset() {
 	*x = RenewMarkRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[26]
+	mi := &file_everpage_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1763,7 +1932,7 @@ func (x *RenewMarkRequest) String() string {
 func (*RenewMarkRequest) ProtoMessage() {}
 
 func (x *RenewMarkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[26]
+	mi := &file_everpage_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1776,7 +1945,7 @@ func (x *RenewMarkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewMarkRequest.ProtoReflect.Descriptor instead.
 func (*RenewMarkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 type RenewMarkResponse struct {
@@ -1787,7 +1956,7 @@ type RenewMarkResponse struct {
 
 func (x *RenewMarkResponse) Reset() {
 	*x = RenewMarkResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[27]
+	mi := &file_everpage_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +1968,7 @@ func (x *RenewMarkResponse) String() string {
 func (*RenewMarkResponse) ProtoMessage() {}
 
 func (x *RenewMarkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[27]
+	mi := &file_everpage_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +1981,7 @@ func (x *RenewMarkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewMarkResponse.ProtoReflect.Descriptor instead.
 func (*RenewMarkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 var File_everpage_v1_node_proto protoreflect.FileDescriptor
@@ -1895,7 +2064,23 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x10unredone_version\x18\t \x01(\rR\x0funredoneVersion\x12!\n" +
 	"\funopened_wal\x18\n" +
 	" \x01(\bR\vunopenedWal\x12\x1a\n" +
-	"\barchived\x18\v \x01(\x04R\barchivedJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04J\x04\b\a\x10\bR\btimelineR\vspool_firstR\x06shards\"q\n" +
+	"\barchived\x18\v \x01(\x04R\barchivedJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04J\x04\b\a\x10\bR\btimelineR\vspool_firstR\x06shards\"i\n" +
+	"\x0eWitnessRequest\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
+	"\ffollow_epoch\x18\x02 \x01(\x04R\vfollowEpoch\x12\x1b\n" +
+	"\ttake_over\x18\x03 \x01(\tR\btakeOver\"\xc3\x02\n" +
+	"\x0fWitnessResponse\x12\x17\n" +
+	"\aend_lsn\x18\x01 \x01(\x04R\x06endLsn\x12*\n" +
+	"\x11first_contact_lsn\x18\x02 \x01(\x04R\x0ffirstContactLsn\x12\x15\n" +
+	"\x06in_gap\x18\x03 \x01(\bR\x05inGap\x12\x1d\n" +
+	"\asetting\x18\x04 \x01(\tH\x00R\asetting\x88\x01\x01\x12$\n" +
+	"\x0esetting_age_us\x18\x05 \x01(\x03R\fsettingAgeUs\x12'\n" +
+	"\x0fprimary_answers\x18\x06 \x01(\bR\x0eprimaryAnswers\x12\"\n" +
+	"\fasynchronous\x18\a \x01(\bR\fasynchronous\x12\x1a\n" +
+	"\bstandbys\x18\b \x03(\tR\bstandbys\x12\x1a\n" +
+	"\bpromoted\x18\t \x01(\tR\bpromotedB\n" +
+	"\n" +
+	"\b_setting\"q\n" +
 	"\x0fFetchWALRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x1a\n" +
 	"\btimeline\x18\x02 \x01(\rR\btimeline\x12\x12\n" +
@@ -1959,11 +2144,12 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x05found\x18\x03 \x01(\bR\x05found\x12\x1c\n" +
 	"\tconfirmed\x18\x04 \x01(\bR\tconfirmed\"\x12\n" +
 	"\x10RenewMarkRequest\"\x13\n" +
-	"\x11RenewMarkResponse2\x9c\a\n" +
+	"\x11RenewMarkResponse2\xe2\a\n" +
 	"\vNodeService\x12;\n" +
 	"\x04Join\x12\x18.everpage.v1.JoinRequest\x1a\x19.everpage.v1.JoinResponse\x12D\n" +
 	"\aPropose\x12\x1b.everpage.v1.ProposeRequest\x1a\x1c.everpage.v1.ProposeResponse\x12>\n" +
-	"\x05State\x12\x19.everpage.v1.StateRequest\x1a\x1a.everpage.v1.StateResponse\x12I\n" +
+	"\x05State\x12\x19.everpage.v1.StateRequest\x1a\x1a.everpage.v1.StateResponse\x12D\n" +
+	"\aWitness\x12\x1b.everpage.v1.WitnessRequest\x1a\x1c.everpage.v1.WitnessResponse\x12I\n" +
 	"\bFetchWAL\x12\x1c.everpage.v1.FetchWALRequest\x1a\x1d.everpage.v1.FetchWALResponse0\x01\x12[\n" +
 	"\x0eArchiveSegment\x12\".everpage.v1.ArchiveSegmentRequest\x1a#.everpage.v1.ArchiveSegmentResponse(\x01\x12G\n" +
 	"\bFindMark\x12\x1c.everpage.v1.FindMarkRequest\x1a\x1d.everpage.v1.FindMarkResponse\x12J\n" +
@@ -1988,7 +2174,7 @@ func file_everpage_v1_node_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_node_proto_rawDescData
 }
 
-var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_everpage_v1_node_proto_goTypes = []any{
 	(*JoinRequest)(nil),            // 0: everpage.v1.JoinRequest
 	(*JoinResponse)(nil),           // 1: everpage.v1.JoinResponse
@@ -1998,74 +2184,78 @@ var file_everpage_v1_node_proto_goTypes = []any{
 	(*StateResponse)(nil),          // 5: everpage.v1.StateResponse
 	(*NodeProgress)(nil),           // 6: everpage.v1.NodeProgress
 	(*BranchProgress)(nil),         // 7: everpage.v1.BranchProgress
-	(*FetchWALRequest)(nil),        // 8: everpage.v1.FetchWALRequest
-	(*FetchWALResponse)(nil),       // 9: everpage.v1.FetchWALResponse
-	(*ArchiveSegmentRequest)(nil),  // 10: everpage.v1.ArchiveSegmentRequest
-	(*ArchiveSegmentResponse)(nil), // 11: everpage.v1.ArchiveSegmentResponse
-	(*FetchLayerRequest)(nil),      // 12: everpage.v1.FetchLayerRequest
-	(*FetchLayerResponse)(nil),     // 13: everpage.v1.FetchLayerResponse
-	(*FetchSmallRequest)(nil),      // 14: everpage.v1.FetchSmallRequest
-	(*FetchSmallResponse)(nil),     // 15: everpage.v1.FetchSmallResponse
-	(*FetchVersionsRequest)(nil),   // 16: everpage.v1.FetchVersionsRequest
-	(*FetchVersionsResponse)(nil),  // 17: everpage.v1.FetchVersionsResponse
-	(*StoredVersion)(nil),          // 18: everpage.v1.StoredVersion
-	(*UsageRequest)(nil),           // 19: everpage.v1.UsageRequest
-	(*UsageResponse)(nil),          // 20: everpage.v1.UsageResponse
-	(*PlaceUsage)(nil),             // 21: everpage.v1.PlaceUsage
-	(*FetchSecretsRequest)(nil),    // 22: everpage.v1.FetchSecretsRequest
-	(*FetchSecretsResponse)(nil),   // 23: everpage.v1.FetchSecretsResponse
-	(*FindMarkRequest)(nil),        // 24: everpage.v1.FindMarkRequest
-	(*FindMarkResponse)(nil),       // 25: everpage.v1.FindMarkResponse
-	(*RenewMarkRequest)(nil),       // 26: everpage.v1.RenewMarkRequest
-	(*RenewMarkResponse)(nil),      // 27: everpage.v1.RenewMarkResponse
-	nil,                            // 28: everpage.v1.StateResponse.SourcesEntry
-	(*Collecting)(nil),             // 29: everpage.v1.Collecting
-	(*DiskBudget)(nil),             // 30: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),             // 31: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),           // 32: everpage.v1.LocalHistory
-	(*RelFork)(nil),                // 33: everpage.v1.RelFork
-	(*SourceHost)(nil),             // 34: everpage.v1.SourceHost
+	(*WitnessRequest)(nil),         // 8: everpage.v1.WitnessRequest
+	(*WitnessResponse)(nil),        // 9: everpage.v1.WitnessResponse
+	(*FetchWALRequest)(nil),        // 10: everpage.v1.FetchWALRequest
+	(*FetchWALResponse)(nil),       // 11: everpage.v1.FetchWALResponse
+	(*ArchiveSegmentRequest)(nil),  // 12: everpage.v1.ArchiveSegmentRequest
+	(*ArchiveSegmentResponse)(nil), // 13: everpage.v1.ArchiveSegmentResponse
+	(*FetchLayerRequest)(nil),      // 14: everpage.v1.FetchLayerRequest
+	(*FetchLayerResponse)(nil),     // 15: everpage.v1.FetchLayerResponse
+	(*FetchSmallRequest)(nil),      // 16: everpage.v1.FetchSmallRequest
+	(*FetchSmallResponse)(nil),     // 17: everpage.v1.FetchSmallResponse
+	(*FetchVersionsRequest)(nil),   // 18: everpage.v1.FetchVersionsRequest
+	(*FetchVersionsResponse)(nil),  // 19: everpage.v1.FetchVersionsResponse
+	(*StoredVersion)(nil),          // 20: everpage.v1.StoredVersion
+	(*UsageRequest)(nil),           // 21: everpage.v1.UsageRequest
+	(*UsageResponse)(nil),          // 22: everpage.v1.UsageResponse
+	(*PlaceUsage)(nil),             // 23: everpage.v1.PlaceUsage
+	(*FetchSecretsRequest)(nil),    // 24: everpage.v1.FetchSecretsRequest
+	(*FetchSecretsResponse)(nil),   // 25: everpage.v1.FetchSecretsResponse
+	(*FindMarkRequest)(nil),        // 26: everpage.v1.FindMarkRequest
+	(*FindMarkResponse)(nil),       // 27: everpage.v1.FindMarkResponse
+	(*RenewMarkRequest)(nil),       // 28: everpage.v1.RenewMarkRequest
+	(*RenewMarkResponse)(nil),      // 29: everpage.v1.RenewMarkResponse
+	nil,                            // 30: everpage.v1.StateResponse.SourcesEntry
+	(*Collecting)(nil),             // 31: everpage.v1.Collecting
+	(*DiskBudget)(nil),             // 32: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),             // 33: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),           // 34: everpage.v1.LocalHistory
+	(*RelFork)(nil),                // 35: everpage.v1.RelFork
+	(*SourceHost)(nil),             // 36: everpage.v1.SourceHost
 }
 var file_everpage_v1_node_proto_depIdxs = []int32{
 	6,  // 0: everpage.v1.StateResponse.progress:type_name -> everpage.v1.NodeProgress
-	28, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
+	30, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
 	7,  // 2: everpage.v1.NodeProgress.branches:type_name -> everpage.v1.BranchProgress
-	29, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
-	30, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
-	31, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
-	32, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
-	33, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
-	33, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
-	18, // 9: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
-	21, // 10: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
-	33, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
-	34, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
+	31, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
+	32, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
+	33, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
+	34, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
+	35, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
+	35, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
+	20, // 9: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
+	23, // 10: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
+	35, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
+	36, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
 	0,  // 13: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
 	2,  // 14: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
 	4,  // 15: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
-	8,  // 16: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
-	10, // 17: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
-	24, // 18: everpage.v1.NodeService.FindMark:input_type -> everpage.v1.FindMarkRequest
-	26, // 19: everpage.v1.NodeService.RenewMark:input_type -> everpage.v1.RenewMarkRequest
-	12, // 20: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
-	14, // 21: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
-	16, // 22: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
-	19, // 23: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
-	22, // 24: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
-	1,  // 25: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
-	3,  // 26: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
-	5,  // 27: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
-	9,  // 28: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
-	11, // 29: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
-	25, // 30: everpage.v1.NodeService.FindMark:output_type -> everpage.v1.FindMarkResponse
-	27, // 31: everpage.v1.NodeService.RenewMark:output_type -> everpage.v1.RenewMarkResponse
-	13, // 32: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
-	15, // 33: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
-	17, // 34: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
-	20, // 35: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
-	23, // 36: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
-	25, // [25:37] is the sub-list for method output_type
-	13, // [13:25] is the sub-list for method input_type
+	8,  // 16: everpage.v1.NodeService.Witness:input_type -> everpage.v1.WitnessRequest
+	10, // 17: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
+	12, // 18: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
+	26, // 19: everpage.v1.NodeService.FindMark:input_type -> everpage.v1.FindMarkRequest
+	28, // 20: everpage.v1.NodeService.RenewMark:input_type -> everpage.v1.RenewMarkRequest
+	14, // 21: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
+	16, // 22: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
+	18, // 23: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
+	21, // 24: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
+	24, // 25: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
+	1,  // 26: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
+	3,  // 27: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
+	5,  // 28: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
+	9,  // 29: everpage.v1.NodeService.Witness:output_type -> everpage.v1.WitnessResponse
+	11, // 30: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
+	13, // 31: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
+	27, // 32: everpage.v1.NodeService.FindMark:output_type -> everpage.v1.FindMarkResponse
+	29, // 33: everpage.v1.NodeService.RenewMark:output_type -> everpage.v1.RenewMarkResponse
+	15, // 34: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
+	17, // 35: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
+	19, // 36: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
+	22, // 37: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
+	25, // 38: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
+	26, // [26:39] is the sub-list for method output_type
+	13, // [13:26] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
 	13, // [13:13] is the sub-list for extension extendee
 	0,  // [0:13] is the sub-list for field type_name
@@ -2078,13 +2268,14 @@ func file_everpage_v1_node_proto_init() {
 	}
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
+	file_everpage_v1_node_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_node_proto_rawDesc), len(file_everpage_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,6 +21,7 @@ const (
 	NodeService_Join_FullMethodName           = "/everpage.v1.NodeService/Join"
 	NodeService_Propose_FullMethodName        = "/everpage.v1.NodeService/Propose"
 	NodeService_State_FullMethodName          = "/everpage.v1.NodeService/State"
+	NodeService_Witness_FullMethodName        = "/everpage.v1.NodeService/Witness"
 	NodeService_FetchWAL_FullMethodName       = "/everpage.v1.NodeService/FetchWAL"
 	NodeService_ArchiveSegment_FullMethodName = "/everpage.v1.NodeService/ArchiveSegment"
 	NodeService_FindMark_FullMethodName       = "/everpage.v1.NodeService/FindMark"
@@ -44,6 +45,8 @@ type NodeServiceClient interface {
 	Propose(ctx context.Context, in *ProposeRequest, opts ...grpc.CallOption) (*ProposeResponse, error)
 	// State returns the node's own progress.
 	State(ctx context.Context, in *StateRequest, opts ...grpc.CallOption) (*StateResponse, error)
+	// Witness returns the node's evidence for a take-over.
+	Witness(ctx context.Context, in *WitnessRequest, opts ...grpc.CallOption) (*WitnessResponse, error)
 	// FetchWAL streams durable WAL out of the node's spool.
 	FetchWAL(ctx context.Context, in *FetchWALRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchWALResponse], error)
 	// ArchiveSegment compresses the WAL segment that the first request names, and stores it in the archive when a second,
@@ -97,6 +100,16 @@ func (c *nodeServiceClient) State(ctx context.Context, in *StateRequest, opts ..
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StateResponse)
 	err := c.cc.Invoke(ctx, NodeService_State_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *nodeServiceClient) Witness(ctx context.Context, in *WitnessRequest, opts ...grpc.CallOption) (*WitnessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WitnessResponse)
+	err := c.cc.Invoke(ctx, NodeService_Witness_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -235,6 +248,8 @@ type NodeServiceServer interface {
 	Propose(context.Context, *ProposeRequest) (*ProposeResponse, error)
 	// State returns the node's own progress.
 	State(context.Context, *StateRequest) (*StateResponse, error)
+	// Witness returns the node's evidence for a take-over.
+	Witness(context.Context, *WitnessRequest) (*WitnessResponse, error)
 	// FetchWAL streams durable WAL out of the node's spool.
 	FetchWAL(*FetchWALRequest, grpc.ServerStreamingServer[FetchWALResponse]) error
 	// ArchiveSegment compresses the WAL segment that the first request names, and stores it in the archive when a second,
@@ -272,6 +287,9 @@ func (UnimplementedNodeServiceServer) Propose(context.Context, *ProposeRequest) 
 }
 func (UnimplementedNodeServiceServer) State(context.Context, *StateRequest) (*StateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method State not implemented")
+}
+func (UnimplementedNodeServiceServer) Witness(context.Context, *WitnessRequest) (*WitnessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Witness not implemented")
 }
 func (UnimplementedNodeServiceServer) FetchWAL(*FetchWALRequest, grpc.ServerStreamingServer[FetchWALResponse]) error {
 	return status.Error(codes.Unimplemented, "method FetchWAL not implemented")
@@ -371,6 +389,24 @@ func _NodeService_State_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(NodeServiceServer).State(ctx, req.(*StateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _NodeService_Witness_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WitnessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).Witness(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_Witness_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).Witness(ctx, req.(*WitnessRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -523,6 +559,10 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "State",
 			Handler:    _NodeService_State_Handler,
+		},
+		{
+			MethodName: "Witness",
+			Handler:    _NodeService_Witness_Handler,
 		},
 		{
 			MethodName: "FindMark",

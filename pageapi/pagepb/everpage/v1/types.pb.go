@@ -485,20 +485,21 @@ func (x *Collecting) GetError() string {
 
 // NodeHealth is the input of everpage doctor's checks of a node.
 type NodeHealth struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	ClockUs        int64                  `protobuf:"varint,1,opt,name=clock_us,json=clockUs,proto3" json:"clock_us,omitempty"`          // unix time on the node
-	DiskBytes      uint64                 `protobuf:"varint,2,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`    // size of the disk that has the data directory
-	VerifiedUs     int64                  `protobuf:"varint,3,opt,name=verified_us,json=verifiedUs,proto3" json:"verified_us,omitempty"` // unix time at which everpage verify last found nothing wrong there; 0: never
-	Slots          []*SlotHealth          `protobuf:"bytes,4,rep,name=slots,proto3" json:"slots,omitempty"`
-	WriteError     string                 `protobuf:"bytes,5,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"` // why the page store cannot write
-	CorruptShards  uint32                 `protobuf:"varint,6,opt,name=corrupt_shards,json=corruptShards,proto3" json:"corrupt_shards,omitempty"`
-	StoreKey       string                 `protobuf:"bytes,7,opt,name=store_key,json=storeKey,proto3" json:"store_key,omitempty"`                      // fingerprint of the keys that encrypt the object store; empty: there are none
-	StoreKeyCopied bool                   `protobuf:"varint,8,opt,name=store_key_copied,json=storeKeyCopied,proto3" json:"store_key_copied,omitempty"` // a backup of the keys has been confirmed
-	SlotsError     string                 `protobuf:"bytes,9,opt,name=slots_error,json=slotsError,proto3" json:"slots_error,omitempty"`                // why the primary could not be asked for the slots
-	Store          *StoreHealth           `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`                                           // absent without an object store, and in older releases
-	Duties         []*Duty                `protobuf:"bytes,11,rep,name=duties,proto3" json:"duties,omitempty"`                                         // empty in older releases
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state                protoimpl.MessageState `protogen:"open.v1"`
+	ClockUs              int64                  `protobuf:"varint,1,opt,name=clock_us,json=clockUs,proto3" json:"clock_us,omitempty"`          // unix time on the node
+	DiskBytes            uint64                 `protobuf:"varint,2,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`    // size of the disk that has the data directory
+	VerifiedUs           int64                  `protobuf:"varint,3,opt,name=verified_us,json=verifiedUs,proto3" json:"verified_us,omitempty"` // unix time at which everpage verify last found nothing wrong there; 0: never
+	Slots                []*SlotHealth          `protobuf:"bytes,4,rep,name=slots,proto3" json:"slots,omitempty"`
+	WriteError           string                 `protobuf:"bytes,5,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"` // why the page store cannot write
+	CorruptShards        uint32                 `protobuf:"varint,6,opt,name=corrupt_shards,json=corruptShards,proto3" json:"corrupt_shards,omitempty"`
+	StoreKey             string                 `protobuf:"bytes,7,opt,name=store_key,json=storeKey,proto3" json:"store_key,omitempty"`                                              // fingerprint of the keys that encrypt the object store; empty: there are none
+	StoreKeyCopied       bool                   `protobuf:"varint,8,opt,name=store_key_copied,json=storeKeyCopied,proto3" json:"store_key_copied,omitempty"`                         // a backup of the keys has been confirmed
+	SlotsError           string                 `protobuf:"bytes,9,opt,name=slots_error,json=slotsError,proto3" json:"slots_error,omitempty"`                                        // why the primary could not be asked for the slots
+	Store                *StoreHealth           `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`                                                                   // absent without an object store, and in older releases
+	Duties               []*Duty                `protobuf:"bytes,11,rep,name=duties,proto3" json:"duties,omitempty"`                                                                 // empty in older releases
+	ConfigurationSeconds *float64               `protobuf:"fixed64,12,opt,name=configuration_seconds,json=configurationSeconds,proto3,oneof" json:"configuration_seconds,omitempty"` // since the node last captured the configuration of main's primary
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *NodeHealth) Reset() {
@@ -606,6 +607,13 @@ func (x *NodeHealth) GetDuties() []*Duty {
 		return x.Duties
 	}
 	return nil
+}
+
+func (x *NodeHealth) GetConfigurationSeconds() float64 {
+	if x != nil && x.ConfigurationSeconds != nil {
+		return *x.ConfigurationSeconds
+	}
+	return 0
 }
 
 // Duty is the state of one background duty of a node, or the last result of everpage verify or everpage prove.
@@ -1325,7 +1333,7 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"gone_bytes\x18\x05 \x01(\x04R\tgoneBytes\x12\x16\n" +
 	"\x06passes\x18\x06 \x01(\x04R\x06passes\x12(\n" +
 	"\x10total_gone_bytes\x18\a \x01(\x04R\x0etotalGoneBytes\x12\x14\n" +
-	"\x05error\x18\b \x01(\tR\x05error\"\xa1\x03\n" +
+	"\x05error\x18\b \x01(\tR\x05error\"\xf5\x03\n" +
 	"\n" +
 	"NodeHealth\x12\x19\n" +
 	"\bclock_us\x18\x01 \x01(\x03R\aclockUs\x12\x1d\n" +
@@ -1343,7 +1351,9 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"slotsError\x12.\n" +
 	"\x05store\x18\n" +
 	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\x12)\n" +
-	"\x06duties\x18\v \x03(\v2\x11.everpage.v1.DutyR\x06duties\"\x90\x01\n" +
+	"\x06duties\x18\v \x03(\v2\x11.everpage.v1.DutyR\x06duties\x128\n" +
+	"\x15configuration_seconds\x18\f \x01(\x01H\x00R\x14configurationSeconds\x88\x01\x01B\x18\n" +
+	"\x16_configuration_seconds\"\x90\x01\n" +
 	"\x04Duty\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12&\n" +
@@ -1471,6 +1481,7 @@ func file_everpage_v1_types_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_msgTypes[3].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[5].OneofWrappers = []any{}
 	file_everpage_v1_types_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

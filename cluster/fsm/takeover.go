@@ -1,0 +1,101 @@
+package fsm
+
+import (
+	"slices"
+
+	"everpage/cluster/command"
+	"everpage/wal/pg"
+)
+
+// A take-over is pending until exactly one of two things is committed: main moves to its successor, or it is revoked.
+// Meanwhile main moves nowhere else.
+
+// TakeOverFormat is the cluster format of release 0.7.
+const TakeOverFormat = 12
+
+// CheckTakeOver fails if no take-over can begin, whatever its target.
+func (s *State) CheckTakeOver() error {
+	if err := s.refuseRemoved(); err != nil {
+		return err
+	}
+	for _, n := range s.Whole().Nodes {
+		if n.Format < TakeOverFormat {
+			return refuse("node %s runs a release before 0.7, which cannot fence a primary; "+
+				"upgrade or remove it, or stop the primary and omit --take-over", n.Name)
+		}
+	}
+	if main := s.Branch(0); main == nil || !main.Imported {
+		return refuse("the first base backup is not complete, so there is nothing to restore")
+	}
+	return nil
+}
+
+func beginTakeOver(s *State, c *command.BeginTakeOver) error {
+	if err := s.CheckTakeOver(); err != nil {
+		return err
+	}
+	switch {
+	case c.ID == "":
+		return never("a take-over requires an ID")
+	case c.ID == s.TakeOvers.Pending.ID:
+		return nil // proposed twice
+	case slices.Contains(s.TakeOvers.Revoked, c.ID):
+		return refuseRevoked(c.ID)
+	case c.FollowEpoch != s.Follow.Epoch:
+		return refuse("the attached primary, its lineage or another take-over has changed concurrently; try again")
+	}
+	if replaced := s.TakeOvers.Pending.ID; replaced != "" {
+		s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), replaced)
+	}
+	s.endBeginning() // the end of a base backup would move main
+	s.Follow.Importer = ""
+	s.setPending(c.TakeOver)
+	s.Format = max(s.Format, TakeOverFormat)
+	return nil
+}
+
+func revokeTakeOver(s *State, c *command.RevokeTakeOver) error {
+	switch {
+	case c.ID == "":
+		return never("a take-over requires an ID")
+	case !s.AllKnow(TakeOverFormat):
+		return refuse("not all nodes support take-overs")
+	case slices.Contains(s.TakeOvers.Revoked, c.ID):
+		return nil
+	case slices.Contains(s.TakeOvers.Followed, c.ID):
+		return refuse("take-over %s is complete, and its successor may have acknowledged commits; "+
+			"to move the primary again, run another take-over", c.ID)
+	}
+	s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), c.ID)
+	if c.ID == s.TakeOvers.Pending.ID {
+		s.setPending(command.TakeOver{})
+	}
+	s.Format = max(s.Format, TakeOverFormat)
+	return nil
+}
+
+func refuseRevoked(id string) error {
+	return refuse("take-over %s was given back, or replaced by a later one", id)
+}
+
+func (s *State) setPending(t command.TakeOver) {
+	s.TakeOvers.Pending = t
+	s.TakeOvers.Epoch++
+	s.Follow.Epoch++
+}
+
+// succeed is part of every command that moves main. It completes a pending take-over, or refuses the move.
+func (s *State) succeed(c command.Succession, timeline pg.TimelineID) error {
+	pending := s.TakeOvers.Pending.ID
+	switch {
+	case slices.Contains(s.TakeOvers.Revoked, c.TakeOver):
+		return refuseRevoked(c.TakeOver)
+	case pending != "" && pending != c.TakeOver:
+		return refuse("take-over %s is pending, so only its successor can be followed", pending)
+	case c.Epoch != s.TakeOvers.Epoch:
+		return refuse("a take-over has begun or ended concurrently")
+	case pending != "":
+		s.TakeOvers = s.TakeOvers.Completed(timeline)
+	}
+	return nil
+}

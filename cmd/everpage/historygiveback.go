@@ -1,0 +1,63 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func newHistoryGiveBack(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "give-back TAKE-OVER",
+		Short: "Cancel a pending take-over, and return to the old primary",
+		Long: `Lift the fence of "everpage restore --take-over", so that the nodes acknowledge the old primary
+again. That command prints the ID of the take-over, and so does "everpage status".
+
+The restored directory is never followed afterwards: stop its server, and remove it. Once the nodes
+have followed it, this command fails, because it may have confirmed commits.`,
+		Example: "  everpage history give-back k3vq7xw2hm5a",
+		Args:    cobra.ExactArgs(1),
+		RunE: g.connected(func(cmd *cobra.Command, args []string, client *pageapi.Client) error {
+			outcome, err := giveBack(cmd.Context(), client, &pb.GiveBackRequest{Id: args[0]})
+			if err != nil {
+				return err
+			}
+			if outcome.Pending != nil {
+				return errors.New(describeGiveBack(outcome))
+			}
+			return g.print(cmd.OutOrStdout(), outcome, func(w io.Writer) error {
+				_, err := fmt.Fprintln(w, describeGiveBack(outcome))
+				return err
+			})
+		}),
+	}
+}
+
+func giveBack(ctx context.Context, client *pageapi.Client, req *pb.GiveBackRequest) (*pb.TakeOverOutcome, error) {
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
+	defer cancel()
+	admin, address, err := client.Admin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	outcome, err := admin.GiveBack(ctx, req)
+	return outcome, pageapi.CallError(address, err)
+}
+
+func describeGiveBack(outcome *pb.TakeOverOutcome) string {
+	if other := outcome.Pending; other != nil {
+		return fmt.Sprintf("the take-over is canceled, but the one by %s still fences the primary; to cancel that too, run: everpage history give-back %s",
+			other.Holder, other.Id)
+	}
+	text := "the take-over is canceled and its fence is lifted; its directory will never be followed"
+	if outcome.Unstored != "" {
+		text += "\nwarning: the object store could not be told, so a node that is recovered from it would restore the fence: " + outcome.Unstored
+	}
+	return text
+}

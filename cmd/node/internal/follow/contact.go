@@ -1,0 +1,121 @@
+package follow
+
+import (
+	"encoding/json"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"everpage/cluster"
+	"everpage/cmd/node/internal/succession"
+	"everpage/wal/disk"
+	"everpage/wal/pg"
+	"everpage/wal/stream"
+)
+
+// This file remembers what a take-over must know of a primary that no longer answers. It is kept on the node's own disk,
+// because it also shows since when that disk has been acknowledging. Without it, a take-over only refuses more.
+//
+// contactLog.mu is a leaf lock.
+
+const (
+	contactFile = "contact.json"
+	// contactSaveEvery is how often an unchanged setting is saved. After a restart, its age is overstated by up to that.
+	contactSaveEvery = 10 * time.Minute
+)
+
+// contact is what this node has seen of the primary of one timeline.
+type contact struct {
+	Place    uint32        `json:"place"` // of the history; see fsm.System
+	Timeline pg.TimelineID `json:"timeline"`
+	First    pg.LSN        `json:"first"` // see succession.Report.FirstContact
+	Setting  string        `json:"synchronous_standby_names"`
+	Seen     time.Time     `json:"seen"` // when Setting was last read
+}
+
+func (c contact) isOfMain(s *cluster.State) bool {
+	main := s.Branch(0)
+	return main != nil && c.Timeline == main.Timeline && c.Place == s.SystemOf(0).Place
+}
+
+// contactLog keeps the last contact.
+type contactLog struct {
+	path    string
+	log     *slog.Logger
+	changed func() // called when the setting has changed; it must not block
+
+	mu    sync.Mutex
+	last  contact
+	saved contact
+}
+
+func openContactLog(dir string, log *slog.Logger, changed func()) *contactLog {
+	l := &contactLog{path: filepath.Join(dir, contactFile), log: log, changed: changed}
+	data, err := os.ReadFile(l.path)
+	if err == nil && json.Unmarshal(data, &l.saved) == nil {
+		l.last = l.saved
+	}
+	return l
+}
+
+// reached records a new connection to the primary of the history with a place.
+func (l *contactLog) reached(place uint32, server stream.Server) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.last.Place != place || l.last.Timeline != server.Timeline {
+		l.last = contact{Place: place, Timeline: server.Timeline, First: server.Position, Setting: server.SynchronousNames}
+	}
+	l.observeLocked(server.SynchronousNames)
+}
+
+// observe records the setting of the primary that was reached last.
+func (l *contactLog) observe(setting string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.observeLocked(setting)
+}
+
+func (l *contactLog) observeLocked(setting string) {
+	if setting != l.last.Setting {
+		l.changed()
+	}
+	l.last.Setting = setting
+	l.last.Seen = time.Now()
+
+	refreshed := l.saved
+	refreshed.Seen = l.last.Seen
+	if refreshed == l.last && time.Since(l.saved.Seen) < contactSaveEvery {
+		return
+	}
+	data, err := json.Marshal(l.last)
+	if err == nil {
+		err = disk.Replace(l.path, data)
+	}
+	if err != nil {
+		l.log.Warn("could not save the primary's synchronous_standby_names", "error", err)
+		_ = os.Remove(l.path) // an outdated setting is worse than none; the next observation tries again
+		l.saved = contact{}
+		return
+	}
+	l.saved = l.last
+}
+
+// recall returns what is known of main's primary, which may be nothing.
+func (l *contactLog) recall(s *cluster.State) (first pg.LSN, _ *succession.Observation) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.last.isOfMain(s) {
+		return 0, nil
+	}
+	return l.last.First, &succession.Observation{Value: l.last.Setting, Age: time.Since(l.last.Seen).Abs()}
+}
+
+// observeSetting is called with each value that the host reads. Only a running stream shows that the server at the
+// primary's address is still the primary.
+func (f *Follower) observeSetting(setting string) {
+	if w := f.feeding.Load(); w != nil && w.st.Until == 0 && w.receiver.Status().State == stream.Streaming {
+		f.contact.observe(setting)
+	}
+}

@@ -1,0 +1,118 @@
+package follow
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"everpage/cluster"
+	"everpage/cmd/node/internal/succession"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+	"everpage/wal/stream"
+)
+
+// This file is a node's fence. Only the receiver of a feed acknowledges WAL, and one feed ends before the next begins. A
+// feed whose target has a pending take-over never runs its receiver, and looks for the successor instead.
+
+const (
+	// The hosts are probed for the successor at short intervals while it is likely to start, and later at long ones.
+	successorSoon  = 250 * time.Millisecond
+	successorLater = 3 * time.Second
+	successorDue   = 2 * time.Minute
+	// probeTimeout bounds the examination of one host.
+	probeTimeout = 3 * time.Second
+)
+
+// PendingRemedy names the two ways to end the pending take-over.
+func PendingRemedy(s *cluster.State) string {
+	pending := s.TakeOvers.Pending
+	return "start the server on " + pending.Holder + forSource(s, `, and if it has a new address, run "everpage attach CONNINFO"; `+
+		"or return to the old primary with: everpage history give-back "+pending.ID)
+}
+
+// awaitFence waits until this node will acknowledge no more WAL for as long as a take-over is pending, not even after a
+// restart without a quorum. It returns the end of main's WAL, which covers all that the node has acknowledged.
+func (f *Follower) awaitFence(ctx context.Context, takeOver string) (pg.LSN, error) {
+	w, err := f.awaitFeed(ctx, func(st target) bool { return st.TakeOver == takeOver && st.Until == 0 })
+	if err != nil {
+		return 0, err
+	}
+	if err := f.cluster.SaveState(); err != nil {
+		return 0, err
+	}
+	return w.end(), nil
+}
+
+// awaitFeed waits for a feed whose target satisfies a condition.
+func (f *Follower) awaitFeed(ctx context.Context, wanted func(target) bool) (*feed, error) {
+	for {
+		if w := f.feeding.Load(); w != nil && wanted(w.st) {
+			return w, nil
+		}
+		if err := retry.Sleep(ctx, 10*time.Millisecond); err != nil {
+			return nil, fmt.Errorf("the node has not opened the WAL of main: %w", err)
+		}
+	}
+}
+
+// end returns the end of the lineage's durable WAL on this node.
+func (w *lineageWAL) end() pg.LSN { return positionsOf(w.store, w.st.Branch, w.spool).End() }
+
+// awaitSuccessor probes each host separately, since the old primary's may not respond. The new lineage ends ctx.
+func (f *feed) awaitSuccessor(ctx context.Context) error {
+	f.status.set(stateWaiting, "the primary is fenced by take-over "+f.st.TakeOver)
+	hosts, err := stream.Hosts(f.st.Conninfo)
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	var probing sync.WaitGroup
+	for _, host := range hosts {
+		probing.Go(func() {
+			for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; {
+				if err := f.followSuccessor(ctx, host); err != nil && ctx.Err() == nil {
+					f.status.set(StateStopped, fmt.Sprintf("could not follow the successor at %s: %v", host.Address, err))
+				}
+				pause = successorSoon
+				if time.Since(began) > successorDue {
+					pause = successorLater
+				}
+			}
+		})
+	}
+	probing.Wait()
+	return context.Cause(ctx)
+}
+
+// followSuccessor moves main to the server on a host if that is the successor. Any other outcome of the probe is no error.
+func (f *feed) followSuccessor(ctx context.Context, host stream.Host) error {
+	c, err := f.probe(ctx, host)
+	if err != nil || c.Server.InRecovery || f.st.Kind != pg.KindPrimary {
+		return nil
+	}
+	j, err := f.admission.judge(ctx, f.cluster.State(), c)
+	if err != nil {
+		return err
+	}
+	if j.verdict != succession.Follow || j.TakeOver() != f.st.TakeOver {
+		return nil
+	}
+	if err := f.forkToCopy(ctx, j, f.status); err != nil {
+		return err
+	}
+	return f.control.refresh(f.cluster.State())
+}
+
+// probe examines the server on a host. Its application name keeps it from being taken for a standby.
+func (e env) probe(ctx context.Context, host stream.Host) (stream.Candidate, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	c, err := e.opt.Connector.Connect(ctx, host.Conninfo, stream.Replication, "everpage probe")
+	if err != nil {
+		return stream.Candidate{}, err
+	}
+	defer c.Close()
+	return stream.Examine(ctx, c)
+}

@@ -1,0 +1,183 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/succession"
+	"everpage/pageapi/datadir"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// This file coordinates a take-over. Any host of the source can, because the decisions are in Raft.
+
+const (
+	maxTakeOverHolder = 4096
+	// takeOverStoreWait bounds the wait for the object store. A lost primary must come back even while that is away.
+	takeOverStoreWait = 5 * time.Second
+)
+
+// TakeOver assesses the evidence of the nodes twice: before the fence, so that a refusal disturbs nothing, and after
+// it, which is the proof. FailedPrecondition means that no fence of this take-over remains.
+func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOverResponse, error) {
+	if !datadir.TakeOverID.MatchString(req.Id) || len(req.Holder) > maxTakeOverHolder {
+		return nil, status.Error(codes.InvalidArgument, "invalid ID or holder of a take-over")
+	}
+	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "a take-over requires a majority of the voters: %v", err)
+	}
+	s := a.n.cluster.State()
+	if err := s.CheckTakeOver(); err != nil {
+		return nil, adminError(err)
+	}
+	before := succession.Assess(hostNames(s), a.n.askWitnesses(ctx, s, s.Nodes, ""))
+	if err := a.n.checkTakeOver(s, req, before); err != nil {
+		return nil, adminError(err)
+	}
+
+	begin := &command.BeginTakeOver{FollowEpoch: s.Follow.Epoch}
+	begin.TakeOver = command.TakeOver{ID: req.Id, Holder: req.Holder, BeganUS: time.Now().UnixMicro()}
+	if _, err := a.n.cluster.Propose(ctx, begin); err != nil {
+		return nil, adminError(err)
+	}
+	resp, err := a.n.collectFences(ctx, req, before)
+	if err != nil {
+		if _, liftErr := a.n.cluster.Propose(context.WithoutCancel(ctx), &command.RevokeTakeOver{ID: req.Id}); liftErr != nil {
+			return nil, status.Errorf(codes.Unavailable, "%v; could not lift the fence: %v", err, liftErr)
+		}
+		return nil, adminError(err)
+	}
+	if replaced := s.TakeOvers.Pending; replaced.ID != "" {
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("this replaces the take-over by %s, which will never be followed; stop any server there", replaced.Holder))
+	}
+	return resp, nil
+}
+
+func hostNames(s *cluster.State) (names []string) {
+	for _, node := range s.Nodes {
+		names = append(names, node.Name)
+	}
+	return names
+}
+
+// collectFences waits for the fence on each node that responded before it, and returns the end of their WAL.
+func (n *Services) collectFences(ctx context.Context, req *pb.TakeOverRequest, before succession.Assessment) (*pb.TakeOverResponse, error) {
+	s := n.cluster.State()
+	after := before
+	if s.Follow.Conninfo != "" { // otherwise no node streams
+		responsive := slices.DeleteFunc(slices.Clone(s.Nodes), func(node fsm.Node) bool { return slices.Contains(before.Silent, node.Name) })
+		after = before.Confirm(hostNames(s), n.askWitnesses(ctx, s, responsive, req.Id))
+	}
+	if n.cluster.State().TakeOvers.Pending.ID != req.Id {
+		return nil, errTakeOverEnded
+	}
+	if err := n.checkTakeOver(s, req, after); err != nil {
+		return nil, err
+	}
+	resp := &pb.TakeOverResponse{Branch: s.Main, EndLsn: uint64(after.End), PrimaryAnswers: after.PrimaryAnswers, Warnings: after.Caveats()}
+	if after.Risk != nil {
+		resp.Warnings = append(resp.Warnings, after.Risk.Error())
+	}
+	if after.Setting != nil {
+		resp.Setting = &after.Setting.Value
+	}
+	return resp, nil
+}
+
+var errTakeOverEnded = follow.StateErrorf("the take-over was given back, or replaced by a later one")
+
+// checkTakeOver refuses a take-over that could lose commits without a target, or hold up a primary during a full copy.
+func (n *Services) checkTakeOver(s *cluster.State, req *pb.TakeOverRequest, a succession.Assessment) error {
+	if a.PrimaryAnswers && !req.Mount {
+		return follow.StateErrorf("the primary still answers, and its commits would wait until all pages are copied; stop it first, or add --mount")
+	}
+	risk := a.Risk
+	switch {
+	case s.Phase() == fsm.Detached:
+		risk = errors.New("no primary is attached, so the history may have ended long ago")
+	case s.Phase() == fsm.Reimporting:
+		risk = errors.New("the base backup of a new history is not complete")
+	case s.Follow.Kind != pg.KindPrimary:
+		risk = errors.New("the server was not attached as a primary, so commits need not wait for the nodes")
+	case n.objects.EndsEarly(s.Main):
+		risk = errors.New(endsEarly)
+	}
+	if risk == nil || req.HasTarget {
+		return nil
+	}
+	return follow.StateErrorf("a take-over could lose commits: %v; to accept the loss of all later commits, add --lsn %s",
+		risk, max(a.End, n.pages.Readable(s.Main)))
+}
+
+// ConfirmTakeOver implements pb.AdminServiceServer.
+func (a *admin) ConfirmTakeOver(ctx context.Context, req *pb.ConfirmTakeOverRequest) (*pb.TakeOverOutcome, error) {
+	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
+		return nil, adminError(err)
+	}
+	outcome := a.n.awaitTakeOversStored(ctx)
+	now := a.n.cluster.State().TakeOvers
+	if now.Pending.ID != req.Id && !slices.Contains(now.Followed, req.Id) {
+		return nil, adminError(errTakeOverEnded)
+	}
+	return outcome, nil
+}
+
+// GiveBack implements pb.AdminServiceServer.
+func (a *admin) GiveBack(ctx context.Context, req *pb.GiveBackRequest) (*pb.TakeOverOutcome, error) {
+	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
+		return nil, adminError(err)
+	}
+	s := a.n.cluster.State()
+	known := slices.Concat([]string{s.TakeOvers.Pending.ID}, s.TakeOvers.Revoked, s.TakeOvers.Followed)
+	mayExist := slices.Contains(known, req.Id) || (req.MayBeUnknown && s.AllKnow(fsm.TakeOverFormat))
+	if !datadir.TakeOverID.MatchString(req.Id) || !mayExist {
+		return nil, status.Errorf(codes.NotFound, `take-over %.40q does not exist; "everpage status" shows a pending one`, req.Id)
+	}
+	if _, err := a.n.cluster.Propose(ctx, &command.RevokeTakeOver{ID: req.Id}); err != nil {
+		return nil, adminError(err)
+	}
+	return a.n.awaitTakeOversStored(ctx), nil
+}
+
+func (n *Services) awaitTakeOversStored(ctx context.Context) *pb.TakeOverOutcome {
+	takeOvers := n.cluster.State().TakeOvers
+	outcome := &pb.TakeOverOutcome{Pending: takeOverToWire(takeOvers.Pending)}
+	switch {
+	case n.objects != nil:
+		ctx, cancel := context.WithTimeout(ctx, takeOverStoreWait)
+		defer cancel()
+		if err := n.objects.AwaitTakeOvers(ctx, takeOvers.Epoch); err != nil {
+			outcome.Unstored = pg.Text(err.Error())
+		}
+	case n.cluster.State().StoreMark != "":
+		outcome.Unstored = "node " + n.opt.Node + " was started without the cluster's object store"
+	}
+	return outcome
+}
+
+func takeOverToWire(t command.TakeOver) *pb.PendingTakeOver {
+	if t.ID == "" {
+		return nil
+	}
+	return &pb.PendingTakeOver{Id: t.ID, Holder: t.Holder, BeganUs: t.BeganUS}
+}
+
+// AcceptServer implements pb.AdminServiceServer.
+func (a *admin) AcceptServer(ctx context.Context, req *pb.AcceptServerRequest) (*pb.AttachResponse, error) {
+	attached, err := a.n.follow.Attacher.Accept(ctx, req.Address, req.NewHistory)
+	if err != nil {
+		return nil, adminError(err)
+	}
+	return &pb.AttachResponse{Recorded: true, SegmentLsn: uint64(attached.Segment), Checks: a.n.checkLeftBehind(ctx, attached.Parting)}, nil
+}

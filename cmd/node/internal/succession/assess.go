@@ -1,0 +1,165 @@
+package succession
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"everpage/cmd/node/internal/syncrep"
+	"everpage/wal/pg"
+)
+
+// Report is one node's evidence for a take-over.
+type Report struct {
+	Node string
+	End  pg.LSN // of main's durable WAL on the node
+	// FirstContact is the primary's position when the node first reached it on main's timeline, or 0. The node has all that
+	// was acknowledged under its name since. Before, that name may have belonged to a disk that is lost.
+	FirstContact pg.LSN
+	InGap        bool // the primary has removed the WAL that the node needs next
+
+	Setting *Observation // nil if the node has never read it
+
+	PrimaryAnswers bool
+	Asynchronous   bool     // the primary has turned synchronous_commit down
+	Standbys       []string // application names of the primary's standbys, as last seen
+	Promoted       string   // address of a promoted standby that the nodes have yet to follow
+}
+
+// AddFindings adds what another report has found on the attached hosts.
+func (r *Report) AddFindings(other Report) {
+	r.PrimaryAnswers = r.PrimaryAnswers || other.PrimaryAnswers
+	r.Asynchronous = r.Asynchronous || other.Asynchronous
+	r.Promoted = cmp.Or(r.Promoted, other.Promoted)
+	r.Standbys = slices.Concat(r.Standbys, other.Standbys)
+}
+
+// Observation is a value of synchronous_standby_names.
+type Observation struct {
+	Value string
+	Age   time.Duration
+}
+
+// Assessment is the conclusion from the reports of the nodes.
+type Assessment struct {
+	End            pg.LSN       // of main's WAL on the nodes that have reported
+	Silent         []string     // the other nodes
+	Setting        *Observation // the latest; nil if there is none
+	PrimaryAnswers bool
+	Risk           error // why a successor at End could lack commits; nil if it cannot
+
+	reports []Report
+}
+
+// Assess judges a take-over without a target. hosts are the names of all nodes of the source.
+//
+// A confirmed commit is on a quorum of standbys. If no quorum exists without a node that has reported, one of those has
+// every confirmed commit, and no further one is confirmed once they are fenced.
+func Assess(hosts []string, reports []Report) Assessment {
+	a := Assessment{Silent: slices.Clone(hosts), reports: reports}
+	for _, r := range reports {
+		a.End = max(a.End, r.End)
+		a.Silent = slices.DeleteFunc(a.Silent, func(name string) bool { return name == r.Node })
+		a.PrimaryAnswers = a.PrimaryAnswers || r.PrimaryAnswers
+		if r.Setting != nil && (a.Setting == nil || r.Setting.Age < a.Setting.Age) {
+			a.Setting = r.Setting
+		}
+	}
+	a.Risk = a.primaryRisk(reports)
+	if a.Risk == nil {
+		a.Risk = a.quorumRisk(reports)
+	}
+	return a
+}
+
+// Confirm repeats an assessment with the reports of the nodes that are fenced now. They have not asked the primary again,
+// so what any node found there still counts.
+func (a Assessment) Confirm(hosts []string, fenced []Report) Assessment {
+	fenced = slices.Clone(fenced)
+	for i := range fenced {
+		r := &fenced[i]
+		for _, earlier := range a.reports {
+			r.AddFindings(earlier)
+		}
+		r.Setting = a.Setting
+	}
+	return Assess(hosts, fenced)
+}
+
+// primaryRisk looks for commits that reach no node.
+func (a Assessment) primaryRisk(reports []Report) error {
+	for _, r := range reports {
+		switch {
+		case r.InGap && r.End == a.End:
+			return errors.New("the history has a gap, because the primary has removed WAL that no node has")
+		case r.Promoted != "":
+			return fmt.Errorf("a standby at %s has been promoted, and the nodes do not follow it yet", r.Promoted)
+		case r.Asynchronous:
+			return errors.New("the primary still answers, and commits without the nodes because of its synchronous_commit; stop it first")
+		}
+	}
+	return nil
+}
+
+// quorumRisk looks for commits that only others than the reporting nodes may have.
+func (a Assessment) quorumRisk(reports []Report) error {
+	var setting syncrep.Setting
+	if a.Setting != nil {
+		setting = syncrep.Parse(a.Setting.Value)
+	}
+	if setting.Quorum() == 0 {
+		switch {
+		case a.PrimaryAnswers:
+			return fmt.Errorf("the primary still answers, and can commit without the nodes (%s); stop it first", a.Assumption())
+		case len(a.Silent) > 0:
+			return fmt.Errorf("the last commits may be only on %s, which did not respond (%s)", strings.Join(a.Silent, ", "), a.Assumption())
+		}
+		return nil
+	}
+
+	outsiders := slices.Concat(a.Silent, setting.Standbys().Names)
+	var newcomers []string
+	for _, r := range reports {
+		outsiders = append(outsiders, r.Standbys...)
+		if r.FirstContact == 0 || r.FirstContact > a.End {
+			newcomers = append(newcomers, r.Node)
+		}
+	}
+	outsiders = setting.Matching(slices.DeleteFunc(outsiders, func(name string) bool {
+		return slices.ContainsFunc(reports, func(r Report) bool { return strings.EqualFold(r.Node, name) })
+	}))
+	newcomers = setting.Matching(newcomers)
+	switch {
+	case len(outsiders) >= setting.Quorum():
+		return fmt.Errorf("commits can be confirmed by %s alone, which cannot be asked or fenced (%s)", strings.Join(outsiders, ", "), a.Assumption())
+	case len(outsiders) > 0 && len(outsiders)+len(newcomers) >= setting.Quorum():
+		return fmt.Errorf("the last commits may be only on %s, which cannot be asked, because %s never caught up with this primary (%s)",
+			strings.Join(outsiders, ", "), strings.Join(newcomers, ", "), a.Assumption())
+	}
+	return nil
+}
+
+// Assumption describes the setting on which the assessment relies.
+func (a Assessment) Assumption() string {
+	if a.Setting == nil {
+		return "no responding node knows synchronous_standby_names"
+	}
+	return fmt.Sprintf("synchronous_standby_names was '%s' %s ago", a.Setting.Value, a.Setting.Age.Round(time.Second))
+}
+
+// Caveats lists what a take-over relies on, but could not verify.
+func (a Assessment) Caveats() (caveats []string) {
+	if len(a.Silent) > 0 {
+		caveats = append(caveats, fmt.Sprintf("%s did not confirm the fence; %s", strings.Join(a.Silent, ", "), a.Assumption()))
+	}
+	switch {
+	case a.Setting == nil || a.Setting.Value == "":
+		caveats = append(caveats, fmt.Sprintf("commits that no node had received are lost, because %s", a.Assumption()))
+	case syncrep.Parse(a.Setting.Value).Standbys().Any > 0:
+		caveats = append(caveats, fmt.Sprintf("a standby that the nodes have not seen could confirm commits, because %s", a.Assumption()))
+	}
+	return caveats
+}
