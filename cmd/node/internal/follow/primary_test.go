@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"everpage/pageapi/datadir"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"
@@ -108,13 +109,15 @@ func (p *primary) promote() *waltest.Builder {
 	next := old.Clone()
 	old.Filler(100) // makes the timelines diverge
 	p.leave(p.history, p.history.Timeline+1, next)
+	p.history.Parents[len(p.history.Parents)-1].Reason = "no recovery target specified"
 	return next
 }
 
-// leave switches to a new timeline, which forks from the given history at the end of the given WAL.
+// leave becomes a restore in place, whose timeline forks from the given history at the end of the given WAL.
 func (p *primary) leave(h wal.History, tli pg.TimelineID, next *waltest.Builder) {
 	next.Promote(tli)
-	p.become(wal.History{Timeline: tli, Parents: append(slices.Clone(h.Parents), wal.HistoryEntry{Timeline: h.Timeline, Switch: next.End()})})
+	fork := wal.HistoryEntry{Timeline: h.Timeline, Switch: next.End(), Reason: datadir.InPlaceReason(next.End())}
+	p.become(wal.History{Timeline: tli, Parents: append(slices.Clone(h.Parents), fork)})
 	p.timelines[tli] = next
 }
 

@@ -1,0 +1,97 @@
+package fsm
+
+import (
+	"testing"
+
+	"everpage/cluster/command"
+)
+
+// upgraded returns a cluster with a history whose nodes all support take-overs.
+func upgraded(t *testing.T) *line {
+	l := followed(t)
+	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: TakeOverFormat})
+	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: TakeOverFormat})
+	l.refused(l.takeOver("early"), "first base backup")
+	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
+	return l
+}
+
+func (l *line) takeOver(id string) *command.BeginTakeOver {
+	return &command.BeginTakeOver{TakeOver: command.TakeOver{ID: id}, FollowEpoch: l.s.Follow.Epoch}
+}
+
+// forkTo returns the proposal of a node that has admitted a server in the current state.
+func (l *line) forkTo(takeOver string) *command.ForkBranch {
+	return &command.ForkBranch{
+		Parent: 1, Fork: 500, Timeline: 2, History: []byte("1\t0/1F4\tx\n"),
+		Succession: command.Succession{Epoch: l.s.TakeOvers.Epoch, TakeOver: takeOver},
+	}
+}
+
+func (l *line) newHistory(takeOver string) *command.BeginHistory {
+	return &command.BeginHistory{
+		Attach: command.Attach{Conninfo: "c", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "a"},
+		Reason: "x", Epoch: l.s.Follow.Epoch, Succession: command.Succession{Epoch: l.s.TakeOvers.Epoch, TakeOver: takeOver},
+	}
+}
+
+func TestTakeOverExcludesOlderNodes(t *testing.T) {
+	l := upgraded(t)
+	older := &command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: BackupFormat}
+	l.must(older)
+	l.refused(l.takeOver("x"), "node n2 runs a release before 0.7")
+
+	l = upgraded(t)
+	l.must(l.takeOver("x"))
+	l.refused(older, "run the newer release")
+}
+
+func TestFollowedSuccessorCannotBeGivenBack(t *testing.T) {
+	l := upgraded(t)
+	delayed := l.forkTo("")
+	delayed.Fork = 400
+	begin := l.takeOver("x")
+	l.must(begin)
+	l.must(begin)
+	l.refused(l.forkTo(""), "only its successor")
+	l.refused(l.newHistory(""), "only its successor")
+
+	l.must(l.forkTo("x"))
+	if got := l.s.TakeOvers; l.s.Main != 2 || got.Pending.ID != "" || got.Timeline != 2 {
+		t.Errorf("main is lineage %d, with %+v", l.s.Main, got)
+	}
+	l.refused(&command.RevokeTakeOver{ID: "x"}, "is complete")
+	l.refused(begin, "concurrently")
+	l.refused(delayed, "concurrently")
+}
+
+func TestRevokedSuccessorIsNeverFollowed(t *testing.T) {
+	l := upgraded(t)
+	l.must(l.takeOver("replaced"))
+	l.must(l.takeOver("given-back"))
+	l.must(&command.RevokeTakeOver{ID: "replaced"})
+	if l.s.TakeOvers.Pending.ID != "given-back" {
+		t.Fatal("a take-over has lifted the fence of another")
+	}
+	l.must(&command.RevokeTakeOver{ID: "given-back"})
+	l.must(&command.RevokeTakeOver{ID: "delayed"})
+	for _, id := range []string{"replaced", "given-back", "delayed"} {
+		l.refused(l.takeOver(id), "given back")
+		l.refused(l.forkTo(id), "given back")
+		l.refused(l.newHistory(id), "given back")
+	}
+	l.must(l.forkTo(""))
+}
+
+func TestTakeOverEndsABaseBackup(t *testing.T) {
+	l := upgraded(t)
+	l.must(l.newHistory(""))
+	l.must(&command.SetBranch{Number: 2, Timeline: 1, Start: 900, Importer: "a"})
+	l.must(l.takeOver("x"))
+	l.refused(&command.SetBranch{Number: 2, Timeline: 1, Start: 900, Importer: "a", Imported: true, Main: true}, "no longer assigned")
+
+	l.must(l.newHistory("x"))
+	if l.s.TakeOvers.Pending.ID != "" {
+		t.Error("a new history of the successor leaves it fenced")
+	}
+}
