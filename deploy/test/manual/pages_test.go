@@ -46,6 +46,7 @@ var sequences = []sequence{
 		"lost-primary",
 		"reference/restores",
 		"reference/mounts",
+		"reference/take-over",
 		"reference/import",
 	}},
 	{name: "branches", nodes: oneNode, withoutCatchUp: true, pages: []string{
