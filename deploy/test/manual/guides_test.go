@@ -80,7 +80,7 @@ var situations = map[string][]command{
 	"docs/restores.md#prepare-the-machine": {
 		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
 	},
-	"docs/lost-primary.md#1-fence-the-old-primary": { // so the new primary commits only if the node follows it
+	"docs/lost-primary.md#1-stop-the-old-primary": { // so the new primary commits only if the node follows it
 		{prompt: "db$", text: `psql -c "ALTER SYSTEM SET synchronous_standby_names = node1"; pg_ctlcluster 15 main restart; psql -c 'CREATE TABLE last ()'`},
 	},
 	"docs/branches.md#mask-personal-data": {
