@@ -67,19 +67,22 @@ func (l *contactLog) reached(place uint32, server stream.Server) {
 	if l.last.Place != place || l.last.Timeline != server.Timeline {
 		l.last = contact{Place: place, Timeline: server.Timeline, First: server.Position, Setting: server.SynchronousNames}
 	}
-	l.observeLocked(server.SynchronousNames)
+	l.observeLocked(server.SynchronousNames, server.Position)
 }
 
-// observe records the setting of the primary that was reached last.
-func (l *contactLog) observe(setting string) {
+// observe records the setting of the primary that was reached last, and its position.
+func (l *contactLog) observe(setting string, position pg.LSN) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.observeLocked(setting)
+	l.observeLocked(setting, position)
 }
 
-func (l *contactLog) observeLocked(setting string) {
+func (l *contactLog) observeLocked(setting string, position pg.LSN) {
 	if setting != l.last.Setting {
 		l.changed()
+		if l.last.Setting != "" { // another quorum has confirmed the commits so far
+			l.last.First = max(l.last.First, position)
+		}
 	}
 	l.last.Setting = setting
 	l.last.Seen = time.Now()
@@ -116,6 +119,6 @@ func (l *contactLog) recall(s *cluster.State) (first pg.LSN, _ *succession.Obser
 // primary's address is still the primary.
 func (f *Follower) observeSetting(setting string) {
 	if w := f.feeding.Load(); w != nil && w.st.Until == 0 && w.receiver.Status().State == stream.Streaming {
-		f.contact.observe(setting)
+		f.contact.observe(setting, w.receiver.Status().ServerEnd)
 	}
 }

@@ -17,7 +17,8 @@ type Report struct {
 	Node string
 	End  pg.LSN // of main's durable WAL on the node
 	// FirstContact is the primary's position when the node first reached it on main's timeline, or 0. The node has all that
-	// was acknowledged under its name since. Before, that name may have belonged to a disk that is lost.
+	// was acknowledged under its name since. Before, that name may have belonged to a disk that is lost. It advances
+	// when the node sees one quorum replaced by another, because the new one says nothing about earlier commits.
 	FirstContact pg.LSN
 	InGap        bool // the primary has removed the WAL that the node needs next
 
@@ -127,6 +128,9 @@ func (a Assessment) quorumRisk(reports []Report) error {
 		if r.FirstContact == 0 || r.FirstContact > a.End {
 			newcomers = append(newcomers, r.Node)
 		}
+	}
+	if a.PrimaryAnswers && len(newcomers) == len(reports) {
+		return errors.New("the primary still answers, and may have confirmed commits that the nodes have yet to receive; wait until they have caught up")
 	}
 	outsiders = setting.Matching(slices.DeleteFunc(outsiders, func(name string) bool {
 		return slices.ContainsFunc(reports, func(r Report) bool { return strings.EqualFold(r.Node, name) })

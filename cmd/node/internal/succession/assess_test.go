@@ -43,6 +43,8 @@ func TestAssess(t *testing.T) {
 		{"a new disk beside a silent node", "a b", any2, func(r *Report) { r.FirstContact = 0 }, "b never caught up"},
 		{"a new disk that was catching up", "a b", any2, func(r *Report) { r.FirstContact = 200 }, "b never caught up"},
 		{"a new disk, and all respond", "a b c", any1, func(r *Report) { r.FirstContact = 0 }, ""},
+		{"only a new disk, and the primary is lost", "a", "a", func(r *Report) { r.FirstContact = 200 }, ""},
+		{"only a new disk, and the primary runs", "a", "a", func(r *Report) { r.FirstContact, r.PrimaryAnswers = 200, true }, "yet to receive"},
 
 		{"asynchronous and lost", "a b c", "", unchanged, ""},
 		{"asynchronous and running", "a b c", "", running, "can commit without the nodes"},
