@@ -18,7 +18,7 @@ import (
 // attachAndWait is "everpage attach --wait" on one node.
 func (w *world) attachAndWait(a *arguments) error {
 	s := a.source()
-	request := &pb.AttachRequest{Conninfo: s.primary.Conninfo(), NewHistory: a.flag("new-history")}
+	request := &pb.AttachRequest{Conninfo: s.primary().Conninfo(), NewHistory: a.flag("new-history")}
 	if request.NewHistory {
 		s.ledger.allowGap()
 	}

@@ -44,9 +44,9 @@ func (s *source) listBackups(m *machine) (list *pb.BackupsResponse) {
 // "end", they must reach the end of its WAL. Only the leader reports on the archive.
 func (w *world) printBackups(a *arguments) []string {
 	s := a.source()
-	goal := s.primary.Last().LSN
+	goal := s.primary().Last().LSN
 	if a.flag("end") {
-		goal = s.primary.End()
+		goal = s.primary().End()
 	}
 	progress := func(reached uint64, failure string) string {
 		text := "current"
@@ -93,7 +93,7 @@ func (w *world) printArchive(*arguments) []string {
 // checkHold requires that the hold slot keeps all WAL that the archive lacks.
 func (w *world) checkHold(a *arguments) {
 	s := a.source()
-	slots := s.primary.Slots()
+	slots := s.primary().Slots()
 	archived := s.listBackups(w.leader()).Archive.GetEndLsn()
 	holds := func(slot simpg.Slot) bool {
 		return strings.HasSuffix(slot.Name, "_hold") && !slot.Lost && slot.Restart != 0 && uint64(slot.Restart) <= archived

@@ -35,9 +35,9 @@ func (w *world) printDelay(a *arguments) []string {
 	var longest time.Duration
 	for range samples {
 		s.commit()
-		last, began := s.primary.Last(), time.Now()
+		last, began := s.primary().Last(), time.Now()
 		lacks := func(slot simpg.Slot) bool { return slot.Active && slot.Restart < last.LSN }
-		for slices.ContainsFunc(s.primary.Slots(), lacks) && time.Since(began) < time.Second {
+		for slices.ContainsFunc(s.primary().Slots(), lacks) && time.Since(began) < time.Second {
 			time.Sleep(rushEvery)
 		}
 		longest = max(longest, time.Since(began))
@@ -53,7 +53,7 @@ func (w *world) readNext(a *arguments) {
 	w.must(err)
 	defer conn.Close()
 	s.commit()
-	last := s.primary.Last()
+	last := s.primary().Last()
 	_, err = pb.NewPageServiceClient(conn).GetRelSize(w.ctx, &pb.GetRelSizeRequest{
 		At: &pb.Position{Lsn: uint64(last.LSN)}, Rel: pageapi.RelToWire(last.Relations()[0].Fork), TimeoutMs: 1000,
 	})

@@ -93,7 +93,7 @@ func (w *world) writeBranch(a *arguments) {
 	if base := pg.LSN(granted.BaseLsn); base != b.last.LSN {
 		w.failf("branch %s continues at %s, not after %s", b.name, base, describe(b.last))
 	}
-	epoch, err := b.source.primary.Branch(b.last, pg.TimelineID(granted.Timeline), commits)
+	epoch, err := b.source.primary().Branch(b.last, pg.TimelineID(granted.Timeline), commits)
 	w.must(err)
 	w.await("writing to branch "+b.name, time.Minute, func() error { return b.sendToMajority(granted.Acceptors, epoch) })
 	b.last = epoch.Last

@@ -67,7 +67,7 @@ func (c *backgroundClient) list(ctx context.Context) {
 }
 
 // readRecent reads at the primary's last commit, which the nodes may not have yet.
-func (c *backgroundClient) readRecent(ctx context.Context) { c.read(ctx, c.source.primary.Last()) }
+func (c *backgroundClient) readRecent(ctx context.Context) { c.read(ctx, c.source.primary().Last()) }
 
 // readAny also reads below the horizon, in gaps, and in lost tails.
 func (c *backgroundClient) readAny(ctx context.Context) {
@@ -85,7 +85,7 @@ func (c *backgroundClient) read(ctx context.Context, commit *simpg.Commit) {
 // may be that of any timeline at the LSN that was read.
 func (c *backgroundClient) readLatest(ctx context.Context) {
 	s := c.source
-	changed := s.primary.Last().Changed()
+	changed := s.primary().Last().Changed()
 	if len(changed) == 0 {
 		return
 	}
@@ -97,10 +97,13 @@ func (c *backgroundClient) readLatest(ctx context.Context) {
 		s.readsFailed.Add(1)
 		return
 	}
-	s.ledger.add(s.primary.Last())
+	s.ledger.add(s.primary().Last())
 	candidates := s.ledger.commits(func(commit *simpg.Commit) bool { return commit.LSN == lsn })
 	if len(candidates) == 0 { // the oracle has no pages between commits
 		return
+	}
+	for _, p := range s.servers.all() { // on another timeline, a checkpoint may end at the same LSN
+		candidates = append(candidates, p.StatesAt(lsn)...)
 	}
 	if !slices.ContainsFunc(candidates, func(commit *simpg.Commit) bool { return commit.CheckPage(wanted.Fork, wanted.Block, page) == nil }) {
 		s.w.failf("wrong page: the latest block %d of %s in source %s, at %s", wanted.Block, wanted.Fork, s.name, lsn)

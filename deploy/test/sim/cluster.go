@@ -72,7 +72,7 @@ func (w *world) wait(a *arguments) {
 func (w *world) setBack(a *arguments) {
 	machines := slices.DeleteFunc(a.machines(), func(m *machine) bool { return m.current() == vacant || m.snapshot == "" })
 	if len(machines) == len(w.machinesIn(running, stopped)) {
-		w.forgetCluster() // heal starts the clients again
+		w.forgetCluster(true) // heal starts the clients again
 		w.allSetBack.Store(true)
 	} else if len(machines) > 0 && w.unreplicated {
 		w.diskLost = true // it may have had the only replica of a shard
@@ -92,8 +92,9 @@ func (w *world) isOutdated(err error) bool {
 
 // forgetCluster reduces the promises to those of the object store. It stops the clients, because the numbers of recent
 // lineages may get another meaning.
-func (w *world) forgetCluster() {
+func (w *world) forgetCluster(setBack bool) {
 	for _, s := range w.sources {
+		s.forgetTakeOvers(setBack)
 		s.stopClient()
 		s.ledger.loseCluster()
 	}
@@ -111,7 +112,7 @@ func (w *world) recoverCluster() {
 		w.network.Host(m.ip)
 	}
 	w.diskLost = false
-	w.forgetCluster()
+	w.forgetCluster(false)
 	w.allSetBack.Store(false)
 	cfg := w.settings
 	cfg.Recover = true

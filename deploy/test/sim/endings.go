@@ -27,7 +27,7 @@ func (w *world) detach(a *arguments) error {
 
 func (w *world) reattach(a *arguments) error {
 	s := a.source()
-	request := &pb.AttachRequest{Conninfo: s.primary.Conninfo(), NewHistory: a.flag("new-history")}
+	request := &pb.AttachRequest{Conninfo: s.primary().Conninfo(), NewHistory: a.flag("new-history")}
 	if request.NewHistory {
 		s.ledger.allowGap()
 	}
@@ -101,7 +101,7 @@ func (w *world) awaitPurged(*arguments) {
 		return nil
 	})
 	s.stopClient()
-	s.primary.Stop()
+	s.primary().Stop()
 	w.sources = w.sources[:len(w.sources)-1]
 }
 

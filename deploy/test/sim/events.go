@@ -39,6 +39,8 @@ var faults = map[string]func(*world, *arguments){
 	"failover":     (*world).failover,  // [lost=COMMITS]: the new primary has no slots
 	"drop-slots":   (*world).dropSlots, // [invalidate]
 
+	"return-old-primary": (*world).returnOldPrimary, // [promoted]: the one that the last successor has replaced
+
 	"drop-slot-of": (*world).dropSlotOf,               // NODE
 	"readdress":    eachMachine((*machine).readdress), // NODES that are stopped
 }
@@ -129,6 +131,10 @@ var commands = map[string]func(*world, *arguments) error{
 	"remove-source":     (*world).removeSource,    // [undo]
 	"force-new-cluster": (*world).forceNewCluster, // NODE
 
+	"take-over":       (*world).takeOver,       // NAME [target] [via=NODES] [background]: the target is the same commit as keep
+	"start-successor": (*world).startSuccessor, // NAME [address=new|same|both]: and attach it, unless the address is the same
+	"give-back":       (*world).giveBack,       // NAME [via=NODES] [background]
+
 	"issue":  (*world).issue,  // NAME ROLE: a certificate
 	"revoke": (*world).revoke, // NAME
 	"rotate": (*world).rotate, // [authority]
@@ -172,6 +178,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"requests":       (*world).printRequests, // DURATION
 	"streams":        (*world).printStreams,
 	"ack-delay":      (*world).printDelay,
+	"take-overs":     (*world).printTakeOvers,
 	"warnings":       (*world).printWarnings,
 }
 

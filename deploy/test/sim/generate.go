@@ -19,6 +19,7 @@ type generator struct {
 	script Script
 
 	nodes      int
+	founders   int // the nodes at the start
 	mostNodes  int
 	hasStore   bool
 	trims      bool     // the nodes drop history that the object store has
@@ -27,12 +28,18 @@ type generator struct {
 	bursts     []int    // numbers of commits to choose from
 	rushes     int      // that may still be drawn; each uses up much of the primary's recording
 	points     int
+	takeOvers  int
+	planned    []string // the next steps of take-overs
 }
 
 // Generate draws a script of a few rounds.
 func Generate(seed uint64) Script {
 	g := newGenerator(seed)
 	g.cluster()
+	g.founders = g.nodes
+	if !g.oneIn(3) {
+		g.synchronous("")
+	}
 	if g.oneIn(4) {
 		g.add("attach second")
 		g.sources = append(g.sources, " source=second")
@@ -57,7 +64,7 @@ func GenerateDays(seed uint64, days int) Script {
 	const pause = 6 * time.Hour
 	g := newGenerator(seed)
 	g.nodes = 1 + 2*int(seed%2)
-	g.mostNodes, g.hasStore = g.nodes, true
+	g.founders, g.mostNodes, g.hasStore = g.nodes, g.nodes, true
 	g.retentions, g.bursts = []string{"24h"}, []int{3, 30}
 	g.add("cluster nodes=%d wal-keep-size=2 commit-every=%ds", g.nodes, 10*days)
 	g.add("retention 24h")
@@ -165,6 +172,7 @@ func (g *generator) round() {
 		kinds = append(kinds, g.misconfigureStore)
 	}
 	choose(g, kinds...)()
+	g.planned = nil
 	g.add("heal")
 	if g.oneIn(2) { // amid faults, a collection seldom gets far
 		g.collect()
@@ -249,7 +257,12 @@ func (g *generator) turmoil() {
 	if g.hasStore {
 		kinds = append(kinds, g.storeFault, g.storeStep, g.copyStore)
 	}
-	for range 5 + g.IntN(8) {
+	takeOverAt := choose(g, 0, g.IntN(4), g.IntN(8), g.IntN(20)) // mostly early, since a broken cluster only refuses
+	for step := range 5 + g.IntN(8) {
+		if step == takeOverAt {
+			g.beginTakeOver()
+		}
+		g.continueTakeOvers()
 		if g.rushes > 0 && g.oneIn(12) {
 			g.rushes--
 			g.add("rush%s", g.source())

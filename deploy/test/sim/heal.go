@@ -22,7 +22,7 @@ const healLimit = 10 * time.Minute
 
 // heal ends all faults, and does only what the manual asks of an operator: it starts stopped nodes, replaces lost ones,
 // recovers a cluster that refuses to run on outdated disks or has lost a shard, and verifies a new backup.
-// It returns when the cluster is healthy.
+// It also completes or gives back take-overs, and at last stops old primaries. It returns when the cluster is healthy.
 func (w *world) heal() {
 	began := time.Now()
 	w.network.Heal()
@@ -55,6 +55,8 @@ func (w *world) heal() {
 	w.diskLost = false
 	w.allSetBack.Store(false)
 	for _, s := range w.sources {
+		s.mayLackFork = false
+		s.stopOtherServers()
 		s.startClient()
 	}
 	w.log.Info("SIM healed", "took", time.Since(began).Round(time.Second).Seconds())
@@ -108,10 +110,13 @@ func (m *machine) restore(member *pb.NodeStatus, wanted bool) error {
 
 // checkHealthy returns nil if every host has caught up, doctor finds no fault, and all that is owed can be read.
 func (s *source) checkHealthy() error {
+	if err := s.settleTakeOvers(); err != nil {
+		return err
+	}
 	if !s.idle.Load() {
 		s.commit()
 	}
-	last := s.primary.Last()
+	last := s.primary().Last()
 	time.Sleep(time.Second) // for its way to the nodes
 	if err := s.checkHosts(last); err != nil {
 		return err
@@ -138,7 +143,7 @@ func (s *source) checkHealthy() error {
 	// A gap in the history is reported for good. The ledger decides whether it was avoidable.
 	found = slices.DeleteFunc(found, func(f doctor.Fault) bool { return strings.Contains(f.Fault, "has a gap") })
 	if len(found) > 0 {
-		return fmt.Errorf("doctor: %+v", found)
+		return errors.Join(fmt.Errorf("doctor: %+v", found), s.forgetStoppedServers(found))
 	}
 	s.ledger.healed(last, list.readable)
 	return s.checkOwed(last.Time)
@@ -169,7 +174,7 @@ func (s *source) checkHosts(last *simpg.Commit) error {
 // startNewHistory is the remedy for a failover that has lost more than the retention covers.
 func (s *source) startNewHistory() error {
 	return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary.Conninfo(), NewHistory: true})
+		_, err := admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary().Conninfo(), NewHistory: true})
 		return err
 	})
 }
@@ -177,8 +182,8 @@ func (s *source) startNewHistory() error {
 // checkMain requires that main is on the primary's timeline, and has a backup.
 func (s *source) checkMain(list lineages) error {
 	i := slices.IndexFunc(list, func(l *pb.BranchInfo) bool { return l.Alias == "main" })
-	if i < 0 || list[i].Timeline != uint32(s.primary.Timeline()) {
-		return fmt.Errorf("main is not on timeline %d:%s", s.primary.Timeline(), list)
+	if i < 0 || list[i].Timeline != uint32(s.primary().Timeline()) {
+		return fmt.Errorf("main is not on timeline %d:%s", s.primary().Timeline(), list)
 	}
 	if s.w.bucket != nil && list[i].StoreNewestLsn == 0 {
 		return fmt.Errorf("main has no backup:%s", list)

@@ -87,7 +87,7 @@ func (s *source) checkLatest(ctx context.Context, client *pageapi.Client) error 
 	if !s.idle.Load() {
 		s.commit()
 	}
-	last := s.primary.Last()
+	last := s.primary().Last()
 	found, err := client.Resolve(ctx, pageapi.Target{CatchUp: 10 * time.Second})
 	if err != nil {
 		return err
@@ -104,7 +104,7 @@ func (s *source) checkLatest(ctx context.Context, client *pageapi.Client) error 
 // printLatest prints how the latest state is resolved for a server that replaces the primary.
 func (w *world) printLatest(a *arguments) []string {
 	s := a.source()
-	last := s.primary.Last()
+	last := s.primary().Last()
 	var found *pageapi.Resolution
 	err := w.command(s.name, func(ctx context.Context, client *pageapi.Client) (err error) {
 		found, err = client.Resolve(ctx, pageapi.Target{CatchUp: 5 * time.Second, RequireLatest: true})

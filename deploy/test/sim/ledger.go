@@ -106,6 +106,14 @@ func (l *ledger) acknowledge(node string, commit *simpg.Commit) {
 	e.copies = append(e.copies, node)
 }
 
+// hasCopy reports whether a node's disk or the object store should still have a commit.
+func (l *ledger) hasCopy(commit *simpg.Commit) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.entryOf(commit)
+	return len(e.copies) > 0 || e.replicated || e.stored
+}
+
 // loseCopies forgets what a node has acknowledged.
 func (l *ledger) loseCopies(node string) {
 	l.mu.Lock()

@@ -49,7 +49,7 @@ func (w *world) printMetrics(a *arguments) (lines []string) {
 // awaitTrimmed waits until all nodes have given up the history so far, as --local-history allows.
 func (w *world) awaitTrimmed(a *arguments) {
 	s := a.source()
-	last := s.primary.Last()
+	last := s.primary().Last()
 	w.await("trimming the local history", healLimit, func() error {
 		status, err := w.status(s.name)
 		for _, n := range status.GetNodes() {

@@ -19,7 +19,7 @@ func (w *world) readFresh(a *arguments) {
 	client := w.newClient(s.name, w.machinesIn(running)...)
 	defer client.Close()
 	s.commit()
-	last := s.primary.Last()
+	last := s.primary().Last()
 	time.Sleep(rushEvery)
 	_, lsn, err := client.RelSize(w.ctx, pageapi.Position{}, last.Relations()[0].Fork)
 	w.must(err)

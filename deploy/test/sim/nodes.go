@@ -32,9 +32,9 @@ func (m *machine) readdress() {
 func (w *world) dropSlotOf(a *arguments) {
 	s := a.source()
 	suffix := "_" + a.machine().name
-	for _, slot := range s.primary.Slots() {
+	for _, slot := range s.primary().Slots() {
 		if strings.HasSuffix(slot.Name, suffix) {
-			w.must(s.primary.DropSlot(slot.Name))
+			w.must(s.primary().DropSlot(slot.Name))
 		}
 	}
 }
@@ -44,7 +44,7 @@ func (w *world) fillSegments(a *arguments) {
 	s := a.source()
 	for range a.number(a.next()) {
 		s.commit()
-		s.primary.SwitchWAL()
+		s.primary().SwitchWAL()
 		time.Sleep(time.Second)
 	}
 }
@@ -139,7 +139,7 @@ func (w *world) checkNode(a *arguments) {
 	defer client.Close()
 	list, err := s.lineages(w.ctx, client)
 	w.must(err)
-	w.must(s.checkDebts(client, list, append(s.ledger.owed(), debt{Commit: s.primary.Last()})))
+	w.must(s.checkDebts(client, list, append(s.ledger.owed(), debt{Commit: s.primary().Last()})))
 }
 
 // readSteadily reads the newest readable commit in the background for some time. No read may fail.
@@ -199,7 +199,7 @@ func (w *world) printWarnings(a *arguments) []string {
 
 // printStreams counts the running nodes and the primary's slots, and tells whether its last commit has returned.
 func (w *world) printStreams(a *arguments) []string {
-	primary := a.source().primary
+	primary := a.source().primary()
 	active := slices.DeleteFunc(primary.Slots(), func(slot simpg.Slot) bool { return !slot.Active })
 	_, returned := primary.Last().Acknowledged()
 	return []string{fmt.Sprintf("streams: %d nodes run, %d of %d slots are active, commits return: %t",

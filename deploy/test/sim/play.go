@@ -75,7 +75,7 @@ func simulate(t *testing.T, events string, opt Options) (output string) {
 			}
 		})
 		output = w.play(events)
-		fmt.Printf("simulated %s; %s\n", time.Since(now).Round(time.Second), w.readCounts())
+		fmt.Printf("simulated %s; %s; %s\n", time.Since(now).Round(time.Second), w.readCounts(), w.countTakeOvers())
 		w.close(cancel)
 	})
 	return output

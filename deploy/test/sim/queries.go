@@ -77,7 +77,7 @@ func (w *world) printLineages(a *arguments) []string {
 
 func (w *world) printSlots(a *arguments) []string {
 	var names []string
-	for _, slot := range a.source().primary.Slots() {
+	for _, slot := range a.source().primary().Slots() {
 		names = append(names, slot.Name)
 	}
 	slices.Sort(names)

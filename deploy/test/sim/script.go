@@ -41,6 +41,9 @@ func (w *world) play(lines string) string {
 		for _, printed := range w.playEvent(line) {
 			output.WriteString(printed + "\n")
 		}
+		for _, s := range w.sources {
+			s.checkTakeOvers()
+		}
 	}
 	return output.String()
 }
@@ -156,7 +159,7 @@ func (a *arguments) hosts() []string {
 			ips = append(ips, clientIP)
 		case "primary":
 			for _, s := range a.w.sources {
-				ips = append(ips, s.ip)
+				ips = append(ips, s.primary().ip)
 			}
 		default:
 			for _, m := range a.w.machinesNamed(name) {

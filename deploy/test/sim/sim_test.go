@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -80,6 +81,8 @@ func TestSeeds(t *testing.T) {
 	first := randtest.SeedOr(t, 1)
 	end := time.Now().Add(*duration)
 	var begun, passed, faults atomic.Uint64
+	var counting sync.Mutex
+	takeOvers := tally{}
 	var running sync.WaitGroup
 	for range *workers {
 		running.Go(func() {
@@ -93,24 +96,42 @@ func TestSeeds(t *testing.T) {
 					script = GenerateDays(first+i, *days)
 				}
 				name := fmt.Sprint("seed-", first+i)
-				if t.Run(name, func(t *testing.T) { playGenerated(t, name, script) }) {
+				var summary string
+				if t.Run(name, func(t *testing.T) { summary = playGenerated(t, name, script) }) {
 					passed.Add(1)
 					faults.Add(uint64(script.Faults()))
+					counting.Lock()
+					takeOvers.addSummary(summary)
+					counting.Unlock()
 				}
 			}
 		})
 	}
 	running.Wait()
-	t.Logf("%d seeds with %d faults have passed", passed.Load(), faults.Load())
+	t.Logf("%d seeds with %d faults have passed; %s", passed.Load(), faults.Load(), takeOvers)
+	if passed.Load() >= 10 && takeOvers[outcomeFollowed] == 0 {
+		t.Error("no take-over has succeeded, so none was checked")
+	}
 }
 
-func playGenerated(t *testing.T, name string, script Script) {
+// addSummary adds the counts at the end of a script's summary.
+func (t tally) addSummary(summary string) {
+	_, counts, _ := strings.Cut(summary, tallyPrefix)
+	for count := range strings.SplitSeq(counts, ", ") {
+		number, outcome, _ := strings.Cut(count, " ")
+		if n, err := strconv.Atoi(number); err == nil {
+			t[outcome] += n
+		}
+	}
+}
+
+func playGenerated(t *testing.T, name string, script Script) (summary string) {
 	report := newReport(t, name)
 	path := filepath.Join(report, "script")
 	if err := os.WriteFile(path, []byte(script.String()), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	playInChild(t, path, report)
+	return playInChild(t, path, report)
 }
 
 // newReport returns a directory that outlasts a failed test.
@@ -139,7 +160,7 @@ func newReport(t *testing.T, name string) string {
 }
 
 // playInChild runs this test binary again, since Play needs a process of its own.
-func playInChild(t *testing.T, script, report string) {
+func playInChild(t *testing.T, script, report string) (summary string) {
 	script, err := filepath.Abs(script)
 	if err != nil {
 		t.Fatal(err)
@@ -155,9 +176,10 @@ func playInChild(t *testing.T, script, report string) {
 	if err != nil {
 		t.Fatalf("%v\n%s\nrepeat it with: make sim SCRIPT=%s", err, output, script)
 	}
-	summary, _, _ := strings.Cut(string(output), "\n")
+	summary, _, _ = strings.Cut(string(output), "\n")
 	cpu := child.ProcessState.UserTime() + child.ProcessState.SystemTime()
 	t.Logf("%s; %.1f s of CPU", summary, cpu.Seconds())
+	return summary
 }
 
 // newDisks prefers a file system in memory, where fsync takes no time.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,12 +24,16 @@ const (
 type source struct {
 	w       *world
 	name    string
-	ip      string
-	primary *simpg.Server
+	servers servers
+	current atomic.Pointer[server] // see primary
 	ledger  *ledger
 	client  *backgroundClient // nil while it is stopped
 
-	down bool
+	takeOvers   []*takeOver
+	operating   sync.WaitGroup // the take-overs and give-backs in progress
+	attachDue   bool           // the nodes may lack the primary's address
+	mayLackFork bool           // the cluster was lost after a take-over, and has not healed since
+
 	idle atomic.Bool
 
 	lostHistory atomic.Bool // heal has dropped a history that nobody can read
@@ -40,11 +45,15 @@ func (w *world) attachEvent(a *arguments) { w.attach(a.next()) }
 
 // attach starts a primary, and waits until the cluster follows it and has backed it up.
 func (w *world) attach(name string) {
-	s := &source{w: w, name: name, ip: fmt.Sprint("127.77.1.", len(w.sources)+1), ledger: newLedger()}
+	s := &source{w: w, name: name, servers: servers{timeline: 1}, ledger: newLedger()}
+	p := &server{ip: fmt.Sprint("127.77.1.", len(w.sources)+1), running: true}
 	options := simpg.Options{SystemID: firstSystemID + uint64(len(w.sources)), Flushed: s.ledger.acknowledge}
 	var err error
-	s.primary, err = simpg.Start(w.recording, w.network.Host(s.ip), s.ip+":41432", options)
+	p.Server, err = simpg.Start(w.recording, w.network.Host(p.ip), p.ip+serverPort, options)
 	w.must(err)
+	p.conninfo = p.Conninfo()
+	s.servers.add(p)
+	s.current.Store(p)
 	w.await("attaching "+name, time.Minute, func() error { return w.admin(pageapi.DefaultSource, s.requestAttach) })
 	w.sources = append(w.sources, s)
 	w.background.Go(s.work)
@@ -56,9 +65,9 @@ func (s *source) requestAttach(ctx context.Context, admin pb.AdminServiceClient)
 	var response *pb.AttachResponse
 	var err error
 	if s.name == pageapi.DefaultSource {
-		response, err = admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary.Conninfo()})
+		response, err = admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary().Conninfo()})
 	} else {
-		response, err = admin.AddSource(ctx, &pb.AddSourceRequest{Name: s.name, Conninfo: s.primary.Conninfo()})
+		response, err = admin.AddSource(ctx, &pb.AddSourceRequest{Name: s.name, Conninfo: s.primary().Conninfo()})
 	}
 	if err == nil && !response.Recorded {
 		return fmt.Errorf("refused: %v", response.Checks)
@@ -83,28 +92,27 @@ func (s *source) work() {
 			lastCommit = time.Now()
 		}
 		if time.Since(lastCheckpoint) >= checkpointEvery {
-			s.primary.Checkpoint()
+			s.primary().Checkpoint()
 			lastCheckpoint = time.Now()
 		}
 	}
 }
 
-// commit plays a transaction, unless the primary is down or its recording has ended.
+// commit plays a transaction on each server, unless that is down or its recording has ended.
 func (s *source) commit() {
-	commit, err := s.primary.Commit()
-	if errors.Is(err, simpg.ErrStopped) || errors.Is(err, simpg.ErrExhausted) {
-		return
+	for _, p := range s.servers.all() {
+		commit, err := p.Commit()
+		if errors.Is(err, simpg.ErrStopped) || errors.Is(err, simpg.ErrExhausted) {
+			continue
+		}
+		s.w.must(err)
+		if !p.impostor.Load() {
+			s.ledger.add(commit)
+		}
 	}
-	s.w.must(err)
-	s.ledger.add(commit)
 }
 
-func (s *source) restart() {
-	if s.down {
-		s.w.must(s.primary.Restart(s.w.network.Host(s.ip)))
-		s.down = false
-	}
-}
+func (s *source) restart() { s.start(s.primary()) }
 
 func (w *world) commit(a *arguments) {
 	s := a.source()
@@ -115,37 +123,32 @@ func (w *world) commit(a *arguments) {
 
 func (w *world) idle(a *arguments)         { a.source().idle.Store(true) }
 func (w *world) busy(a *arguments)         { a.source().idle.Store(false) }
-func (w *world) checkpoint(a *arguments)   { a.source().primary.Checkpoint() }
-func (w *world) switchWAL(a *arguments)    { a.source().primary.SwitchWAL() }
+func (w *world) checkpoint(a *arguments)   { a.source().primary().Checkpoint() }
+func (w *world) switchWAL(a *arguments)    { a.source().primary().SwitchWAL() }
 func (w *world) startPrimary(a *arguments) { a.source().restart() }
-
-func (w *world) stopPrimary(a *arguments) {
-	s := a.source()
-	s.primary.Stop()
-	s.down = true
-}
+func (w *world) stopPrimary(a *arguments)  { a.source().primary().stop() }
 
 func (w *world) synchronous(a *arguments) {
 	s := a.source()
 	quorum := a.number(a.next())
-	s.primary.SetSynchronous(quorum, strings.Split(a.next(), ",")...)
+	s.primary().SetSynchronous(quorum, strings.Split(a.next(), ",")...)
 }
 
 func (w *world) failover(a *arguments) {
 	s := a.source()
-	s.ledger.add(s.primary.Last())
-	w.must(s.primary.Failover(a.number(a.option("lost", "0"))))
-	s.ledger.fork(s.primary.Last())
-	w.log.Info("SIM failed over", "timeline", s.primary.Timeline(), "after", describe(s.primary.Last()))
+	s.ledger.add(s.primary().Last())
+	w.must(s.primary().FailoverTo(s.servers.nextTimeline(), a.number(a.option("lost", "0"))))
+	s.ledger.fork(s.primary().Last())
+	w.log.Info("SIM failed over", "timeline", s.primary().Timeline(), "after", describe(s.primary().Last()))
 }
 
 func (w *world) dropSlots(a *arguments) {
 	s := a.source()
-	drop := s.primary.DropSlot
+	drop := s.primary().DropSlot
 	if a.flag("invalidate") {
-		drop = s.primary.InvalidateSlot
+		drop = s.primary().InvalidateSlot
 	}
-	for _, slot := range s.primary.Slots() {
+	for _, slot := range s.primary().Slots() {
 		_ = drop(slot.Name) // a node may have dropped it meanwhile
 	}
 	s.ledger.allowGap()

@@ -73,7 +73,7 @@ func (s *source) verify(ctx context.Context, service pb.BackupServiceClient) err
 // remain, since it is the state at that time.
 func (w *world) checkHorizon(a *arguments) {
 	s := a.source()
-	last := s.primary.Last()
+	last := s.primary().Last()
 	cutoff := last.Time.Add(-a.duration(a.next()))
 	list, err := s.currentLineages()
 	w.must(err)
@@ -91,9 +91,9 @@ func (w *world) checkExpiry(a *arguments) {
 	const limit = 4 * time.Hour // a lease, two uploads, the grace period of objects, and an hourly collection
 	s := a.source()
 	s.idle.Store(false)
-	s.primary.SwitchWAL() // main needs its parent's WAL while it is in the segment of the fork
+	s.primary().SwitchWAL() // main needs its parent's WAL while it is in the segment of the fork
 	s.commit()
-	last := s.primary.Last()
+	last := s.primary().Last()
 	w.await("setting the retention", time.Minute, func() error { return s.setRetention(time.Minute) })
 	w.pace.Store(int64(time.Minute))
 	w.await("expiring the history", limit, func() error { return s.checkExpired(last) })
@@ -144,7 +144,7 @@ func (s *source) checkOldWALDeleted() error {
 		if err != nil {
 			return err
 		}
-		if timeline != uint64(s.primary.Timeline()) {
+		if timeline != uint64(s.primary().Timeline()) {
 			return fmt.Errorf("the object store still has %s", object.Name)
 		}
 		return nil

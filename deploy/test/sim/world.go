@@ -117,9 +117,12 @@ func (w *world) close(cancel context.CancelFunc) {
 	}
 	cancel()
 	for _, s := range w.sources {
-		s.primary.Stop()
-		if unknown := s.primary.Unknown(); len(unknown) > 0 {
-			w.failf("the simulated primary could not answer %q", unknown)
+		s.operating.Wait()
+		for _, p := range s.servers.all() {
+			p.stop()
+			if unknown := p.Unknown(); len(unknown) > 0 {
+				w.failf("the simulated primary could not answer %q", unknown)
+			}
 		}
 	}
 	w.background.Wait()

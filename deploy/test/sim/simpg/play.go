@@ -151,7 +151,10 @@ func (s *Server) SwitchWAL() {
 
 // Failover replaces the server with a promoted standby at the same address. That has no slots, and lacks the last commits:
 // at most lost of them, and none of an earlier timeline. A stopped server stays stopped.
-func (s *Server) Failover(lost int) error {
+func (s *Server) Failover(lost int) error { return s.FailoverTo(s.Timeline()+1, lost) }
+
+// FailoverTo is Failover for a standby that knows which timelines other servers have taken.
+func (s *Server) FailoverTo(timeline pg.TimelineID, lost int) error {
 	if lost < 0 {
 		return fmt.Errorf("cannot lose %d commits", lost)
 	}
@@ -162,22 +165,29 @@ func (s *Server) Failover(lost int) error {
 	s.noteStart()
 	s.backupEnd = 0
 
-	history := &s.wal.history
-	old := history.Timeline
+	old := s.wal.history.Timeline
+	s.left[old] = s.snapshot()
 	for ; lost > 0 && s.last.Timeline == old && s.last.Parent != nil; lost-- {
 		s.wal.position = s.last.before
 		s.last = s.last.Parent
 	}
+	s.beginTimeline(timeline, "no recovery target specified")
+	return nil
+}
+
+// beginTimeline ends a recovery at the current position.
+func (s *Server) beginTimeline(timeline pg.TimelineID, reason string) {
+	history := &s.wal.history
+	old := history.Timeline
 	s.origins = slices.Clone(s.last.origins) // the lost commits keep the old arrays
 	s.ends = slices.Clone(s.last.ends)
 	s.oldest = min(s.oldest, segmentSize.Floor(s.wal.end))
-	history.Parents = append(history.Parents, wal.HistoryEntry{Timeline: old, Switch: s.wal.end, Reason: "no recovery target specified"})
-	history.Timeline++
+	history.Parents = append(history.Parents, wal.HistoryEntry{Timeline: old, Switch: s.wal.end, Reason: reason})
+	history.Timeline = timeline
 
 	main := binary.LittleEndian.AppendUint64(nil, uint64(pg.TimestampOf(time.Now())))
 	main = binary.LittleEndian.AppendUint32(main, history.Timeline)
 	main = binary.LittleEndian.AppendUint32(main, old)
 	s.wal.add(wal.RmXLOG, xlogEndOfRecovery, main)
 	s.writeCheckpoint()
-	return nil
 }

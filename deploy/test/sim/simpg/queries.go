@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -41,6 +42,9 @@ var sqlHandlers = []handler{
 	{pattern("SET search_path = pg_catalog; SET client_encoding = 'SQL_ASCII'; SET jit = off"), (*session).set},
 	{pattern("SELECT pg_replication_slot_advance('…', '…')"), (*session).advanceSlot},
 	{pattern("SELECT (extract(epoch FROM pg_conf_load_time() - '2000-01-01 00:00:00+00') * 1000000)::bigint"), (*session).loadTime},
+
+	{pattern(`SELECT system_identifier, CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_walfile_name(pg_current_wal_lsn()) END
+		FROM pg_control_system()`), (*session).systemAndSegment},
 
 	{pattern(`SELECT slot_name, slot_type = 'physical', active, active_pid, restart_lsn, wal_status, safe_wal_size, NULL,
 		pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
@@ -124,6 +128,12 @@ func (c *session) identifySystem([]string) (result, error) {
 	return oneRow(fmt.Sprint(w.systemID), fmt.Sprint(w.history.Timeline), w.end.String(), null), nil
 }
 
+func (c *session) systemAndSegment([]string) (result, error) {
+	w := &c.server.wal
+	segment := wal.Segment{Timeline: w.history.Timeline, Number: segmentSize.Number(w.end - 1)}
+	return oneRow(fmt.Sprint(int64(w.systemID)), segment.Name(segmentSize)), nil
+}
+
 func (c *session) timelineHistory(args []string) (result, error) {
 	var history wal.History
 	if _, err := fmt.Sscan(args[0], &history.Timeline); err != nil {
@@ -131,10 +141,10 @@ func (c *session) timelineHistory(args []string) (result, error) {
 	}
 	name := wal.HistoryName(history.Timeline)
 	current := c.server.wal.history
-	if history.Timeline < 2 || history.Timeline > current.Timeline {
+	if history.Timeline < 2 || !current.Member(history.Timeline) {
 		return result{}, sqlError(codeUndefinedFile, `could not open file "pg_wal/%s": No such file or directory`, name)
 	}
-	history.Parents = current.Parents[:history.Timeline-1]
+	history.Parents = slices.DeleteFunc(slices.Clone(current.Parents), func(e wal.HistoryEntry) bool { return e.Timeline >= history.Timeline })
 	return oneRow(name, string(history.Format())), nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -52,6 +53,7 @@ type Server struct {
 	last      *Commit
 	origins   []string // as in Commit
 	ends      []pg.LSN
+	left      map[pg.TimelineID]Restore // the timelines that failovers have ended, with their lost tails
 
 	quorum      int
 	synchronous []string
@@ -62,6 +64,7 @@ type Server struct {
 // on a node that imports the server before it writes more WAL.
 func Start(r *Recording, network Network, address string, o Options) (*Server, error) {
 	s := &Server{recording: r, address: address, onFlush: o.Flushed, slots: map[string]*slot{}, control: r.Control}
+	s.left = map[pg.TimelineID]Restore{}
 	s.control.SystemID = cmp.Or(o.SystemID, defaultSystemID)
 	s.oldest = segmentEnd(r.Ends[0]) // beyond the LSNs of the pages of step 0
 	s.wal = walBuffer{
@@ -145,6 +148,9 @@ func (s *Server) accept(listener net.Listener) {
 
 // Conninfo returns the connection string for attaching the server.
 func (s *Server) Conninfo() string { return conninfo(s.address) }
+
+// Conninfo returns a connection string for the servers at some addresses.
+func Conninfo(addresses ...string) string { return conninfo(strings.Join(addresses, ",")) }
 
 func conninfo(address string) string {
 	return "postgres://postgres@" + address + "/" + database + "?sslmode=disable"

@@ -23,6 +23,13 @@ func (s *Server) SetSynchronous(quorum int, names ...string) {
 	s.acknowledge()
 }
 
+// Synchronous returns synchronous_standby_names.
+func (s *Server) Synchronous() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.synchronousStandbyNames()
+}
+
 func (s *Server) synchronousStandbyNames() string {
 	if s.quorum == 0 {
 		return ""
