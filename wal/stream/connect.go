@@ -43,6 +43,9 @@ func (via Connector) connect(ctx context.Context, cfg *pgconn.Config, mode Mode)
 	if mode == Replication {
 		startup.Database = "replication"
 	}
+	if via.Filter != nil {
+		deferSilent(&startup, via.Filter)
+	}
 	pgc, err := ConnectConfig(ctx, &startup)
 	if err != nil {
 		return nil, explainConnect(ctx, cfg, mode, err)

@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"strconv"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/wal"
 )
@@ -28,6 +32,28 @@ type Candidate struct {
 type Filter interface {
 	// Admit returns an error that wraps ErrNotFollowed, or nil. It may be called concurrently.
 	Admit(context.Context, Candidate) error
+	// Silent reports whether a host should be tried last, because it has failed to respond in time.
+	Silent(address string) bool
+}
+
+// deferSilent moves silent hosts to the end of a configuration, since each would delay a connection by the whole timeout.
+func deferSilent(cfg *pgconn.Config, filter Filter) {
+	first := &pgconn.FallbackConfig{Host: cfg.Host, Port: cfg.Port, TLSConfig: cfg.TLSConfig}
+	isSilent := map[string]bool{} // asked once, so that the attempts with and without TLS keep their order
+	for _, address := range addresses(cfg) {
+		isSilent[address] = filter.Silent(address)
+	}
+	var order, silent []*pgconn.FallbackConfig
+	for _, attempt := range append([]*pgconn.FallbackConfig{first}, cfg.Fallbacks...) {
+		if isSilent[net.JoinHostPort(attempt.Host, strconv.Itoa(int(attempt.Port)))] {
+			silent = append(silent, attempt)
+		} else {
+			order = append(order, attempt)
+		}
+	}
+	order = append(order, silent...)
+	cfg.Host, cfg.Port, cfg.TLSConfig = order[0].Host, order[0].Port, order[0].TLSConfig
+	cfg.Fallbacks = order[1:]
 }
 
 // Examine describes the server of a replication connection.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"everpage/chunk"
 	"everpage/cluster"
@@ -24,6 +25,13 @@ import (
 type admission struct {
 	env
 	localReplay func(branch uint32) Replay // Follower.LocalReplay
+	silent      sync.Map                   // set of the addresses whose last probe hung
+}
+
+// Silent implements stream.Filter.
+func (a *admission) Silent(address string) bool {
+	_, ok := a.silent.Load(address)
+	return ok
 }
 
 // judgment is the verdict on a server. As an error, it says why the server is not followed.

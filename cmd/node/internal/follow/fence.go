@@ -88,7 +88,7 @@ func (f *feed) awaitSuccessor(ctx context.Context) error {
 
 // followSuccessor moves main to the server on a host if that is the successor. Any other outcome of the probe is no error.
 func (f *feed) followSuccessor(ctx context.Context, host stream.Host) error {
-	c, err := f.probe(ctx, host)
+	c, err := f.admission.probe(ctx, host)
 	if err != nil || c.Server.InRecovery || f.st.Kind != pg.KindPrimary {
 		return nil
 	}
@@ -106,10 +106,17 @@ func (f *feed) followSuccessor(ctx context.Context, host stream.Host) error {
 }
 
 // probe examines the server on a host. Its application name keeps it from being taken for a standby.
-func (e env) probe(ctx context.Context, host stream.Host) (stream.Candidate, error) {
+func (a *admission) probe(ctx context.Context, host stream.Host) (stream.Candidate, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	c, err := e.opt.Connector.Connect(ctx, host.Conninfo, stream.Replication, "everpage probe")
+	began := time.Now()
+	c, err := a.opt.Connector.Connect(ctx, host.Conninfo, stream.Replication, "everpage probe")
+	switch {
+	case err != nil && time.Since(began) > probeTimeout/2: // the kernel may give up first
+		a.silent.Store(host.Address, true)
+	case ctx.Err() == nil:
+		a.silent.Delete(host.Address)
+	}
 	if err != nil {
 		return stream.Candidate{}, err
 	}

@@ -68,7 +68,7 @@ func (f *Follower) inquire(ctx context.Context, r *succession.Report) error {
 
 // inquireAt returns what one host shows.
 func (f *Follower) inquireAt(ctx context.Context, s *cluster.State, host stream.Host) (found succession.Report) {
-	c, err := f.probe(ctx, host)
+	c, err := f.admission.probe(ctx, host)
 	if err != nil {
 		found.PrimaryAnswers = stream.Answered(err) && f.isLastAddress(s, host.Address)
 		return found
