@@ -21,7 +21,7 @@ func (s *source) checkTakeOvers() {
 			continue
 		}
 		if t.replaced == nil {
-			t.replaced = s.current.Swap(t.successor)
+			t.succeed()
 			s.ledger.fork(t.restore.Last)
 			s.w.log.Info("SIM successor is followed", "id", t.id, "timeline", t.timeline, "after", describe(t.restore.Last))
 		}
@@ -33,6 +33,17 @@ func (s *source) checkTakeOvers() {
 		}
 		t.checkNothingLost()
 	}
+}
+
+// succeed puts the successor into the line of primaries. If no node has acknowledged it, a later one may be there already.
+func (t *takeOver) succeed() {
+	for _, later := range t.source.takeOvers {
+		if later.replaced != nil && later.timeline > t.timeline {
+			t.replaced, later.replaced = later.replaced, t.successor
+			return
+		}
+	}
+	t.replaced = t.source.current.Swap(t.successor)
 }
 
 // checkNothingLost examines the commits of the replaced server that the successor lacks.

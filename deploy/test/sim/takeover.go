@@ -138,17 +138,13 @@ func (t *takeOver) writeDirectory(ctx context.Context, client *pageapi.Client, a
 	if err != nil {
 		return err
 	}
-	list, err := fetchLineages(ctx, client)
+	state, err := snapshot.Cluster(ctx, snapshot.LSN())
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(list, func(l *pb.BranchInfo) bool { return l.Number == at.Branch })
-	if i < 0 {
-		return fmt.Errorf("lineage %d is not listed", at.Branch)
-	}
-	origin := s.servers.writerOf(list[i].Timeline)
+	origin := s.servers.writerOf(state.Control.Copy.Timeline)
 	origin.followed.Store(true)
-	t.restore, err = origin.RestoreAt(list[i].Timeline, tail)
+	t.restore, err = origin.RestoreAt(state.Control.Copy.Timeline, tail)
 	s.w.must(err)
 
 	request := &pb.ReserveTimelineRequest{Branch: at.Branch, ForkLsn: uint64(t.restore.Fork()), LeaseSeconds: 3600, Purpose: t.purpose()}

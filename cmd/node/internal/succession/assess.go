@@ -130,7 +130,8 @@ func (a Assessment) quorumRisk(reports []Report) error {
 		}
 	}
 	if a.PrimaryAnswers && len(newcomers) == len(reports) {
-		return errors.New("the primary still answers, and may have confirmed commits that the nodes have yet to receive; wait until they have caught up")
+		return errors.New("the primary still answers, and may have confirmed commits that the nodes have yet to receive; " +
+			"give back any pending take-over, and wait until they have caught up")
 	}
 	outsiders = setting.Matching(slices.DeleteFunc(outsiders, func(name string) bool {
 		return slices.ContainsFunc(reports, func(r Report) bool { return strings.EqualFold(r.Node, name) })
