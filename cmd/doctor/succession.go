@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"strings"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -10,7 +11,8 @@ import (
 func notFollowed(f *pb.FollowStatus) Fault {
 	pending := f.GetTakeOver()
 	if pending == nil {
-		return Fault{Fault: "the nodes follow none of the attached servers", Cause: f.Message, Cure: "start the primary if it is down; or, " + f.Remedy}
+		cause := strings.ReplaceAll(f.Message, "; "+f.Remedy, "")
+		return Fault{Fault: "the nodes follow none of the attached servers", Cause: cause, Cure: "start the primary if it is down; or, " + f.Remedy}
 	}
 	cause := pending.Holder + " fenced the primary at " + time.UnixMicro(pending.BeganUs).UTC().Format(time.RFC3339) + ", and is not followed yet"
 	if f.State == "stopped" {

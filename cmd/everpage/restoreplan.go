@@ -119,7 +119,7 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 // checkSnapshot runs the checks that may take long. Those of a take-over's trial stand for its slightly later position.
 func (r *restore) checkSnapshot(ctx context.Context, src *pageapi.Snapshot, cluster *datadir.Cluster) error {
 	r.configWarnings = r.configurationWarnings(cluster)
-	if r.replacesLatest() && cluster.FilesKnown != datadir.AllFilesKnown {
+	if r.needsConfigurationAge(cluster) {
 		r.configWarnings = append(r.configWarnings, r.configurationAge(ctx)...)
 	}
 	if err := r.checkSortOrder(ctx, src); err != nil {
@@ -131,7 +131,13 @@ func (r *restore) checkSnapshot(ctx context.Context, src *pageapi.Snapshot, clus
 	return nil
 }
 
-func (r *restore) replacesLatest() bool { return r.inPlace && r.purpose.Latest }
+// needsConfigurationAge reports whether a successor of main's primary may lack the last changes of its configuration.
+func (r *restore) needsConfigurationAge(c *datadir.Cluster) bool {
+	if r.purpose.Latest {
+		return r.inPlace && c.FilesKnown != datadir.AllFilesKnown
+	}
+	return r.inPlace && c.FilesKnown == datadir.LastFilesKnown && r.at.Branch == ""
+}
 
 // newStandby finds where a new standby begins, and tells it where its WAL comes from.
 func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary string) (pageapi.Position, *datadir.Standby, error) {
@@ -186,7 +192,7 @@ func (r *restore) configurationWarnings(c *datadir.Cluster) (warnings []string) 
 	if !hasRules {
 		warnings = append(warnings, "the source's pg_hba.conf was not captured; check the copy's access rules before clients connect")
 	}
-	if c.FilesKnown == datadir.LastFilesKnown && r.g.backup == nil && !r.replacesLatest() { // --from-store never asks the source
+	if c.FilesKnown == datadir.LastFilesKnown && r.g.backup == nil && !r.needsConfigurationAge(c) { // --from-store never asks the source
 		warnings = append(warnings, "the source could not be asked for its configuration, so the copy has the settings and access rules "+
 			"that were captured last; repeat any later change")
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -66,6 +67,8 @@ type takenOver struct {
 	PrimaryAnswers bool     `json:"old_primary_answers"`
 	Warnings       []string `json:"warnings"`
 	GiveBackWith   string   `json:"give_back_with"`
+
+	attachWith string
 }
 
 // fence is a take-over in progress.
@@ -78,7 +81,14 @@ type fence struct {
 func (r *restore) newFence() (*fence, error) {
 	admin := *r.g
 	if r.takeOverCert != "" {
-		admin.access.TLS = pki.Files{Certificate: r.takeOverCert, Authority: r.g.access.TLS.Authority}
+		path, err := filepath.Abs(r.takeOverCert) // the printed command may be run in another directory
+		if err != nil {
+			return nil, err
+		}
+		admin.access.TLS = pki.Files{Certificate: path, Authority: r.g.access.TLS.Authority}
+		if _, err := admin.access.Dialer(); err != nil {
+			return nil, usageError{fmt.Errorf("--take-over-cert: %w", err)}
+		}
 	}
 	admin.others = nil
 	client, err := admin.clientFor(r.client.Source())
@@ -89,6 +99,7 @@ func (r *restore) newFence() (*fence, error) {
 	f.ID = strings.ToLower(rand.Text()[:12])
 	f.Warnings = []string{}
 	f.GiveBackWith = r.g.hint("everpage history give-back "+f.ID) + " --server " + hint.Quote(r.g.server) + admin.accessFlags()
+	f.attachWith = r.g.hint("everpage attach CONNINFO")
 	return f, nil
 }
 
@@ -124,6 +135,9 @@ func (r *restore) writeAsSuccessor(ctx context.Context, point target.Point, dir 
 		return nil, f.lift(ctx, err)
 	}
 	if err := f.confirm(ctx); err != nil {
+		if r.mount {
+			return nil, fmt.Errorf("%s must not be started, and can be given up with --unmount --force: %w", dir, err)
+		}
 		return nil, fmt.Errorf("%s must not be started, and can be removed: %w", dir, err)
 	}
 
@@ -214,8 +228,8 @@ func (t *takenOver) print(w io.Writer) {
 	if t.PrimaryAnswers {
 		fmt.Fprintln(w, "the old primary is fenced, but still running; stop it now, with: pg_ctl stop -m immediate")
 	} else {
-		fmt.Fprintln(w, "the old primary is fenced; make sure that it stays down")
+		fmt.Fprintln(w, "the old primary is fenced; make sure that it is stopped, and stays down")
 	}
 	fmt.Fprintln(w, "to abandon this directory and return to the old primary instead, run:", t.GiveBackWith)
-	fmt.Fprintln(w, `if the new server has an address that is not attached, its commits wait for "everpage attach CONNINFO"`)
+	fmt.Fprintf(w, "if the new server has an address that is not attached, the nodes follow it only after %q\n", t.attachWith)
 }
