@@ -215,3 +215,24 @@ func (h Home) Redirect(ctx context.Context, name string, servers []string, acces
 	}
 	return s.write(h.dir(name))
 }
+
+// NeedsRedirect reports whether servers include an address that a clone does not know, while none that it knows has its
+// history.
+func (h Home) NeedsRedirect(ctx context.Context, name string, servers []string) bool {
+	c, err := h.Get(name)
+	if err != nil {
+		return false
+	}
+	s, err := c.firstSource().reload(h.dir(name))
+	isNew := func(address string) bool { return !slices.Contains(s.Servers(), address) }
+	if err != nil || !slices.ContainsFunc(servers, isNew) {
+		return false
+	}
+	client, err := s.connect()
+	if err != nil {
+		return true
+	}
+	defer client.Close()
+	_, err = s.confirm(ctx, client)
+	return err != nil
+}

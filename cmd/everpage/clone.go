@@ -312,13 +312,16 @@ starts.
 
 A clone tracks the nodes that join and leave its cluster. If none of the nodes that it knows
 remains, for example after the cluster was recovered on another machine, specify one with --server.
-This also works for a running clone. The node is used only if it has the clone's history.`,
+This also works for a running clone. The node is used only if it has the clone's history. The
+command waits up to --timeout for a node that is still replaying WAL, and then fails.`,
 		Example: `  everpage clone start audit
   everpage clone start reports --allow-write /srv/reports-tablespace
   everpage clone start audit --server pages2.example:5430 --tls-cert reader.pem`,
 		Args: cobra.ExactArgs(1),
 		RunE: withClone(g, home, func(cmd *cobra.Command, s *clone.Client, name string) error {
-			redirectClone(cmd, g, home, name)
+			if _, err := redirectClone(cmd, g, home, name); err != nil {
+				return err
+			}
 			if err := s.Allow(cmd.Context(), name, paths); err != nil {
 				return err
 			}

@@ -1,14 +1,12 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -78,22 +76,6 @@ func checkCloneSource(g *globals, home homeFunc, name string) error {
 		return pageapi.Errorf(pageapi.NotFound, "clone %q belongs to source %q, not to %q", name, c.SourceName(), g.source)
 	}
 	return nil
-}
-
-// redirectClone points a clone at the nodes of --server, if that flag names any. The environment and the configuration
-// file set the flag for all commands, so a cluster without the clone's history causes a warning only.
-func redirectClone(cmd *cobra.Command, g *globals, home homeFunc, name string) (redirected bool) {
-	h, err := home()
-	if err != nil || !cmd.Flags().Changed("server") {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), g.timeout)
-	defer cancel()
-	err = h.Redirect(ctx, name, strings.Split(g.server, ","), g.access)
-	if _, missing := errors.AsType[*clone.NotFoundError](err); err != nil && !missing {
-		fmt.Fprintf(cmd.ErrOrStderr(), "warning: could not switch clone %s to %s, so it keeps its servers: %v\n", name, g.server, err)
-	}
-	return err == nil
 }
 
 func printClones(w io.Writer, list []clone.State) error {

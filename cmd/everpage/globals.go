@@ -42,6 +42,7 @@ type globals struct {
 
 	branch       string // the name that --branch has, if any
 	wholeCluster bool   // the command is not about one source, so only the command line can set source
+	serverTyped  bool   // server is from the command line
 
 	others *otherSources     // nil unless the command is about the implied source
 	backup *fromstore.Backup // with --from-store, it takes the place of the cluster
@@ -114,6 +115,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 		errs = append(errs, checkRepeated(cmd, f))
 		delete(file, f.Name)
 	})
+	g.serverTyped = typed["server"]
 	for name := range file {
 		if !knownFlag(cmd.Root(), name) {
 			errs = append(errs, fmt.Errorf("%s: unknown key %q; keys are flag names without the leading dashes", g.config, name))

@@ -251,7 +251,10 @@ func warnOfOldMount(w io.Writer, dir string) {
 
 // mountAgain makes a restore available. If --server has its pages, it waits for the supervisor to notice that too.
 func (r *restore) mountAgain(cmd *cobra.Command, s *clone.Client, name string) (clone.State, error) {
-	redirected := redirectClone(cmd, r.g, r.home, name)
+	redirected, err := redirectClone(cmd, r.g, r.home, name)
+	if err != nil {
+		return clone.State{}, err
+	}
 	noticing, cancel := context.WithTimeout(cmd.Context(), 10*time.Second)
 	defer cancel()
 	for {
