@@ -236,6 +236,9 @@ func (u *tour) histories() {
 	u.run("history drop 1 --yes", "is deleted")
 	u.run("history list", "deleted")
 	u.run("history undrop 1", "")
+	u.check(u.primary.Stop(u.t.Context(), pgtest.Fast))
+	u.run(u.run("restore $dir/successor --in-place --take-over", `everpage (history give-back \w+)`), "fence is lifted")
+	u.check(u.primary.StartAgain(u.t.Context()))
 	u.run("detach", "dropped slot")
 	want(u.t, u.vars["primary"], "select count(*) from pg_replication_slots where slot_name like '%node1'", "0")
 }

@@ -247,6 +247,11 @@ var shares = []share{
 		slice: []string{"-mount-fault-rounds=1"},
 	},
 	{
+		name: "take-overs", suite: "mounts", minutes: 3,
+		tests: []string{"TestTakeOversUnderLoad", "TestTakeOverBesideAnEarlierRelease"},
+		slice: []string{"-take-overs=8"},
+	},
+	{
 		name: "mount-storm", suite: "mounts", minutes: 3,
 		tests: []string{"TestMountsKeepCommits"},
 		slice: []string{"-storm-rounds=8"},
