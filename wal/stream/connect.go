@@ -103,10 +103,7 @@ func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode,
 				}
 			}
 			address := addressOf(c.Conn().RemoteAddr())
-			if err := via.validate(ctx, &Conn{pgc: c, where: address, address: address, mode: mode}, l); err != nil {
-				return fmt.Errorf("%s: %w", c.Conn().RemoteAddr(), err)
-			}
-			return nil
+			return via.validate(ctx, &Conn{pgc: c, where: address, address: address, mode: mode}, l)
 		}
 	}
 	if mode == SQL && cfg.Database == "" && cfg.User != MaintenanceDatabase {

@@ -198,6 +198,7 @@ func (e distinctLines) Unwrap() error { return e.error }
 func (e distinctLines) Error() string {
 	var lines []string
 	for line := range strings.SplitSeq(e.error.Error(), "\n") {
+		line = strings.Replace(line, "ValidateConnect failed: ", "", 1)
 		if !slices.Contains(lines, line) {
 			lines = append(lines, line)
 		}

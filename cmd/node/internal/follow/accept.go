@@ -32,19 +32,22 @@ func (p applicant) server() stream.Server { return p.candidate.Server }
 
 func (p applicant) outcome() Attached {
 	out := Attached{Segment: p.server().SegmentSize.Floor(p.server().Position)}
-	if p.Parting != 0 && continuesSystem(p.state, p.server()) && !p.server().InRecovery {
+	if p.isRelative() && p.Parting != 0 {
 		out.Parting = command.Position{Branch: p.state.Main, LSN: p.Parting}
 	}
 	return out
 }
 
-// isCopy reports whether continuing the history with the server means a fork to a restore or a clone.
-func (p applicant) isCopy() bool {
-	return p.Copy != nil && continuesSystem(p.state, p.server()) && !p.state.Beginning() && !p.server().InRecovery
+// isRelative reports whether the server is a primary whose timeline history can be compared with that of main.
+func (p applicant) isRelative() bool {
+	return continuesSystem(p.state, p.server()) && !p.state.Beginning() && !p.server().InRecovery
 }
 
-// checkCopy refuses a copy that attaching does not accept. attached says that its host is attached already.
-func (p applicant) checkCopy(attached bool) error {
+// isCopy reports whether continuing the history with the server means a fork to a restore or a clone.
+func (p applicant) isCopy() bool { return p.isRelative() && p.Copy != nil }
+
+// checkContinues refuses a relative that attaching does not accept. attached says that its host is attached already.
+func (p applicant) checkContinues(attached bool) error {
 	switch {
 	case p.verdict == succession.Follow:
 		return nil

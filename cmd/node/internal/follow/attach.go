@@ -170,12 +170,14 @@ func planAttach(s *cluster.State, st target, p applicant, conninfo string, kind 
 	case !same && st.SystemIdentifier != 0, st.Deleted, st.Branch == 0 && len(s.Branches) > 0:
 		step = attachOther
 	case p.isCopy():
-		return attachContinue, p.checkCopy(st.Conninfo == conninfo)
+		return attachContinue, p.checkContinues(st.Conninfo == conninfo)
 	case st.Conninfo == conninfo && st.Kind == kind:
 		return attachAgain, nil
 	case st.Imported && server.Timeline < st.Timeline && !server.InRecovery:
 		return step, withAttachHint(fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
 			"the server is the old primary or a copy from before the last promotion", stream.ErrTimeline, server.Timeline, st.Timeline))
+	case p.isRelative() && p.verdict == succession.NeedsNewHistory:
+		return step, p.checkContinues(false)
 	default:
 		return attachContinue, nil
 	}

@@ -165,6 +165,8 @@ func (a Assessment) Caveats() (caveats []string) {
 		caveats = append(caveats, fmt.Sprintf("commits that no node had received are lost, because %s", a.Assumption()))
 	case syncrep.Parse(a.Setting.Value).Standbys().Any > 0:
 		caveats = append(caveats, fmt.Sprintf("a standby that the nodes have not seen could confirm commits, because %s", a.Assumption()))
+	case !a.PrimaryAnswers:
+		caveats = append(caveats, fmt.Sprintf("the old primary could not be asked; %s, and commits that did not wait for the nodes may be lost", a.Assumption()))
 	}
 	return caveats
 }

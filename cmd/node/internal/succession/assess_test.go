@@ -86,3 +86,11 @@ func TestOnlyFencedNodesCount(t *testing.T) {
 		}
 	}
 }
+
+// The setting may have been removed while the nodes could not reach the primary.
+func TestAgeOfTheSettingIsToldIfThePrimaryIsLost(t *testing.T) {
+	caveats := Assess(hosts, reportsOf("a b c", "ANY 2 (a, b, c)")).Caveats()
+	if len(caveats) != 1 || !strings.Contains(caveats[0], "1m0s ago") {
+		t.Errorf("the caveats are %q", caveats)
+	}
+}
