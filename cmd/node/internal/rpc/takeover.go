@@ -24,6 +24,8 @@ import (
 
 const (
 	maxTakeOverHolder = 4096
+	// takeOverQuorumWait ends before the client's timeout, after which that could not tell whether there is a fence.
+	takeOverQuorumWait = 20 * time.Second
 	// takeOverStoreWait bounds the wait for the object store. A lost primary must come back even while that is away.
 	takeOverStoreWait = 5 * time.Second
 )
@@ -34,7 +36,9 @@ func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.Take
 	if !datadir.TakeOverID.MatchString(req.Id) || len(req.Holder) > maxTakeOverHolder {
 		return nil, status.Error(codes.InvalidArgument, "invalid ID or holder of a take-over")
 	}
-	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
+	syncing, cancel := context.WithTimeout(ctx, takeOverQuorumWait)
+	defer cancel()
+	if err := a.n.cluster.ReadBarrier(syncing); err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "a take-over requires a majority of the voters: %v", err)
 	}
 	s := a.n.cluster.State()
