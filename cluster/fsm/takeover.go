@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
 	"everpage/cluster/command"
 	"everpage/wal/pg"
@@ -45,7 +46,7 @@ func beginTakeOver(s *State, c *command.BeginTakeOver) error {
 		return refuse("the attached primary, its lineage or another take-over has changed concurrently; try again")
 	}
 	if replaced := s.TakeOvers.Pending.ID; replaced != "" {
-		s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), replaced)
+		s.revoke(replaced)
 	}
 	s.endBeginning() // the end of a base backup would move main
 	s.Follow.Importer = ""
@@ -66,12 +67,22 @@ func revokeTakeOver(s *State, c *command.RevokeTakeOver) error {
 		return refuse("take-over %s is complete, and its successor may have acknowledged commits; "+
 			"to move the primary again, run another take-over", c.ID)
 	}
-	s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), c.ID)
+	s.revoke(c.ID)
 	if c.ID == s.TakeOvers.Pending.ID {
 		s.setPending(command.TakeOver{})
 	}
 	s.Format = max(s.Format, TakeOverFormat)
 	return nil
+}
+
+// revoke bars a successor, and ends the lease that keeps its fork. A mount has a lease of its own.
+func (s *State) revoke(id string) {
+	s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), id)
+	for _, r := range s.Restored {
+		if strings.HasSuffix(r.Purpose, "take-over "+id) {
+			s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return l.Number == r.Lease })
+		}
+	}
 }
 
 func refuseRevoked(id string) error {

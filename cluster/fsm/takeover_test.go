@@ -68,7 +68,11 @@ func TestFollowedSuccessorCannotBeGivenBack(t *testing.T) {
 func TestRevokedSuccessorIsNeverFollowed(t *testing.T) {
 	l := upgraded(t)
 	l.must(l.takeOver("replaced"))
+	l.must(&command.ReserveTimeline{Branch: 1, Fork: 600, Seconds: 60, Purpose: ", latest, take-over replaced"})
 	l.must(l.takeOver("given-back"))
+	if len(l.s.Leases) != 0 {
+		t.Errorf("these leases remain: %+v", l.s.Leases)
+	}
 	l.must(&command.RevokeTakeOver{ID: "replaced"})
 	if l.s.TakeOvers.Pending.ID != "given-back" {
 		t.Fatal("a take-over has lifted the fence of another")

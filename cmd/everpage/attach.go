@@ -61,7 +61,8 @@ server still has the WAL written in the meantime.
 
 The nodes follow a promoted standby by themselves, but not every restore. Attaching such a server
 alone accepts it. If it is on a host that is attached already, --accept does so without CONNINFO,
-and keeps the other hosts. The command prints the commits of main that the server lacks.
+and keeps the other hosts, except with --new-history. The command prints the commits of main that
+the server lacks.
 
 The command returns as soon as the cluster has recorded the primary. With --wait it returns when
 pages can be read.

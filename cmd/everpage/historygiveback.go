@@ -19,8 +19,9 @@ func newHistoryGiveBack(g *globals) *cobra.Command {
 		Long: `Lift the fence of "everpage restore --take-over", so that the nodes acknowledge the old primary
 again. That command prints the ID of the take-over, and so does "everpage status".
 
-The restored directory is never followed afterwards: stop its server, and remove it. Once the nodes
-have followed it, this command fails, because it may have confirmed commits.`,
+The restored directory is never followed afterwards, and main lacks whatever its server has
+committed. Stop that server, and remove the directory; a mount needs "everpage restore DIR --unmount
+--force" first. Once the nodes have followed it, this command fails.`,
 		Example: "  everpage history give-back k3vq7xw2hm5a",
 		Args:    cobra.ExactArgs(1),
 		RunE: g.connected(func(cmd *cobra.Command, args []string, client *pageapi.Client) error {
@@ -55,7 +56,7 @@ func describeGiveBack(outcome *pb.TakeOverOutcome) string {
 		return fmt.Sprintf("the take-over is canceled, but the one by %s still fences the primary; to cancel that too, run: everpage history give-back %s",
 			other.Holder, other.Id)
 	}
-	text := "the take-over is canceled and its fence is lifted; its directory will never be followed"
+	text := "the take-over is canceled and its fence is lifted; its directory will never be followed, so stop any server there, whose commits main lacks"
 	if outcome.Unstored != "" {
 		text += "\nwarning: the object store could not be told, so a node that is recovered from it would restore the fence: " + outcome.Unstored
 	}

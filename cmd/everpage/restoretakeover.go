@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -117,6 +119,11 @@ func (r *restore) writeAsSuccessor(ctx context.Context, point target.Point, dir 
 		return nil, err
 	}
 
+	if !signal.Ignored(syscall.SIGHUP) { // a terminal that hangs up must not leave the primary fenced
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
 	machine, _ := os.Hostname() // for display only
 	fenced, err := f.raise(ctx, &pb.TakeOverRequest{Id: f.ID, Holder: pg.Text(machine + ":" + dir), HasTarget: !r.purpose.Latest, Mount: r.mount})
 	if err != nil {
@@ -193,6 +200,7 @@ func (f *fence) raise(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOve
 
 // lift gives the history back after a failure, even an interrupt, and adds the outcome to that failure.
 func (f *fence) lift(ctx context.Context, failure error) error {
+	failure = ended(ctx, failure) // otherwise the whole message would be replaced
 	outcome, err := giveBack(context.WithoutCancel(ctx), f.client, &pb.GiveBackRequest{Id: f.ID, MayBeUnknown: true})
 	if err != nil {
 		return fmt.Errorf("%w\nThe primary may still be fenced (%v); run: %s", failure, err, f.GiveBackWith)
@@ -226,7 +234,7 @@ func (f *fence) confirm(ctx context.Context) error {
 func (t *takenOver) print(w io.Writer) {
 	printPrefixed(w, "warning:", t.Warnings)
 	if t.PrimaryAnswers {
-		fmt.Fprintln(w, "the old primary is fenced, but still running; stop it now, with: pg_ctl stop -m immediate")
+		fmt.Fprintln(w, "the old primary is fenced, but still running; stop it now, in immediate mode, so that no waiting commit returns")
 	} else {
 		fmt.Fprintln(w, "the old primary is fenced; make sure that it is stopped, and stays down")
 	}

@@ -103,7 +103,11 @@ func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode,
 				}
 			}
 			address := addressOf(c.Conn().RemoteAddr())
-			return via.validate(ctx, &Conn{pgc: c, where: address, address: address, mode: mode}, l)
+			server, err := via.validate(ctx, &Conn{pgc: c, where: address, address: address, mode: mode}, l)
+			if err != nil || mode == Replication || server.Timeline == 1 { // the first timeline has no history
+				return err
+			}
+			return via.AdmitHost(ctx, conninfo, address, l)
 		}
 	}
 	if mode == SQL && cfg.Database == "" && cfg.User != MaintenanceDatabase {
@@ -127,25 +131,25 @@ func addresses(cfg *pgconn.Config) []string {
 }
 
 // validate rejects a host that does not match an identity, or that the Filter does not admit.
-func (via Connector) validate(ctx context.Context, c *Conn, l ServerIdentity) error {
+func (via Connector) validate(ctx context.Context, c *Conn, l ServerIdentity) (Server, error) {
 	server, err := c.systemAndTimeline(ctx)
 	if err != nil {
-		return err
+		return server, err
 	}
 	if via.Filter != nil && server.SystemID == l.SystemID { // it knows more of the reason than the identity does
 		candidate := Candidate{Address: c.address, Server: server}
 		if c.mode == Replication {
 			history, err := TimelineHistory(ctx, c, server.Timeline)
 			if err != nil {
-				return err
+				return server, err
 			}
 			candidate.History = &history
 		}
 		if err := via.Filter.Admit(ctx, candidate); err != nil {
-			return err
+			return server, err
 		}
 	}
-	return l.check(server.SystemID, server.Timeline)
+	return server, l.check(server.SystemID, server.Timeline)
 }
 
 // systemAndTimeline returns a Server with only SystemID, Timeline and InRecovery. Over SQL, it fails for a standby.

@@ -32,6 +32,8 @@ type Candidate struct {
 type Filter interface {
 	// Admit returns an error that wraps ErrNotFollowed, or nil. It may be called concurrently.
 	Admit(context.Context, Candidate) error
+	// Streams reports whether WAL is being received from a host, whose server has therefore been admitted.
+	Streams(address string) bool
 	// Silent reports whether a host should be tried last, because it has failed to respond in time.
 	Silent(address string) bool
 }
@@ -54,6 +56,25 @@ func deferSilent(cfg *pgconn.Config, filter Filter) {
 	order = append(order, silent...)
 	cfg.Host, cfg.Port, cfg.TLSConfig = order[0].Host, order[0].Port, order[0].TLSConfig
 	cfg.Fallbacks = order[1:]
+}
+
+// AdmitHost asks the Filter about the server behind an SQL connection to one of conninfo's hosts. Several servers can
+// have the same timeline number, so that takes a replication connection, unless the host is streaming.
+func (via Connector) AdmitHost(ctx context.Context, conninfo, address string, l ServerIdentity) error {
+	if via.Filter == nil || via.Filter.Streams(address) {
+		return nil
+	}
+	one, _, err := AtAddress(conninfo, address)
+	if err != nil {
+		return err
+	}
+	c, err := via.Connect(ctx, one, Replication, "everpage probe")
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	_, err = via.validate(ctx, c, l)
+	return err
 }
 
 // Examine describes the server of a replication connection.

@@ -85,6 +85,7 @@ type Status struct {
 	Failures  int       `json:"failures"` // attempts that failed in a row
 	RetryAt   time.Time `json:"retry_at,omitzero"`
 	Server    Server    `json:"server"`         // as of the last connection
+	Address   string    `json:"-"`              // of Server, as in Conn.Address
 	Since     time.Time `json:"since,omitzero"` // start of the current stream
 	Written   pg.LSN    `json:"written"`
 	Flushed   pg.LSN    `json:"flushed"`           // as last acknowledged
@@ -231,6 +232,7 @@ func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) 
 	}
 	r.mu.Lock()
 	r.status.Server, r.status.ServerEnd = server, server.Position
+	r.status.Address = c.address
 	r.mu.Unlock()
 	if err := r.expect.check(server); err != nil {
 		return nil, fmt.Errorf("%s: %w", c.where, err)

@@ -183,3 +183,24 @@ func TestSuccessorHasLateSettings_Slow(t *testing.T) {
 	shows(t, s.node, 0, strings.Join(s.restore("next", "--in-place"), " "), `captured last, \d+s ago`)
 	want(t, s.start("next", s.spare).URI("postgres"), "show synchronous_standby_names", "node1")
 }
+
+// A promoted standby takes the timeline number of a rehearsal, whose host is listed first.
+func TestRehearsalOnMainsTimelineSuppliesNoSettings_Slow(t *testing.T) {
+	t.Parallel()
+	s := newSuccession(t, "", newNode(t))
+	s.node.Must(t, s.restore("rehearsal")...)
+	reconfigure(t, s.start("rehearsal", s.spare), "work_mem", "77MB")
+
+	noError(t, os.WriteFile(filepath.Join(s.primary.DataDir(), "standby.signal"), nil, 0o644))
+	noError(t, s.primary.Restart(t.Context()))
+	s.primary.MustSQL(t, "postgres", "select pg_promote()")
+	onBranch(t, s.node, 2, 2)
+	reconfigure(t, s.primary, "work_mem", "9MB")
+	waitValue(t, s.primary, "show work_mem", "9MB")
+	commit(t, s.primary, 1, 3)
+
+	s.node.Must(t, s.restore("copy")...)
+	copied := s.start("copy", 0).URI("postgres")
+	want(t, copied, "show work_mem", "9MB")
+	want(t, copied, countLog, "3")
+}

@@ -25,7 +25,18 @@ import (
 type admission struct {
 	env
 	localReplay func(branch uint32) Replay // Follower.LocalReplay
+	feeding     func() *feed               // returns nil while no lineage is being received
 	silent      sync.Map                   // set of the addresses whose last probe hung
+}
+
+// Streams implements stream.Filter.
+func (a *admission) Streams(address string) bool {
+	w := a.feeding()
+	if w == nil || w.st.Branch != a.cluster.State().Main {
+		return false
+	}
+	status := w.receiver.Status()
+	return status.State == stream.Streaming && status.Address == address
 }
 
 // Silent implements stream.Filter.
@@ -60,7 +71,7 @@ func (j *judgment) remedy() string {
 	case succession.Fenced:
 		return PendingRemedy(j.state)
 	}
-	return "stop that server, and restore again"
+	return "stop that server; if it has commits that you need, first copy them out, or attach it as a new source with --source NAME"
 }
 
 // bestJudgment returns, among the rejections of several hosts, the one that is easiest to overrule, or nil.

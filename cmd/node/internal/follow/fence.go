@@ -2,6 +2,7 @@ package follow
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -21,15 +22,16 @@ const (
 	successorSoon  = 250 * time.Millisecond
 	successorLater = 3 * time.Second
 	successorDue   = 2 * time.Minute
-	// probeTimeout bounds the examination of one host.
-	probeTimeout = 3 * time.Second
+	// probeTimeout bounds the connection to a host, and examineTimeout the 20 or so round trips that follow.
+	probeTimeout   = 3 * time.Second
+	examineTimeout = 10 * time.Second
 )
 
-// PendingRemedy names the two ways to end the pending take-over.
+// PendingRemedy names the ways to end the pending take-over.
 func PendingRemedy(s *cluster.State) string {
 	pending := s.TakeOvers.Pending
 	return "start the server on " + pending.Holder + forSource(s, `, and if it has a new address, run "everpage attach CONNINFO"; `+
-		"or return to the old primary with: everpage history give-back "+pending.ID)
+		"if that restore did not finish, repeat it; or abandon it, with all that its server has committed: everpage history give-back "+pending.ID)
 }
 
 // awaitFence waits until this node will acknowledge no more WAL for as long as a take-over is pending, not even after a
@@ -107,10 +109,10 @@ func (f *feed) followSuccessor(ctx context.Context, host stream.Host) error {
 
 // probe examines the server on a host. Its application name keeps it from being taken for a standby.
 func (a *admission) probe(ctx context.Context, host stream.Host) (stream.Candidate, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	connecting, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	began := time.Now()
-	c, err := a.opt.Connector.Connect(ctx, host.Conninfo, stream.Replication, "everpage probe")
+	c, err := a.opt.Connector.Connect(connecting, host.Conninfo, stream.Replication, "everpage probe")
 	switch {
 	case err != nil && time.Since(began) > probeTimeout/2: // the kernel may give up first
 		a.silent.Store(host.Address, true)
@@ -121,5 +123,13 @@ func (a *admission) probe(ctx context.Context, host stream.Host) (stream.Candida
 		return stream.Candidate{}, err
 	}
 	defer c.Close()
-	return stream.Examine(ctx, c)
+	examining, cancel := context.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	candidate, err := stream.Examine(examining, c)
+	if err != nil {
+		return candidate, fmt.Errorf("%w: %w", errUnexamined, err)
+	}
+	return candidate, nil
 }
+
+var errUnexamined = errors.New("the server accepts connections, but could not be examined")

@@ -149,7 +149,7 @@ func (o *Options) archives() bool { return o.Objects != nil || o.Cluster.State()
 func New(opt Options) (*Follower, error) {
 	e, archives := env{&opt, opt.Cluster, opt.Store, opt.Peers, opt.Log, &Promises{}}, opt.archives
 	f := &Follower{env: e, Promises: e.promises, status: &reporter{log: e.log, last: Status{State: StateDetached}}}
-	f.admission = &admission{env: e, localReplay: f.LocalReplay}
+	f.admission = &admission{env: e, localReplay: f.LocalReplay, feeding: f.feeding.Load}
 	opt.Connector.Filter = f.admission
 	f.control = &control{changed: make(chan struct{}), idle: make(chan struct{})}
 	f.control.targetOf = func(s *cluster.State) (target, error) { return targetOf(e.opt, e.cluster.ID(), s) }

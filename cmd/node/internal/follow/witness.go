@@ -2,6 +2,7 @@ package follow
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -70,7 +71,7 @@ func (f *Follower) inquire(ctx context.Context, r *succession.Report) error {
 func (f *Follower) inquireAt(ctx context.Context, s *cluster.State, host stream.Host) (found succession.Report) {
 	c, err := f.admission.probe(ctx, host)
 	if err != nil {
-		found.PrimaryAnswers = stream.Answered(err) && f.isLastAddress(s, host.Address)
+		found.PrimaryAnswers = (stream.Answered(err) || errors.Is(err, errUnexamined)) && f.isLastAddress(s, host.Address)
 		return found
 	}
 	main, err := mainHistory(s)

@@ -181,6 +181,10 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 		return err
 	}
 	defer conn.Close()
+	// A node that gets its WAL from a peer does not know which server is at the address.
+	if err := c.opt.Connector.AdmitHost(ctx, st.Conninfo, conn.Address(), st.Identity); err != nil {
+		return err
+	}
 	if !force && c.seen.at != 0 {
 		if at, err := stream.FilesLoaded(ctx, conn); err != nil || c.seen == (loadedFiles{st.Branch, st.Conninfo, at}) {
 			return err

@@ -62,8 +62,9 @@ func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.Take
 		}
 		return nil, adminError(err)
 	}
-	if replaced := s.TakeOvers.Pending; replaced.ID != "" {
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("this replaces the take-over by %s, which will never be followed; stop any server there", replaced.Holder))
+	if replaced := s.TakeOvers.Pending; replaced.ID != "" && replaced.Holder != req.Holder {
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("this replaces the take-over by %s, which will never be followed; "+
+			"stop any server there, whose commits this directory lacks", replaced.Holder))
 	}
 	return resp, nil
 }

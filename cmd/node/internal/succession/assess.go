@@ -160,13 +160,29 @@ func (a Assessment) Caveats() (caveats []string) {
 	if len(a.Silent) > 0 {
 		caveats = append(caveats, fmt.Sprintf("%s did not confirm the fence; %s", strings.Join(a.Silent, ", "), a.Assumption()))
 	}
+	if standbys := a.otherStandbys(); len(standbys) > 0 {
+		caveats = append(caveats, fmt.Sprintf("the old primary has other standbys (%s); one that replays WAL beyond this directory's position "+
+			"cannot follow it, and must be created again", strings.Join(standbys, ", ")))
+	}
 	switch {
 	case a.Setting == nil || a.Setting.Value == "":
-		caveats = append(caveats, fmt.Sprintf("commits that no node had received are lost, because %s", a.Assumption()))
+		caveats = append(caveats, fmt.Sprintf("any commits that no node had received are lost, because %s", a.Assumption()))
 	case syncrep.Parse(a.Setting.Value).Standbys().Any > 0:
 		caveats = append(caveats, fmt.Sprintf("a standby that the nodes have not seen could confirm commits, because %s", a.Assumption()))
 	case !a.PrimaryAnswers:
 		caveats = append(caveats, fmt.Sprintf("the old primary could not be asked; %s, and commits that did not wait for the nodes may be lost", a.Assumption()))
 	}
 	return caveats
+}
+
+// otherStandbys returns the names of the primary's standbys that are not nodes.
+func (a Assessment) otherStandbys() []string {
+	nodes := slices.Clone(a.Silent)
+	var names []string
+	for _, r := range a.reports {
+		nodes = append(nodes, r.Node)
+		names = append(names, r.Standbys...)
+	}
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return slices.Contains(nodes, name) })
 }

@@ -94,3 +94,12 @@ func TestAgeOfTheSettingIsToldIfThePrimaryIsLost(t *testing.T) {
 		t.Errorf("the caveats are %q", caveats)
 	}
 }
+
+func TestOtherStandbysAreNamed(t *testing.T) {
+	reports := reportsOf("a b", "ANY 2 (a, b, c)")
+	reports[0].Standbys = []string{"a", "c", "db2"}
+	reports[1].Standbys = []string{"db2"}
+	if got := strings.Join(Assess(hosts, reports).Caveats(), "\n"); !strings.Contains(got, "other standbys (db2)") {
+		t.Errorf("the caveats are %q", got)
+	}
+}
