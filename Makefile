@@ -106,7 +106,7 @@ cluster: build ## three nodes, a primary and pgbench on loopback; see deploy/loc
 ##@ More tests
 
 .PHONY: release-check
-release-check: requirements servers ## every test, with new seeds, for about eight hours; it resumes, and PARTS=NAME,... or PARTS=all repeats parts
+release-check: requirements servers ## all tests, the long ones in a reduced size, with new seeds; as root, many hours; it resumes, and PARTS=NAME,... or PARTS=all repeats parts
 	@$(RUN_LONG) -check-after $(RELEASE) -parts '$(PARTS)'
 
 .PHONY: sim

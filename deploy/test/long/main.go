@@ -46,7 +46,7 @@ func run(ctx context.Context) error {
 }
 
 func list(all []share) {
-	fmt.Printf("Choose a suite or a share with make long SUITE=NAME.\n\n%-14s%-21s%s\n", "SUITE", "SHARE", "MINUTES IN THE RELEASE CHECK")
+	fmt.Printf("A share is a group of long tests, and a suite a group of shares. make long SUITE=NAME runs either in full.\n\n%-14s%-21s%s\n", "SUITE", "SHARE", "MINUTES IN THE RELEASE CHECK")
 	for _, s := range all {
 		fmt.Printf("%-14s%-21s%d\n", s.suite, s.name, s.minutes)
 	}
