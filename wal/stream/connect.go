@@ -103,7 +103,7 @@ func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode,
 				}
 			}
 			address := addressOf(c.Conn().RemoteAddr())
-			server, err := via.validate(ctx, &Conn{pgc: c, where: address, address: address, mode: mode}, l)
+			server, err := via.validate(ctx, &Conn{pgc: c, via: via, where: address, address: address, mode: mode}, l)
 			if err != nil || mode == Replication || server.Timeline == 1 { // the first timeline has no history
 				return err
 			}

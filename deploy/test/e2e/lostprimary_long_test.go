@@ -14,6 +14,7 @@ import (
 	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
+	"everpage/pageapi/datadir"
 )
 
 // lostPrimary is a synchronous primary with TLS and an archive, whose clients commit until it is destroyed.
@@ -183,6 +184,8 @@ func (p *lostPrimary) compareWithCopy(mounted restoreReport) {
 	for ours, theirs := range files {
 		got, want := textOfFile(t, filepath.Join(p.dir, ours)), textOfFile(t, filepath.Join(plain.dir, theirs))
 		want = strings.Replace(want, fmt.Sprintf("ancestry = '%d;", copied.Timeline), fmt.Sprintf("ancestry = '%d;", mounted.Timeline), 1)
+		reason := datadir.InPlaceReason(mounted.LSN)
+		want = strings.Replace(want, reason, reason+", latest", 1) // only the copy had a target
 		if got != want {
 			t.Errorf("%s is:\n%s\nbut without --mount:\n%s", ours, got, want)
 		}

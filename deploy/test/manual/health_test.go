@@ -27,7 +27,7 @@ var trueFaults = map[string][]string{
 	"restores":            {notStreaming},
 	"reference/failover":  {notStreaming, "no longer needed"},
 	"reference/replicas":  {notStreaming},
-	"lost-primary":        {notStreaming, "no longer needed"},
+	"lost-primary":        {notStreaming, "a take-over is pending", "no longer needed"},
 	"upgrading":           {nodeDown, notStreaming, "no longer needed"},
 	"troubleshooting":     {nodeDown, notStreaming, "no longer needed", newBackup},
 }
