@@ -165,12 +165,16 @@ func testReleasedReplica(t *testing.T, release string, nodes int) {
 func testReleasedEviction(t *testing.T, release string, nodes int) {
 	const hinted = 1000 // pages, which fit into the replica's buffers
 	r := newReleasedReplica(t, release, nodes, "--data-checksums")
-	// Hint bits that the replica sets in a dirty page change its checksum, so eviction must keep them. The updates fit into the
-	// new WAL segment, so no checkpoint cleans the pages first. The second update allows the hints for the first.
+	// Hint bits that the replica sets in a dirty page change its checksum, so eviction must keep them. No checkpoint may
+	// clean the pages first, or make the primary log its own hints. The second update allows the hints for the first.
+	reconfigure(t, r.stock, "max_wal_size", "1GB")
+	waitValue(t, r.stock, "show max_wal_size", "1GB")
 	r.replay(wideTable("wide", hinted, 10) + "; select pg_switch_wal()")
 	r.stock.MustSQL(t, "postgres", "update wide set version = -1", "update wide set version = -2")
 	r.awaitReplay()
 	r.wantRows(r.server, "true")
+	reconfigure(t, r.stock, "max_wal_size", "32MB")
+	waitValue(t, r.stock, "show max_wal_size", "32MB")
 	r.replay(fmt.Sprintf("insert into wide select i, 0, repeat(md5(i::text), 24) from generate_series(%d, %d) i", hinted, releasedReplicaPages-1))
 	r.awaitEviction("wide")
 	r.upgradeNodes()
