@@ -75,7 +75,7 @@ test: $(if $(PKG),,requirements) servers ## every package, every command against
 	@$(call run_tests,$(or $(PKG),./...) $(if $(RUN),-run '$(RUN)',-skip '_Slow$$'))
 
 .PHONY: test-slow
-test-slow: requirements servers ## the tests that make test leaves out, whose names end in _Slow; about 25 minutes
+test-slow: requirements servers ## the tests that make test leaves out, whose names end in _Slow
 	@$(call run_tests,$$(grep -rl --include='*_test.go' '^func Test.*_Slow\b' . | xargs dirname | sort -u) -run '_Slow$$')
 
 .PHONY: lint
