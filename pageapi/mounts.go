@@ -39,7 +39,50 @@ type Mount struct {
 	RemoteBytes, TotalBytes int64  // pages that only the nodes have; all pages at its creation
 	UsedBytes, LimitBytes   int64  // of a mount with a size limit; else 0
 	Problem                 string // a lasting failure, with its remedy
+
+	// KeepsLimit says that it evicts pages even as a primary. Pos then moves only to what the object store has.
+	KeepsLimit bool
+	Timeline   pg.TimelineID // of its server's last checkpoint; 0: not known
+	Shutdown   pg.LSN        // where its shutdown checkpoint begins, while it is a primary that is shut down; else 0
+	Mismatch   string        // describes pages that differ from the nodes', which indicates a fault in redo
+	Usage      MountUsage    // of a mount with a size limit
 }
+
+// MountUsage describes the disk space and the reads of a mount with a size limit.
+type MountUsage struct {
+	PageBytes      int64 // local pages in the main forks of WAL-logged relations
+	CacheBytes     int64 // copies of remote pages; the cache grows into unused space
+	WALBytes       int64
+	UnloggedBytes  int64
+	TemporaryBytes int64 // temporary files and tables
+	OtherBytes     int64 // such as other forks, the commit log, and the differences of evicted pages
+	FreeBytes      int64 // of the file system that has pg_wal
+
+	// Reads counts the reads of relations in about the last minute that the kernel's cache did not serve. Misses counts
+	// those that waited for the nodes, and MissLatency is their mean duration.
+	Reads, Misses int64
+	MissLatency   time.Duration
+
+	Behind EvictionDelay
+}
+
+// EvictionDelay is the reason why a mount is larger than eviction aims at. The values appear in JSON output and metrics.
+type EvictionDelay string
+
+// The reasons why eviction is behind.
+const (
+	NotBehind         EvictionDelay = ""
+	BehindWrites      EvictionDelay = "writes"      // the server writes faster than pages are evicted
+	BehindNodes       EvictionDelay = "nodes"       // they are away, or lack the server's WAL
+	BehindStore       EvictionDelay = "store"       // the object store lacks the server's WAL
+	BehindUnevictable EvictionDelay = "unevictable" // the rest is WAL, temporary files, unlogged tables and the like
+	BehindHistory     EvictionDelay = "history"     // the base can never move again; reported at any size
+	BehindDisk        EvictionDelay = "disk"        // the mount's own disk is full or fails
+)
+
+// ErrMountSuperseded is the cause of the error of [Client.ReportMount] for a primary that is shut down, and whose
+// successor has all of its WAL. Its pages are no longer retained.
+var ErrMountSuperseded = errors.New("another server has taken over, with all of this one's WAL")
 
 // ErrNoObjectStore is the cause of the error of [Client.AwaitMountStored] in a cluster without an object store.
 var ErrNoObjectStore = errors.New("the cluster has no object store")

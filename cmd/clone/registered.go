@@ -28,6 +28,7 @@ const RoomForWrites = lowSpace
 type MountStatus struct {
 	RemoteBytes int64  `json:"remote_bytes"`
 	TotalBytes  int64  `json:"total_bytes"`
+	LimitBytes  int64  `json:"limit_bytes,omitempty"` // that is in force; 0 also from a mount of release 0.6
 	Problem     string `json:"problem,omitempty"`
 	Released    bool   `json:"released,omitempty"` // the cluster no longer retains its pages
 }

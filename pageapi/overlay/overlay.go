@@ -39,6 +39,7 @@ const (
 	originFile    = metaDir + "/origin.json"
 	usableFile    = metaDir + "/usable"
 	baseFile      = metaDir + "/base.json"
+	limitFile     = metaDir + "/limit"
 	relationsFile = metaDir + "/relations"
 	endsFile      = metaDir + "/ends"
 	pagesDir      = metaDir + "/pages"
@@ -62,7 +63,7 @@ type Origin struct {
 
 	// The remaining fields require format 2.
 
-	// Limit is the disk space that the overlay should stay within; 0: it never evicts.
+	// Limit is the disk space that the overlay should stay within; 0: it never evicts. SetLimit overrides it.
 	Limit int64 `json:"limit,omitempty"`
 	// Tablespaces are the locations of those that are links. Begin sets them.
 	Tablespaces map[pg.Oid]string `json:"tablespaces,omitempty"`
@@ -79,6 +80,8 @@ type Registration struct {
 	Role   string `json:"role"`
 	// MaxWAL is the disk space that the server's configuration lets its WAL take.
 	MaxWAL int64 `json:"max_wal"`
+	// KeepsLimit says that the overlay evicts even under a primary. Earlier releases ignore it, and fetch all pages.
+	KeepsLimit bool `json:"keeps_limit,omitempty"`
 }
 
 // The format versions. An overlay gets the lowest one that can describe it.
@@ -150,12 +153,13 @@ type Dir struct {
 	intact context.Context // ends with the first failed fsync
 	fail   context.CancelCauseFunc
 
-	opened    opened
-	kept      kept
-	misses    *misses
-	hydrating atomic.Bool
-	unsaved   segmentSet // includes all files whose page maps have changed
-	resident  segmentSet // includes all files with pages that might be evicted
+	opened     opened
+	kept       kept
+	misses     *misses
+	mismatches mismatches
+	hydrating  atomic.Bool
+	unsaved    segmentSet // includes all files whose page maps have changed
+	resident   segmentSet // includes all files with pages that might be evicted
 
 	// evicting is held while pages are evicted, the base moves, or a relation's file is renamed.
 	evicting    sync.Mutex
@@ -313,6 +317,9 @@ func (d *Dir) load() (err error) {
 		}
 	}
 	if err := d.findControl(); err != nil {
+		return err
+	}
+	if err := d.loadMismatches(); err != nil {
 		return err
 	}
 	if d.evicts() {

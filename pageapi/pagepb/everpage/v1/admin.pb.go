@@ -652,10 +652,11 @@ func (x *AcceptServerRequest) GetNewHistory() bool {
 
 type TakeOverRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`                                 // random, of up to 32 digits and lowercase letters
-	Holder        string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`                         // the successor's machine and directory, for display
-	HasTarget     bool                   `protobuf:"varint,3,opt,name=has_target,json=hasTarget,proto3" json:"has_target,omitempty"` // the caller accepts the loss of commits
-	Mount         bool                   `protobuf:"varint,4,opt,name=mount,proto3" json:"mount,omitempty"`                          // the successor can start at once, so the primary may still be running
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`                                    // random, of up to 32 digits and lowercase letters
+	Holder        string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`                            // the successor's machine and directory, for display
+	HasTarget     bool                   `protobuf:"varint,3,opt,name=has_target,json=hasTarget,proto3" json:"has_target,omitempty"`    // the caller accepts the loss of commits
+	Mount         bool                   `protobuf:"varint,4,opt,name=mount,proto3" json:"mount,omitempty"`                             // the successor can start at once, so the primary may still be running
+	KeepsLimit    bool                   `protobuf:"varint,5,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"` // the successor evicts pages, as in MountReport
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +715,13 @@ func (x *TakeOverRequest) GetHasTarget() bool {
 func (x *TakeOverRequest) GetMount() bool {
 	if x != nil {
 		return x.Mount
+	}
+	return false
+}
+
+func (x *TakeOverRequest) GetKeepsLimit() bool {
+	if x != nil {
+		return x.KeepsLimit
 	}
 	return false
 }
@@ -1659,8 +1667,13 @@ type MountReport struct {
 	RemoteBytes   int64                  `protobuf:"varint,4,opt,name=remote_bytes,json=remoteBytes,proto3" json:"remote_bytes,omitempty"` // of the pages that only the nodes have
 	TotalBytes    int64                  `protobuf:"varint,5,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`    // of all pages at its creation; 0: not reported since a recovery
 	UsedBytes     int64                  `protobuf:"varint,6,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
-	LimitBytes    int64                  `protobuf:"varint,7,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"` // 0: it has no size limit
-	Problem       string                 `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`                          // a lasting failure, with its remedy
+	LimitBytes    int64                  `protobuf:"varint,7,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`     // 0: it has no size limit
+	Problem       string                 `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`                              // a lasting failure, with its remedy
+	KeepsLimit    bool                   `protobuf:"varint,9,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"`     // it evicts pages even as a primary
+	Timeline      uint32                 `protobuf:"varint,10,opt,name=timeline,proto3" json:"timeline,omitempty"`                          // of its server's last checkpoint
+	ShutdownLsn   uint64                 `protobuf:"varint,11,opt,name=shutdown_lsn,json=shutdownLsn,proto3" json:"shutdown_lsn,omitempty"` // of its shutdown checkpoint, while it is a primary that is shut down
+	Mismatch      string                 `protobuf:"bytes,12,opt,name=mismatch,proto3" json:"mismatch,omitempty"`                           // describes pages that differ from the nodes', which indicates a fault in redo
+	Usage         *MountUsage            `protobuf:"bytes,13,opt,name=usage,proto3" json:"usage,omitempty"`                                 // only with a size limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1751,6 +1764,166 @@ func (x *MountReport) GetProblem() string {
 	return ""
 }
 
+func (x *MountReport) GetKeepsLimit() bool {
+	if x != nil {
+		return x.KeepsLimit
+	}
+	return false
+}
+
+func (x *MountReport) GetTimeline() uint32 {
+	if x != nil {
+		return x.Timeline
+	}
+	return 0
+}
+
+func (x *MountReport) GetShutdownLsn() uint64 {
+	if x != nil {
+		return x.ShutdownLsn
+	}
+	return 0
+}
+
+func (x *MountReport) GetMismatch() string {
+	if x != nil {
+		return x.Mismatch
+	}
+	return ""
+}
+
+func (x *MountReport) GetUsage() *MountUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+// MountUsage has the fields of pageapi.MountUsage.
+type MountUsage struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	PageBytes      int64                  `protobuf:"varint,1,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
+	CacheBytes     int64                  `protobuf:"varint,2,opt,name=cache_bytes,json=cacheBytes,proto3" json:"cache_bytes,omitempty"`
+	WalBytes       int64                  `protobuf:"varint,3,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
+	UnloggedBytes  int64                  `protobuf:"varint,4,opt,name=unlogged_bytes,json=unloggedBytes,proto3" json:"unlogged_bytes,omitempty"`
+	TemporaryBytes int64                  `protobuf:"varint,5,opt,name=temporary_bytes,json=temporaryBytes,proto3" json:"temporary_bytes,omitempty"`
+	OtherBytes     int64                  `protobuf:"varint,6,opt,name=other_bytes,json=otherBytes,proto3" json:"other_bytes,omitempty"`
+	FreeBytes      int64                  `protobuf:"varint,7,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	Reads          int64                  `protobuf:"varint,8,opt,name=reads,proto3" json:"reads,omitempty"`
+	Misses         int64                  `protobuf:"varint,9,opt,name=misses,proto3" json:"misses,omitempty"`
+	MissLatencyUs  int64                  `protobuf:"varint,10,opt,name=miss_latency_us,json=missLatencyUs,proto3" json:"miss_latency_us,omitempty"`
+	Behind         string                 `protobuf:"bytes,11,opt,name=behind,proto3" json:"behind,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *MountUsage) Reset() {
+	*x = MountUsage{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountUsage) ProtoMessage() {}
+
+func (x *MountUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountUsage.ProtoReflect.Descriptor instead.
+func (*MountUsage) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *MountUsage) GetPageBytes() int64 {
+	if x != nil {
+		return x.PageBytes
+	}
+	return 0
+}
+
+func (x *MountUsage) GetCacheBytes() int64 {
+	if x != nil {
+		return x.CacheBytes
+	}
+	return 0
+}
+
+func (x *MountUsage) GetWalBytes() int64 {
+	if x != nil {
+		return x.WalBytes
+	}
+	return 0
+}
+
+func (x *MountUsage) GetUnloggedBytes() int64 {
+	if x != nil {
+		return x.UnloggedBytes
+	}
+	return 0
+}
+
+func (x *MountUsage) GetTemporaryBytes() int64 {
+	if x != nil {
+		return x.TemporaryBytes
+	}
+	return 0
+}
+
+func (x *MountUsage) GetOtherBytes() int64 {
+	if x != nil {
+		return x.OtherBytes
+	}
+	return 0
+}
+
+func (x *MountUsage) GetFreeBytes() int64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *MountUsage) GetReads() int64 {
+	if x != nil {
+		return x.Reads
+	}
+	return 0
+}
+
+func (x *MountUsage) GetMisses() int64 {
+	if x != nil {
+		return x.Misses
+	}
+	return 0
+}
+
+func (x *MountUsage) GetMissLatencyUs() int64 {
+	if x != nil {
+		return x.MissLatencyUs
+	}
+	return 0
+}
+
+func (x *MountUsage) GetBehind() string {
+	if x != nil {
+		return x.Behind
+	}
+	return ""
+}
+
 type MountStatus struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Report          *MountReport           `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
@@ -1758,13 +1931,14 @@ type MountStatus struct {
 	History         string                 `protobuf:"bytes,3,opt,name=history,proto3" json:"history,omitempty"`                                    // after its position: held, released or lost; empty if it needs none
 	Unstored        string                 `protobuf:"bytes,4,opt,name=unstored,proto3" json:"unstored,omitempty"`                                  // as in MountResponse
 	UnstoredSeconds float64                `protobuf:"fixed64,5,opt,name=unstored_seconds,json=unstoredSeconds,proto3" json:"unstored_seconds,omitempty"`
+	Superseded      bool                   `protobuf:"varint,6,opt,name=superseded,proto3" json:"superseded,omitempty"` // it is a primary whose place another server has taken
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *MountStatus) Reset() {
 	*x = MountStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1950,7 @@ func (x *MountStatus) String() string {
 func (*MountStatus) ProtoMessage() {}
 
 func (x *MountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +1963,7 @@ func (x *MountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountStatus.ProtoReflect.Descriptor instead.
 func (*MountStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MountStatus) GetReport() *MountReport {
@@ -1827,6 +2001,13 @@ func (x *MountStatus) GetUnstoredSeconds() float64 {
 	return 0
 }
 
+func (x *MountStatus) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
+}
+
 type ReportMountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // random; whoever knows it can move and release the lease
@@ -1842,7 +2023,7 @@ type ReportMountRequest struct {
 
 func (x *ReportMountRequest) Reset() {
 	*x = ReportMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +2035,7 @@ func (x *ReportMountRequest) String() string {
 func (*ReportMountRequest) ProtoMessage() {}
 
 func (x *ReportMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +2048,7 @@ func (x *ReportMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMountRequest.ProtoReflect.Descriptor instead.
 func (*ReportMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReportMountRequest) GetId() string {
@@ -1929,7 +2110,7 @@ type ReleaseMountRequest struct {
 
 func (x *ReleaseMountRequest) Reset() {
 	*x = ReleaseMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1941,7 +2122,7 @@ func (x *ReleaseMountRequest) String() string {
 func (*ReleaseMountRequest) ProtoMessage() {}
 
 func (x *ReleaseMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1954,7 +2135,7 @@ func (x *ReleaseMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMountRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReleaseMountRequest) GetId() string {
@@ -1974,15 +2155,16 @@ func (x *ReleaseMountRequest) GetLease() uint64 {
 type CheckMountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Lsn           uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`   // of its last report
-	Wait          bool                   `protobuf:"varint,3,opt,name=wait,proto3" json:"wait,omitempty"` // for up to a second, while something is missing
+	Lsn           uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`                        // of its last report
+	Wait          bool                   `protobuf:"varint,3,opt,name=wait,proto3" json:"wait,omitempty"`                      // for up to a second, while something is missing
+	NextLsn       uint64                 `protobuf:"varint,4,opt,name=next_lsn,json=nextLsn,proto3" json:"next_lsn,omitempty"` // of its last report, which must be stored too; 0: only lsn
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckMountRequest) Reset() {
 	*x = CheckMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1994,7 +2176,7 @@ func (x *CheckMountRequest) String() string {
 func (*CheckMountRequest) ProtoMessage() {}
 
 func (x *CheckMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2007,7 +2189,7 @@ func (x *CheckMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckMountRequest.ProtoReflect.Descriptor instead.
 func (*CheckMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CheckMountRequest) GetId() string {
@@ -2031,18 +2213,26 @@ func (x *CheckMountRequest) GetWait() bool {
 	return false
 }
 
-// Only CheckMount sets the fields.
+func (x *CheckMountRequest) GetNextLsn() uint64 {
+	if x != nil {
+		return x.NextLsn
+	}
+	return 0
+}
+
 type MountResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NoStore       bool                   `protobuf:"varint,1,opt,name=no_store,json=noStore,proto3" json:"no_store,omitempty"`
-	Unstored      string                 `protobuf:"bytes,2,opt,name=unstored,proto3" json:"unstored,omitempty"` // what the object store lacks; empty: nothing
+	Unstored      string                 `protobuf:"bytes,2,opt,name=unstored,proto3" json:"unstored,omitempty"`               // what the object store lacks; empty: nothing
+	Superseded    bool                   `protobuf:"varint,3,opt,name=superseded,proto3" json:"superseded,omitempty"`          // from ReportMount: a successor has all of its WAL, so it has no lease
+	NextLsn       uint64                 `protobuf:"varint,4,opt,name=next_lsn,json=nextLsn,proto3" json:"next_lsn,omitempty"` // from CheckMount: that of the request, which earlier releases ignore
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MountResponse) Reset() {
 	*x = MountResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2244,7 @@ func (x *MountResponse) String() string {
 func (*MountResponse) ProtoMessage() {}
 
 func (x *MountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2257,7 @@ func (x *MountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountResponse.ProtoReflect.Descriptor instead.
 func (*MountResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MountResponse) GetNoStore() bool {
@@ -2082,6 +2272,20 @@ func (x *MountResponse) GetUnstored() string {
 		return x.Unstored
 	}
 	return ""
+}
+
+func (x *MountResponse) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
+}
+
+func (x *MountResponse) GetNextLsn() uint64 {
+	if x != nil {
+		return x.NextLsn
+	}
+	return 0
 }
 
 type NodeStatus struct {
@@ -2118,7 +2322,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2334,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2347,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -2361,7 +2565,7 @@ type FollowStatus struct {
 
 func (x *FollowStatus) Reset() {
 	*x = FollowStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2577,7 @@ func (x *FollowStatus) String() string {
 func (*FollowStatus) ProtoMessage() {}
 
 func (x *FollowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2590,7 @@ func (x *FollowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStatus.ProtoReflect.Descriptor instead.
 func (*FollowStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FollowStatus) GetState() string {
@@ -2577,7 +2781,7 @@ type StandbyStatus struct {
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2793,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2806,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StandbyStatus) GetWalSource() string {
@@ -2649,7 +2853,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2865,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2878,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RepairRequest) GetDryRun() bool {
@@ -2695,7 +2899,7 @@ type RepairResponse struct {
 
 func (x *RepairResponse) Reset() {
 	*x = RepairResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2911,7 @@ func (x *RepairResponse) String() string {
 func (*RepairResponse) ProtoMessage() {}
 
 func (x *RepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2924,7 @@ func (x *RepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairResponse.ProtoReflect.Descriptor instead.
 func (*RepairResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RepairResponse) GetFromLsn() uint64 {
@@ -2758,7 +2962,7 @@ type DamagedRelation struct {
 
 func (x *DamagedRelation) Reset() {
 	*x = DamagedRelation{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +2974,7 @@ func (x *DamagedRelation) String() string {
 func (*DamagedRelation) ProtoMessage() {}
 
 func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +2987,7 @@ func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRelation.ProtoReflect.Descriptor instead.
 func (*DamagedRelation) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DamagedRelation) GetPath() string {
@@ -2829,7 +3033,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +3045,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +3058,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 type InfoResponse struct {
@@ -2870,7 +3074,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2882,7 +3086,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2895,7 +3099,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *InfoResponse) GetCluster() string {
@@ -2950,7 +3154,7 @@ type Proof struct {
 
 func (x *Proof) Reset() {
 	*x = Proof{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2962,7 +3166,7 @@ func (x *Proof) String() string {
 func (*Proof) ProtoMessage() {}
 
 func (x *Proof) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2975,7 +3179,7 @@ func (x *Proof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proof.ProtoReflect.Descriptor instead.
 func (*Proof) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Proof) GetBeganUs() int64 {
@@ -3043,7 +3247,7 @@ type ReportProofRequest struct {
 
 func (x *ReportProofRequest) Reset() {
 	*x = ReportProofRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3055,7 +3259,7 @@ func (x *ReportProofRequest) String() string {
 func (*ReportProofRequest) ProtoMessage() {}
 
 func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3068,7 +3272,7 @@ func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofRequest.ProtoReflect.Descriptor instead.
 func (*ReportProofRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReportProofRequest) GetProof() *Proof {
@@ -3086,7 +3290,7 @@ type ReportProofResponse struct {
 
 func (x *ReportProofResponse) Reset() {
 	*x = ReportProofResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3302,7 @@ func (x *ReportProofResponse) String() string {
 func (*ReportProofResponse) ProtoMessage() {}
 
 func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,7 +3315,7 @@ func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofResponse.ProtoReflect.Descriptor instead.
 func (*ReportProofResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 type BranchInfo struct {
@@ -3154,7 +3358,7 @@ type BranchInfo struct {
 
 func (x *BranchInfo) Reset() {
 	*x = BranchInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3370,7 @@ func (x *BranchInfo) String() string {
 func (*BranchInfo) ProtoMessage() {}
 
 func (x *BranchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3383,7 @@ func (x *BranchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchInfo.ProtoReflect.Descriptor instead.
 func (*BranchInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BranchInfo) GetNumber() uint32 {
@@ -3417,7 +3621,7 @@ type RestorePoint struct {
 
 func (x *RestorePoint) Reset() {
 	*x = RestorePoint{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3633,7 @@ func (x *RestorePoint) String() string {
 func (*RestorePoint) ProtoMessage() {}
 
 func (x *RestorePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3646,7 @@ func (x *RestorePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePoint.ProtoReflect.Descriptor instead.
 func (*RestorePoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RestorePoint) GetName() []byte {
@@ -3477,7 +3681,7 @@ type LostCommit struct {
 
 func (x *LostCommit) Reset() {
 	*x = LostCommit{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3693,7 @@ func (x *LostCommit) String() string {
 func (*LostCommit) ProtoMessage() {}
 
 func (x *LostCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3706,7 @@ func (x *LostCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostCommit.ProtoReflect.Descriptor instead.
 func (*LostCommit) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LostCommit) GetXid() uint32 {
@@ -3534,7 +3738,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3750,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3763,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 type CheckResponse struct {
@@ -3574,7 +3778,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3586,7 +3790,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3599,7 +3803,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CheckResponse) GetViolation() string {
@@ -3646,7 +3850,7 @@ type ReserveTimelineRequest struct {
 
 func (x *ReserveTimelineRequest) Reset() {
 	*x = ReserveTimelineRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3658,7 +3862,7 @@ func (x *ReserveTimelineRequest) String() string {
 func (*ReserveTimelineRequest) ProtoMessage() {}
 
 func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3671,7 +3875,7 @@ func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineRequest.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReserveTimelineRequest) GetBranch() uint32 {
@@ -3728,7 +3932,7 @@ type ReserveTimelineResponse struct {
 
 func (x *ReserveTimelineResponse) Reset() {
 	*x = ReserveTimelineResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3740,7 +3944,7 @@ func (x *ReserveTimelineResponse) String() string {
 func (*ReserveTimelineResponse) ProtoMessage() {}
 
 func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3753,7 +3957,7 @@ func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineResponse.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReserveTimelineResponse) GetTimeline() uint32 {
@@ -3794,7 +3998,7 @@ type ReadTailRequest struct {
 
 func (x *ReadTailRequest) Reset() {
 	*x = ReadTailRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3806,7 +4010,7 @@ func (x *ReadTailRequest) String() string {
 func (*ReadTailRequest) ProtoMessage() {}
 
 func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3819,7 +4023,7 @@ func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailRequest.ProtoReflect.Descriptor instead.
 func (*ReadTailRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReadTailRequest) GetBranch() uint32 {
@@ -3848,7 +4052,7 @@ type ReadTailResponse struct {
 
 func (x *ReadTailResponse) Reset() {
 	*x = ReadTailResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +4064,7 @@ func (x *ReadTailResponse) String() string {
 func (*ReadTailResponse) ProtoMessage() {}
 
 func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +4077,7 @@ func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailResponse.ProtoReflect.Descriptor instead.
 func (*ReadTailResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReadTailResponse) GetLastLsn() uint64 {
@@ -3908,7 +4112,7 @@ type ReadWALFileRequest struct {
 
 func (x *ReadWALFileRequest) Reset() {
 	*x = ReadWALFileRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3920,7 +4124,7 @@ func (x *ReadWALFileRequest) String() string {
 func (*ReadWALFileRequest) ProtoMessage() {}
 
 func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3933,7 +4137,7 @@ func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadWALFileRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReadWALFileRequest) GetBranch() uint32 {
@@ -3969,7 +4173,7 @@ type ReadWALFileResponse struct {
 
 func (x *ReadWALFileResponse) Reset() {
 	*x = ReadWALFileResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4185,7 @@ func (x *ReadWALFileResponse) String() string {
 func (*ReadWALFileResponse) ProtoMessage() {}
 
 func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4198,7 @@ func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadWALFileResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReadWALFileResponse) GetEndLsn() uint64 {
@@ -4036,7 +4240,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4252,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4265,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetNodeRequest) GetName() string {
@@ -4093,7 +4297,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4105,7 +4309,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4118,7 +4322,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 type ListShardsRequest struct {
@@ -4129,7 +4333,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4141,7 +4345,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4154,7 +4358,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 type ListShardsResponse struct {
@@ -4167,7 +4371,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4179,7 +4383,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4192,7 +4396,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListShardsResponse) GetEpoch() uint64 {
@@ -4220,7 +4424,7 @@ type ShardInfo struct {
 
 func (x *ShardInfo) Reset() {
 	*x = ShardInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4232,7 +4436,7 @@ func (x *ShardInfo) String() string {
 func (*ShardInfo) ProtoMessage() {}
 
 func (x *ShardInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4245,7 +4449,7 @@ func (x *ShardInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardInfo.ProtoReflect.Descriptor instead.
 func (*ShardInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ShardInfo) GetShard() uint32 {
@@ -4280,7 +4484,7 @@ type ShardReplica struct {
 
 func (x *ShardReplica) Reset() {
 	*x = ShardReplica{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4292,7 +4496,7 @@ func (x *ShardReplica) String() string {
 func (*ShardReplica) ProtoMessage() {}
 
 func (x *ShardReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4305,7 +4509,7 @@ func (x *ShardReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplica.ProtoReflect.Descriptor instead.
 func (*ShardReplica) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ShardReplica) GetNode() string {
@@ -4340,7 +4544,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4352,7 +4556,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4365,7 +4569,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MoveShardRequest) GetShard() uint32 {
@@ -4397,7 +4601,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4409,7 +4613,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4422,7 +4626,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 type SetClusterRequest struct {
@@ -4435,7 +4639,7 @@ type SetClusterRequest struct {
 
 func (x *SetClusterRequest) Reset() {
 	*x = SetClusterRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4447,7 +4651,7 @@ func (x *SetClusterRequest) String() string {
 func (*SetClusterRequest) ProtoMessage() {}
 
 func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4460,7 +4664,7 @@ func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterRequest.ProtoReflect.Descriptor instead.
 func (*SetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetClusterRequest) GetKey() string {
@@ -4485,7 +4689,7 @@ type SetClusterResponse struct {
 
 func (x *SetClusterResponse) Reset() {
 	*x = SetClusterResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4497,7 +4701,7 @@ func (x *SetClusterResponse) String() string {
 func (*SetClusterResponse) ProtoMessage() {}
 
 func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4510,7 +4714,7 @@ func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterResponse.ProtoReflect.Descriptor instead.
 func (*SetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 type ListChunksRequest struct {
@@ -4528,7 +4732,7 @@ type ListChunksRequest struct {
 
 func (x *ListChunksRequest) Reset() {
 	*x = ListChunksRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4540,7 +4744,7 @@ func (x *ListChunksRequest) String() string {
 func (*ListChunksRequest) ProtoMessage() {}
 
 func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4553,7 +4757,7 @@ func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksRequest.ProtoReflect.Descriptor instead.
 func (*ListChunksRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListChunksRequest) GetBranch() uint32 {
@@ -4615,7 +4819,7 @@ type ChunkName struct {
 
 func (x *ChunkName) Reset() {
 	*x = ChunkName{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4627,7 +4831,7 @@ func (x *ChunkName) String() string {
 func (*ChunkName) ProtoMessage() {}
 
 func (x *ChunkName) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4640,7 +4844,7 @@ func (x *ChunkName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkName.ProtoReflect.Descriptor instead.
 func (*ChunkName) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ChunkName) GetRel() *RelFork {
@@ -4667,7 +4871,7 @@ type ListChunksResponse struct {
 
 func (x *ListChunksResponse) Reset() {
 	*x = ListChunksResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4679,7 +4883,7 @@ func (x *ListChunksResponse) String() string {
 func (*ListChunksResponse) ProtoMessage() {}
 
 func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4692,7 +4896,7 @@ func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksResponse.ProtoReflect.Descriptor instead.
 func (*ListChunksResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListChunksResponse) GetChunks() []*ChunkInfo {
@@ -4729,7 +4933,7 @@ type ChunkInfo struct {
 
 func (x *ChunkInfo) Reset() {
 	*x = ChunkInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4945,7 @@ func (x *ChunkInfo) String() string {
 func (*ChunkInfo) ProtoMessage() {}
 
 func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4958,7 @@ func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkInfo.ProtoReflect.Descriptor instead.
 func (*ChunkInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ChunkInfo) GetChunk() *ChunkName {
@@ -4852,7 +5056,7 @@ type MoveChunkRequest struct {
 
 func (x *MoveChunkRequest) Reset() {
 	*x = MoveChunkRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4864,7 +5068,7 @@ func (x *MoveChunkRequest) String() string {
 func (*MoveChunkRequest) ProtoMessage() {}
 
 func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4877,7 +5081,7 @@ func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkRequest.ProtoReflect.Descriptor instead.
 func (*MoveChunkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *MoveChunkRequest) GetChunk() *ChunkName {
@@ -4909,7 +5113,7 @@ type MoveChunkResponse struct {
 
 func (x *MoveChunkResponse) Reset() {
 	*x = MoveChunkResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4921,7 +5125,7 @@ func (x *MoveChunkResponse) String() string {
 func (*MoveChunkResponse) ProtoMessage() {}
 
 func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4934,7 +5138,7 @@ func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkResponse.ProtoReflect.Descriptor instead.
 func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 type MakeTokenRequest struct {
@@ -4947,7 +5151,7 @@ type MakeTokenRequest struct {
 
 func (x *MakeTokenRequest) Reset() {
 	*x = MakeTokenRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4959,7 +5163,7 @@ func (x *MakeTokenRequest) String() string {
 func (*MakeTokenRequest) ProtoMessage() {}
 
 func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4972,7 +5176,7 @@ func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MakeTokenRequest) GetSeconds() uint64 {
@@ -4998,7 +5202,7 @@ type MakeTokenResponse struct {
 
 func (x *MakeTokenResponse) Reset() {
 	*x = MakeTokenResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5010,7 +5214,7 @@ func (x *MakeTokenResponse) String() string {
 func (*MakeTokenResponse) ProtoMessage() {}
 
 func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5023,7 +5227,7 @@ func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenResponse.ProtoReflect.Descriptor instead.
 func (*MakeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MakeTokenResponse) GetToken() string {
@@ -5048,7 +5252,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5060,7 +5264,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5073,7 +5277,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *IssueCertificateRequest) GetName() string {
@@ -5128,7 +5332,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5140,7 +5344,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5153,7 +5357,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *IssueCertificateResponse) GetCertificate() []byte {
@@ -5178,7 +5382,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5190,7 +5394,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5203,7 +5407,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 type ListCertificatesResponse struct {
@@ -5215,7 +5419,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5227,7 +5431,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5240,7 +5444,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
@@ -5265,7 +5469,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5481,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5494,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Certificate) GetSerial() string {
@@ -5352,7 +5556,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5364,7 +5568,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5377,7 +5581,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RevokeCertificateRequest) GetSerial() string {
@@ -5402,7 +5606,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5414,7 +5618,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5427,7 +5631,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 type RotateSecretsRequest struct {
@@ -5441,7 +5645,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5453,7 +5657,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5466,7 +5670,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RotateSecretsRequest) GetAuthority() bool {
@@ -5499,7 +5703,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5511,7 +5715,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5524,7 +5728,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RotateSecretsResponse) GetVersion() uint64 {
@@ -5546,7 +5750,7 @@ type ListNotableRequest struct {
 
 func (x *ListNotableRequest) Reset() {
 	*x = ListNotableRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5558,7 +5762,7 @@ func (x *ListNotableRequest) String() string {
 func (*ListNotableRequest) ProtoMessage() {}
 
 func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5571,7 +5775,7 @@ func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableRequest.ProtoReflect.Descriptor instead.
 func (*ListNotableRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListNotableRequest) GetBranch() uint32 {
@@ -5613,7 +5817,7 @@ type ListNotableResponse struct {
 
 func (x *ListNotableResponse) Reset() {
 	*x = ListNotableResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5625,7 +5829,7 @@ func (x *ListNotableResponse) String() string {
 func (*ListNotableResponse) ProtoMessage() {}
 
 func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5638,7 +5842,7 @@ func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableResponse.ProtoReflect.Descriptor instead.
 func (*ListNotableResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListNotableResponse) GetTransactions() []*NotableTransaction {
@@ -5672,7 +5876,7 @@ type LSNRange struct {
 
 func (x *LSNRange) Reset() {
 	*x = LSNRange{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5684,7 +5888,7 @@ func (x *LSNRange) String() string {
 func (*LSNRange) ProtoMessage() {}
 
 func (x *LSNRange) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5697,7 +5901,7 @@ func (x *LSNRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LSNRange.ProtoReflect.Descriptor instead.
 func (*LSNRange) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LSNRange) GetAfter() uint64 {
@@ -5733,7 +5937,7 @@ type NotableTransaction struct {
 
 func (x *NotableTransaction) Reset() {
 	*x = NotableTransaction{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5745,7 +5949,7 @@ func (x *NotableTransaction) String() string {
 func (*NotableTransaction) ProtoMessage() {}
 
 func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5758,7 +5962,7 @@ func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableTransaction.ProtoReflect.Descriptor instead.
 func (*NotableTransaction) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *NotableTransaction) GetXid() uint32 {
@@ -5852,7 +6056,7 @@ type NotableFile struct {
 
 func (x *NotableFile) Reset() {
 	*x = NotableFile{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5864,7 +6068,7 @@ func (x *NotableFile) String() string {
 func (*NotableFile) ProtoMessage() {}
 
 func (x *NotableFile) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5877,7 +6081,7 @@ func (x *NotableFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableFile.ProtoReflect.Descriptor instead.
 func (*NotableFile) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *NotableFile) GetSpc() uint32 {
@@ -5933,7 +6137,7 @@ type LogicalMessage struct {
 
 func (x *LogicalMessage) Reset() {
 	*x = LogicalMessage{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[85]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5945,7 +6149,7 @@ func (x *LogicalMessage) String() string {
 func (*LogicalMessage) ProtoMessage() {}
 
 func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[85]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5958,7 +6162,7 @@ func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogicalMessage.ProtoReflect.Descriptor instead.
 func (*LogicalMessage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *LogicalMessage) GetPrefix() []byte {
@@ -5995,7 +6199,7 @@ type ListWritesRequest struct {
 
 func (x *ListWritesRequest) Reset() {
 	*x = ListWritesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[86]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6007,7 +6211,7 @@ func (x *ListWritesRequest) String() string {
 func (*ListWritesRequest) ProtoMessage() {}
 
 func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[86]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6020,7 +6224,7 @@ func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesRequest.ProtoReflect.Descriptor instead.
 func (*ListWritesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListWritesRequest) GetBranch() uint32 {
@@ -6073,7 +6277,7 @@ type ListWritesResponse struct {
 
 func (x *ListWritesResponse) Reset() {
 	*x = ListWritesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[87]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6085,7 +6289,7 @@ func (x *ListWritesResponse) String() string {
 func (*ListWritesResponse) ProtoMessage() {}
 
 func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[87]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6098,7 +6302,7 @@ func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesResponse.ProtoReflect.Descriptor instead.
 func (*ListWritesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListWritesResponse) GetAt() uint64 {
@@ -6168,7 +6372,7 @@ type CommitWrites struct {
 
 func (x *CommitWrites) Reset() {
 	*x = CommitWrites{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[88]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6180,7 +6384,7 @@ func (x *CommitWrites) String() string {
 func (*CommitWrites) ProtoMessage() {}
 
 func (x *CommitWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[88]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6193,7 +6397,7 @@ func (x *CommitWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitWrites.ProtoReflect.Descriptor instead.
 func (*CommitWrites) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *CommitWrites) GetXid() uint32 {
@@ -6276,7 +6480,7 @@ type WriteBucket struct {
 
 func (x *WriteBucket) Reset() {
 	*x = WriteBucket{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[89]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6288,7 +6492,7 @@ func (x *WriteBucket) String() string {
 func (*WriteBucket) ProtoMessage() {}
 
 func (x *WriteBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[89]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6301,7 +6505,7 @@ func (x *WriteBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBucket.ProtoReflect.Descriptor instead.
 func (*WriteBucket) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *WriteBucket) GetSpc() uint32 {
@@ -6377,7 +6581,7 @@ type IssueEndpointCertificateRequest struct {
 
 func (x *IssueEndpointCertificateRequest) Reset() {
 	*x = IssueEndpointCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[90]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6389,7 +6593,7 @@ func (x *IssueEndpointCertificateRequest) String() string {
 func (*IssueEndpointCertificateRequest) ProtoMessage() {}
 
 func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[90]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6402,7 +6606,7 @@ func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueEndpointCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueEndpointCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *IssueEndpointCertificateRequest) GetRequest() []byte {
@@ -6427,7 +6631,7 @@ type ListAuthoritiesRequest struct {
 
 func (x *ListAuthoritiesRequest) Reset() {
 	*x = ListAuthoritiesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[91]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6439,7 +6643,7 @@ func (x *ListAuthoritiesRequest) String() string {
 func (*ListAuthoritiesRequest) ProtoMessage() {}
 
 func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[91]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6452,7 +6656,7 @@ func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 type ListAuthoritiesResponse struct {
@@ -6464,7 +6668,7 @@ type ListAuthoritiesResponse struct {
 
 func (x *ListAuthoritiesResponse) Reset() {
 	*x = ListAuthoritiesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[92]
+	mi := &file_everpage_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6476,7 +6680,7 @@ func (x *ListAuthoritiesResponse) String() string {
 func (*ListAuthoritiesResponse) ProtoMessage() {}
 
 func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[92]
+	mi := &file_everpage_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6489,7 +6693,7 @@ func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListAuthoritiesResponse) GetAuthorities() [][]byte {
@@ -6556,13 +6760,15 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x13AcceptServerRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1f\n" +
 	"\vnew_history\x18\x02 \x01(\bR\n" +
-	"newHistory\"n\n" +
+	"newHistory\"\x8f\x01\n" +
 	"\x0fTakeOverRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x1d\n" +
 	"\n" +
 	"has_target\x18\x03 \x01(\bR\thasTarget\x12\x14\n" +
-	"\x05mount\x18\x04 \x01(\bR\x05mount\"\xb3\x01\n" +
+	"\x05mount\x18\x04 \x01(\bR\x05mount\x12\x1f\n" +
+	"\vkeeps_limit\x18\x05 \x01(\bR\n" +
+	"keepsLimit\"\xb3\x01\n" +
 	"\x10TakeOverResponse\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x17\n" +
 	"\aend_lsn\x18\x02 \x01(\x04R\x06endLsn\x12'\n" +
@@ -6631,7 +6837,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x06moment\x18\x06 \x01(\bR\x06moment\x12\x1d\n" +
 	"\n" +
 	"expires_us\x18\a \x01(\x10R\texpiresUs\x12.\n" +
-	"\x05mount\x18\b \x01(\v2\x18.everpage.v1.MountStatusR\x05mount\"\xfb\x01\n" +
+	"\x05mount\x18\b \x01(\v2\x18.everpage.v1.MountStatusR\x05mount\"\xa6\x03\n" +
 	"\vMountReport\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1f\n" +
 	"\vnext_branch\x18\x02 \x01(\rR\n" +
@@ -6644,13 +6850,41 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"used_bytes\x18\x06 \x01(\x03R\tusedBytes\x12\x1f\n" +
 	"\vlimit_bytes\x18\a \x01(\x03R\n" +
 	"limitBytes\x12\x18\n" +
-	"\aproblem\x18\b \x01(\tR\aproblem\"\xc7\x01\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\x12\x1f\n" +
+	"\vkeeps_limit\x18\t \x01(\bR\n" +
+	"keepsLimit\x12\x1a\n" +
+	"\btimeline\x18\n" +
+	" \x01(\rR\btimeline\x12!\n" +
+	"\fshutdown_lsn\x18\v \x01(\x04R\vshutdownLsn\x12\x1a\n" +
+	"\bmismatch\x18\f \x01(\tR\bmismatch\x12-\n" +
+	"\x05usage\x18\r \x01(\v2\x17.everpage.v1.MountUsageR\x05usage\"\xe7\x02\n" +
+	"\n" +
+	"MountUsage\x12\x1d\n" +
+	"\n" +
+	"page_bytes\x18\x01 \x01(\x03R\tpageBytes\x12\x1f\n" +
+	"\vcache_bytes\x18\x02 \x01(\x03R\n" +
+	"cacheBytes\x12\x1b\n" +
+	"\twal_bytes\x18\x03 \x01(\x03R\bwalBytes\x12%\n" +
+	"\x0eunlogged_bytes\x18\x04 \x01(\x03R\runloggedBytes\x12'\n" +
+	"\x0ftemporary_bytes\x18\x05 \x01(\x03R\x0etemporaryBytes\x12\x1f\n" +
+	"\vother_bytes\x18\x06 \x01(\x03R\n" +
+	"otherBytes\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\a \x01(\x03R\tfreeBytes\x12\x14\n" +
+	"\x05reads\x18\b \x01(\x03R\x05reads\x12\x16\n" +
+	"\x06misses\x18\t \x01(\x03R\x06misses\x12&\n" +
+	"\x0fmiss_latency_us\x18\n" +
+	" \x01(\x03R\rmissLatencyUs\x12\x16\n" +
+	"\x06behind\x18\v \x01(\tR\x06behind\"\xe7\x01\n" +
 	"\vMountStatus\x120\n" +
 	"\x06report\x18\x01 \x01(\v2\x18.everpage.v1.MountReportR\x06report\x12%\n" +
 	"\x0esilent_seconds\x18\x02 \x01(\x01R\rsilentSeconds\x12\x18\n" +
 	"\ahistory\x18\x03 \x01(\tR\ahistory\x12\x1a\n" +
 	"\bunstored\x18\x04 \x01(\tR\bunstored\x12)\n" +
-	"\x10unstored_seconds\x18\x05 \x01(\x01R\x0funstoredSeconds\"\xcc\x01\n" +
+	"\x10unstored_seconds\x18\x05 \x01(\x01R\x0funstoredSeconds\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\x06 \x01(\bR\n" +
+	"superseded\"\xcc\x01\n" +
 	"\x12ReportMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x16\n" +
@@ -6661,14 +6895,19 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x06report\x18\a \x01(\v2\x18.everpage.v1.MountReportR\x06report\";\n" +
 	"\x13ReleaseMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05lease\x18\x02 \x01(\x04R\x05lease\"I\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\"d\n" +
 	"\x11CheckMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x12\n" +
-	"\x04wait\x18\x03 \x01(\bR\x04wait\"F\n" +
+	"\x04wait\x18\x03 \x01(\bR\x04wait\x12\x19\n" +
+	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\x81\x01\n" +
 	"\rMountResponse\x12\x19\n" +
 	"\bno_store\x18\x01 \x01(\bR\anoStore\x12\x1a\n" +
-	"\bunstored\x18\x02 \x01(\tR\bunstored\"\xee\x06\n" +
+	"\bunstored\x18\x02 \x01(\tR\bunstored\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\x03 \x01(\bR\n" +
+	"superseded\x12\x19\n" +
+	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\xee\x06\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -7096,7 +7335,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),                 // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),                // 1: everpage.v1.ActivityResponse
@@ -7124,85 +7363,86 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*StatusResponse)(nil),                  // 23: everpage.v1.StatusResponse
 	(*LeaseStatus)(nil),                     // 24: everpage.v1.LeaseStatus
 	(*MountReport)(nil),                     // 25: everpage.v1.MountReport
-	(*MountStatus)(nil),                     // 26: everpage.v1.MountStatus
-	(*ReportMountRequest)(nil),              // 27: everpage.v1.ReportMountRequest
-	(*ReleaseMountRequest)(nil),             // 28: everpage.v1.ReleaseMountRequest
-	(*CheckMountRequest)(nil),               // 29: everpage.v1.CheckMountRequest
-	(*MountResponse)(nil),                   // 30: everpage.v1.MountResponse
-	(*NodeStatus)(nil),                      // 31: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),                    // 32: everpage.v1.FollowStatus
-	(*StandbyStatus)(nil),                   // 33: everpage.v1.StandbyStatus
-	(*RepairRequest)(nil),                   // 34: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),                  // 35: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),                 // 36: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),                     // 37: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),                    // 38: everpage.v1.InfoResponse
-	(*Proof)(nil),                           // 39: everpage.v1.Proof
-	(*ReportProofRequest)(nil),              // 40: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),             // 41: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                      // 42: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),                    // 43: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                      // 44: everpage.v1.LostCommit
-	(*CheckRequest)(nil),                    // 45: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),                   // 46: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),          // 47: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),         // 48: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),                 // 49: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),                // 50: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),              // 51: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),             // 52: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),                  // 53: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),                 // 54: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),               // 55: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),              // 56: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                       // 57: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),                    // 58: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),                // 59: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),               // 60: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),               // 61: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),              // 62: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),               // 63: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                       // 64: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),              // 65: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                       // 66: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),                // 67: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),               // 68: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),                // 69: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),               // 70: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),         // 71: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 72: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),         // 73: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),        // 74: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),                     // 75: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),        // 76: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil),       // 77: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),            // 78: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),           // 79: everpage.v1.RotateSecretsResponse
-	(*ListNotableRequest)(nil),              // 80: everpage.v1.ListNotableRequest
-	(*ListNotableResponse)(nil),             // 81: everpage.v1.ListNotableResponse
-	(*LSNRange)(nil),                        // 82: everpage.v1.LSNRange
-	(*NotableTransaction)(nil),              // 83: everpage.v1.NotableTransaction
-	(*NotableFile)(nil),                     // 84: everpage.v1.NotableFile
-	(*LogicalMessage)(nil),                  // 85: everpage.v1.LogicalMessage
-	(*ListWritesRequest)(nil),               // 86: everpage.v1.ListWritesRequest
-	(*ListWritesResponse)(nil),              // 87: everpage.v1.ListWritesResponse
-	(*CommitWrites)(nil),                    // 88: everpage.v1.CommitWrites
-	(*WriteBucket)(nil),                     // 89: everpage.v1.WriteBucket
-	(*IssueEndpointCertificateRequest)(nil), // 90: everpage.v1.IssueEndpointCertificateRequest
-	(*ListAuthoritiesRequest)(nil),          // 91: everpage.v1.ListAuthoritiesRequest
-	(*ListAuthoritiesResponse)(nil),         // 92: everpage.v1.ListAuthoritiesResponse
-	nil,                                     // 93: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                                     // 94: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                      // 95: everpage.v1.Collecting
-	(*DiskBudget)(nil),                      // 96: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                      // 97: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),                    // 98: everpage.v1.LocalHistory
-	(*RelFork)(nil),                         // 99: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),                // 100: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),              // 101: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),             // 102: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),             // 103: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),            // 104: everpage.v1.RemoveSourceResponse
+	(*MountUsage)(nil),                      // 26: everpage.v1.MountUsage
+	(*MountStatus)(nil),                     // 27: everpage.v1.MountStatus
+	(*ReportMountRequest)(nil),              // 28: everpage.v1.ReportMountRequest
+	(*ReleaseMountRequest)(nil),             // 29: everpage.v1.ReleaseMountRequest
+	(*CheckMountRequest)(nil),               // 30: everpage.v1.CheckMountRequest
+	(*MountResponse)(nil),                   // 31: everpage.v1.MountResponse
+	(*NodeStatus)(nil),                      // 32: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),                    // 33: everpage.v1.FollowStatus
+	(*StandbyStatus)(nil),                   // 34: everpage.v1.StandbyStatus
+	(*RepairRequest)(nil),                   // 35: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),                  // 36: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),                 // 37: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),                     // 38: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),                    // 39: everpage.v1.InfoResponse
+	(*Proof)(nil),                           // 40: everpage.v1.Proof
+	(*ReportProofRequest)(nil),              // 41: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),             // 42: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                      // 43: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),                    // 44: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                      // 45: everpage.v1.LostCommit
+	(*CheckRequest)(nil),                    // 46: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),                   // 47: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),          // 48: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),         // 49: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),                 // 50: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),                // 51: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),              // 52: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),             // 53: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),                  // 54: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),                 // 55: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),               // 56: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),              // 57: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                       // 58: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),                    // 59: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),                // 60: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),               // 61: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),               // 62: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),              // 63: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),               // 64: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                       // 65: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),              // 66: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                       // 67: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),                // 68: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),               // 69: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),                // 70: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),               // 71: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),         // 72: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 73: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),         // 74: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),        // 75: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),                     // 76: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),        // 77: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),       // 78: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),            // 79: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),           // 80: everpage.v1.RotateSecretsResponse
+	(*ListNotableRequest)(nil),              // 81: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),             // 82: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                        // 83: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),              // 84: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),                     // 85: everpage.v1.NotableFile
+	(*LogicalMessage)(nil),                  // 86: everpage.v1.LogicalMessage
+	(*ListWritesRequest)(nil),               // 87: everpage.v1.ListWritesRequest
+	(*ListWritesResponse)(nil),              // 88: everpage.v1.ListWritesResponse
+	(*CommitWrites)(nil),                    // 89: everpage.v1.CommitWrites
+	(*WriteBucket)(nil),                     // 90: everpage.v1.WriteBucket
+	(*IssueEndpointCertificateRequest)(nil), // 91: everpage.v1.IssueEndpointCertificateRequest
+	(*ListAuthoritiesRequest)(nil),          // 92: everpage.v1.ListAuthoritiesRequest
+	(*ListAuthoritiesResponse)(nil),         // 93: everpage.v1.ListAuthoritiesResponse
+	nil,                                     // 94: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                                     // 95: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                      // 96: everpage.v1.Collecting
+	(*DiskBudget)(nil),                      // 97: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                      // 98: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),                    // 99: everpage.v1.LocalHistory
+	(*RelFork)(nil),                         // 100: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),                // 101: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 102: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 103: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),             // 104: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 105: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -7212,127 +7452,128 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	4,   // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
 	7,   // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
 	14,  // 6: everpage.v1.TakeOverOutcome.pending:type_name -> everpage.v1.PendingTakeOver
-	31,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	32,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	32,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	33,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
 	24,  // 9: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	26,  // 10: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
-	25,  // 11: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
-	25,  // 12: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
-	95,  // 13: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	96,  // 14: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	97,  // 15: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	98,  // 16: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	33,  // 17: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
-	14,  // 18: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
-	15,  // 19: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
-	36,  // 20: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	42,  // 21: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	39,  // 22: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	39,  // 23: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	44,  // 24: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	36,  // 25: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	43,  // 26: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	93,  // 27: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	94,  // 28: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	57,  // 29: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	58,  // 30: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	99,  // 31: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	64,  // 32: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	99,  // 33: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	66,  // 34: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	64,  // 35: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	58,  // 36: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	64,  // 37: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	75,  // 38: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	83,  // 39: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	82,  // 40: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	84,  // 41: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	85,  // 42: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	82,  // 43: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	88,  // 44: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	89,  // 45: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	85,  // 46: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
-	5,   // 47: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	16,  // 48: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	8,   // 49: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
-	9,   // 50: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
-	11,  // 51: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
-	12,  // 52: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
-	17,  // 53: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	22,  // 54: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	37,  // 55: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	47,  // 56: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	27,  // 57: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	28,  // 58: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	29,  // 59: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	49,  // 60: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	51,  // 61: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	45,  // 62: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	34,  // 63: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	53,  // 64: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	55,  // 65: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	59,  // 66: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	61,  // 67: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 68: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	63,  // 69: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	67,  // 70: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	69,  // 71: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	71,  // 72: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	90,  // 73: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	91,  // 74: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	73,  // 75: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	76,  // 76: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	78,  // 77: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	40,  // 78: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 79: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	80,  // 80: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	86,  // 81: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	100, // 82: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	101, // 83: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	102, // 84: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 85: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 86: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 87: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 88: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 89: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 90: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	18,  // 91: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 92: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	38,  // 93: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	48,  // 94: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	30,  // 95: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	30,  // 96: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	30,  // 97: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	50,  // 98: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	52,  // 99: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	46,  // 100: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	35,  // 101: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	54,  // 102: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	56,  // 103: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	60,  // 104: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	62,  // 105: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 106: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	65,  // 107: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	68,  // 108: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	70,  // 109: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	72,  // 110: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	72,  // 111: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	92,  // 112: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	74,  // 113: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	77,  // 114: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	79,  // 115: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	41,  // 116: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 117: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	81,  // 118: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	87,  // 119: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 120: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	103, // 121: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	104, // 122: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	85,  // [85:123] is the sub-list for method output_type
-	47,  // [47:85] is the sub-list for method input_type
-	47,  // [47:47] is the sub-list for extension type_name
-	47,  // [47:47] is the sub-list for extension extendee
-	0,   // [0:47] is the sub-list for field type_name
+	27,  // 10: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
+	26,  // 11: everpage.v1.MountReport.usage:type_name -> everpage.v1.MountUsage
+	25,  // 12: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
+	25,  // 13: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
+	96,  // 14: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	97,  // 15: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	98,  // 16: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	99,  // 17: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	34,  // 18: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
+	14,  // 19: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
+	15,  // 20: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
+	37,  // 21: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	43,  // 22: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	40,  // 23: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	40,  // 24: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	45,  // 25: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	37,  // 26: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	44,  // 27: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	94,  // 28: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	95,  // 29: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	58,  // 30: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	59,  // 31: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	100, // 32: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	65,  // 33: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	100, // 34: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	67,  // 35: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	65,  // 36: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	59,  // 37: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	65,  // 38: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	76,  // 39: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	84,  // 40: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	83,  // 41: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	85,  // 42: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	86,  // 43: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	83,  // 44: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	89,  // 45: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	90,  // 46: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	86,  // 47: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,   // 48: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	16,  // 49: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	8,   // 50: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
+	9,   // 51: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
+	11,  // 52: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
+	12,  // 53: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
+	17,  // 54: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 55: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	38,  // 56: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	48,  // 57: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	28,  // 58: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	29,  // 59: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	30,  // 60: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	50,  // 61: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	52,  // 62: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	46,  // 63: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	35,  // 64: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	54,  // 65: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	56,  // 66: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	60,  // 67: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	62,  // 68: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 69: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	64,  // 70: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	68,  // 71: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	70,  // 72: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	72,  // 73: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	91,  // 74: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	92,  // 75: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	74,  // 76: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	77,  // 77: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	79,  // 78: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	41,  // 79: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 80: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	81,  // 81: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	87,  // 82: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	101, // 83: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	102, // 84: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	103, // 85: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 86: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 87: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 88: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 89: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 90: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 91: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	18,  // 92: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 93: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	39,  // 94: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	49,  // 95: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	31,  // 96: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	31,  // 97: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	31,  // 98: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	51,  // 99: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	53,  // 100: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	47,  // 101: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	36,  // 102: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	55,  // 103: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	57,  // 104: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	61,  // 105: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	63,  // 106: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 107: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	66,  // 108: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	69,  // 109: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	71,  // 110: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	73,  // 111: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	73,  // 112: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	93,  // 113: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	75,  // 114: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	78,  // 115: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	80,  // 116: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	42,  // 117: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 118: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	82,  // 119: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	88,  // 120: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 121: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	104, // 122: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	105, // 123: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	86,  // [86:124] is the sub-list for method output_type
+	48,  // [48:86] is the sub-list for method input_type
+	48,  // [48:48] is the sub-list for extension type_name
+	48,  // [48:48] is the sub-list for extension extendee
+	0,   // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -7343,14 +7584,14 @@ func file_everpage_v1_admin_proto_init() {
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}
-	file_everpage_v1_admin_proto_msgTypes[42].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   95,
+			NumMessages:   96,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
