@@ -92,6 +92,8 @@ type Clone struct {
 
 	// Disk is the space that it stays within; 0: it keeps all that it writes or fetches.
 	Disk int64 `json:"disk,omitempty"`
+	// KeepsLimit says that Disk applies even while its server is a primary.
+	KeepsLimit bool `json:"keeps_limit,omitempty"`
 	// MountID is set if its mount is registered in the cluster. It then has no Lease.
 	MountID string `json:"mount_id,omitempty"`
 	// Dir is set for a mounted restore, which has no server of the supervisor's. Tablespaces are its other mount points.

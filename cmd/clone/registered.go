@@ -65,19 +65,20 @@ func (c *Clone) register(ctx context.Context, client *pageapi.Client, home Home,
 	}
 	c.MountID = rand.Text()
 	origin.Limit = c.Disk
-	origin.Registration = &overlay.Registration{ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max}
+	origin.Registration = &overlay.Registration{ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max, KeepsLimit: c.KeepsLimit}
 	if role == pageapi.MountBranch { // its epoch retains the origin, and it should wake quickly
 		return nil
 	}
 	m := c.registration()
-	m.Role, m.History = role, role == pageapi.MountStandby
+	m.Role, m.History = role, role == pageapi.MountStandby || c.KeepsLimit
+	m.Timeline = tree.Timeline
 	m.RemoteBytes, m.TotalBytes, m.LimitBytes = tree.Bytes, tree.Bytes, c.Disk
 	return client.ReportMount(ctx, m)
 }
 
 // registration identifies a registered mount.
 func (c *Clone) registration() pageapi.Mount {
-	return pageapi.Mount{ID: c.MountID, Holder: c.holder(), Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}}
+	return pageapi.Mount{ID: c.MountID, Holder: c.holder(), Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, KeepsLimit: c.KeepsLimit}
 }
 
 // unregister undoes register after a creation has failed. If no node responds, doctor reports the silent mount.
@@ -124,7 +125,33 @@ func megabytesSetting(value string, standard int64) int64 {
 
 // leastDisk is the smallest limit within which a server can stay. The WAL and the changed pages of two checkpoint
 // cycles take max_wal_size each, and as much again is needed when a checkpoint is late.
-func (w walSizes) leastDisk() int64 { return 3*w.max + max(w.max, w.keep) + 64<<20 }
+func (w walSizes) leastDisk() int64 { return 3*w.max + max(w.max, w.keep) + fixedDisk }
+
+// fixedDisk is the part of a limit that is set aside for files other than pages and WAL.
+const fixedDisk = 64 << 20
+
+// WALKeepSize returns the wal_keep_size that suits a limit. It is never the reason why that limit is too small.
+func WALKeepSize(limit int64) int64 {
+	return max(1<<20, min(limit/8, (limit-fixedDisk)/4, 1<<30))
+}
+
+// SlotWarning is empty unless the settings let replication slots fill the disk of the mounted restore at dir.
+func SlotWarning(dir string, settings map[string]string) string {
+	free, err := disk.Free(OverlayOf(dir))
+	if err != nil {
+		return fmt.Sprintf("could not compare max_slot_wal_keep_size with the free disk space: %v", err)
+	}
+	retained := megabytesSetting(settings["max_slot_wal_keep_size"], -1)
+	if retained >= 0 && retained <= int64(free) {
+		return ""
+	}
+	amount := "any amount"
+	if retained >= 0 {
+		amount = pg.PrettySize(retained)
+	}
+	return fmt.Sprintf("replication slots may retain %s of WAL, but the disk has %s free; on the new server, run: "+
+		"ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf();", amount, pg.PrettySize(free), free/2>>20)
+}
 
 // LeastBranchDisk is the smallest limit for the server of a branch, whose max_wal_size is derived from its limit.
 const LeastBranchDisk = 256 << 20

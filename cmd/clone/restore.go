@@ -44,7 +44,9 @@ type Restore struct {
 	Servers []string
 	Access  link.Access
 	Role    pageapi.MountRole
-	Disk    int64 // limit of a standby; 0: all pages are fetched
+	Disk    int64 // its limit; 0: all pages are fetched
+	// KeepsLimit says that Disk applies even while its server is a primary.
+	KeepsLimit bool
 }
 
 // CheckRestore fails if a new restore cannot be mounted at a directory that ClearEmptied has accepted.
@@ -79,7 +81,7 @@ func checkRenamable(dir string) error {
 func (r Restore) entry() *Clone {
 	return &Clone{
 		Name: restoreName(r.Dir), Dir: r.Dir, Phase: Ready, Created: time.Now().Truncate(time.Second), Mounted: true,
-		Servers: r.Servers, Access: r.Access, Account: r.Account, Disk: r.Disk,
+		Servers: r.Servers, Access: r.Access, Account: r.Account, Disk: r.Disk, KeepsLimit: r.KeepsLimit,
 	}
 }
 
@@ -140,7 +142,7 @@ func (c *Clone) prepareRestore(tree *datadir.Tree) error {
 	}
 	if c.Disk == 0 {
 		if err := datadir.CheckSpace(tree, c.Dir, c.wal.max+RoomForWrites); err != nil {
-			return fmt.Errorf("%w (this includes max_wal_size and room for writes; a standby can stay smaller with --disk)", err)
+			return fmt.Errorf("%w (this includes max_wal_size and room for writes; with --standby or --take-over, --disk sets a smaller size)", err)
 		}
 	}
 	if err := c.owner().Claim(c.Dir); err != nil {
@@ -181,6 +183,11 @@ func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Ho
 	if err := c.register(ctx, pages, home, role, tree, &origin); err != nil {
 		return err
 	}
+	if c.KeepsLimit && role == pageapi.MountStandby {
+		if err := c.requireStored(ctx, pages); err != nil {
+			return err
+		}
+	}
 	if err := overlay.Create(ctx, tree, origin, OverlayOf(c.Dir), c.owner()); err != nil {
 		return err
 	}
@@ -193,6 +200,23 @@ func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Ho
 		}
 	}
 	return home.putEntry(c)
+}
+
+// StoreWait bounds the wait of a new mount for the object store.
+const StoreWait = 10 * time.Second
+
+// requireStored fails unless the object store alone can recover the pages of a new standby.
+func (c *Clone) requireStored(ctx context.Context, pages *pageapi.Client) error {
+	ctx, cancel := context.WithTimeout(ctx, StoreWait)
+	defer cancel()
+	err := pages.AwaitMountStored(ctx, c.registration())
+	switch {
+	case errors.Is(err, pageapi.ErrNoObjectStore):
+		return fmt.Errorf("--keep-limit cannot be used: %w", err)
+	case err != nil:
+		return fmt.Errorf(`--keep-limit requires that all pages are in the object store: %w; repeat the command once "everpage backup now" succeeds`, err)
+	}
+	return nil
 }
 
 func (h Home) putEntry(c *Clone) error {
@@ -268,6 +292,7 @@ func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err e
 	}
 	entry.Source, entry.Branch, entry.LSN, entry.Major = origin.Source, origin.Branch, origin.LSN, origin.Major
 	entry.MountID, entry.Disk = origin.Registration.ID, origin.Limit
+	entry.KeepsLimit = origin.Registration.KeepsLimit
 	entry.Tablespaces = slices.Sorted(maps.Values(origin.Tablespaces))
 	entry.Servers = slices.Concat(r.Servers, origin.Servers)
 	entry.Access = cmp.Or(r.Access, origin.Access)

@@ -57,8 +57,10 @@ those that the server is missing. Until all have arrived, reads wait while no no
 ordinary directory without copying. After a reboot, "everpage clone supervise" or --remount makes
 DIR available again, and no server can start on it before that.
 
-With --disk a mounted standby does not fetch all pages, but stays within that size until it is
-promoted. The size must exceed four times the primary's max_wal_size.
+With --disk a mounted server stays within that size, and always reads its other pages from the
+nodes. The size must exceed four times max_wal_size. A primary requires --take-over and an object
+store. A standby fetches all pages once it is promoted, unless it has --keep-limit. With --remount,
+--disk changes the size while the server runs; "all" fetches all pages and cannot be undone.
 
 A damaged page makes the command fail, except with --mount, where only reads of that page fail.
 --salvage first reads all pages, and writes zeros for those whose damage is proven. It lists them
@@ -76,6 +78,8 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
   everpage restore /srv/postgres-new --time '10 minutes ago' --in-place
   everpage restore /srv/standby --standby --primary 'host=db.example user=replicator'
   everpage restore /srv/postgres --in-place --take-over --mount
+  everpage restore /srv/postgres --in-place --take-over --mount --disk 100GB
+  everpage restore /srv/postgres --remount --disk 200GB
   everpage restore /srv/reports --standby --mount --disk 20GB --primary 'host=db.example'
   everpage restore /srv/copy --from-store s3://backups/everpage --store-key-file store.keys
   everpage restore /srv/copy --lsn 0/16B3740 --tablespace-mapping /mnt/fast=/mnt/copy`,
@@ -115,7 +119,10 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 }
 
 func (r *restore) checkFlags() error {
-	if err := r.mountFlags.check(r.standby); err != nil {
+	if err := r.mountFlags.check(); err != nil {
+		return usageError{err}
+	}
+	if err := r.checkDiskFlags(); err != nil {
 		return usageError{err}
 	}
 	if err := r.takeOverFlags.check(r.inPlace); err != nil {
@@ -226,6 +233,7 @@ func (r *restore) write(ctx context.Context, point target.Point, dir string, own
 	if err != nil {
 		return nil, err
 	}
+	r.carryFreeSpace(ctx, src, tree)
 	result := &written{tree: tree, resolution: point.Resolution}
 	if !r.mount {
 		return result, r.copyTree(ctx, tree, dir, owner)

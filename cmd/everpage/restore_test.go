@@ -17,18 +17,21 @@ func TestRestoreRefusesBeforeItStarts(t *testing.T) {
 	}
 	fromStore := "--from-store file://" + t.TempDir()
 	for flags, says := range map[string]string{
-		"--in-place --mount --disk 20GB": "a primary must be able to hold all of its pages",
-		"--mount --unmount":              "only one of",
-		"--force":                        "--force requires --unmount",
-		"--remount --lsn 0/1":            "cannot be used with a recovery target",
-		"--standby --lsn 0/1":            "a standby starts at the last checkpoint",
-		"--salvage --standby":            "a standby's pages must be those of its primary",
-		"--salvage --mount":              "a damaged state is mounted without it",
-		"--salvage --unmount --force":    "--force gives it up",
-		fromStore + " --in-place":        "a cluster must reserve the new timeline",
-		fromStore + " --mount":           "a mount reads its pages from a node",
-		fromStore + " --standby":         "a standby fetches WAL from a node",
-		fromStore:                        "is not empty",
+		"--in-place --mount --disk 20GB":    "--disk on a primary requires --take-over",
+		"--standby --mount --keep-limit":    "--keep-limit requires",
+		"--remount --disk 1GB --keep-limit": "--keep-limit requires",
+		"--standby --mount --disk all":      "--disk all requires --remount",
+		"--mount --unmount":                 "only one of",
+		"--force":                           "--force requires --unmount",
+		"--remount --lsn 0/1":               "cannot be used with a recovery target",
+		"--standby --lsn 0/1":               "a standby starts at the last checkpoint",
+		"--salvage --standby":               "a standby's pages must be those of its primary",
+		"--salvage --mount":                 "a damaged state is mounted without it",
+		"--salvage --unmount --force":       "--force gives it up",
+		fromStore + " --in-place":           "a cluster must reserve the new timeline",
+		fromStore + " --mount":              "a mount reads its pages from a node",
+		fromStore + " --standby":            "a standby fetches WAL from a node",
+		fromStore:                           "is not empty",
 	} {
 		root := newRoot()
 		cmd, _, err := root.Find([]string{"restore"})

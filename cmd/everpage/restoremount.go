@@ -27,18 +27,18 @@ import (
 type mountFlags struct {
 	mount, remount, unmount, force bool
 
-	disk   int64
+	diskFlags
 	clones string
 }
 
 func (m *mountFlags) flags(f *pflag.FlagSet) {
 	f.BoolVar(&m.mount, "mount", false, "return as soon as a server can start, and fetch the pages in the background")
-	values.SizeVar(f, &m.disk, "disk", "with --standby --mount: `size` that the standby stays within, by reading other pages from the nodes")
+	m.diskFlags.flags(f)
 	f.BoolVar(&m.remount, "remount", false, "make sure that a directory restored with --mount is available, and show its progress")
 	f.BoolVar(&m.unmount, "unmount", false, "turn a mounted directory that has all pages into an ordinary one; its server must be stopped")
 	f.BoolVar(&m.force, "force", false, "with --unmount: give up a directory that lacks pages, with all that was written to it")
 	f.StringVar(&m.clones, "clones", defaultClones(), "`directory` of the supervisor that keeps directories mounted")
-	commandLineOnly(f, "mount", "disk", "remount", "unmount", "force")
+	commandLineOnly(f, "mount", "remount", "unmount", "force")
 }
 
 // commandLineOnly keeps flags from being read from the environment or the configuration file.
@@ -48,14 +48,12 @@ func commandLineOnly(f *pflag.FlagSet, names ...string) {
 	}
 }
 
-func (m *mountFlags) check(standby bool) error {
+func (m *mountFlags) check() error {
 	switch {
 	case m.mount && m.remount, m.mount && m.unmount, m.remount && m.unmount:
 		return errors.New("only one of --mount, --remount and --unmount can be used")
 	case m.force && !m.unmount:
 		return errors.New("--force requires --unmount")
-	case m.disk != 0 && (!m.mount || !standby):
-		return errors.New("--disk requires --standby and --mount: a primary must be able to hold all of its pages")
 	}
 	return nil
 }
@@ -82,6 +80,7 @@ func realPath(dir string) (string, error) {
 // describeMount returns the directory that is to be mounted for an owner.
 func (r *restore) describeMount(dir string, o owner) clone.Restore {
 	m := clone.Restore{Dir: dir, Servers: strings.Split(r.g.server, ","), Access: r.g.access, Role: pageapi.MountCopy, Disk: r.disk}
+	m.KeepsLimit = r.keepsLimit()
 	m.Account = clone.Account{UID: os.Geteuid(), GID: os.Getegid()}
 	if o.Owner != nil {
 		m.Account = clone.Account{UID: o.UID, GID: o.GID}
@@ -126,9 +125,6 @@ func (r *restore) prepare(ctx context.Context) (dir string, o owner, err error) 
 	return dir, owner{Owner: &datadir.Owner{UID: account.UID, GID: account.GID}}, nil
 }
 
-// storeWait bounds the wait for the object store. A lost primary must come back even while that is away.
-const storeWait = 10 * time.Second
-
 // mountTree mounts a planned directory, and returns what the user must know about it.
 func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string, o owner) (notes []string, err error) {
 	var registration pageapi.Mount
@@ -139,19 +135,18 @@ func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string,
 	if err != nil {
 		return nil, err
 	}
-	command := "everpage restore " + hint.Quote(dir)
-	if r.clones != defaultClones() {
-		command += " --clones " + hint.Quote(r.clones)
-	}
+	command := r.commandFor(dir)
 	notes = append(notes, fmt.Sprintf("the data is stored in %s; after a reboot, %s mounts it again, and so does: %s --remount", clone.OverlayOf(dir), supervisorService(r.clones), command))
-	if r.disk > 0 {
-		return append(notes, fmt.Sprintf("the standby stays within %s and always depends on the nodes; under Patroni, set its tags nofailover and nosync", values.Size(r.disk))), nil
+	notes = append(notes, r.dependenceNote(command))
+	if r.keepsLimit() {
+		if warning := clone.SlotWarning(dir, tree.Settings); warning != "" {
+			r.configWarnings = append(r.configWarnings, warning)
+		}
 	}
-	notes = append(notes, fmt.Sprintf(`the server depends on the nodes for as long as "everpage status" lists it; after that, stop it at any time and run: %s --unmount`, command))
 	if r.standby { // it has nothing that its primary lacks
 		return notes, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, storeWait)
+	ctx, cancel := context.WithTimeout(ctx, clone.StoreWait) // a lost primary must come back even while the store is away
 	defer cancel()
 	switch err := r.client.AwaitMountStored(ctx, registration); {
 	case errors.Is(err, pageapi.ErrNoObjectStore):
@@ -162,6 +157,28 @@ func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string,
 		r.warning = strings.TrimPrefix(r.warning+"; "+warning, "; ")
 	}
 	return notes, nil
+}
+
+// commandFor returns the beginning of a command that manages a mounted directory.
+func (r *restore) commandFor(dir string) string {
+	command := "everpage restore " + hint.Quote(dir)
+	if r.clones != defaultClones() {
+		command += " --clones " + hint.Quote(r.clones)
+	}
+	return command
+}
+
+// dependenceNote says for how long a new mount needs the nodes.
+func (r *restore) dependenceNote(command string) string {
+	switch size := values.Size(r.disk); {
+	case r.keepLimit:
+		return fmt.Sprintf("the standby stays within %s, also once promoted, and always depends on the nodes; to change that, run: %s --remount --disk SIZE", size, command)
+	case r.keepsLimit():
+		return fmt.Sprintf("the primary stays within %s and always depends on the nodes; to change that, run: %s --remount --disk SIZE", size, command)
+	case r.disk > 0:
+		return fmt.Sprintf("the standby stays within %s and always depends on the nodes; under Patroni, set its tags nofailover and nosync", size)
+	}
+	return fmt.Sprintf(`the server depends on the nodes for as long as "everpage status" lists it; after that, stop it at any time and run: %s --unmount`, command)
 }
 
 // mountedDirectory is what --remount and --unmount print.

@@ -75,7 +75,7 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 		return nil, o, err
 	}
 	r.lineage = src.Position().Branch
-	if r.disk > 0 {
+	if r.standby && r.disk > 0 {
 		standby.Settings = append(standby.Settings, clone.SmallStandbySettings(src.Major())...)
 	}
 	cluster, err := src.Cluster(short, src.LSN())
@@ -112,6 +112,9 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 			_, err := os.Stat(path)
 			return err == nil
 		},
+	}
+	if r.disk > 0 {
+		o.WALKeepSize = clone.WALKeepSize(r.disk)
 	}
 	return src, o, nil
 }

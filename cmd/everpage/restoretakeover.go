@@ -125,7 +125,9 @@ func (r *restore) writeAsSuccessor(ctx context.Context, point target.Point, dir 
 		defer stop()
 	}
 	machine, _ := os.Hostname() // for display only
-	fenced, err := f.raise(ctx, &pb.TakeOverRequest{Id: f.ID, Holder: pg.Text(machine + ":" + dir), HasTarget: !r.purpose.Latest, Mount: r.mount})
+	fenced, err := f.raise(ctx, &pb.TakeOverRequest{
+		Id: f.ID, Holder: pg.Text(machine + ":" + dir), HasTarget: !r.purpose.Latest, Mount: r.mount, KeepsLimit: r.keepsLimit(),
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -26,9 +26,8 @@ func (b *builder) overrides(ctx context.Context, r *confReader) []override {
 		out = append(out, r.standbyIsolation()...)
 	case !b.o.InPlace:
 		out = append(out, b.isolation(ctx, r, &k)...)
-	case number(r.settings, "wal_keep_size", 0) == 0:
-		out = append(out, override{"wal_keep_size", "1GB", "there are no replication slots yet, so this keeps WAL until all standbys follow"})
 	}
+	out = append(out, b.keepWAL(r)...)
 	return append(out, b.recoverySettings(r.settings)...)
 }
 

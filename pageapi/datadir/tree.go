@@ -33,6 +33,8 @@ type Options struct {
 	// InPlace keeps the settings with which a primary serves others: its addresses, archiving, standbys and
 	// subscriptions.
 	InPlace bool
+	// WALKeepSize, if not 0, lowers the wal_keep_size that this or an earlier restore in place sets. It is in bytes.
+	WALKeepSize int64
 	// Standby, if set, plans a standby. At is then the redo pointer of its checkpoint; Timeline, WAL and Histories are
 	// ignored.
 	Standby *Standby
@@ -92,7 +94,7 @@ type Tree struct {
 	Salvage *Salvage
 	// Notes describe the changes to the configuration, one sentence each.
 	Notes []string
-	// Settings are the settings retained from the source's configuration files.
+	// Settings are the settings retained from the source's configuration files, with the copy's wal_keep_size.
 	Settings map[string]string
 
 	// Checksums reports whether data checksums are enabled.

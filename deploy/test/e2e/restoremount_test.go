@@ -121,7 +121,7 @@ func TestRestoreMountInPlace(t *testing.T) {
 	s := restoreMountSetUp(t)
 	before := s.digest(s.primary)
 	s.must(s.primary.Kill9(t.Context()))
-	refused(t, s.node, 2, []string{"--disk requires --standby"}, s.command("--in-place", "--mount", "--disk", "1GB")...)
+	refused(t, s.node, 2, []string{"--disk on a primary requires --take-over"}, s.command("--in-place", "--mount", "--disk", "1GB")...)
 	refused(t, s.node, 3, []string{"neither a mounted restore"}, s.command("--remount")...)
 	s.node.Must(t, s.command("--in-place", "--mount")...)
 	server := s.start()

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"errors"
+
+	"github.com/spf13/pflag"
+
+	"everpage/cmd/internal/values"
+)
+
+// diskFlags are the flags of restore that limit the size of a mounted directory.
+type diskFlags struct {
+	disk      int64  // 0: no limit
+	diskText  string // as given; empty without the flag
+	keepLimit bool
+}
+
+// allPages is the value of --disk that ends a limit.
+const allPages = "all"
+
+func (d *diskFlags) flags(f *pflag.FlagSet) {
+	values.SizeVar(f, &d.disk, "disk", "with --mount or --remount: `size` that the server stays within, by reading other pages from the nodes; \"all\" ends the limit")
+	flag := f.Lookup("disk")
+	flag.Value = sizeOrAll{flag.Value, d}
+	f.BoolVar(&d.keepLimit, "keep-limit", false, "with --standby --disk: stay within the size after a promotion too; requires an object store")
+	commandLineOnly(f, "disk", "keep-limit")
+}
+
+// sizeOrAll is the value of --disk.
+type sizeOrAll struct {
+	pflag.Value // parses a size
+	flags       *diskFlags
+}
+
+// Set implements pflag.Value.
+func (s sizeOrAll) Set(text string) error {
+	s.flags.diskText = text
+	if text == allPages {
+		s.flags.disk = 0
+		return nil
+	}
+	return s.Value.Set(text)
+}
+
+func (r *restore) checkDiskFlags() error {
+	switch {
+	case r.keepLimit && (!r.standby || !r.mount || r.disk == 0):
+		return errors.New("--keep-limit requires --standby, --mount and --disk with a size")
+	case r.diskText == allPages && !r.remount:
+		return errors.New("--disk all requires --remount: without --disk, a new directory gets all pages")
+	case r.disk == 0, r.remount:
+		return nil
+	case !r.mount || !r.standby && !r.inPlace:
+		return errors.New("--disk requires --standby and --mount, or --in-place, --take-over and --mount, or --remount")
+	case r.inPlace && !r.takeOver:
+		return errors.New("--disk on a primary requires --take-over, because it can evict pages only if the nodes follow it")
+	}
+	return nil
+}
+
+// keepsLimit reports whether a new directory evicts pages even while its server is a primary.
+func (r *restore) keepsLimit() bool { return r.disk > 0 && (r.inPlace || r.keepLimit) }
