@@ -1,9 +1,20 @@
 package undo_test
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/apply"
+	"everpage/cmd/rows/undo/plan"
+	"everpage/cmd/rows/undo/undoguard"
 	"everpage/deploy/test/recording"
+	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
 // TestChecksThatProtectData trips each check once. The slow tests have their variants, and TestConflictCodes has the
@@ -24,6 +35,12 @@ func TestChecksThatProtectData(t *testing.T) {
 		{"definitions", stage.testChangedDefinitionsAreRefused},
 		{"destination", stage.testUnfitDestinationIsRefused},
 		{"settings", stage.testDoubtfulSettingsAreRefused},
+		{"other histories", stage.testOtherHistoriesAreRefused},
+		{"forks", stage.testEarlierForkIsRefused},
+		{"claims", stage.testRewrittenClaimIsRefused},
+		{"migration records and event triggers", stage.testObstructedObjectsAreRefused},
+		{"database copy", stage.testCopiedDatabaseIsVerified},
+		{"database access", stage.testWiderDatabaseAccessIsRefused},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r.Primary.MustSQL(t, recording.Database, "select pg_replication_origin_drop(roname) from pg_replication_origin")
@@ -157,4 +174,147 @@ func (s stage) testDoubtfulSettingsAreRefused() {
 	plan := s.plan(undoOptions{}, s.Commit(deleteFirst))
 	s.wantError(s.apply(plan, s.connect("")), "--settings-of")
 	s.wantRows("t where id = 1", "")
+}
+
+// guardOf returns the guard of a commit, without the cost of a plan. If alter is set, it changes the history first.
+func (s stage) guardOf(c recording.Commit, alter func(*pageapi.ClusterState, *rowchange.Transaction)) *undoguard.Guard {
+	source := &rowchange.Source{Pages: s.Pages}
+	set, err := source.Select(s.Context(), rowchange.Selection{Branch: c.Branch, XIDs: []pg.TransactionID{c.XID}})
+	s.must(err)
+	recorded, err := s.Pages.State(s.Context(), c.Position)
+	s.must(err)
+	state := *recorded
+	if alter != nil {
+		alter(&state, set.Last())
+	}
+	guard, err := undoguard.New(&state, set.Transactions)
+	s.must(err)
+	return guard
+}
+
+// runBlock runs PL/pgSQL statements. Its error does not quote them, so a refusal's text appears only if it was raised.
+func (s stage) runBlock(conn *pgconn.PgConn, statements string) error {
+	return conn.Exec(s.Context(), sqlscript.Do("BEGIN\n"+statements+"END")).Close()
+}
+
+// Each history differs from the server's in one respect, which saves starting other servers.
+func (s stage) testOtherHistoriesAreRefused() {
+	accident := s.Commit(deleteFirst)
+	for refusal, alter := range map[string]func(*pageapi.ClusterState, *rowchange.Transaction){
+		"another system identifier": func(state *pageapi.ClusterState, _ *rowchange.Transaction) { state.Cluster.Control.SystemID++ },
+		"WAL has another record":    func(_ *pageapi.ClusterState, commit *rowchange.Transaction) { commit.Time++ },
+		"WAL ends before":           func(_ *pageapi.ClusterState, commit *rowchange.Transaction) { commit.End += 1 << 40 },
+	} {
+		s.wantError(s.runBlock(s.connect(""), s.guardOf(accident, alter).SQL(0, "")), refusal)
+	}
+}
+
+// A clone forks between two commits.
+func (s stage) testEarlierForkIsRefused() {
+	shared := s.Commit("insert into t values (4, 40)")
+	// The primary skips the transaction IDs that the refusals will abort on the fork.
+	s.Primary.MustSQL(s, recording.Database, "do $$ begin for i in 1..20 loop perform txid_current(); commit; end loop; end $$")
+	later := s.Commit(deleteFirst)
+	sharedGuard := s.guardOf(shared, nil)
+	laterGuard := s.guardOf(later, nil)
+
+	s.must(s.Clone(s.Context(), shared.Position, func(config *pgconn.Config) error {
+		fork, err := pgconn.ConnectConfig(s.Context(), config)
+		s.must(err)
+		defer fork.Close(s.Context())
+		s.must(s.runBlock(fork, sharedGuard.SQL(0, "")))
+		s.wantError(s.runBlock(fork, sharedGuard.RequireHistoryUntil(later.LSN)), "forked before the script")
+		s.wantError(s.runBlock(fork, laterGuard.SQL(0, "")), "it has no commit with that ID")
+
+		// Once the fork has passed the later commit's ID and LSN, only its ancestry differs.
+		s.exec(fork, fmt.Sprintf(`do $$ begin
+			while txid_current() <= %d or pg_current_wal_insert_lsn() < '%s' loop
+				perform pg_logical_emit_message(true, 'test', repeat('x', 8192));
+				commit;
+			end loop;
+		end $$`, later.XID, later.LSN))
+		s.wantError(s.runBlock(fork, laterGuard.SQL(0, "")), "its history diverged before the commit")
+		return nil
+	}))
+}
+
+// An undo counts a reloaded row as restored, and so writes only its mark. To undo the reload together with a later
+// update would delete that row.
+func (s stage) testRewrittenClaimIsRefused() {
+	deletion := s.Commit(deleteFirst)
+	reload := s.Commit("insert into t values (1, 10)")
+	s.Commit(fmt.Sprintf("select pg_logical_emit_message(true, 'everpage.undo', 'whole %d tables=' || 't'::regclass::oid)", deletion.XID))
+	update := s.Commit("update t set v = 11 where id = 1")
+
+	_, text := tryUndo(s.T, s.Recording, undoOptions{}, reload.XID, update.XID)
+	s.wantText(text, "came between them")
+	s.wantRows("t", "(1,11) (2,20) (3,)")
+}
+
+// The undo of a migration's rollback meets two obstacles, neither of which SkipConflicts may skip.
+func (s stage) testObstructedObjectsAreRefused() {
+	s.Commit(`create table schema_migrations (version int primary key); insert into schema_migrations values (1), (2);
+		create unique index u on t (v); create role keeper; grant all on schema public to keeper;
+		alter table t owner to keeper; alter table schema_migrations owner to keeper`)
+	options := s.withDump()
+	options.SkipConflicts = true
+	plan := s.plan(options, s.Commit("drop index u; delete from schema_migrations where version = 2"))
+
+	// Duplicates keep the index from returning, so the record must stay deleted.
+	s.Commit("update t set v = 0")
+	s.wantError(s.apply(plan, s.connect("")), "would return without index public.u")
+	s.wantRows("schema_migrations", "(1)")
+	s.Commit("update t set v = id")
+
+	// The role cannot turn an event trigger off. Both the trial in Prepare and the program itself must refuse.
+	conn := s.connect("set role keeper")
+	program, err := plan.Prepare(s.Context(), conn)
+	s.must(err)
+	s.Commit(`create function audit() returns event_trigger language plpgsql as 'begin end';
+		create event trigger audit on ddl_command_end execute function audit()`)
+	const refusal = "would fire event trigger audit"
+	_, err = plan.Prepare(s.Context(), s.connect("set role keeper"))
+	s.wantError(err, refusal)
+	_, err = program.Apply(s.Context(), conn)
+	s.wantError(err, refusal)
+	s.wantRows("pg_indexes where indexname = 'u'", "")
+}
+
+// createAndDropDatabase runs statements in a new database, and drops it. It returns the drop, with a position after it.
+func (s stage) createAndDropDatabase(name, sql string) recording.Commit {
+	s.Primary.MustSQL(s, recording.Database, "create database "+name)
+	s.Primary.MustSQL(s, name, sql)
+	s.Primary.MustSQL(s, recording.Database, "drop database "+name+" (force)")
+	next := s.Commit("select pg_logical_emit_message(true, 'test', '')")
+	return recording.Commit{XID: next.XID - 1, Position: next.Position}
+}
+
+// The dump of a dropped database lacks a key. Neither the database nor its unfinished copy may remain.
+func (s stage) testCopiedDatabaseIsVerified() {
+	drop := s.createAndDropDatabase("gone", threeRows)
+	source := &rowchange.Source{Pages: s.Pages, Clone: s.Clone}
+	set, err := source.Select(s.Context(), rowchange.Selection{Branch: drop.Branch, XIDs: []pg.TransactionID{drop.XID}})
+	s.must(err)
+	outline, err := plan.NewOutline(s.Context(), source, drop.Position, set)
+	s.must(err)
+	planned, err := plan.ReadRebuild(s.Context(), outline, plan.Options{Bin: forgetfulPrograms(s.T, s.withDump().Bin)})
+	s.must(err)
+	rebuild, err := apply.NewRebuild(planned, apply.Options{Wait: time.Minute})
+	s.must(err)
+	config, err := pgconn.ParseConfig(s.Primary.URI(recording.Database))
+	s.must(err)
+
+	_, err = rebuild.Apply(s.Context(), config)
+	wantLack(s.T, err, "constraint t_pkey of table public.t")
+	s.wantRows("(select datname from pg_database where oid >= 16384) created", "")
+}
+
+// A private database must not be restored into a successor to which every role may connect.
+func (s stage) testWiderDatabaseAccessIsRefused() {
+	drop := s.createAndDropDatabase("private", "revoke connect on database private from public")
+	s.Primary.MustSQL(s, recording.Database, "create database private")
+	plan := s.plan(s.withDump(), drop)
+	conn, err := pgconn.Connect(s.Context(), s.Primary.URI("private"))
+	s.must(err)
+	s.wantError(s.apply(plan, conn), "every role may connect to this database")
 }
