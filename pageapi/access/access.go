@@ -81,6 +81,8 @@ var Table = map[string]Rule{
 	"AdminService/ReportMount":       {Roles: reader, Branch: true},
 	"AdminService/ReleaseMount":      {Roles: reader, Branch: true},
 	"AdminService/CheckMount":        {Roles: reader, Branch: true},
+	"AdminService/PutFreeSpace":      {Roles: reader, PerHost: true},
+	"AdminService/GetFreeSpace":      {Roles: reader, PerHost: true},
 	"AdminService/ReadTail":          {Roles: reader, Branch: true},
 	"AdminService/ReadWALFile":       {Roles: reader, PerHost: true, Branch: true},
 	"AdminService/Check":             {Roles: admin, PerHost: true},

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"everpage/cmd/endpoint/freespace"
+	"everpage/cmd/internal/freespace"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

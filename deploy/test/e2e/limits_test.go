@@ -107,6 +107,8 @@ func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 		"AdminService/ReportMount":        &pb.ReportMountRequest{Id: "m", Branch: branch, Lsn: lsn, Report: &pb.MountReport{Role: "branch"}},
 		"AdminService/ReleaseMount":       &pb.ReleaseMountRequest{Id: "m"},
 		"AdminService/CheckMount":         &pb.CheckMountRequest{Id: "m", Lsn: lsn},
+		"AdminService/PutFreeSpace":       &pb.PutFreeSpaceRequest{Mount: "m", Last: true},
+		"AdminService/GetFreeSpace":       &pb.GetFreeSpaceRequest{Timeline: 1},
 		"AdminService/ReadTail":           &pb.ReadTailRequest{Branch: branch, Lsn: lsn},
 		"AdminService/ReadWALFile":        &pb.ReadWALFileRequest{Branch: branch, Name: fmt.Sprintf("%016X%08X", uint64(1)<<32, lsn>>24), FromLsn: lsn - 64},
 		"AdminService/ListShards":         &pb.ListShardsRequest{},

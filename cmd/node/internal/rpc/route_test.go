@@ -71,6 +71,9 @@ func TestEveryMethodCanBeRouted(t *testing.T) {
 	}
 	for _, service := range services {
 		for _, s := range service.desc.Streams {
+			if s.StreamName == "PutFreeSpace" { // it goes to hosts, and is refused without its last request
+				continue
+			}
 			// These are never forwarded.
 			if s.ClientStreams && s.StreamName != "GetPages" && s.StreamName != "AppendWAL" && s.StreamName != "ArchiveSegment" {
 				t.Errorf("%s has a stream of requests, which routeStream does not support", s.StreamName)

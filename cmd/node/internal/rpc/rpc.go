@@ -13,6 +13,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
 	"everpage/cluster/placement"
+	"everpage/cmd/internal/freespace"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
@@ -81,6 +82,7 @@ type Services struct {
 	began      time.Time // when the node was ready to answer, which may be long after its start
 	saver      leaseSaver
 	counted    leftBehindCache
+	freeSpace  *freespace.Store
 	inspectors atomic.Int32 // see Inspect
 
 	isBranch bool      // they are the view of a branch, whose name source has
@@ -98,7 +100,7 @@ func New(opt Options) *Services {
 
 func newServices(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
-		source: opt.Cluster.State().Source, began: time.Now()}
+		source: opt.Cluster.State().Source, began: time.Now(), freeSpace: newFreeSpaceStore(opt.Data)}
 	b := branches{n.cluster}
 	n.pages = &pages{
 		store:         n.store,

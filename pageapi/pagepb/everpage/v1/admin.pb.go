@@ -2223,9 +2223,10 @@ func (x *CheckMountRequest) GetNextLsn() uint64 {
 type MountResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	NoStore       bool                   `protobuf:"varint,1,opt,name=no_store,json=noStore,proto3" json:"no_store,omitempty"`
-	Unstored      string                 `protobuf:"bytes,2,opt,name=unstored,proto3" json:"unstored,omitempty"`               // what the object store lacks; empty: nothing
-	Superseded    bool                   `protobuf:"varint,3,opt,name=superseded,proto3" json:"superseded,omitempty"`          // from ReportMount: a successor has all of its WAL, so it has no lease
-	NextLsn       uint64                 `protobuf:"varint,4,opt,name=next_lsn,json=nextLsn,proto3" json:"next_lsn,omitempty"` // from CheckMount: that of the request, which earlier releases ignore
+	Unstored      string                 `protobuf:"bytes,2,opt,name=unstored,proto3" json:"unstored,omitempty"`                        // what the object store lacks; empty: nothing
+	Superseded    bool                   `protobuf:"varint,3,opt,name=superseded,proto3" json:"superseded,omitempty"`                   // from ReportMount: a successor has all of its WAL, so it has no lease
+	NextLsn       uint64                 `protobuf:"varint,4,opt,name=next_lsn,json=nextLsn,proto3" json:"next_lsn,omitempty"`          // from CheckMount: that of the request, which earlier releases ignore
+	KeepsLimit    bool                   `protobuf:"varint,5,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"` // from ReportMount: that of the request, which earlier releases ignore
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2288,6 +2289,229 @@ func (x *MountResponse) GetNextLsn() uint64 {
 	return 0
 }
 
+func (x *MountResponse) GetKeepsLimit() bool {
+	if x != nil {
+		return x.KeepsLimit
+	}
+	return false
+}
+
+type PutFreeSpaceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mount         string                 `protobuf:"bytes,1,opt,name=mount,proto3" json:"mount,omitempty"` // the ID of a primary's mount
+	SystemId      uint64                 `protobuf:"varint,2,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`
+	Timeline      uint32                 `protobuf:"varint,3,opt,name=timeline,proto3" json:"timeline,omitempty"`
+	Part          []byte                 `protobuf:"bytes,4,opt,name=part,proto3" json:"part,omitempty"` // of the maps, which the node does not interpret
+	Last          bool                   `protobuf:"varint,5,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutFreeSpaceRequest) Reset() {
+	*x = PutFreeSpaceRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutFreeSpaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutFreeSpaceRequest) ProtoMessage() {}
+
+func (x *PutFreeSpaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutFreeSpaceRequest.ProtoReflect.Descriptor instead.
+func (*PutFreeSpaceRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *PutFreeSpaceRequest) GetMount() string {
+	if x != nil {
+		return x.Mount
+	}
+	return ""
+}
+
+func (x *PutFreeSpaceRequest) GetSystemId() uint64 {
+	if x != nil {
+		return x.SystemId
+	}
+	return 0
+}
+
+func (x *PutFreeSpaceRequest) GetTimeline() uint32 {
+	if x != nil {
+		return x.Timeline
+	}
+	return 0
+}
+
+func (x *PutFreeSpaceRequest) GetPart() []byte {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *PutFreeSpaceRequest) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
+type PutFreeSpaceResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutFreeSpaceResponse) Reset() {
+	*x = PutFreeSpaceResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutFreeSpaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutFreeSpaceResponse) ProtoMessage() {}
+
+func (x *PutFreeSpaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutFreeSpaceResponse.ProtoReflect.Descriptor instead.
+func (*PutFreeSpaceResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+}
+
+type GetFreeSpaceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SystemId      uint64                 `protobuf:"varint,1,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`
+	Timeline      uint32                 `protobuf:"varint,2,opt,name=timeline,proto3" json:"timeline,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFreeSpaceRequest) Reset() {
+	*x = GetFreeSpaceRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFreeSpaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFreeSpaceRequest) ProtoMessage() {}
+
+func (x *GetFreeSpaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFreeSpaceRequest.ProtoReflect.Descriptor instead.
+func (*GetFreeSpaceRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *GetFreeSpaceRequest) GetSystemId() uint64 {
+	if x != nil {
+		return x.SystemId
+	}
+	return 0
+}
+
+func (x *GetFreeSpaceRequest) GetTimeline() uint32 {
+	if x != nil {
+		return x.Timeline
+	}
+	return 0
+}
+
+type GetFreeSpaceResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Maps          []byte                 `protobuf:"bytes,1,opt,name=maps,proto3" json:"maps,omitempty"`                 // empty: the node has none
+	AgeUs         int64                  `protobuf:"varint,2,opt,name=age_us,json=ageUs,proto3" json:"age_us,omitempty"` // since it received them
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFreeSpaceResponse) Reset() {
+	*x = GetFreeSpaceResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFreeSpaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFreeSpaceResponse) ProtoMessage() {}
+
+func (x *GetFreeSpaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFreeSpaceResponse.ProtoReflect.Descriptor instead.
+func (*GetFreeSpaceResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *GetFreeSpaceResponse) GetMaps() []byte {
+	if x != nil {
+		return x.Maps
+	}
+	return nil
+}
+
+func (x *GetFreeSpaceResponse) GetAgeUs() int64 {
+	if x != nil {
+		return x.AgeUs
+	}
+	return 0
+}
+
 type NodeStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2322,7 +2546,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2558,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2571,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -2565,7 +2789,7 @@ type FollowStatus struct {
 
 func (x *FollowStatus) Reset() {
 	*x = FollowStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2801,7 @@ func (x *FollowStatus) String() string {
 func (*FollowStatus) ProtoMessage() {}
 
 func (x *FollowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2814,7 @@ func (x *FollowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStatus.ProtoReflect.Descriptor instead.
 func (*FollowStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FollowStatus) GetState() string {
@@ -2781,7 +3005,7 @@ type StandbyStatus struct {
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2793,7 +3017,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2806,7 +3030,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StandbyStatus) GetWalSource() string {
@@ -2853,7 +3077,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2865,7 +3089,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2878,7 +3102,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RepairRequest) GetDryRun() bool {
@@ -2899,7 +3123,7 @@ type RepairResponse struct {
 
 func (x *RepairResponse) Reset() {
 	*x = RepairResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2911,7 +3135,7 @@ func (x *RepairResponse) String() string {
 func (*RepairResponse) ProtoMessage() {}
 
 func (x *RepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2924,7 +3148,7 @@ func (x *RepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairResponse.ProtoReflect.Descriptor instead.
 func (*RepairResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RepairResponse) GetFromLsn() uint64 {
@@ -2962,7 +3186,7 @@ type DamagedRelation struct {
 
 func (x *DamagedRelation) Reset() {
 	*x = DamagedRelation{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3198,7 @@ func (x *DamagedRelation) String() string {
 func (*DamagedRelation) ProtoMessage() {}
 
 func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3211,7 @@ func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRelation.ProtoReflect.Descriptor instead.
 func (*DamagedRelation) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DamagedRelation) GetPath() string {
@@ -3033,7 +3257,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3269,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3282,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 type InfoResponse struct {
@@ -3074,7 +3298,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3086,7 +3310,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3099,7 +3323,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *InfoResponse) GetCluster() string {
@@ -3154,7 +3378,7 @@ type Proof struct {
 
 func (x *Proof) Reset() {
 	*x = Proof{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3390,7 @@ func (x *Proof) String() string {
 func (*Proof) ProtoMessage() {}
 
 func (x *Proof) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3403,7 @@ func (x *Proof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proof.ProtoReflect.Descriptor instead.
 func (*Proof) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Proof) GetBeganUs() int64 {
@@ -3247,7 +3471,7 @@ type ReportProofRequest struct {
 
 func (x *ReportProofRequest) Reset() {
 	*x = ReportProofRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3483,7 @@ func (x *ReportProofRequest) String() string {
 func (*ReportProofRequest) ProtoMessage() {}
 
 func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3496,7 @@ func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofRequest.ProtoReflect.Descriptor instead.
 func (*ReportProofRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReportProofRequest) GetProof() *Proof {
@@ -3290,7 +3514,7 @@ type ReportProofResponse struct {
 
 func (x *ReportProofResponse) Reset() {
 	*x = ReportProofResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3302,7 +3526,7 @@ func (x *ReportProofResponse) String() string {
 func (*ReportProofResponse) ProtoMessage() {}
 
 func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3315,7 +3539,7 @@ func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofResponse.ProtoReflect.Descriptor instead.
 func (*ReportProofResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 type BranchInfo struct {
@@ -3358,7 +3582,7 @@ type BranchInfo struct {
 
 func (x *BranchInfo) Reset() {
 	*x = BranchInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3594,7 @@ func (x *BranchInfo) String() string {
 func (*BranchInfo) ProtoMessage() {}
 
 func (x *BranchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3607,7 @@ func (x *BranchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchInfo.ProtoReflect.Descriptor instead.
 func (*BranchInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BranchInfo) GetNumber() uint32 {
@@ -3621,7 +3845,7 @@ type RestorePoint struct {
 
 func (x *RestorePoint) Reset() {
 	*x = RestorePoint{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3633,7 +3857,7 @@ func (x *RestorePoint) String() string {
 func (*RestorePoint) ProtoMessage() {}
 
 func (x *RestorePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3646,7 +3870,7 @@ func (x *RestorePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePoint.ProtoReflect.Descriptor instead.
 func (*RestorePoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RestorePoint) GetName() []byte {
@@ -3681,7 +3905,7 @@ type LostCommit struct {
 
 func (x *LostCommit) Reset() {
 	*x = LostCommit{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3917,7 @@ func (x *LostCommit) String() string {
 func (*LostCommit) ProtoMessage() {}
 
 func (x *LostCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3930,7 @@ func (x *LostCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostCommit.ProtoReflect.Descriptor instead.
 func (*LostCommit) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LostCommit) GetXid() uint32 {
@@ -3738,7 +3962,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3750,7 +3974,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3763,7 +3987,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 type CheckResponse struct {
@@ -3778,7 +4002,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +4014,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +4027,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CheckResponse) GetViolation() string {
@@ -3850,7 +4074,7 @@ type ReserveTimelineRequest struct {
 
 func (x *ReserveTimelineRequest) Reset() {
 	*x = ReserveTimelineRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3862,7 +4086,7 @@ func (x *ReserveTimelineRequest) String() string {
 func (*ReserveTimelineRequest) ProtoMessage() {}
 
 func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3875,7 +4099,7 @@ func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineRequest.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReserveTimelineRequest) GetBranch() uint32 {
@@ -3932,7 +4156,7 @@ type ReserveTimelineResponse struct {
 
 func (x *ReserveTimelineResponse) Reset() {
 	*x = ReserveTimelineResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4168,7 @@ func (x *ReserveTimelineResponse) String() string {
 func (*ReserveTimelineResponse) ProtoMessage() {}
 
 func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4181,7 @@ func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineResponse.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReserveTimelineResponse) GetTimeline() uint32 {
@@ -3998,7 +4222,7 @@ type ReadTailRequest struct {
 
 func (x *ReadTailRequest) Reset() {
 	*x = ReadTailRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4234,7 @@ func (x *ReadTailRequest) String() string {
 func (*ReadTailRequest) ProtoMessage() {}
 
 func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4247,7 @@ func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailRequest.ProtoReflect.Descriptor instead.
 func (*ReadTailRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReadTailRequest) GetBranch() uint32 {
@@ -4052,7 +4276,7 @@ type ReadTailResponse struct {
 
 func (x *ReadTailResponse) Reset() {
 	*x = ReadTailResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4288,7 @@ func (x *ReadTailResponse) String() string {
 func (*ReadTailResponse) ProtoMessage() {}
 
 func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4301,7 @@ func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailResponse.ProtoReflect.Descriptor instead.
 func (*ReadTailResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReadTailResponse) GetLastLsn() uint64 {
@@ -4112,7 +4336,7 @@ type ReadWALFileRequest struct {
 
 func (x *ReadWALFileRequest) Reset() {
 	*x = ReadWALFileRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4124,7 +4348,7 @@ func (x *ReadWALFileRequest) String() string {
 func (*ReadWALFileRequest) ProtoMessage() {}
 
 func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4137,7 +4361,7 @@ func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadWALFileRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReadWALFileRequest) GetBranch() uint32 {
@@ -4173,7 +4397,7 @@ type ReadWALFileResponse struct {
 
 func (x *ReadWALFileResponse) Reset() {
 	*x = ReadWALFileResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4185,7 +4409,7 @@ func (x *ReadWALFileResponse) String() string {
 func (*ReadWALFileResponse) ProtoMessage() {}
 
 func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4198,7 +4422,7 @@ func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadWALFileResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReadWALFileResponse) GetEndLsn() uint64 {
@@ -4240,7 +4464,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4252,7 +4476,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4265,7 +4489,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetNodeRequest) GetName() string {
@@ -4297,7 +4521,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4533,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4546,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 type ListShardsRequest struct {
@@ -4333,7 +4557,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4345,7 +4569,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4358,7 +4582,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 type ListShardsResponse struct {
@@ -4371,7 +4595,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +4607,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +4620,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListShardsResponse) GetEpoch() uint64 {
@@ -4424,7 +4648,7 @@ type ShardInfo struct {
 
 func (x *ShardInfo) Reset() {
 	*x = ShardInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4660,7 @@ func (x *ShardInfo) String() string {
 func (*ShardInfo) ProtoMessage() {}
 
 func (x *ShardInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4673,7 @@ func (x *ShardInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardInfo.ProtoReflect.Descriptor instead.
 func (*ShardInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ShardInfo) GetShard() uint32 {
@@ -4484,7 +4708,7 @@ type ShardReplica struct {
 
 func (x *ShardReplica) Reset() {
 	*x = ShardReplica{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4496,7 +4720,7 @@ func (x *ShardReplica) String() string {
 func (*ShardReplica) ProtoMessage() {}
 
 func (x *ShardReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4509,7 +4733,7 @@ func (x *ShardReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplica.ProtoReflect.Descriptor instead.
 func (*ShardReplica) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ShardReplica) GetNode() string {
@@ -4544,7 +4768,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4780,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4793,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *MoveShardRequest) GetShard() uint32 {
@@ -4601,7 +4825,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4613,7 +4837,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4626,7 +4850,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 type SetClusterRequest struct {
@@ -4639,7 +4863,7 @@ type SetClusterRequest struct {
 
 func (x *SetClusterRequest) Reset() {
 	*x = SetClusterRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4875,7 @@ func (x *SetClusterRequest) String() string {
 func (*SetClusterRequest) ProtoMessage() {}
 
 func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4888,7 @@ func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterRequest.ProtoReflect.Descriptor instead.
 func (*SetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetClusterRequest) GetKey() string {
@@ -4689,7 +4913,7 @@ type SetClusterResponse struct {
 
 func (x *SetClusterResponse) Reset() {
 	*x = SetClusterResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4925,7 @@ func (x *SetClusterResponse) String() string {
 func (*SetClusterResponse) ProtoMessage() {}
 
 func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4938,7 @@ func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterResponse.ProtoReflect.Descriptor instead.
 func (*SetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 type ListChunksRequest struct {
@@ -4732,7 +4956,7 @@ type ListChunksRequest struct {
 
 func (x *ListChunksRequest) Reset() {
 	*x = ListChunksRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4744,7 +4968,7 @@ func (x *ListChunksRequest) String() string {
 func (*ListChunksRequest) ProtoMessage() {}
 
 func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4757,7 +4981,7 @@ func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksRequest.ProtoReflect.Descriptor instead.
 func (*ListChunksRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListChunksRequest) GetBranch() uint32 {
@@ -4819,7 +5043,7 @@ type ChunkName struct {
 
 func (x *ChunkName) Reset() {
 	*x = ChunkName{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4831,7 +5055,7 @@ func (x *ChunkName) String() string {
 func (*ChunkName) ProtoMessage() {}
 
 func (x *ChunkName) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4844,7 +5068,7 @@ func (x *ChunkName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkName.ProtoReflect.Descriptor instead.
 func (*ChunkName) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ChunkName) GetRel() *RelFork {
@@ -4871,7 +5095,7 @@ type ListChunksResponse struct {
 
 func (x *ListChunksResponse) Reset() {
 	*x = ListChunksResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4883,7 +5107,7 @@ func (x *ListChunksResponse) String() string {
 func (*ListChunksResponse) ProtoMessage() {}
 
 func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4896,7 +5120,7 @@ func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksResponse.ProtoReflect.Descriptor instead.
 func (*ListChunksResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListChunksResponse) GetChunks() []*ChunkInfo {
@@ -4933,7 +5157,7 @@ type ChunkInfo struct {
 
 func (x *ChunkInfo) Reset() {
 	*x = ChunkInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4945,7 +5169,7 @@ func (x *ChunkInfo) String() string {
 func (*ChunkInfo) ProtoMessage() {}
 
 func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4958,7 +5182,7 @@ func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkInfo.ProtoReflect.Descriptor instead.
 func (*ChunkInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ChunkInfo) GetChunk() *ChunkName {
@@ -5056,7 +5280,7 @@ type MoveChunkRequest struct {
 
 func (x *MoveChunkRequest) Reset() {
 	*x = MoveChunkRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5068,7 +5292,7 @@ func (x *MoveChunkRequest) String() string {
 func (*MoveChunkRequest) ProtoMessage() {}
 
 func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5081,7 +5305,7 @@ func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkRequest.ProtoReflect.Descriptor instead.
 func (*MoveChunkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MoveChunkRequest) GetChunk() *ChunkName {
@@ -5113,7 +5337,7 @@ type MoveChunkResponse struct {
 
 func (x *MoveChunkResponse) Reset() {
 	*x = MoveChunkResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5125,7 +5349,7 @@ func (x *MoveChunkResponse) String() string {
 func (*MoveChunkResponse) ProtoMessage() {}
 
 func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5138,7 +5362,7 @@ func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkResponse.ProtoReflect.Descriptor instead.
 func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 type MakeTokenRequest struct {
@@ -5151,7 +5375,7 @@ type MakeTokenRequest struct {
 
 func (x *MakeTokenRequest) Reset() {
 	*x = MakeTokenRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5163,7 +5387,7 @@ func (x *MakeTokenRequest) String() string {
 func (*MakeTokenRequest) ProtoMessage() {}
 
 func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5176,7 +5400,7 @@ func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MakeTokenRequest) GetSeconds() uint64 {
@@ -5202,7 +5426,7 @@ type MakeTokenResponse struct {
 
 func (x *MakeTokenResponse) Reset() {
 	*x = MakeTokenResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5438,7 @@ func (x *MakeTokenResponse) String() string {
 func (*MakeTokenResponse) ProtoMessage() {}
 
 func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5451,7 @@ func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenResponse.ProtoReflect.Descriptor instead.
 func (*MakeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *MakeTokenResponse) GetToken() string {
@@ -5252,7 +5476,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5264,7 +5488,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5277,7 +5501,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *IssueCertificateRequest) GetName() string {
@@ -5332,7 +5556,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5344,7 +5568,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5357,7 +5581,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *IssueCertificateResponse) GetCertificate() []byte {
@@ -5382,7 +5606,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5394,7 +5618,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5407,7 +5631,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 type ListCertificatesResponse struct {
@@ -5419,7 +5643,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5431,7 +5655,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5444,7 +5668,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
@@ -5469,7 +5693,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5481,7 +5705,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5494,7 +5718,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Certificate) GetSerial() string {
@@ -5556,7 +5780,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5568,7 +5792,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5581,7 +5805,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RevokeCertificateRequest) GetSerial() string {
@@ -5606,7 +5830,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5618,7 +5842,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5631,7 +5855,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 type RotateSecretsRequest struct {
@@ -5645,7 +5869,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5881,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5894,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RotateSecretsRequest) GetAuthority() bool {
@@ -5703,7 +5927,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5715,7 +5939,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5728,7 +5952,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RotateSecretsResponse) GetVersion() uint64 {
@@ -5750,7 +5974,7 @@ type ListNotableRequest struct {
 
 func (x *ListNotableRequest) Reset() {
 	*x = ListNotableRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5762,7 +5986,7 @@ func (x *ListNotableRequest) String() string {
 func (*ListNotableRequest) ProtoMessage() {}
 
 func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5775,7 +5999,7 @@ func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableRequest.ProtoReflect.Descriptor instead.
 func (*ListNotableRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ListNotableRequest) GetBranch() uint32 {
@@ -5817,7 +6041,7 @@ type ListNotableResponse struct {
 
 func (x *ListNotableResponse) Reset() {
 	*x = ListNotableResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5829,7 +6053,7 @@ func (x *ListNotableResponse) String() string {
 func (*ListNotableResponse) ProtoMessage() {}
 
 func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5842,7 +6066,7 @@ func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableResponse.ProtoReflect.Descriptor instead.
 func (*ListNotableResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListNotableResponse) GetTransactions() []*NotableTransaction {
@@ -5876,7 +6100,7 @@ type LSNRange struct {
 
 func (x *LSNRange) Reset() {
 	*x = LSNRange{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5888,7 +6112,7 @@ func (x *LSNRange) String() string {
 func (*LSNRange) ProtoMessage() {}
 
 func (x *LSNRange) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5901,7 +6125,7 @@ func (x *LSNRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LSNRange.ProtoReflect.Descriptor instead.
 func (*LSNRange) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LSNRange) GetAfter() uint64 {
@@ -5937,7 +6161,7 @@ type NotableTransaction struct {
 
 func (x *NotableTransaction) Reset() {
 	*x = NotableTransaction{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5949,7 +6173,7 @@ func (x *NotableTransaction) String() string {
 func (*NotableTransaction) ProtoMessage() {}
 
 func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5962,7 +6186,7 @@ func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableTransaction.ProtoReflect.Descriptor instead.
 func (*NotableTransaction) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *NotableTransaction) GetXid() uint32 {
@@ -6056,7 +6280,7 @@ type NotableFile struct {
 
 func (x *NotableFile) Reset() {
 	*x = NotableFile{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[85]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6068,7 +6292,7 @@ func (x *NotableFile) String() string {
 func (*NotableFile) ProtoMessage() {}
 
 func (x *NotableFile) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[85]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6081,7 +6305,7 @@ func (x *NotableFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableFile.ProtoReflect.Descriptor instead.
 func (*NotableFile) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *NotableFile) GetSpc() uint32 {
@@ -6137,7 +6361,7 @@ type LogicalMessage struct {
 
 func (x *LogicalMessage) Reset() {
 	*x = LogicalMessage{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[86]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6149,7 +6373,7 @@ func (x *LogicalMessage) String() string {
 func (*LogicalMessage) ProtoMessage() {}
 
 func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[86]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6162,7 +6386,7 @@ func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogicalMessage.ProtoReflect.Descriptor instead.
 func (*LogicalMessage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *LogicalMessage) GetPrefix() []byte {
@@ -6199,7 +6423,7 @@ type ListWritesRequest struct {
 
 func (x *ListWritesRequest) Reset() {
 	*x = ListWritesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[87]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6211,7 +6435,7 @@ func (x *ListWritesRequest) String() string {
 func (*ListWritesRequest) ProtoMessage() {}
 
 func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[87]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6224,7 +6448,7 @@ func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesRequest.ProtoReflect.Descriptor instead.
 func (*ListWritesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListWritesRequest) GetBranch() uint32 {
@@ -6277,7 +6501,7 @@ type ListWritesResponse struct {
 
 func (x *ListWritesResponse) Reset() {
 	*x = ListWritesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[88]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6289,7 +6513,7 @@ func (x *ListWritesResponse) String() string {
 func (*ListWritesResponse) ProtoMessage() {}
 
 func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[88]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6302,7 +6526,7 @@ func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesResponse.ProtoReflect.Descriptor instead.
 func (*ListWritesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListWritesResponse) GetAt() uint64 {
@@ -6372,7 +6596,7 @@ type CommitWrites struct {
 
 func (x *CommitWrites) Reset() {
 	*x = CommitWrites{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[89]
+	mi := &file_everpage_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6384,7 +6608,7 @@ func (x *CommitWrites) String() string {
 func (*CommitWrites) ProtoMessage() {}
 
 func (x *CommitWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[89]
+	mi := &file_everpage_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6397,7 +6621,7 @@ func (x *CommitWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitWrites.ProtoReflect.Descriptor instead.
 func (*CommitWrites) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CommitWrites) GetXid() uint32 {
@@ -6480,7 +6704,7 @@ type WriteBucket struct {
 
 func (x *WriteBucket) Reset() {
 	*x = WriteBucket{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[90]
+	mi := &file_everpage_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6492,7 +6716,7 @@ func (x *WriteBucket) String() string {
 func (*WriteBucket) ProtoMessage() {}
 
 func (x *WriteBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[90]
+	mi := &file_everpage_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6505,7 +6729,7 @@ func (x *WriteBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBucket.ProtoReflect.Descriptor instead.
 func (*WriteBucket) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *WriteBucket) GetSpc() uint32 {
@@ -6581,7 +6805,7 @@ type IssueEndpointCertificateRequest struct {
 
 func (x *IssueEndpointCertificateRequest) Reset() {
 	*x = IssueEndpointCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[91]
+	mi := &file_everpage_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6593,7 +6817,7 @@ func (x *IssueEndpointCertificateRequest) String() string {
 func (*IssueEndpointCertificateRequest) ProtoMessage() {}
 
 func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[91]
+	mi := &file_everpage_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6830,7 @@ func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueEndpointCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueEndpointCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *IssueEndpointCertificateRequest) GetRequest() []byte {
@@ -6631,7 +6855,7 @@ type ListAuthoritiesRequest struct {
 
 func (x *ListAuthoritiesRequest) Reset() {
 	*x = ListAuthoritiesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[92]
+	mi := &file_everpage_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6643,7 +6867,7 @@ func (x *ListAuthoritiesRequest) String() string {
 func (*ListAuthoritiesRequest) ProtoMessage() {}
 
 func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[92]
+	mi := &file_everpage_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6656,7 +6880,7 @@ func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 type ListAuthoritiesResponse struct {
@@ -6668,7 +6892,7 @@ type ListAuthoritiesResponse struct {
 
 func (x *ListAuthoritiesResponse) Reset() {
 	*x = ListAuthoritiesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[93]
+	mi := &file_everpage_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6680,7 +6904,7 @@ func (x *ListAuthoritiesResponse) String() string {
 func (*ListAuthoritiesResponse) ProtoMessage() {}
 
 func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[93]
+	mi := &file_everpage_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6693,7 +6917,7 @@ func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListAuthoritiesResponse) GetAuthorities() [][]byte {
@@ -6900,14 +7124,29 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04wait\x18\x03 \x01(\bR\x04wait\x12\x19\n" +
-	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\x81\x01\n" +
+	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\xa2\x01\n" +
 	"\rMountResponse\x12\x19\n" +
 	"\bno_store\x18\x01 \x01(\bR\anoStore\x12\x1a\n" +
 	"\bunstored\x18\x02 \x01(\tR\bunstored\x12\x1e\n" +
 	"\n" +
 	"superseded\x18\x03 \x01(\bR\n" +
 	"superseded\x12\x19\n" +
-	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\xee\x06\n" +
+	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\x12\x1f\n" +
+	"\vkeeps_limit\x18\x05 \x01(\bR\n" +
+	"keepsLimit\"\x8c\x01\n" +
+	"\x13PutFreeSpaceRequest\x12\x14\n" +
+	"\x05mount\x18\x01 \x01(\tR\x05mount\x12\x1b\n" +
+	"\tsystem_id\x18\x02 \x01(\x04R\bsystemId\x12\x1a\n" +
+	"\btimeline\x18\x03 \x01(\rR\btimeline\x12\x12\n" +
+	"\x04part\x18\x04 \x01(\fR\x04part\x12\x12\n" +
+	"\x04last\x18\x05 \x01(\bR\x04last\"\x16\n" +
+	"\x14PutFreeSpaceResponse\"N\n" +
+	"\x13GetFreeSpaceRequest\x12\x1b\n" +
+	"\tsystem_id\x18\x01 \x01(\x04R\bsystemId\x12\x1a\n" +
+	"\btimeline\x18\x02 \x01(\rR\btimeline\"A\n" +
+	"\x14GetFreeSpaceResponse\x12\x12\n" +
+	"\x04maps\x18\x01 \x01(\fR\x04maps\x12\x15\n" +
+	"\x06age_us\x18\x02 \x01(\x03R\x05ageUs\"\xee\x06\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -7277,7 +7516,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\"\x18\n" +
 	"\x16ListAuthoritiesRequest\";\n" +
 	"\x17ListAuthoritiesResponse\x12 \n" +
-	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xe7\x17\n" +
+	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\x93\x19\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12M\n" +
@@ -7292,7 +7531,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\vReportMount\x12\x1f.everpage.v1.ReportMountRequest\x1a\x1a.everpage.v1.MountResponse\x12L\n" +
 	"\fReleaseMount\x12 .everpage.v1.ReleaseMountRequest\x1a\x1a.everpage.v1.MountResponse\x12H\n" +
 	"\n" +
-	"CheckMount\x12\x1e.everpage.v1.CheckMountRequest\x1a\x1a.everpage.v1.MountResponse\x12I\n" +
+	"CheckMount\x12\x1e.everpage.v1.CheckMountRequest\x1a\x1a.everpage.v1.MountResponse\x12U\n" +
+	"\fPutFreeSpace\x12 .everpage.v1.PutFreeSpaceRequest\x1a!.everpage.v1.PutFreeSpaceResponse(\x01\x12S\n" +
+	"\fGetFreeSpace\x12 .everpage.v1.GetFreeSpaceRequest\x1a!.everpage.v1.GetFreeSpaceResponse\x12I\n" +
 	"\bReadTail\x12\x1c.everpage.v1.ReadTailRequest\x1a\x1d.everpage.v1.ReadTailResponse0\x01\x12R\n" +
 	"\vReadWALFile\x12\x1f.everpage.v1.ReadWALFileRequest\x1a .everpage.v1.ReadWALFileResponse0\x01\x12@\n" +
 	"\x05Check\x12\x19.everpage.v1.CheckRequest\x1a\x1a.everpage.v1.CheckResponse0\x01\x12A\n" +
@@ -7335,7 +7576,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),                 // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),                // 1: everpage.v1.ActivityResponse
@@ -7369,80 +7610,84 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ReleaseMountRequest)(nil),             // 29: everpage.v1.ReleaseMountRequest
 	(*CheckMountRequest)(nil),               // 30: everpage.v1.CheckMountRequest
 	(*MountResponse)(nil),                   // 31: everpage.v1.MountResponse
-	(*NodeStatus)(nil),                      // 32: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),                    // 33: everpage.v1.FollowStatus
-	(*StandbyStatus)(nil),                   // 34: everpage.v1.StandbyStatus
-	(*RepairRequest)(nil),                   // 35: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),                  // 36: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),                 // 37: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),                     // 38: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),                    // 39: everpage.v1.InfoResponse
-	(*Proof)(nil),                           // 40: everpage.v1.Proof
-	(*ReportProofRequest)(nil),              // 41: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),             // 42: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                      // 43: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),                    // 44: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                      // 45: everpage.v1.LostCommit
-	(*CheckRequest)(nil),                    // 46: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),                   // 47: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),          // 48: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),         // 49: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),                 // 50: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),                // 51: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),              // 52: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),             // 53: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),                  // 54: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),                 // 55: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),               // 56: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),              // 57: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                       // 58: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),                    // 59: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),                // 60: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),               // 61: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),               // 62: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),              // 63: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),               // 64: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                       // 65: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),              // 66: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                       // 67: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),                // 68: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),               // 69: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),                // 70: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),               // 71: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),         // 72: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 73: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),         // 74: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),        // 75: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),                     // 76: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),        // 77: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil),       // 78: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),            // 79: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),           // 80: everpage.v1.RotateSecretsResponse
-	(*ListNotableRequest)(nil),              // 81: everpage.v1.ListNotableRequest
-	(*ListNotableResponse)(nil),             // 82: everpage.v1.ListNotableResponse
-	(*LSNRange)(nil),                        // 83: everpage.v1.LSNRange
-	(*NotableTransaction)(nil),              // 84: everpage.v1.NotableTransaction
-	(*NotableFile)(nil),                     // 85: everpage.v1.NotableFile
-	(*LogicalMessage)(nil),                  // 86: everpage.v1.LogicalMessage
-	(*ListWritesRequest)(nil),               // 87: everpage.v1.ListWritesRequest
-	(*ListWritesResponse)(nil),              // 88: everpage.v1.ListWritesResponse
-	(*CommitWrites)(nil),                    // 89: everpage.v1.CommitWrites
-	(*WriteBucket)(nil),                     // 90: everpage.v1.WriteBucket
-	(*IssueEndpointCertificateRequest)(nil), // 91: everpage.v1.IssueEndpointCertificateRequest
-	(*ListAuthoritiesRequest)(nil),          // 92: everpage.v1.ListAuthoritiesRequest
-	(*ListAuthoritiesResponse)(nil),         // 93: everpage.v1.ListAuthoritiesResponse
-	nil,                                     // 94: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                                     // 95: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                      // 96: everpage.v1.Collecting
-	(*DiskBudget)(nil),                      // 97: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                      // 98: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),                    // 99: everpage.v1.LocalHistory
-	(*RelFork)(nil),                         // 100: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),                // 101: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),              // 102: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),             // 103: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),             // 104: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),            // 105: everpage.v1.RemoveSourceResponse
+	(*PutFreeSpaceRequest)(nil),             // 32: everpage.v1.PutFreeSpaceRequest
+	(*PutFreeSpaceResponse)(nil),            // 33: everpage.v1.PutFreeSpaceResponse
+	(*GetFreeSpaceRequest)(nil),             // 34: everpage.v1.GetFreeSpaceRequest
+	(*GetFreeSpaceResponse)(nil),            // 35: everpage.v1.GetFreeSpaceResponse
+	(*NodeStatus)(nil),                      // 36: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),                    // 37: everpage.v1.FollowStatus
+	(*StandbyStatus)(nil),                   // 38: everpage.v1.StandbyStatus
+	(*RepairRequest)(nil),                   // 39: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),                  // 40: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),                 // 41: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),                     // 42: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),                    // 43: everpage.v1.InfoResponse
+	(*Proof)(nil),                           // 44: everpage.v1.Proof
+	(*ReportProofRequest)(nil),              // 45: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),             // 46: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                      // 47: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),                    // 48: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                      // 49: everpage.v1.LostCommit
+	(*CheckRequest)(nil),                    // 50: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),                   // 51: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),          // 52: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),         // 53: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),                 // 54: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),                // 55: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),              // 56: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),             // 57: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),                  // 58: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),                 // 59: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),               // 60: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),              // 61: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                       // 62: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),                    // 63: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),                // 64: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),               // 65: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),               // 66: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),              // 67: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),               // 68: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                       // 69: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),              // 70: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                       // 71: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),                // 72: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),               // 73: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),                // 74: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),               // 75: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),         // 76: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 77: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),         // 78: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),        // 79: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),                     // 80: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),        // 81: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),       // 82: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),            // 83: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),           // 84: everpage.v1.RotateSecretsResponse
+	(*ListNotableRequest)(nil),              // 85: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),             // 86: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                        // 87: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),              // 88: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),                     // 89: everpage.v1.NotableFile
+	(*LogicalMessage)(nil),                  // 90: everpage.v1.LogicalMessage
+	(*ListWritesRequest)(nil),               // 91: everpage.v1.ListWritesRequest
+	(*ListWritesResponse)(nil),              // 92: everpage.v1.ListWritesResponse
+	(*CommitWrites)(nil),                    // 93: everpage.v1.CommitWrites
+	(*WriteBucket)(nil),                     // 94: everpage.v1.WriteBucket
+	(*IssueEndpointCertificateRequest)(nil), // 95: everpage.v1.IssueEndpointCertificateRequest
+	(*ListAuthoritiesRequest)(nil),          // 96: everpage.v1.ListAuthoritiesRequest
+	(*ListAuthoritiesResponse)(nil),         // 97: everpage.v1.ListAuthoritiesResponse
+	nil,                                     // 98: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                                     // 99: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                      // 100: everpage.v1.Collecting
+	(*DiskBudget)(nil),                      // 101: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                      // 102: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),                    // 103: everpage.v1.LocalHistory
+	(*RelFork)(nil),                         // 104: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),                // 105: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 106: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 107: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),             // 108: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 109: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -7452,47 +7697,47 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	4,   // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
 	7,   // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
 	14,  // 6: everpage.v1.TakeOverOutcome.pending:type_name -> everpage.v1.PendingTakeOver
-	32,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	33,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	36,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	37,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
 	24,  // 9: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
 	27,  // 10: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
 	26,  // 11: everpage.v1.MountReport.usage:type_name -> everpage.v1.MountUsage
 	25,  // 12: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
 	25,  // 13: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
-	96,  // 14: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	97,  // 15: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	98,  // 16: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	99,  // 17: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	34,  // 18: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
+	100, // 14: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	101, // 15: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	102, // 16: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	103, // 17: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	38,  // 18: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
 	14,  // 19: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
 	15,  // 20: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
-	37,  // 21: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	43,  // 22: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	40,  // 23: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	40,  // 24: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	45,  // 25: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	37,  // 26: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	44,  // 27: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	94,  // 28: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	95,  // 29: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	58,  // 30: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	59,  // 31: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	100, // 32: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	65,  // 33: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	100, // 34: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	67,  // 35: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	65,  // 36: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	59,  // 37: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	65,  // 38: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	76,  // 39: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	84,  // 40: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	83,  // 41: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	85,  // 42: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	86,  // 43: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	83,  // 44: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	89,  // 45: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	90,  // 46: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	86,  // 47: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	41,  // 21: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	47,  // 22: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	44,  // 23: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	44,  // 24: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	49,  // 25: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	41,  // 26: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	48,  // 27: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	98,  // 28: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	99,  // 29: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	62,  // 30: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	63,  // 31: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	104, // 32: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	69,  // 33: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	104, // 34: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	71,  // 35: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	69,  // 36: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	63,  // 37: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	69,  // 38: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	80,  // 39: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	88,  // 40: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	87,  // 41: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	89,  // 42: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	90,  // 43: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	87,  // 44: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	93,  // 45: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	94,  // 46: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	90,  // 47: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
 	5,   // 48: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
 	16,  // 49: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
 	8,   // 50: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
@@ -7501,76 +7746,80 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	12,  // 53: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
 	17,  // 54: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
 	22,  // 55: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	38,  // 56: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	48,  // 57: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	42,  // 56: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	52,  // 57: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
 	28,  // 58: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
 	29,  // 59: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
 	30,  // 60: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	50,  // 61: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	52,  // 62: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	46,  // 63: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	35,  // 64: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	54,  // 65: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	56,  // 66: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	60,  // 67: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	62,  // 68: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 69: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	64,  // 70: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	68,  // 71: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	70,  // 72: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	72,  // 73: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	91,  // 74: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	92,  // 75: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	74,  // 76: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	77,  // 77: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	79,  // 78: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	41,  // 79: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 80: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	81,  // 81: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	87,  // 82: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	101, // 83: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	102, // 84: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	103, // 85: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 86: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 87: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 88: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 89: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 90: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 91: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	18,  // 92: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 93: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	39,  // 94: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	49,  // 95: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	31,  // 96: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	31,  // 97: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	31,  // 98: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	51,  // 99: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	53,  // 100: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	47,  // 101: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	36,  // 102: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	55,  // 103: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	57,  // 104: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	61,  // 105: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	63,  // 106: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 107: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	66,  // 108: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	69,  // 109: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	71,  // 110: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	73,  // 111: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	73,  // 112: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	93,  // 113: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	75,  // 114: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	78,  // 115: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	80,  // 116: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	42,  // 117: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 118: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	82,  // 119: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	88,  // 120: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 121: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	104, // 122: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	105, // 123: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	86,  // [86:124] is the sub-list for method output_type
-	48,  // [48:86] is the sub-list for method input_type
+	32,  // 61: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
+	34,  // 62: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
+	54,  // 63: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	56,  // 64: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	50,  // 65: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	39,  // 66: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	58,  // 67: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	60,  // 68: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	64,  // 69: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	66,  // 70: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 71: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	68,  // 72: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	72,  // 73: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	74,  // 74: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	76,  // 75: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	95,  // 76: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	96,  // 77: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	78,  // 78: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	81,  // 79: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	83,  // 80: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	45,  // 81: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 82: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	85,  // 83: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	91,  // 84: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	105, // 85: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	106, // 86: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	107, // 87: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 88: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 89: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 90: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 91: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 92: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 93: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	18,  // 94: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 95: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	43,  // 96: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	53,  // 97: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	31,  // 98: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	31,  // 99: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	31,  // 100: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	33,  // 101: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
+	35,  // 102: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
+	55,  // 103: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	57,  // 104: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	51,  // 105: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	40,  // 106: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	59,  // 107: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	61,  // 108: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	65,  // 109: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	67,  // 110: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 111: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	70,  // 112: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	73,  // 113: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	75,  // 114: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	77,  // 115: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	77,  // 116: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	97,  // 117: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	79,  // 118: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	82,  // 119: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	84,  // 120: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	46,  // 121: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 122: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	86,  // 123: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	92,  // 124: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 125: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	108, // 126: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	109, // 127: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	88,  // [88:128] is the sub-list for method output_type
+	48,  // [48:88] is the sub-list for method input_type
 	48,  // [48:48] is the sub-list for extension type_name
 	48,  // [48:48] is the sub-list for extension extendee
 	0,   // [0:48] is the sub-list for field type_name
@@ -7584,14 +7833,14 @@ func file_everpage_v1_admin_proto_init() {
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}
-	file_everpage_v1_admin_proto_msgTypes[43].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   96,
+			NumMessages:   100,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

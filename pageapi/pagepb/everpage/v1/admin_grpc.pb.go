@@ -31,6 +31,8 @@ const (
 	AdminService_ReportMount_FullMethodName              = "/everpage.v1.AdminService/ReportMount"
 	AdminService_ReleaseMount_FullMethodName             = "/everpage.v1.AdminService/ReleaseMount"
 	AdminService_CheckMount_FullMethodName               = "/everpage.v1.AdminService/CheckMount"
+	AdminService_PutFreeSpace_FullMethodName             = "/everpage.v1.AdminService/PutFreeSpace"
+	AdminService_GetFreeSpace_FullMethodName             = "/everpage.v1.AdminService/GetFreeSpace"
 	AdminService_ReadTail_FullMethodName                 = "/everpage.v1.AdminService/ReadTail"
 	AdminService_ReadWALFile_FullMethodName              = "/everpage.v1.AdminService/ReadWALFile"
 	AdminService_Check_FullMethodName                    = "/everpage.v1.AdminService/Check"
@@ -87,6 +89,10 @@ type AdminServiceClient interface {
 	ReleaseMount(ctx context.Context, in *ReleaseMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
 	// CheckMount reports whether a recovery from the object store would serve a mount.
 	CheckMount(ctx context.Context, in *CheckMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
+	// PutFreeSpace replaces the free space maps that this node keeps for the successor of a mounted primary.
+	PutFreeSpace(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[PutFreeSpaceRequest, PutFreeSpaceResponse], error)
+	// GetFreeSpace returns them.
+	GetFreeSpace(ctx context.Context, in *GetFreeSpaceRequest, opts ...grpc.CallOption) (*GetFreeSpaceResponse, error)
 	// ReadTail sends the WAL that a restored copy continues from: the segment in which the last record before an LSN
 	// ends, up to that end.
 	ReadTail(ctx context.Context, in *ReadTailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadTailResponse], error)
@@ -276,9 +282,32 @@ func (c *adminServiceClient) CheckMount(ctx context.Context, in *CheckMountReque
 	return out, nil
 }
 
+func (c *adminServiceClient) PutFreeSpace(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[PutFreeSpaceRequest, PutFreeSpaceResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[0], AdminService_PutFreeSpace_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[PutFreeSpaceRequest, PutFreeSpaceResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AdminService_PutFreeSpaceClient = grpc.ClientStreamingClient[PutFreeSpaceRequest, PutFreeSpaceResponse]
+
+func (c *adminServiceClient) GetFreeSpace(ctx context.Context, in *GetFreeSpaceRequest, opts ...grpc.CallOption) (*GetFreeSpaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetFreeSpaceResponse)
+	err := c.cc.Invoke(ctx, AdminService_GetFreeSpace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) ReadTail(ctx context.Context, in *ReadTailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadTailResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[0], AdminService_ReadTail_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[1], AdminService_ReadTail_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -297,7 +326,7 @@ type AdminService_ReadTailClient = grpc.ServerStreamingClient[ReadTailResponse]
 
 func (c *adminServiceClient) ReadWALFile(ctx context.Context, in *ReadWALFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadWALFileResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[1], AdminService_ReadWALFile_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[2], AdminService_ReadWALFile_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -316,7 +345,7 @@ type AdminService_ReadWALFileClient = grpc.ServerStreamingClient[ReadWALFileResp
 
 func (c *adminServiceClient) Check(ctx context.Context, in *CheckRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CheckResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[2], AdminService_Check_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[3], AdminService_Check_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -582,6 +611,10 @@ type AdminServiceServer interface {
 	ReleaseMount(context.Context, *ReleaseMountRequest) (*MountResponse, error)
 	// CheckMount reports whether a recovery from the object store would serve a mount.
 	CheckMount(context.Context, *CheckMountRequest) (*MountResponse, error)
+	// PutFreeSpace replaces the free space maps that this node keeps for the successor of a mounted primary.
+	PutFreeSpace(grpc.ClientStreamingServer[PutFreeSpaceRequest, PutFreeSpaceResponse]) error
+	// GetFreeSpace returns them.
+	GetFreeSpace(context.Context, *GetFreeSpaceRequest) (*GetFreeSpaceResponse, error)
 	// ReadTail sends the WAL that a restored copy continues from: the segment in which the last record before an LSN
 	// ends, up to that end.
 	ReadTail(*ReadTailRequest, grpc.ServerStreamingServer[ReadTailResponse]) error
@@ -679,6 +712,12 @@ func (UnimplementedAdminServiceServer) ReleaseMount(context.Context, *ReleaseMou
 }
 func (UnimplementedAdminServiceServer) CheckMount(context.Context, *CheckMountRequest) (*MountResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckMount not implemented")
+}
+func (UnimplementedAdminServiceServer) PutFreeSpace(grpc.ClientStreamingServer[PutFreeSpaceRequest, PutFreeSpaceResponse]) error {
+	return status.Error(codes.Unimplemented, "method PutFreeSpace not implemented")
+}
+func (UnimplementedAdminServiceServer) GetFreeSpace(context.Context, *GetFreeSpaceRequest) (*GetFreeSpaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetFreeSpace not implemented")
 }
 func (UnimplementedAdminServiceServer) ReadTail(*ReadTailRequest, grpc.ServerStreamingServer[ReadTailResponse]) error {
 	return status.Error(codes.Unimplemented, "method ReadTail not implemented")
@@ -1006,6 +1045,31 @@ func _AdminService_CheckMount_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).CheckMount(ctx, req.(*CheckMountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_PutFreeSpace_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(AdminServiceServer).PutFreeSpace(&grpc.GenericServerStream[PutFreeSpaceRequest, PutFreeSpaceResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AdminService_PutFreeSpaceServer = grpc.ClientStreamingServer[PutFreeSpaceRequest, PutFreeSpaceResponse]
+
+func _AdminService_GetFreeSpace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetFreeSpaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GetFreeSpace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GetFreeSpace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GetFreeSpace(ctx, req.(*GetFreeSpaceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1499,6 +1563,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _AdminService_CheckMount_Handler,
 		},
 		{
+			MethodName: "GetFreeSpace",
+			Handler:    _AdminService_GetFreeSpace_Handler,
+		},
+		{
 			MethodName: "Repair",
 			Handler:    _AdminService_Repair_Handler,
 		},
@@ -1588,6 +1656,11 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "PutFreeSpace",
+			Handler:       _AdminService_PutFreeSpace_Handler,
+			ClientStreams: true,
+		},
 		{
 			StreamName:    "ReadTail",
 			Handler:       _AdminService_ReadTail_Handler,

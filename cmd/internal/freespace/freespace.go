@@ -1,5 +1,6 @@
-// Package freespace carries a branch's free space maps from one of its servers to a later one. WAL does not cover them,
-// and VACUUM skips all-visible pages, so a server without them would never reuse what an earlier one has freed.
+// Package freespace carries free space maps from a server to its successor: a branch's through a Cache, and a primary's
+// through the Store of each node. WAL does not cover them, and VACUUM skips all-visible pages, so a server without them
+// would never reuse what an earlier one has freed.
 //
 // PostgreSQL checks each page that a map proposes, so a map may be outdated or wrong. But it must not name a block beyond
 // its relation's end, on which the minor releases before May 2024 fail.
