@@ -273,39 +273,32 @@ func (f *final) block(key pg.PageKey, size uint32, theirs pg.Page) error {
 			return nil
 		}
 	}
-	kind := kindOf(theirs)
-	if kind == pageHeap && ours.Flags()&^theirs.Flags()&pg.PageAllVisible != 0 {
-		f.differs(key.String(), "the page is marked all-visible in Everpage, but not on the primary")
-		return nil
-	}
-	image := append(pg.Page{}, theirs...)
-	if kind == pageSequence && kindOf(ours) == pageSequence {
-		maskSequenceValue(ours)
-		maskSequenceValue(theirs)
-	}
-	for _, p := range []pg.Page{ours, theirs} {
-		if err := maskKind(kind, p, key); err != nil {
-			f.differs(key.String(), err.Error())
-			return nil
-		}
-	}
-	if at := firstDiff(ours, theirs); at >= 0 {
-		if kind == pageSPGist && key.Block == 0 && spgistCacheOnly(ours, theirs) {
-			f.rep.Tolerated[tolSPGist]++
-			return nil
-		}
-		f.report.mismatch(Mismatch{
-			LSN: f.at, Record: "final", Page: key.String(), Offset: at, Ours: firstBytes(ours, at), Theirs: firstBytes(theirs, at),
-			Text: fmt.Sprintf("%s page with LSN %s", kind, image.LSN()),
-		})
-		return nil
-	}
-	if kind == pageSequence {
-		f.rep.Tolerated[tolSequence]++
-	} else {
-		f.rep.Tolerated[tolLSN]++
-	}
+	f.contents(key, ours, theirs)
 	return nil
+}
+
+// contents compares two versions of a page as far as WAL defines them.
+func (f *final) contents(key pg.PageKey, ours, theirs pg.Page) {
+	switch redo.ComparePages(key, ours, theirs, &f.scratch) {
+	case redo.PagesAgree:
+		f.rep.Tolerated[tolLSN]++
+	case redo.PagesAgreeButSequence:
+		f.rep.Tolerated[tolSequence]++
+	case redo.PagesAgreeButCache:
+		f.rep.Tolerated[tolSPGist]++
+	case redo.PagesUnknown:
+		f.differs(key.String(), fmt.Sprintf("unknown page type (special space at %d)", theirs.Special()))
+	case redo.PagesDifferInVisibility:
+		f.differs(key.String(), "the page is marked all-visible in Everpage, but not on the primary")
+	case redo.PagesDiffer:
+		maskedOurs, maskedTheirs := f.scratch.Ours[:], f.scratch.Image[:]
+		at := firstDiff(maskedOurs, maskedTheirs)
+		f.report.mismatch(Mismatch{
+			LSN: f.at, Record: "final", Page: key.String(), Offset: at,
+			Ours: firstBytes(maskedOurs, at), Theirs: firstBytes(maskedTheirs, at),
+			Text: fmt.Sprintf("%s page with LSN %s", redo.MethodOf(theirs), theirs.LSN()),
+		})
+	}
 }
 
 func firstDiff(a, b []byte) int {
