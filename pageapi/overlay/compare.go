@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -14,13 +15,16 @@ const comparePages = 32
 
 // compare returns the differences of those local pages that resemble the nodes'.
 func (f *File) compare(ctx context.Context, blocks []pg.BlockNumber) ([]difference, error) {
+	server := f.dir.observeServer() // before any page is read
+	defer f.dir.saveMismatches()
 	share := max(comparePages, len(blocks)/f.dir.workers+1)
 	shares := slices.Collect(slices.Chunk(blocks, share))
 	results := make([][]difference, len(shares))
 	g, ctx := errgroup.WithContext(ctx)
 	for i, blocks := range shares {
 		g.Go(func() (err error) {
-			results[i], err = f.compareSerially(ctx, blocks)
+			c := &comparison{file: f, server: server, base: f.dir.Base().LSN}
+			results[i], err = c.run(ctx, blocks)
 			return err
 		})
 	}
@@ -30,10 +34,18 @@ func (f *File) compare(ctx context.Context, blocks []pg.BlockNumber) ([]differen
 	return slices.Concat(results...), nil
 }
 
-func (f *File) compareSerially(ctx context.Context, blocks []pg.BlockNumber) (differences []difference, err error) {
+// comparison compares pages of one file with the nodes', one at a time.
+type comparison struct {
+	file    *File
+	server  serverState
+	base    pg.LSN
+	scratch redo.CheckScratch
+}
+
+func (c *comparison) run(ctx context.Context, blocks []pg.BlockNumber) (differences []difference, err error) {
+	f := c.file
 	remote := make([]byte, min(len(blocks), comparePages)*pg.BlockSize)
 	page := make([]byte, pg.BlockSize)
-	dropHints := f.dir.mayDropHints()
 	for part := range slices.Chunk(blocks, comparePages) {
 		if err := f.dir.readAtBase(ctx, f.seg, part, remote[:len(part)*pg.BlockSize], nil); err != nil {
 			return nil, err
@@ -45,13 +57,29 @@ func (f *File) compareSerially(ctx context.Context, blocks []pg.BlockNumber) (di
 			if err != nil {
 				return nil, err
 			}
-			if dropHints && addsOnlyHints(page, pageAt(remote, i)) {
-				copy(page, pageAt(remote, i))
-			}
-			if diff, ok := differenceOf(block, page, pageAt(remote, i)); ok {
+			if diff, ok := c.reduce(block, page, pageAt(remote, i)); ok {
 				differences = append(differences, diff)
 			}
 		}
 	}
 	return differences, nil
+}
+
+// reduce returns what is stored in place of a page, which it may overwrite. ok is false if the page stays local.
+func (c *comparison) reduce(block pg.BlockNumber, page, remote pg.Page) (diff difference, ok bool) {
+	verdict := c.check(block, page, remote)
+	if verdict == pageMismatched {
+		c.file.recordMismatch(block, page.LSN(), remote.LSN())
+	}
+	if verdict == pageMismatched || verdict == pageSuspect {
+		return difference{}, false
+	}
+	// A tool that writes a backup to the directory may verify each byte afterwards, but a server does not.
+	if verdict == pageAgrees && c.server.running {
+		adoptFreeSpace(page, remote)
+	}
+	if c.server.standby && c.file.dir.o.DropHints && addsOnlyHints(page, remote) {
+		copy(page, remote)
+	}
+	return differenceOf(block, page, remote, c.file.dir.origin.Format)
 }

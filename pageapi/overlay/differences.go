@@ -26,14 +26,20 @@ type difference struct {
 	xor   []byte         // of that page and the nodes', compressed; empty if they are equal
 }
 
-// differenceOf compares a page with the nodes' version, which it overwrites. ok is false if they differ too much.
-func differenceOf(block pg.BlockNumber, page, remote []byte) (diff difference, ok bool) {
+// differenceOf compares a page with the nodes', for an overlay of a format version. ok is false if they differ too much.
+func differenceOf(block pg.BlockNumber, page, remote []byte, version int) (diff difference, ok bool) {
 	diff = difference{block: block, hash: xxhash.Sum64(page)}
 	if bytes.Equal(page, remote) {
 		return diff, true
 	}
-	subtle.XORBytes(remote, remote, page)
-	compressed, err := minlz.Encode(nil, remote, minlz.LevelFastest)
+	var tuples []int
+	if version >= columnsFormat {
+		tuples = tupleOffsets(remote)
+	}
+	xor := make([]byte, xorSize(tuples))
+	subtle.XORBytes(xor, remote, page)
+	gatherColumns(xor, tuples)
+	compressed, err := minlz.Encode(nil, xor, minlz.LevelBalanced) // the fastest level misses the period of the tuples
 	if err != nil || len(compressed) > maxDifference {
 		return diff, false
 	}
@@ -45,9 +51,17 @@ func differenceOf(block pg.BlockNumber, page, remote []byte) (diff difference, o
 func (d difference) apply(page []byte) bool {
 	if len(d.xor) > 0 {
 		xor, err := minlz.Decode(nil, d.xor)
-		if err != nil || len(xor) != len(page) {
+		if err != nil {
 			return false
 		}
+		var tuples []int
+		if len(xor) > pg.BlockSize {
+			tuples = tupleOffsets(page)
+		}
+		if len(xor) != xorSize(tuples) {
+			return false
+		}
+		scatterColumns(xor, tuples)
 		subtle.XORBytes(page, page, xor)
 	}
 	return xxhash.Sum64(page) == d.hash

@@ -8,15 +8,6 @@ import (
 	"everpage/wal/pg"
 )
 
-// mayDropHints holds only under a server. A tool that writes a backup to the directory may verify each byte afterwards.
-func (d *Dir) mayDropHints() bool {
-	if !d.o.DropHints {
-		return false
-	}
-	_, err := d.disk.lstat("postmaster.pid")
-	return err == nil
-}
-
 // addsOnlyHints reports whether a page equals the nodes' heap page, including its LSN and checksum, except that tuples have
 // more hint bits. PostgreSQL may lose such a change at any time, since it is not in the WAL.
 func addsOnlyHints(page, remote pg.Page) bool {

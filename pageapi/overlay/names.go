@@ -336,6 +336,7 @@ func (d *Dir) forget(p string, f *File) {
 
 // Rmdir removes an empty directory.
 func (d *Dir) Rmdir(p string) error {
+	d.noteRemovedDirectory(p)
 	names, err := d.ReadDir(p)
 	if err != nil {
 		return err

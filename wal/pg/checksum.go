@@ -64,3 +64,33 @@ func (p Page) SetChecksum(block BlockNumber) {
 		p.SetStoredChecksum(Checksum(p, block))
 	}
 }
+
+// ChecksumRow is the number of bytes in which each of the checksum's interleaved sums has one word.
+const ChecksumRow = 4 * len(checksumSeeds)
+
+// BalanceChecksum overwrites the ChecksumRow bytes before end, so that p[:end] contributes to a checksum exactly what
+// old[:end] does. end is a multiple of 4, and those bytes lie behind the page header.
+func (p Page) BalanceChecksum(old Page, end int) {
+	start := end - ChecksumRow
+	have := partialSums(p[:start])
+	want := partialSums(old[:start])
+	for at := start; at < end; at += 4 {
+		lane := at % ChecksumRow / 4
+		word := binary.LittleEndian.Uint32(old[at:])
+		binary.LittleEndian.PutUint32(p[at:], word^want[lane]^have[lane])
+	}
+}
+
+// partialSums returns the interleaved sums after the first words of a page.
+func partialSums(prefix []byte) [32]uint32 {
+	sums := checksumSeeds
+	for at := 0; at < len(prefix); at += 4 {
+		word := binary.LittleEndian.Uint32(prefix[at:])
+		if at == offPageChecksum {
+			word &^= 0xFFFF
+		}
+		lane := at % ChecksumRow / 4
+		sums[lane] = mix(sums[lane] ^ word)
+	}
+	return sums
+}
