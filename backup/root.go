@@ -29,7 +29,8 @@ const (
 	SupersededRoot = 4
 	// MountsRoot is the format of a root that lists the leases of mounts, which an older release would let expire.
 	MountsRoot = 5
-	// TakeOversRoot is the format of a root that records take-overs, whose fence an older release would lift.
+	// TakeOversRoot is the format of a root that records take-overs, whose fence an older release would lift, or mounts
+	// that keep their limit or report a mismatch.
 	TakeOversRoot = 6
 
 	rootFormat = TakeOversRoot
@@ -114,6 +115,11 @@ type Mount struct {
 	ID, Role   string
 	NextBranch uint32 `json:",omitempty"`
 	NextLSN    pg.LSN `json:",omitempty"`
+
+	// These require TakeOversRoot.
+	KeepsLimit bool          `json:",omitempty"`
+	Timeline   pg.TimelineID `json:",omitempty"` // only with KeepsLimit
+	Mismatch   string        `json:",omitempty"`
 }
 
 // Keep is the part of the retention policy that is independent of the horizon: see command.Keep.

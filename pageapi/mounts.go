@@ -30,7 +30,7 @@ type Mount struct {
 	// Pos is where its remote pages are. Its LSN never decreases. Below the horizon, it must already be pinned.
 	Pos Position
 	// Next, if not zero, is a later position that it is about to move to. It need not be readable yet, and stays pinned
-	// until Pos moves or another Next is reported.
+	// until Pos moves or another Next is reported. With KeepsLimit, one that is stored gives way to no earlier one.
 	Next Position
 	// History also holds the history after Pos, until Pos has not moved for 24 hours in which WAL arrived.
 	History bool
@@ -93,7 +93,7 @@ const (
 )
 
 // ReportMount creates or updates the lease of a mount. It fails with OutOfWindow if a position cannot be pinned, and
-// with Invalid if the cluster cannot have mounts.
+// with Invalid if the cluster cannot have such a mount. See also [ErrMountSuperseded].
 func (c *Client) ReportMount(ctx context.Context, m Mount) error {
 	if m.For < 0 || m.For > math.MaxUint32*time.Second {
 		return Errorf(Invalid, "invalid lease duration %s", m.For)
@@ -104,12 +104,35 @@ func (c *Client) ReportMount(ctx context.Context, m Mount) error {
 		Report: &pb.MountReport{
 			Role: string(m.Role), NextBranch: m.Next.Branch, NextLsn: uint64(m.Next.LSN), Problem: pg.Text(m.Problem),
 			RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, UsedBytes: m.UsedBytes, LimitBytes: m.LimitBytes,
+			KeepsLimit: m.KeepsLimit, Timeline: m.Timeline, ShutdownLsn: uint64(m.Shutdown), Mismatch: pg.Text(m.Mismatch),
+			Usage: m.Usage.toWire(),
 		},
 	}
-	_, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
+	resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
 		return admin.ReportMount(ctx, req)
 	})
-	return err
+	switch {
+	case err != nil:
+		return err
+	case resp.Superseded:
+		return &Error{Invalid, ErrMountSuperseded}
+	case resp.KeepsLimit != m.KeepsLimit:
+		return errLimitIgnored
+	}
+	return nil
+}
+
+var errLimitIgnored = Errorf(Invalid, "a mount that keeps its limit as a primary requires release 0.7 or later on all nodes")
+
+func (u MountUsage) toWire() *pb.MountUsage {
+	if u == (MountUsage{}) {
+		return nil
+	}
+	return &pb.MountUsage{
+		PageBytes: u.PageBytes, CacheBytes: u.CacheBytes, WalBytes: u.WALBytes, UnloggedBytes: u.UnloggedBytes,
+		TemporaryBytes: u.TemporaryBytes, OtherBytes: u.OtherBytes, FreeBytes: u.FreeBytes,
+		Reads: u.Reads, Misses: u.Misses, MissLatencyUs: u.MissLatency.Microseconds(), Behind: string(u.Behind),
+	}
 }
 
 // ReleaseMount ends the lease of a mount, if it has one.
@@ -121,11 +144,15 @@ func (c *Client) ReleaseMount(ctx context.Context, m Mount) error {
 }
 
 // AwaitMountStored waits until a recovery from the object store would have the last reported position of a mount
-// readable and pinned. If ctx ends first, the error says what is missing.
+// readable and pinned. With KeepsLimit, that includes Next. It fails with NotFound if the lease has other positions.
+// If ctx ends first, the error says what is missing.
 func (c *Client) AwaitMountStored(ctx context.Context, m Mount) error {
 	var failure error
 	for wait := false; ; wait = true {
 		req := &pb.CheckMountRequest{Id: m.ID, Lsn: uint64(m.Pos.LSN), Wait: wait}
+		if m.KeepsLimit {
+			req.NextLsn = uint64(m.Next.LSN)
+		}
 		resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
 			return admin.CheckMount(ctx, req)
 		})
@@ -141,6 +168,8 @@ func (c *Client) AwaitMountStored(ctx context.Context, m Mount) error {
 			return err
 		case resp.NoStore:
 			return &Error{Invalid, ErrNoObjectStore}
+		case resp.NextLsn != req.NextLsn:
+			return errLimitIgnored
 		case resp.Unstored == "":
 			return nil
 		default:

@@ -54,6 +54,7 @@ const gapPatience = 10 * time.Minute
 // Status is the progress of an Archiver.
 type Status struct {
 	Begin, End pg.LSN // the newest contiguous range of archived WAL; 0: not known yet
+	PieceEnd   pg.LSN // the last End within a segment; a record ends there, which it need not at the end of a segment
 	Durable    pg.LSN // of the spool
 	Gaps       []Gap  // what is missing before Begin
 	Segments   uint64 // uploaded since the start
@@ -343,7 +344,12 @@ func (a *Archiver) upload(ctx context.Context, spool Spool, due bool) error {
 }
 
 func (a *Archiver) moved(ctx context.Context, end pg.LSN) error {
-	a.update(func(s *Status) { s.End, s.Moved = end, time.Now() })
+	a.update(func(s *Status) {
+		s.End, s.Moved = end, time.Now()
+		if a.opt.ID.SegmentSize.Offset(end) != 0 {
+			s.PieceEnd = end
+		}
+	})
 	if err := a.opt.Advance(ctx, end); err != nil {
 		a.opt.Log.Warn("archived WAL, but could not advance the replication slot; the primary still retains that WAL", "to", end, "error", err)
 	}

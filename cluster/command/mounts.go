@@ -25,6 +25,25 @@ type Mount struct {
 	UsedBytes, LimitBytes   int64  `json:",omitempty"`
 	Problem                 string `json:",omitempty"`
 	ReportedUS              int64  // µs since 1970 by the proposer's clock, for display
+
+	MountEviction
+}
+
+// MountEviction is the part of a report that requires fsm.TakeOverFormat.
+type MountEviction struct {
+	KeepsLimit bool          `json:",omitempty"`
+	Timeline   pg.TimelineID `json:",omitempty"`
+	Shutdown   pg.LSN        `json:",omitempty"`
+	Mismatch   string        `json:",omitempty"`
+	Usage      MountUsage    `json:",omitzero"`
+}
+
+// MountUsage is for display: see pageapi.MountUsage.
+type MountUsage struct {
+	PageBytes, CacheBytes, WALBytes, UnloggedBytes int64  `json:",omitempty"`
+	TemporaryBytes, OtherBytes, FreeBytes          int64  `json:",omitempty"`
+	Reads, Misses, MissLatencyUS                   int64  `json:",omitempty"`
+	Behind                                         string `json:",omitempty"`
 }
 
 // PutMount creates or updates the lease of a mount. It requires fsm.OperationsFormat.
@@ -50,9 +69,10 @@ const (
 
 // SetMountBackup records what the leader has found in the object store. It requires fsm.OperationsFormat.
 type SetMountBackup struct {
-	Lease  uint64
-	Pinned uint64 // fsm.Mount.Pinned as seen by the proposer
-	Backup MountBackup
+	Lease      uint64
+	Pinned     uint64 // fsm.Mount.Pinned as seen by the proposer
+	Backup     MountBackup
+	NextBackup MountBackup `json:",omitempty"` // see fsm.Mount
 }
 
 // AgeMounts records an hour of leader uptime in which the history that some mounts hold has grown. It requires

@@ -238,6 +238,7 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	s.Branches = append(slices.Clone(s.Branches), b)
 	s.NextBranch++
 	s.Main = b.Number
+	releaseHandedOver(s)
 	s.raiseTimeline(c.Timeline)
 	s.Follow.Epoch++
 	return b.Number, nil

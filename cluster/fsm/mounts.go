@@ -18,10 +18,12 @@ const MaxMounts = MaxNamed + 1000
 // Mount is the part of a lease that only a mount has.
 type Mount struct {
 	command.Mount
-	Pinned     uint64 // index of the command that gave it its position and role
+	Pinned     uint64 // index of the command that last changed what Backup and NextBackup refer to
 	Backup     command.MountBackup
 	UnstoredUS int64 `json:",omitempty"` // since when Backup has not been MountStored, like ReportedUS
 	Stalled    int   `json:",omitempty"` // the hours that AgeMounts has counted since it last moved
+	// NextBackup is Backup for Next. It is empty unless the mount has a Next, and keeps its limit.
+	NextBackup command.MountBackup `json:",omitempty"`
 }
 
 // IsMount reports whether the lease is that of a mount.
@@ -66,7 +68,7 @@ const (
 
 // HistoryOfMount returns the state of the history after a lease's position.
 func HistoryOfMount(s *State, l Lease) MountHistory {
-	if !l.Mount.History {
+	if !l.Mount.History || IsPredecessor(s, l) {
 		return HistoryUnneeded
 	}
 	for _, b := range slices.Concat(s.Line(l.Branch), s.Line(s.Main)) {
@@ -122,6 +124,8 @@ func putMount(s *State, c *command.PutMount) error {
 		return never("a mount requires an ID and a position")
 	case s.Format < OperationsFormat:
 		return refuse("mounts require cluster format %d", OperationsFormat)
+	case s.Format < TakeOverFormat && c.MountEviction != command.MountEviction{}:
+		return refuse("this mount requires cluster format %d", TakeOverFormat)
 	case c.At.LSN < old.LSN: // a delayed report must not unpin the pages that the mount reads now
 		return refuse("the mount has already moved from %s to %s", c.At.LSN, old.LSN)
 	case old.IsMount():
@@ -129,6 +133,10 @@ func putMount(s *State, c *command.PutMount) error {
 		return refuse("lease %d already exists", c.Number)
 	case len(s.Leases) >= MaxMounts:
 		return refuse("cannot add a mount to a source with %d leases", len(s.Leases))
+	}
+	if HandedOver(s, c.Mount, c.At.Branch) {
+		s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return l.Mount.ID == c.ID })
+		return nil
 	}
 	l := reported(s, old, c)
 	for _, at := range l.Positions() {
@@ -161,15 +169,40 @@ func reported(s *State, old Lease, c *command.PutMount) Lease {
 	}
 	if l.LSN != old.LSN {
 		l.Mount.Stalled = 0
-	} else if c.Next.LSN == 0 { // the report may be older than the one that announced the move
+	} else if keepsNext(old.Mount, c.Next) {
 		l.Mount.Next = old.Mount.Next
 	}
-	if c.At != old.Position() || c.Role != old.Mount.Role {
-		l.Mount.Pinned = s.Index
-		l.Mount.Backup = command.LacksLease
-		l.Mount.UnstoredUS = cmp.Or(old.Mount.UnstoredUS, c.ReportedUS)
-	}
+	resetBackup(&l, old, s.Index)
 	return l
+}
+
+// keepsNext reports whether a report may be older than the one that announced a move, which may have happened since.
+func keepsNext(old Mount, next command.Position) bool {
+	return next.LSN == 0 || (next.LSN < old.Next.LSN && old.NextBackup == command.MountStored)
+}
+
+// resetBackup discards the leader's findings that do not apply to a lease after the report at an index.
+func resetBackup(l *Lease, old Lease, index uint64) {
+	m := &l.Mount
+	sameKind := m.Role == old.Mount.Role && m.KeepsLimit == old.Mount.KeepsLimit
+	stayed := sameKind && l.Position() == old.Position()
+	if stayed && (!m.KeepsLimit || m.Next == old.Mount.Next) {
+		return
+	}
+	m.Pinned = index
+	m.NextBackup = ""
+	if m.KeepsLimit && m.Next.LSN != 0 {
+		m.NextBackup = command.LacksLease
+	}
+	switch {
+	case stayed:
+	case sameKind && l.Position() == old.Mount.Next && old.Mount.NextBackup == command.MountStored:
+		m.Backup = command.MountStored // the root pins it as Next
+		m.UnstoredUS = 0
+	default:
+		m.Backup = command.LacksLease
+		m.UnstoredUS = cmp.Or(m.UnstoredUS, m.ReportedUS)
+	}
 }
 
 func setMountBackup(s *State, c *command.SetMountBackup) {
@@ -179,6 +212,7 @@ func setMountBackup(s *State, c *command.SetMountBackup) {
 		return
 	}
 	l.Mount.Backup = c.Backup
+	l.Mount.NextBackup = c.NextBackup
 	if c.Backup == command.MountStored {
 		l.Mount.UnstoredUS = 0
 	}
@@ -195,16 +229,32 @@ func ageMounts(s *State, c *command.AgeMounts) {
 
 // RefuseMounted returns an error that names the protected mounts among the affected leases, if there are any.
 func RefuseMounted(leases []Lease, affected func(Lease) bool) error {
-	var names []string
+	names := nameMounts(leases, affected)
+	if len(names) == 0 {
+		return nil
+	}
+	return refuse("this would remove pages that these mounts have not fetched: %s; add --abandon-mounts if their data may be lost", someOf(names))
+}
+
+// RefuseDetach returns an error that names the mounts that can keep their limit only while the primary is followed.
+func RefuseDetach(s *State) error {
+	names := nameMounts(s.Leases, func(l Lease) bool {
+		return l.Mount.KeepsLimit && onFollowedSystem(s, l.Branch) && !IsPredecessor(s, l)
+	})
+	if len(names) == 0 {
+		return nil
+	}
+	return refuse(`these mounts can evict pages only while the primary is attached: %s; run "everpage restore DIR --remount --disk all" `+
+		"for each, or add --abandon-mounts if their disks may fill up", someOf(names))
+}
+
+func nameMounts(leases []Lease, affected func(Lease) bool) (names []string) {
 	for _, l := range leases {
 		if l.Protected() && affected(l) {
 			names = append(names, fmt.Sprintf("%s (%s, lease %d)", l.Holder, l.Mount.Role, l.Number))
 		}
 	}
-	if len(names) == 0 {
-		return nil
-	}
-	return refuse("this would remove pages that these mounts have not fetched: %s; add --abandon-mounts if their data may be lost", someOf(names))
+	return names
 }
 
 // keepingMounts applies a change of branches, and refuses it if it ends the lease of a protected mount without force.

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"slices"
-	"strings"
 
 	"everpage/cluster/command"
 	"everpage/wal/pg"
@@ -79,7 +78,7 @@ func revokeTakeOver(s *State, c *command.RevokeTakeOver) error {
 func (s *State) revoke(id string) {
 	s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), id)
 	for _, r := range s.Restored {
-		if strings.HasSuffix(r.Purpose, "take-over "+id) {
+		if namesTakeOver(r.Purpose, id) {
 			s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return l.Number == r.Lease })
 		}
 	}

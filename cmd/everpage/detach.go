@@ -12,7 +12,7 @@ import (
 )
 
 func newDetach(g *globals) *cobra.Command {
-	var force bool
+	var force, abandon bool
 	c := &cobra.Command{
 		Use:   "detach",
 		Short: "Detach the primary and drop the replication slots",
@@ -24,7 +24,7 @@ The history is kept, and a later "everpage attach" resumes it. To delete it, use
 		Example: "  everpage detach",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			resp, err := detach(cmd.Context(), g, force)
+			resp, err := detach(cmd.Context(), g, force, abandon)
 			if err != nil {
 				return err
 			}
@@ -39,10 +39,12 @@ The history is kept, and a later "everpage attach" resumes it. To delete it, use
 		panic(err)
 	}
 	c.Flags().BoolVar(&force, "force", false, "detach even if the nodes are synchronous standbys of the primary; its commits will then hang")
+	abandonMountsFlag(c, &abandon)
+	c.Flags().Lookup("abandon-mounts").Usage = "detach even if mounts that keep their --disk limit as a primary can then evict no more pages"
 	return c
 }
 
-func detach(ctx context.Context, g *globals, force bool) (*pb.DetachResponse, error) {
+func detach(ctx context.Context, g *globals, force, abandon bool) (*pb.DetachResponse, error) {
 	client, err := g.client()
 	if err != nil {
 		return nil, err
@@ -52,7 +54,7 @@ func detach(ctx context.Context, g *globals, force bool) (*pb.DetachResponse, er
 	if err != nil {
 		return nil, err
 	}
-	resp, err := admin.Detach(ctx, &pb.DetachRequest{KeepData: true, Force: force})
+	resp, err := admin.Detach(ctx, &pb.DetachRequest{KeepData: true, Force: force, AbandonMounts: abandon})
 	if err != nil {
 		return nil, pageapi.CallError(address, err)
 	}

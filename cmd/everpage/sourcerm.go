@@ -70,7 +70,7 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 			if before.Primary != "" {
 				of := *g
 				of.source = name
-				if detached, err = detach(ctx, &of, force); err != nil {
+				if detached, err = detach(ctx, &of, force, abandon); err != nil {
 					return err
 				}
 			}

@@ -262,9 +262,15 @@ type Detached struct {
 	Message string
 }
 
-// Detach stops following and drops the slots of all nodes on all servers. The history is kept. Unless force is set, it
-// fails if commits would then hang. With onlyReplay, it fails unless a replay is attached.
-func (a *Attacher) Detach(ctx context.Context, force, onlyReplay bool) (*Detached, error) {
+// DetachOptions says when Detach refuses.
+type DetachOptions struct {
+	Force         bool // detach even if commits would then hang
+	AbandonMounts bool // detach even if mounts could no longer keep their limits
+	OnlyReplay    bool // fail unless a replay is attached
+}
+
+// Detach stops following and drops the slots of all nodes on all servers. The history is kept.
+func (a *Attacher) Detach(ctx context.Context, opt DetachOptions) (*Detached, error) {
 	if err := a.mu.LockContext(ctx); err != nil {
 		return nil, fmt.Errorf("another attach or detach is in progress: %w", err)
 	}
@@ -273,14 +279,17 @@ func (a *Attacher) Detach(ctx context.Context, force, onlyReplay bool) (*Detache
 		return nil, err
 	}
 	s := a.cluster.State()
-	if onlyReplay && (s.Follow.Conninfo == "" || s.Follow.Kind != pg.KindReplay) {
+	if opt.OnlyReplay && (s.Follow.Conninfo == "" || s.Follow.Kind != pg.KindReplay) {
 		return nil, StateErrorf("no import is attached")
 	}
 	if s.Follow.Conninfo == "" && len(a.slots.keeper.Leftovers()) == 0 {
 		return nil, StateErrorf("no primary is attached")
 	}
 	if s.Follow.Conninfo != "" {
-		if !force {
+		if err := fsm.RefuseDetach(s); err != nil && !opt.AbandonMounts && s.Follow.Kind != pg.KindReplay {
+			return nil, err
+		}
+		if !opt.Force {
 			if err := a.host.CheckStandbys(ctx, allNodes); err != nil {
 				return nil, fmt.Errorf("%w; remove the nodes from that setting first, or use --force", err)
 			}

@@ -311,7 +311,10 @@ func (o *Objects) root() (backup.Root, bool) {
 	for _, l := range s.Leases {
 		r.Leases = append(r.Leases, leaseRecord(l))
 		if l.IsMount() {
-			r.Format = backup.MountsRoot
+			r.Format = max(r.Format, backup.MountsRoot)
+		}
+		if l.Mount.KeepsLimit || l.Mount.Mismatch != "" {
+			r.Format = max(r.Format, backup.TakeOversRoot)
 		}
 	}
 	for _, p := range s.Points {

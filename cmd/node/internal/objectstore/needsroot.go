@@ -7,8 +7,17 @@ import (
 	"everpage/wal/pg"
 )
 
-// sameLease ignores renewals.
+// sameLease ignores renewals, the wording of a mismatch, and the moves of a mount that keeps its limit. For those,
+// storeMount writes the root.
 func sameLease(a, b fsm.Lease) bool {
+	if a.Mount.Mismatch != "" && b.Mount.Mismatch != "" {
+		a.Mount.Mismatch = b.Mount.Mismatch
+	}
+	if a.Mount.KeepsLimit {
+		a.Branch = b.Branch
+		a.LSN = b.LSN
+		a.Mount.Next = b.Mount.Next
+	}
 	return leaseRecord(a) == leaseRecord(b)
 }
 

@@ -59,7 +59,8 @@ func leaseCommand(l backup.Lease, now time.Time) command.Command {
 		Number: l.Number, At: command.Position{Branch: l.Branch, LSN: l.LSN}, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner,
 		Mount: command.Mount{
 			ID: l.Mount.ID, Role: l.Mount.Role, History: l.History, ReportedUS: now.UnixMicro(),
-			Next: command.Position{Branch: l.Mount.NextBranch, LSN: l.Mount.NextLSN},
+			Next:          command.Position{Branch: l.Mount.NextBranch, LSN: l.Mount.NextLSN},
+			MountEviction: command.MountEviction{KeepsLimit: l.Mount.KeepsLimit, Timeline: l.Mount.Timeline, Mismatch: l.Mount.Mismatch},
 		},
 	}
 }

@@ -96,7 +96,7 @@ func withMissing(err error, checks []follow.Check) error {
 }
 
 func (a *admin) Detach(ctx context.Context, req *pb.DetachRequest) (*pb.DetachResponse, error) {
-	d, err := a.n.follow.Attacher.Detach(ctx, req.Force, req.OnlyReplay)
+	d, err := a.n.follow.Attacher.Detach(ctx, follow.DetachOptions{Force: req.Force, AbandonMounts: req.AbandonMounts, OnlyReplay: req.OnlyReplay})
 	if d == nil {
 		return nil, adminError(err)
 	}

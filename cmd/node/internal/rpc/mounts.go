@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -27,13 +28,32 @@ func (a *admin) ReportMount(ctx context.Context, req *pb.ReportMountRequest) (*p
 		return nil, pageapi.StatusError(err)
 	}
 	c.Owner = ownerOf(pageapi.Caller(ctx))
-	if fsm.FindMount(a.n.cluster.State(), c.ID) == nil {
-		if err := a.admitMount(ctx, c.At); err != nil {
+	if needsAdmission(a.n.cluster.State(), c) {
+		if err := a.admitMount(ctx, c); err != nil {
 			return nil, pageapi.StatusError(err)
 		}
 	}
-	_, err = a.n.cluster.Propose(ctx, c)
-	return &pb.MountResponse{}, pageapi.StatusError(leaseError(err))
+	fitFormat(&c.Mount, a.n.cluster.State().Format)
+	if _, err := a.n.cluster.Propose(ctx, c); err != nil {
+		return nil, pageapi.StatusError(leaseError(err))
+	}
+	return &pb.MountResponse{KeepsLimit: c.KeepsLimit, Superseded: fsm.HandedOver(a.n.cluster.State(), c.Mount, c.At.Branch)}, nil
+}
+
+// needsAdmission reports whether a report creates a lease, or makes a mount keep its limit.
+func needsAdmission(s *fsm.State, c *command.PutMount) bool {
+	if l := fsm.FindMount(s, c.ID); l != nil {
+		return c.KeepsLimit && !l.Mount.KeepsLimit
+	}
+	return !fsm.HandedOver(s, c.Mount, c.At.Branch)
+}
+
+// fitFormat removes from a report what the nodes of a cluster at a format may be unable to read.
+func fitFormat(m *command.Mount, format uint32) {
+	if format < fsm.TakeOverFormat {
+		m.Problem = cmp.Or(m.Problem, m.Mismatch)
+		m.MountEviction = command.MountEviction{}
+	}
 }
 
 // mountFromWire validates a report. lineage resolves the number 0.
@@ -54,7 +74,8 @@ func mountFromWire(req *pb.ReportMountRequest, lineage func(uint32) uint32) (*co
 		Mount: command.Mount{
 			ID: req.Id, Role: r.Role, History: req.History, ReportedUS: time.Now().UnixMicro(),
 			RemoteBytes: r.RemoteBytes, TotalBytes: r.TotalBytes, UsedBytes: r.UsedBytes, LimitBytes: r.LimitBytes,
-			Problem: pg.Text(r.Problem[:min(len(r.Problem), maxProblem)]),
+			Problem:       pg.Text(r.Problem[:min(len(r.Problem), maxProblem)]),
+			MountEviction: evictionFromWire(r),
 		},
 	}
 	if r.NextLsn != 0 {
@@ -63,22 +84,29 @@ func mountFromWire(req *pb.ReportMountRequest, lineage func(uint32) uint32) (*co
 	return c, nil
 }
 
-// admitMount checks that the position of a new mount is readable, and gives the cluster the format that mounts need.
-func (a *admin) admitMount(ctx context.Context, at command.Position) error {
+// admitMount checks that the position of a new mount is readable, and gives the cluster the format that the mount needs.
+func (a *admin) admitMount(ctx context.Context, c *command.PutMount) error {
 	if err := a.n.cluster.ReadBarrier(ctx); err != nil { // this node may not know of a pin there yet
 		return leaseError(err)
 	}
-	s := a.n.cluster.State().Whole()
-	if err := checkKnowMounts(s.Nodes); err != nil {
+	s := a.n.cluster.State()
+	if err := checkKnowMounts(s.Whole().Nodes); err != nil {
 		return err
 	}
-	if _, err := a.n.pages.Position(ctx, pageapi.Position{Branch: at.Branch, LSN: at.LSN}, resolveWait); err != nil {
+	if _, err := a.n.pages.Position(ctx, pageapi.Position{Branch: c.At.Branch, LSN: c.At.LSN}, resolveWait); err != nil {
 		return err
 	}
-	if s.Format >= fsm.OperationsFormat {
+	format := uint32(fsm.OperationsFormat)
+	if c.KeepsLimit {
+		if err := a.n.checkKeepsLimit(s, c.At.Branch); err != nil {
+			return pageapi.Errorf(pageapi.Invalid, "%v", err)
+		}
+		format = fsm.TakeOverFormat
+	}
+	if s.Format >= format {
 		return nil
 	}
-	_, err := a.n.cluster.Propose(ctx, &command.RaiseFormat{Format: fsm.OperationsFormat})
+	_, err := a.n.cluster.Propose(ctx, &command.RaiseFormat{Format: format})
 	return leaseError(err)
 }
 
@@ -133,26 +161,43 @@ func (a *admin) CheckMount(ctx context.Context, req *pb.CheckMountRequest) (*pb.
 		ctx, cancel := context.WithTimeout(ctx, storedWait)
 		defer cancel()
 		_, _ = a.n.cluster.Until(ctx, func(s *fsm.State) bool { // the state tells the outcome
-			l := fsm.FindMount(s, req.Id)
-			return l == nil || l.Mount.Backup == command.MountStored
+			missing, err := unstoredOf(s, req)
+			return err != nil || missing == ""
 		})
 	}
-	l := fsm.FindMount(a.n.cluster.State(), req.Id)
-	if l == nil || l.LSN != pg.LSN(req.Lsn) {
-		return nil, pageapi.StatusError(pageapi.Errorf(pageapi.NotFound, "the mount has no lease at %s", pg.LSN(req.Lsn)))
+	missing, err := unstoredOf(a.n.cluster.State(), req)
+	if err != nil {
+		return nil, pageapi.StatusError(err)
 	}
-	return &pb.MountResponse{Unstored: unstored(*l)}, nil
+	return &pb.MountResponse{Unstored: missing, NextLsn: req.NextLsn}, nil
 }
 
-// unstored names what the object store lacks of a mount.
-func unstored(l fsm.Lease) string {
-	switch l.Mount.Backup {
+// unstoredOf names what the object store lacks of the positions in a request. They must be those of the lease.
+func unstoredOf(s *fsm.State, req *pb.CheckMountRequest) (string, error) {
+	l := fsm.FindMount(s, req.Id)
+	if l == nil || l.LSN != pg.LSN(req.Lsn) {
+		return "", pageapi.Errorf(pageapi.NotFound, "the mount has no lease at %s", pg.LSN(req.Lsn))
+	}
+	missing := unstored(l.Mount.Backup, l.LSN)
+	next := pg.LSN(req.NextLsn)
+	if next == 0 {
+		return missing, nil
+	}
+	if !l.Mount.KeepsLimit || l.Mount.Next.LSN != next {
+		return "", pageapi.Errorf(pageapi.NotFound, "the lease of the mount records no move to %s", next)
+	}
+	return cmp.Or(missing, unstored(l.Mount.NextBackup, next)), nil
+}
+
+// unstored names what the object store lacks of a mount's position.
+func unstored(state command.MountBackup, at pg.LSN) string {
+	switch state {
 	case command.MountStored:
 		return ""
 	case command.LacksBase:
 		return "a complete first backup"
 	case command.LacksHistory:
-		return "the history up to " + l.LSN.String()
+		return "the history up to " + at.String()
 	}
 	return "the mount's lease"
 }
@@ -172,12 +217,15 @@ func (n *Services) MountStatus(s *fsm.State, l fsm.Lease) *pb.MountStatus {
 		Report: &pb.MountReport{
 			Role: m.Role, NextBranch: m.Next.Branch, NextLsn: uint64(m.Next.LSN), Problem: m.Problem,
 			RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, UsedBytes: m.UsedBytes, LimitBytes: m.LimitBytes,
+			KeepsLimit: m.KeepsLimit, Timeline: m.Timeline, ShutdownLsn: uint64(m.Shutdown), Mismatch: m.Mismatch,
+			Usage: usageToWire(m.Usage),
 		},
+		Superseded:    fsm.IsPredecessor(s, l),
 		History:       string(history),
 		SilentSeconds: max(0, time.Since(time.UnixMicro(m.ReportedUS)).Seconds()),
 	}
 	if n.hasBackup(s) && l.Protected() && m.Backup != command.MountStored {
-		st.Unstored = unstored(l)
+		st.Unstored = unstored(m.Backup, l.LSN)
 		st.UnstoredSeconds = max(0, time.Since(time.UnixMicro(m.UnstoredUS)).Seconds())
 	}
 	return st

@@ -45,6 +45,11 @@ func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.Take
 	if err := s.CheckTakeOver(); err != nil {
 		return nil, adminError(err)
 	}
+	if req.KeepsLimit {
+		if err := a.n.checkKeepsLimit(s, s.Main); err != nil {
+			return nil, adminError(err)
+		}
+	}
 	before := succession.Assess(hostNames(s), a.n.askWitnesses(ctx, s, s.Nodes, ""))
 	if err := a.n.checkTakeOver(s, req, before); err != nil {
 		return nil, adminError(err)
@@ -94,6 +99,11 @@ func (n *Services) collectFences(ctx context.Context, req *pb.TakeOverRequest, b
 	if after.Risk != nil {
 		resp.Warnings = append(resp.Warnings, after.Risk.Error())
 	}
+	if req.KeepsLimit && !after.WaitsForNodes() {
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("commits do not wait for the nodes (%s), so the last ones would be lost "+
+			"with this machine; name the nodes in that setting", after.Assumption()))
+	}
+	resp.Warnings = append(resp.Warnings, mismatchWarnings(s)...)
 	if after.Setting != nil {
 		resp.Setting = &after.Setting.Value
 	}

@@ -147,6 +147,28 @@ func (a Assessment) quorumRisk(reports []Report) error {
 	return nil
 }
 
+// WaitsForNodes reports whether every quorum of the primary's known standbys includes a node.
+func (a Assessment) WaitsForNodes() bool {
+	if a.Setting == nil || slices.ContainsFunc(a.reports, func(r Report) bool { return r.Asynchronous }) {
+		return false
+	}
+	setting := syncrep.Parse(a.Setting.Value)
+	others := slices.Concat(setting.Standbys().Names, a.otherStandbys())
+	for _, node := range a.nodes() {
+		others = slices.DeleteFunc(others, func(name string) bool { return strings.EqualFold(name, node) })
+	}
+	return len(setting.Matching(others)) < setting.Quorum()
+}
+
+// nodes returns the names of all nodes of the source.
+func (a Assessment) nodes() []string {
+	nodes := slices.Clone(a.Silent)
+	for _, r := range a.reports {
+		nodes = append(nodes, r.Node)
+	}
+	return nodes
+}
+
 // Assumption describes the setting on which the assessment relies.
 func (a Assessment) Assumption() string {
 	if a.Setting == nil {
@@ -177,10 +199,9 @@ func (a Assessment) Caveats() (caveats []string) {
 
 // otherStandbys returns the names of the primary's standbys that are not nodes.
 func (a Assessment) otherStandbys() []string {
-	nodes := slices.Clone(a.Silent)
+	nodes := a.nodes()
 	var names []string
 	for _, r := range a.reports {
-		nodes = append(nodes, r.Node)
 		names = append(names, r.Standbys...)
 	}
 	slices.Sort(names)

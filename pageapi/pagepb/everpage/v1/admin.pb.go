@@ -1105,9 +1105,10 @@ func (x *LeftBehind) GetRemedy() string {
 
 type DetachRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	KeepData      bool                   `protobuf:"varint,1,opt,name=keep_data,json=keepData,proto3" json:"keep_data,omitempty"`       // must be set, or older releases delete the history; newer ones always keep it
-	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`                             // detach even if the primary's commits may wait for the nodes
-	OnlyReplay    bool                   `protobuf:"varint,3,opt,name=only_replay,json=onlyReplay,proto3" json:"only_replay,omitempty"` // fail unless a replay is attached
+	KeepData      bool                   `protobuf:"varint,1,opt,name=keep_data,json=keepData,proto3" json:"keep_data,omitempty"`                // must be set, or older releases delete the history; newer ones always keep it
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`                                      // detach even if the primary's commits may wait for the nodes
+	OnlyReplay    bool                   `protobuf:"varint,3,opt,name=only_replay,json=onlyReplay,proto3" json:"only_replay,omitempty"`          // fail unless a replay is attached
+	AbandonMounts bool                   `protobuf:"varint,4,opt,name=abandon_mounts,json=abandonMounts,proto3" json:"abandon_mounts,omitempty"` // detach even if a mount can stay within its limit only while the primary is followed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1159,6 +1160,13 @@ func (x *DetachRequest) GetForce() bool {
 func (x *DetachRequest) GetOnlyReplay() bool {
 	if x != nil {
 		return x.OnlyReplay
+	}
+	return false
+}
+
+func (x *DetachRequest) GetAbandonMounts() bool {
+	if x != nil {
+		return x.AbandonMounts
 	}
 	return false
 }
@@ -7021,12 +7029,13 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\bfirst_us\x18\x04 \x01(\x10R\afirstUs\x12\x17\n" +
 	"\alast_us\x18\x05 \x01(\x10R\x06lastUs\x12 \n" +
 	"\vdescription\x18\x06 \x01(\tR\vdescription\x12\x16\n" +
-	"\x06remedy\x18\a \x01(\tR\x06remedy\"c\n" +
+	"\x06remedy\x18\a \x01(\tR\x06remedy\"\x8a\x01\n" +
 	"\rDetachRequest\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1f\n" +
 	"\vonly_replay\x18\x03 \x01(\bR\n" +
-	"onlyReplay\"V\n" +
+	"onlyReplay\x12%\n" +
+	"\x0eabandon_mounts\x18\x04 \x01(\bR\rabandonMounts\"V\n" +
 	"\x12DropHistoryRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x12\n" +
 	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\x14\n" +

@@ -1,0 +1,77 @@
+package fsm
+
+import (
+	"slices"
+	"strings"
+
+	"everpage/cluster/command"
+	"everpage/wal"
+	"everpage/wal/pg"
+)
+
+// A predecessor is a mounted primary that keeps its limit, and whose place the successor of a take-over has taken. It
+// never fetches all pages, so its lease would not end by itself. The rules need only its report and the ancestry of main.
+
+// maxCheckpointBytes bounds the WAL of a checkpoint record, with a page header.
+const maxCheckpointBytes = 256
+
+// IsPredecessor reports whether a lease is that of a predecessor. It pins its pages, but holds no later history.
+func IsPredecessor(s *State, l Lease) bool { return isPredecessor(s, l.Mount.Mount, l.Branch) }
+
+func isPredecessor(s *State, m command.Mount, base uint32) bool {
+	if !m.KeepsLimit || m.Role != command.MountPrimary || m.Timeline == 0 || m.Timeline >= s.TakeOvers.Timeline {
+		return false
+	}
+	later := func(tli pg.TimelineID) bool { return tli > m.Timeline }
+	return onFollowedSystem(s, base) && slices.ContainsFunc(successorTimelines(s), later)
+}
+
+// HandedOver reports whether a mount is a predecessor that has nothing that main lacks, and therefore gets no lease. base
+// is the lineage of its position.
+func HandedOver(s *State, m command.Mount, base uint32) bool {
+	if m.Shutdown == 0 || !isPredecessor(s, m, base) || (m.Mismatch != "" && s.SameHistory(base, s.Main)) {
+		return false
+	}
+	for _, b := range s.Line(s.Main) {
+		if b.Parent == 0 || b.Timeline == m.Timeline || s.Branch(b.Parent).Timeline != m.Timeline {
+			continue
+		}
+		// More WAL after the checkpoint means that the server was started again after its report.
+		endsWithShutdown := m.Shutdown < b.Fork && b.Fork-m.Shutdown <= maxCheckpointBytes
+		return endsWithShutdown && slices.Contains(successorTimelines(s), b.Timeline)
+	}
+	return false
+}
+
+// releaseHandedOver ends the leases of the predecessors that reported their shutdown before the take-over was complete.
+func releaseHandedOver(s *State) {
+	s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return HandedOver(s, l.Mount.Mount, l.Branch) })
+}
+
+// onFollowedSystem reports whether a lineage belongs to any history of the system of main.
+func onFollowedSystem(s *State, branch uint32) bool {
+	return s.SystemOf(branch).SystemIdentifier == s.SystemOf(s.Main).SystemIdentifier
+}
+
+// successorTimelines returns the timelines in the ancestry of main that complete take-overs have begun.
+func successorTimelines(s *State) (timelines []pg.TimelineID) {
+	main := s.Branch(0)
+	if main == nil {
+		return nil
+	}
+	history, err := wal.ParseHistory(main.Timeline, main.History)
+	if err != nil { // only if it has none
+		return nil
+	}
+	begun := history.Timeline
+	for _, left := range slices.Backward(history.Parents) {
+		if slices.ContainsFunc(s.TakeOvers.Followed, func(id string) bool { return namesTakeOver(left.Reason, id) }) {
+			timelines = append(timelines, begun)
+		}
+		begun = left.Timeline
+	}
+	return timelines
+}
+
+// namesTakeOver reports whether the reason for a timeline ends with the ID of a take-over: see datadir.Purpose.
+func namesTakeOver(reason, id string) bool { return strings.HasSuffix(reason, "take-over "+id) }
