@@ -27,6 +27,13 @@ func (s *succession) wantFence(pending bool) {
 	}
 }
 
+// awaitCatchUp waits until a synchronous node has the primary's WAL. A node that has just begun to stream may lack some,
+// and a take-over from a running primary is then refused.
+func (s *succession) awaitCatchUp() {
+	s.t.Helper()
+	commitSynchronously(s.t, s.primary)
+}
+
 // refusesLoss expects a take-over to be refused without a fence, and returns the flag that is offered to accept the loss.
 func (s *succession) refusesLoss(reason string) (target string) {
 	s.t.Helper()
@@ -133,6 +140,7 @@ func TestTakeOverBesideASilentNode_Slow(t *testing.T) {
 	nodes := newCluster(t, 3, "--dead-after", "10m")
 	s := newSuccession(t, "ANY 1 (node1, node2, node3)", nodes...)
 	nodes[2].Kill9()
+	s.awaitCatchUp()
 	s.refusesLoss("by node3 alone")
 	commitSynchronously(t, s.primary)
 
@@ -150,6 +158,7 @@ func TestTakeOverIsGivenBack_Slow(t *testing.T) {
 	n := newNode(t)
 	other := newSuccession(t, "node1", n)
 	s := newSuccession(t, "node1", n.Source("billing"))
+	s.awaitCatchUp()
 	first := output(t, s.node, s.takeOver("replaced", "--mount")...)
 	held := holdCommit(t, s.primary)
 	second := output(t, s.node, s.takeOver("abandoned", "--mount")...)
@@ -178,6 +187,7 @@ func TestTakeOverIsGivenBack_Slow(t *testing.T) {
 func TestFailedTakeOverLiftsItsFence_Slow(t *testing.T) {
 	t.Parallel()
 	s := newSuccession(t, "node1", newNode(t))
+	s.awaitCatchUp()
 	// The supervisor's entry is locked, as by a concurrent restore. That shows only after the fence.
 	entry := filepath.Join(s.home.Dir, fmt.Sprintf("restore-%.8x", sha256.Sum256([]byte(s.dir("next")))))
 	noError(t, os.Mkdir(entry, 0o755))
@@ -239,6 +249,7 @@ func TestTakeOverInTheObjectStore_Slow(t *testing.T) {
 	want(t, next.URI("postgres"), countLog, "5")
 	want(t, s.primary.URI("postgres"), waitingCommits, "1")
 
+	restored(t, s.node) // until then, pages are read from the object store
 	noError(t, next.Kill9(t.Context()))
 	noError(t, os.Rename(objects, objects+".away"))
 	wantText(t, output(t, s.node, s.takeOver("unrecorded")...), warning)
