@@ -20,9 +20,12 @@ GO_BUILD = GOGC=400 $(GO) build
 PUBLISH_BENCH := -out deploy/test/bench -page docs/reference/performance.md
 PUBLISH_CHAOS := -results deploy/test/chaos/results.json -page docs/internals/chaos-results.md
 
+# The limit for the tests of one package.
+TEST_TIMEOUT := 45m
+
 # run_tests logs to out/TARGET.log, and repeats the failures at the end. Go's cache of results is off, because it does not
 # know of the binary that tests build. deploy/test/e2e takes longest, so it comes first.
-run_tests = mkdir -p out; set -o pipefail; $(GO) test -vet=off -ldflags=-s -count=1 -timeout 45m $(or $(PKG),./deploy/test/e2e) $(1) 2>&1 | tee out/$@.log || \
+run_tests = mkdir -p out; set -o pipefail; $(GO) test -vet=off -ldflags=-s -count=1 -timeout $(TEST_TIMEOUT) $(or $(PKG),./deploy/test/e2e) $(1) 2>&1 | tee out/$@.log || \
 	{ printf '\nFailed, with the whole output in out/$@.log:\n'; grep -E '^ *(--- FAIL|panic:|[a-z0-9_]+_test\.go:[0-9]+:)|^FAIL\s+everpage' out/$@.log | cut -c1-300; exit 1; }
 
 ifeq ($(origin prefix),command line)
@@ -70,11 +73,14 @@ demo: $(BIN) ## the main job in under a minute: an UPDATE without WHERE, good wo
 quick: ## the tests that need neither servers, network nor root: after each change, within a minute
 	$(GO) test -short -ldflags=-s ./...
 
+# The packages of a whole run share one build of everpage. TestSeeds belongs to make sim.
 .PHONY: test
-test: $(if $(PKG),,requirements) servers ## every package, every command against a real server, and redo on all majors. PKG=./DIR and RUN=PATTERN select
-	@$(call run_tests,$(or $(PKG),./...) $(if $(RUN),-run '$(RUN)',-skip '_Slow$$'))
+test: export EVERPAGE_TEST_BINARY = $(if $(PKG),,$(abspath $(BIN)))
+test: $(if $(PKG),,requirements build) servers ## every package, every command against a real server, and redo on all majors. PKG=./DIR and RUN=PATTERN select
+	@$(call run_tests,$(or $(PKG),./...) $(if $(RUN),-run '$(RUN)',-skip '_Slow$$|^TestSeeds$$'))
 
 .PHONY: test-slow
+test-slow: TEST_TIMEOUT := 6h
 test-slow: requirements servers ## the tests that make test leaves out, whose names end in _Slow
 	@$(call run_tests,$$(grep -rl --include='*_test.go' '^func Test.*_Slow\b' . | xargs dirname | sort -u) -run '_Slow$$')
 

@@ -102,7 +102,8 @@ func TestListsNameExistingTestsOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	for line := range strings.Lines(string(list)) {
-		dir, name, _ := strings.Cut(strings.TrimSpace(line), " ")
+		dir, test, _ := strings.Cut(strings.TrimSpace(line), " ")
+		name, _, _ := strings.Cut(test, "/")
 		if dir != "" && dir != "#" {
 			take(".ci/slow-tests", declaredTest{dir: dir, name: name})
 		}

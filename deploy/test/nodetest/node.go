@@ -26,8 +26,18 @@ import (
 
 // Build makes the everpage binary in dir, with more build tags than the Makefile's, and returns its path. The working
 // directory must be inside the module.
+//
+// Linking takes about ten seconds of CPU time, so make test does it once, and names the result in EVERPAGE_TEST_BINARY.
+// Without tags, Build copies that.
 func Build(ctx context.Context, dir string, tags ...string) (string, error) {
 	binary := filepath.Join(dir, "everpage")
+	if built := os.Getenv("EVERPAGE_TEST_BINARY"); built != "" && len(tags) == 0 {
+		// If this process wrote the file, a concurrent fork could hold it open, and running it would fail with ETXTBSY.
+		if out, err := exec.CommandContext(ctx, "cp", built, binary).CombinedOutput(); err != nil {
+			return "", fmt.Errorf("copy everpage: %w\n%s", err, out)
+		}
+		return binary, nil
+	}
 	tags = append(tags, "pebblegozstd") // -tags takes the place of those in GOFLAGS, and other tags compile Pebble once more
 	cmd := exec.CommandContext(ctx, "go", "build", "-pgo=off", "-ldflags=-w", "-tags", strings.Join(tags, ","), "-o", binary, "everpage/cmd/everpage")
 	if out, err := cmd.CombinedOutput(); err != nil {
