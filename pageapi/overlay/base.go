@@ -51,7 +51,7 @@ func readBase(d disk, origin Origin) (Base, error) {
 // Base returns the current base.
 func (d *Dir) Base() Base { return *d.base.Load() }
 
-// storeBase makes a base durable, and then current. d.evicting is held.
+// storeBase makes a base durable. d.evicting is held.
 //
 // If the file was replaced but not synced, a crash may leave either base. Both are valid for the pages that are remote
 // now, but a page that is evicted later would fit only one. So eviction then fails until the overlay is opened again.
@@ -67,7 +67,6 @@ func (d *Dir) storeBase(base Base) error {
 		d.baseUnknown = fmt.Errorf("could not write %s, so no page is evicted until the directory is mounted again: %w", baseFile, err)
 		return d.baseUnknown
 	}
-	d.base.Store(&base)
 	return nil
 }
 
@@ -93,7 +92,11 @@ func (d *Dir) StopEvicting() error {
 		return nil
 	}
 	base.Final = true
-	return d.storeBase(base)
+	if err := d.storeBase(base); err != nil {
+		return err
+	}
+	d.base.Store(&base)
+	return nil
 }
 
 // Sizes are the numbers of blocks in the main forks that the nodes have at a base.

@@ -100,7 +100,8 @@ func (f *File) Share(fn func(descriptor uintptr) error) error {
 	f.mu.RLock()
 	mapped := f.pages != nil
 	f.mu.RUnlock()
-	if mapped || f.dir.evicts() {
+	sharedWAL := f.dir.sharesWAL.Load() && isWAL(f.Path())
+	if mapped || (f.dir.evicts() && !sharedWAL) {
 		return ErrNotLocal
 	}
 	return f.with(func() error {
@@ -112,6 +113,9 @@ func (f *File) Share(fn func(descriptor uintptr) error) error {
 		return fn(f.local.Fd())
 	})
 }
+
+// ShareWAL sets whether Share accepts the files in pg_wal although the overlay evicts.
+func (d *Dir) ShareWAL(share bool) { d.sharesWAL.Store(share) }
 
 // WillWrite announces writes to a shared file.
 func (f *File) WillWrite() {

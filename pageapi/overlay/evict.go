@@ -20,6 +20,9 @@ func (f *File) evict(ctx context.Context, s segment, blocks []pg.BlockNumber) (i
 		return 0, err
 	}
 	defer f.spareVictims()
+	// A fetch may have seen a victim while it was last remote. It still needs the earlier difference, and would mistake
+	// its result for the current contents once the page is remote again.
+	f.dir.fetches.await()
 	if err := f.syncMap(); err != nil {
 		return 0, err
 	}
@@ -55,12 +58,7 @@ func (v *victims) spare(first, end pg.BlockNumber) {
 }
 
 // chooseVictims starts to watch local pages for writes, and makes the page map cover them. It returns a copy of the map.
-//
-// It waits for the fetches that are under way. One of them may have seen such a page while it was last remote, and would
-// mistake what it has fetched for the current contents once the page is remote again.
 func (f *File) chooseVictims(s segment, blocks []pg.BlockNumber) (*pageMap, error) {
-	f.dir.fetching.Lock()
-	defer f.dir.fetching.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.pages == nil {
@@ -107,6 +105,7 @@ func (f *File) markEvicted(differences []difference) (evicted []pg.BlockNumber) 
 	for _, diff := range differences {
 		if f.victims.has[diff.block] && !f.gone {
 			f.pages.state[diff.block] = pageEvicted
+			f.uses.forget(diff.block)
 			evicted = append(evicted, diff.block)
 		}
 	}

@@ -152,7 +152,7 @@ func (m *model) crashDuring(fn func()) {
 	if found == nil {
 		found = m.disk.crashed(m.r)
 	}
-	m.dir.kept.close()
+	m.dir.cache.close()
 	m.disk = found
 	m.open()
 	m.find()

@@ -35,7 +35,7 @@ type File struct {
 
 	goneAt  pg.LSN   // the base when it lost its name; Advance does not preserve its pages
 	victims *victims // pages that are being evicted, and have not been written meanwhile
-	recent  recentUse
+	uses    pageUses
 	hand    pg.BlockNumber // where the next eviction begins; by dir.evicting
 
 	pristine  atomic.Bool           // it has the origin's contents, which no crash can lose
@@ -71,17 +71,20 @@ func (f *File) ReadAt(dst []byte, offset int64) (int, error) {
 		return 0, err
 	}
 	defer f.let()
-	f.recent.set(blockAt(offset))
-	n, missing, err := f.readAvailable(dst, offset)
-	if len(missing) == 0 {
-		return n, err
+	request := readRequest{access: randomAccess}
+	if len(dst) > maxRandomRead*pg.BlockSize {
+		request.access = bulkAccess
 	}
-	// Local reads must not wait for this lock, since its holders may be waiting for the nodes.
-	f.dir.fetching.RLock()
-	defer f.dir.fetching.RUnlock()
-	n, missing, err = f.readAvailable(dst, offset)
+	if f.isEvictable() {
+		defer f.dir.counters.countRead(&request)
+		if request.access == randomAccess {
+			f.noteRead(offset, len(dst))
+		}
+	}
+	defer f.dir.fetches.begin().Done()
+	n, missing, err := f.readAvailable(dst, offset)
 	for _, r := range missing {
-		if err := f.readMissing(dst[:n], offset, r); err != nil {
+		if err := f.readMissing(dst[:n], offset, r, &request); err != nil {
 			return 0, err
 		}
 	}
@@ -133,7 +136,7 @@ func (f *File) readLocal(dst []byte, offset int64) error {
 
 // readMissing reads a run into its part of dst, which is the file from offset on. What is written meanwhile wins. The
 // caller cannot cancel it, because any signal to a server's process would do so.
-func (f *File) readMissing(dst []byte, offset int64, r run) error {
+func (f *File) readMissing(dst []byte, offset int64, r run, request *readRequest) error {
 	first, n := r.first, r.n
 	from, to := int64(first)*pg.BlockSize-offset, int64(first+n)*pg.BlockSize-offset // in dst
 	part := dst[max(from, 0):min(to, int64(len(dst)))]
@@ -141,7 +144,7 @@ func (f *File) readMissing(dst []byte, offset int64, r run) error {
 	if len(part) < int(n)*pg.BlockSize {
 		pages = make([]byte, int(n)*pg.BlockSize)
 	}
-	fetchErr := f.readRun(f.dir.ctx, r, pages, true)
+	fetchErr := f.readRun(f.dir.ctx, r, pages, request)
 	if len(pages) != len(part) {
 		copy(part, pages[max(-from, 0):])
 	}
@@ -173,7 +176,9 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	if err := f.grows(end); err != nil {
 		return 0, err
 	}
-	f.recent.set(blockAt(offset))
+	if f.isEvictable() {
+		f.noteWrite(p, offset)
+	}
 	f.mu.RLock()
 	if f.pages == nil {
 		defer f.mu.RUnlock()
@@ -246,6 +251,7 @@ func (f *File) wrote(offset, n int64) int64 {
 	for block := pagesOf(offset); block < blockAt(end); block++ {
 		if m.isRemote(block) {
 			m.state[block] = pageLocal
+			f.dir.cache.discard(f.seg, block, block+1)
 			f.markDirty()
 		}
 	}
@@ -275,14 +281,13 @@ func pageBuffer(n int) (pages []byte, recycle func()) {
 
 // fetchRun makes the first run of a range local.
 func (f *File) fetchRun(ctx context.Context, first, end pg.BlockNumber) error {
-	f.dir.fetching.RLock()
-	defer f.dir.fetching.RUnlock()
+	defer f.dir.fetches.begin().Done()
 	r := f.nextRun(first, end)
 	if r.n == 0 {
 		return nil
 	}
 	pages, recycle := pageBuffer(int(r.n))
-	if err := f.readRun(ctx, r, pages, false); err != nil {
+	if err := f.readRun(ctx, r, pages, &readRequest{access: fetchAccess}); err != nil {
 		if f.nextRun(r.first, r.end()).n == 0 { // others have made them local
 			return nil
 		}

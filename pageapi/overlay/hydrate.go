@@ -30,7 +30,7 @@ func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) err
 		return err
 	}
 	d.hydrating.Store(true)
-	d.kept.setCapacity(0) // it would store the same pages again
+	d.cache.setCapacity(0) // it would store the same pages again
 	todo := d.remoteFiles()
 	var total, done int64
 	for _, s := range todo {
@@ -61,7 +61,7 @@ func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) err
 	if lost.Pages() > 0 {
 		return &LostError{lost, d.origin.Major}
 	}
-	d.kept.close()
+	d.cache.close()
 	return d.finish()
 }
 

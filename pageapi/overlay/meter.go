@@ -79,6 +79,12 @@ func (f meteredFile) WriteAt(p []byte, offset int64) (int, error) {
 	return f.file.WriteAt(p, offset)
 }
 
+// Sync measures a file that was written through [File.Share]. PostgreSQL syncs each new WAL segment.
+func (f meteredFile) Sync() error {
+	f.measure()
+	return f.file.Sync()
+}
+
 func (f meteredFile) Truncate(size int64) error {
 	defer f.measure()
 	return f.file.Truncate(size)

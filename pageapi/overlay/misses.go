@@ -89,15 +89,15 @@ func (m *misses) done(r pageRange) {
 	delete(m.fetching, r)
 }
 
-// missed counts a read that had to wait for the nodes. d.fetching is held for reading. The miss that makes the range
+// missed counts a read that had to wait for the nodes. It is registered in d.fetches. The miss that makes the range
 // worth its cost also reads it into the cache. Only that one does, so a range that cannot be read is not tried at each.
 func (f *File) missed(ctx context.Context, first, n pg.BlockNumber) {
 	d := f.dir
 	switch {
 	case d.hydrating.Load(): // fetchMissed takes it
 		d.misses.add(f.seg, first)
-	case n > maxRandomRead, d.kept.starting():
-	case d.misses.add(f.seg, first) == rangeAfter && d.kept.hasSpare():
+	case n > maxRandomRead, d.cache.starting():
+	case d.misses.add(f.seg, first) == rangeAfter && d.cache.hasSpare():
 		f.cacheRange(ctx, first-first%rangePages)
 	}
 }
@@ -114,7 +114,6 @@ func (f *File) cacheRange(ctx context.Context, start pg.BlockNumber) {
 			span = r
 		}
 		span.n = r.end() - span.first
-		span.fileBlocks = r.fileBlocks
 	}
 	if span.n <= rangeAfter {
 		return
@@ -123,7 +122,7 @@ func (f *File) cacheRange(ctx context.Context, start pg.BlockNumber) {
 	defer cancel()
 	pages, recycle := pageBuffer(int(span.n))
 	if f.readRemote(ctx, span.state, span.first, pages) == nil {
-		f.dir.kept.add(f.seg, span.fileBlocks, span.first, pages)
+		f.dir.cache.add(f.seg, span.first, pages, bulkAccess)
 		recycle()
 	}
 }

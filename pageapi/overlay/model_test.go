@@ -232,9 +232,9 @@ func (m *model) leave(free int) {
 	m.disk.mu.Lock()
 	m.disk.free = free
 	m.disk.mu.Unlock()
-	m.dir.kept.mu.Lock()
-	defer m.dir.kept.mu.Unlock()
-	m.dir.kept.look()
+	m.dir.cache.mu.Lock()
+	defer m.dir.cache.mu.Unlock()
+	m.dir.cache.checkSpace()
 }
 
 // step does something at random, to the directory and to the model.

@@ -67,14 +67,16 @@ func (d *Dir) Advance(ctx context.Context, m Move) error {
 	if err != nil {
 		return err
 	}
-	d.fetching.Lock()
-	defer d.fetching.Unlock()
-	if !d.origin.HintBits {
-		d.kept.invalidate(&m)
-	}
 	if err := d.storeBase(m.To); err != nil {
 		return err
 	}
+	d.fetches.await() // the later ones ask only for pages that are the same at both bases
+	d.readBase.Store(&m.To)
+	d.fetches.await() // nothing from the old base enters the cache any more
+	if !d.origin.HintBits {
+		d.cache.invalidate(&m)
+	}
+	d.base.Store(&m.To)
 	d.sizes = m.Sizes
 	return nil
 }
@@ -135,6 +137,9 @@ func (f *File) prepareMove(ctx context.Context, s segment, m *Move) error {
 func (d *Dir) MoveCost(m Move) (bytes int64, err error) {
 	d.evicting.Lock()
 	defer d.evicting.Unlock()
+	if d.baseUnknown != nil { // the cluster must go on retaining both candidates
+		return 0, d.baseUnknown
+	}
 	for _, s := range d.affectedFiles(&m) {
 		err := d.withFile(s, func(f *File) error {
 			for _, r := range f.invalidRuns(s, &m) {

@@ -80,7 +80,7 @@ type Registration struct {
 	Role   string `json:"role"`
 	// MaxWAL is the disk space that the server's configuration lets its WAL take.
 	MaxWAL int64 `json:"max_wal"`
-	// KeepsLimit says that the overlay evicts even under a primary. Earlier releases ignore it, and fetch all pages.
+	// KeepsLimit says that the overlay evicts even under a primary. It requires format 3.
 	KeepsLimit bool `json:"keeps_limit,omitempty"`
 }
 
@@ -88,9 +88,13 @@ type Registration struct {
 const (
 	format         = 1
 	evictionFormat = 2
+	columnsFormat  = 3 // see headerColumns
 )
 
 func (o *Origin) leastFormat() int {
+	if o.Registration != nil && o.Registration.KeepsLimit {
+		return columnsFormat
+	}
 	if o.Limit > 0 || len(o.Tablespaces) > 0 || o.Registration != nil {
 		return evictionFormat
 	}
@@ -109,8 +113,8 @@ func ReadOrigin(dir string) (o Origin, err error) {
 	if err := json.Unmarshal(b, &o); err != nil {
 		return o, fmt.Errorf("%s: %w", path.Join(dir, originFile), err)
 	}
-	if o.Format != format && o.Format != evictionFormat {
-		return o, fmt.Errorf("%s has format version %d, but this release supports versions %d and %d", dir, o.Format, format, evictionFormat)
+	if o.Format < format || o.Format > columnsFormat {
+		return o, fmt.Errorf("%s has format version %d, but this release supports versions %d to %d", dir, o.Format, format, columnsFormat)
 	}
 	return o, nil
 }
@@ -154,9 +158,12 @@ type Dir struct {
 	fail   context.CancelCauseFunc
 
 	opened     opened
-	kept       kept
+	cache      cache
+	counters   counters
+	sharesWAL  atomic.Bool
 	misses     *misses
 	mismatches mismatches
+	watch      serverWatch
 	hydrating  atomic.Bool
 	unsaved    segmentSet // includes all files whose page maps have changed
 	resident   segmentSet // includes all files with pages that might be evicted
@@ -167,9 +174,9 @@ type Dir struct {
 	base        atomic.Pointer[Base]
 	sizes       Sizes // beyond which no page is read at the base; nil until the base has moved
 	indexSize   int64 // of a differenceFile
-	// fetching is held for reading from the moment at which a page is found remote until its contents are used. It is
-	// acquired after evicting, and before the other locks.
-	fetching sync.RWMutex
+	// readBase is where pages are read. It is ahead of base while reads at the old base are still under way.
+	readBase atomic.Pointer[Base]
+	fetches  fetches
 
 	mu          sync.Mutex // before that of a File
 	files       map[string]*File
@@ -204,7 +211,7 @@ func Open(dir string, pages datadir.BlockReader, o Options) (*Dir, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", dir, err), lock.Close())
 	}
-	d.lock, d.kept.skip = lock, keptAfter
+	d.lock, d.cache.skip = lock, startupBytes
 	return d, nil
 }
 
@@ -248,7 +255,7 @@ func open(main disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir,
 	if d.o.Log == nil {
 		d.o.Log = slog.New(slog.DiscardHandler)
 	}
-	d.kept = kept{disk: main, added: keptLookAfter, capacity: math.MaxInt64}
+	d.cache = cache{disk: main, offered: spaceCheckAfter, capacity: math.MaxInt64}
 	d.found = map[segment]bool{}
 	d.misses = newMisses()
 	d.indexSize = pg.SegmentBlocks * entrySize
@@ -289,6 +296,7 @@ func (d *Dir) load() (err error) {
 		return err
 	}
 	d.base.Store(&base)
+	d.readBase.Store(&base)
 	if d.ends, err = openEnds(d.disk, endsFile, d.fail); err != nil {
 		return err
 	}
@@ -346,14 +354,8 @@ func (d *Dir) Intact() context.Context { return d.intact }
 // Close persists in-memory state and closes the overlay. No File may be in use.
 func (d *Dir) Close() error {
 	d.cancel()
-	d.mu.Lock()
-	files := make([]*File, 0, len(d.files))
-	for _, f := range d.files {
-		files = append(files, f)
-	}
-	d.mu.Unlock()
 	var errs []error
-	for _, f := range files {
+	for _, f := range d.loadedFiles() {
 		errs = append(errs, f.syncAll(true))
 	}
 	d.mu.Lock()
@@ -364,7 +366,7 @@ func (d *Dir) Close() error {
 
 func (d *Dir) release() error {
 	d.cancel()
-	d.kept.close()
+	d.cache.close()
 	var errs []error
 	if d.ends != nil {
 		errs = append(errs, d.ends.file.Close())

@@ -51,9 +51,8 @@ func (m *pageMap) remote() pg.BlockNumber {
 
 // run is a sequence of remote pages in the same state.
 type run struct {
-	first, n   pg.BlockNumber
-	state      byte
-	fileBlocks pg.BlockNumber // that the file's map describes
+	first, n pg.BlockNumber
+	state    byte
 }
 
 func (r run) end() pg.BlockNumber { return r.first + r.n }
@@ -70,7 +69,7 @@ func (m *pageMap) next(from, end pg.BlockNumber) run {
 	if from >= end {
 		return run{}
 	}
-	r := run{first: from, state: m.state[from], fileBlocks: pg.BlockNumber(len(m.state))}
+	r := run{first: from, state: m.state[from]}
 	for r.end() < end && r.n < rangePages && m.state[r.end()] == r.state {
 		r.n++
 	}

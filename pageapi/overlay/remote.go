@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"slices"
 	"syscall"
+	"time"
 
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
@@ -25,51 +26,72 @@ func (d *Dir) atOrigin(state byte) bool {
 	return state == pageBase && (d.origin.Limit == 0 || d.origin.HintBits)
 }
 
-// readRun reads the contents of a run of remote pages. d.fetching is held for reading. With cache, the pages may be
-// requested again.
-func (f *File) readRun(ctx context.Context, r run, dst []byte, cache bool) error {
+// readRequest is one read of a file, which may comprise several runs.
+type readRequest struct {
+	access access
+	waited time.Duration // for the nodes
+}
+
+// readRun reads the contents of a run of remote pages. The caller is registered in d.fetches.
+func (f *File) readRun(ctx context.Context, r run, dst []byte, request *readRequest) error {
 	d := f.dir
-	request := ctx
+	bounded := ctx
 	if d.o.Wait > 0 {
 		var cancel context.CancelFunc
-		request, cancel = context.WithTimeout(ctx, d.o.Wait)
+		bounded, cancel = context.WithTimeout(ctx, d.o.Wait)
 		defer cancel()
 	}
-	err := f.rebuildRun(request, r, dst, cache)
+	err := f.rebuildRun(bounded, r, dst, request)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
 	name := d.rels.path(f.seg)
-	if !datadir.MetLoss(err) || cache { // hydration tries lost pages again and again, and reports them itself
+	if !datadir.MetLoss(err) || request.access != fetchAccess { // hydration tries lost pages again and again, and reports them itself
 		d.o.Log.Error("could not read page", "file", name, "block", f.seg.first()+r.first, "blocks", r.n, "lsn", d.Base().LSN, "error", err)
 	}
 	return &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("%w: %w", syscall.EIO, err)}
 }
 
-func (f *File) rebuildRun(ctx context.Context, r run, dst []byte, cache bool) error {
+func (f *File) rebuildRun(ctx context.Context, r run, dst []byte, request *readRequest) error {
 	d := f.dir
-	f.mu.RLock()
-	abandoned := f.gone && f.goneAt != d.Base().LSN
-	f.mu.RUnlock()
-	if abandoned && !d.atOrigin(r.state) {
-		return errors.New("the file was removed, and the base has moved since")
+	if err := f.checkPreserved(r); err != nil {
+		return err
 	}
-	var err error
-	if cache && d.cacheable(r.state) {
-		err = d.kept.readThrough(f.seg, r.fileBlocks, r.first, dst, func(first pg.BlockNumber, dst []byte) error {
-			if err := f.readRemote(ctx, r.state, first, dst); err != nil {
-				return err
-			}
-			f.missed(ctx, first, pagesOf(int64(len(dst))))
-			return nil
-		})
-	} else {
-		err = f.readRemote(ctx, r.state, r.first, dst)
+	if err := f.readCached(ctx, r, dst, request); err != nil {
+		return err
 	}
-	if err != nil || r.state != pageEvicted {
+	if err := f.checkPreserved(r); err != nil || r.state != pageEvicted { // the base may have moved meanwhile
 		return err
 	}
 	return d.applyDifferences(ctx, f.seg, r.first, dst)
+}
+
+// checkPreserved fails if a run belongs to an earlier base.
+func (f *File) checkPreserved(r run) error {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if f.gone && f.goneAt != f.dir.readBase.Load().LSN && !f.dir.atOrigin(r.state) {
+		return errors.New("the file was removed, and the base has moved since")
+	}
+	return nil
+}
+
+// readCached is readRemote through the cache.
+func (f *File) readCached(ctx context.Context, r run, dst []byte, request *readRequest) error {
+	cacheable := f.dir.cacheable(r.state)
+	read := func(first pg.BlockNumber, dst []byte) error {
+		began := time.Now()
+		err := f.readRemote(ctx, r.state, first, dst)
+		if err == nil && cacheable && request.access != fetchAccess {
+			f.missed(ctx, first, pagesOf(int64(len(dst))))
+		}
+		request.waited += time.Since(began)
+		return err
+	}
+	if !cacheable {
+		return read(r.first, dst)
+	}
+	return f.dir.cache.readThrough(f.seg, r.first, dst, request.access, read)
 }
 
 // cacheable reports whether remote pages in a state pass through the cache, which has the pages of one position.
@@ -94,7 +116,7 @@ func (d *Dir) readAtBase(ctx context.Context, s segment, blocks []pg.BlockNumber
 	for i, block := range blocks {
 		inFork[i] = s.first() + block
 	}
-	base := d.Base()
+	base := *d.readBase.Load()
 	if err := d.o.Remote.ReadPages(ctx, base, s.RelFork, inFork, dst, accept); err != nil {
 		return err
 	}

@@ -17,29 +17,18 @@ import (
 // evictionBatch is the number of pages that share the fsyncs of an eviction.
 const evictionBatch = 4096
 
-// recentUse has a bit for each range of a file, which is set when the range is read or written.
-type recentUse [pg.SegmentBlocks / rangePages / 64]atomic.Uint64
-
-func (u *recentUse) set(block pg.BlockNumber) {
-	if block < pg.SegmentBlocks {
-		n := block / rangePages
-		u[n/64].Or(1 << (n % 64))
+// evictableFile returns the segment of a file in a main fork, if the overlay evicts.
+func (d *Dir) evictableFile(name string) (s segment, ok bool) {
+	if !d.evicts() {
+		return s, false
 	}
-}
-
-// clear resets the bit of a block's range, and returns its previous value.
-func (u *recentUse) clear(block pg.BlockNumber) bool {
-	n := block / rangePages
-	bit := uint64(1) << (n % 64)
-	return u[n/64].And(^bit)&bit != 0
+	s, ok = d.rels.segmentOf(name)
+	return s, ok && s.Fork == pg.MainFork
 }
 
 // noteResident records that a file may have local pages.
 func (d *Dir) noteResident(name string) {
-	if !d.evicts() {
-		return
-	}
-	if s, ok := d.rels.segmentOf(name); ok && s.Fork == pg.MainFork {
+	if s, ok := d.evictableFile(name); ok {
 		d.resident.add(s)
 	}
 }
@@ -47,26 +36,28 @@ func (d *Dir) noteResident(name string) {
 // noteResident is called with f.mu held.
 func (f *File) noteResident() { f.dir.noteResident(f.path) }
 
-// residentFiles lists the files with local pages, those that take the most space first.
-func (d *Dir) residentFiles() ([]segment, error) {
+// residentFiles lists the files with local pages, those that take the most space first, and returns their space.
+func (d *Dir) residentFiles() (files []segment, bytes int64, err error) {
 	used := map[segment]int64{}
 	for _, s := range d.resident.list() {
 		st, err := d.disk.lstat(d.rels.path(s))
 		if ignoreMissing(err) != nil {
-			return nil, err
+			return nil, 0, err
 		}
 		if st.Blocks > 0 && st.Nlink == 1 {
 			used[s] = st.Blocks
+			bytes += st.Blocks * statBlock
 		}
 	}
-	return slices.SortedFunc(maps.Keys(used), func(a, b segment) int {
+	files = slices.SortedFunc(maps.Keys(used), func(a, b segment) int {
 		return cmp.Or(cmp.Compare(used[b], used[a]), compareSegments(a, b))
-	}), nil
+	})
+	return files, bytes, nil
 }
 
 // NewRelations lists the relations with local pages that the nodes do not have at the base, the largest first.
 func (d *Dir) NewRelations(sizes Sizes) (list []pg.RelFileLocator, err error) {
-	files, err := d.residentFiles()
+	files, _, err := d.residentFiles()
 	if err != nil {
 		return nil, err
 	}
@@ -81,34 +72,41 @@ func (d *Dir) NewRelations(sizes Sizes) (list []pg.RelFileLocator, err error) {
 // Evict tries to free so many bytes, and returns how many it has freed. sizes are those at the base.
 //
 // It takes pages of main forks that the nodes have and that have not changed since the base, from several files in
-// parallel. As in a clock sweep, a range that was used since the last visit is spared in the first round.
+// parallel.
 func (d *Dir) Evict(ctx context.Context, sizes Sizes, bytes int64) (freed int64, err error) {
+	w := &sweep{dir: d, sizes: sizes, wanted: int64(pagesOf(bytes))}
+	return w.run(ctx)
+}
+
+// EvictCold is like Evict, but spares the pages that the server uses repeatedly. See [Dir.Cool].
+func (d *Dir) EvictCold(ctx context.Context, sizes Sizes, bytes int64) (freed int64, err error) {
+	w := &sweep{dir: d, sizes: sizes, wanted: int64(pagesOf(bytes)), spareHot: true}
+	return w.run(ctx)
+}
+
+// sweep is the state of one call of Evict or EvictCold.
+type sweep struct {
+	dir      *Dir
+	sizes    Sizes
+	wanted   int64        // pages
+	taken    atomic.Int64 // pages that are evicted, or are being evicted
+	spareHot bool
+}
+
+func (w *sweep) run(ctx context.Context) (freed int64, err error) {
+	d := w.dir
 	d.evicting.Lock()
 	defer d.evicting.Unlock()
 	if err := d.checkEvicting(); err != nil {
 		return 0, err
 	}
-	files, err := d.residentFiles()
+	files, _, err := d.residentFiles()
 	if err != nil {
 		return 0, err
 	}
-	files = slices.DeleteFunc(files, func(s segment) bool { return sizes.of(s) == 0 })
-	w := &sweep{dir: d, sizes: sizes, wanted: int64(pagesOf(bytes))}
-	for _, w.spareRecent = range []bool{true, false} {
-		if err = w.round(ctx, files); err != nil {
-			break
-		}
-	}
+	files = slices.DeleteFunc(files, func(s segment) bool { return w.sizes.of(s) == 0 })
+	err = w.round(ctx, files)
 	return w.taken.Load() * pg.BlockSize, err
-}
-
-// sweep is the state of one call of Evict.
-type sweep struct {
-	dir         *Dir
-	sizes       Sizes
-	wanted      int64        // pages
-	taken       atomic.Int64 // pages that are evicted, or are being evicted
-	spareRecent bool
 }
 
 func (w *sweep) done() bool { return w.taken.Load() >= w.wanted }
@@ -137,10 +135,7 @@ func (w *sweep) visit(ctx context.Context, f *File, s segment) error {
 		}
 		first := f.hand
 		f.hand += rangePages
-		if recent := f.recent.clear(first); recent && w.spareRecent {
-			continue
-		}
-		unchanged, err := f.unchangedSince(w.dir.Base().LSN, first, min(f.hand, blocks))
+		unchanged, err := w.candidates(f, first, min(f.hand, blocks))
 		if err != nil {
 			w.taken.Add(int64(-len(batch)))
 			return err
@@ -165,6 +160,7 @@ func (w *sweep) evict(ctx context.Context, f *File, s segment, batch []pg.BlockN
 	slices.Sort(batch)
 	evicted, err := f.evict(ctx, s, batch)
 	w.taken.Add(int64(evicted - len(batch)))
+	w.dir.counters.evicted.Add(int64(evicted) * pg.BlockSize)
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	if m := f.pages; m != nil && !f.gone && m.remote() == pagesOf(m.size) {
@@ -173,8 +169,9 @@ func (w *sweep) evict(ctx context.Context, f *File, s segment, batch []pg.BlockN
 	return err
 }
 
-// unchangedSince lists the local pages of a range whose LSN is not later than the given one.
-func (f *File) unchangedSince(lsn pg.LSN, first, end pg.BlockNumber) (blocks []pg.BlockNumber, err error) {
+// candidates lists the local pages of a range that are not spared, and whose LSN is not later than the base.
+func (w *sweep) candidates(f *File, first, end pg.BlockNumber) (blocks []pg.BlockNumber, err error) {
+	lsn := w.dir.Base().LSN
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	st, err := f.stat()
@@ -183,7 +180,7 @@ func (f *File) unchangedSince(lsn pg.LSN, first, end pg.BlockNumber) (blocks []p
 	}
 	header := make(pg.Page, 8)
 	for block := first; block < end && int64(block+1)*pg.BlockSize <= st.Size; block++ {
-		if f.pages.isRemote(block) {
+		if f.pages.isRemote(block) || (w.spareHot && f.uses.isHot(block)) {
 			continue
 		}
 		if err := f.readLocal(header, int64(block)*pg.BlockSize); err != nil {

@@ -5,32 +5,79 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"regexp"
+	"strings"
 	"syscall"
 
 	"everpage/wal/pg"
 )
 
-// Used measures the disk space that the overlay occupies, with its WAL and its cache. It visits all local files.
-func (d *Dir) Used() (int64, error) {
-	used := d.CacheBytes()
+// Space is the disk space of an overlay in bytes, by kind.
+type Space struct {
+	Pages     int64 // of the main forks of WAL-logged relations
+	Cache     int64
+	WAL       int64
+	Unlogged  int64
+	Temporary int64 // files and relations
+	Other     int64
+}
+
+var temporaryFile = regexp.MustCompile(`(^|/)pgsql_tmp|/t\d+_\d+[^/]*$`)
+
+// Space measures the disk space that the overlay occupies. It visits all local files.
+func (d *Dir) Space() (Space, error) {
+	space := Space{Cache: d.CacheBytes()}
 	err := d.walk(func(name string, bytes int64) {
-		used += bytes
-		if bytes > 0 {
-			d.noteResident(name)
+		if bytes == 0 {
+			return
+		}
+		d.noteResident(name)
+		s, isRelation := d.rels.segmentOf(name)
+		switch {
+		case isRelation && d.hasInitFork(s):
+			space.Unlogged += bytes
+		case isRelation && s.Fork == pg.MainFork:
+			space.Pages += bytes
+		case isWAL(name):
+			space.WAL += bytes
+		case temporaryFile.MatchString(name):
+			space.Temporary += bytes
+		default:
+			space.Other += bytes
 		}
 	})
-	return used, err
+	return space, err
+}
+
+func isWAL(name string) bool { return strings.HasPrefix(name, "pg_wal/") }
+
+// Used returns the sum of Space.
+func (d *Dir) Used() (int64, error) {
+	s, err := d.Space()
+	return s.Pages + s.Cache + s.WAL + s.Unlogged + s.Temporary + s.Other, err
 }
 
 // Allocated is like Used for an overlay that evicts, but costs nothing: it is updated with each change of a file. Some file
-// systems, such as ZFS, account for a change only later. Each call of Used corrects that.
-func (d *Dir) Allocated() int64 { return d.meter.total.Load() + d.CacheBytes() }
+// systems, such as ZFS, account for a change only later. Each call of Space corrects that.
+func (d *Dir) Allocated() int64 { return d.FileBytes() + d.CacheBytes() }
+
+// FileBytes is Allocated without the cache.
+func (d *Dir) FileBytes() int64 { return d.meter.total.Load() }
 
 // CacheBytes returns the size of the cache of remote pages.
-func (d *Dir) CacheBytes() int64 { return d.kept.used() }
+func (d *Dir) CacheBytes() int64 {
+	all, _ := d.cache.size()
+	return all
+}
+
+// HotCacheBytes returns the size of the cached pages that were used lately. They are the last that LimitCache discards.
+func (d *Dir) HotCacheBytes() int64 {
+	_, hot := d.cache.size()
+	return hot
+}
 
 // LimitCache bounds the cache of remote pages.
-func (d *Dir) LimitCache(bytes int64) { d.kept.setCapacity(bytes) }
+func (d *Dir) LimitCache(bytes int64) { d.cache.setCapacity(bytes) }
 
 // diskOf returns the directory that stores a tablespace.
 func (d *Dir) diskOf(tablespace pg.Oid) disk {

@@ -35,8 +35,8 @@ func TestPagesAreKept(t *testing.T) {
 			t.Errorf("with %d %% of the disk free the page servers were asked %d times, then %d; want %d and %d", s.free, first, next, s.first, s.next)
 		}
 	}
-	if _, err := m.disk.lstat(keptFile); err == nil {
-		t.Errorf("%s would outlive a process that is killed", keptFile)
+	if _, err := m.disk.lstat(cacheFile); err == nil {
+		t.Errorf("%s would outlive a process that is killed", cacheFile)
 	}
 }
 
@@ -50,9 +50,9 @@ func TestKeptPagesAreChecked(t *testing.T) {
 			t.Fatalf("%s differs at %d", p, differ(got, want))
 		}
 	}
-	m.dir.kept.mu.Lock()
-	f := m.dir.kept.file.(*memFile)
-	m.dir.kept.mu.Unlock()
+	m.dir.cache.mu.Lock()
+	f := m.dir.cache.file.(*memFile)
+	m.dir.cache.mu.Unlock()
 	f.d.mu.Lock()
 	clear(f.n.data)
 	f.d.mu.Unlock()
