@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -19,7 +20,8 @@ const listTimeout = 10 * time.Minute
 
 var (
 	errNodesBehind = errors.New("the nodes have not received the server's WAL; check that they follow its primary")
-	errDiverged    = errors.New("the server has replayed WAL that is not in the history that the nodes follow")
+	errStoreBehind = errors.New("the object store could not recover the server's recent WAL")
+	errDiverged    = errors.New("the server has WAL that is not in the history that the nodes follow")
 )
 
 // advance moves the base to a goal, or as close to it as the nodes have come.
@@ -28,17 +30,19 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 	if err != nil { // the next pass reads it again
 		return nil
 	}
-	e.budget.segmentSize.Store(int64(control.WALSegmentSize))
 	from := positionOf(e.dir.Base())
 	want, err := find(ctx, control)
 	if err != nil {
 		return err
 	}
-	if want.lsn <= from.LSN || e.role() == pageapi.MountPrimary {
+	if e.unstored != (goal{}) { // a store that always lags would never reach the latest goal
+		want, e.unstored = e.unstored, goal{}
+	}
+	if want.lsn <= from.LSN || !e.mayEvict() || e.reporter.superseded.Load() {
 		return nil
 	}
 	to, fingerprint, err := e.chooseBase(ctx, from, want)
-	if want.lsn == endOfWAL && errors.Is(err, errNodesBehind) {
+	if (want.lsn == endOfWAL || control.State == pg.DBShutdowned) && errors.Is(err, errNodesBehind) {
 		return nil
 	}
 	if err != nil {
@@ -49,7 +53,10 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 		return err
 	}
 	to = positionOf(move.To)
-	if err := e.reporter.retain(ctx, to); err != nil {
+	if err := e.secure(ctx, to, fingerprint.Cluster); err != nil {
+		if errors.Is(err, errStoreBehind) {
+			e.unstored = goal{to.LSN, want.timeline}
+		}
 		return err
 	}
 	if err := e.dir.Advance(ctx, move); err != nil {
@@ -62,7 +69,28 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 	return nil
 }
 
-// chooseBase returns the next base. A standby follows main through failovers, and a branch stays on its lineage.
+// secure has the cluster retain the next base. A primary cannot be created again, and a recovery of the cluster loses the
+// newest WAL. So a mount that may carry one also waits until the object store alone has that position.
+func (e *evictor) secure(ctx context.Context, to pageapi.Position, cluster string) error {
+	reported, err := e.reporter.retain(ctx, to)
+	if err != nil || !reported.KeepsLimit {
+		return err
+	}
+	waiting, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	storeErr := e.Client.AwaitMountStored(waiting, reported)
+	checking, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if err := e.checkContinues(checking, to.Branch, cluster); err != nil {
+		return err
+	}
+	if storeErr != nil {
+		return fmt.Errorf("%w: %w", errStoreBehind, storeErr)
+	}
+	return nil
+}
+
+// chooseBase returns the next base. A branch stays on its lineage, and other servers follow main through failovers.
 func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want goal) (to pageapi.Position, fp pageapi.Fingerprint, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

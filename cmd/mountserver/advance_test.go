@@ -2,6 +2,7 @@ package mountserver
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 
@@ -52,8 +53,26 @@ func TestMoveIsDescribedByOneCluster(t *testing.T) {
 func TestPromotedStandbyStopsEvicting(t *testing.T) {
 	e := newEvictor(t, fakeNode{}, pageapi.MountPrimary)
 	must(t, e.advance(t.Context(), endOf(1)))
-	e.evictUntilPromoted(t.Context(), e.budget)
+	e.evictWhileLimited(t.Context())
 	if base := e.dir.Base(); base.LSN != baseLSN || !base.Final {
 		t.Errorf("the base is at %s, and final: %t", base.LSN, base.Final)
+	}
+}
+
+func TestPrimaryMovesOnlyToWhatIsStored(t *testing.T) {
+	for _, stored := range []pg.LSN{baseLSN, endLSN} {
+		e := newEvictor(t, fakeNode{storedTo: stored}, pageapi.MountPrimary)
+		e.Origin.Registration.KeepsLimit = true
+		err := e.advance(t.Context(), endOf(1))
+		if base := e.dir.Base().LSN; base != stored || errors.Is(err, errStoreBehind) != (stored == baseLSN) {
+			t.Errorf("the store ends at %s, and the base is at %s: %v", stored, base, err)
+		}
+	}
+}
+
+func TestPromotedServerMovesOnItsNewTimeline(t *testing.T) {
+	promoted := pg.ControlFile{State: pg.DBInProduction, Copy: pg.CheckPoint{Timeline: 1}, MinRecoveryPoint: baseLSN, MinRecoveryTimeline: 2}
+	if got, err := lastWrite(t.Context(), promoted); err != nil || got != (goal{endOfWAL, 2}) {
+		t.Errorf("the goal is %v: %v", got, err)
 	}
 }

@@ -6,17 +6,22 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"everpage/pageapi/overlay"
 )
 
 // The shares of a mount's limit, in percent.
 const (
 	evictDownTo     = 50
 	evictAbove      = 60
+	coolDownTo      = 65 // hot pages count as cold as far as that needs, once the mount is tight
 	tightAbove      = 70 // the base moves beyond the last checkpoint, and WAL is received only as replay needs it
+	behindAbove     = 80 // hot pages are evicted if the cold ones cannot be
 	fullAbove       = 88 // replay and writes of pages wait for eviction
 	growthPerPass   = 1  // above that, while nothing can be evicted
 	moveShare       = 5  // pages that one move of the base fetches
-	cacheShare      = 20
+	cacheUpTo       = 85 // the cache takes unused space up to this share
+	cacheShare      = 20 // hot pages of the cache, for which eviction makes room
 	leastCacheShare = 3
 )
 
@@ -33,34 +38,77 @@ const (
 
 // budget slows down a server that writes faster than pages are evicted. It implements fusefs.Limiter.
 type budget struct {
-	limit    int64
+	limit    atomic.Int64
 	pressure chan struct{} // asks the evictor for a pass
 	replay   replayWatch
+	throttle primaryThrottle
+	cache    cacheSizer
 
-	gauge       atomic.Pointer[func() int64] // returns the space in use; nil until the overlay is open
-	active      atomic.Bool                  // the server has written since the evictor last looked
-	last        atomic.Int32                 // an outcome
-	allowance   atomic.Int64                 // size up to which pages are written although the mount is full
-	segmentSize atomic.Int64                 // of the WAL; 0: not known yet
+	storage     atomic.Pointer[storage] // nil until the overlay is open
+	primary     atomic.Bool             // only throttle applies
+	active      atomic.Bool             // the server has written since the evictor last looked
+	last        atomic.Int32            // an outcome
+	allowance   atomic.Int64            // size up to which pages are written although the mount is full
+	segmentSize atomic.Int64            // of the WAL; 0: not known yet
+}
+
+// storage is what a budget needs of an overlay.Dir.
+type storage interface {
+	FileBytes() int64
+	HotCacheBytes() int64
+	LimitCache(bytes int64)
+	Activity() overlay.Activity
 }
 
 func newBudget(limit int64) *budget {
-	return &budget{limit: limit, pressure: make(chan struct{}, 1), replay: replayWatch{startup: map[uint32]bool{}}}
+	b := &budget{pressure: make(chan struct{}, 1), replay: replayWatch{startup: map[uint32]bool{}}}
+	b.limit.Store(limit)
+	b.throttle.budget = b
+	b.cache.budget = b
+	b.cache.reserved.Store(cacheShare)
+	return b
 }
 
-func (b *budget) watch(used func() int64) { b.gauge.Store(&used) }
+// watch connects the budget to the overlay, once that is open.
+func (b *budget) watch(s storage) {
+	b.storage.Store(&s)
+	b.throttle.acceptExcess()
+	b.cache.fit()
+}
 
-func (b *budget) used() int64 {
-	if gauge := b.gauge.Load(); gauge != nil {
-		return (*gauge)()
+// resize changes the limit, and reports whether it was another one.
+func (b *budget) resize(limit int64) bool {
+	if b.limit.Swap(limit) == limit {
+		return false
 	}
-	return 0
+	b.throttle.acceptExcess()
+	signal(b.pressure)
+	return true
+}
+
+// used returns the space in use, without that part of the cache which gives way at once.
+func (b *budget) used() int64 {
+	s := b.storage.Load()
+	if s == nil {
+		return 0
+	}
+	return (*s).FileBytes() + b.cache.protected(*s)
+}
+
+// evicted returns the bytes that were evicted so far.
+func (b *budget) evicted() int64 {
+	s := b.storage.Load()
+	if s == nil {
+		return 0
+	}
+	return (*s).Activity().EvictedBytes
 }
 
 // share returns a part of the limit, after setting two WAL segments aside. They appear at once and cannot be delayed: the
 // one that the WAL receiver creates next, and the one that a checkpoint preallocates.
 func (b *budget) share(percent int64) int64 {
-	return (b.limit - min(2*b.segmentSize.Load(), b.limit/4)) / 100 * percent
+	limit := b.limit.Load()
+	return (limit - min(2*b.segmentSize.Load(), limit/4)) / 100 * percent
 }
 
 func (b *budget) passed(o outcome) {
@@ -109,11 +157,18 @@ func (b *budget) Open(cancel <-chan struct{}, path string, pid uint32, writable 
 // checkpoint needs them.
 //
 // If waiting can never help, all writes fail as on a full disk. That stops a standby, and keeps it from starting again,
-// so that it does not answer with ever older rows.
+// so that it does not answer with ever older rows. A primary's writes never fail here, and its WAL never waits.
 func (b *budget) Write(cancel <-chan struct{}, path string, _ int) error {
 	b.active.Store(true)
 	if b.outcome() == progressing && b.above(evictAbove) {
 		signal(b.pressure)
+	}
+	defer b.cache.giveWay()
+	if b.primary.Load() {
+		if isBulk(path) {
+			b.throttle.admit()
+		}
+		return nil
 	}
 	if segment, ok := segmentNameOf(path); ok {
 		b.admitWAL(cancel, segment)
@@ -126,7 +181,9 @@ func (b *budget) Write(cancel <-chan struct{}, path string, _ int) error {
 	return nil
 }
 
-func (b *budget) refuses() bool { return b.outcome() == stranded && b.above(fullAbove) }
+func (b *budget) refuses() bool {
+	return !b.primary.Load() && b.outcome() == stranded && b.above(fullAbove)
+}
 
 // admitWAL holds a standby's WAL receiver back between two segments. PostgreSQL cannot limit how far that runs ahead, so it
 // would take the room that replay needs for pages. WAL that replay is waiting for is admitted, since old segments are
@@ -137,6 +194,9 @@ func (b *budget) admitWAL(cancel <-chan struct{}, segment segmentName) {
 		return
 	}
 	b.delay(cancel, func(time.Duration) bool {
+		if b.primary.Load() { // it has just been promoted
+			return false
+		}
 		if b.replay.before(finished) {
 			return b.above(tightAbove)
 		}

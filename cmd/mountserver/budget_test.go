@@ -27,7 +27,7 @@ func standbyBudget(replaying int, percent int64, last outcome) *budget {
 	b.Open(nil, walFile(1, 1), startupPID, false) // for a prepared transaction
 	_ = b.Write(nil, walFile(1, 9), 1)
 	b.Open(nil, walFile(1, 9), archiverPID, false)
-	b.watch(func() int64 { return b.share(percent) })
+	watchFake(b).grow(b.share(percent) - b.used())
 	b.passed(last)
 	return b
 }

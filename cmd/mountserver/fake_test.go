@@ -55,9 +55,9 @@ func newEvictor(t *testing.T, node fakeNode, role pageapi.MountRole) *evictor {
 	must(t, err)
 	t.Cleanup(func() { must(t, s.dir.Close()) })
 	s.reporter = newReporter(s)
-	limit := newBudget(s.Origin.Limit)
-	limit.watch(s.dir.Allocated)
-	return &evictor{server: s, budget: limit}
+	s.budget = newBudget(s.Origin.Limit)
+	s.budget.watch(s.dir)
+	return &evictor{server: s}
 }
 
 // fakeNode has a history without relations up to endLSN. Each lineage has the number of its timeline.
@@ -67,6 +67,7 @@ type fakeNode struct {
 	failover    pg.LSN // where timeline 2 begins; 0: there is none
 	state       uint64 // in all fingerprints
 	refusesPins bool
+	storedTo    pg.LSN // the end of the object store
 }
 
 func (n fakeNode) start(t *testing.T) *pageapi.Client {
@@ -75,7 +76,7 @@ func (n fakeNode) start(t *testing.T) *pageapi.Client {
 	n.address = l.Addr().String()
 	service := grpc.NewServer(pageapi.ServerOptions()...)
 	pb.RegisterPageServiceServer(service, pageapi.NewServer(n).WithCluster(n))
-	pb.RegisterAdminServiceServer(service, fakeAdmin{refusesPins: n.refusesPins})
+	pb.RegisterAdminServiceServer(service, fakeAdmin{refusesPins: n.refusesPins, storedTo: n.storedTo})
 	go func() { _ = service.Serve(l) }() // until Stop
 	t.Cleanup(service.Stop)
 	client, err := pageapi.NewClientWith([]string{n.address}, &link.Dialer{Plain: func(string) bool { return true }})
@@ -137,11 +138,16 @@ func (n fakeNode) State(_ context.Context, at pageapi.Position, _ bool) (*pageap
 type fakeAdmin struct {
 	pb.UnimplementedAdminServiceServer
 	refusesPins bool
+	storedTo    pg.LSN // the end of the object store
 }
 
 func (a fakeAdmin) ReportMount(_ context.Context, r *pb.ReportMountRequest) (*pb.MountResponse, error) {
 	if a.refusesPins && r.Report.NextLsn != 0 {
 		return nil, status.Error(codes.OutOfRange, "the position cannot be pinned")
 	}
-	return &pb.MountResponse{}, nil
+	return &pb.MountResponse{KeepsLimit: r.Report.KeepsLimit}, nil
+}
+
+func (a fakeAdmin) CheckMount(_ context.Context, r *pb.CheckMountRequest) (*pb.MountResponse, error) {
+	return &pb.MountResponse{NextLsn: r.NextLsn, NoStore: pg.LSN(r.NextLsn) > a.storedTo}, nil
 }

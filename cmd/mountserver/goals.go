@@ -26,19 +26,29 @@ func lastCheckpoint(_ context.Context, c pg.ControlFile) (goal, error) {
 }
 
 // lastWrite is not earlier than any page that the server has written from its buffers.
-func lastWrite(_ context.Context, c pg.ControlFile) (goal, error) {
-	if c.MinRecoveryPoint == 0 { // it is not in recovery
-		return goal{endOfWAL, c.Copy.Timeline}, nil
+func lastWrite(ctx context.Context, c pg.ControlFile) (goal, error) {
+	switch {
+	case c.State == pg.DBShutdowned:
+		return lastCheckpoint(ctx, c)
+	case replays(c):
+		return goal{c.MinRecoveryPoint, c.MinRecoveryTimeline}, nil
 	}
-	return goal{c.MinRecoveryPoint, c.MinRecoveryTimeline}, nil
+	return goal{endOfWAL, timelineOf(c)}, nil
 }
+
+// replays reports whether a server is in archive recovery. A promoted one keeps its minimum recovery point until its first
+// checkpoint.
+func replays(c pg.ControlFile) bool { return c.MinRecoveryPoint != 0 && c.State != pg.DBInProduction }
+
+// timelineOf returns a server's timeline, also before the first checkpoint after a promotion.
+func timelineOf(c pg.ControlFile) pg.TimelineID { return max(c.Copy.Timeline, c.MinRecoveryTimeline) }
 
 // copyInProgress finds the record that copies a database by its files. A standby writes all of them while it replays that one
 // record, and pg_control shows nothing of it. But if the standby has pages of a relation that does not exist at the base,
 // it has reached the first position at which the nodes have any. A later one would not do: the source may be dropped
 // there, and would have to be fetched whole.
 func (e *evictor) copyInProgress(ctx context.Context, c pg.ControlFile) (goal, error) {
-	if c.MinRecoveryPoint == 0 || e.sizes == nil {
+	if !replays(c) || e.sizes == nil {
 		return goal{}, nil
 	}
 	created, err := e.dir.NewRelations(e.sizes)

@@ -4,12 +4,14 @@
 // mounted restore or has a disk limit, retains its own pages by reporting to the cluster. It passes through up to three
 // stages, in this order:
 //
-//  1. Evicting, if it has a limit: it stays within that until its server is promoted.
+//  1. Evicting, if it has a limit: it stays within that until the limit is removed. A promotion removes it, unless the
+//     mount was created to keep it.
 //  2. Hydrating: it fetches all pages, provided that they fit.
 //  3. Complete: it releases its pages in the cluster, and needs no node any more.
 package mountserver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -40,7 +42,9 @@ type server struct {
 	Options
 	dir      *overlay.Dir
 	nodes    *remote
+	budget   *budget   // nil unless the mount was created with a limit
 	reporter *reporter // nil unless the mount is registered
+	observed observed
 }
 
 // Run mounts an overlay and serves it until it is unmounted. The end of ctx unmounts it. The process must exit afterwards.
@@ -58,7 +62,8 @@ func Run(ctx context.Context, o Options) error {
 	}
 	var limit *budget
 	if o.Origin.Limit > 0 {
-		limit = newBudget(o.Origin.Limit)
+		current, _ := overlay.ReadLimit(o.Overlay) // followLimit reports an error
+		limit = newBudget(cmp.Or(current, o.Origin.Limit))
 		o.Remote, o.Limiter = nodes, limit
 	}
 	if r := o.Origin.Registration; r != nil {
@@ -72,16 +77,17 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	s := &server{Options: o, dir: fs.Dir(), nodes: nodes}
+	s := &server{Options: o, dir: fs.Dir(), nodes: nodes, budget: limit}
 	if limit != nil {
-		limit.watch(s.dir.Allocated)
+		s.followServer(s.observe())
+		limit.watch(s.dir)
 	}
 	if _, err := fmt.Fprintln(o.Output, "ready"); err != nil { // the supervisor would wait for ever
 		return fmt.Errorf("could not report that the mount is ready: %w", err)
 	}
 	fs.Go(func(ctx context.Context) {
 		if o.Origin.Registration != nil {
-			s.runRegistered(ctx, limit)
+			s.runRegistered(ctx)
 			return
 		}
 		for {
@@ -112,13 +118,14 @@ func protectFromOOMKiller(log *slog.Logger) {
 }
 
 // runRegistered takes a registered mount through its stages.
-func (s *server) runRegistered(ctx context.Context, limit *budget) {
+func (s *server) runRegistered(ctx context.Context) {
 	s.reporter = newReporter(s)
 	reporting, stopReporting := context.WithCancel(ctx)
 	var reports sync.WaitGroup
 	reports.Go(func() { s.reporter.run(reporting) })
-	if limit != nil {
-		s.evictUntilPromoted(ctx, limit)
+	reports.Go(func() { s.publishFreeSpace(reporting) })
+	if s.budget != nil {
+		s.evictWhileLimited(ctx)
 	}
 	s.hydrate(ctx)
 	stopReporting()
@@ -128,14 +135,13 @@ func (s *server) runRegistered(ctx context.Context, limit *budget) {
 	}
 }
 
-// controlPoll is how often pg_control is checked for a promotion.
-const controlPoll = 500 * time.Millisecond
+// controlPoll is how often pg_control and the limit are read.
+const controlPoll = 250 * time.Millisecond
 
-// evictUntilPromoted is the first stage. A primary never evicts: a recovery of the cluster can lose the newest WAL, and
-// with it a recent base. A replica or the server of a branch can then be created again, but a primary cannot.
-func (s *server) evictUntilPromoted(ctx context.Context, limit *budget) {
-	defer limit.lift()
-	if s.dir.Base().Final || s.role() == pageapi.MountPrimary {
+// evictWhileLimited is the first stage.
+func (s *server) evictWhileLimited(ctx context.Context) {
+	defer s.budget.lift()
+	if !s.followLimit() || !s.mayEvict() {
 		s.stopEvicting()
 		return
 	}
@@ -144,17 +150,9 @@ func (s *server) evictUntilPromoted(ctx context.Context, limit *budget) {
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		defer stop()
-		for s.role() != pageapi.MountPrimary {
-			select {
-			case <-evicting.Done():
-				return
-			case <-s.Hydrate:
-				return
-			case <-time.After(controlPoll):
-			}
-		}
+		s.watchWhileLimited(evicting)
 	})
-	(&evictor{server: s, budget: limit}).run(evicting)
+	(&evictor{server: s}).run(evicting)
 	watching.Wait()
 	if ctx.Err() == nil {
 		s.Log.Info("eviction has ended; fetching all pages")
@@ -162,31 +160,56 @@ func (s *server) evictUntilPromoted(ctx context.Context, limit *budget) {
 	}
 }
 
+// watchWhileLimited follows changes of the server and of the limit, and returns when eviction must end.
+func (s *server) watchWhileLimited(ctx context.Context) {
+	var last serverState
+	for s.followLimit() && s.mayEvict() {
+		if state := s.observe(); state != last {
+			last = state
+			s.followServer(state)
+			signal(s.reporter.urgent)
+		}
+		s.budget.cache.fit()
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.Hydrate:
+			return
+		case <-time.After(controlPoll):
+		}
+	}
+}
+
+// followLimit applies the overlay's limit, and reports whether it still has one.
+func (s *server) followLimit() bool {
+	limit, err := s.dir.Limit()
+	if err != nil {
+		s.reporter.setProblem(fmt.Errorf("could not read its limit: %w", err))
+		return true
+	}
+	if limit > 0 && s.budget.resize(limit) {
+		s.Log.Info("the limit has changed", "limit", pg.PrettySize(limit))
+		s.reporter.announce()
+	}
+	return limit > 0
+}
+
+// followServer adapts the budget to the server. A primary's WAL is never delayed, so the mount need not see it.
+func (s *server) followServer(state serverState) {
+	isPrimary := state.role == pageapi.MountPrimary
+	s.budget.segmentSize.Store(state.segmentSize)
+	s.budget.primary.Store(isPrimary)
+	s.dir.ShareWAL(isPrimary)
+}
+
+// mayEvict is false for a primary whose base may have moved beyond what the object store has.
+func (s *server) mayEvict() bool {
+	return s.Origin.Registration.KeepsLimit || s.role() != pageapi.MountPrimary
+}
+
 func (s *server) stopEvicting() {
 	if err := s.dir.StopEvicting(); err != nil { // hydration tries again
 		s.Log.Error("could not record the end of eviction", "error", err)
 	}
-}
-
-// role returns what the server is now. Standbys are promoted, and primaries become standbys.
-func (s *server) role() pageapi.MountRole {
-	first := pageapi.MountRole(s.Origin.Registration.Role)
-	if first != pageapi.MountPrimary && first != pageapi.MountStandby {
-		return first
-	}
-	control, err := s.dir.Control()
-	switch {
-	case err != nil:
-		return first
-	case control.State == pg.DBInArchiveRecovery, control.State == pg.DBShutdownedInRecovery:
-		return pageapi.MountStandby
-	case first == pageapi.MountStandby && !s.dir.Base().Final && (s.has("backup_label") || s.has("standby.signal")):
-		return pageapi.MountStandby // a base backup has replaced its files, including the primary's pg_control
-	}
-	return pageapi.MountPrimary
-}
-
-func (s *server) has(name string) bool {
-	_, err := s.dir.Lstat(name)
-	return err == nil
+	s.reporter.announce()
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/cmd/clone"
@@ -24,17 +25,22 @@ const (
 
 // reporter tells the cluster where a registered mount's pages are, and tells both it and the supervisor how the mount is.
 type reporter struct {
-	server *server
-	urgent chan struct{} // the problem has changed
+	server  *server
+	urgent  chan struct{} // something has changed that must not wait
+	meter   usageMeter    // belongs to run
+	writing sync.Mutex    // keeps the supervisor's status in order
 
 	sending sync.Mutex       // keeps the reports in order
 	next    pageapi.Position // that the base may have moved to
 	sent    pageapi.Mount
 	sentAt  time.Time
 
+	superseded atomic.Bool // the cluster has answered the last report with pageapi.ErrMountSuperseded
+
 	mu      sync.Mutex
 	remote  int64
-	used    int64
+	usage   pageapi.MountUsage
+	delay   pageapi.EvictionDelay
 	problem error
 }
 
@@ -65,10 +71,17 @@ func (r *reporter) clearProblem(kind error) {
 	}
 }
 
-func (r *reporter) setUsed(bytes int64) {
+// setDelay records why eviction is behind, in case that it is.
+func (r *reporter) setDelay(delay pageapi.EvictionDelay) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.used = bytes
+	r.delay = delay
+}
+
+// announce tells the supervisor of a change at once, and the cluster as soon as it responds.
+func (r *reporter) announce() {
+	r.writeStatus(false)
+	signal(r.urgent)
 }
 
 // signal makes a channel with a buffer of one ready.
@@ -103,28 +116,45 @@ func (r *reporter) measure() {
 	if err != nil { // hydration and eviction report it
 		return
 	}
+	var usage pageapi.MountUsage
+	if r.isLimited(r.server.dir.Base()) {
+		usage = r.meter.measure(r.server.dir)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.usage = usage
 	r.remote = 0
 	for _, bytes := range byTablespace {
 		r.remote += bytes
 	}
 }
 
+func (r *reporter) isLimited(base overlay.Base) bool { return r.server.budget != nil && !base.Final }
+
 // describe returns the mount as it is now, without Next.
 func (r *reporter) describe() pageapi.Mount {
 	s := r.server
 	base := s.dir.Base()
-	m := pageapi.Mount{ID: s.Origin.Registration.ID, Holder: s.Origin.Registration.Holder, Role: s.role(), Pos: positionOf(base)}
-	m.History = !base.Final && (m.Role == pageapi.MountStandby || m.Role == pageapi.MountBranch)
+	state := s.observe()
+	registration := s.Origin.Registration
+	m := pageapi.Mount{
+		ID: registration.ID, Holder: registration.Holder, Pos: positionOf(base),
+		Role: state.role, Timeline: state.timeline, Shutdown: state.shutdown, Mismatch: s.dir.Mismatch(),
+	}
+	m.KeepsLimit = !base.Final && registration.KeepsLimit
+	m.History = !base.Final && (m.KeepsLimit || m.Role == pageapi.MountStandby || m.Role == pageapi.MountBranch)
 	if m.Role == pageapi.MountBranch {
 		m.For = branchRetention
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	m.RemoteBytes, m.TotalBytes = r.remote, max(r.remote, s.dir.TotalBytes())
-	if !base.Final {
-		m.UsedBytes, m.LimitBytes = r.used, s.Origin.Limit
+	if r.isLimited(base) {
+		m.UsedBytes, m.LimitBytes = s.dir.Allocated(), s.budget.limit.Load()
+		m.Usage = r.usage
+		if r.delay == pageapi.BehindHistory || s.budget.above(behindAbove) {
+			m.Usage.Behind = r.delay
+		}
 	}
 	if problem := cmp.Or(s.nodes.problem(), r.problem); problem != nil {
 		m.Problem = problem.Error()
@@ -133,36 +163,55 @@ func (r *reporter) describe() pageapi.Mount {
 }
 
 func (r *reporter) writeStatus(released bool) {
+	r.writing.Lock()
+	defer r.writing.Unlock()
 	m := r.describe()
-	status := clone.MountStatus{RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, Problem: m.Problem, Released: released}
+	status := clone.MountStatus{RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, LimitBytes: m.LimitBytes, Problem: m.Problem, Released: released}
+	if r.superseded.Load() {
+		status.Problem = pageapi.ErrMountSuperseded.Error() + ", so its pages are no longer retained"
+	}
+	if m.LimitBytes > 0 { // a change of the limit is checked against these
+		status.UsedBytes, status.CacheBytes = m.UsedBytes, m.Usage.CacheBytes
+		status.RemoteByTablespace, _ = r.server.dir.RemoteBytes() // without it, all count for the data directory
+	}
 	if err := status.Write(r.server.Overlay); err != nil {
 		r.server.Log.Warn("could not write the mount's status", "error", err)
 	}
 }
 
-// retain makes the cluster retain a later position as well, until the base has reached it.
-func (r *reporter) retain(ctx context.Context, next pageapi.Position) error {
+// retain makes the cluster retain a later position as well, until the base has reached it. It returns that report.
+func (r *reporter) retain(ctx context.Context, next pageapi.Position) (pageapi.Mount, error) {
 	r.sending.Lock()
+	defer r.sending.Unlock()
 	r.next = next
-	r.sending.Unlock()
-	return r.send(ctx)
+	r.sentAt = time.Time{} // a cluster that was recovered may have forgotten it
+	err := r.sendLocked(ctx)
+	return r.sent, err
 }
 
 // send reports to the cluster, unless that has recently heard the same.
 func (r *reporter) send(ctx context.Context) error {
 	r.sending.Lock()
 	defer r.sending.Unlock()
+	return r.sendLocked(ctx)
+}
+
+func (r *reporter) sendLocked(ctx context.Context) error {
 	m := r.describe()
 	if m.LimitBytes > 0 && r.next.LSN > m.Pos.LSN {
 		m.Next = r.next
 	}
-	if m == r.sent && time.Since(r.sentAt) < reportIdleEvery {
+	known := r.sent
+	known.Usage.FreeBytes = m.Usage.FreeBytes // other programs change it all the time
+	if m == known && time.Since(r.sentAt) < reportIdleEvery {
 		return nil
 	}
 	// A request that is canceled may still take effect, even after the release.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
-	if err := r.server.Client.ReportMount(ctx, m); err != nil {
+	err := r.server.Client.ReportMount(ctx, m)
+	r.superseded.Store(errors.Is(err, pageapi.ErrMountSuperseded))
+	if err != nil {
 		if m.Next != r.sent.Next { // the base does not move there, and it may be why the report was refused
 			r.next = r.sent.Next
 		}
