@@ -89,6 +89,7 @@ var parts = []part{
 	{name: "clones", title: "Clones", run: (*bench).clones},
 	{name: "mounts", title: "Primaries and replicas on mounts", run: (*bench).mounts},
 	{name: "replica", title: "A small replica", run: (*bench).replica},
+	{name: "primary", title: "A primary on a small disk", run: (*bench).smallPrimary},
 	{name: "rows", title: "Changes and undo", run: (*bench).rows},
 	{name: "deleted", title: "An emptied table", run: (*bench).deleted},
 	{name: "job", title: "A runaway job", run: (*bench).job},
@@ -142,7 +143,7 @@ func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of hours")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
-		"sources, clones, mounts, replica, rows, deleted, job, nofuse, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
+		"sources, clones, mounts, replica, primary, rows, deleted, job, nofuse, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, nofuse, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")

@@ -70,8 +70,18 @@ func (b *bench) mounts(ctx context.Context) error {
 	}))
 }
 
-// withMountRun makes a shop, calls fn, and removes all servers, mounts and files.
-func (b *bench) withMountRun(ctx context.Context, orders int, fn func(*mountRun) error) (err error) {
+// withMountRun is withShopPrimary after a backup by the node and by pgBackRest.
+func (b *bench) withMountRun(ctx context.Context, orders int, fn func(*mountRun) error) error {
+	return b.withShopPrimary(ctx, orders, func(r *mountRun) error {
+		if err := r.backUp(ctx); err != nil {
+			return err
+		}
+		return fn(r)
+	})
+}
+
+// withShopPrimary makes a shop, calls fn, and removes all servers, mounts and files.
+func (b *bench) withShopPrimary(ctx context.Context, orders int, fn func(*mountRun) error) (err error) {
 	r := &mountRun{bench: b, orders: orders, dir: filepath.Join(b.work, "mounts")}
 	defer func() {
 		for _, closer := range slices.Backward(r.closers) {
@@ -79,7 +89,7 @@ func (b *bench) withMountRun(ctx context.Context, orders int, fn func(*mountRun)
 		}
 		err = errors.Join(err, os.RemoveAll(r.dir))
 	}()
-	for _, prepare := range []func(context.Context) error{r.startNode, r.makeShop, r.backUp} {
+	for _, prepare := range []func(context.Context) error{r.startNode, r.makeShop} {
 		if err := prepare(ctx); err != nil {
 			return err
 		}
@@ -199,8 +209,12 @@ func (r *mountRun) backUp(ctx context.Context) error {
 
 // runLoad runs the shop's load on the primary, and returns its transactions per second.
 func (r *mountRun) runLoad(ctx context.Context, d time.Duration, args ...string) (float64, error) {
+	return r.runScript(ctx, r.shopLoad.load, d, args...)
+}
+
+func (r *mountRun) runScript(ctx context.Context, text string, d time.Duration, args ...string) (float64, error) {
 	script := filepath.Join(r.dir, "shop.pgbench")
-	if err := os.WriteFile(script, []byte(r.shopLoad.load), 0o644); err != nil {
+	if err := os.WriteFile(script, []byte(text), 0o644); err != nil {
 		return 0, err
 	}
 	r.loads++
@@ -230,8 +244,10 @@ func (r *mountRun) rest(ctx context.Context) error {
 	if _, err := r.primary.SQL(ctx, "postgres", "checkpoint"); err != nil {
 		return err
 	}
-	if _, err := r.backrest.size(ctx); err != nil {
-		return err
+	if r.backrest != nil {
+		if _, err := r.backrest.size(ctx); err != nil {
+			return err
+		}
 	}
 	if err := r.followed(ctx); err != nil {
 		return err

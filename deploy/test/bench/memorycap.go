@@ -1,0 +1,56 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// memoryCap is the directory of a control group, which limits the memory of its processes including their page cache.
+type memoryCap string
+
+var ownMemoryGroup = regexp.MustCompile(`(?m)^\d+:memory:(.*)$`)
+
+func newMemoryCap(bytes int64) (memoryCap, error) {
+	groups, err := os.ReadFile("/proc/self/cgroup")
+	if err != nil {
+		return "", err
+	}
+	parent, limit := "/sys/fs/cgroup", "memory.max"
+	if own := ownMemoryGroup.FindSubmatch(groups); own != nil { // version 1
+		parent, limit = filepath.Join(parent, "memory", string(own[1])), "memory.limit_in_bytes"
+	}
+	dir, err := os.MkdirTemp(parent, "everpage-bench-")
+	if err != nil {
+		return "", fmt.Errorf("could not limit the memory: %w", err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, limit), strconv.AppendInt(nil, bytes, 10), 0); err != nil {
+		return "", errors.Join(err, os.Remove(dir))
+	}
+	return memoryCap(dir), nil
+}
+
+// add moves a process and its children into the group. Memory that they have already touched is not counted.
+func (c memoryCap) add(pid int) error {
+	procs := filepath.Join(string(c), "cgroup.procs")
+	if err := os.WriteFile(procs, []byte(strconv.Itoa(pid)), 0); err != nil {
+		return err
+	}
+	statuses, _ := filepath.Glob("/proc/[0-9]*/status") // the pattern is valid
+	for _, status := range statuses {
+		if parent, _ := procValue(status, "PPid:"); int(parent) != pid { // it may have ended
+			continue
+		}
+		if err := os.WriteFile(procs, []byte(strings.Split(status, "/")[2]), 0); err != nil && !ended(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// remove requires that its processes have ended.
+func (c memoryCap) remove() error { return os.Remove(string(c)) }
