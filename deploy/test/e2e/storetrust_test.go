@@ -195,6 +195,16 @@ func TestDirectoryStore(t *testing.T) {
 		}
 		n.Must(t, "attach", uri("second", "postgres"), "--dry-run")
 	})
+
+	t.Run("node set back", func(t *testing.T) {
+		snapshot := nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "snapshot"), Args: []string{"--store", "file://" + dir}}
+		restart(func() error { return os.CopyFS(snapshot.Data, os.DirFS(n.Data())) })
+		s.MustSQL(t, "postgres", "create table after_snapshot ()")
+		caughtUp(t, n, s)
+		n.Must(t, "backup", "now")
+		n.Kill9()
+		refusesToStart(t, snapshot, "the object store is newer than this cluster's state")
+	})
 }
 
 // TestRebuildLostBackup_Slow gives two nodes an empty store in place of their lost one, and recovers from it.
