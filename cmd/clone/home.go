@@ -90,7 +90,8 @@ type Clone struct {
 	// NotIsolated is what the server that was started last can reach, although it should not.
 	NotIsolated []string `json:"not_isolated,omitempty"`
 
-	// Disk is the space that it stays within; 0: it keeps all that it writes or fetches.
+	// Disk is the space that it stays within; 0: it keeps all that it writes or fetches. For a restore it is the first
+	// limit, and overlay.ReadLimit returns the present one.
 	Disk int64 `json:"disk,omitempty"`
 	// KeepsLimit says that Disk applies even while its server is a primary.
 	KeepsLimit bool `json:"keeps_limit,omitempty"`

@@ -31,6 +31,10 @@ type MountStatus struct {
 	LimitBytes  int64  `json:"limit_bytes,omitempty"` // that is in force; 0 also from a mount of release 0.6
 	Problem     string `json:"problem,omitempty"`
 	Released    bool   `json:"released,omitempty"` // the cluster no longer retains its pages
+
+	UsedBytes          int64            `json:"used_bytes,omitempty"`  // only with a limit
+	CacheBytes         int64            `json:"cache_bytes,omitempty"` // the part of that which holds remote pages
+	RemoteByTablespace map[pg.Oid]int64 `json:"remote_by_tablespace,omitempty"`
 }
 
 const mountStatusFile = "mount.json"
@@ -135,22 +139,41 @@ func WALKeepSize(limit int64) int64 {
 	return max(1<<20, min(limit/8, (limit-fixedDisk)/4, 1<<30))
 }
 
+func setWALKeepSize(limit int64) string {
+	return fmt.Sprintf("ALTER SYSTEM SET wal_keep_size = '%dMB'; SELECT pg_reload_conf();", WALKeepSize(limit)>>20)
+}
+
+// checkLimit refuses a limit that a server with these settings cannot stay within.
+func (w walSizes) checkLimit(limit int64) error {
+	least := w.leastDisk()
+	if limit >= least {
+		return nil
+	}
+	remedy := "reduce these settings"
+	if limit >= (walSizes{max: w.max}).leastDisk() {
+		remedy += ": " + setWALKeepSize(limit)
+	}
+	return fmt.Errorf("--disk %s is too small for the primary's max_wal_size of %s and wal_keep_size of %s: specify at least %dMB, or %s",
+		pg.PrettySize(limit), pg.PrettySize(w.max), pg.PrettySize(w.keep), (least+1<<20-1)>>20, remedy)
+}
+
 // SlotWarning is empty unless the settings let replication slots fill the disk of the mounted restore at dir.
-func SlotWarning(dir string, settings map[string]string) string {
+func SlotWarning(dir string, limit int64, settings map[string]string) string {
 	free, err := disk.Free(OverlayOf(dir))
 	if err != nil {
 		return fmt.Sprintf("could not compare max_slot_wal_keep_size with the free disk space: %v", err)
 	}
+	room := int64(free) - limit/2 // pages take about half of the limit
 	retained := megabytesSetting(settings["max_slot_wal_keep_size"], -1)
-	if retained >= 0 && retained <= int64(free) {
+	if retained >= 0 && retained <= room {
 		return ""
 	}
 	amount := "any amount"
 	if retained >= 0 {
 		amount = pg.PrettySize(retained)
 	}
-	return fmt.Sprintf("replication slots may retain %s of WAL, but the disk has %s free; on the new server, run: "+
-		"ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf();", amount, pg.PrettySize(free), free/2>>20)
+	return fmt.Sprintf("replication slots may retain %s of WAL, but the disk has room for %s; on the new server, run: "+
+		"ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf();", amount, pg.PrettySize(room), max(1, room/2>>20))
 }
 
 // LeastBranchDisk is the smallest limit for the server of a branch, whose max_wal_size is derived from its limit.
@@ -161,9 +184,8 @@ func (c *Clone) checkDisk(dir string) error {
 	if !c.policy().reservesDisk {
 		return checkHoles(dir)
 	}
-	if least := c.wal.leastDisk(); c.Disk < least {
-		return fmt.Errorf("--disk %s is too small for the primary's max_wal_size of %s and wal_keep_size of %s: specify at least %dMB, or reduce these settings",
-			pg.PrettySize(c.Disk), pg.PrettySize(c.wal.max), pg.PrettySize(c.wal.keep), (least+1<<20-1)>>20)
+	if err := c.wal.checkLimit(c.Disk); err != nil {
+		return err
 	}
 	free, err := disk.Free(dir)
 	if err != nil {

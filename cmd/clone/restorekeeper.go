@@ -8,10 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
 	"everpage/cmd/internal/hint"
+	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
@@ -143,10 +145,10 @@ func (k *keeper) incompleteError() error {
 	}
 	status := k.home.mountStatus(k.name)
 	reason := `wait until "everpage status" no longer lists it`
-	if base, err := overlay.ReadBase(OverlayOf(k.clone.Dir)); err != nil {
+	if limit, err := overlay.ReadLimit(OverlayOf(k.clone.Dir)); err != nil {
 		reason = err.Error()
-	} else if k.clone.Disk > 0 && !base.Final {
-		reason = "with --disk, they are fetched only after a promotion"
+	} else if limit > 0 {
+		reason = fmt.Sprintf(`it has a limit, so first run "%s --disk all --clones %s"`, k.clone.startCommand(), hint.Quote(string(k.home)))
 	} else if status.Problem != "" {
 		reason = status.Problem
 	}
@@ -162,10 +164,12 @@ func (k *keeper) incompleteError() error {
 func (k *keeper) endRestore(ctx context.Context) error {
 	c := k.clone
 	var err, unreleased error
+	var notes []string
 	switch {
 	case c.hasAllPages():
 		err = k.moveIntoPlace()
 	case c.hasOverlay():
+		notes = k.abandonedPrimaryNotes()
 		err = overlay.Abandon(OverlayOf(c.Dir), c.Account.UID)
 	default:
 		unreleased = fmt.Errorf(`%s was not found, so the cluster still retains its pages; if it was deleted, "everpage doctor" will show how to end the lease`, OverlayOf(c.Dir))
@@ -180,13 +184,23 @@ func (k *keeper) endRestore(ctx context.Context) error {
 	if unreleased == nil {
 		unreleased = k.releaseMount(ctx)
 	}
-	var notes []string
 	if unreleased != nil {
 		k.log.Warn("the directory is no longer supervised", "dir", c.Dir, "problem", unreleased)
 		notes = append(notes, unreleased.Error())
 	}
 	k.own(nil, nil)
 	return k.enter(phaseRemoving, nil, func(c *Clone) { c.MountID, c.Notes = "", notes })
+}
+
+// abandonedPrimaryNotes says how to go on without a small primary. Giving it up is not refused: the nodes have the database,
+// and its disk may be needed for the successor.
+func (k *keeper) abandonedPrimaryNotes() []string {
+	handedOver := strings.Contains(k.home.mountStatus(k.name).Problem, pageapi.ErrMountSuperseded.Error())
+	if !k.clone.KeepsLimit || handedOver || k.home.checkNotFollowed(k.name) == nil {
+		return nil
+	}
+	return []string{"this was a primary, and any commit that the nodes have not received is only in its pg_wal; if it has no successor yet, run: " +
+		hint.For(k.clone.named(), "everpage restore NEWDIR --in-place --take-over --mount --disk SIZE")}
 }
 
 // hasOverlay reports whether the overlay beside DIR is the one that the entry was made for.

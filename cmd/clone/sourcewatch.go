@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -149,7 +150,7 @@ func (p *poller) poll(ctx context.Context) (moved bool, err error) {
 	}
 	before := p.source
 	// Redirect has written it. Nodes without fingerprints tell their map to new clients only.
-	if !reflect.DeepEqual(stored, before) || stored.Fingerprint == nil {
+	if !stored.sameCluster(before) {
 		p.close()
 	}
 	p.source = stored
@@ -161,7 +162,11 @@ func (p *poller) poll(ctx context.Context) (moved bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, leaseWait)
 	defer cancel()
 	now, err := stored.confirm(ctx, p.client)
-	if again, _ := stored.reload(p.dir); !reflect.DeepEqual(now, stored) && reflect.DeepEqual(again, stored) {
+	again, _ := stored.reload(p.dir)
+	if isLost(err) && again.position() != stored.position() { // the mount has moved on, and released that position
+		return false, nil
+	}
+	if !reflect.DeepEqual(now, stored) && reflect.DeepEqual(again, stored) {
 		if err := errors.Join(now.write(p.dir), p.client.SetServers(now.Servers())); err != nil {
 			return false, err
 		}
@@ -171,4 +176,12 @@ func (p *poller) poll(ctx context.Context) (moved bool, err error) {
 		before = stored
 	}
 	return before.Fingerprint != nil && before.Fingerprint.Cluster != now.Fingerprint.Cluster, err
+}
+
+// sameCluster reports whether one client can serve both sources. The base of a mount may move between any two polls.
+func (s Source) sameCluster(other Source) bool {
+	if s.Fingerprint == nil || other.Fingerprint == nil {
+		return false
+	}
+	return s.Fingerprint.Cluster == other.Fingerprint.Cluster && s.Access == other.Access && slices.Equal(s.Servers(), other.Servers())
 }

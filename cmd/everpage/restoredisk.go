@@ -1,11 +1,16 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"fmt"
 
 	"github.com/spf13/pflag"
 
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
+	"everpage/pageapi/overlay"
 )
 
 // diskFlags are the flags of restore that limit the size of a mounted directory.
@@ -48,6 +53,8 @@ func (r *restore) checkDiskFlags() error {
 		return errors.New("--keep-limit requires --standby, --mount and --disk with a size")
 	case r.diskText == allPages && !r.remount:
 		return errors.New("--disk all requires --remount: without --disk, a new directory gets all pages")
+	case r.remount && r.disk == 0 && r.diskText != "" && r.diskText != allPages:
+		return errors.New("--disk must be greater than 0; --disk all ends the limit")
 	case r.disk == 0, r.remount:
 		return nil
 	case !r.mount || !r.standby && !r.inPlace:
@@ -60,3 +67,26 @@ func (r *restore) checkDiskFlags() error {
 
 // keepsLimit reports whether a new directory evicts pages even while its server is a primary.
 func (r *restore) keepsLimit() bool { return r.disk > 0 && (r.inPlace || r.keepLimit) }
+
+// applyLimit carries out --disk for a directory that --remount has made available, and returns its limit.
+func (r *restore) applyLimit(ctx context.Context, v mountedDirectory, entry *clone.Clone) (int64, error) {
+	switch {
+	case v.State == directoryOrdinary && r.disk > 0:
+		return 0, r.noLimitError(v.Dir)
+	case v.State == directoryOrdinary:
+		return 0, nil
+	case r.diskText == "":
+		return overlay.ReadLimit(clone.OverlayOf(v.Dir))
+	}
+	err := supervised(r.home, func(s *clone.Client) error { return s.Resize(ctx, entry, r.disk) })
+	if errors.Is(err, overlay.ErrNoEviction) {
+		return 0, r.noLimitError(v.Dir)
+	}
+	return r.disk, err
+}
+
+func (r *restore) noLimitError(dir string) error {
+	size := hint.Quote(r.diskText)
+	return fmt.Errorf("%s keeps all of its pages, and only a new directory can get a limit: create a standby again with --disk, or move a primary with: %s",
+		dir, r.g.hint("everpage restore NEWDIR --in-place --take-over --mount --disk "+size))
+}

@@ -139,7 +139,7 @@ func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string,
 	notes = append(notes, fmt.Sprintf("the data is stored in %s; after a reboot, %s mounts it again, and so does: %s --remount", clone.OverlayOf(dir), supervisorService(r.clones), command))
 	notes = append(notes, r.dependenceNote(command))
 	if r.keepsLimit() {
-		if warning := clone.SlotWarning(dir, tree.Settings); warning != "" {
+		if warning := clone.SlotWarning(dir, r.disk, tree.Settings); warning != "" {
 			r.configWarnings = append(r.configWarnings, warning)
 		}
 	}
@@ -187,6 +187,7 @@ type mountedDirectory struct {
 	State   string   `json:"state"`
 	Fetched int64    `json:"fetched,omitempty"`
 	Total   int64    `json:"total,omitempty"`
+	Limit   int64    `json:"limit,omitempty"`
 	Problem string   `json:"problem,omitempty"`
 	Left    []string `json:"left,omitempty"` // directories of an abandoned restore
 
@@ -252,6 +253,11 @@ func (r *restore) manage(cmd *cobra.Command) error {
 	default:
 		v.State, v.Fetched, v.Total, v.Problem = directoryDependent, state.Fetched, state.Total, state.Problem
 	}
+	if r.remount {
+		if v.Limit, err = r.applyLimit(cmd.Context(), v, state.Clone); err != nil {
+			return err
+		}
+	}
 	warnOfOldMount(cmd.ErrOrStderr(), dir)
 	if err := r.g.print(cmd.OutOrStdout(), v, v.print); err != nil {
 		return err
@@ -306,6 +312,9 @@ func (v mountedDirectory) print(w io.Writer) error {
 	}
 	if v.Total > 0 {
 		text += fmt.Sprintf(" for %s of %s", values.Size(v.Total-v.Fetched), values.Size(v.Total))
+	}
+	if v.Limit > 0 {
+		text += "; its limit is " + values.Size(v.Limit)
 	}
 	if v.Problem != "" {
 		text += "\nwarning: " + v.Problem

@@ -1,0 +1,47 @@
+package clone
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestOwnWALKeepSizeFitsEveryLimit(t *testing.T) {
+	for limit, maxWAL := range map[int64]int64{96 << 20: 8 << 20, 1 << 30: 192 << 20, 100 << 30: 1 << 30} {
+		if err := (walSizes{max: maxWAL, keep: WALKeepSize(limit)}).checkLimit(limit); err != nil {
+			t.Error(err)
+		}
+	}
+	says(t, walSizes{max: 192 << 20, keep: 1 << 30}.checkLimit(1<<30), "SET wal_keep_size = '128MB'")
+}
+
+func TestPresentSettings(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"postgresql.conf":      "a = 1\ninclude 'base.conf'\ninclude_if_exists 'none'\n",
+		"base.conf":            "a = 2\nb = 2\n",
+		"postgresql.auto.conf": "b = '3'\nc = 3\n",
+		"postmaster.opts":      `postgres "-c" "c=4" "--wal-keep-size=5"`,
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, err := presentSettings(dir)
+	if err != nil || s["a"]+s["b"]+s["c"]+s["wal_keep_size"] != "2345" {
+		t.Errorf("got %v, %v", s, err)
+	}
+}
+
+func TestResizeRefusals(t *testing.T) {
+	h, c := storeRestore(t)
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	says(t, (&Client{home: h}).checkResize(expired, c, 1<<30, 0), "a release before 0.7")
+	says(t, c.checkRoomForAll(MountStatus{RemoteBytes: 1 << 60}, walSizes{}), "not enough disk space for all pages")
+	says(t, c.checkRoomForLimit(MountStatus{}, 1<<60), "not enough disk space")
+	if err := c.checkRoomForLimit(MountStatus{UsedBytes: 1 << 60}, 1<<60); err != nil {
+		t.Errorf("the space in use does not count: %v", err)
+	}
+}
