@@ -97,7 +97,7 @@ func primary(r *Report) (list []Fault) {
 		list = append(list, Fault{
 			Fault: "the node cannot connect to the " + server,
 			Cause: r.PrimaryError,
-			Cure:  "start the " + server + " if it is down; if its address or the password has changed, run: " + attach + ifLost,
+			Cure:  "start the " + server + " if it is down; if its address or the password has changed, run: " + attach + ifLost + sameLimit(r),
 		})
 	}
 	// The others wait while one node takes the base backup.
@@ -119,7 +119,7 @@ func slots(r *Report) []Fault {
 	if pg.ServerKind(r.Status.GetFollow().GetKind()) == pg.KindReplay { // the import manages its server
 		return list
 	}
-	importing := slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" })
+	importing := takesBaseBackup(r)
 	for _, n := range r.Status.GetNodes() {
 		for _, s := range n.GetHealth().GetSlots() {
 			total := s.GetSafeBytes() + s.RetainedBytes
@@ -143,7 +143,7 @@ func slots(r *Report) []Fault {
 					Node:  n.Name,
 					Fault: "slot " + s.Name + " is about to be invalidated",
 					Cause: fmt.Sprintf("the %s retains %s of WAL for it, and will retain only %s more", server, size(s.RetainedBytes), size(s.GetSafeBytes())),
-					Cure:  "on the " + server + ": ALTER SYSTEM SET max_slot_wal_keep_size = '" + size(2*total) + "'; SELECT pg_reload_conf();",
+					Cure:  raiseSlots(r, 2*total),
 				})
 			case s.SafeBytes == nil && s.RetainedBytes > maxLag:
 				list = append(list, Fault{
@@ -151,7 +151,7 @@ func slots(r *Report) []Fault {
 					Fault:   fmt.Sprintf("the %s retains %s of WAL for slot %s, without a limit", server, size(s.RetainedBytes), s.Name),
 					warning: importing,
 					Cause:   "the node or the object store consumes WAL more slowly than it is written; the " + server + "'s disk may fill",
-					Cure:    "find what is lagging: everpage status; and on the " + server + ": " + limitSlots,
+					Cure:    "find what is lagging: everpage status; and on the " + server + ": " + limitSlots(r),
 				})
 			case s.SafeBytes == nil:
 				unbounded = true
@@ -162,15 +162,12 @@ func slots(r *Report) []Fault {
 		list = append(list, Fault{
 			Fault: "the WAL that the " + server + " retains for Everpage is unlimited", warning: true, Risk: riskUnlimitedSlots,
 			Cause: "max_slot_wal_keep_size is -1: while a node or the object store is unavailable, " +
-				"WAL accumulates until the " + server + "'s disk is full",
-			Cure: "on the " + server + ": " + limitSlots,
+				"WAL accumulates until the " + server + "'s disk is full" + roomNote(r),
+			Cure: "on the " + server + ": " + limitSlots(r),
 		})
 	}
-	return list
+	return append(list, slotRoomFaults(r)...)
 }
-
-const limitSlots = "ALTER SYSTEM SET max_slot_wal_keep_size = '64GB'; SELECT pg_reload_conf(); " +
-	"(adjust the size to the space available for pg_wal)"
 
 func disks(r *Report) (list []Fault) {
 	for _, n := range r.Status.GetNodes() {

@@ -108,6 +108,7 @@ func checks(r *Report) []check {
 	all := []check{
 		{"nodes", "all nodes respond", nodes, silentNodes, nil, ofCluster},
 		{"primary", "the " + followed(r) + " is attached and correctly configured", primary, primaryUnchecked, nil, ofSource},
+		{"base backup", "commits do not wait for a base backup", heldCommits, nil, backupHoldsCommits, ofSource},
 		{"commits", "the primary has all commits of its predecessors", leftBehind, nil, hasLeftBehind, ofSource},
 		{"slots", "the " + followed(r) + " retains WAL for the nodes, within a limit", slots, slotsUnchecked, nil, ofSource},
 		{"disk", "the nodes have enough free disk space", disks, disksUnchecked, nil, ofBoth},
@@ -120,7 +121,7 @@ func checks(r *Report) []check {
 		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil, ofSource},
 		{"duties", "no other background duty is failing, and no node warns", nodeWarnings, dutiesUnchecked, nil, ofSource},
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
-		{"mounts", "all mounts report, and no primary depends on the nodes", mounts, nil, hasMounts, ofSource},
+		{"mounts", "all mounts report and keep their limits, and no primary is still fetching its pages", mounts, nil, hasMounts, ofSource},
 		{"sort order", sortorder.NoDifference.String(), sortOrder, sortOrderUnchecked, sortsByLibrary, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"production", "the role has its grants, and there are a retention, an object store and a proof", production, productionUnchecked, recordsServer, ofSource},

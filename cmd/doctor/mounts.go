@@ -19,20 +19,54 @@ func hasMounts(r *Report) bool {
 	return slices.ContainsFunc(r.Status.GetLeases(), func(l *pb.LeaseStatus) bool { return l.Mount != nil })
 }
 
-func mounts(r *Report) (list []Fault) {
+// mount is the lease of a mount, with what its findings have in common.
+type mount struct {
+	*pb.MountStatus
+	lease            *pb.LeaseStatus
+	name             string
+	isClone          bool
+	remount, giveUp  string // commands
+	followedTimeline uint32
+}
+
+func newMount(l *pb.LeaseStatus, followedTimeline uint32) mount {
+	m := mount{MountStatus: l.Mount, lease: l, followedTimeline: followedTimeline, isClone: strings.HasPrefix(l.Holder, "clone ")}
+	m.name = fmt.Sprintf("the mounted %s %s", m.Report.GetRole(), l.Holder)
+	m.remount = "everpage restore DIR --remount"
+	m.giveUp = "everpage restore DIR --unmount --force"
+	if m.isClone {
+		m.remount = "everpage clone start NAME"
+		m.giveUp = "everpage clone rm NAME"
+	}
+	return m
+}
+
+func mountsOf(r *Report) (list []mount) {
 	for _, l := range r.Status.GetLeases() {
 		if l.Mount != nil {
-			list = append(list, mountFaults(l)...)
+			list = append(list, newMount(l, r.Status.GetFollow().GetTimeline()))
 		}
 	}
 	return list
 }
 
-func mountFaults(l *pb.LeaseStatus) (list []Fault) {
-	m := l.Mount
-	role := m.Report.GetRole()
-	name := fmt.Sprintf("the mounted %s %s", role, l.Holder)
-	if problem := m.Report.GetProblem(); problem != "" {
+func mounts(r *Report) (list []Fault) {
+	for _, m := range mountsOf(r) {
+		list = append(list, m.faults()...)
+	}
+	return append(list, asynchronousFaults(r)...)
+}
+
+func (m mount) faults() (list []Fault) {
+	if m.Superseded {
+		return []Fault{m.supersededFault()}
+	}
+	l, name, role := m.lease, m.name, m.Report.GetRole()
+	if m.Report.GetMismatch() != "" {
+		list = append(list, m.mismatchFault())
+	}
+	explainsStranding := role != "branch" && m.Report.GetUsage().GetBehind() == "history"
+	if problem := m.Report.GetProblem(); problem != "" && !explainsStranding {
 		list = append(list, Fault{Fault: name + " reports a failure", Cause: problem, Cure: "correct that on its machine"})
 	}
 	if role == "branch" { // the SQL endpoint makes a new one at the next start, and the lease expires
@@ -45,34 +79,26 @@ func mountFaults(l *pb.LeaseStatus) (list []Fault) {
 			Cure:  "correct any fault of the object store, then run: everpage backup now",
 		})
 	}
-	remount := "everpage restore DIR --remount"
-	giveUp := "everpage restore DIR --unmount --force"
-	if strings.HasPrefix(l.Holder, "clone ") {
-		remount = "everpage clone start NAME"
-		giveUp = "everpage clone rm NAME"
-	}
 	if m.SilentSeconds >= maxMountSilence.Seconds() {
 		list = append(list, Fault{
 			Fault: fmt.Sprintf("%s has not reported for %s", name, seconds(m.SilentSeconds)), warning: true,
 			Cause: "it is not mounted, or cannot reach the nodes. Its pages are retained",
-			Cure:  fmt.Sprintf("on its machine: %s; or, if it is permanently gone: everpage retention end-lease %d --force", remount, l.Lease),
+			Cure:  fmt.Sprintf("on its machine: %s; or, if it is permanently gone: everpage retention end-lease %d --force", m.remount, l.Lease),
 		})
 	}
-	switch m.History {
-	case "released":
+	switch {
+	case m.isStranded():
+		list = append(list, m.strandedFault())
+	case m.History == "released":
 		list = append(list, Fault{
 			Fault: name + " no longer holds the history that it needs to stay within its size", warning: true,
 			Cause: fmt.Sprintf("it has stayed at %s for 24 hours in which WAL arrived. Only its pages at that LSN are retained for it", pg.LSN(l.Lsn)),
 			Cure:  "start its server, or resume its replay, before the horizon passes that LSN",
 		})
-	case "lost":
-		list = append(list, Fault{
-			Fault: name + " can no longer stay within its size",
-			Cause: fmt.Sprintf("the history after %s has expired. Only its pages at that LSN are retained", pg.LSN(l.Lsn)),
-			Cure:  "make a new replica; then stop this one, and run on its machine: " + giveUp,
-		})
+	default:
+		list = append(list, m.sizeFaults()...)
 	}
-	if role == "primary" {
+	if role == "primary" && !m.Report.KeepsLimit {
 		list = append(list, Fault{
 			Fault: name + " depends on the nodes", warning: true,
 			Cause: MountProgress(m.Report) + ". While the nodes are away, reads of the other pages wait",

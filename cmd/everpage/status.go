@@ -276,6 +276,7 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 		add(fmt.Sprint("lease ", l.ID), leaseText(l))
 		if l.Mount != nil {
 			add("mounted "+l.Mount.Role, l.Mount.text(l.Holder))
+			rows = append(rows, l.Mount.usageRows()...)
 		}
 	}
 	for _, warning := range f.Warnings {

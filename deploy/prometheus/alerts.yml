@@ -242,3 +242,24 @@ groups:
         annotations:
           summary: 'Source {{ or $labels.source "default" }}: the mount {{ $labels.holder }} has stopped reporting'
           description: Its pages are retained until its lease ends. `everpage doctor` shows how to mount it again, or end the lease.
+      - alert: EverpageMountEvictionBehind
+        expr: max by (job, source, holder, reason) (avg_over_time(everpage_mount_eviction_behind[5m])) > 0.5
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the eviction of the mount {{ $labels.holder }} is behind ({{ $labels.reason }})'
+          description: Its writes are delayed, or it outgrows its limit. `everpage doctor` shows its space by kind, and the remedy.
+      - alert: EverpageMountDiskFilling
+        expr: min by (job, source, holder) (everpage_mount_free_bytes{role="primary"} / everpage_mount_limit_bytes) < 0.1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the disk of the mounted primary {{ $labels.holder }} is nearly full'
+          description: Less than a tenth of its limit is free, and a full disk stops the server. `everpage status` shows its space by kind.
+      - alert: EverpageMountReadsSlow
+        expr: max by (job, source, holder) (everpage_mount_read_miss_ratio > 0.2 and everpage_mount_read_miss_seconds > 0.02)
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: {{ $value | humanizePercentage }} of the reads of the mount {{ $labels.holder }} wait for slow nodes'
+          description: They take more than 20 ms on average. Check the nodes, or raise the limit with `everpage restore DIR --remount --disk SIZE`.

@@ -453,3 +453,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="EverpageMountAtRisk", holder="a"}', value: 1}
           - {labels: '{alertname="EverpageMountSilent", holder="b"}', value: 1}
+  - name: one small primary is in trouble, and one only has a burst of writes and a scan
+    interval: 1m
+    input_series:
+      - {series: 'everpage_mount_eviction_behind{job="everpage", instance="node1", holder="a", role="primary", reason="store"}', values: '1x20'}
+      - {series: 'everpage_mount_free_bytes{job="everpage", instance="node1", holder="a", role="primary"}', values: '5x20'}
+      - {series: 'everpage_mount_limit_bytes{job="everpage", instance="node1", holder="a", role="primary"}', values: '100x20'}
+      - {series: 'everpage_mount_read_miss_ratio{job="everpage", instance="node1", holder="a", role="primary"}', values: '0.5x20'}
+      - {series: 'everpage_mount_read_miss_seconds{job="everpage", instance="node1", holder="a", role="primary"}', values: '0.05x20'}
+      - {series: 'everpage_mount_eviction_behind{job="everpage", instance="node1", holder="b", role="primary", reason="writes"}', values: '0x14 1x5'}
+      - {series: 'everpage_mount_free_bytes{job="everpage", instance="node1", holder="b", role="primary"}', values: '50x20'}
+      - {series: 'everpage_mount_limit_bytes{job="everpage", instance="node1", holder="b", role="primary"}', values: '100x20'}
+      - {series: 'everpage_mount_read_miss_ratio{job="everpage", instance="node1", holder="b", role="primary"}', values: '0.9x20'}
+      - {series: 'everpage_mount_read_miss_seconds{job="everpage", instance="node1", holder="b", role="primary"}', values: '0.001x20'}
+    promql_expr_test:
+      - expr: count by (alertname, holder, reason) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="EverpageMountEvictionBehind", holder="a", reason="store"}', value: 1}
+          - {labels: '{alertname="EverpageMountDiskFilling", holder="a"}', value: 1}
+          - {labels: '{alertname="EverpageMountReadsSlow", holder="a"}', value: 1}

@@ -87,7 +87,13 @@ var help = map[string]string{
 	"everpage_mount_limit_bytes":      "The size limit of a mount. Absent without --disk.",
 	"everpage_mount_silent_seconds":   "Time since a mount last reported. Present for as long as it depends on the nodes.",
 	"everpage_mount_unstored_seconds": "Time for which the object store has lacked a mount's lease or history; otherwise 0.",
-	"everpage_mount_failed":           "1 while a mount reports a lasting failure, or has lost the history that it needs.",
+	"everpage_mount_failed":           "1 while a mount reports a lasting failure or pages that differ from the nodes', or has lost the history that it needs.",
+
+	"everpage_mount_space_bytes":       "Disk space of a mount by kind. Absent without --disk.",
+	"everpage_mount_free_bytes":        "Free space on the disk of a mount's WAL. Absent without --disk.",
+	"everpage_mount_read_miss_ratio":   "Share of a mount's reads in about the last minute that waited for the nodes. Absent without --disk.",
+	"everpage_mount_read_miss_seconds": "Mean duration of a mount's reads that waited for the nodes in about the last minute. Absent without --disk.",
+	"everpage_mount_eviction_behind":   "1 for the reason why a mount's eviction is behind, and 0 for the others. Absent without --disk.",
 
 	"everpage_nodes":                "Nodes in the cluster.",
 	"everpage_nodes_away":           "Nodes that are unreachable from this node.",
@@ -128,7 +134,7 @@ func newCollector(home *rpc.Services) *collector {
 			labels = []string{"duty"}
 		}
 		if strings.HasPrefix(name, "everpage_mount_") {
-			labels = mountLabels
+			labels = mountLabels(name)
 		}
 		c.plain[name] = prometheus.NewDesc(name, text, labels, nil)
 		c.labelled[name] = prometheus.NewDesc(name, text, append(labels, "source"), nil)

@@ -1,0 +1,179 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// This file has the findings about mounts with a size limit.
+
+const raiseLimit = "raise the limit on its machine: everpage restore DIR --remount --disk SIZE"
+
+// evictionDelays explains the values of pageapi.EvictionDelay.
+var evictionDelays = map[string]struct{ cause, cure string }{
+	"writes":      {"the server writes faster than pages are evicted", "wait for the load to pass"},
+	"nodes":       {"the nodes are away, or lack the server's WAL", "make sure that they follow the primary, and that the mount reaches them"},
+	"store":       {"the object store lacks the server's WAL", "correct any fault of the object store"},
+	"unevictable": {"WAL, temporary files and unlogged tables cannot be evicted", "reduce them"},
+	"disk":        {"its disk is full or fails", "enlarge or repair its file system"},
+	"history":     {cause: "the history that the nodes follow does not continue from its pages"},
+}
+
+// EvictionDelay says why a mount's eviction is behind. It is empty if it is not.
+func EvictionDelay(u *pb.MountUsage) string {
+	return cmp.Or(evictionDelays[u.GetBehind()].cause, u.GetBehind())
+}
+
+// MountSpace lists a mount's disk space by kind.
+func MountSpace(u *pb.MountUsage) string {
+	return fmt.Sprintf("pages %s, cache %s, WAL %s, unlogged %s, temporary %s, other %s; its disk has %s free",
+		pg.PrettySize(u.PageBytes), pg.PrettySize(u.CacheBytes), pg.PrettySize(u.WalBytes), pg.PrettySize(u.UnloggedBytes),
+		pg.PrettySize(u.TemporaryBytes), pg.PrettySize(u.OtherBytes), pg.PrettySize(u.FreeBytes))
+}
+
+// isStranded reports whether the mount can never evict newer pages again.
+func (m mount) isStranded() bool {
+	return m.History == "lost" || m.Report.GetUsage().GetBehind() == "history"
+}
+
+// isSmallPrimary reports whether the mount evicts pages under the primary that the nodes follow.
+func (m mount) isSmallPrimary() bool {
+	r := m.Report
+	replaced := m.Superseded || r.GetTimeline() != 0 && r.GetTimeline() < m.followedTimeline
+	return r.GetKeepsLimit() && r.GetRole() == "primary" && !replaced
+}
+
+// replacement says how to put the server on the history that the nodes follow.
+func (m mount) replacement() string {
+	if !m.isSmallPrimary() {
+		return "create it again as a new replica; then stop this one, and run on its machine: " + m.giveUp
+	}
+	return fmt.Sprintf(`once the nodes stream and commits wait for them, run "everpage backup now", stop the server, and run: `+
+		"everpage restore NEWDIR --in-place --take-over --mount --disk %dMB; then start the server there", m.Report.LimitBytes>>20)
+}
+
+func (m mount) strandedFault() Fault {
+	f := Fault{Fault: m.name + " can no longer stay within its size", Cure: m.replacement()}
+	f.Cause = cmp.Or(m.Report.GetProblem(), EvictionDelay(m.Report.GetUsage()))
+	if m.History == "lost" {
+		f.Cause = fmt.Sprintf("the history after %s has expired. Only its pages at that LSN are retained", pg.LSN(m.lease.Lsn))
+	}
+	if m.isSmallPrimary() {
+		f.Cure += ". Or, if all pages fit on its disk: everpage restore DIR --remount --disk all"
+	}
+	return f
+}
+
+func (m mount) mismatchFault() Fault {
+	f := Fault{
+		Fault: m.name + " has pages that differ from the nodes'",
+		Cause: m.Report.Mismatch + ". The server keeps its own, but a restore, a clone or a take-over would get those of the nodes",
+		Cure:  "report this as a bug; unless you have done so since, start a new history: everpage attach CONNINFO --new-history --wait",
+	}
+	if m.Report.Role != "branch" {
+		f.Cure += "; " + m.replacement()
+	}
+	return f
+}
+
+func (m mount) supersededFault() Fault {
+	f := Fault{
+		Fault: m.name + " was taken over, but its pages are still retained", warning: true,
+		Cause: "it may have changes that its successor lacks",
+		Cure: fmt.Sprintf("once you need nothing from it, stop its server and run on its machine: %s; "+
+			"or, if that is gone: everpage retention end-lease %d --force", m.giveUp, m.lease.Lease),
+	}
+	if mismatch := m.Report.GetMismatch(); mismatch != "" {
+		f.Cause += ", and the only correct copy of some pages: " + mismatch
+	}
+	return f
+}
+
+// sizeFaults warns of a mount that is larger than it should be, but can still evict.
+func (m mount) sizeFaults() []Fault {
+	r := m.Report
+	behind := r.GetUsage().GetBehind()
+	exceeds := r.GetUsedBytes() > r.GetLimitBytes()
+	if r.GetUsage() == nil || behind == "" && !exceeds {
+		return nil
+	}
+	f := Fault{
+		Fault: "the eviction of " + m.name + " is behind", warning: true,
+		Cause: fmt.Sprintf("it uses %s of %s (%s)", pg.PrettySize(r.UsedBytes), pg.PrettySize(r.LimitBytes), MountSpace(r.Usage)),
+		Cure:  cmp.Or(evictionDelays[behind].cure, "wait for eviction"),
+	}
+	if exceeds {
+		f.Fault = m.name + " exceeds its limit"
+	}
+	if behind != "" {
+		f.Cause = EvictionDelay(r.Usage) + "; " + f.Cause
+	}
+	if behind != "disk" && !m.isClone {
+		f.Cure += "; or " + raiseLimit
+	}
+	return []Fault{f}
+}
+
+// roomForWAL returns how much WAL fits on the primary's disk. Only a mount with a limit reports that.
+func roomForWAL(r *Report) (room int64, known bool) {
+	for _, m := range mountsOf(r) {
+		if u := m.Report.GetUsage(); u != nil && m.isSmallPrimary() && followed(r) == "primary" {
+			return u.FreeBytes + u.WalBytes + u.CacheBytes, true // the cache gives way
+		}
+	}
+	return 0, false
+}
+
+// limitSlots returns the statements that keep slots from filling the disk.
+func limitSlots(r *Report) string {
+	if room, known := roomForWAL(r); known {
+		return fmt.Sprintf("ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf();", max(1, room/2>>20))
+	}
+	return "ALTER SYSTEM SET max_slot_wal_keep_size = '64GB'; SELECT pg_reload_conf(); (adjust the size to the space available for pg_wal)"
+}
+
+// raiseSlots says how to let slots retain more.
+func raiseSlots(r *Report, limit uint64) string {
+	cure := "on the " + followed(r) + ": ALTER SYSTEM SET max_slot_wal_keep_size = '" + size(limit) + "'; SELECT pg_reload_conf();"
+	if room, known := roomForWAL(r); known && int64(limit) > room {
+		return fmt.Sprintf("enlarge the primary's disk by %s; then %s", pg.PrettySize(int64(limit)-room), cure)
+	}
+	return cure
+}
+
+// slotRoomFaults warns of a limit for slots that the primary's disk cannot hold.
+func slotRoomFaults(r *Report) []Fault {
+	room, known := roomForWAL(r)
+	value, _, _ := strings.Cut(primaryCheck(r, "max_slot_wal_keep_size").GetMessage(), ":")
+	limit, err := pg.ParseSize(value)
+	if !known || err != nil || limit <= room { // -1 has a warning of its own
+		return nil
+	}
+	return []Fault{{
+		Fault: "slots may retain more WAL than the primary's disk can hold", warning: true,
+		Cause: fmt.Sprintf("max_slot_wal_keep_size is %s, but there is room for %s", value, pg.PrettySize(room)),
+		Cure:  "enlarge the disk; or on the primary: " + limitSlots(r),
+	}}
+}
+
+// roomNote ends a sentence about the primary's disk, if its size is known.
+func roomNote(r *Report) string {
+	if room, known := roomForWAL(r); known {
+		return "; it has room for " + pg.PrettySize(room)
+	}
+	return ""
+}
+
+// sameLimit returns the flag that gives a successor the limit of the primary, if that has one.
+func sameLimit(r *Report) string {
+	for _, m := range mountsOf(r) {
+		if m.isSmallPrimary() {
+			return fmt.Sprintf(" --disk %dMB", m.Report.LimitBytes>>20)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,96 @@
+package doctor
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// This file has the findings about synchronous_standby_names.
+
+// standbyList matches that setting if it has a number of standbys.
+var standbyList = regexp.MustCompile(`(?is)^\s*(?:any|first)?\s*(\d+)\s*\((.*)\)`)
+
+// primaryCheck returns one of the attach checks, or nil.
+func primaryCheck(r *Report, name string) *pb.Preflight {
+	for _, c := range r.Primary {
+		if c.Name == name {
+			return c
+		}
+	}
+	return nil
+}
+
+// standbyNames returns the primary's setting.
+func standbyNames(r *Report) (setting string, known bool) {
+	c := primaryCheck(r, "synchronous_standby_names")
+	if c == nil || followed(r) != "primary" {
+		return "", false
+	}
+	if c.Level != "ok" {
+		return "", true
+	}
+	return c.Message, true
+}
+
+// needsNodes reports whether a setting names too few other standbys to confirm a commit without a node.
+func needsNodes(r *Report, setting string) bool {
+	quorum, others := 1, 0
+	if match := standbyList.FindStringSubmatch(setting); match != nil {
+		quorum, _ = strconv.Atoi(match[1]) // PostgreSQL has accepted it
+		setting = match[2]
+	}
+	for name := range strings.SplitSeq(setting, ",") {
+		name = strings.Trim(strings.TrimSpace(name), `"`)
+		isNamed := func(n *pb.NodeStatus) bool { return strings.EqualFold(n.Name, name) }
+		if name != "*" && !slices.ContainsFunc(r.Status.GetNodes(), isNamed) {
+			others++
+		}
+	}
+	return setting != "" && others < quorum
+}
+
+func setStandbyNames(setting string) string {
+	return fmt.Sprintf("ALTER SYSTEM SET synchronous_standby_names = '%s'; SELECT pg_reload_conf();", strings.ReplaceAll(setting, "'", "''"))
+}
+
+func takesBaseBackup(r *Report) bool {
+	return slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" })
+}
+
+func backupHoldsCommits(r *Report) bool {
+	setting, _ := standbyNames(r)
+	return takesBaseBackup(r) && needsNodes(r, setting)
+}
+
+func heldCommits(r *Report) []Fault {
+	setting, _ := standbyNames(r)
+	return []Fault{{
+		Fault: "commits wait until the base backup is complete", warning: true,
+		Cause: fmt.Sprintf("synchronous_standby_names is '%s', and the nodes confirm no commit during a base backup", setting),
+		Cure: "to let commits through, with only the primary's disk to protect them, run there: " + setStandbyNames("") +
+			" Once the nodes stream again: " + setStandbyNames(setting),
+	}}
+}
+
+// asynchronousFaults warns of a small primary that cannot move with all of its commits.
+func asynchronousFaults(r *Report) []Fault {
+	setting, known := standbyNames(r)
+	if !known || needsNodes(r, setting) || !slices.ContainsFunc(mountsOf(r), mount.isSmallPrimary) {
+		return nil
+	}
+	var names []string
+	for _, n := range r.Status.GetNodes() {
+		names = append(names, `"`+n.Name+`"`)
+	}
+	quorum := fmt.Sprintf("ANY %d (%s)", min(2, (len(names)+1)/2), strings.Join(names, ", "))
+	return []Fault{{
+		Fault: "the commits of the mounted primary do not wait for the nodes", warning: true,
+		Cause: fmt.Sprintf("synchronous_standby_names is '%s', so a take-over could lose the last ones", setting),
+		Cure:  "while the nodes stream, run on the primary: " + setStandbyNames(quorum),
+	}}
+}
