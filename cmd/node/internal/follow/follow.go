@@ -277,7 +277,9 @@ func (f *Follower) followWithRetries(ctx context.Context) {
 			f.log.Error("streaming from the primary was interrupted", "error", next.message, "retry_in", next.wait)
 		}
 		t.logged = err.Error()
+		stopTails := f.tails.duringBaseBackup(ctx, f.control.view())
 		t.pause(ctx, next.wait)
+		stopTails()
 	}
 }
 
@@ -288,7 +290,12 @@ func (f *Follower) followOnce(ctx context.Context, st target) error {
 		return err
 	}
 	switch st.Phase {
-	case awaitingFirst, awaitingNext:
+	case awaitingFirst:
+		return f.imports.await(ctx, st)
+	case awaitingNext:
+		f.control.use(st.Branch) // otherwise every change of the cluster state would end the round
+		stopTails := f.tails.duringBaseBackup(ctx, st)
+		defer stopTails()
 		return f.imports.await(ctx, st)
 	case following:
 		f.control.use(st.Branch)
@@ -300,7 +307,10 @@ func (f *Follower) followOnce(ctx context.Context, st target) error {
 			break // the base backup is stored, and only lacks WAL or its announcement
 		}
 		var err error
-		if pending, err = f.imports.run(ctx, &st); err != nil {
+		stopTails := f.tails.duringBaseBackup(ctx, st)
+		pending, err = f.imports.run(ctx, &st)
+		stopTails()
+		if err != nil {
 			return err
 		}
 		defer pending.close()

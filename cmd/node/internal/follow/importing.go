@@ -21,7 +21,7 @@ import (
 // This file imports base backups. Each attempt gets a new lineage number, so the remains of one are never mistaken for
 // another. An import is flushed before it is announced, and a stale lineage is dropped only after a read barrier.
 //
-// Run calls imports.run and dropStale sequentially and while no spool is open, so they need no lock.
+// Run calls imports.run and dropStale sequentially and while no lineage is followed, so they need no lock.
 
 // imports creates lineages in the page store, from a base backup or from a peer, and drops stale ones.
 type imports struct {

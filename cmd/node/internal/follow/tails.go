@@ -134,12 +134,33 @@ func (k *tailKeeper) run(ctx context.Context, followed uint32) error {
 	return context.Cause(ctx)
 }
 
-// forkDetached creates a missing lineage of main's ancestry while no primary is attached, once its parent has reached
+// duringBaseBackup maintains all tails until stop is called, if a new history awaits its base backup. A mounted primary
+// reads that backup from the old history, whose end may be only in the spool after a crash or a recovery.
+func (k *tailKeeper) duringBaseBackup(ctx context.Context, st target) (stop func()) {
+	if !st.Phase.addsHistory() {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var keeping sync.WaitGroup
+	keeping.Go(func() {
+		if err := k.run(ctx, 0); ctx.Err() == nil {
+			k.status.warn("could not maintain the WAL of the previous history: " + err.Error())
+		}
+	})
+	return func() {
+		cancel()
+		keeping.Wait()
+	}
+}
+
+// forkDetached creates a missing lineage of main's ancestry while main is not followed, once its parent has reached
 // the fork. A node that serves no shards copies the lineage instead.
 func (k *tailKeeper) forkDetached(ctx context.Context, st target) error {
 	s := k.cluster.State()
 	_, here := k.store.Progress(st.Branch)
-	if here || st.Parent == 0 || s.Follow.Conninfo != "" || !fsm.Serves(s.Map, k.cluster.ID()) {
+	detached := s.Follow.Conninfo == "" && fsm.Serves(s.Map, k.cluster.ID())
+	superseded := s.Beginning() && len(s.Owned(k.cluster.ID())) > 0 // the holders of the old history are joining then
+	if here || st.Parent == 0 || (!detached && !superseded) {
 		return nil
 	}
 	if !slices.ContainsFunc(s.Line(s.Main), func(b *fsm.Branch) bool { return b.Number == st.Branch }) {

@@ -44,7 +44,7 @@ func Replicas(c *cluster.Cluster, p placement.Place) []string {
 		}
 		ids = append(ids, a.Serving()...)
 		for _, r := range a.Replicas {
-			if len(s.Branches) > 1 && r.Role == placement.Joining {
+			if (len(s.Branches) > 1 || s.Beginning()) && r.Role == placement.Joining {
 				late = append(late, r.Node)
 			}
 		}
