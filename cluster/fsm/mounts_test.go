@@ -122,3 +122,42 @@ func TestMountOfABranch(t *testing.T) {
 	l.must(mountAt("branch", dev().Number, 500))
 	l.must(&command.DropNamedBranch{Branch: dev().Number})
 }
+
+func TestBackupOfNext(t *testing.T) {
+	const stored, lacking = command.MountStored, command.LacksLease
+	l := withSmallPrimary(t)
+	expect := func(pos, next command.MountBackup, pins ...pg.LSN) {
+		t.Helper()
+		if m := l.s.Leases[0].Mount; m.Backup != pos || m.NextBackup != next || !slices.Equal(l.s.Pins(1), pins) {
+			t.Fatalf("the lease is %+v", l.s.Leases[0])
+		}
+	}
+	finding := func() *command.SetMountBackup {
+		lease := l.s.Leases[0]
+		return &command.SetMountBackup{Lease: lease.Number, Pinned: lease.Mount.Pinned, Backup: stored, NextBackup: stored}
+	}
+	l.must(smallPrimary(200, 250))
+	stale := finding()
+	l.must(smallPrimary(200, 300))
+	l.must(stale)
+	expect(lacking, lacking, 200, 300)
+	l.must(finding())
+	l.must(smallPrimary(200, 250)) // delayed
+	expect(stored, stored, 200, 300)
+	l.must(smallPrimary(300, 350))
+	expect(stored, lacking, 300, 350)
+	l.must(finding())
+	l.must(smallPrimary(300, 400))
+	expect(stored, lacking, 300, 400)
+	l.must(finding())
+
+	for range command.StalledHours + 1 {
+		l.must(&command.AgeMounts{Leases: []uint64{l.s.Leases[0].Number}})
+	}
+	moveHorizon(l, 1, 450)
+	expect(stored, stored, 300, 400)
+	l.must(smallPrimary(400, 0))
+	expect(stored, "", 400)
+	l.must(smallPrimary(500, 0))
+	expect(lacking, "", 500)
+}

@@ -117,10 +117,26 @@ func (o *Objects) storePosition(ctx context.Context, s *fsm.State, l fsm.Lease, 
 		}
 		return state, err
 	}
+	if l.Mount.KeepsLimit {
+		if err := o.checkManifests(ctx, s, at.Branch); err != nil {
+			return command.LacksHistory, err
+		}
+	}
 	if err := o.WriteRoot(ctx); err != nil { // it also lists the layers that were relied on
 		return state, err
 	}
 	return command.MountStored, nil
+}
+
+// checkManifests fails while a lost backup is being rebuilt, when the cluster's state names manifests that are gone. It
+// reads each manifest only once.
+func (o *Objects) checkManifests(ctx context.Context, s *fsm.State, branch uint32) error {
+	var line []uint32
+	for _, b := range s.Line(branch) {
+		line = append(line, b.Number)
+	}
+	_, err := o.Source.Manifests(ctx, line, s.Shards)
+	return err
 }
 
 // backupOf returns what a recovery would lack to read a position, or LacksLease if a new root is all that it needs.

@@ -42,3 +42,36 @@ func TestProgressOfAMountNeedsNoRoot(t *testing.T) {
 		t.Error("a move and a promotion need a root, and progress does not")
 	}
 }
+
+func TestArchiveCountsOnlyCompleteRecords(t *testing.T) {
+	const size = 1 << 20
+	for _, c := range []struct{ archived, boundary, readable pg.LSN }{
+		{size + 800, 0, size + 800},
+		{size + 8192, 0, size + 8192 + 24},
+		{size, size - 800, size - 800},
+		{size, size + 800, 0},
+		{size, size, size + 40},
+	} {
+		if got := readableTo(lastRecordEnd(c.archived, size, []pg.LSN{c.boundary}), size); got != c.readable {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
+
+func TestUsageOfAMountNeedsNoRoot(t *testing.T) {
+	state := func(e command.MountEviction) *fsm.State {
+		mount := fsm.Mount{Mount: command.Mount{ID: "m", MountEviction: e}}
+		return &fsm.State{Main: 1, Leases: []fsm.Lease{{Mount: mount}}}
+	}
+	saved := state(command.MountEviction{KeepsLimit: true})
+	for e, want := range map[command.MountEviction]bool{
+		{KeepsLimit: true, Usage: command.MountUsage{Reads: 1}}: false,
+		{KeepsLimit: true, Mismatch: "1 page"}:                  true,
+		{KeepsLimit: true, Timeline: 2}:                         true,
+		{}:                                                      true,
+	} {
+		if NeedsRoot(state(e), saved) != want {
+			t.Errorf("%+v: want %t", e, want)
+		}
+	}
+}

@@ -1,10 +1,13 @@
 package rpc
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 
+	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cluster/placement"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -26,5 +29,45 @@ func TestOlderNodePreventsMounts(t *testing.T) {
 	err := checkKnowMounts([]fsm.Node{{Name: "a", Format: fsm.OperationsFormat}, {Name: "b", Format: fsm.OperationsFormat - 1}})
 	if err == nil || !strings.HasSuffix(err.Error(), "upgrade b") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestOlderFormatGetsNoNewFields(t *testing.T) {
+	report := &pb.MountReport{KeepsLimit: true, Timeline: 2, ShutdownLsn: 9, Mismatch: "1 page", Usage: &pb.MountUsage{Reads: 1}}
+	m := command.Mount{MountEviction: evictionFromWire(report)}
+	fitFormat(&m, fsm.BackupFormat)
+	got, err := json.Marshal(m)
+	if err != nil || string(got) != `{"ID":"","Role":"","Problem":"1 page","ReportedUS":0}` {
+		t.Errorf("got %s, %v", got, err)
+	}
+}
+
+func TestRequirementsOfKeepingALimit(t *testing.T) {
+	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Nodes: []fsm.Node{{Name: "a", Format: fsm.BackupFormat}}}
+	refused := func(text string) {
+		t.Helper()
+		if err := new(Services).checkKeepsLimit(s, 1); err == nil || !strings.Contains(err.Error(), text) {
+			t.Errorf("got %v, want %q", err, text)
+		}
+	}
+	refused("upgrade a")
+	s.Nodes[0].Format = fsm.TakeOverFormat
+	refused("--store")
+	s.StoreMark = "mark"
+	refused("everpage backup now")
+	s.Manifests = []fsm.Manifest{{Branch: 1, Shard: placement.Metadata, LSN: 100}}
+	if err := new(Services).checkKeepsLimit(s, 1); err != nil {
+		t.Errorf("while the store is out of reach: %v", err)
+	}
+}
+
+func TestMismatchOfAnOlderHistoryIsNoWarning(t *testing.T) {
+	s := &fsm.State{Main: 3, Branches: []fsm.Branch{{Number: 1}, {Number: 2}, {Number: 3, Parent: 2}}}
+	for branch, want := range map[uint32]int{1: 0, 2: 1} {
+		s.Leases = []fsm.Lease{{Branch: branch}}
+		s.Leases[0].Mount.Mismatch = "1 page"
+		if got := mismatchWarnings(s); len(got) != want {
+			t.Errorf("on lineage %d: %q", branch, got)
+		}
 	}
 }

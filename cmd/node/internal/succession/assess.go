@@ -121,7 +121,12 @@ func (a Assessment) quorumRisk(reports []Report) error {
 		return nil
 	}
 
-	outsiders := slices.Concat(a.Silent, setting.Standbys().Names)
+	// A listed standby that no node has seen counts if it could still connect, or if commits were impossible without it.
+	// Otherwise it is a caveat, like those that an asterisk admits.
+	outsiders := slices.Clone(a.Silent)
+	if a.PrimaryAnswers || len(setting.Matching(a.nodes())) < setting.Quorum() {
+		outsiders = append(outsiders, setting.Standbys().Names...)
+	}
 	var newcomers []string
 	for _, r := range reports {
 		outsiders = append(outsiders, r.Standbys...)
@@ -186,6 +191,10 @@ func (a Assessment) Caveats() (caveats []string) {
 		caveats = append(caveats, fmt.Sprintf("the old primary has other standbys (%s); one that replays WAL beyond this directory's position "+
 			"cannot follow it, and must be created again", strings.Join(standbys, ", ")))
 	}
+	if unseen := a.unseenStandbys(); len(unseen) > 0 {
+		caveats = append(caveats, fmt.Sprintf("synchronous_standby_names lists %s, which the nodes have not seen; if such a standby exists, "+
+			"it may have confirmed commits that this directory lacks", strings.Join(unseen, ", ")))
+	}
 	switch {
 	case a.Setting == nil || a.Setting.Value == "":
 		caveats = append(caveats, fmt.Sprintf("any commits that no node had received are lost, because %s", a.Assumption()))
@@ -206,4 +215,15 @@ func (a Assessment) otherStandbys() []string {
 	}
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return slices.Contains(nodes, name) })
+}
+
+// unseenStandbys returns the listed names that belong to neither a node nor a known standby.
+func (a Assessment) unseenStandbys() []string {
+	if a.Setting == nil {
+		return nil
+	}
+	known := slices.Concat(a.nodes(), a.otherStandbys())
+	return slices.DeleteFunc(syncrep.Parse(a.Setting.Value).Standbys().Names, func(name string) bool {
+		return slices.ContainsFunc(known, func(other string) bool { return strings.EqualFold(other, name) })
+	})
 }

@@ -34,7 +34,10 @@ func TestAssess(t *testing.T) {
 		{"two are silent", "a", any2, unchanged, "by b, c alone"},
 		{"a silent node is not named", "a b", "FIRST 1 (a, b)", running, ""},
 		{"a silent node has a lower priority", "a b", "a, c", unchanged, "by c alone"},
-		{"a stock standby is a quorum", "a b c", "ANY 1 (a, db2)", unchanged, "by db2 alone"},
+		{"a stock standby is a quorum", "a b c", "ANY 1 (a, db2)", func(r *Report) { r.Standbys = []string{"db2"} }, "by db2 alone"},
+		{"an unseen standby could still connect", "a b c", "ANY 1 (a, db2)", running, "by db2 alone"},
+		{"an unseen standby was needed", "a b c", "db2", unchanged, "by db2 alone"},
+		{"an unseen standby of a lost primary", "a b c", "ANY 1 (a, db2)", unchanged, ""},
 		{"a stock standby needs a node", "a b c", "ANY 2 (a, db2)", running, ""},
 		{"an asterisk", "a b", "ANY 2 (*)", running, ""},
 		{"an asterisk and a stock standby", "a b", "ANY 2 (*)", func(r *Report) { r.Standbys = []string{"a", "db2"} }, "by c, db2 alone"},
@@ -100,6 +103,23 @@ func TestOtherStandbysAreNamed(t *testing.T) {
 	reports[0].Standbys = []string{"a", "c", "db2"}
 	reports[1].Standbys = []string{"db2"}
 	if got := strings.Join(Assess(hosts, reports).Caveats(), "\n"); !strings.Contains(got, "other standbys (db2)") {
+		t.Errorf("the caveats are %q", got)
+	}
+}
+
+func TestWaitsForNodes(t *testing.T) {
+	for setting, want := range map[string]bool{
+		"": false, "db2": false, "ANY 1 (a, db2)": false, "ANY 2 (a, db2)": true, "ANY 1 (A, c)": true, "*": true,
+	} {
+		if got := Assess(hosts, reportsOf("a b", setting)).WaitsForNodes(); got != want {
+			t.Errorf("%q: got %t", setting, got)
+		}
+	}
+}
+
+func TestUnseenStandbysAreNamed(t *testing.T) {
+	caveats := Assess(hosts, reportsOf("a b c", "ANY 1 (A, db2)")).Caveats()
+	if got := strings.Join(caveats, "\n"); !strings.Contains(got, "lists db2, which the nodes have not seen") {
 		t.Errorf("the caveats are %q", got)
 	}
 }
