@@ -44,6 +44,13 @@ func TestEvictionKeepsAnswers(t *testing.T) {
 			}
 			s.branch.wantEvictions()
 			standby.wantEvictions()
+			for range 2 { // a page that differs may be reported only after later checkpoints
+				s.step(evictNow)
+				s.awaitCheckpoint(standby)
+				standby.evictAll()
+			}
+			s.branch.wantNoMismatch()
+			standby.wantNoMismatch()
 		})
 	}
 }
@@ -235,5 +242,14 @@ func (e evictingServer) wantEvictions() {
 	e.t.Logf("%s: %d pages were evicted, and %d read again", filepath.Base(e.dir), evicted, rebuilt)
 	if min(evicted, rebuilt) < least {
 		e.t.Errorf("fewer than %d pages prove nothing", least)
+	}
+}
+
+func (e evictingServer) wantNoMismatch() {
+	meta, err := os.OpenRoot(filepath.Join(e.dir, "data", ".everpage"))
+	noError(e.t, err)
+	defer meta.Close()
+	if pages, err := meta.ReadFile("mismatches.json"); !errors.Is(err, fs.ErrNotExist) {
+		e.t.Errorf("%s: pages differ from the nodes': %s (%v)", filepath.Base(e.dir), pages, err)
 	}
 }
