@@ -8,6 +8,9 @@ usage() {
 usage: $0 COMMAND
 
   start          start everything on free ports, and read a page
+  start --disk SIZE
+                 likewise, with an object store, and a mounted primary that stays within SIZE (at least 192MB)
+  move           stop that primary, and let one in a new directory take over
   status         show the processes and the nodes
   servers        print the nodes' addresses, for --server or EVERPAGE_SERVER
   kill NODE      kill node1, node2 or node3 with SIGKILL
@@ -133,14 +136,19 @@ require_cluster() {
 	fi
 }
 
-start_primary() {
-	local account as_account=(env -C /)
-	mkdir -m 700 "$dir/primary"
-	if [ "$(id -u)" = 0 ]; then # PostgreSQL refuses to run as root
+# find_postgres sets the directory of its programs, and the account that runs them.
+find_postgres() {
+	bin=$("$checkout/deploy/postgres/fetch.sh" 15)
+	account=$(id -u)
+	as_account=(env -C /)
+	if [ "$account" = 0 ]; then # PostgreSQL refuses to run as root
 		account=$(id -un postgres 2>/dev/null || echo nobody)
 		as_account+=(setpriv --reuid "$account" --regid "$(id -g "$account")" --init-groups)
-		chown "$account" "$dir/primary"
 	fi
+}
+
+create_primary() {
+	install -d -m 700 -o "$account" "$dir/primary"
 	"${as_account[@]}" "$bin/initdb" -D "$dir/primary" -U postgres --auth=trust --encoding=UTF8 --no-locale \
 		--data-checksums --no-sync >"$dir/initdb.log"
 	cat >>"$dir/primary/postgresql.conf" <<END
@@ -151,14 +159,69 @@ max_wal_senders = 20
 max_replication_slots = 20
 max_slot_wal_keep_size = 10GB
 END
-	background primary "${as_account[@]}" "$bin/postgres" -D "$dir/primary"
+	if has_limit; then
+		printf '%s\n' 'max_wal_size = 32MB' 'min_wal_size = 32MB' 'max_slot_wal_keep_size = 1GB' >>"$dir/primary/postgresql.conf"
+	fi
+}
+
+# start_primary DATA starts the server. Its socket stays in the first data directory.
+start_primary() {
+	echo "$1" >"$dir/data"
+	background primary "${as_account[@]}" "$bin/postgres" -D "$1"
 	await primary "the primary" sql 'SELECT 1'
+}
+
+start_pgbench() {
+	background pgbench "$bin/pgbench" -h "$dir/primary" -p "$(port primary)" -U postgres -n -c 2 -R 50 -T 86400 -P 60 postgres
+}
+
+has_limit() { [ -s "$dir/limit" ]; }
+restore() { client restore "$@" --clones "$dir/clones" --quiet; }
+
+# remove_mount DATA gives up a mounted directory, and deletes it.
+remove_mount() {
+	restore "$1" --unmount --force >>"$dir/restore.log" 2>&1 || ! mountpoint -q "$1" || fail "$(tail -n 1 "$dir/restore.log")"
+	rm -rf "$1" "$1.everpage"
+}
+
+remove_mounts() {
+	local stored
+	for stored in "$dir"/mounts/*.everpage; do
+		[ ! -d "$stored" ] || remove_mount "${stored%.everpage}"
+	done
+}
+
+# take_over replaces the primary with one in the next of the directories mounts/primary1, mounts/primary2 and so on.
+take_over() {
+	local old new
+	old=$(cat "$dir/data")
+	new=$dir/mounts/primary$((${old##*/primary} + 1))
+	install -d -o "$account" -g "$(id -g "$account")" "$dir/mounts"
+	terminate primary INT
+	if ! restore "$new" --in-place --take-over --mount --disk "$(cat "$dir/limit")" >"$dir/restore.log" 2>&1; then
+		start_primary "$old"
+		fail "the primary stays in $old: $(cat "$dir/restore.log")"
+	fi
+	start_primary "$new"
+	[ "$old" = "$dir/primary" ] || remove_mount "$old"
+	echo "the primary runs in $new, within $(cat "$dir/limit")"
+}
+
+move() {
+	has_limit || fail "only a primary with a limit can move; stop the cluster, and run: $0 start --disk 256MB"
+	find_postgres
+	terminate pgbench TERM
+	take_over
+	start_pgbench
 }
 
 start_node() {
 	local node=$1 role=(--join "$(address node1)")
 	if [ "$node" = node1 ]; then
 		role=(--shards "$shards" --replicas "$replicas")
+	fi
+	if has_limit; then
+		role+=(--store "file://$dir/store")
 	fi
 	background "$node" "$everpage" serve --data "$dir/$node" --node "$node" --zone "${node/node/zone}" "${role[@]}" \
 		--listen "$(address "$node")" --raft "$(address "$node-raft")" --gossip "$(address "$node-gossip")" \
@@ -175,21 +238,26 @@ replicated() {
 		END { exit !(full == want && storing == 3 && joining == 0 && streaming == 3) }'
 }
 
+# synchronous reports whether all nodes confirm commits.
+synchronous() { [ "$(sql "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")" = 3 ]; }
+
 start() {
-	local name pgbench lsn preferred=5430
+	local limit=${1:-} name lsn preferred=5430
 	command -v "$everpage" >/dev/null || fail "$everpage was not found: run make build"
 	if exists; then
 		for name in primary "${nodes[@]}"; do
 			! alive "$name" || fail "a cluster is already running in $dir; stop it with: $0 stop"
 		done
+		remove_mounts
 		rm -rf "$dir" # left behind by a reboot
 	fi
 	if [ -n "$pgport" ] && port_in_use "$pgport"; then
 		fail "port $pgport of EVERPAGE_CLUSTER_PGPORT is in use"
 	fi
-	bin=$("$checkout/deploy/postgres/fetch.sh" 15)
+	find_postgres
 	install -d -m 755 "$dir"
 	touch "$dir/initdb.log" "$dir/ports"
+	printf %s "$limit" >"$dir/limit"
 	trap 'echo "the start failed; the logs are in $dir; clean up with: $0 stop" >&2' EXIT
 
 	take_port primary "${pgport:-5439}"
@@ -202,9 +270,9 @@ start() {
 	done
 
 	say "A PostgreSQL 15 primary on port $(port primary), with pgbench's tables"
-	start_primary
-	pgbench=("$bin/pgbench" -h "$dir/primary" -p "$(port primary)" -U postgres)
-	"${pgbench[@]}" -i -q -s "$scale" postgres >"$dir/pgbench.log" 2>&1
+	create_primary
+	start_primary "$dir/primary"
+	"$bin/pgbench" -h "$dir/primary" -p "$(port primary)" -U postgres -i -q -s "$scale" postgres >"$dir/pgbench.log" 2>&1
 
 	say "Three nodes at $(servers), with each page on two of them"
 	for name in "${nodes[@]}"; do
@@ -218,8 +286,14 @@ start() {
 	say "pgbench, whose commits wait for two of the three nodes"
 	sql "ALTER SYSTEM SET synchronous_standby_names = 'ANY 2 (node1, node2, node3)'"
 	sql 'SELECT pg_reload_conf()' >/dev/null
+	if has_limit; then
+		client backup now >"$dir/backup.log" 2>&1 || fail "$(cat "$dir/backup.log")"
+		await primary "the nodes to confirm commits" synchronous
+		take_over
+		await primary "the nodes to follow it" synchronous
+	fi
 	lsn=$(sql 'SELECT pg_current_wal_flush_lsn()')
-	background pgbench "${pgbench[@]}" -n -c 2 -R 50 -T 86400 -P 60 postgres
+	start_pgbench
 	echo "pgbench began at LSN $lsn"
 
 	say "A page as it was at that LSN, from a node that stores it"
@@ -255,10 +329,12 @@ stop() {
 		echo "there is no cluster in $dir"
 		return
 	fi
-	for name in pgbench "${nodes[@]}"; do
+	terminate pgbench TERM
+	terminate primary QUIT
+	remove_mounts
+	for name in "${nodes[@]}"; do
 		terminate "$name" TERM
 	done
-	terminate primary QUIT
 	rm -rf "$dir"
 	echo "stopped the cluster, and deleted $dir"
 }
@@ -267,7 +343,10 @@ case $* in
 start | stop)
 	"$1"
 	;;
-status | servers)
+"start --disk "?*)
+	start "${*:3}"
+	;;
+status | servers | move)
 	require_cluster
 	"$1"
 	;;
