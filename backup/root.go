@@ -293,7 +293,13 @@ type rootWriter struct {
 	epoch   uint64
 	counter uint64
 	newest  string // name of the root that it last wrote or found
+	// unlisted is how many more calls of current may do without a listing of all roots.
+	unlisted int
 }
+
+// rootsPerCheck is about how many roots current lists on average. A primary that evicts pages causes thousands within the
+// grace period, and waits for each.
+const rootsPerCheck = 100
 
 // openRoots finds out which roots there are, so that the next one is the newest.
 func openRoots(ctx context.Context, s store.Store, term uint64) (*rootWriter, error) {
@@ -312,14 +318,37 @@ func openRoots(ctx context.Context, s store.Store, term uint64) (*rootWriter, er
 
 // current reports whether the newest root in the store is still the one that the writer last wrote or found.
 func (w *rootWriter) current(ctx context.Context) (bool, error) {
+	if w.unlisted > 0 && w.counter > 0 {
+		w.unlisted--
+		return w.lacksSuccessor(ctx)
+	}
 	names, err := roots(ctx, w.store)
 	if err != nil {
 		return false, err
 	}
+	w.unlisted = len(names) / rootsPerCheck
 	if len(names) == 0 {
 		return w.newest == "", nil
 	}
 	return names[len(names)-1] == w.newest, nil
+}
+
+// lacksSuccessor reports whether the root that the writer last wrote exists, and none that could have come next. Those
+// would outlast it, because the oldest roots are deleted first.
+func (w *rootWriter) lacksSuccessor(ctx context.Context) (bool, error) {
+	sameEpoch := Root{Epoch: w.epoch, Counter: w.counter + 1}
+	nextEpoch := fmt.Sprintf("%s%016x-", rootDir, w.epoch+1)
+	var found []string
+	for _, prefix := range []string{sameEpoch.name(), nextEpoch, w.newest} {
+		err := w.store.List(ctx, prefix, func(i store.Info) error {
+			found = append(found, i.Name)
+			return nil
+		})
+		if err != nil {
+			return false, err
+		}
+	}
+	return slices.Equal(found, []string{w.newest}), nil
 }
 
 // write writes the next root. After an error the writer is of no more use: the root may be there, and an epoch that another one has taken is not shared.
