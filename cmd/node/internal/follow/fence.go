@@ -19,9 +19,11 @@ import (
 
 const (
 	// The hosts are probed for the successor at short intervals while it is likely to start, and later at long ones.
-	successorSoon  = 250 * time.Millisecond
-	successorLater = 3 * time.Second
-	successorDue   = 2 * time.Minute
+	successorAtOnce = 40 * time.Millisecond
+	successorSoon   = 250 * time.Millisecond
+	successorLater  = 3 * time.Second
+	mountDue        = 10 * time.Second
+	successorDue    = 2 * time.Minute
 	// probeTimeout bounds the connection to a host, and examineTimeout the 20 or so round trips that follow.
 	probeTimeout   = 3 * time.Second
 	examineTimeout = 10 * time.Second
@@ -74,12 +76,13 @@ func (f *feed) awaitSuccessor(ctx context.Context) error {
 	for _, host := range hosts {
 		probing.Go(func() {
 			for pause := time.Duration(0); retry.Sleep(ctx, pause) == nil; {
-				if err := f.followSuccessor(ctx, host); err != nil && ctx.Err() == nil {
-					f.status.set(StateStopped, fmt.Sprintf("could not follow the successor at %s: %v", host.Address, err))
+				c, err := f.admission.probe(ctx, host)
+				pause = probePause(time.Since(began), err == nil)
+				if err != nil {
+					continue
 				}
-				pause = successorSoon
-				if time.Since(began) > successorDue {
-					pause = successorLater
+				if err := f.followSuccessor(ctx, c); err != nil && ctx.Err() == nil {
+					f.status.set(StateStopped, fmt.Sprintf("could not follow the successor at %s: %v", host.Address, err))
 				}
 			}
 		})
@@ -88,10 +91,21 @@ func (f *feed) awaitSuccessor(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// followSuccessor moves main to the server on a host if that is the successor. Any other outcome of the probe is no error.
-func (f *feed) followSuccessor(ctx context.Context, host stream.Host) error {
-	c, err := f.admission.probe(ctx, host)
-	if err != nil || c.Server.InRecovery || f.st.Kind != pg.KindPrimary {
+// probePause returns the time until the next probe of a host, some time after the fence. occupied says that a server has
+// answered there, which makes a probe expensive and the successor unlikely.
+func probePause(fenced time.Duration, occupied bool) time.Duration {
+	switch {
+	case fenced > successorDue:
+		return successorLater
+	case fenced > mountDue || occupied:
+		return successorSoon
+	}
+	return successorAtOnce
+}
+
+// followSuccessor moves main to a server if that is the successor.
+func (f *feed) followSuccessor(ctx context.Context, c stream.Candidate) error {
+	if c.Server.InRecovery || f.st.Kind != pg.KindPrimary {
 		return nil
 	}
 	j, err := f.admission.judge(ctx, f.cluster.State(), c)

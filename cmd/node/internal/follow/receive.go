@@ -24,6 +24,9 @@ import (
 // exchangeEvery is the interval at which nodes poll each other for WAL while the primary sends none.
 const exchangeEvery = time.Second
 
+// exchangeSoon is the first such interval after a fence.
+const exchangeSoon = 10 * time.Millisecond
+
 // feed receives the WAL of one lineage into its spool.
 type feed struct {
 	*lineageWAL
@@ -117,7 +120,8 @@ func (f *feed) receiveDirectly(ctx context.Context) error {
 
 // exchange fetches WAL from peers while the primary sends none.
 func (f *feed) exchange(ctx context.Context) error {
-	for retry.Sleep(ctx, retry.UntilTick(exchangeEvery)) == nil {
+	began := time.Now()
+	for retry.Sleep(ctx, exchangePause(f.st, time.Since(began))) == nil {
 		streaming := f.receiver.Status().State == stream.Streaming && !f.behindSuccessor()
 		fenced := f.st.TakeOver != ""
 		if !fenced && (streaming || !f.usesPrimary() || f.spool.Written() == 0) {
@@ -133,6 +137,15 @@ func (f *feed) exchange(ctx context.Context) error {
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// exchangePause returns the time until the next exchange in a feed of some age. A successor waits for the WAL of a fenced
+// node, so that asks at once, and again soon because its peers are reopening their spools too.
+func exchangePause(st target, age time.Duration) time.Duration {
+	if st.TakeOver != "" && age < 2*exchangeEvery {
+		return exchangeSoon + age/2
+	}
+	return retry.UntilTick(exchangeEvery)
 }
 
 // behindSuccessor reports whether a new primary was mounted beyond this node's WAL. The connection to the lost one may
