@@ -150,13 +150,6 @@ func runAs(t *testing.T, account *syscall.Credential, program string, args ...st
 	}
 }
 
-// wideTable returns the statements for a table of so many pages, each of which has one row per ten percent of fill.
-func wideTable(name string, pages, fillfactor int) string {
-	return fmt.Sprintf(`create table %[1]s (id int, version int, filler text) with (fillfactor = %[3]d);
-		insert into %[1]s select i, 0, repeat(md5(i::text), 24) from generate_series(0, %[2]d - 1) i;
-		alter table %[1]s add primary key (id)`, name, pages*fillfactor/10, fillfactor)
-}
-
 // awaitCommits waits for so many further commits.
 func awaitCommits(t *testing.T, commits *ledger.Ledger, more int) {
 	t.Helper()

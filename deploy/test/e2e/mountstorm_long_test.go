@@ -6,7 +6,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -18,7 +17,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
@@ -257,7 +255,7 @@ func (s *storm) round(faults ...stormFault) error {
 		s.endpoint.start()
 	}
 	for _, server := range s.servers {
-		server.dropCachesOnce()
+		dropCachesBelow(server.disk)
 		if err := server.verdict(t); err != nil {
 			return fmt.Errorf("%s: %w", server.name, err)
 		}
@@ -361,28 +359,9 @@ func (s *stormServer) fillDisk(ctx context.Context) error { return keepFull(ctx,
 // dropCaches leaves time for dirty pages to gather.
 func (s *stormServer) dropCaches(ctx context.Context) error {
 	for retry.Sleep(ctx, 1500*time.Millisecond) == nil {
-		s.dropCachesOnce()
+		dropCachesBelow(s.disk)
 	}
 	return nil
-}
-
-// dropCachesOnce does what memory pressure would to the files on the disk, and in the mounts on it. Any of them may
-// vanish meanwhile.
-func (s *stormServer) dropCachesOnce() {
-	_ = filepath.WalkDir(s.disk, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || !entry.Type().IsRegular() {
-			return nil
-		}
-		fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return nil
-		}
-		// Only clean pages can be dropped. This waits for no disk cache or journal, so it makes nothing durable.
-		_ = unix.SyncFileRange(fd, 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
-		_ = unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED)
-		_ = unix.Close(fd)
-		return nil
-	})
 }
 
 func (s *stormServer) killServer(context.Context) error {

@@ -31,9 +31,14 @@ const countLog = "select count(*) from log"
 // newSuccession attaches a new primary, whose synchronous_standby_names are standbys.
 func newSuccession(t *testing.T, standbys string, nodes ...*nodetest.Node) *succession {
 	t.Helper()
-	s := &succession{t: t, node: nodes[0], spare: freePort(t), parent: filepath.Join(t.TempDir(), "restored")}
 	settings := map[string]string{"autovacuum": "off", "max_wal_size": "32MB", "min_wal_size": "32MB", "synchronous_standby_names": standbys}
-	s.primary = pgtest.New(t, pgtest.Config{Port: freePort(t), Settings: primarySettings(settings)})
+	return newSuccessionOf(t, pgtest.Config{Port: freePort(t), Settings: primarySettings(settings)}, nodes...)
+}
+
+func newSuccessionOf(t *testing.T, primary pgtest.Config, nodes ...*nodetest.Node) *succession {
+	t.Helper()
+	s := &succession{t: t, node: nodes[0], spare: freePort(t), parent: filepath.Join(t.TempDir(), "restored")}
+	s.primary = pgtest.New(t, primary)
 	s.primary.MustSQL(t, "postgres", "set synchronous_commit = local", "create table log (i int)")
 	noError(t, s.primary.MakeDir(s.parent))
 	s.node.Must(t, "attach", s.conninfo(), "--wait", "--quiet")

@@ -33,7 +33,8 @@ var (
 	constantEviction = []nodetest.Edit{
 		{File: "cmd/mountserver/budget.go", Pattern: `(evictDownTo +=) \d+`, Replacement: "$1 0"},
 		{File: "cmd/mountserver/budget.go", Pattern: `(evictAbove +=) \d+`, Replacement: "$1 0"},
-		{File: "cmd/mountserver/evictor.go", Pattern: ` && e.budget.above\(tightAbove\) \{`, Replacement: " {"},
+		{File: "cmd/mountserver/evictor.go", Pattern: ` && e.needsLastWrite\(\) \{`, Replacement: " {"},
+		{File: "cmd/mountserver/evictor.go", Pattern: `e.dir.EvictCold,`, Replacement: "e.dir.Evict,"},
 		{File: "cmd/mountserver/evictor.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
 		{File: "cmd/mountserver/evictor.go", Pattern: `(idlePassEvery +=) .*`, Replacement: "$1 passEvery"},
 		{File: "cmd/mountserver/evictor.go", Pattern: `e.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},
@@ -44,6 +45,10 @@ var (
 	// fewBuffers makes the server of a branch write and read pages all the time.
 	fewBuffers = []nodetest.Edit{{File: "cmd/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`}}
 
+	// faultyRedo changes one byte of an inserted row that ends with "redo is right".
+	faultyRedo = []nodetest.Edit{{File: "redo/heap.go", Pattern: `copy\(t\[heap.HeaderSize:\], body\)`, Replacement: `${0}
+		if string(t[len(t)-13:]) == "redo is right" { t[len(t)-5] = 't' }`}}
+
 	// withoutDifferences is faulty: it returns the nodes' version of an evicted page.
 	withoutDifferences = slices.Concat(constantEviction, []nodetest.Edit{
 		{File: "pageapi/overlay/differences.go", Pattern: `func \(d difference\) apply\(.*\{`, Replacement: "${0} return true"},
@@ -52,7 +57,7 @@ var (
 
 // CI does not run the long tests, so a change that breaks its variant must show here.
 func TestVariantsFitTheCode(t *testing.T) {
-	for _, edit := range slices.Concat(pacedHydration, fewBuffers, withoutDifferences) {
+	for _, edit := range slices.Concat(pacedHydration, fewBuffers, faultyRedo, withoutDifferences) {
 		if err := edit.Check("../../.."); err != nil {
 			t.Error(err)
 		}

@@ -266,6 +266,15 @@ var shares = []share{
 		slice: []string{"-replica-mb=512"},
 	},
 	{
+		name: "small-primary", suite: "mounts", minutes: 6,
+		tests: []string{"TestSmallPrimaryUnderFaults"},
+		slice: []string{"-small-primary-faults=15"},
+	},
+	{
+		name: "small-primary-redo", suite: "mounts", minutes: 4,
+		tests: []string{"TestSmallPrimaryOnEachMajor/$major", "TestSmallPrimaryNoticesFaultyRedo"},
+	},
+	{
 		name: "replica-limits", suite: "mounts", minutes: 4,
 		tests: []string{
 			"TestPausedReplicaReceivesWhileItHasRoom", "TestDatabaseIsCopiedUnderASmallReplica", "TestLaterTablespaceIsWithinTheLimit",
