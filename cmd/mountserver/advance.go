@@ -22,6 +22,9 @@ var (
 	errNodesBehind = errors.New("the nodes have not received the server's WAL; check that they follow its primary")
 	errStoreBehind = errors.New("the object store could not recover the server's recent WAL")
 	errDiverged    = errors.New("the server has WAL that is not in the history that the nodes follow")
+
+	// errLaterRetained follows an interrupted move. The cluster keeps its goal, and a later goal will pass that.
+	errLaterRetained = errors.New("the cluster retains another position for the next move")
 )
 
 // advance moves the base to a goal, or as close to it as the nodes have come.
@@ -53,10 +56,13 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 		return err
 	}
 	to = positionOf(move.To)
-	if err := e.secure(ctx, to, fingerprint.Cluster); err != nil {
-		if errors.Is(err, errStoreBehind) {
-			e.unstored = goal{to.LSN, want.timeline}
-		}
+	switch err := e.secure(ctx, to, fingerprint.Cluster); {
+	case errors.Is(err, errLaterRetained):
+		return nil
+	case errors.Is(err, errStoreBehind):
+		e.unstored = goal{to.LSN, want.timeline}
+		return err
+	case err != nil:
 		return err
 	}
 	if err := e.dir.Advance(ctx, move); err != nil {
@@ -83,6 +89,9 @@ func (e *evictor) secure(ctx context.Context, to pageapi.Position, cluster strin
 	defer cancel()
 	if err := e.checkContinues(checking, to.Branch, cluster); err != nil {
 		return err
+	}
+	if pageapi.CodeOf(storeErr) == pageapi.NotFound {
+		return errLaterRetained
 	}
 	if storeErr != nil {
 		return fmt.Errorf("%w: %w", errStoreBehind, storeErr)

@@ -76,3 +76,14 @@ func TestPromotedServerMovesOnItsNewTimeline(t *testing.T) {
 		t.Errorf("the goal is %v: %v", got, err)
 	}
 }
+
+func TestGoalOfAnInterruptedMoveIsPassed(t *testing.T) {
+	e := newEvictor(t, fakeNode{storedTo: endLSN}, pageapi.MountPrimary)
+	e.Origin.Registration.KeepsLimit = true
+	for _, c := range []struct{ goal, base pg.LSN }{{endLSN - 8, baseLSN}, {endLSN, endLSN}} {
+		must(t, e.advance(t.Context(), func(context.Context, pg.ControlFile) (goal, error) { return goal{c.goal, 1}, nil }))
+		if base := e.dir.Base().LSN; base != c.base {
+			t.Errorf("after a move to %s, the base is at %s", c.goal, base)
+		}
+	}
+}

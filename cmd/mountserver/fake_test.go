@@ -149,5 +149,8 @@ func (a fakeAdmin) ReportMount(_ context.Context, r *pb.ReportMountRequest) (*pb
 }
 
 func (a fakeAdmin) CheckMount(_ context.Context, r *pb.CheckMountRequest) (*pb.MountResponse, error) {
+	if pg.LSN(r.NextLsn) < a.storedTo {
+		return nil, status.Error(codes.NotFound, "a later position is stored")
+	}
 	return &pb.MountResponse{NextLsn: r.NextLsn, NoStore: pg.LSN(r.NextLsn) > a.storedTo}, nil
 }
