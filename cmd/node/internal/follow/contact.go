@@ -5,18 +5,21 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"everpage/cluster"
 	"everpage/cmd/node/internal/succession"
+	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
 
 // This file remembers what a take-over must know of a primary that no longer answers. It is kept on the node's own disk,
-// because it also shows since when that disk has been acknowledging. Without it, a take-over only refuses more.
+// because it also shows since when that disk has been acknowledging.
 //
 // contactLog.mu is a leaf lock.
 
@@ -33,11 +36,17 @@ type contact struct {
 	First    pg.LSN        `json:"first"` // see succession.Report.FirstContact
 	Setting  string        `json:"synchronous_standby_names"`
 	Seen     time.Time     `json:"seen"` // when Setting was last read
+	// Standbys has the names of the connected standbys that have matched Setting, one on each line.
+	Standbys string `json:"standbys,omitempty"`
 }
 
 func (c contact) isOfMain(s *cluster.State) bool {
 	main := s.Branch(0)
 	return main != nil && c.Timeline == main.Timeline && c.Place == s.SystemOf(0).Place
+}
+
+func (c contact) standbys() []string {
+	return strings.FieldsFunc(c.Standbys, func(r rune) bool { return r == '\n' })
 }
 
 // contactLog keeps the last contact.
@@ -80,6 +89,7 @@ func (l *contactLog) observe(setting string, position pg.LSN) {
 func (l *contactLog) observeLocked(setting string, position pg.LSN) {
 	if setting != l.last.Setting {
 		l.changed()
+		l.last.Standbys = ""
 		if l.last.Setting != "" { // another quorum has confirmed the commits so far
 			l.last.First = max(l.last.First, position)
 		}
@@ -105,6 +115,29 @@ func (l *contactLog) observeLocked(setting string, position pg.LSN) {
 	l.saved = l.last
 }
 
+// noteStandbys adds standbys that can confirm commits. The next observation saves them.
+func (l *contactLog) noteStandbys(connected []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	setting := syncrep.Parse(l.last.Setting)
+	names := setting.Matching(append(l.last.standbys(), connected...))
+	if setting.Standbys().Any > 0 { // an asterisk also matches passing clients, such as pg_basebackup
+		names = setting.Matching(connected)
+	}
+	slices.Sort(names)
+	l.last.Standbys = strings.Join(names, "\n")
+}
+
+// recallStandbys returns the standbys that may have confirmed commits of main's primary.
+func (l *contactLog) recallStandbys(s *cluster.State) []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.last.isOfMain(s) {
+		return nil
+	}
+	return l.last.standbys()
+}
+
 // recall returns what is known of main's primary, which may be nothing.
 func (l *contactLog) recall(s *cluster.State) (first pg.LSN, _ *succession.Observation) {
 	l.mu.Lock()
@@ -119,6 +152,7 @@ func (l *contactLog) recall(s *cluster.State) (first pg.LSN, _ *succession.Obser
 // primary's address is still the primary.
 func (f *Follower) observeSetting(setting string) {
 	if w := f.feeding.Load(); w != nil && w.st.Until == 0 && w.receiver.Status().State == stream.Streaming {
+		f.contact.noteStandbys(f.Host.LastStandbys())
 		f.contact.observe(setting, w.receiver.Status().ServerEnd)
 	}
 }

@@ -19,6 +19,7 @@ import (
 // primary. Otherwise it first waits until that take-over has fenced it.
 func (f *Follower) Witness(ctx context.Context, takeOver string) (succession.Report, error) {
 	r := succession.Report{Node: f.opt.Node, Standbys: f.Host.LastStandbys()}
+	r.Standbys = append(r.Standbys, f.contact.recallStandbys(f.cluster.State())...)
 	var err error
 	if takeOver == "" {
 		err = f.inquire(ctx, &r)
