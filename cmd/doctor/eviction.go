@@ -43,7 +43,7 @@ func (m mount) isStranded() bool {
 // isSmallPrimary reports whether the mount evicts pages under the primary that the nodes follow.
 func (m mount) isSmallPrimary() bool {
 	r := m.Report
-	replaced := m.Superseded || r.GetTimeline() != 0 && r.GetTimeline() < m.followedTimeline
+	replaced := m.Superseded || r.GetTimeline() != 0 && r.GetTimeline() < m.deployment.Status.GetFollow().GetTimeline()
 	return r.GetKeepsLimit() && r.GetRole() == "primary" && !replaced
 }
 
@@ -72,10 +72,10 @@ func (m mount) mismatchFault() Fault {
 	f := Fault{
 		Fault: m.name + " has pages that differ from the nodes'",
 		Cause: m.Report.Mismatch + ". The server keeps its own, but a restore, a clone or a take-over would get those of the nodes",
-		Cure:  "report this as a bug; unless you have done so since, start a new history: everpage attach CONNINFO --new-history --wait",
+		Cure:  "report this as a bug; unless you have done so since, start a new history: " + newHistory(m.deployment),
 	}
 	if m.Report.Role != "branch" {
-		f.Cure += "; " + m.replacement()
+		f.Cure += " After that: " + m.replacement()
 	}
 	return f
 }

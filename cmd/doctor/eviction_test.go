@@ -19,7 +19,7 @@ func TestSmallPrimary(t *testing.T) {
 		warning bool
 	}{
 		{"healthy", func() {}, "", false},
-		{"mismatch", func() { m.Report.Mismatch = "block 1" }, "--new-history", false},
+		{"mismatch", func() { m.Report.Mismatch = "block 1" }, `= ''; SELECT pg_reload_conf(); then run "everpage attach CONNINFO --new-history`, false},
 		{"stranded", func() { m.Report.Usage.Behind, m.Report.Problem = "history", "why" }, "--take-over --mount --disk 1024MB", false},
 		{"expired", func() { m.History = "lost" }, "--remount --disk all", false},
 		{"demoted", func() { m.Report.Usage.Behind, m.Report.Role = "history", "standby" }, "create it again", false},

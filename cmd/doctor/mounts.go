@@ -22,15 +22,15 @@ func hasMounts(r *Report) bool {
 // mount is the lease of a mount, with what its findings have in common.
 type mount struct {
 	*pb.MountStatus
-	lease            *pb.LeaseStatus
-	name             string
-	isClone          bool
-	remount, giveUp  string // commands
-	followedTimeline uint32
+	lease           *pb.LeaseStatus
+	name            string
+	isClone         bool
+	remount, giveUp string // commands
+	deployment      *Report
 }
 
-func newMount(l *pb.LeaseStatus, followedTimeline uint32) mount {
-	m := mount{MountStatus: l.Mount, lease: l, followedTimeline: followedTimeline, isClone: strings.HasPrefix(l.Holder, "clone ")}
+func newMount(l *pb.LeaseStatus, r *Report) mount {
+	m := mount{MountStatus: l.Mount, lease: l, deployment: r, isClone: strings.HasPrefix(l.Holder, "clone ")}
 	m.name = fmt.Sprintf("the mounted %s %s", m.Report.GetRole(), l.Holder)
 	m.remount = "everpage restore DIR --remount"
 	m.giveUp = "everpage restore DIR --unmount --force"
@@ -44,7 +44,7 @@ func newMount(l *pb.LeaseStatus, followedTimeline uint32) mount {
 func mountsOf(r *Report) (list []mount) {
 	for _, l := range r.Status.GetLeases() {
 		if l.Mount != nil {
-			list = append(list, newMount(l, r.Status.GetFollow().GetTimeline()))
+			list = append(list, newMount(l, r))
 		}
 	}
 	return list

@@ -24,7 +24,7 @@ func TestMountFaults(t *testing.T) {
 		{&pb.MountStatus{Report: replica, History: "released"}, "24 hours", true},
 		{&pb.MountStatus{Report: replica, History: "lost"}, "has expired", false},
 	} {
-		found := newMount(&pb.LeaseStatus{Lease: 7, Holder: "/srv/pg on db1", Mount: c.mount}, 1).faults()
+		found := newMount(&pb.LeaseStatus{Lease: 7, Holder: "/srv/pg on db1", Mount: c.mount}, &Report{}).faults()
 		if (len(found) == 0) != (c.text == "") {
 			t.Errorf("%v: found %+v", c.mount, found)
 		} else if c.text != "" && (found[0].warning != c.warning || !strings.Contains(found[0].Cause+found[0].Cure, c.text)) {

@@ -58,6 +58,19 @@ func setStandbyNames(setting string) string {
 	return fmt.Sprintf("ALTER SYSTEM SET synchronous_standby_names = '%s'; SELECT pg_reload_conf();", strings.ReplaceAll(setting, "'", "''"))
 }
 
+// newHistory returns the steps that start a new history. The nodes refuse that while commits wait for them.
+func newHistory(r *Report) string {
+	attach := "everpage attach CONNINFO --new-history --wait"
+	if followed(r) == "standby" {
+		attach += " --from-standby"
+	}
+	setting, _ := standbyNames(r)
+	if setting == "" {
+		return fmt.Sprintf("run %q.", attach)
+	}
+	return fmt.Sprintf("on the primary: %s then run %q; then on the primary: %s", setStandbyNames(""), attach, setStandbyNames(setting))
+}
+
 func takesBaseBackup(r *Report) bool {
 	return slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" })
 }
