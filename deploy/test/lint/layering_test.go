@@ -193,7 +193,7 @@ var may = map[string][]string{
 	"cmd/node/internal/branchrpc":   engine("cmd/node/internal/named", "pageapi", "pageapi/datadir", "pageapi/pagepb"),
 	"cmd/node/internal/rpc": engine("cmd/node/internal/branchrpc", "cmd/node/internal/damage", "cmd/node/internal/diskcache", "cmd/node/internal/follow", "cmd/node/internal/named", "cmd/node/internal/inventory", "cmd/node/internal/keys", "cmd/node/internal/objectstore", "cmd/node/internal/peer", "cmd/node/internal/retention",
 		"chunk/activity", "pageapi", "pageapi/access", "pageapi/datadir", "pageapi/pagepb", "pageapi/quota"),
-	"cmd/node/internal/metrics": engine("cmd/node/internal/damage", "cmd/node/internal/diskcache", "cmd/node/internal/follow", "cmd/node/internal/rpc"),
+	"cmd/node/internal/metrics": engine("cmd/node/internal/damage", "cmd/node/internal/diskcache", "cmd/node/internal/follow", "cmd/node/internal/rpc", "pageapi", "pageapi/pagepb"),
 	"cmd/node":                  {""},
 }
 
