@@ -154,9 +154,10 @@ type restore struct {
 	takeOverFlags
 	purpose      datadir.Purpose
 	began        time.Time
-	lineage      uint32   // of what is restored
-	releases     []func() // of the leases of what is restored
-	warning      string   // about the target
+	lineage      uint32           // of what is restored
+	releases     []func()         // of the leases of what is restored
+	pinned       pageapi.Position // by the last of them
+	warning      string           // about the target
 	g            *globals
 	client       *pageapi.Client
 	at           *targetFlags

@@ -85,11 +85,9 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 	if err := datadir.CheckMapping(r.relocations, cluster.Tablespaces); err != nil {
 		return nil, o, usageError{err}
 	}
-	release, err := target.Pin(short, r.client, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()})
-	if err != nil {
+	if err := r.pin(short, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()}); err != nil {
 		return nil, o, err
 	}
-	r.releases = append(r.releases, release)
 	// What surrounds the target is known only now that it has been received.
 	if found, err := r.client.Resolve(short, pageapi.Target{Branch: pos.Branch, LSN: src.LSN()}); err == nil {
 		point.Around = found.Around
@@ -117,6 +115,21 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 		o.WALKeepSize = clone.WALKeepSize(r.disk)
 	}
 	return src, o, nil
+}
+
+// pin keeps a position readable until the command ends. The lease of a take-over's trial holds the later history too, and
+// another one would wait for the object store while the primary is fenced.
+func (r *restore) pin(ctx context.Context, pos pageapi.Position) error {
+	if len(r.releases) > 0 && pos.Branch == r.pinned.Branch && pos.LSN >= r.pinned.LSN {
+		return nil
+	}
+	release, err := target.Pin(ctx, r.client, pos)
+	if err != nil {
+		return err
+	}
+	r.pinned = pos
+	r.releases = append(r.releases, release)
+	return nil
 }
 
 // checkSnapshot runs the checks that may take long. Those of a take-over's trial stand for its slightly later position.
