@@ -33,6 +33,8 @@ type File struct {
 	pages *pageMap // nil: all is local
 	dirty bool     // pages are not as in durable
 
+	head *pageHead // see writePart; nil: none
+
 	goneAt  pg.LSN   // the base when it lost its name; Advance does not preserve its pages
 	victims *victims // pages that are being evicted, and have not been written meanwhile
 	uses    pageUses
@@ -153,6 +155,7 @@ func (f *File) readMissing(dst []byte, offset int64, r run, request *readRequest
 	if fetchErr != nil && f.pages.next(first, first+n).n > 0 { // hydration may have completed, and released the pages
 		return fetchErr
 	}
+	f.head.cover(part, offset+max(from, 0))
 	for b := first; b < first+n; b++ {
 		if f.pages.isRemote(b) {
 			continue
@@ -166,7 +169,7 @@ func (f *File) readMissing(dst []byte, offset int64, r run, request *readRequest
 }
 
 // WriteAt implements io.WriterAt. Exactly the bytes that it counts are stored, also after an error. A partial write to a
-// remote page fetches the page first.
+// remote page fetches the page first, unless writePart takes it.
 func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	if err := f.hold(); err != nil {
 		return 0, err
@@ -186,6 +189,13 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 		return f.local.WriteAt(p, offset)
 	}
 	f.mu.RUnlock()
+	taken, err := f.writePart(p, offset)
+	if err != nil {
+		return 0, err
+	}
+	if taken {
+		return len(p), nil
+	}
 	if err := f.lockWithLocalEdges(offset, end); err != nil {
 		return 0, err
 	}
@@ -255,6 +265,7 @@ func (f *File) wrote(offset, n int64) int64 {
 			f.markDirty()
 		}
 	}
+	f.dropObsoleteHead()
 	return end - offset
 }
 
@@ -318,12 +329,17 @@ func (f *File) keep(first pg.BlockNumber, pages []byte) error {
 		offset := int64(b) * pg.BlockSize
 		part := pages[int(b-first)*pg.BlockSize:]
 		part = part[:min(int64(n)*pg.BlockSize, f.pages.size-offset)]
+		if f.head != nil {
+			part = slices.Clone(part)
+			f.head.cover(part, offset)
+		}
 		if _, err := f.local.WriteAt(part, offset); err != nil {
 			return err
 		}
 		for i := range n {
 			f.pages.state[b+i] = pageLocal
 		}
+		f.dropObsoleteHead()
 		f.markDirty()
 		at = b + n
 	}
@@ -386,6 +402,7 @@ func (f *File) Truncate(size int64) error {
 			return err
 		}
 		f.pages.truncate(size)
+		f.dropObsoleteHead()
 		f.victims.spare(blockAt(size), pg.SegmentBlocks)
 		f.markDirty()
 		return nil

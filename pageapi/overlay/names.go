@@ -148,7 +148,7 @@ func (d *Dir) drop(f *File) (unused bool) {
 	d.dropLinks(f)
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	if f.gone || f.dirty {
+	if f.gone || f.dirty || f.head != nil {
 		return true
 	}
 	delete(d.files, f.path)

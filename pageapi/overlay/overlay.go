@@ -353,8 +353,11 @@ func (d *Dir) Intact() context.Context { return d.intact }
 
 // Close persists in-memory state and closes the overlay. No File may be in use.
 func (d *Dir) Close() error {
-	d.cancel()
 	var errs []error
+	for _, f := range d.loadedFiles() {
+		errs = append(errs, f.tryCompleteHead())
+	}
+	d.cancel()
 	for _, f := range d.loadedFiles() {
 		errs = append(errs, f.syncAll(true))
 	}

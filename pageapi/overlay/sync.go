@@ -13,6 +13,9 @@ func (f *File) Sync(dataOnly bool) error {
 	if f.pristine.Load() { // a server in recovery syncs every file at its start, and need not wait for hydration
 		return nil
 	}
+	if err := f.completeHead(f.dir.ctx); err != nil {
+		return err
+	}
 	return f.syncAll(dataOnly)
 }
 
@@ -115,7 +118,7 @@ func (d *Dir) Flush() error {
 	for _, s := range d.unsaved.list() {
 		g.Go(func() error {
 			d.unsaved.remove(s)
-			err := d.withFile(s, (*File).syncMap)
+			err := d.withFile(s, func(f *File) error { return errors.Join(f.tryCompleteHead(), f.syncMap()) })
 			if err != nil {
 				d.unsaved.add(s)
 			}
