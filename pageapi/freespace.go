@@ -97,7 +97,7 @@ func newestFreeSpace(answers []*pb.GetFreeSpaceResponse) (newest *pb.GetFreeSpac
 		if answer == nil {
 			continue
 		}
-		if len(newest.GetMaps()) == 0 || len(answer.Maps) > 0 && answer.AgeUs < newest.AgeUs {
+		if len(newest.GetMaps()) == 0 || (len(answer.Maps) > 0 && answer.AgeUs < newest.AgeUs) {
 			newest = answer
 		}
 	}

@@ -58,7 +58,7 @@ func (c *Client) hasApplied(entry *Clone, limit int64) bool {
 		return c.home.mountStatus(entry.Name).LimitBytes == limit
 	}
 	base, err := overlay.ReadBase(OverlayOf(entry.Dir))
-	return entry.Disk == 0 || err == nil && base.Final
+	return entry.Disk == 0 || (err == nil && base.Final)
 }
 
 // checkResize refuses a limit that the mount, the server or the disk cannot meet.

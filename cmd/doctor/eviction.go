@@ -43,7 +43,7 @@ func (m mount) isStranded() bool {
 // isSmallPrimary reports whether the mount evicts pages under the primary that the nodes follow.
 func (m mount) isSmallPrimary() bool {
 	r := m.Report
-	replaced := m.Superseded || r.GetTimeline() != 0 && r.GetTimeline() < m.deployment.Status.GetFollow().GetTimeline()
+	replaced := m.Superseded || (r.GetTimeline() != 0 && r.GetTimeline() < m.deployment.Status.GetFollow().GetTimeline())
 	return r.GetKeepsLimit() && r.GetRole() == "primary" && !replaced
 }
 
@@ -98,7 +98,7 @@ func (m mount) sizeFaults() []Fault {
 	r := m.Report
 	behind := r.GetUsage().GetBehind()
 	exceeds := r.GetUsedBytes() > r.GetLimitBytes()
-	if r.GetUsage() == nil || behind == "" && !exceeds {
+	if r.GetUsage() == nil || (behind == "" && !exceeds) {
 		return nil
 	}
 	f := Fault{

@@ -57,7 +57,7 @@ func (r *restore) checkDiskFlags() error {
 		return errors.New("--disk must be greater than 0; --disk all ends the limit")
 	case r.disk == 0, r.remount:
 		return nil
-	case !r.mount || !r.standby && !r.inPlace:
+	case !r.mount || (!r.standby && !r.inPlace):
 		return errors.New("--disk requires --standby and --mount, or --in-place, --take-over and --mount, or --remount")
 	case r.inPlace && !r.takeOver:
 		return errors.New("--disk on a primary requires --take-over, because it can evict pages only if the nodes follow it")

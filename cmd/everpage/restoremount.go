@@ -170,7 +170,8 @@ func (r *restore) commandFor(dir string) string {
 
 // dependenceNote says for how long a new mount needs the nodes.
 func (r *restore) dependenceNote(command string) string {
-	switch size := values.Size(r.disk); {
+	size := values.Size(r.disk)
+	switch {
 	case r.keepLimit:
 		return fmt.Sprintf("the standby stays within %s, also once promoted, and always depends on the nodes; to change that, run: %s --remount --disk SIZE", size, command)
 	case r.keepsLimit():

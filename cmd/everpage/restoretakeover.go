@@ -152,8 +152,8 @@ func (r *restore) writeAsSuccessor(ctx context.Context, point target.Point, dir 
 
 	const name = "synchronous_standby_names"
 	if last, own := fenced.Setting, result.tree.Settings[name]; last != nil && *last != own {
-		f.Warnings = append(f.Warnings, fmt.Sprintf("%s is '%s' in this directory, unlike on the old primary; before clients connect, run: "+
-			"ALTER SYSTEM SET %[1]s = %[3]s; SELECT pg_reload_conf();", name, own, session.Literal(*last)))
+		f.Warnings = append(f.Warnings, fmt.Sprintf("%s is '%s' in this directory, unlike what the nodes last read on the old primary; "+
+			"unless you have just changed it, before clients connect, run: ALTER SYSTEM SET %[1]s = %[3]s; SELECT pg_reload_conf();", name, own, session.Literal(*last)))
 	}
 	result.takenOver = &f.takenOver
 	return result, nil

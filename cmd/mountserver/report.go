@@ -11,6 +11,7 @@ import (
 	"everpage/cmd/clone"
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
@@ -37,11 +38,12 @@ type reporter struct {
 
 	superseded atomic.Bool // the cluster has answered the last report with pageapi.ErrMountSuperseded
 
-	mu      sync.Mutex
-	remote  int64
-	usage   pageapi.MountUsage
-	delay   pageapi.EvictionDelay
-	problem error
+	mu           sync.Mutex
+	remote       int64
+	byTablespace map[pg.Oid]int64 // the same bytes; never modified
+	usage        pageapi.MountUsage
+	delay        pageapi.EvictionDelay
+	problem      error
 }
 
 func newReporter(s *server) *reporter {
@@ -123,6 +125,7 @@ func (r *reporter) measure() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.usage = usage
+	r.byTablespace = byTablespace
 	r.remote = 0
 	for _, bytes := range byTablespace {
 		r.remote += bytes
@@ -172,7 +175,9 @@ func (r *reporter) writeStatus(released bool) {
 	}
 	if m.LimitBytes > 0 { // a change of the limit is checked against these
 		status.UsedBytes, status.CacheBytes = m.UsedBytes, m.Usage.CacheBytes
-		status.RemoteByTablespace, _ = r.server.dir.RemoteBytes() // without it, all count for the data directory
+		r.mu.Lock()
+		status.RemoteByTablespace = r.byTablespace
+		r.mu.Unlock()
 	}
 	if err := status.Write(r.server.Overlay); err != nil {
 		r.server.Log.Warn("could not write the mount's status", "error", err)

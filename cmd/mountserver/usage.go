@@ -10,15 +10,18 @@ import (
 
 const (
 	readWindow = time.Minute // over which reads are reported
-	// measuringDivisor bounds the share of the time that is spent on visiting all files.
-	measuringDivisor = 300
+	// The pause between two visits of all files is a multiple of their duration.
+	pauseWhileChanging = 30
+	pauseAtRest        = 1000
 )
 
 // usageMeter measures a mount with a limit. That also corrects the overlay's own count of its space.
 type usageMeter struct {
-	space     overlay.Space
-	measureAt time.Time // when the files are visited next
-	samples   []activitySample
+	space      overlay.Space
+	measuredAt time.Time
+	took       time.Duration
+	fileBytes  int64 // at that time
+	samples    []activitySample
 }
 
 type activitySample struct {
@@ -28,11 +31,13 @@ type activitySample struct {
 
 // measure returns all but the field Behind. After an error, the previous space stands.
 func (m *usageMeter) measure(dir *overlay.Dir) pageapi.MountUsage {
-	if began := time.Now(); began.After(m.measureAt) {
+	if m.isDue(dir.FileBytes()) {
+		m.measuredAt = time.Now()
 		if space, err := dir.Space(); err == nil {
 			m.space = space
 		}
-		m.measureAt = began.Add(measuringDivisor * time.Since(began))
+		m.took = time.Since(m.measuredAt)
+		m.fileBytes = dir.FileBytes()
 	}
 	usage := m.recentReads(dir.Activity())
 	usage.PageBytes = m.space.Pages
@@ -43,6 +48,13 @@ func (m *usageMeter) measure(dir *overlay.Dir) pageapi.MountUsage {
 	usage.OtherBytes = m.space.Other
 	usage.FreeBytes, _, _ = dir.Free(pg.DefaultTablespace) // 0 if the disk fails
 	return usage
+}
+
+func (m *usageMeter) isDue(fileBytes int64) bool {
+	if fileBytes == m.fileBytes {
+		return time.Since(m.measuredAt) >= pauseAtRest*m.took
+	}
+	return time.Since(m.measuredAt) >= pauseWhileChanging*m.took
 }
 
 // recentReads is given the current totals, and returns the reads within readWindow.

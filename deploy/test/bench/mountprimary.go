@@ -152,14 +152,15 @@ func (r *mountRun) exportOrders(ctx context.Context) error {
 	return nil
 }
 
+const createLoaded = "create table loaded (id text, customer text, state text, total text, changed text, note text, details text)"
+
 // copyRate loads that file, and returns the megabytes per second.
 func (r *mountRun) copyRate(ctx context.Context) (float64, error) {
 	if err := r.rest(ctx); err != nil {
 		return 0, err
 	}
 	began := time.Now()
-	_, err := r.primary.SQL(ctx, "postgres", "create table loaded (id text, customer text, state text, total text, changed text, note text, details text)",
-		fmt.Sprintf("copy loaded from '%s'", r.exportFile()), "checkpoint")
+	_, err := r.primary.SQL(ctx, "postgres", createLoaded, fmt.Sprintf("copy loaded from '%s'", r.exportFile()), "checkpoint")
 	if err != nil {
 		return 0, err
 	}

@@ -225,7 +225,7 @@ func (r smallPrimaryRun) runBulkLoad(ctx context.Context, into *loadResult) erro
 	}
 	copies := slices.Repeat([]string{fmt.Sprintf("copy loaded from '%s'", r.exportFile())}, int(r.bulkBytes()/float64(info.Size()))+1)
 	began := time.Now()
-	_, err = r.primary.SQL(ctx, "postgres", "create table loaded (like orders) with (autovacuum_enabled = off)", strings.Join(copies, "; "), "checkpoint")
+	_, err = r.primary.SQL(ctx, "postgres", createLoaded+" with (autovacuum_enabled = off)", strings.Join(copies, "; "), "checkpoint")
 	if err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func (r smallPrimaryRun) addResults(small, plain primaryResults) {
 	r.report.compare("transactions with uniform keys", "≥ 0.4×", small.uniform.rate >= 0.4*plain.uniform.rate, "the same on all orders",
 		of(ours, "tps", small.uniform.rate), of(peer, "tps", plain.uniform.rate), of("p99", "ms", small.uniform.p99), of("the baseline's", "ms", plain.uniform.p99))
 	r.report.compare("a bulk load: "+number(r.bulkBytes()/1e9)+" GB", "≥ 0.5×", small.bulk.rate >= 0.5*plain.bulk.rate,
-		"`COPY` of orders into a table without indexes, in one transaction, including the next checkpoint",
+		"`COPY` of orders into a table of text columns without indexes, in one transaction, including the next checkpoint",
 		of(ours, "MB/s", small.bulk.rate), of(peer, "MB/s", plain.bulk.rate))
 	peak := max(small.hot.peakDisk, small.uniform.peakDisk, small.bulk.peakDisk)
 	r.report.add("peak disk with `--disk 1GB`", "≤ 1024 MiB", peak <= primaryDisk>>20, "all files and the cache, sampled twice a second during the three loads",

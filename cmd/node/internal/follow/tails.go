@@ -143,7 +143,8 @@ func (k *tailKeeper) duringBaseBackup(ctx context.Context, st target) (stop func
 	ctx, cancel := context.WithCancel(ctx)
 	var keeping sync.WaitGroup
 	keeping.Go(func() {
-		if err := k.run(ctx, 0); ctx.Err() == nil {
+		err := k.run(ctx, 0)
+		if ctx.Err() == nil {
 			k.status.warn("could not maintain the WAL of the previous history: " + err.Error())
 		}
 	})
