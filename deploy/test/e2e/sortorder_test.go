@@ -23,6 +23,18 @@ func TestUndoDropWithAnotherCollationVersion(t *testing.T) {
 	attach(t, s.node, s.primary)
 	s.undo(0, s.commit("drop table words"), s.into()...)
 	s.want("select string_agg(indexname, ' ' order by indexname) from pg_indexes where tablename = 'words'", "words_name_idx words_pkey")
+
+	t.Run("restore refuses another order", func(t *testing.T) {
+		// This stamp says that the indexes were built where "b" sorts before "a": the order is words 2 and 0, in base64.
+		const stamp = `{"timeline": 1, "samples": [{"locale": {"provider": "i", "name": "und"}, "order": "AgA="}]}`
+		s.primary.MustSQL(t, "postgres", "comment on tablespace pg_global is 'everpage sort order: "+stamp+"'")
+		s.primary.MustSQL(t, "postgres", "checkpoint") // where a standby can start
+		caughtUp(t, s.node, s.primary)
+		texts := []string{`puts "b" before "a" on the source`, "--allow-different-sort-order"}
+		for _, mode := range []string{"--in-place", "--standby"} {
+			refused(t, s.node, 1, texts, "restore", filepath.Join(t.TempDir(), "new"), mode)
+		}
+	})
 }
 
 // sortedRestore is what restore says of the sort order.
