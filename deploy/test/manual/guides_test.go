@@ -83,6 +83,21 @@ var situations = map[string][]command{
 	"docs/lost-primary.md#1-stop-the-old-primary": { // so the new primary commits only if the node follows it
 		{prompt: "db$", text: `psql -c "ALTER SYSTEM SET synchronous_standby_names = node1"; pg_ctlcluster 15 main restart; psql -c 'CREATE TABLE last ()'`},
 	},
+	"docs/small-primary.md#prepare": {
+		{prompt: "node1#", text: "install -d -o everpage /srv/store"},
+		{prompt: "node1#", text: `printf '%s\n' 'listen: 10.0.0.5:5430' 'store: file:///srv/store' >>/etc/everpage/everpage.yaml`},
+		{prompt: "node1#", text: "systemctl restart everpage"},
+		{prompt: "node1#", text: "everpage node list", output: []string{"node1 ... streaming ..."}},
+	},
+	"docs/small-primary.md#begin": { // instead of waiting a minute: a restore has the configuration captured
+		{prompt: "node1#", text: "everpage restore /srv/copy"},
+	},
+	"docs/small-primary.md#move": { // db2 is prepared as db was
+		{prompt: "node1#", text: "scp primary.pem db2:/etc/everpage/client.pem"},
+		{prompt: "node1#", text: "scp take-over.pem db2:take-over.pem"},
+		{prompt: "db2#", text: "export EVERPAGE_SERVER=10.0.0.5:5430 EVERPAGE_TLS_CERT=/etc/everpage/client.pem"},
+		{prompt: "db2#", text: "systemctl enable --now everpage-clones"},
+	},
 	"docs/branches.md#mask-personal-data": {
 		{prompt: "db$", text: `psql shop -c "SET ROLE app; CREATE TABLE customers AS SELECT id, 'buyer' || id || '@mail.example' AS email FROM generate_series(1, 50) id; ` +
 			`CREATE TABLE sign_ins AS SELECT to_jsonb(customers) AS claims FROM customers"`},

@@ -49,6 +49,9 @@ var sequences = []sequence{
 		"reference/take-over",
 		"reference/import",
 	}},
+	{name: "small-primary", nodes: oneNode, withoutCatchUp: true, pages: []string{
+		"small-primary",
+	}},
 	{name: "branches", nodes: oneNode, withoutCatchUp: true, pages: []string{
 		"branches",
 		"reference/branches",
