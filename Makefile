@@ -164,6 +164,7 @@ container-test: ## build the images, and run the Compose file under Podman and t
 .PHONY: patroni
 patroni: ## let Patroni mount replicas, and follow it through a switchover, a reboot and a failover; as root, some minutes
 	@deploy/test/package/patroni.sh
+	@deploy/test/package/patroni-small.sh
 
 .PHONY: reboot-test
 reboot-test: ## replace a lost primary with a mount under systemd, reboot, and kill the mount; as root, some minutes
