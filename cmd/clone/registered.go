@@ -157,6 +157,25 @@ func (w walSizes) checkLimit(limit int64) error {
 		pg.PrettySize(limit), pg.PrettySize(w.max), pg.PrettySize(w.keep), (least+1<<20-1)>>20, remedy)
 }
 
+// LimitWarning is empty unless the settings need more than a limit. It is meant for a limit that is no smaller than one that
+// the server has had: for others, the max_wal_size that it advises may be less than PostgreSQL accepts.
+func LimitWarning(limit int64, settings map[string]string) string {
+	w := walSizesOf(settings)
+	if limit >= w.leastDisk() {
+		return ""
+	}
+	fitting := walSizes{max: min(w.max, (limit-fixedDisk)/4), keep: w.keep}
+	statements := "SELECT pg_reload_conf();"
+	if limit < fitting.leastDisk() {
+		statements = setWALKeepSize(limit)
+	}
+	if fitting.max < w.max {
+		statements = fmt.Sprintf("ALTER SYSTEM SET max_wal_size = '%dMB'; %s", fitting.max>>20, statements)
+	}
+	return fmt.Sprintf("the server may exceed its limit of %s with a max_wal_size of %s and a wal_keep_size of %s; to make them fit, run: %s",
+		pg.PrettySize(limit), pg.PrettySize(w.max), pg.PrettySize(w.keep), statements)
+}
+
 // SlotWarning is empty unless the settings let replication slots fill the disk of the mounted restore at dir.
 func SlotWarning(dir string, limit int64, settings map[string]string) string {
 	free, err := disk.Free(OverlayOf(dir))
@@ -184,7 +203,7 @@ func (c *Clone) checkDisk(dir string) error {
 	if !c.policy().reservesDisk {
 		return checkHoles(dir)
 	}
-	if err := c.wal.checkLimit(c.Disk); err != nil {
+	if err := c.wal.checkLimit(c.Disk); err != nil && !c.inheritsLimit {
 		return err
 	}
 	free, err := disk.Free(dir)

@@ -79,17 +79,28 @@ func (c *Client) checkResize(ctx context.Context, entry *Clone, current, limit i
 		if limit == 0 {
 			return entry.checkRoomForAll(status, wal)
 		}
+		if limit > current {
+			return c.checkRaise(entry, status, limit, settings)
+		}
 		if err := wal.checkLimit(limit); err != nil {
 			return err
-		}
-		if limit > current {
-			return entry.checkRoomForLimit(status, limit)
 		}
 		if wal.keep > limit/4 {
 			fmt.Fprintf(c.Warnings, "warning: wal_keep_size takes %s of the limit; to reduce it, run: %s\n", pg.PrettySize(wal.keep), setWALKeepSize(limit))
 		}
 		return nil
 	})
+}
+
+// checkRaise only warns of settings that do not fit, because they fit the present limit even less.
+func (c *Client) checkRaise(entry *Clone, status MountStatus, limit int64, settings map[string]string) error {
+	if err := entry.checkRoomForLimit(status, limit); err != nil {
+		return err
+	}
+	if warning := LimitWarning(limit, settings); warning != "" {
+		fmt.Fprintln(c.Warnings, "warning:", warning)
+	}
+	return nil
 }
 
 func (c *Clone) checkRoomForLimit(status MountStatus, limit int64) error {

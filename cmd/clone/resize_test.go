@@ -4,7 +4,10 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+
+	"everpage/pageapi/datadir"
 )
 
 func TestOwnWALKeepSizeFitsEveryLimit(t *testing.T) {
@@ -43,5 +46,41 @@ func TestResizeRefusals(t *testing.T) {
 	says(t, c.checkRoomForLimit(MountStatus{}, 1<<60), "not enough disk space")
 	if err := c.checkRoomForLimit(MountStatus{UsedBytes: 1 << 60}, 1<<60); err != nil {
 		t.Errorf("the space in use does not count: %v", err)
+	}
+}
+
+func TestRaiseOnlyWarnsOfWALSettings(t *testing.T) {
+	h, c := storeRestore(t)
+	for _, name := range []string{"postgresql.conf", "postgresql.auto.conf"} {
+		if err := os.WriteFile(filepath.Join(OverlayOf(c.Dir), name), []byte("max_wal_size = 1GB\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := (MountStatus{LimitBytes: 96 << 20}).Write(h.data(c.Name)); err != nil {
+		t.Fatal(err)
+	}
+	var warnings strings.Builder
+	client := &Client{home: h, Warnings: &warnings}
+	err := client.checkResize(t.Context(), c, 96<<20, 200<<20)
+	if err != nil || !strings.Contains(warnings.String(), "max_wal_size = '34MB'; SELECT") {
+		t.Errorf("got %v, with the warnings %q", err, warnings.String())
+	}
+	says(t, client.checkResize(t.Context(), c, 96<<20, 90<<20), "too small")
+}
+
+func TestInheritedLimitOnlyWarnsOfWALSettings(t *testing.T) {
+	tree := &datadir.Tree{Settings: map[string]string{"max_wal_size": "1GB", "wal_keep_size": "1GB"}}
+	r := Restore{Dir: t.TempDir(), Disk: 96 << 20, InheritsLimit: true}
+	if err := checkHoles(r.Dir); err != nil {
+		t.Skip(err)
+	}
+	if err := r.entryOf(tree).checkDisk(r.Dir); err != nil {
+		t.Error(err)
+	}
+	if got := LimitWarning(r.Disk, tree.Settings); !strings.Contains(got, "max_wal_size = '8MB'; ALTER SYSTEM SET wal_keep_size = '8MB'") {
+		t.Errorf("the warning is %q", got)
+	}
+	if got := LimitWarning(r.Disk, map[string]string{"max_wal_size": "8MB", "wal_keep_size": "8MB"}); got != "" {
+		t.Errorf("the advised settings do not fit: %s", got)
 	}
 }

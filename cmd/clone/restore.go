@@ -47,6 +47,8 @@ type Restore struct {
 	Disk    int64 // its limit; 0: all pages are fetched
 	// KeepsLimit says that Disk applies even while its server is a primary.
 	KeepsLimit bool
+	// InheritsLimit says that it replaces a primary whose limit is no larger, so that the WAL settings need not fit.
+	InheritsLimit bool
 }
 
 // CheckRestore fails if a new restore cannot be mounted at a directory that ClearEmptied has accepted.
@@ -89,6 +91,7 @@ func (r Restore) entryOf(tree *datadir.Tree) *Clone {
 	entry := r.entry()
 	entry.Tablespaces = slices.Sorted(maps.Values(tree.Tablespaces()))
 	entry.wal = walSizesOf(tree.Settings)
+	entry.inheritsLimit = r.InheritsLimit
 	return entry
 }
 

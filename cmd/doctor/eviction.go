@@ -11,8 +11,6 @@ import (
 
 // This file has the findings about mounts with a size limit.
 
-const raiseLimit = "raise the limit on its machine: everpage restore DIR --remount --disk SIZE"
-
 // evictionDelays explains the values of pageapi.EvictionDelay.
 var evictionDelays = map[string]struct{ cause, cure string }{
 	"writes":      {"the server writes faster than pages are evicted", "wait for the load to pass"},
@@ -26,6 +24,14 @@ var evictionDelays = map[string]struct{ cause, cure string }{
 // EvictionDelay says why a mount's eviction is behind. It is empty if it is not.
 func EvictionDelay(u *pb.MountUsage) string {
 	return cmp.Or(evictionDelays[u.GetBehind()].cause, u.GetBehind())
+}
+
+// evictionCure says how to make a mount smaller.
+func evictionCure(u *pb.MountUsage) string {
+	if u.Behind == "unevictable" && u.WalBytes > max(u.UnloggedBytes, u.TemporaryBytes, u.OtherBytes) {
+		return "find what retains the WAL: a slot in pg_replication_slots, a failing archive_command, or a large max_wal_size or wal_keep_size"
+	}
+	return cmp.Or(evictionDelays[u.Behind].cure, "wait for eviction")
 }
 
 // MountSpace lists a mount's disk space by kind.
@@ -44,7 +50,7 @@ func (m mount) isStranded() bool {
 func (m mount) isSmallPrimary() bool {
 	r := m.Report
 	replaced := m.Superseded || (r.GetTimeline() != 0 && r.GetTimeline() < m.deployment.Status.GetFollow().GetTimeline())
-	return r.GetKeepsLimit() && r.GetRole() == "primary" && !replaced
+	return r.GetKeepsLimit() && r.GetRole() == "primary" && !replaced && !m.isUnfollowed()
 }
 
 // replacement says how to put the server on the history that the nodes follow.
@@ -63,7 +69,7 @@ func (m mount) strandedFault() Fault {
 		f.Cause = fmt.Sprintf("the history after %s has expired. Only its pages at that LSN are retained", pg.LSN(m.lease.Lsn))
 	}
 	if m.isSmallPrimary() {
-		f.Cure += ". Or, if all pages fit on its disk: everpage restore DIR --remount --disk all"
+		f.Cure += ". Or, if all pages fit on its disk: " + m.remount + " --disk all"
 	}
 	return f
 }
@@ -84,8 +90,7 @@ func (m mount) supersededFault() Fault {
 	f := Fault{
 		Fault: m.name + " was taken over, but its pages are still retained", warning: true,
 		Cause: "it may have changes that its successor lacks",
-		Cure: fmt.Sprintf("once you need nothing from it, stop its server and run on its machine: %s; "+
-			"or, if that is gone: everpage retention end-lease %d --force", m.giveUp, m.lease.Lease),
+		Cure:  m.disposal(),
 	}
 	if mismatch := m.Report.GetMismatch(); mismatch != "" {
 		f.Cause += ", and the only correct copy of some pages: " + mismatch
@@ -104,7 +109,7 @@ func (m mount) sizeFaults() []Fault {
 	f := Fault{
 		Fault: "the eviction of " + m.name + " is behind", warning: true,
 		Cause: fmt.Sprintf("it uses %s of %s (%s)", pg.PrettySize(r.UsedBytes), pg.PrettySize(r.LimitBytes), MountSpace(r.Usage)),
-		Cure:  cmp.Or(evictionDelays[behind].cure, "wait for eviction"),
+		Cure:  evictionCure(r.Usage),
 	}
 	if exceeds {
 		f.Fault = m.name + " exceeds its limit"
@@ -113,7 +118,7 @@ func (m mount) sizeFaults() []Fault {
 		f.Cause = EvictionDelay(r.Usage) + "; " + f.Cause
 	}
 	if behind != "disk" && !m.isClone {
-		f.Cure += "; or " + raiseLimit
+		f.Cure += "; or raise the limit on its machine: " + m.remount + " --disk SIZE"
 	}
 	return []Fault{f}
 }

@@ -25,6 +25,13 @@ func TestSmallPrimary(t *testing.T) {
 		{"demoted", func() { m.Report.Usage.Behind, m.Report.Role = "history", "standby" }, "create it again", false},
 		{"failed over", func() { m.Report.Usage.Behind, m.Report.Timeline = "history", 1 }, "create it again", false},
 		{"superseded", func() { m.Superseded, m.SilentSeconds, m.Report.Problem = true, 900, "why" }, "end-lease 7 --force", true},
+		{"given back", func() { m.Report.Timeline = 3 }, "restore /srv/pg --unmount --force", true},
+		{"taking over", func() { m.Report.Timeline, r.Status.Follow.TakeOver = 3, &pb.PendingTakeOver{} }, "", false},
+		{"promoted", func() { m.Report.Timeline, r.Status.Follow.State = 3, "waiting" }, "", false},
+		{"promoted behind a peer", func() { m.Report.Timeline, r.Status.Follow.Message = 3, "from node a" }, "", false},
+		{"promoted unnoticed", func() { m.Report.Timeline, r.PrimaryError = 3, "timeout" }, "", false},
+		{"retained WAL", func() { m.Report.Usage.Behind, m.Report.Usage.WalBytes = "unevictable", 1 }, "pg_replication_slots", true},
+		{"unlogged", func() { m.Report.Usage.Behind, m.Report.Usage.UnloggedBytes = "unevictable", 1 }, "reduce them", true},
 		{"behind", func() { m.Report.Usage.Behind = "store" }, "the object store lacks", true},
 		{"too large", func() { m.Report.UsedBytes = 2 << 30 }, "exceeds its limit", true},
 		{"asynchronous", func() { r.Primary[0].Level = "warning" }, `'ANY 1 ("node1")'`, true},
@@ -38,7 +45,8 @@ func TestSmallPrimary(t *testing.T) {
 		}}
 		r = &Report{
 			Status: &pb.StatusResponse{
-				Follow: &pb.FollowStatus{Timeline: 2}, Nodes: []*pb.NodeStatus{{Name: "node1"}}, Leases: []*pb.LeaseStatus{{Lease: 7, Mount: m}},
+				Follow: &pb.FollowStatus{State: "streaming", Timeline: 2}, Nodes: []*pb.NodeStatus{{Name: "node1"}},
+				Leases: []*pb.LeaseStatus{{Lease: 7, Holder: "/srv/pg on db1", Mount: m}},
 			},
 			Primary: []*pb.Preflight{
 				{Name: "synchronous_standby_names", Level: "ok", Message: `FIRST 2 ("node1", other)`},

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"everpage/cmd/internal/hint"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -13,6 +14,7 @@ import (
 const (
 	maxMountSilence = 10 * time.Minute // a mount reports at least once a minute
 	maxUnstored     = time.Minute
+	maxHolder       = 200 // bytes after which the nodes truncate a holder
 )
 
 func hasMounts(r *Report) bool {
@@ -32,13 +34,49 @@ type mount struct {
 func newMount(l *pb.LeaseStatus, r *Report) mount {
 	m := mount{MountStatus: l.Mount, lease: l, deployment: r, isClone: strings.HasPrefix(l.Holder, "clone ")}
 	m.name = fmt.Sprintf("the mounted %s %s", m.Report.GetRole(), l.Holder)
-	m.remount = "everpage restore DIR --remount"
-	m.giveUp = "everpage restore DIR --unmount --force"
+	m.remount = "everpage restore " + directoryOf(l.Holder) + " --remount"
+	m.giveUp = "everpage restore " + directoryOf(l.Holder) + " --unmount --force"
 	if m.isClone {
 		m.remount = "everpage clone start NAME"
 		m.giveUp = "everpage clone rm NAME"
 	}
 	return m
+}
+
+// directoryOf returns the path in a holder "PATH on HOST" for a shell, or "DIR" if it may be ambiguous, truncated or escaped.
+func directoryOf(holder string) string {
+	parts := strings.Split(holder, " on ")
+	altered := len(holder) >= maxHolder || strings.Contains(holder, `\`)
+	if altered || len(parts) != 2 || !strings.HasPrefix(holder, "/") || strings.Contains(parts[1], " ") {
+		return "DIR"
+	}
+	return hint.QuoteName(parts[0])
+}
+
+// isUnfollowed reports whether the mount is a primary on a later timeline, although the nodes stream from a primary that
+// answers. After a promotion they do not: the old primary is gone, or their server was a standby.
+func (m mount) isUnfollowed() bool {
+	f := m.deployment.Status.GetFollow()
+	streams := f.GetState() == "streaming" && f.Message == "" // from another node, it streams even without a primary
+	if !streams || f.TakeOver != nil || f.Standby != nil || m.deployment.PrimaryError != "" {
+		return false
+	}
+	return m.Report.GetRole() == "primary" && f.Timeline != 0 && m.Report.Timeline > f.Timeline
+}
+
+func (m mount) unfollowedFault() Fault {
+	return Fault{
+		Fault: m.name + " is not followed, but its pages are still retained", warning: true,
+		Cause: fmt.Sprintf("it is on timeline %d, and the nodes stream timeline %d from another primary, as after a take-over that was given back",
+			m.Report.Timeline, m.deployment.Status.Follow.Timeline),
+		Cure: "unless it is about to replace that primary: " + m.disposal(),
+	}
+}
+
+// disposal says how to free the pages of a primary that may have commits of its own.
+func (m mount) disposal() string {
+	return fmt.Sprintf("once you need nothing from it, stop its server and run on its machine: %s; "+
+		"or, if that is gone: everpage retention end-lease %d --force", m.giveUp, m.lease.Lease)
 }
 
 func mountsOf(r *Report) (list []mount) {
@@ -71,6 +109,9 @@ func (m mount) faults() (list []Fault) {
 	}
 	if role == "branch" { // the SQL endpoint makes a new one at the next start, and the lease expires
 		return list
+	}
+	if m.isUnfollowed() {
+		return append(list, m.unfollowedFault())
 	}
 	if m.Unstored != "" && m.UnstoredSeconds >= maxUnstored.Seconds() {
 		list = append(list, Fault{

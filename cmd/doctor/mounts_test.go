@@ -39,3 +39,17 @@ func TestUnreachablePrimaryPointsToTheGuide(t *testing.T) {
 		t.Errorf("found %+v", found)
 	}
 }
+
+func TestDirectoryOfAHolder(t *testing.T) {
+	for holder, want := range map[string]string{
+		"/srv/my pg on db1":                           "'/srv/my pg'",
+		"/srv/a on b on db1":                          "DIR",
+		`/srv/\xff on db1`:                            "DIR",
+		"--force on db1":                              "DIR",
+		"/srv/a on " + strings.Repeat("b", maxHolder): "DIR",
+	} {
+		if got := directoryOf(holder); got != want {
+			t.Errorf("%q: got %s, want %s", holder, got, want)
+		}
+	}
+}

@@ -12,6 +12,8 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
+const giveUpAdvice = "\nif the canceled directory is mounted, the nodes retain its pages until you run on its machine: everpage restore DIR --unmount --force"
+
 func newHistoryGiveBack(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "give-back TAKE-OVER",
@@ -30,10 +32,10 @@ committed. Stop that server, and remove the directory; a mount needs "everpage r
 				return err
 			}
 			if outcome.Pending != nil {
-				return errors.New(describeGiveBack(outcome))
+				return errors.New(describeGiveBack(outcome) + giveUpAdvice)
 			}
 			return g.print(cmd.OutOrStdout(), outcome, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, describeGiveBack(outcome))
+				_, err := fmt.Fprintln(w, describeGiveBack(outcome)+giveUpAdvice)
 				return err
 			})
 		}),

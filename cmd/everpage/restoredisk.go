@@ -11,6 +11,7 @@ import (
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi/overlay"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 // diskFlags are the flags of restore that limit the size of a mounted directory.
@@ -18,6 +19,8 @@ type diskFlags struct {
 	disk      int64  // 0: no limit
 	diskText  string // as given; empty without the flag
 	keepLimit bool
+
+	inheritsLimit bool // as in clone.Restore
 }
 
 // allPages is the value of --disk that ends a limit.
@@ -67,6 +70,34 @@ func (r *restore) checkDiskFlags() error {
 
 // keepsLimit reports whether a new directory evicts pages even while its server is a primary.
 func (r *restore) keepsLimit() bool { return r.disk > 0 && (r.inPlace || r.keepLimit) }
+
+// inheritLimit lets a take-over keep a limit that the primary's settings have outgrown. They cannot be changed if it is lost.
+func (r *restore) inheritLimit(ctx context.Context, settings map[string]string) error {
+	if r.disk == 0 || clone.LimitWarning(r.disk, settings) == "" {
+		return nil
+	}
+	status, err := r.sourceStatus(ctx)
+	if err != nil {
+		return fmt.Errorf("could not compare --disk with the primary's limit: %w", err)
+	}
+	r.inheritsLimit = hasPrimaryWithin(status, r.disk)
+	return nil
+}
+
+// hasPrimaryWithin reports whether the source's primary is a mount with at most a limit.
+func hasPrimaryWithin(status *pb.StatusResponse, limit int64) bool {
+	timeline := status.GetFollow().GetTimeline() // 0 if the node does not know it
+	for _, l := range status.Leases {
+		m := l.Mount.GetReport()
+		if m.GetRole() != "primary" || !m.KeepsLimit || l.Mount.Superseded {
+			continue
+		}
+		if m.LimitBytes <= limit && (timeline == 0 || m.Timeline == timeline) {
+			return true
+		}
+	}
+	return false
+}
 
 // applyLimit carries out --disk for a directory that --remount has made available, and returns its limit.
 func (r *restore) applyLimit(ctx context.Context, v mountedDirectory, entry *clone.Clone) (int64, error) {

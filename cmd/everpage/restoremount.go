@@ -81,6 +81,7 @@ func realPath(dir string) (string, error) {
 func (r *restore) describeMount(dir string, o owner) clone.Restore {
 	m := clone.Restore{Dir: dir, Servers: strings.Split(r.g.server, ","), Access: r.g.access, Role: pageapi.MountCopy, Disk: r.disk}
 	m.KeepsLimit = r.keepsLimit()
+	m.InheritsLimit = r.inheritsLimit
 	m.Account = clone.Account{UID: os.Geteuid(), GID: os.Getegid()}
 	if o.Owner != nil {
 		m.Account = clone.Account{UID: o.UID, GID: o.GID}
@@ -139,6 +140,9 @@ func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string,
 	notes = append(notes, fmt.Sprintf("the data is stored in %s; after a reboot, %s mounts it again, and so does: %s --remount", clone.OverlayOf(dir), supervisorService(r.clones), command))
 	notes = append(notes, r.dependenceNote(command))
 	if r.keepsLimit() {
+		if warning := clone.LimitWarning(r.disk, tree.Settings); warning != "" {
+			r.configWarnings = append(r.configWarnings, warning)
+		}
 		if warning := clone.SlotWarning(dir, r.disk, tree.Settings); warning != "" {
 			r.configWarnings = append(r.configWarnings, warning)
 		}
@@ -296,7 +300,10 @@ func leftovers(c *clone.Clone) []string {
 	}
 	left := []string{clone.OverlayOf(c.Dir)}
 	for _, location := range c.Locations() {
-		left = append(left, filepath.Join(location, ".everpage"))
+		hidden := filepath.Join(location, ".everpage")
+		if _, err := os.Lstat(hidden); !errors.Is(err, fs.ErrNotExist) {
+			left = append(left, hidden)
+		}
 	}
 	return left
 }
@@ -312,10 +319,12 @@ func (v mountedDirectory) print(w io.Writer) error {
 		text += "; no server can start on what is left, which you can delete: " + strings.Join(v.Left, ", ")
 	}
 	if v.Total > 0 {
-		text += fmt.Sprintf(" for %s of %s", values.Size(v.Total-v.Fetched), values.Size(v.Total))
+		text += " for " + values.Size(v.Total-v.Fetched)
 	}
 	if v.Limit > 0 {
 		text += "; its limit is " + values.Size(v.Limit)
+	} else if v.Total > 0 {
+		text += " of " + values.Size(v.Total)
 	}
 	if v.Problem != "" {
 		text += "\nwarning: " + v.Problem

@@ -228,15 +228,19 @@ func (r *restore) configurationAge(ctx context.Context) []string {
 		"that were captured last, " + when + "; repeat any later change"}
 }
 
-// captureAges returns how long ago the nodes have captured the configuration, as far as they can be asked.
-func (r *restore) captureAges(ctx context.Context) (ages []time.Duration) {
+func (r *restore) sourceStatus(ctx context.Context) (*pb.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.g.timeout)
 	defer cancel()
 	admin, _, err := r.client.Admin(ctx)
 	if err != nil {
-		return nil
+		return nil, err
 	}
-	status, err := admin.Status(ctx, &pb.StatusRequest{})
+	return admin.Status(ctx, &pb.StatusRequest{})
+}
+
+// captureAges returns how long ago the nodes have captured the configuration, as far as they can be asked.
+func (r *restore) captureAges(ctx context.Context) (ages []time.Duration) {
+	status, err := r.sourceStatus(ctx)
 	if err != nil {
 		return nil
 	}

@@ -172,6 +172,9 @@ func (r *restore) tryRestore(ctx context.Context, point target.Point, dir string
 	if !r.mount {
 		return datadir.Prepare(tree, dir, o.Owner)
 	}
+	if err := r.inheritLimit(ctx, tree.Settings); err != nil {
+		return err
+	}
 	return supervised(r.home, func(s *clone.Client) error { return s.PrepareRestore(ctx, r.describeMount(dir, o), tree) })
 }
 

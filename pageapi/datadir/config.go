@@ -101,7 +101,7 @@ func (b *builder) otherDifferences(ctx context.Context, r *confReader) (notes []
 		link := fmt.Sprintf("pg_tblspc/%d", t.Oid)
 		if i := slices.IndexFunc(b.tree.entries, func(e *Entry) bool { return e.Path == link }); i >= 0 {
 			if to := cmp.Or(b.tree.entries[i].Link, link); t.Location != "" && to != t.Location {
-				notes = append(notes, fmt.Sprintf("tablespace %d is in %s; the source has it in %s", t.Oid, to, t.Location))
+				notes = append(notes, fmt.Sprintf("tablespace %d is in %s; its recorded location, which --tablespace-mapping takes as OLD, is %s", t.Oid, to, t.Location))
 			}
 		}
 	}

@@ -24,7 +24,7 @@ func CheckMapping(mapping map[string]string, spaces []Tablespace) error {
 		case len(have) == 0:
 			return fmt.Errorf("tablespace mapping: no tablespace is in %s: there are none at the target", from)
 		default:
-			return fmt.Errorf("tablespace mapping: no tablespace is in %s: the tablespaces are in %s", from, strings.Join(have, ", "))
+			return fmt.Errorf("tablespace mapping: OLD must be a location that the history has recorded, even if the tablespace has moved since: not %s, but %s", from, strings.Join(have, " or "))
 		}
 	}
 	return nil

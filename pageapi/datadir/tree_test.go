@@ -258,7 +258,7 @@ func TestTablespaces(t *testing.T) {
 	for _, c := range []struct {
 		spaces []Tablespace
 		want   string
-	}{{s.cluster.Tablespaces, "the tablespaces are in /data/a, /data/b"}, {nil, "there are none"}} {
+	}{{s.cluster.Tablespaces, "but /data/a or /data/b"}, {nil, "there are none"}} {
 		if err := CheckMapping(map[string]string{"/data/c": mapped}, c.spaces); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("a mapping of no tablespace: %v", err)
 		}

@@ -94,21 +94,39 @@ func revealTablespace(location string, major pg.Major, uid int, complete bool) e
 }
 
 // HasTablespace reports whether a tablespace has not been dropped.
-func (d *Dir) HasTablespace(oid pg.Oid) bool {
-	_, err := d.disk.lstat(tablespaceLink(oid))
+func (d *Dir) HasTablespace(oid pg.Oid) bool { return hasLink(d.disk, oid) }
+
+func hasLink(main disk, oid pg.Oid) bool {
+	_, err := main.lstat(tablespaceLink(oid))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // dropped reports whether a tablespace no longer exists, given the error of opening its location.
 func dropped(main disk, oid pg.Oid, err error) bool {
-	_, linkErr := main.lstat(tablespaceLink(oid))
-	return errors.Is(err, fs.ErrNotExist) && errors.Is(linkErr, fs.ErrNotExist)
+	return errors.Is(err, fs.ErrNotExist) && !hasLink(main, oid)
+}
+
+// locationReused reports whether a tablespace was dropped, and another one is to be mounted at its location. If all of them
+// were dropped, that is the one with the highest OID.
+func locationReused(main disk, oid pg.Oid, locations map[pg.Oid]string) bool {
+	if hasLink(main, oid) {
+		return false
+	}
+	for other, location := range locations {
+		if location == locations[oid] && (other > oid || hasLink(main, other)) {
+			return true
+		}
+	}
+	return false
 }
 
 // openTablespaces joins the overlay's directory with those of its tablespaces, except for dropped ones.
 func openTablespaces(main disk, locations map[pg.Oid]string, uid int) (*splitDisk, error) {
 	all := &splitDisk{disk: main, tablespaces: map[string]disk{}, locations: map[pg.Oid]string{}}
 	for oid, location := range locations {
+		if locationReused(main, oid, locations) {
+			continue
+		}
 		d, err := openOwned(path.Join(location, metaDir), uid)
 		if dropped(main, oid, err) {
 			continue
