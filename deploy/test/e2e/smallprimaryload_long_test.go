@@ -83,7 +83,7 @@ func createSweptTables(t *testing.T, s *pgtest.Server) {
 	}
 }
 
-// startSweepingLoad starts a slow auditedLoad that also changes about 2 MB of pages a second.
+// startSweepingLoad starts a slow auditedLoad that also changes about 1 MB of pages a second.
 func startSweepingLoad(t *testing.T, conninfo string, seed uint64) *auditedLoad {
 	l := &auditedLoad{name: "primary", conninfo: conninfo, clients: ledger.NewClients(t.Context())}
 	t.Cleanup(l.clients.Stop)
@@ -91,7 +91,7 @@ func startSweepingLoad(t *testing.T, conninfo string, seed uint64) *auditedLoad 
 		l.repeat(150*time.Millisecond, l.commits.Record(countInHotRow))
 	}
 	l.repeat(time.Second, l.audit)
-	l.repeat(250*time.Millisecond, func(ctx context.Context, conn *pgx.Conn) error {
+	l.repeat(500*time.Millisecond, func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "select sweep()")
 		return err
 	})

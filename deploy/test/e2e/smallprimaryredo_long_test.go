@@ -43,13 +43,16 @@ func TestSmallPrimaryNoticesFaultyRedo(t *testing.T) {
 	commitSynchronously(t, first)
 
 	intact, lineage := s.digest(), mainLineage(t, s.node)
-	wantText(t, finding.Cure, "--new-history", "--take-over")
+	wantText(t, finding.Cure, "synchronous_standby_names", "--new-history", "backup now", "--take-over")
+	setSynchronous(t, first, "")
 	output(t, s.node, "attach", s.conninfo(), "--new-history", "--wait", "--quiet")
 	awaitNewHistory(t, s.node, lineage)
+	setSynchronous(t, first, "node1")
 	s.node.Must(t, "backup", "now")
 	s.spare = first.Port() // only this host is attached now
 	s.move("second")
 	want(t, s.primary.URI("postgres"), query, right)
+	want(t, s.primary.URI("postgres"), "show synchronous_standby_names", "node1")
 	want(t, s.primary.URI("postgres"), digestOfWide, intact)
 	s.wantHealthyMount(s.primary)
 }
