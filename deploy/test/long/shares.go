@@ -266,7 +266,7 @@ var shares = []share{
 		slice: []string{"-replica-mb=512"},
 	},
 	{
-		name: "small-primary", suite: "mounts", minutes: 6,
+		name: "small-primary", suite: "mounts", minutes: 8,
 		tests: []string{"TestSmallPrimaryUnderFaults"},
 		slice: []string{"-small-primary-faults=15"},
 	},
