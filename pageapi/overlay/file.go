@@ -37,7 +37,7 @@ type File struct {
 
 	goneAt  pg.LSN   // the base when it lost its name; Advance does not preserve its pages
 	victims *victims // pages that are being evicted, and have not been written meanwhile
-	uses    pageUses
+	uses    *pageUses
 	hand    pg.BlockNumber // where the next eviction begins; by dir.evicting
 
 	pristine  atomic.Bool           // it has the origin's contents, which no crash can lose
