@@ -34,6 +34,7 @@ const (
 type followedShop struct {
 	*bench
 	name, dir string
+	fullSize  int // orders
 	primary   *pgtest.Server
 	followers []shopFollower
 	rounds    int64 // so far
@@ -45,11 +46,11 @@ type shopFollower struct {
 	uploads bool
 }
 
-func (b *bench) newFollowedShop(name string) *followedShop {
-	return &followedShop{bench: b, name: name, dir: filepath.Join(b.work, "spread-"+name)}
+func (b *bench) newFollowedShop(name string, orders int) *followedShop {
+	return &followedShop{bench: b, name: name, dir: filepath.Join(b.work, "shop-"+name), fullSize: orders}
 }
 
-func (s *followedShop) orders() string { return strconv.Itoa(int(spreadOrders * s.share)) }
+func (s *followedShop) orders() string { return strconv.Itoa(int(float64(s.fullSize) * s.share)) }
 
 // start makes the primary.
 func (s *followedShop) start(ctx context.Context) (err error) {
@@ -120,24 +121,29 @@ func (s *followedShop) membersOf(ctx context.Context, c *servedCluster) ([]membe
 	return members, nil
 }
 
-// runRounds runs rounds of a checkpoint and the shop's load, without a limit on its rate.
+// runRounds runs rounds of the usual size.
 func (s *followedShop) runRounds(ctx context.Context, rounds int) error {
-	script := filepath.Join(s.dir, "shop.pgbench")
-	if err := os.WriteFile(script, []byte(s.shopLoad.load), 0o644); err != nil {
-		return err
-	}
 	for range rounds {
-		s.rounds++
-		if _, err := s.primary.SQL(ctx, "postgres", "checkpoint"); err != nil {
-			return err
-		}
-		_, err := s.primary.Pgbench(ctx, "-n", "-M", "prepared", "-c", strconv.Itoa(loadClients), "-f", script, "-D", "orders="+s.orders(),
-			"-t", strconv.Itoa(int(spreadTransactions*s.share/loadClients)), "--random-seed", fmt.Sprint(s.seed+s.rounds))
-		if err != nil {
+		if err := s.runRound(ctx, spreadTransactions); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// runRound runs a checkpoint and the shop's load, without a limit on its rate.
+func (s *followedShop) runRound(ctx context.Context, transactions float64) error {
+	script := filepath.Join(s.dir, "shop.pgbench")
+	if err := os.WriteFile(script, []byte(s.shopLoad.load), 0o644); err != nil {
+		return err
+	}
+	s.rounds++
+	if _, err := s.primary.SQL(ctx, "postgres", "checkpoint"); err != nil {
+		return err
+	}
+	_, err := s.primary.Pgbench(ctx, "-n", "-M", "prepared", "-c", strconv.Itoa(loadClients), "-f", script, "-D", "orders="+s.orders(),
+		"-t", strconv.Itoa(int(transactions*s.share/loadClients)), "--random-seed", fmt.Sprint(s.seed+s.rounds))
+	return err
 }
 
 // drain waits until the nodes have ingested, uploaded and compacted everything.

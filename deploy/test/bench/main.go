@@ -90,6 +90,7 @@ var parts = []part{
 	{name: "mounts", title: "Primaries and replicas on mounts", run: (*bench).mounts},
 	{name: "replica", title: "A small replica", run: (*bench).replica},
 	{name: "primary", title: "A primary on a small disk", run: (*bench).smallPrimary},
+	{name: "miss", title: "A missed page", run: (*bench).miss},
 	{name: "rows", title: "Changes and undo", run: (*bench).rows},
 	{name: "deleted", title: "An emptied table", run: (*bench).deleted},
 	{name: "job", title: "A runaway job", run: (*bench).job},
@@ -117,7 +118,8 @@ type bench struct {
 	pagesNodes      []int // sizes of the clusters in the part pages
 	shopLoad        workload
 	onlyStep        string // empty: all
-	beside          string // the baseline's binary in the part spread; empty: that of baselineRelease
+	beside          string // the baseline's binary in the part miss; empty: that of baselineRelease
+	ofCheckout      bool   // the binary under test was built from this checkout
 	largeScale      int    // pgbench scale of the large part
 	measureUncached bool   // also measure clones whose pages are not in memory
 }
@@ -143,9 +145,9 @@ func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of hours")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
-		"sources, clones, mounts, replica, primary, rows, deleted, job, nofuse, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
+		"sources, clones, mounts, replica, primary, miss, rows, deleted, job, nofuse, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
-	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, nofuse, import, store and files (default 1, 0.1 with -quick)")
+	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, miss, nofuse, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
 	fixtures := flag.String("fixtures", "", "`directory` that keeps the large node of the part files for later runs")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
@@ -156,7 +158,7 @@ func run(ctx context.Context) (err error) {
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
 	page := flag.String("page", "", "Markdown file to generate from the results in -out; a scaling.md beside it gets its tables, too")
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
-	beside := flag.String("beside", "", "`binary` of the single node that the part spread compares with (default: release "+baselineRelease+")")
+	beside := flag.String("beside", "", "`binary` that the part miss compares with (default: release "+baselineRelease+")")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
 		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+
 		"6x1, 6x3, 12x1, 12x3 (nodes and replicas) or roles in spread")
@@ -187,6 +189,7 @@ func run(ctx context.Context) (err error) {
 	}
 	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, beside: *beside}
 	b.onlyStep = *onlyStep
+	b.ofCheckout = *binary == ""
 	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err
 	}
@@ -216,7 +219,7 @@ func run(ctx context.Context) (err error) {
 		return err
 	}
 	b.release = info.Postgres
-	if b.everpage, err = b.install(ctx, *binary); err != nil {
+	if b.everpage, err = b.install(ctx, "everpage", *binary); err != nil {
 		return err
 	}
 	info.WithoutProfile = builtWithoutProfile(b.everpage)
@@ -287,9 +290,10 @@ func (b *bench) wants(steps ...string) bool {
 
 // install puts a binary into the work directory, where the servers' user can run it, and returns its path there. Without
 // a given binary it builds this checkout.
-func (b *bench) install(ctx context.Context, binary string) (string, error) {
-	path := filepath.Join(b.work, "everpage")
-	cmd := exec.CommandContext(ctx, "go", "build", "-o", path, "everpage/cmd/everpage")
+func (b *bench) install(ctx context.Context, name, binary string, buildFlags ...string) (string, error) {
+	path := filepath.Join(b.work, name)
+	args := slices.Concat([]string{"build", "-o", path}, buildFlags, []string{"everpage/cmd/everpage"})
+	cmd := exec.CommandContext(ctx, "go", args...)
 	if binary != "" {
 		cmd = exec.CommandContext(ctx, "cp", "--", binary, path)
 	}

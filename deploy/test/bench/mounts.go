@@ -293,7 +293,7 @@ type restoredDirectory struct{ State, Problem string }
 // restore runs that command on a server's directory, as the account of the supervisor.
 func (r *mountRun) restore(ctx context.Context, s *pgtest.Server, args ...string) (dir restoredDirectory, err error) {
 	args = append([]string{"restore", s.DataDir(), "--clones", r.clones.Dir, "--server", r.node.Address(), "-o", "json", "--quiet"}, args...)
-	cmd := exec.CommandContext(ctx, r.everpage, args...)
+	cmd := exec.CommandContext(ctx, r.node.binary, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: r.clones.Account}
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()

@@ -74,7 +74,7 @@ func (b *bench) measureRoles(ctx context.Context) (err error) {
 		return nil
 	}
 	progress("spread: the cost of each role")
-	r := &rolesRun{followedShop: b.newFollowedShop("roles")}
+	r := &rolesRun{followedShop: b.newFollowedShop("roles", spreadOrders)}
 	defer func() { err = errors.Join(err, r.close()) }()
 	for _, step := range []func(context.Context) error{r.start, r.startFollowers, r.drain, r.measureCosts} {
 		if err := step(ctx); err != nil {

@@ -4,12 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"everpage/wal/retry"
@@ -38,8 +34,6 @@ const (
 	defaultShards = 64
 	defaultSlots  = 3
 
-	// baselineRelease is the release whose single node the clusters are compared with.
-	baselineRelease = "0.5"
 	// spreadChunk is the number of blocks in a chunk. It gives the shop as many chunks as a database of 512 times its size has.
 	spreadChunk = "256"
 	// warmUpRounds write enough that placement heeds the writes; see minWrites in cmd/node/internal/lead.
@@ -71,7 +65,7 @@ func (b *bench) compareLayouts(ctx context.Context) (err error) {
 			continue
 		}
 		progress("spread: preparing %s", l)
-		r := &spreadRun{followedShop: b.newFollowedShop(l.step()), layout: l}
+		r := &spreadRun{followedShop: b.newFollowedShop(l.step(), spreadOrders), layout: l}
 		defer func() { err = errors.Join(err, r.close()) }()
 		if err := steps(ctx, r.prepare); err != nil {
 			return fmt.Errorf("%s: %w", l, err)
@@ -82,28 +76,6 @@ func (b *bench) compareLayouts(ctx context.Context) (err error) {
 		})
 	}
 	return steps(ctx, measurements...)
-}
-
-// baselineBinary returns the path of the baseline's binary, which is built if the cache lacks it.
-func (b *bench) baselineBinary(ctx context.Context) (string, error) {
-	if b.beside != "" {
-		return b.beside, nil
-	}
-	script := filepath.Join(git(ctx, "rev-parse", "--show-toplevel"), "deploy/test/package/before.sh")
-	cmd := exec.CommandContext(ctx, script, baselineRelease)
-	cmd.Stderr = os.Stderr
-	path, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("%s: %w", cmd, err)
-	}
-	return strings.TrimSpace(string(path)), nil
-}
-
-func (b *bench) baselineName() string {
-	if b.beside != "" {
-		return "a single node of " + filepath.Base(b.beside)
-	}
-	return "a single node of " + baselineRelease
 }
 
 // prepare starts all servers, and shows the cluster the load.
