@@ -84,15 +84,21 @@ func (k *keeper) startClone(ctx, life context.Context) error {
 	return k.open(ctx, life)
 }
 
-// launchMount starts a mount process and records it.
+// launchMount starts a mount process and records it. One that cannot be recorded, as on a full disk, is killed: the next
+// supervisor would take its mount for a dead one.
 func (k *keeper) launchMount(life context.Context) error {
 	p, err := k.clone.startMount(k.home, k.program)
 	if err != nil {
 		return err
 	}
+	if err := k.home.putProcesses(k.name, processes{Mount: p, Server: k.Server}); err != nil {
+		p.kill()
+		p.reap()
+		return err
+	}
 	k.own(p, k.Server)
 	k.watch(life, p)
-	return k.home.putProcesses(k.name, k.processes)
+	return nil
 }
 
 // mount makes the data directory available. It starts a mount process unless one is running or none is needed.

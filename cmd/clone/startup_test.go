@@ -1,0 +1,44 @@
+package clone
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// A retry after a full disk must not continue with a mount that the next supervisor cannot find.
+func TestMountRunsOnlyIfRecorded(t *testing.T) {
+	h := Home(t.TempDir())
+	obstacle := h.processes("a") + ".new"
+	if err := os.MkdirAll(filepath.Join(obstacle, "contents"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	program := filepath.Join(t.TempDir(), "mount")
+	if err := os.WriteFile(program, []byte("#!/bin/sh\nexec sleep 600\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	k := newKeeper(h, &Clone{Name: "a"}, program, slog.New(slog.DiscardHandler))
+	t.Cleanup(func() {
+		k.Mount.kill()
+		k.watched.Wait()
+	})
+
+	if err := k.launchMount(t.Context()); err == nil {
+		t.Fatal("the mount was recorded despite the obstacle")
+	}
+	if k.Mount.alive() {
+		t.Fatal("a mount runs that is not recorded")
+	}
+
+	if err := os.RemoveAll(obstacle); err != nil {
+		t.Fatal(err)
+	}
+	if err := k.launchMount(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	recorded, err := h.getProcesses("a")
+	if err != nil || !recorded.Mount.alive() {
+		t.Errorf("the recorded mount %+v does not run: %v", recorded.Mount, err)
+	}
+}
