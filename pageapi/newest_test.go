@@ -98,7 +98,7 @@ func newWALModel(t *testing.T, nodes int, older ...int) *walModel {
 	for i := range nodes {
 		n := &modelNode{m: m, ip: fmt.Sprint("127.78.0.", i+1), at: m.primary, spooled: m.primary.LSN}
 		if i >= modelFeeders {
-			n.feeder = m.nodes[i%modelFeeders]
+			n.feeder = m.nodes[i-modelFeeders] // in chains
 		}
 		m.nodes = append(m.nodes, n)
 		m.shardMap.Nodes = append(m.shardMap.Nodes, placement.Node{Name: n.ip, Address: n.address()})

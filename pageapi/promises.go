@@ -99,8 +99,13 @@ func (c *Client) furthestOfFew(ctx context.Context, branch uint32) (_ Reach, pro
 		return Reach{}, false
 	}
 	for _, p := range promises {
+		covered := p.coveredBy(answers)
+		if !slices.ContainsFunc(needed, func(n *node) bool { return n.address == p.Feeder }) {
+			// The feeder has promised too, so this loop bounds its spool as well.
+			covered = p.Branch == answers[0].Branch && p.Spooled <= answers[0].Readable
+		}
 		// A new connection may lead to a node that has forgotten its promise, or to a feeder that has lost WAL.
-		if p.dials != c.dials.Load() || !p.coveredBy(answers) {
+		if p.dials != c.dials.Load() || !covered {
 			return Reach{}, false
 		}
 	}

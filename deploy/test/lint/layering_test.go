@@ -168,6 +168,7 @@ var may = map[string][]string{
 	"cmd/node/internal/target":      engine("pageapi"),
 	"cmd/node/internal/accidents":   engine(),
 	"cmd/node/internal/clocks":      engine(),
+	"cmd/node/internal/fanout":      {"cluster/placement"},
 	"cmd/node/internal/hostplan":    engine(),
 	"cmd/node/internal/hostdir":     engine(),
 	"cmd/node/internal/latest":      engine("pageapi/pagepb", "wal/heap"),

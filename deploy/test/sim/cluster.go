@@ -18,8 +18,8 @@ import (
 func (w *world) found(a *arguments) {
 	approachMidnight(a.duration(a.option("before-midnight", "0s")))
 	w.size = a.number(a.option("nodes", "3"))
-	if w.size < 1 || w.size > maxNodes {
-		w.failf("a cluster has 1 to %d nodes", maxNodes)
+	if w.size < 1 {
+		w.failf("a cluster has at least one node")
 	}
 	w.commitEvery = a.duration(a.option("commit-every", "2s"))
 	w.pace.Store(int64(w.commitEvery))
@@ -45,7 +45,7 @@ func (w *world) found(a *arguments) {
 		w.bucket = newBucket()
 	}
 	zones := strings.Split(a.option("zones", ""), ",") // assigned to the nodes in turn
-	for i := 1; i <= maxNodes; i++ {
+	for i := 1; i <= max(w.size, maxNodes); i++ {
 		m := &machine{w: w, name: fmt.Sprint("node", i), ip: fmt.Sprint("127.77.0.", i), bucket: w.bucket}
 		m.zone = zones[(i-1)%len(zones)]
 		w.network.Host(m.ip)

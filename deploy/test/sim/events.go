@@ -177,6 +177,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"show-retention": (*world).printRetention,
 	"requests":       (*world).printRequests, // DURATION
 	"streams":        (*world).printStreams,
+	"feeders":        (*world).printFeeders, // [NODES]: the feeders of these, or else a count of all
 	"ack-delay":      (*world).printDelay,
 	"take-overs":     (*world).printTakeOvers,
 	"warnings":       (*world).printWarnings,

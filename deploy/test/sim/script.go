@@ -183,7 +183,7 @@ func (w *world) machinesNamed(name string) []*machine {
 	}
 	i := slices.IndexFunc(w.machines, func(m *machine) bool { return m.name == name })
 	if i < 0 {
-		w.failf("unknown node %q: use node1 to node%d, leader, follower or all", name, maxNodes)
+		w.failf("unknown node %q: use node1 to node%d, leader, follower or all", name, len(w.machines))
 	}
 	return []*machine{w.machines[i]}
 }

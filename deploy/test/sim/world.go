@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	maxNodes = 7
+	maxNodes = 7 // of a seed, and of a script that does not begin with more
 	clientIP = "127.77.2.1"
 
 	// commandTimeout bounds one read or one command of the operator.

@@ -45,7 +45,7 @@ type Archiver struct {
 func (x *Archiver) register(st target, opt archive.Options) (_ *archive.Archiver, unregister func()) {
 	opt.Store, opt.ID, opt.History = x.opt.Confirmed, st.archiveID(), st.History
 	opt.Every, opt.Log, opt.Dir = x.opt.ArchiveEvery, x.log, x.opt.Pack
-	opt.HeldBack = 2 * shortBatch // by this node and by its feeder
+	opt.HeldBack = shortBatch + longBatch // by this node and by those above it
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.by[st.Branch] = archive.New(opt)

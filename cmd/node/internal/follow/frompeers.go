@@ -4,19 +4,23 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/fanout"
+	"everpage/cmd/node/internal/host"
+	"everpage/cmd/node/internal/peer"
 	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
-// This file receives WAL on a node without a slot. It follows one of the nodes that have a slot, its feeder. It drops its
-// own slot only after it has caught up with a peer.
+// This file receives WAL on a node without a slot. It follows another node, its feeder, and may feed further ones.
+// Package fanout lays out that tree. The node drops its own slot only after it has caught up with a peer.
 
 const (
 	// slotsEvery is the interval between attempts to drop an unneeded slot.
@@ -27,12 +31,15 @@ const (
 	recentTimeout = time.Second
 )
 
-// hasSlot reports whether a node is meant to stream from the primary.
-func (f *feed) hasSlot(h survey.Holder) bool { return f.host.Chosen(f.cluster.State(), h.ID) }
-
-// peerOrder returns the peers in the order in which they are tried. The first is this node's own feeder.
-func (f *feed) peerOrder() survey.Holders {
-	return survey.Hosts(f.cluster).FeedOrder(f.cluster.ID(), f.hasSlot)
+// feedingTree lays out the tree as this node sees the cluster now. The state lists the nodes by name.
+func feedingTree(h *host.Host) fanout.Tree {
+	s := h.Cluster.State()
+	var nodes []fanout.Node
+	for _, n := range s.Nodes {
+		alive, _ := h.Cluster.Alive(n.ID)
+		nodes = append(nodes, fanout.Node{ID: n.ID, Alive: alive, Slot: h.Chosen(s, n.ID), Flat: n.Format <= fsm.BackupFormat})
+	}
+	return fanout.Lay(nodes)
 }
 
 // fetchFromPeers streams from peers until this node should stream from the primary.
@@ -44,8 +51,18 @@ func (f *feed) fetchFromPeers(ctx context.Context) error {
 	dropSlot := sync.OnceFunc(func() {
 		slot.Go(func() error { f.dropOwnSlot(watched); return nil })
 	})
+	watch := &feederWatch{
+		self:    f.cluster.ID(),
+		ask:     func(ctx context.Context, id string) survey.Holder { return f.askPeer(ctx, id, f.st.Branch) },
+		durable: f.spool.Durable,
+		pieces:  f.pieces.Load,
+		due:     f.spool.Durable(),
+	}
 	for watched.Err() == nil {
-		f.tryPeers(watched, dropSlot)
+		if exhausted := f.tryFeeders(watched, watch, dropSlot); exhausted {
+			f.pollPeers(watched, dropSlot)
+			watch.due = f.spool.Durable() // whoever had more may be gone
+		}
 		if err := f.spool.Err(); err != nil {
 			stop()
 			return err
@@ -61,83 +78,118 @@ func (f *feed) fetchFromPeers(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// tryPeers takes WAL from each peer in turn, and from a feeder until that fails or is silent. It returns early if the
-// node should choose its feeder again, and otherwise after a pause.
-func (f *feed) tryPeers(ctx context.Context, caughtUp func()) {
-	for _, h := range f.peerOrder() {
-		f.status.set(StateStreaming, "from node "+h.Address)
-		err := f.copyFrom(ctx, h.Address, nil)
-		if err == nil {
-			caughtUp()
+// tryFeeders follows each acceptable candidate until that fails. It returns early if the node should choose again.
+func (f *feed) tryFeeders(ctx context.Context, watch *feederWatch, caughtUp func()) (exhausted bool) {
+	tree := feedingTree(f.host)
+	for _, id := range tree.Candidates(f.cluster.ID()) {
+		if !watch.accepts(ctx, tree, id) {
+			continue
 		}
-		// Two nodes without a slot could wait for each other, and a feeder that is still catching up would be silent.
-		if err == nil && f.hasSlot(h) && f.askPeer(ctx, h.ID, f.st.Branch).Spooled >= f.spool.Durable() {
-			err = f.followFeeder(ctx, h)
+		err := f.followFeeder(ctx, id, watch, caughtUp)
+		switch {
+		case ctx.Err() != nil, f.spool.Err() != nil, errors.Is(err, errOtherFeeder):
+			return false
+		case errors.Is(err, errFeederBehind):
+			f.log.Info("leaving a feeder that has fallen behind", "feeder", f.cluster.PageAddress(id))
+			return false
 		}
-		if ctx.Err() != nil || f.spool.Err() != nil || errors.Is(err, errOtherFeeder) {
+		f.status.set(stateWaiting, err.Error())
+	}
+	return ctx.Err() == nil
+}
+
+// pollPeers takes the WAL that each peer has now, and then pauses. It waits for no new WAL, so any peer will do.
+func (f *feed) pollPeers(ctx context.Context, caughtUp func()) {
+	for _, address := range peer.Others(f.cluster) {
+		f.status.set(StateStreaming, survey.FedFrom+address)
+		err := f.copyFrom(ctx, address, nil)
+		switch {
+		case ctx.Err() != nil, f.spool.Err() != nil:
 			return
-		}
-		if err != nil {
+		case err != nil:
 			f.status.set(stateWaiting, err.Error())
+		default:
+			caughtUp()
 		}
 	}
 	_ = retry.Sleep(ctx, exchangeEvery) // the caller's loop ends with ctx
 }
 
-var errOtherFeeder = errors.New("another feeder is to be tried")
-
-// followFeeder appends a feeder's WAL as it arrives there, or in batches.
-func (f *feed) followFeeder(ctx context.Context, feeder survey.Holder) error {
-	f.promises.begin(f.st.Branch, feeder.Address, f.spool.Written)
-	defer f.promises.end()
-	var relaying sync.WaitGroup
-	defer relaying.Wait()
-	following, stop := cancelUnless(ctx, exchangeEvery, f.staysWith(feeder))
-	defer stop()
-	relaying.Go(func() { f.relayDemand(following, feeder) })
-	pace := newPacer(longBatch, f.demanded)
-	for {
-		err := f.copyFrom(following, feeder.Address, pace.Allow)
-		if following.Err() != nil {
-			return errOtherFeeder
-		}
-		if !errors.Is(err, errPaused) {
+// followFeeder takes a feeder's WAL until that fails or the watch objects. It always returns an error.
+func (f *feed) followFeeder(ctx context.Context, id string, watch *feederWatch, caughtUp func()) error {
+	address := f.cluster.PageAddress(id)
+	f.status.set(StateStreaming, survey.FedFrom+address)
+	watch.begin(id)
+	var batch atomic.Int64
+	batch.Store(int64(f.batchIn(feedingTree(f.host))))
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		if err := f.copyFrom(ctx, address, nil); err != nil {
 			return err
 		}
-		pace.batch = longBatch
-		if f.cluster.IsLeader() {
-			pace.batch = shortBatch
+		caughtUp()
+		return f.streamFrom(ctx, address, func() time.Duration { return time.Duration(batch.Load()) })
+	})
+	g.Go(func() error { return f.relayDemand(ctx, address) })
+	g.Go(func() error {
+		for retry.Sleep(ctx, lookEvery) == nil {
+			if f.cluster.PageAddress(id) != address {
+				return errOtherFeeder
+			}
+			tree := feedingTree(f.host)
+			batch.Store(int64(f.batchIn(tree)))
+			if err := watch.look(ctx, tree); err != nil {
+				return err
+			}
 		}
-		pace.Wait(following)
+		return context.Cause(ctx)
+	})
+	return g.Wait()
+}
+
+// batchIn returns this node's part of longBatch, so that the delay does not grow with the depth of the tree.
+func (f *feed) batchIn(tree fanout.Tree) time.Duration {
+	batch := longBatch / time.Duration(max(1, tree.Chain(f.cluster.ID())))
+	if f.cluster.IsLeader() {
+		return min(batch, shortBatch)
+	}
+	return batch
+}
+
+// streamFrom appends a feeder's WAL as it arrives there, or in batches. It reopens a stream that has ended in silence.
+func (f *feed) streamFrom(ctx context.Context, address string, batch func() time.Duration) error {
+	f.promises.begin(f.st.Branch, address, f.spool.Written)
+	defer f.promises.end()
+	pace := newPacer(longBatch, f.demanded)
+	for {
+		err := f.copyFrom(ctx, address, pace.Allow)
+		switch {
+		case errors.Is(err, errPaused):
+			pace.batch = batch()
+			pace.Wait(ctx)
+		case err != nil:
+			return err
+		default:
+			// A call that succeeds also keeps the silence from raising the time limit of later ones.
+			if err := f.copyFrom(ctx, address, nil); err != nil {
+				return err
+			}
+		}
 	}
 }
 
-// relayDemand keeps the feeder from batching while reads wait on this node. The feeder takes a request for the WAL that
-// it has now as a waiting read of its own.
-func (f *feed) relayDemand(ctx context.Context, feeder survey.Holder) {
+// relayDemand keeps the feeder from batching while reads wait on this node. The feeder takes that for a waiting read of
+// its own, and so relays it in turn.
+func (f *feed) relayDemand(ctx context.Context, address string) error {
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-f.demanded():
-			_ = f.copyFrom(ctx, feeder.Address, nil) // the stream notices a feeder that fails
-			_ = retry.Sleep(ctx, relayEvery)         // the loop ends with ctx
+			_ = f.peers.DemandWAL(ctx, address, f.st.Branch, f.spool.Timeline()) // the stream notices a failure
+			_ = retry.Sleep(ctx, relayEvery)                                     // the loop ends with ctx
 		}
 	}
-}
-
-// staysWith returns a condition that holds while a peer should feed this node. The node returns to its own feeder only
-// once that has more WAL than the node had at the previous call, because one that is stuck would cost a long silence.
-func (f *feed) staysWith(feeder survey.Holder) func(context.Context) bool {
-	had := ^pg.LSN(0)
-	return func(ctx context.Context) bool {
-		order := f.peerOrder()
-		if len(order) == 0 || !f.hasSlot(feeder) || f.cluster.PageAddress(feeder.ID) != feeder.Address {
-			return false
-		}
-		before := had
-		had = f.spool.Durable()
-		return order[0].ID == feeder.ID || had <= before || f.askPeer(ctx, order[0].ID, f.st.Branch).Spooled <= before
-	}
+	return context.Cause(ctx)
 }
 
 // ReadRecent fills p with WAL from a lineage's spool. A node without a slot asks its peers for what it has trimmed earlier

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"everpage/backup/archive"
 	"everpage/wal"
@@ -22,6 +23,7 @@ type lineageWAL struct {
 	spool   *wal.Spool
 	first   pg.LSN // where receiving starts if the spool is empty
 	unshare func()
+	pieces  atomic.Uint64 // received from peers
 }
 
 func (w *lineageWAL) close() {
@@ -138,6 +140,7 @@ func (w *lineageWAL) copyFrom(ctx context.Context, address string, follow func()
 			_, err := w.spool.Sync()
 			return err
 		}
+		w.pieces.Add(1)
 		if err := w.appendFrom(address, r.At, r.Bytes); err != nil {
 			return fmt.Errorf("WAL of node %s: %w", address, err)
 		}

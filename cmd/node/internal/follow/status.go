@@ -150,6 +150,8 @@ func (f *Follower) Behind(branch uint32, lsn pg.LSN) string {
 		return fmt.Sprintf("WAL has been ingested only up to %s, and the base backup is not yet consistent (%s)", readable, s.State)
 	case received >= lsn:
 		return fmt.Sprintf("the WAL was received, but has been ingested only up to %s", readable)
+	case s.State == StateStreaming && s.Message != "": // a fed node does not know how far the primary is
+		return fmt.Sprintf("WAL has been received only up to %s, %s", received, s.Message)
 	case s.State == StateStreaming && primary < lsn:
 		return fmt.Sprintf("the primary itself has written WAL only up to %s", primary)
 	case s.State == StateStreaming:

@@ -33,7 +33,7 @@ func TestFeeding(t *testing.T) {
 	if got := costs("n1", false, true); !maps.Equal(got, usual) {
 		t.Errorf("a feeder restarts: %v, and otherwise %v", got, usual)
 	}
-	if got := slices.Sorted(maps.Keys(costs("n1", true, true))); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
+	if got := slices.Sorted(maps.Keys(costs("n1", true, false))); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
 		t.Errorf("a feeder is dead: %v", got)
 	}
 }

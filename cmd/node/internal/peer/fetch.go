@@ -133,6 +133,19 @@ func (w *WAL) Next() (more bool, err error) {
 	return true, nil
 }
 
+// DemandWAL ends a peer's batches, as any request for the WAL that it has now does. It asks from beyond the end, so that
+// nothing is sent which a stream brings too.
+func (p *Peers) DemandWAL(ctx context.Context, address string, branch uint32, tli pg.TimelineID) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r, err := p.WAL(ctx, address, branch, tli, ^pg.LSN(0), false)
+	if err != nil {
+		return err
+	}
+	_, err = r.Next()
+	return err
+}
+
 // OpenWAL opens a range of WAL on a peer, which must have all of it. The caller calls the returned function to close
 // it.
 func (p *Peers) OpenWAL(ctx context.Context, address string, branch uint32, tli pg.TimelineID, from, to pg.LSN) (wal.Source, func(), error) {

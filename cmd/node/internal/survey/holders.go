@@ -45,6 +45,7 @@ type Holder struct {
 	State State
 	Positions
 	Archived   pg.LSN // end of the archive, if the node leads and knows of no gap in it
+	Fed        bool   // it takes its WAL from another node
 	InGap      bool   // the primary has removed the WAL that it needs next
 	MayRestore bool   // it has a restore command, which has not found that WAL missing
 
@@ -124,29 +125,6 @@ func (hs Holders) CopyOrder() Holders {
 	order := hs.aliveFirst()
 	slices.SortStableFunc(order, func(x, y Holder) int { return cmp.Compare(y.Readable, x.Readable) })
 	return order
-}
-
-// FeedOrder returns the peers in the order in which a node without a slot streams from them; hs includes that node.
-// The live nodes with slots come first, rotated so that each of them feeds equally many.
-func (hs Holders) FeedOrder(self string, hasSlot func(Holder) bool) Holders {
-	var feeders, others Holders
-	rank, fed := 0, 0
-	for _, h := range hs {
-		slot := hasSlot(h)
-		switch {
-		case h.ID == self:
-			rank = fed
-		case slot && h.Alive:
-			feeders = append(feeders, h)
-		default:
-			others = append(others, h)
-		}
-		if !slot {
-			fed++
-		}
-	}
-	first := rank % max(len(feeders), 1)
-	return slices.Concat(feeders[first:], feeders[:first], others.aliveFirst())
 }
 
 func (hs Holders) aliveFirst() Holders {

@@ -61,13 +61,3 @@ func TestReports(t *testing.T) {
 		t.Error("the gap of a node without the lineage counts")
 	}
 }
-
-func TestFeedOrder(t *testing.T) {
-	hs := named("A B C x y z")
-	hs[0].Alive = false
-	upper := func(h Holder) bool { return h.ID < "a" }
-	for self, want := range map[string]string{"x": "B C y z A", "y": "C B x z A", "z": "B C x y A"} {
-		wantNames(t, self, hs.FeedOrder(self, upper), want)
-	}
-	wantNames(t, "without feeders", named("x y").FeedOrder("y", upper), "x")
-}
