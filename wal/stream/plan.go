@@ -43,7 +43,7 @@ const (
 	NeedHBA         = "pg_hba.conf line for replication"
 	NeedReplication = "replication connection"
 	NeedSQL         = "SQL connection"
-	NeedBatching    = "batching"
+	NeedBatching    = "batching" // only nodes of release 0.6 report it
 	NeedGrants      = "grants for the configuration"
 )
 
@@ -143,7 +143,6 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	if err := p.grants(ctx, sql); err != nil {
 		return Plan{}, err
 	}
-	p.batching(ctx, sql)
 	if o.Kind == pg.KindReplay { // the user does not configure it
 		p.Needs = slices.DeleteFunc(p.Needs, func(n Need) bool { return n.State != Missing })
 	}
@@ -277,16 +276,6 @@ func (p *Plan) durability() {
 			"Name nodes in it only once several of them are streaming: commits hang while too few of the named ones are up"
 	}
 	p.add(n)
-}
-
-// batching: whether an asynchronous node may keep the session that it needs to take WAL in batches.
-func (p *Plan) batching(ctx context.Context, sql *Conn) {
-	if sql == nil || p.Server.SynchronousNames != "" {
-		return
-	}
-	if err := sql.CheckPolling(ctx); err != nil {
-		p.add(Need{What: NeedBatching, State: Advised, Have: "off", Why: err.Error()})
-	}
 }
 
 // size: what the base backup carries.

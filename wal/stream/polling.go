@@ -26,6 +26,8 @@ const pollingQuery = `SELECT least(
 		OR current_setting('log_min_duration_statement') = '0'`
 
 // CheckPolling fails if keeping this SQL session open could lock others out, or if polling in it would flood the log.
+//
+// Deprecated: Nodes keep no such session.
 func (c *Conn) CheckPolling(ctx context.Context) error {
 	row, err := c.row(ctx, "SET search_path = pg_catalog; "+pollingQuery, 2)
 	if err != nil {

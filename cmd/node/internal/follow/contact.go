@@ -151,8 +151,13 @@ func (l *contactLog) recall(s *cluster.State) (first pg.LSN, _ *succession.Obser
 // observeSetting is called with each value that the host reads. Only a running stream shows that the server at the
 // primary's address is still the primary.
 func (f *Follower) observeSetting(setting string) {
-	if w := f.feeding.Load(); w != nil && w.st.Until == 0 && w.receiver.Status().State == stream.Streaming {
-		f.contact.noteStandbys(f.Host.LastStandbys())
-		f.contact.observe(setting, w.receiver.Status().ServerEnd)
+	w := f.feeding.Load()
+	if w == nil || w.st.Until != 0 || w.receiver.Status().State != stream.Streaming {
+		return
 	}
+	if w.st.Kind != pg.KindReplay { // an import waits for the WAL
+		w.pace.watch.Observe(setting)
+	}
+	f.contact.noteStandbys(f.Host.LastStandbys())
+	f.contact.observe(setting, w.receiver.Status().ServerEnd)
 }

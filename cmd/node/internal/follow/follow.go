@@ -82,6 +82,8 @@ type Options struct {
 
 	Sources func() int // returns the number of sources that share SpoolKeep; nil means 1
 
+	WriteRates func() []float64 // returns the recent writes of each shard; nil means that they are equal
+
 	Room func(ctx context.Context) (uint64, error) // returns the unused part of the disk budget; nil without a budget
 
 	MayLeave func(ctx context.Context) error // see host.Host.MayLeave
@@ -335,10 +337,14 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 	}
 	w := &feed{lineageWAL: spooled, admission: f.admission, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
 	w.pace = spooled.newSlotPacer()
+	onState := func(s stream.Status) {
+		w.pace.watch.Forget()
+		f.receiverState(st, s)
+	}
 	w.receiver, err = stream.NewReceiver(stream.ReceiverOptions{
 		Connector: f.opt.Connector,
 		Conninfo:  st.Conninfo, Name: st.Node, Slot: st.Slot, SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),
-		Newest: st.Newest, Kind: st.Kind, OnState: func(s stream.Status) { f.receiverState(st, s) }, Pacer: w.pace,
+		Newest: st.Newest, Kind: st.Kind, OnState: onState, Pacer: w.pace,
 	}, spooled)
 	if err != nil {
 		return err
@@ -354,9 +360,6 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		g.Go(func() error { return f.tails.run(ctx, st.Branch) })
 		g.Go(func() error { return f.Config.Watch(ctx, w.receiver) })
 		g.Go(func() error { return f.Slots.watch(ctx, st, w.receiver, f.Host.StreamsDirectly) })
-	}
-	if st.Until == 0 && st.Kind != pg.KindReplay { // otherwise a failover or an import waits for the WAL
-		g.Go(func() error { return w.pace.watch.Run(ctx) })
 	}
 	return g.Wait()
 }

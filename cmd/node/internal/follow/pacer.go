@@ -8,7 +8,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"everpage/cmd/node/internal/syncrep"
-	"everpage/wal/stream"
 )
 
 // This file decides when a node takes WAL in batches: under a lasting load, while neither a read nor a commit waits for it.
@@ -16,7 +15,7 @@ import (
 const (
 	// shortBatch is the longest batch on a node that others depend on: one with a slot, or the leader, which archives.
 	shortBatch = 50 * time.Millisecond
-	// longBatch is the longest batch on any other node. With that of its feeder, it delays WAL by 0.2 s.
+	// longBatch is divided among the other nodes of a chain. With the batch of its root, it delays WAL by 0.2 s.
 	longBatch = 200*time.Millisecond - shortBatch
 	// unbatchedBurst is the number of commits in quick succession that are still taken one by one.
 	unbatchedBurst = 200
@@ -87,10 +86,7 @@ func (f *Follower) KeepFresh(branch uint32) (fresh bool) {
 // demanded returns a channel that is closed once a read waits for this lineage.
 func (w *lineageWAL) demanded() <-chan struct{} { return w.store.Demanded(w.st.Branch) }
 
-// newSlotPacer returns the pacer of the stream from the primary. It begins no batch unless its watch runs.
+// newSlotPacer returns the pacer of the stream from the primary. It begins no batch until its watch has seen the setting.
 func (w *lineageWAL) newSlotPacer() slotPacer {
-	connect := func(ctx context.Context) (syncrep.Session, error) {
-		return w.opt.Connector.ConnectOne(ctx, w.st.Conninfo, stream.SQL, "everpage batching", w.st.identity())
-	}
-	return slotPacer{newPacer(shortBatch, w.demanded), syncrep.NewWatch(w.st.Node, w.st.identity(), connect, w.log), new(atomic.Bool)}
+	return slotPacer{newPacer(shortBatch, w.demanded), syncrep.NewWatch(w.st.Node), new(atomic.Bool)}
 }

@@ -68,6 +68,7 @@ type Host struct {
 	activity   stream.Activity // as of the last checkCommits
 	asked      time.Time       // when synchronous_standby_names was last queried
 	askedEpoch uint64          // Follow.Epoch at that time
+	looked     time.Time       // when lookForBatches last queried it
 	retired    time.Time       // when the host was retired; zero if it is not
 	ends       []WALRange      // this node's WAL when it had stopped streaming
 	endsEpoch  uint64          // MapEpoch at that time

@@ -21,7 +21,7 @@ import (
 const (
 	// standbysEvery is how often synchronous_standby_names is read while it is set, or while a node does not stream.
 	standbysEvery = 5 * time.Second
-	// standbysRarely is how often it is read otherwise.
+	// standbysRarely is how often it is read otherwise. A syncrep.Watch relies on an answer a little longer.
 	standbysRarely = 20 * time.Second
 
 	recordingStandbys = "record synchronous standbys"
@@ -49,9 +49,14 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 	}
 	// A synchronous standby reads the setting itself, since a take-over may have to do without the lead.
 	synchronous := s.Source.Standbys.Any > 0 || s.Source.Standbys.Lists(h.Node)
-	if (!reports && !synchronous && s.Source.ID != "") || !h.standbysDue(s, reports) {
+	if !reports && !synchronous && s.Source.ID != "" {
+		h.lookForBatches(ctx, s)
 		return
 	}
+	if !h.standbysDue(s, reports) {
+		return
+	}
+	h.asked, h.askedEpoch = time.Now(), s.Follow.Epoch
 	setting, known := h.readStandbys(ctx, s)
 	if reports {
 		var certain, possible error
@@ -77,6 +82,16 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 	duties.Report(duty.Maintain, recordingStandbys, err)
 }
 
+// lookForBatches reads the setting on a host that needs it only to decide about batches. It leaves h.asked alone, so the
+// host reads it again at once when it becomes the lead or a synchronous standby.
+func (h *Host) lookForBatches(ctx context.Context, s *cluster.State) {
+	if h.Streams.Load() == 0 || time.Since(h.looked) < h.Duties.Scale(standbysRarely) {
+		return
+	}
+	h.looked = time.Now()
+	h.readStandbys(ctx, s)
+}
+
 func (h *Host) forgetDuties() {
 	h.Duties.Forget(duty.Commits, "")
 	h.Duties.Forget(duty.Housekeeping, optionalCommits)
@@ -95,7 +110,6 @@ func (h *Host) standbysDue(s *cluster.State, reports bool) bool {
 
 // readStandbys updates h.seen. If the primary does not answer, the last answer stands.
 func (h *Host) readStandbys(ctx context.Context, s *cluster.State) (setting string, ok bool) {
-	h.asked, h.askedEpoch = time.Now(), s.Follow.Epoch
 	if s.Follow.Conninfo == "" {
 		return "", false
 	}

@@ -74,16 +74,6 @@ var sqlHandlers = []handler{
 
 	{pattern("SET search_path = pg_catalog; SELECT x FROM unnest('{…}'::xid8[]) x WHERE pg_xact_status(x) = 'committed'"),
 		(*session).committed},
-
-	{pattern(`SET search_path = pg_catalog; SELECT least(
-		current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
-			- coalesce(current_setting('reserved_connections', true)::int, 0) - (SELECT count(datid) FROM pg_stat_activity),
-		(SELECT rolconnlimit - (SELECT count(*) FROM pg_stat_activity WHERE usename = rolname)
-			FROM pg_roles WHERE rolname = session_user AND rolconnlimit >= 0),
-		(SELECT datconnlimit - (SELECT count(*) FROM pg_stat_activity WHERE datid = d.oid)
-			FROM pg_database d WHERE datname = current_database() AND datconnlimit >= 0)),
-		current_setting('log_statement') = 'all' OR current_setting('log_duration')::bool
-		OR current_setting('log_min_duration_statement') = '0'`), (*session).allowPolling},
 }
 
 func (c *session) answer(query string) (result, error) {
@@ -116,9 +106,6 @@ func (c *session) show(args []string) (result, error) {
 	}
 	return oneRow(value), nil
 }
-
-// allowPolling reports spare connections, and that statements are not logged.
-func (c *session) allowPolling([]string) (result, error) { return oneRow("90", "f"), nil }
 
 // set accepts settings on which no answer depends.
 func (c *session) set([]string) (result, error) { return result{}, nil }
