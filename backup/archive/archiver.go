@@ -39,7 +39,8 @@ type Options struct {
 	// FromPeers returns a sequential source for a range of WAL that is in neither the store nor this spool. done
 	// releases the source. It returns ErrNowhere if no node can have the WAL.
 	FromPeers func(ctx context.Context, from, to pg.LSN) (src wal.Source, done func(), err error)
-	// Helpers lists the nodes that take turns at whole segments, always in the same order. It requires Delegate.
+	// Helpers lists the nodes that take turns at whole segments, always in the same order. A node that is listed
+	// several times gets as many turns. It requires Delegate.
 	Helpers func() []string
 	// Delegate calls Help on one of them.
 	Delegate func(ctx context.Context, helper string, start pg.LSN, await func() error) (uploaded int64, err error)

@@ -64,12 +64,21 @@ func (f *helperFailures) excludes(helper string) bool {
 	return time.Now().Before(f.of[helper].retryAt)
 }
 
+func (f *helperFailures) none() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.of) == 0
+}
+
+// distinct returns each helper of a round of turns once.
+func distinct(turns []string) []string { return slices.Compact(slices.Sorted(slices.Values(turns))) }
+
 // FailingHelpers returns the last errors of the helpers that are passed over after repeated failures, or nil.
 func (a *Archiver) FailingHelpers() error {
-	if a.opt.Helpers == nil {
+	if a.failures.none() {
 		return nil
 	}
-	helpers := a.opt.Helpers()
+	helpers := distinct(a.opt.Helpers())
 	a.failures.mu.Lock()
 	defer a.failures.mu.Unlock()
 	var errs []error
@@ -82,7 +91,7 @@ func (a *Archiver) FailingHelpers() error {
 	return errors.Join(errs...)
 }
 
-// helpers lists those that may be asked now.
+// helpers lists the turns of those that may be asked now.
 func (a *Archiver) helpers() []string {
 	if a.opt.Helpers == nil {
 		return nil

@@ -39,7 +39,7 @@ func (s stored) wait(ctx context.Context) error {
 func (a *Archiver) uploadSegments(ctx context.Context, spool Spool, to pg.LSN) error {
 	id, size := a.opt.ID, pg.LSN(a.opt.ID.SegmentSize)
 	g, running := errgroup.WithContext(ctx)
-	g.SetLimit(min(max(minInFlight, len(a.helpers())+1), maxInFlight))
+	g.SetLimit(min(max(minInFlight, len(distinct(a.helpers()))+1), maxInFlight))
 	advanced := time.Now()
 	last := make(stored)
 	close(last)

@@ -120,10 +120,10 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	}
 	s.named = named.New(branches)
 	s.accidents = s.newAccidents()
-	if s.follower, err = s.newFollower(); err != nil {
+	usage := inventory.NewUsage(s.store)
+	if s.follower, err = s.newFollower(usage); err != nil {
 		return err
 	}
-	usage := inventory.NewUsage(s.store)
 	horizons := retention.New(retention.Options{
 		Journal: s.journal,
 		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: s.backend.Confirmed(), BackupEvery: cfg.BackupEvery, ReadOnly: cfg.ReadOnly,
@@ -256,7 +256,7 @@ func (s *source) watch(ctx context.Context) error {
 	}
 }
 
-func (s *source) newFollower() (*follow.Follower, error) {
+func (s *source) newFollower(usage *inventory.Usage) (*follow.Follower, error) {
 	cfg := &s.node.cfg
 	opt := follow.Options{
 		Node:           cfg.Node,
@@ -276,6 +276,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 		Pack:           s.path(packDir),
 		RestoreCommand: cfg.restoreCommand(s.name),
 		Sources:        s.node.attachedSources,
+		WriteRates:     usage.WriteRates,
 		Log:            s.log,
 		Duties:         s.duties,
 		MayLeave:       s.checkRedundant,

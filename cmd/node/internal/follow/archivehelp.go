@@ -13,28 +13,29 @@ import (
 
 // This file connects the leader's archiver with those of the other nodes.
 
-// helpers returns the addresses of the nodes that archive whole segments. The nodes with slots have more to do already,
-// so they are spared if there are as many others. A node of an older release refuses at once.
+// helpers returns a round of turns at whole segments, as addresses. A node has the more turns the less it spends on
+// feeding and pages. Only the leader's view counts, since it assigns each segment.
 func (x *Archiver) helpers() []string {
 	s := x.cluster.State()
-	var all, withoutSlot []string
+	loads := feedingTree(x.host).Loads()
+	addresses := map[string]string{}
 	for _, n := range s.Nodes {
-		if alive, _ := x.cluster.Alive(n.ID); !alive || n.State != command.Active {
-			continue
-		}
-		address := x.cluster.PageAddress(n.ID)
-		if n.ID == x.cluster.ID() {
-			address = archive.Self
-		}
-		all = append(all, address)
-		if !x.host.Chosen(s, n.ID) {
-			withoutSlot = append(withoutSlot, address)
+		addresses[n.ID] = x.cluster.PageAddress(n.ID)
+		if n.State != command.Active {
+			delete(loads, n.ID)
 		}
 	}
-	if 2*len(withoutSlot) >= len(all) {
-		return withoutSlot
+	addresses[x.cluster.ID()] = archive.Self
+	var writes []float64
+	if x.opt.WriteRates != nil {
+		writes = x.opt.WriteRates()
 	}
-	return all
+	loads.AddPages(s.Map, writes)
+	turns := loads.Turns()
+	for i, id := range turns {
+		turns[i] = addresses[id]
+	}
+	return turns
 }
 
 // reportHelpers warns of the nodes that keep failing to archive their segments.

@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"slices"
 	"time"
 
 	"everpage/cluster/placement"
@@ -38,6 +39,13 @@ func (w *writeRates) update(counts []uint64, elapsed time.Duration) {
 	for i := range w.rates {
 		w.rates[i] += added[i] - fading*w.rates[i]
 	}
+}
+
+// WriteRates returns the recent writes per second of each shard.
+func (u *Usage) WriteRates() []float64 {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return slices.Clone(u.writes.rates)
 }
 
 // WriteShares returns by node ID the fraction of the recent writes that concern its shards.
