@@ -26,7 +26,7 @@ func (b *bench) serveCluster(ctx context.Context, binary, dir string, nodes int,
 	c := &servedCluster{}
 	for i := range nodes {
 		name := nodeName(i)
-		own := []string{"--node", name, "--store", "file://" + filepath.Join(dir, "objects")}
+		own := []string{"--node", name, "--store", "file://" + objectsIn(dir)}
 		if i > 0 {
 			own = append(own, "--join", c.nodes[0].Address())
 		}
@@ -40,6 +40,9 @@ func (b *bench) serveCluster(ctx context.Context, binary, dir string, nodes int,
 	}
 	return c, nil
 }
+
+// objectsIn returns the object store of the cluster below dir.
+func objectsIn(dir string) string { return filepath.Join(dir, "objects") }
 
 func nodeName(index int) string { return fmt.Sprintf("node%02d", index+1) }
 

@@ -103,6 +103,9 @@ func (r *commitsRun) asynchronous(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := awaitFirstLook(ctx, r.ours.Server); err != nil {
+		return err
+	}
 	defer r.node.profile(ctx, "asynchronous")()
 	ours, err := r.ours.cpuPerCommit(ctx, count, r.flushDelay())
 	if err != nil {
@@ -152,6 +155,9 @@ func (r *commitsRun) synchronous(ctx context.Context) error {
 		if err := s.WaitTrue(ctx, "select exists (select from pg_stat_replication where sync_state = 'sync')"); err != nil {
 			return err
 		}
+	}
+	if err := retry.Sleep(ctx, lookDelay); err != nil { // the node may batch until then
+		return err
 	}
 	defer r.node.profile(ctx, "synchronous")()
 	if _, err := r.compareLatency(ctx, "a synchronous commit of the only client", "", side.timeCommits); err != nil {
@@ -205,7 +211,7 @@ func (r *commitsRun) madeSynchronous(ctx context.Context) error {
 	}
 	var longest, delays series
 	err := r.ours.underLoad(ctx, func() error {
-		for range r.runs {
+		for range r.coldRuns() {
 			times, err := r.timeReload(ctx)
 			if err != nil {
 				return err
@@ -220,24 +226,33 @@ func (r *commitsRun) madeSynchronous(ctx context.Context) error {
 	}
 	worst := slices.Max(longest)
 	note := fmt.Sprintf("the worst of %d reloads beside that load. Latency is usual from the first %d commits on whose mean is at most twice "+
-		"that of the row above", r.runs, usualCommits)
+		"that of the row above", r.coldRuns(), usualCommits)
 	r.report.add("the longest commit while a batching node is made synchronous", "≤ 100 ms", worst <= 100, note,
 		of("longest", "ms", worst), of("until the latency is usual", "ms", delays...))
 	return nil
 }
 
-// timeReload lets the node batch, makes it synchronous, and returns the milliseconds of the next commits.
+// timeReload lets the node batch, makes it synchronous, and returns the milliseconds of the commits until it has
+// noticed that.
 func (r *commitsRun) timeReload(ctx context.Context) (series, error) {
 	if err := r.ours.nameStandby(ctx, ""); err != nil {
 		return nil, err
 	}
-	if err := r.ours.awaitBatching(ctx, r.shortened(time.Minute)); err != nil {
+	if err := r.ours.awaitBatching(ctx, time.Minute); err != nil {
 		return nil, err
 	}
 	if err := r.ours.nameStandby(ctx, followerName); err != nil {
 		return nil, err
 	}
-	return r.ours.timeCommits(ctx)
+	var all series
+	for began := time.Now(); time.Since(began) < lookDelay; {
+		times, err := r.ours.timeCommits(ctx)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, times...)
+	}
+	return all, nil
 }
 
 // awaitBatching waits until the follower's flush position advances less than half as often as the primary's.

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
-	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -21,9 +21,6 @@ import (
 // same WAL on an equally busy machine, so their times can be compared. A single node counts as a cluster.
 
 const (
-	spreadOrders       = 500_000
-	spreadRounds       = 3
-	spreadTransactions = 14_000 // in each round
 	// restPeriod includes one measurement of the nodes' usage, the rarest of their frequent duties.
 	restPeriod = 30 * time.Second
 	// withoutStore is the argument that takes a cluster's object store away.
@@ -33,7 +30,7 @@ const (
 // followedShop is the primary and its followers.
 type followedShop struct {
 	*bench
-	name, dir string
+	dir       string
 	fullSize  int // orders
 	primary   *pgtest.Server
 	followers []shopFollower
@@ -47,7 +44,7 @@ type shopFollower struct {
 }
 
 func (b *bench) newFollowedShop(name string, orders int) *followedShop {
-	return &followedShop{bench: b, name: name, dir: filepath.Join(b.work, "shop-"+name), fullSize: orders}
+	return &followedShop{bench: b, dir: filepath.Join(b.work, "shop-"+name), fullSize: orders}
 }
 
 func (s *followedShop) orders() string { return strconv.Itoa(int(float64(s.fullSize) * s.share)) }
@@ -88,47 +85,23 @@ func (s *followedShop) follow(ctx context.Context, binary, name string, nodes in
 	return c, c.nodes[0].call(ctx, nil, "attach", s.primary.URI("postgres"), "--wait")
 }
 
-// member is a node with what it does in its cluster.
-type member struct {
-	nodetest.Member
-	node    *served
-	hasSlot bool
-}
-
-// membersOf describes the nodes of a cluster, one of which is the leader.
-func (s *followedShop) membersOf(ctx context.Context, c *servedCluster) ([]member, error) {
-	list, err := c.nodes[0].Members(ctx)
+// withholdWAL suspends the primary's WAL senders during work, which must end before the nodes time out after a minute.
+func (s *followedShop) withholdWAL(ctx context.Context, work func() error) (err error) {
+	senders, err := s.primary.SQL(ctx, "postgres", "select pid from pg_stat_replication join pg_replication_slots on active_pid = pid")
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if !slices.ContainsFunc(list, func(m nodetest.Member) bool { return m.Leader }) {
-		return nil, errors.New("the cluster has no leader")
-	}
-	follower := s.followers[slices.IndexFunc(s.followers, func(f shopFollower) bool { return f.servedCluster == c })]
-	var members []member
-	for i, n := range c.nodes {
-		at := slices.IndexFunc(list, func(m nodetest.Member) bool { return m.Name == nodeName(i) })
-		if at < 0 {
-			return nil, fmt.Errorf("%s is no member", nodeName(i))
-		}
-		slot := pg.SlotName(follower.name, nodeName(i))
-		slots, err := sqlNumber(ctx, s.primary, "select count(*) from pg_replication_slots where active and slot_name = '"+slot+"'")
-		if err != nil {
-			return nil, err
-		}
-		members = append(members, member{list[at], n, slots > 0})
-	}
-	return members, nil
-}
-
-// runRounds runs rounds of the usual size.
-func (s *followedShop) runRounds(ctx context.Context, rounds int) error {
-	for range rounds {
-		if err := s.runRound(ctx, spreadTransactions); err != nil {
+	for _, sender := range senders {
+		var pid int
+		if pid, err = strconv.Atoi(sender[0]); err != nil {
 			return err
 		}
+		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+			return fmt.Errorf("suspend WAL sender %d: %w", pid, err)
+		}
+		defer func() { err = errors.Join(err, syscall.Kill(pid, syscall.SIGCONT)) }()
 	}
-	return nil
+	return work()
 }
 
 // runRound runs a checkpoint and the shop's load, without a limit on its rate.
@@ -176,7 +149,7 @@ func (s *followedShop) drain(ctx context.Context) error {
 
 // awaitIdle waits for a second in which all nodes together take less CPU time than one compaction would.
 func (s *followedShop) awaitIdle(ctx context.Context) error {
-	const idleCores = 0.4
+	const idleCores, coresAtRest = 0.25, 0.015 // in all, and for each node
 	before, err := s.clocks()
 	if err != nil {
 		return err
@@ -193,7 +166,7 @@ func (s *followedShop) awaitIdle(ctx context.Context) error {
 		for n := range now {
 			used += now[n] - before[n]
 		}
-		if used < idleCores {
+		if used < idleCores+coresAtRest*float64(len(now)) {
 			return nil
 		}
 		before = now
@@ -256,7 +229,7 @@ func (s *followedShop) atRest(ctx context.Context) (period, error) {
 func (s *followedShop) profile(ctx context.Context, step string) (stop func()) {
 	var stops []func()
 	for _, f := range s.followers {
-		stops = append(stops, f.profile(ctx, s.name+"-"+step+"-"+f.name))
+		stops = append(stops, f.profile(ctx, step+"-"+f.name))
 	}
 	return func() {
 		var stopping sync.WaitGroup

@@ -131,6 +131,9 @@ func (b *bench) readCommits(ctx context.Context, dir string) (err error) {
 	if err := cluster.Settled(ctx, 2*defaultShards); err != nil {
 		return err
 	}
+	if err := awaitFirstLook(ctx, primary.Server); err != nil {
+		return err
+	}
 	r := &latencyRun{bench: b, probedPrimary: primary, cluster: cluster}
 	return primary.underLoad(ctx, func() error { return r.readable(ctx) })
 }

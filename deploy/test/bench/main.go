@@ -161,7 +161,7 @@ func run(ctx context.Context) (err error) {
 	beside := flag.String("beside", "", "`binary` that the part miss compares with (default: release "+baselineRelease+")")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
 		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+
-		"6x1, 6x3, 12x1, 12x3 (nodes and replicas) or roles in spread")
+		"6 or 12 (nodes) in the part spread")
 	mount := mountFlags()
 	pagesNodes := flag.String("pages-nodes", "1,3,6,12", "comma-separated `sizes` of the clusters in the part pages")
 	flag.Parse()

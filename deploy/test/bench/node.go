@@ -12,6 +12,7 @@ import (
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // served is a node under test.
@@ -95,6 +96,19 @@ func (n *served) waitReadable(ctx context.Context, lsn pg.LSN) (statusResult, er
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
+}
+
+// lookDelay is the longest time until a node has looked at synchronous_standby_names again.
+const lookDelay = 25 * time.Second
+
+// awaitFirstLook waits until the nodes have been connected to a primary for long enough to batch.
+func awaitFirstLook(ctx context.Context, primary *pgtest.Server) error {
+	seconds, err := sqlNumber(ctx, primary, `select coalesce(extract(epoch from now() - max(backend_start)), 0)
+		from pg_stat_replication join pg_replication_slots on active_pid = pid`)
+	if err != nil {
+		return err
+	}
+	return retry.Sleep(ctx, lookDelay-time.Duration(seconds)*time.Second)
 }
 
 // nodeSettings are those of a primary with pgbench's or the shop's database.

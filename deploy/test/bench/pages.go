@@ -50,7 +50,7 @@ var pagesSteps = []pagesStep{
 	{"heavy", onSingle, (*pagesRun).besideHeavyLoad},
 }
 
-// parseClusterSizes parses -pages-nodes. The result is ascending, since the single node is the baseline of the others.
+// parseClusterSizes parses -pages-nodes. The result is ascending.
 func parseClusterSizes(list string) (sizes []int, _ error) {
 	for text := range strings.SplitSeq(list, ",") {
 		nodes, err := strconv.Atoi(text)
@@ -83,16 +83,13 @@ type pagesRun struct {
 	oracle  *pageOracle
 	clients []*pageapi.Client
 	peak    float64 // the largest resident set so far, in MiB
-
-	single map[readers]*readFigures // of the single node at rest; all runs share it
 }
 
 func (b *bench) pageService(ctx context.Context) error {
-	single := map[readers]*readFigures{}
 	var runs []func(context.Context) error
 	for _, nodes := range b.pagesNodes {
 		if len(b.pagesStepsOn(nodes)) > 0 {
-			r := &pagesRun{bench: b, nodes: nodes, dir: filepath.Join(b.work, "pages"), single: single}
+			r := &pagesRun{bench: b, nodes: nodes, dir: filepath.Join(b.work, "pages")}
 			runs = append(runs, r.run)
 		}
 	}
@@ -131,10 +128,15 @@ func (r *pagesRun) run(ctx context.Context) (err error) {
 	return nil
 }
 
-func (r *pagesRun) close() (err error) {
+func (r *pagesRun) disconnect() (err error) {
 	for _, c := range r.clients {
 		err = errors.Join(err, c.Close())
 	}
+	return err
+}
+
+func (r *pagesRun) close() error {
+	err := r.disconnect()
 	if r.cluster != nil {
 		r.cluster.kill()
 	}

@@ -73,7 +73,7 @@ func (r *pagesRun) addReads(condition string, who readers, f *readFigures, note 
 }
 
 func (r *pagesRun) atRest(ctx context.Context) error {
-	figures, err := r.byTurns(ctx, "rest", oneReader, sharingReaders, separateReaders, manyReaders)
+	figures, err := r.byTurns(ctx, "rest", readerCounts...)
 	if err != nil {
 		return err
 	}
@@ -85,34 +85,14 @@ func (r *pagesRun) atRest(ctx context.Context) error {
 	for _, who := range readerCounts {
 		r.addReads("at rest", who, figures[who], note)
 	}
-	for _, who := range []readers{sharingReaders, separateReaders} {
-		if r.nodes == 1 {
-			r.single[who] = figures[who]
-		} else if r.single[who] != nil {
-			r.addBusiest(who, figures[who])
-		}
-	}
 	return nil
-}
-
-// busiestRow names the row that compares a cluster's busiest node with a single node.
-func busiestRow(nodes int, who readers) string {
-	return fmt.Sprintf("the busiest node's CPU for a read: %d nodes, %s", nodes, who)
-}
-
-func (r *pagesRun) addBusiest(who readers, f *readFigures) {
-	goal := ""
-	if r.nodes == 6 {
-		goal = "≤ 0.25×"
-	}
-	ours := of("busiest", "µs", f.busiest...)
-	single := of("a single node", "µs", r.single[who].all...)
-	ratio := ours.Median / single.Median
-	r.report.compare(busiestRow(r.nodes, who), goal, ratio <= 0.25, "", ours, single, medianOnly("all nodes", "µs", f.all))
 }
 
 func (r *pagesRun) duringIngest(ctx context.Context) error {
 	const note = "beside `pgbench -N` at up to " + smallCommitsRate + " commits a second. The CPU time includes ingest"
+	if err := awaitFirstLook(ctx, r.primary); err != nil {
+		return err
+	}
 	return whileRepeating(ctx, func(ctx context.Context) error {
 		figures, err := r.byTurns(ctx, "ingest", readerCounts...)
 		if err != nil {

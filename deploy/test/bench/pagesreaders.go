@@ -23,7 +23,7 @@ const hotPages = 4096
 // readers says who reads in a window.
 type readers struct {
 	count    int
-	separate bool // each has its own pageapi.Client, as separate processes do
+	separate bool // they are spread over all of the run's clients, which stand for separate processes
 	latest   bool // they name no LSN
 }
 
@@ -72,7 +72,7 @@ func (r *pagesRun) newReader(who readers, index int) *pageReader {
 	p := &pageReader{client: r.clients[0], oracle: r.oracle, page: make(pg.Page, pg.BlockSize)}
 	p.random = rand.New(rand.NewPCG(uint64(r.seed), uint64(index)))
 	if who.separate {
-		p.client = r.clients[index]
+		p.client = r.clients[index%len(r.clients)]
 	}
 	if !who.latest {
 		p.at.LSN = r.oracle.lsn

@@ -131,6 +131,9 @@ func (r *pagesRun) besideHeavyLoad(ctx context.Context) error {
 
 // besideEcho lets reads of cached pages and echoes take turns under some loads, until enough accepts the elapsed time.
 func (r *pagesRun) besideEcho(ctx context.Context, step string, enough func(time.Duration) bool, loads ...func(context.Context) error) (*echoTurns, error) {
+	if err := awaitFirstLook(ctx, r.primary); err != nil {
+		return nil, err
+	}
 	if err := r.warm(ctx); err != nil {
 		return nil, err
 	}

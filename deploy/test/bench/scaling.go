@@ -8,13 +8,31 @@ import (
 	"strings"
 )
 
-// This file generates the two tables of the scaling page: the cost of each role, and what clusters would carry at those
-// costs. The page states the formulas, so change both together. Each table stands between two HTML comments.
+// This file generates the tables of the scaling page: what a further GB costs, and what clusters would carry at those
+// costs. The page states the formulas, so change both together. Generated text stands between two HTML comments.
 
 const (
 	scalingPage  = "scaling.md" // beside the performance page
 	machineCores = 4
 )
+
+// scalingCosts are the results of the part spread, in CPU seconds.
+type scalingCosts struct {
+	// The parts of a single node's time for a further GB.
+	WAL     float64 `json:"wal"`
+	Pages   float64 `json:"pages"`
+	Uploads float64 `json:"uploads"`
+
+	Clusters []clusterCost `json:"clusters"`
+}
+
+// clusterCost is what the nodes of one cluster take.
+type clusterCost struct {
+	Nodes   int     `json:"nodes"`
+	Busiest float64 `json:"busiest_per_gb"`
+	Mean    float64 `json:"mean_per_gb"`
+	Read    float64 `json:"busiest_per_read"` // divided by all reads of the cluster
+}
 
 func writeScaling(path string, r *report) error {
 	old, err := os.ReadFile(path)
@@ -31,12 +49,12 @@ func writeScaling(path string, r *report) error {
 // fillScaling returns the text of the page with the report's tables.
 func (r *report) fillScaling(text string) (string, error) {
 	const missing = "`make bench PART=spread` has no result for this table yet.\n"
-	roles, capacity := missing, missing
-	if s := r.section("spread"); s != nil && s.Roles != nil {
-		roles = s.Roles.table()
-		capacity = s.Roles.capacityTable(r.readCost())
+	costs, capacity := missing, missing
+	if s := r.section("spread"); s != nil && s.Scaling != nil {
+		costs = s.Scaling.costTables()
+		capacity = s.Scaling.capacityTable()
 	}
-	text, err := replaceGenerated(text, "roles", roles)
+	text, err := replaceGenerated(text, "costs", costs)
 	if err != nil {
 		return "", err
 	}
@@ -53,81 +71,48 @@ func replaceGenerated(text, name, content string) (string, error) {
 	return before + begin + "\n\n" + content + "\n" + end + after, nil
 }
 
-// readCost returns the CPU seconds that six nodes together spend on a read at an LSN, or 0 if that was not measured.
-func (r *report) readCost() float64 {
-	s := r.section("pages")
-	if s == nil {
-		return 0
-	}
-	for _, l := range s.Rows {
-		i := slices.IndexFunc(l.Details, func(m measured) bool { return m.Name == "all nodes" })
-		if i >= 0 && l.What == busiestRow(6, separateReaders) {
-			return l.Details[i].Median / 1e6
-		}
-	}
-	return 0
-}
-
 func tableRow(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
 
 func tableHead(names ...string) string {
 	return tableRow(names...) + tableRow(slices.Repeat([]string{"---"}, len(names))...)
 }
 
-func (c *roleCosts) table() string {
-	text := tableHead("Role", "At rest, % of a core", "A small commit, µs", "A GB of WAL, s")
-	for _, role := range []struct {
-		name string
-		roleCost
-	}{
-		{"a single node that does everything", c.Single},
-		{"`slot`: a node with a slot, without pages or uploads", c.Slot},
-		{"a node without a slot, pages or uploads", c.Fed},
-		{"+ `feed`: feeding one node", c.Feeding},
-		{"+ `lead`: leading three nodes", c.Leading},
-		{"+ `member`: leading each further node", c.Member},
-		{"+ `sync`: being synchronous", c.Synchronous},
-		{"+ `pages`: storing all pages once", c.Pages},
-		{"+ `uploads`: archiving all WAL and uploading all pages", c.Uploads},
-	} {
-		text += tableRow(role.name, number(100*role.Rest), number(1e6*role.Commit), number(role.GB))
+// floor returns what each node would take for a GB if the work were shared evenly, and passing WAL on cost nothing.
+func (c *scalingCosts) floor(nodes int) float64 {
+	replicas := float64(min(nodes, defaultReplicas))
+	return c.WAL + (replicas*c.Pages+c.Uploads)/float64(nodes)
+}
+
+// withRatio formats the time for a GB, and its ratio to a single node's.
+func (c *scalingCosts) withRatio(seconds float64) string {
+	return fmt.Sprintf("%.1f s (%.2f×)", seconds, seconds/c.floor(1))
+}
+
+// costTables returns the parts of a single node's cost, and the clusters' costs beside their floors.
+func (c *scalingCosts) costTables() string {
+	text := tableHead("Work of a single node", "A further GB")
+	text += tableRow("`wal`: receiving, syncing and decoding", c.withRatio(c.WAL))
+	text += tableRow("`pages`: storing all pages once", c.withRatio(c.Pages))
+	text += tableRow("`uploads`: archiving all WAL and uploading all pages", c.withRatio(c.Uploads))
+	text += "\n" + tableHead("Nodes", "The busiest node", "The mean node", "The floor")
+	for _, cluster := range c.Clusters {
+		text += tableRow(strconv.Itoa(cluster.Nodes), c.withRatio(cluster.Busiest), c.withRatio(cluster.Mean), c.withRatio(c.floor(cluster.Nodes)))
 	}
 	return text
 }
 
-// fedByBusiest returns the most nodes that one node of a cluster feeds.
-func fedByBusiest(nodes int) float64 { return float64((nodes - 1) / defaultSlots) }
-
-// busiest returns the cost of an asynchronous leader that has a slot and an equal part of the pages and uploads.
-func (c *roleCosts) busiest(nodes int) roleCost {
-	if nodes == 1 {
-		return c.Single
-	}
-	leading := c.Leading.plus(c.Member.times(float64(nodes - defaultSlots)))
-	feeding := c.Feeding.times(fedByBusiest(nodes))
-	shared := c.Pages.times(defaultReplicas).plus(c.Uploads)
-	return c.Slot.plus(leading).plus(feeding).plus(shared.times(1 / float64(nodes)))
-}
-
-// capacityTable calculates the rates at which the busiest node's cores are full. read is the CPU time of a read.
-func (c *roleCosts) capacityTable(read float64) string {
-	text := tableHead("Machines", "Busiest at rest, % of a core", "WAL, MB/s", "A feeder then sends, MB/s", "Small commits/s", "If synchronous", "Cached reads/s")
-	for _, nodes := range []int{1, 3, 12, 50} {
-		cost := c.busiest(nodes)
-		free := machineCores - cost.Rest
-		text += tableRow(strconv.Itoa(nodes), number(100*cost.Rest),
-			roughRate(free, cost.GB/1000),
-			roughRate(free*fedByBusiest(nodes), cost.GB/1000),
-			roughRate(free, cost.Commit),
-			roughRate(free, cost.plus(c.Synchronous).Commit),
-			roughRate(free*float64(nodes), read))
+// capacityTable calculates the rates at which the busiest node's cores are full.
+func (c *scalingCosts) capacityTable() string {
+	text := tableHead("Machines", "WAL, MB/s", "Cached reads/s")
+	for _, cluster := range c.Clusters {
+		text += tableRow(strconv.Itoa(cluster.Nodes), roughRate(machineCores, cluster.Busiest/1000), roughRate(machineCores, cluster.Read))
 	}
 	return text
 }
 
 // roughRate returns how often a second some cores can do a piece of work, to two significant digits.
 func roughRate(cores, seconds float64) string {
-	if seconds == 0 {
+	if seconds <= 0 {
 		return "not measured"
 	}
 	rounded, _ := strconv.ParseFloat(fmt.Sprintf("%.1e", cores/seconds), 64) // it reads what fmt prints

@@ -20,13 +20,28 @@ func TestScalingIsCurrent(t *testing.T) {
 	}
 }
 
-// The busiest of twelve costs 2 + 1 + 9×1 + 3×2 + (3×4 + 12)/12 = 20 units.
-func TestCapacity(t *testing.T) {
-	units := roleCost{Commit: 1e-6, GB: 1}.times
-	costs := roleCosts{Slot: units(2), Leading: units(1), Member: units(1), Feeding: units(2), Pages: units(4), Uploads: units(12), Synchronous: units(80)}
-	const want = "| 12 | 0.00 | 200 | 600 | 200,000 | 40,000 | 1,200,000 |"
-	if got := costs.capacityTable(41e-6); !strings.Contains(got, want) {
-		t.Errorf("the table lacks %s:\n%s", want, got)
+// The floor of twelve is 2 + (3×6 + 12)/12 = 4.5 of a single node's 20 seconds.
+func TestScalingTables(t *testing.T) {
+	costs := scalingCosts{WAL: 2, Pages: 6, Uploads: 12, Clusters: []clusterCost{{Nodes: 12, Busiest: 8, Mean: 6, Read: 3.3e-6}}}
+	got := costs.costTables() + costs.capacityTable()
+	for _, want := range []string{"| 12 | 8.0 s (0.40×) | 6.0 s (0.30×) | 4.5 s (0.23×) |", "| 12 | 500 | 1,200,000 |"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the tables lack %s:\n%s", want, got)
+		}
+	}
+}
+
+// Work that falls into one period of rest is not subtracted as a fixed cost.
+func TestFurtherGB(t *testing.T) {
+	n := &served{}
+	r := spreadRun{
+		restBefore: period{seconds: 32, cpu: map[*served]float64{n: 1}},
+		load:       period{seconds: 128, wal: 2e9, cpu: map[*served]float64{n: 24}},
+		restAfter:  period{seconds: 32, cpu: map[*served]float64{n: 5}},
+	}
+	further, whole := r.secondsPerGB(&servedCluster{nodes: []*served{n}})
+	if further[0] != 10 || whole[0] != 12 {
+		t.Errorf("got %v and %v seconds, want 10 and 12", further, whole)
 	}
 }
 

@@ -1,158 +1,159 @@
 package main
 
+// This file has the part spread, which measures what a further GB of WAL costs each node of a cluster. Its reads are in
+// spreadreads.go.
+
 import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
 
+	"everpage/wal/disk"
 	"everpage/wal/retry"
 )
 
-// This file has the part spread, and its comparison of the busiest node of a cluster with a single node. roles.go has the
-// rest of the part.
-
-// layout is a cluster whose cost is compared with a single node's.
-type layout struct{ nodes, replicas int }
-
-// layouts are in the order of their measurement. The last is also measured at rest, when the others are gone.
-var layouts = []layout{{12, 1}, {12, defaultReplicas}, {6, 1}, {6, defaultReplicas}}
-
-func (l layout) String() string {
-	if l.replicas == 1 {
-		return fmt.Sprintf("%d nodes, 1 replica", l.nodes)
-	}
-	return fmt.Sprintf("%d nodes, %d replicas", l.nodes, l.replicas)
-}
-
-// step is the layout's name in -step and in the names of profiles.
-func (l layout) step() string { return fmt.Sprintf("%dx%d", l.nodes, l.replicas) }
-
 const (
 	defaultShards = 64
-	defaultSlots  = 3
 
+	spreadOrders = 500_000
 	// spreadChunk is the number of blocks in a chunk. It gives the shop as many chunks as a database of 512 times its size has.
 	spreadChunk = "256"
-	// warmUpRounds write enough that placement heeds the writes; see minWrites in cmd/node/internal/lead.
-	warmUpRounds = 2
+	// burstTransactions follow a checkpoint, and their WAL reaches the nodes all at once.
+	burstTransactions = 14_000
+	// warmUpBursts write enough that placement heeds the writes; see minWrites in cmd/node/internal/lead.
+	warmUpBursts   = 2
+	measuredBursts = 6
 	// placementDelay covers one measurement of the nodes' usage, and one request of the leader for it.
 	placementDelay = 65 * time.Second
 )
 
-// spreadRun is a shop that a cluster and two single nodes follow at the same time.
+// spreadGoals has the sizes of the clusters, and the most that the busiest node should take of a single node's time.
+var spreadGoals = []struct {
+	nodes int
+	ratio float64
+}{{6, 0.45}, {12, 0.35}}
+
+// spreadCluster is a follower with an object store and the default number of replicas.
+type spreadCluster struct {
+	*servedCluster
+	goal     float64 // see spreadGoals
+	objects  string  // directory
+	uploaded int64   // bytes by which that has grown during the load
+}
+
+// spreadRun is a shop that all clusters follow at the same time.
 type spreadRun struct {
 	*followedShop
-	layout
-	cluster, single, baseline *servedCluster
-	placed                    time.Time // when the leader knows the load
+	clusters []*spreadCluster // the first is a single node
+	// pair is two nodes with slots and without an object store, of which one has all pages. It divides a single node's
+	// cost into its parts.
+	pair *servedCluster
+
+	restBefore, load, restAfter period
 }
 
 // spread measures how the cost of one primary is shared among the nodes of a cluster.
-func (b *bench) spread(ctx context.Context) error {
-	compareErr := b.compareLayouts(ctx) // its steps have their own time limits
-	rolesErr := steps(ctx, b.measureRoles)
-	return errors.Join(compareErr, rolesErr)
-}
-
-// compareLayouts prepares all layouts before it measures the first, so that they wait for their placement together.
-func (b *bench) compareLayouts(ctx context.Context) (err error) {
-	var measurements []func(context.Context) error
-	for _, l := range layouts {
-		if !b.wants(l.step()) {
-			continue
-		}
-		progress("spread: preparing %s", l)
-		r := &spreadRun{followedShop: b.newFollowedShop(l.step(), spreadOrders), layout: l}
-		defer func() { err = errors.Join(err, r.close()) }()
-		if err := steps(ctx, r.prepare); err != nil {
-			return fmt.Errorf("%s: %w", l, err)
-		}
-		measurements = append(measurements, func(ctx context.Context) error {
-			failure := r.measureLayout(ctx)
-			return errors.Join(failure, r.close())
-		})
+func (b *bench) spread(ctx context.Context) (err error) {
+	if !b.wants("6", "12") {
+		return nil
 	}
-	return steps(ctx, measurements...)
-}
-
-// prepare starts all servers, and shows the cluster the load.
-func (r *spreadRun) prepare(ctx context.Context) error {
-	old, err := r.baselineBinary(ctx)
-	if err != nil {
-		return err
-	}
-	if err := r.start(ctx); err != nil {
-		return err
-	}
-	const chunks = "--segment-blocks=" + spreadChunk
-	if r.cluster, err = r.follow(ctx, r.everpage, "cluster", r.nodes, chunks, "--replicas", strconv.Itoa(r.replicas)); err != nil {
-		return err
-	}
-	if r.single, err = r.follow(ctx, r.everpage, "single", 1, chunks); err != nil {
-		return err
-	}
-	if r.baseline, err = r.follow(ctx, old, "baseline", 1, chunks); err != nil {
-		return err
-	}
-	if err := r.cluster.Settled(ctx, defaultShards*r.replicas); err != nil {
-		return err
-	}
-	if err := r.runRounds(ctx, warmUpRounds); err != nil {
-		return err
-	}
-	r.placed = time.Now().Add(r.shortened(placementDelay))
-	return nil
-}
-
-func (r *spreadRun) measureLayout(ctx context.Context) error {
-	if err := retry.Sleep(ctx, time.Until(r.placed)); err != nil {
-		return err
-	}
-	if err := r.cluster.Settled(ctx, defaultShards*r.replicas); err != nil {
-		return err
-	}
-	if err := r.drain(ctx); err != nil {
-		return err
-	}
-	if r.layout == layouts[len(layouts)-1] {
-		if err := r.measureRest(ctx); err != nil {
+	r := &spreadRun{followedShop: b.newFollowedShop("spread", spreadOrders)}
+	defer func() { err = errors.Join(err, r.close()) }()
+	for _, step := range []func(context.Context) error{r.start, r.startFollowers, r.warmUp, r.measureLoad, r.addCosts, r.measureReads, r.addFixedCosts} {
+		if err := steps(ctx, step); err != nil {
 			return err
 		}
 	}
-	return r.measureLoad(ctx)
-}
-
-func (r *spreadRun) measureRest(ctx context.Context) error {
-	rest, err := r.atRest(ctx)
-	if err != nil {
-		return err
-	}
-	members, err := r.membersOf(ctx, r.cluster)
-	if err != nil {
-		return err
-	}
-	percent := func(n *served) float64 { return 100 * rest.cpu[n] / rest.seconds }
-	var leader float64
-	var others series
-	for _, m := range members {
-		if m.Leader {
-			leader = percent(m.node)
-		} else {
-			others = append(others, percent(m.node))
-		}
-	}
-	r.report.add(fmt.Sprintf("the leader of %d nodes at rest", r.nodes), "≤ 1.5 %", leader <= 1.5,
-		fmt.Sprintf("the share of one core during %.0f s, with %d replicas, an object store and an idle primary", rest.seconds, r.replicas),
-		of("leader", "%", leader), of("the other nodes", "%", others...), of("a single node", "%", percent(r.single.nodes[0])))
 	return nil
 }
 
-func (r *spreadRun) measureLoad(ctx context.Context) error {
-	load, err := r.during(ctx, "load", func() error {
-		if err := r.runRounds(ctx, spreadRounds); err != nil {
+func (r *spreadRun) startFollowers(ctx context.Context) (err error) {
+	r.pair, err = r.follow(ctx, r.everpage, "pair", 2, "--segment-blocks", spreadChunk, withoutStore, "--shards", "1", "--replicas", "1")
+	if err != nil {
+		return err
+	}
+	if err := r.startCluster(ctx, 1, 1); err != nil {
+		return err
+	}
+	for _, goal := range spreadGoals {
+		if !r.wants(strconv.Itoa(goal.nodes)) {
+			continue
+		}
+		if err := r.startCluster(ctx, goal.nodes, goal.ratio); err != nil {
+			return err
+		}
+	}
+	return r.awaitPlacement(ctx)
+}
+
+func (r *spreadRun) startCluster(ctx context.Context, nodes int, goal float64) error {
+	progress("spread: starting %s", counted(nodes, "node"))
+	name := fmt.Sprint("of", nodes)
+	c, err := r.follow(ctx, r.everpage, name, nodes, "--segment-blocks", spreadChunk)
+	if err != nil {
+		return err
+	}
+	r.clusters = append(r.clusters, &spreadCluster{servedCluster: c, goal: goal, objects: objectsIn(filepath.Join(r.dir, name))})
+	return nil
+}
+
+// awaitPlacement waits until no shard is moving.
+func (r *spreadRun) awaitPlacement(ctx context.Context) error {
+	for _, c := range r.clusters {
+		if err := c.Settled(ctx, defaultShards*min(len(c.nodes), defaultReplicas)); err != nil {
+			return err
+		}
+	}
+	return r.pair.Settled(ctx, 1)
+}
+
+// warmUp shows the clusters the load, lets them place their shards by it, and leaves them nothing to upload.
+func (r *spreadRun) warmUp(ctx context.Context) (err error) {
+	progress("spread: warming up")
+	if err := r.runBursts(ctx, warmUpBursts); err != nil {
+		return err
+	}
+	placed := time.Now().Add(r.shortened(placementDelay))
+	if err := r.drain(ctx); err != nil {
+		return err
+	}
+	if r.restBefore, err = r.atRest(ctx); err != nil {
+		return err
+	}
+	if err := retry.Sleep(ctx, time.Until(placed)); err != nil {
+		return err
+	}
+	if err := r.awaitPlacement(ctx); err != nil {
+		return err
+	}
+	return r.drain(ctx)
+}
+
+// runBursts runs rounds of the load. The nodes get the WAL of each when it is over, as fast as they can take it.
+func (r *spreadRun) runBursts(ctx context.Context, bursts int) error {
+	for range bursts {
+		if err := r.withholdWAL(ctx, func() error { return r.runRound(ctx, burstTransactions) }); err != nil {
+			return err
+		}
+		if err := r.awaitIdle(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *spreadRun) measureLoad(ctx context.Context) (err error) {
+	progress("spread: the load begins")
+	var stored []int64
+	for _, c := range r.clusters {
+		stored = append(stored, disk.Used(c.objects))
+	}
+	r.load, err = r.during(ctx, "load", func() error {
+		if err := r.runBursts(ctx, measuredBursts); err != nil {
 			return err
 		}
 		return r.drain(ctx)
@@ -160,21 +161,82 @@ func (r *spreadRun) measureLoad(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var cpu series
-	for _, n := range r.cluster.nodes {
-		cpu = append(cpu, load.cpu[n])
+	for i, c := range r.clusters {
+		c.uploaded = disk.Used(c.objects) - stored[i]
 	}
-	progress("CPU seconds: %.1f\n%s", cpu, r.cluster.nodes[0].Run(ctx, "node", "list").Stdout)
-	busiest, baseline := slices.Max(cpu), load.cpu[r.baseline.nodes[0]]
-	note := fmt.Sprintf("%.0f MB of the shop's WAL in %.0f s, until the last upload. All nodes have `--segment-blocks %s`, "+
-		"which models a database of many segments", load.wal/1e6, load.seconds, spreadChunk)
-	r.report.compare(r.layout.String()+": CPU time of the busiest node", "≤ 0.45×", busiest <= 0.45*baseline, note,
-		of("busiest", "s", busiest), of(r.baselineName(), "s", baseline), of("of this release", "s", load.cpu[r.single.nodes[0]]),
-		of("the least busy node", "s", slices.Min(cpu)), of("all nodes", "s", cpu.sum()))
-	peak, err := r.cluster.peakMiB()
-	if err != nil {
-		return err
+	r.restAfter, err = r.atRest(ctx)
+	return err
+}
+
+// restingCores returns what a node takes at rest. The calmer period counts, so that late work is not taken for a fixed cost.
+func (r *spreadRun) restingCores(n *served) float64 {
+	return min(r.restBefore.cpu[n]/r.restBefore.seconds, r.restAfter.cpu[n]/r.restAfter.seconds)
+}
+
+// beyondRest returns the CPU seconds that a node has taken in a period, less those that it would have taken at rest.
+func (r *spreadRun) beyondRest(n *served, p period) float64 {
+	return p.cpu[n] - r.restingCores(n)*p.seconds
+}
+
+// secondsPerGB returns each node's CPU time for a GB, without and with what it would have taken at rest meanwhile.
+func (r *spreadRun) secondsPerGB(c *servedCluster) (further, whole series) {
+	gb := r.load.wal / 1e9
+	for _, n := range c.nodes {
+		further = append(further, r.beyondRest(n, r.load)/gb)
+		whole = append(whole, r.load.cpu[n]/gb)
 	}
-	r.report.add(r.layout.String()+": peak memory of a node", "≤ 512 MiB", peak <= 512, "", of("peak", "MiB", peak))
+	return further, whole
+}
+
+func (r *spreadRun) addCosts(ctx context.Context) error {
+	note := fmt.Sprintf("%.0f MB of the shop's WAL arrive in %d bursts at full speed. CPU time is counted for %.0f s, until all WAL is archived "+
+		"and all pages are uploaded, and what each node takes at rest is subtracted. Clusters have %d replicas. "+
+		"All nodes have `--segment-blocks %s`, which models a database of many segments",
+		r.load.wal/1e6, measuredBursts, r.load.seconds, defaultReplicas, spreadChunk)
+	further, _ := r.secondsPerGB(r.clusters[0].servedCluster)
+	single := further[0]
+	pair, _ := r.secondsPerGB(r.pair)
+	pageless, withPages := slices.Min(pair), slices.Max(pair)
+	costs := &scalingCosts{WAL: pageless, Pages: withPages - pageless, Uploads: single - withPages}
+	for _, c := range r.clusters {
+		further, whole := r.secondsPerGB(c.servedCluster)
+		progress("seconds for a further GB: %.1f\n%s", further, c.nodes[0].Run(ctx, "node", "list").Stdout)
+		busiest := slices.Max(further)
+		costs.Clusters = append(costs.Clusters, clusterCost{Nodes: len(c.nodes), Busiest: busiest, Mean: mean(further)})
+
+		what := "the busiest node's CPU time for a further GB: " + counted(len(c.nodes), "node")
+		ours := of("busiest", "s", busiest)
+		withRest, uploaded := of("with the cost at rest", "s", slices.Max(whole)), of("uploaded", "MB", float64(c.uploaded)/1e6)
+		if len(c.nodes) == 1 {
+			r.report.add(what, "", true, note, ours, withRest, uploaded)
+			continue
+		}
+		r.report.compare(what, "≤ "+factor(c.goal), busiest <= c.goal*single, note, ours, of("a single node", "s", single),
+			withRest, uploaded, of("the mean node", "s", mean(further)), of("the least busy", "s", slices.Min(further)))
+	}
+	r.report.section("spread").Scaling = costs
+	return nil
+}
+
+// addFixedCosts reports the CPU time at rest, and the memory.
+func (r *spreadRun) addFixedCosts(context.Context) error {
+	note := fmt.Sprintf("the share of one core, in the calmer of two periods of %.0f s with an idle primary", r.restAfter.seconds)
+	for _, c := range r.clusters {
+		var percent series
+		for _, n := range c.nodes {
+			percent = append(percent, 100*r.restingCores(n))
+		}
+		goal := ""
+		if len(c.nodes) == 6 {
+			goal = "≤ 1.5 %"
+		}
+		name, busiest := counted(len(c.nodes), "node"), slices.Max(percent)
+		r.report.add("the busiest node at rest: "+name, goal, busiest <= 1.5, note, of("busiest", "%", busiest), of("the mean node", "%", mean(percent)))
+		peak, err := c.peakMiB()
+		if err != nil {
+			return err
+		}
+		r.report.add("peak memory of a node: "+name, "≤ 512 MiB", peak <= 512, "", of("peak", "MiB", peak))
+	}
 	return nil
 }
