@@ -3,7 +3,6 @@ package stream
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"fmt"
 	"path"
 	"path/filepath"
@@ -47,7 +46,7 @@ func ReadFiles(ctx context.Context, c *Conn, known map[string][]byte) (ServerFil
 // ReadCheckedFiles is like ReadFiles with a check for the lines of pg_hba.conf, which is used if the role cannot ask
 // the server whether they are valid.
 func ReadCheckedFiles(ctx context.Context, c *Conn, known map[string][]byte, checkHBA func(pg.HBALine, pg.Major) error) (ServerFiles, error) {
-	r := fileReader{c: c, known: known, checkHBA: checkHBA, out: ServerFiles{Files: map[string][]byte{}}}
+	r := fileReader{c: c, known: known, checkHBA: checkHBA, out: ServerFiles{Files: map[string][]byte{}}, fetched: map[string]fetchedFile{}}
 	// Paths and values are bytes: in this encoding the server sends them as they are. ALTER DATABASE SET role must not
 	// take away the privileges of the role that logged in.
 	if _, err := c.rows(ctx, "SET client_encoding = 'SQL_ASCII'; SET role = none"); err != nil {
@@ -69,25 +68,24 @@ type fileReader struct {
 	out    ServerFiles
 	report pg.Report
 	data   string // the server's data directory
-	timed  bool   // the role may ask when a file was changed
+
+	may     filePrivileges
+	fetched map[string]fetchedFile // by absolute path
 
 	hba      *serverHBA
 	checkHBA func(pg.HBALine, pg.Major) error
 }
 
-func (r *fileReader) all(ctx context.Context) error {
+func (r *fileReader) all(ctx context.Context) (err error) {
+	if r.may, err = askFilePrivileges(ctx, r.c); err != nil {
+		return err
+	}
 	settings, err := r.settingsInForce(ctx)
 	if err != nil {
 		return err
 	}
 	r.report = settings.report()
-	row, err := r.c.row(ctx, `SELECT pg_has_role('pg_read_all_settings', 'usage') AND has_function_privilege('pg_read_binary_file(text,bigint,bigint,boolean)', 'execute'),
-		has_function_privilege('pg_stat_file(text,boolean)', 'execute')`, 2)
-	if err != nil {
-		return err
-	}
-	r.timed = string(row[1]) == "t"
-	if string(row[0]) == "t" {
+	if r.may.allSettings && r.may.readFiles {
 		err = r.files(ctx, settings)
 	} else {
 		r.settingsOnly(settings)
@@ -113,17 +111,15 @@ func FilesLoaded(ctx context.Context, c *Conn) (pg.Timestamp, error) {
 
 // files reads the files themselves.
 func (r *fileReader) files(ctx context.Context, settings *serverSettings) error {
-	row, err := r.c.row(ctx, "SELECT current_setting('data_directory'), current_setting('config_file'), current_setting('hba_file'), current_setting('ident_file')", 4)
-	if err != nil {
-		return err
-	}
-	r.data = string(row[0])
-	if err := r.expandedHBA(ctx, string(row[2])); err != nil {
+	r.data = settings.rows["data_directory"].value
+	mainFile := settings.rows["config_file"].value
+	places := map[string]string{hbaConf: settings.rows["hba_file"].value, identConf: settings.rows["ident_file"].value}
+	if err := r.expandedHBA(ctx, places[hbaConf]); err != nil {
 		return err
 	}
 	list := []string{autoConf}
 	for p := range r.known {
-		if path.Ext(p) == ".conf" { // keys and certificates stay those of the base backup
+		if path.Ext(p) == ".conf" && p != pg.ReportFile { // keys and certificates stay those of the base backup
 			list = append(list, p)
 		}
 	}
@@ -152,19 +148,19 @@ func (r *fileReader) files(ctx context.Context, settings *serverSettings) error 
 			}
 		}
 	}
-	if p, _ := r.below(string(row[1])); p == mainConf {
+	if p, _ := r.below(mainFile); p == mainConf {
 		list = append(list, p)
 	} else { // as Debian has it
 		lines := settings.lines(func(s pg.ReportedSetting) bool {
 			p, _ := r.below(s.Origin)
 			return p != autoConf
 		})
-		r.out.Files[mainConf] = fmt.Appendf(nil, "# What %q and the files that it includes set.\n%s", row[1], lines)
+		r.out.Files[mainConf] = fmt.Appendf(nil, "# What %q and the files that it includes set.\n%s", mainFile, lines)
 	}
-	for i, name := range []string{hbaConf, identConf} {
-		if p, _ := r.below(string(row[2+i])); p != name {
+	for _, name := range []string{hbaConf, identConf} {
+		if p, _ := r.below(places[name]); p != name {
 			list = slices.DeleteFunc(list, func(p string) bool { return p == name }) // the server does not use that one
-			if err := r.read(ctx, string(row[2+i]), name); err != nil {
+			if err := r.read(ctx, places[name], name); err != nil {
 				return err
 			}
 		}
@@ -189,43 +185,30 @@ func (r *fileReader) below(p string) (string, bool) {
 	return rel, ok && filepath.IsLocal(rel)
 }
 
-// read reads one file. One that the role can't have stays as it is known, and so does one that was changed since the server loaded its configuration: the change is not in
-// force yet. The time of a change has whole seconds.
+// read captures one file. One that the role cannot read stays as it is known, and so does one that was changed since the
+// server loaded its configuration: that change is not in force yet.
 func (r *fileReader) read(ctx context.Context, from, name string) error {
-	changed := "false"
-	if r.timed {
-		changed = fmt.Sprintf("coalesce((pg_stat_file(%s, true)).modification > pg_conf_load_time(), false)", quoteLiteral(from))
-	}
-	rows, err := r.c.rows(ctx, fmt.Sprintf("SELECT encode(pg_read_binary_file(%s, 0, %d, true), 'hex'), %s", quoteLiteral(from), maxConfFile+1, changed))
-	if err != nil && sqlState(err) == "" {
+	f, err := r.fetch(ctx, from)
+	previous, known := r.known[name]
+	switch {
+	case err != nil && sqlState(err) == "":
 		return err
-	}
-	if err != nil || len(rows) != 1 || len(rows[0]) != 2 {
+	case err != nil:
 		r.out.Partly = true
-		return nil
-	}
-	if string(rows[0][1]) == "t" {
+	case f.changed:
 		r.report.Unloaded = append(r.report.Unloaded, name)
-		if b, was := r.known[name]; was {
-			r.out.Files[name] = b
+		if known {
+			r.out.Files[name] = previous
 		}
-		return nil
-	}
-	if rows[0][0] == nil {
-		if _, was := r.known[name]; was {
+	case !f.exists:
+		if known {
 			r.out.Files[name] = nil
 		}
-		return nil
-	}
-	b, err := hex.DecodeString(string(rows[0][0]))
-	if err != nil {
-		return fmt.Errorf("%s: %w", from, err)
-	}
-	if len(b) > maxConfFile {
+	case len(f.content) > maxConfFile:
 		r.out.Partly = true
-		return nil
+	default:
+		r.out.Files[name] = append([]byte{}, f.content...)
 	}
-	r.out.Files[name] = append([]byte{}, b...)
 	return nil
 }
 

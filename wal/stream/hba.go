@@ -2,7 +2,6 @@ package stream
 
 import (
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -76,10 +75,15 @@ type serverHBA struct {
 
 func (s *serverHBA) query(sql string) ([][][]byte, error) {
 	rows, err := s.r.c.rows(s.ctx, sql)
+	s.noteFailure(err)
+	return rows, err
+}
+
+// noteFailure records an error, unless it is the server's refusal.
+func (s *serverHBA) noteFailure(err error) {
 	if err != nil && sqlState(err) == "" {
 		s.failed = err
 	}
-	return rows, err
 }
 
 func (s *serverHBA) ReadFile(name string) ([]byte, error) {
@@ -87,22 +91,19 @@ func (s *serverHBA) ReadFile(name string) ([]byte, error) {
 	if relative, ok := s.r.below(name); ok {
 		s.inside = append(s.inside, relative)
 	}
-	changed := "false"
-	if s.r.timed {
-		changed = fmt.Sprintf("(pg_stat_file(%s, true)).modification > pg_conf_load_time()", quoteLiteral(name))
-	}
-	rows, err := s.query(fmt.Sprintf("SELECT encode(pg_read_binary_file(%s, 0, %d, true), 'hex'), %s", quoteLiteral(name), maxConfFile+1, changed))
+	f, err := s.r.fetch(s.ctx, name)
 	switch {
 	case err != nil:
+		s.noteFailure(err)
 		return nil, err
-	case len(rows) != 1 || len(rows[0]) != 2 || len(rows[0][0]) > 2*maxConfFile:
+	case len(f.content) > maxConfFile:
 		return nil, errors.New("the file is too large")
-	case rows[0][0] == nil:
+	case !f.exists:
 		s.absent = append(s.absent, name)
 		return nil, fs.ErrNotExist
 	}
-	s.changed = s.changed || string(rows[0][1]) == "t"
-	return hex.DecodeString(string(rows[0][0]))
+	s.changed = s.changed || f.changed
+	return f.content, nil
 }
 
 func (s *serverHBA) List(dir string) (names []string, err error) {

@@ -86,9 +86,8 @@ func (s *serverSettings) add(name, value, origin string) {
 
 // writtenSettings reads pg_file_settings, which shows the files as they are now, loaded or not.
 func (r *fileReader) writtenSettings(ctx context.Context) (map[string]pg.ReportedSetting, error) {
-	may, err := r.c.row(ctx, "SELECT has_table_privilege('pg_file_settings', 'select') AND has_function_privilege('pg_show_all_file_settings()', 'execute')", 1)
-	if err != nil || string(may[0]) != "t" {
-		return nil, err
+	if !r.may.fileSettings {
+		return nil, nil
 	}
 	rows, err := r.c.rows(ctx, "SELECT name, setting, sourcefile FROM pg_file_settings WHERE name IS NOT NULL ORDER BY seqno")
 	if err != nil {
@@ -172,9 +171,8 @@ var customArgument = regexp.MustCompile(`"(?:-c" "|-c|--)([\w-]+\.[\w.-]+)=`)
 
 // customArguments returns the names of the custom settings on the server's command line, if the role may read files.
 func (r *fileReader) customArguments(ctx context.Context) (names []string, err error) {
-	may, err := r.c.row(ctx, "SELECT has_function_privilege('pg_read_binary_file(text,bigint,bigint,boolean)', 'execute')", 1)
-	if err != nil || string(may[0]) != "t" {
-		return nil, err
+	if !r.may.readFiles {
+		return nil, nil
 	}
 	row, err := r.c.row(ctx, fmt.Sprintf("SELECT encode(pg_read_binary_file('postmaster.opts', 0, %d, true), 'hex')", maxConfFile), 1)
 	if err != nil {

@@ -18,9 +18,9 @@ type sortTrial struct {
 }
 
 // update repeats the trial if the server has restarted or reloaded, or uses other locales. A role that may not read the
-// catalogs gets a trial without samples.
+// catalogs gets a trial without samples. The connection's client encoding must be SQL_ASCII.
 func (t *sortTrial) update(ctx context.Context, conn *stream.Conn, of loadedFiles) error {
-	if _, err := conn.Query(ctx, "SET search_path = pg_catalog; SET client_encoding = 'SQL_ASCII'; SET jit = off"); err != nil {
+	if _, err := conn.Query(ctx, "SET search_path = pg_catalog"); err != nil {
 		return err
 	}
 	server := sortorder.Server{Major: conn.Major(), Query: conn.Query}
@@ -30,6 +30,9 @@ func (t *sortTrial) update(ctx context.Context, conn *stream.Conn, of loadedFile
 	}
 	if of == t.of && slices.Equal(candidates, t.candidates) {
 		return nil
+	}
+	if _, err := conn.Query(ctx, "SET jit = off"); err != nil {
+		return err
 	}
 	result, err := server.Try(ctx, candidates)
 	if err != nil {
@@ -65,6 +68,9 @@ func TrySortOrder(ctx context.Context, via stream.Connector, conninfo string) st
 		return ""
 	}
 	defer conn.Close()
+	if _, err := conn.Query(ctx, "SET client_encoding = 'SQL_ASCII'"); err != nil {
+		return ""
+	}
 	var t sortTrial
 	if err := t.update(ctx, conn, loadedFiles{}); err != nil {
 		return ""

@@ -29,7 +29,7 @@ import (
 var recipe embed.FS
 
 var queryFiles = []string{
-	"wal/stream/files.go", "wal/stream/grants.go", "wal/stream/hba.go", "wal/stream/hbareject.go", "wal/stream/plan.go",
+	"wal/stream/fileaccess.go", "wal/stream/files.go", "wal/stream/grants.go", "wal/stream/hba.go", "wal/stream/hbareject.go", "wal/stream/plan.go",
 	"wal/stream/recovery.go", "wal/stream/report.go", "cmd/sortorder/server.go",
 }
 

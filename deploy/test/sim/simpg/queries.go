@@ -39,7 +39,9 @@ var replicationHandlers = []handler{
 
 var sqlHandlers = []handler{
 	{pattern("SHOW …"), (*session).show},
-	{pattern("SET search_path = pg_catalog; SET client_encoding = 'SQL_ASCII'; SET jit = off"), (*session).set},
+	{pattern("SET search_path = pg_catalog"), (*session).set},
+	{pattern("SET client_encoding = 'SQL_ASCII'"), (*session).set},
+	{pattern("SET jit = off"), (*session).set},
 	{pattern("SELECT pg_replication_slot_advance('…', '…')"), (*session).advanceSlot},
 	{pattern("SELECT (extract(epoch FROM pg_conf_load_time() - '2000-01-01 00:00:00+00') * 1000000)::bigint"), (*session).loadTime},
 
