@@ -96,14 +96,29 @@ func asynchronousFaults(r *Report) []Fault {
 	if !known || needsNodes(r, setting) || !slices.ContainsFunc(mountsOf(r), mount.isSmallPrimary) {
 		return nil
 	}
-	var names []string
-	for _, n := range r.Status.GetNodes() {
-		names = append(names, `"`+n.Name+`"`)
-	}
-	quorum := fmt.Sprintf("ANY %d (%s)", min(2, (len(names)+1)/2), strings.Join(names, ", "))
 	return []Fault{{
 		Fault: "the commits of the mounted primary do not wait for the nodes", warning: true,
 		Cause: fmt.Sprintf("synchronous_standby_names is '%s', so a take-over could lose the last ones", setting),
-		Cure:  "while the nodes stream, run on the primary: " + setStandbyNames(quorum),
+		Cure:  "while the nodes stream, run on the primary: " + setStandbyNames(suggestedQuorum(r.Status.GetNodes())),
 	}}
+}
+
+// suggestedQuorum names at most three nodes, since each named one streams from the primary. It prefers those that do
+// so already.
+func suggestedQuorum(nodes []*pb.NodeStatus) string {
+	var direct, fed, down []string
+	for _, n := range nodes {
+		name := `"` + n.Name + `"`
+		switch {
+		case !n.Alive:
+			down = append(down, name)
+		case Feeder(nodes, n.FollowMessage) != "":
+			fed = append(fed, name)
+		default:
+			direct = append(direct, name)
+		}
+	}
+	names := slices.Concat(direct, fed, down)
+	names = names[:min(len(names), 3)]
+	return fmt.Sprintf("ANY %d (%s)", (len(names)+1)/2, strings.Join(names, ", "))
 }

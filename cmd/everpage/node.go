@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/doctor"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -43,6 +44,7 @@ the node with "everpage serve --join". To take one out, drain it and then remove
 replicas on the node, and JOINING the number that it is still receiving. INGEST is the state of its
 WAL stream. DURABLE and READABLE are the LSNs up to which it has flushed WAL and can serve pages.
 WRITES is the share of the recent page changes that it stores, and SIZE the size of its page store.
+FEEDER is the node from which it takes its WAL, if it does not stream from the primary.
 
 In a cluster with named sources, SHARDS, JOINING and SIZE cover all sources, and SOURCES counts the
 named sources that a node hosts. The other columns are about the source default. With --source,
@@ -58,7 +60,7 @@ only that source's nodes and figures are listed.`,
 				}
 				v := nodesView{Cluster: st.Cluster, Leader: st.Leader, Nodes: []nodeView{}}
 				for _, n := range st.Nodes {
-					v.Nodes = append(v.Nodes, nodeJSON(n))
+					v.Nodes = append(v.Nodes, nodeJSON(n, st.Nodes))
 				}
 				if g.source == "" {
 					all, err := listUnlessSole(ctx, admin)
@@ -135,6 +137,7 @@ type nodeView struct {
 	Writes   float64  `json:"write_share"`
 	Follow   string   `json:"follow,omitempty"`
 	Message  string   `json:"message,omitempty"`
+	Feeder   string   `json:"feeder,omitempty"`
 	Durable  pg.LSN   `json:"durable_lsn"`
 	Readable pg.LSN   `json:"readable_lsn"`
 	Version  string   `json:"version,omitempty"`
@@ -170,12 +173,12 @@ func (v *nodesView) countSources(sources []*pb.SourceStatus) {
 	}
 }
 
-func nodeJSON(n *pb.NodeStatus) nodeView {
+func nodeJSON(n *pb.NodeStatus, all []*pb.NodeStatus) nodeView {
 	return nodeView{
 		Name: n.Name, ID: n.Id, Address: n.Address, Zone: n.Zone, State: n.State, Alive: n.Alive, Leader: n.Leader, Voter: n.Voter,
 		Full: n.FullShards, Joining: n.JoiningShards, Writes: n.WriteShare,
 		Follow: n.FollowState, Message: n.FollowMessage, Durable: pg.LSN(n.DurableLsn), Readable: pg.LSN(n.ReadableLsn),
-		Version: n.Version, Uptime: n.UptimeSeconds,
+		Version: n.Version, Uptime: n.UptimeSeconds, Feeder: doctor.Feeder(all, n.FollowMessage),
 		Store: n.StoreBytes, Spool: n.SpoolBytes, Free: n.DiskFreeBytes, Memory: n.RssBytes, Warnings: append([]string{}, n.Warnings...),
 	}
 }
@@ -207,6 +210,12 @@ func printNodes(w io.Writer, v nodesView) error {
 	rows[0] = append(rows[0], "WRITES", "SIZE")
 	for i, n := range v.Nodes {
 		rows[i+1] = append(rows[i+1], fmt.Sprintf("%.0f%%", 100*n.Writes), pg.PrettySize(int64(n.Store)))
+	}
+	if slices.ContainsFunc(v.Nodes, func(n nodeView) bool { return n.Feeder != "" }) {
+		rows[0] = append(rows[0], "FEEDER")
+		for i, n := range v.Nodes {
+			rows[i+1] = append(rows[i+1], n.Feeder)
+		}
 	}
 	return columns(w, rows...)
 }

@@ -259,7 +259,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	if f.Major != 0 {
 		add("server", fmt.Sprintf("PostgreSQL %d, system identifier %d, timeline %d", f.Major, f.SystemIdentifier, f.Timeline))
 	}
-	add("slot", f.Slot)
+	if doctor.Feeder(st.Nodes, f.Message) == "" {
+		add("slot", f.Slot)
+	}
 	lsn := func(name string, at uint64) {
 		text := pg.LSN(at).String()
 		if at != 0 && f.PrimaryLsn > at {

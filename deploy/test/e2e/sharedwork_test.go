@@ -11,9 +11,9 @@ import (
 )
 
 type nodeShare struct {
-	Name, Address, Message string
-	Writes                 float64 `json:"write_share"`
-	Spool                  int64   `json:"spool_bytes"`
+	Name, Feeder string
+	Writes       float64 `json:"write_share"`
+	Spool        int64   `json:"spool_bytes"`
 }
 
 // Of four nodes, two have slots. Each of the others has its own feeder and keeps no archived WAL. They share the archiving.
@@ -40,7 +40,11 @@ func TestNodesShareTheWAL_Slow(t *testing.T) {
 	s.MustSQL(t, "postgres", randomTable("t", 1000))
 	eventually(t, "each node has its own feeder", func() (bool, string) {
 		l := list()
-		return strings.HasSuffix(l[2].Message, l[0].Address) && strings.HasSuffix(l[3].Message, l[1].Address), fmt.Sprintf("%+v", l)
+		return l[2].Feeder == l[0].Name && l[3].Feeder == l[1].Name, fmt.Sprintf("%+v", l)
+	})
+	eventually(t, "a fed node claims neither a slot nor to know the primary's position", func() (bool, string) {
+		status := nodes[3].Must(t, "status")
+		return !strings.Contains(status, "\nslot ") && !strings.Contains(status, "\nprimary at "), status
 	})
 	eventually(t, "the spools are small, and the shares add up", func() (bool, string) {
 		l := list()

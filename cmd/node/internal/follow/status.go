@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -84,7 +85,7 @@ type Status struct {
 	Timeline         pg.TimelineID
 	Slot             string
 
-	PrimaryEnd pg.LSN // last reported end of the primary's WAL
+	PrimaryEnd pg.LSN // last reported end of the primary's WAL; 0 while another node feeds this one
 	Received   pg.LSN
 	Durable    pg.LSN // synced in the spool; only this may be acknowledged
 	Readable   pg.LSN // every record that ends at or below it is ingested
@@ -123,7 +124,10 @@ func (f *Follower) Status() Status {
 		}
 	}
 	if w := f.feeding.Load(); w != nil {
-		s.Received, s.Durable, s.PrimaryEnd = w.spool.Written(), w.spool.Durable(), w.receiver.Status().ServerEnd
+		s.Received, s.Durable = w.spool.Written(), w.spool.Durable()
+		if !strings.HasPrefix(s.Message, survey.FedFrom) { // otherwise the report dates from when the node had a slot
+			s.PrimaryEnd = w.receiver.Status().ServerEnd
+		}
 		if j := bestJudgment(w.receiver.Status().Err); j != nil && s.State == StateStopped {
 			s.Remedy = j.remedy()
 		}

@@ -1,0 +1,21 @@
+package doctor
+
+import (
+	"slices"
+	"strings"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// Feeder returns the name of the node from which another takes its WAL, given the message of that one's state. It is
+// empty if there is none, and an address if the status does not list it.
+func Feeder(nodes []*pb.NodeStatus, message string) string {
+	address, fed := strings.CutPrefix(message, "from node ")
+	if !fed {
+		return ""
+	}
+	if i := slices.IndexFunc(nodes, func(n *pb.NodeStatus) bool { return n.Address == address }); i >= 0 {
+		return nodes[i].Name
+	}
+	return address
+}
