@@ -107,7 +107,9 @@ func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Op
 	hydrate := make(chan os.Signal, 1)
 	signal.Notify(hydrate, syscall.SIGUSR1)
 	defer signal.Stop(hydrate)
-	return mountserver.Run(ctx, mountserver.Options{Options: o, Origin: from, Client: client, Hydrate: hydrate, Output: os.Stdout})
+	return mountserver.Run(ctx, mountserver.Options{
+		Options: o, Origin: from, Client: client, Hydrate: hydrate, Output: os.Stdout, TuneThreads: mayTuneThreads(),
+	})
 }
 
 // serverUser is an account by its name, its number or UID:GID, or the owner of a directory.

@@ -14,6 +14,7 @@ import (
 	"everpage/backup/store"
 	"everpage/cmd/everpage/internal/retain"
 	"everpage/cmd/everpage/internal/routine"
+	"everpage/cmd/internal/threads"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 )
@@ -132,7 +133,9 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 			if err := credentials.use(c.Store); err != nil {
 				return err
 			}
-			addSpareThreads()
+			if mayTuneThreads() {
+				threads.TuneNode()
+			}
 			limitMemory(memory)
 			if !cmd.Flags().Changed("memory") && memory == defaultMemory {
 				adaptMemoryLimit()

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/threads"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"
@@ -35,6 +36,8 @@ type Options struct {
 	Client  *pageapi.Client  // is bound to the overlay's source
 	Hydrate <-chan os.Signal // receives when all pages are to be fetched
 	Output  io.Writer        // gets the lines that the supervisor reads
+
+	TuneThreads bool // see threads.TuneMount
 }
 
 // server is a mounted overlay.
@@ -76,6 +79,9 @@ func Run(ctx context.Context, o Options) error {
 	fs, err := fusefs.Mount(ctx, pages, o.Options)
 	if err != nil {
 		return err
+	}
+	if o.TuneThreads {
+		threads.TuneMount()
 	}
 	s := &server{Options: o, dir: fs.Dir(), nodes: nodes, budget: limit}
 	if limit != nil {

@@ -17,6 +17,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
+	"everpage/cmd/internal/threads"
 	"everpage/cmd/node/internal/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -215,6 +216,7 @@ func (p *pages) CachedPage(at pageapi.Position, key pg.PageKey, dst []byte) bool
 }
 
 func (p *pages) Page(ctx context.Context, at pageapi.Position, key pg.PageKey, dst []byte) error {
+	threads.NoteRequest()
 	p.read(key, at.LSN)
 	return p.named(p.store.Page(ctx, at.Branch, key, at.LSN, dst))
 }
