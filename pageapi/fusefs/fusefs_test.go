@@ -18,11 +18,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // The overlay of these tests has one relation, none of whose pages is local.
@@ -38,9 +40,13 @@ type remotePages struct {
 	hung  sync.RWMutex // is held while the nodes do not respond
 }
 
-func (r *remotePages) ReadBlocks(_ context.Context, _ pg.RelFork, first pg.BlockNumber, _ pg.LSN, dst []byte) error {
+func (r *remotePages) ReadBlocks(ctx context.Context, _ pg.RelFork, first pg.BlockNumber, _ pg.LSN, dst []byte) error {
 	r.reads.Add(1)
-	r.hung.RLock()
+	for !r.hung.TryRLock() {
+		if err := retry.Sleep(ctx, 20*time.Millisecond); err != nil {
+			return err
+		}
+	}
 	defer r.hung.RUnlock()
 	if r.down.Load() {
 		return errors.New("no node responds")

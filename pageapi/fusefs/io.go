@@ -4,6 +4,7 @@ package fusefs
 
 import (
 	"io"
+	"os"
 	"slices"
 	"sync"
 	"syscall"
@@ -101,11 +102,25 @@ func (t *tree) Flush(<-chan struct{}, *fuse.FlushIn) fuse.Status { return fuse.E
 
 // Read implements fuse.RawFileSystem.
 func (t *tree) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
-	n, err := t.node(in.NodeId).file.ReadAt(buf, int64(in.Offset))
+	f := t.node(in.NodeId).file
+	read := f.ReadAt
+	if t.fs.o.Wait == 0 && isReadAhead(in) {
+		read = f.ReadAhead
+	}
+	n, err := read(buf, int64(in.Offset))
 	if err != nil && err != io.EOF {
 		return nil, status(err)
 	}
 	return fuse.ReadResultData(buf[:n]), fuse.OK
+}
+
+// isReadAhead reports whether the kernel tolerates the failure of a read. It then requests each page of memory that a
+// process needs by itself.
+//
+// Such a read must not wait for as long as the nodes are away. The kernel keeps all of its pages locked, including local
+// ones, and a write to one of them holds up all writes to the file.
+func isReadAhead(in *fuse.ReadIn) bool {
+	return int(in.Size) > os.Getpagesize() && in.Flags&unix.O_DIRECT == 0
 }
 
 // Write implements fuse.RawFileSystem. A write that was stored only in part fails.

@@ -108,6 +108,27 @@ func TestWaitingReadsDelayNothingElse(t *testing.T) {
 	await(t, "a local file is read and written", done.Load)
 }
 
+// The kernel locks the pages that it reads ahead, which must not keep a local one from being used during an outage.
+func TestWaitingReadReleasesItsNeighbors(t *testing.T) {
+	f := newFixture(t).create(t)
+	second := remoteTable()[pg.BlockSize : 2*pg.BlockSize]
+	must(t, writeAt(f.mounted(table), second, pg.BlockSize))
+	f.remount(t)
+	var users sync.WaitGroup
+	defer users.Wait()
+	f.hung.Lock()
+	defer f.hung.Unlock()
+	users.Go(func() { wantContent(t, f.mounted(table), remoteTable()) })
+	await(t, "the read waits for the nodes", func() bool { return f.reads.Load() > 0 })
+	var done atomic.Bool
+	users.Go(func() {
+		wantError(t, "write", writeAt(f.mounted(table), second, pg.BlockSize), nil)
+		done.Store(true)
+	})
+	await(t, "the local page is written", done.Load)
+	time.Sleep(6 * time.Second) // the kernel's second request must not time out as well
+}
+
 func TestAttributesOfRemoteFiles(t *testing.T) {
 	f := newFixture(t).create(t)
 	stat := func() (st unix.Statx_t) {

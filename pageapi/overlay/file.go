@@ -23,15 +23,16 @@ type File struct {
 	failed  error    // why no sync can succeed any more
 	durable *pageMap // as it is on disk; nil: it is not
 
-	mu    sync.RWMutex
-	path  string       // changes under dir.mu, too
-	gone  bool         // it has no name any more
-	users atomic.Int32 // for whom local stays open
-	local file         // the overlay's file
-	made  bool         // there is one
-	seg   segment
-	pages *pageMap // nil: all is local
-	dirty bool     // pages are not as in durable
+	mu         sync.RWMutex
+	path       string       // changes under dir.mu, too
+	inMainFork bool         // path is that of a relation's main fork
+	gone       bool         // it has no name any more
+	users      atomic.Int32 // for whom local stays open
+	local      file         // the overlay's file
+	made       bool         // there is one
+	seg        segment
+	pages      *pageMap // nil: all is local
+	dirty      bool     // pages are not as in durable
 
 	head *pageHead // see writePart; nil: none
 
@@ -51,6 +52,14 @@ func (f *File) Path() string {
 	return f.path
 }
 
+// setPath classifies the name once, which would otherwise be a noticeable part of each read and write. f.mu is held,
+// unless the File is new.
+func (f *File) setPath(p string) {
+	s, ok := f.dir.rels.segmentOf(p)
+	f.path = p
+	f.inMainFork = ok && s.Fork == pg.MainFork
+}
+
 func (f *File) isGone() bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -67,8 +76,11 @@ func (f *File) nextRun(from, end pg.BlockNumber) run {
 // blockAt returns the block that contains an offset.
 func blockAt(offset int64) pg.BlockNumber { return pg.BlockNumber(offset / pg.BlockSize) }
 
-// ReadAt implements io.ReaderAt. A short read occurs only at the end of the file, with io.EOF.
-func (f *File) ReadAt(dst []byte, offset int64) (int, error) {
+// ReadAt implements io.ReaderAt. A short read occurs only at the end of the file, with io.EOF. The caller cannot
+// cancel it, because any signal to a server's process would do so.
+func (f *File) ReadAt(dst []byte, offset int64) (int, error) { return f.read(f.dir.ctx, dst, offset) }
+
+func (f *File) read(ctx context.Context, dst []byte, offset int64) (int, error) {
 	if err := f.hold(); err != nil {
 		return 0, err
 	}
@@ -86,7 +98,7 @@ func (f *File) ReadAt(dst []byte, offset int64) (int, error) {
 	defer f.dir.fetches.begin().Done()
 	n, missing, err := f.readAvailable(dst, offset)
 	for _, r := range missing {
-		if err := f.readMissing(dst[:n], offset, r, &request); err != nil {
+		if err := f.readMissing(ctx, dst[:n], offset, r, &request); err != nil {
 			return 0, err
 		}
 	}
@@ -136,9 +148,8 @@ func (f *File) readLocal(dst []byte, offset int64) error {
 	return nil
 }
 
-// readMissing reads a run into its part of dst, which is the file from offset on. What is written meanwhile wins. The
-// caller cannot cancel it, because any signal to a server's process would do so.
-func (f *File) readMissing(dst []byte, offset int64, r run, request *readRequest) error {
+// readMissing reads a run into its part of dst, which is the file from offset on. What is written meanwhile wins.
+func (f *File) readMissing(ctx context.Context, dst []byte, offset int64, r run, request *readRequest) error {
 	first, n := r.first, r.n
 	from, to := int64(first)*pg.BlockSize-offset, int64(first+n)*pg.BlockSize-offset // in dst
 	part := dst[max(from, 0):min(to, int64(len(dst)))]
@@ -146,7 +157,7 @@ func (f *File) readMissing(dst []byte, offset int64, r run, request *readRequest
 	if len(part) < int(n)*pg.BlockSize {
 		pages = make([]byte, int(n)*pg.BlockSize)
 	}
-	fetchErr := f.readRun(f.dir.ctx, r, pages, request)
+	fetchErr := f.readRun(ctx, r, pages, request)
 	if len(pages) != len(part) {
 		copy(part, pages[max(-from, 0):])
 	}

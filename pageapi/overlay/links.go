@@ -91,7 +91,8 @@ func (d *Dir) addName(f *File, p string) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.path, f.gone = p, false
+	f.setPath(p)
+	f.gone = false
 	f.noteResident()
 }
 

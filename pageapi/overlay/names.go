@@ -44,7 +44,8 @@ func (d *Dir) file(p string) (*File, error) {
 		f.refs++
 		return f, nil
 	}
-	f := &File{dir: d, uses: new(pageUses), path: p, refs: 1}
+	f := &File{dir: d, uses: new(pageUses), refs: 1}
+	f.setPath(p)
 	if s, blocks, ok := d.lives(p); ok {
 		f.seg, f.pages = s, newPageMap(blocks)
 		if d.saved[s] || d.ends.of[s] == mapped {
@@ -241,7 +242,8 @@ func (d *Dir) Create(p string, mode uint32, uid, gid int) (*File, error) {
 	if err := give(local, mode, uid, gid); err != nil {
 		return nil, errors.Join(err, local.Close(), d.disk.remove(d.place(p)))
 	}
-	f := &File{dir: d, uses: new(pageUses), path: p, refs: 1, local: local, made: true}
+	f := &File{dir: d, uses: new(pageUses), refs: 1, local: local, made: true}
+	f.setPath(p)
 	d.opened.add(f)
 	d.files[p] = f
 	return f, nil
@@ -327,7 +329,7 @@ func (d *Dir) forget(p string, f *File) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if other, ok := f.links.remove(p); ok {
-		f.path = other
+		f.setPath(other)
 		return
 	}
 	f.gone = true

@@ -175,8 +175,10 @@ type Dir struct {
 	sizes       Sizes // beyond which no page is read at the base; nil until the base has moved
 	indexSize   int64 // of a differenceFile
 	// readBase is where pages are read. It is ahead of base while reads at the old base are still under way.
-	readBase atomic.Pointer[Base]
-	fetches  fetches
+	readBase    atomic.Pointer[Base]
+	fetches     fetches
+	readAheads  readAheads
+	remoteReads atomic.Int32 // calls of readRemote that are under way
 
 	mu          sync.Mutex // before that of a File
 	files       map[string]*File

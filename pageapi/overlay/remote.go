@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"runtime"
 	"slices"
 	"syscall"
 	"time"
@@ -100,6 +101,8 @@ func (d *Dir) cacheable(state byte) bool { return d.atOrigin(state) == d.atOrigi
 // readRemote reads the nodes' pages at the position that belongs to a state.
 func (f *File) readRemote(ctx context.Context, state byte, first pg.BlockNumber, dst []byte) error {
 	d := f.dir
+	d.remoteReads.Add(1)
+	defer d.endRemoteRead()
 	if d.atOrigin(state) {
 		return datadir.ReadPages(ctx, d.pages, f.seg.RelFork, f.seg.first()+first, d.origin.LSN, d.origin.Checksums, dst)
 	}
@@ -108,6 +111,15 @@ func (f *File) readRemote(ctx context.Context, state byte, first pg.BlockNumber,
 		blocks[i] = first + pg.BlockNumber(i)
 	}
 	return d.readAtBase(ctx, f.seg, blocks, dst, nil)
+}
+
+// endRemoteRead makes sure that the responses to other reads are noticed. The caller's thread may be the one that has
+// polled the network, and in a mount it is about to block until the next FUSE request. Go would then take 10 ms or more
+// to let another thread poll, but a yield wakes one at once.
+func (d *Dir) endRemoteRead() {
+	if d.remoteReads.Add(-1) > 0 {
+		runtime.Gosched()
+	}
 }
 
 // readAtBase reads the nodes' pages for blocks of a file.

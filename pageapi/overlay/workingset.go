@@ -67,8 +67,12 @@ func (u *pageUses) newestLSN() pg.LSN {
 
 // isEvictable reports whether the file is in a main fork, and the overlay evicts.
 func (f *File) isEvictable() bool {
-	_, ok := f.dir.evictableFile(f.Path())
-	return ok
+	if !f.dir.evicts() {
+		return false
+	}
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.inMainFork
 }
 
 // noteRead counts the pages of a read as used.
