@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"everpage/pageapi/overlay"
@@ -126,7 +127,15 @@ func TestWaitingReadReleasesItsNeighbors(t *testing.T) {
 		done.Store(true)
 	})
 	await(t, "the local page is written", done.Load)
-	time.Sleep(6 * time.Second) // the kernel's second request must not time out as well
+	await(t, "the kernel asks again for the page that is needed", func() bool { return f.reads.Load() > 1 })
+}
+
+func TestNeededReadsDoNotTimeOut(t *testing.T) {
+	for _, in := range []fuse.ReadIn{{Size: uint32(os.Getpagesize())}, {Size: requestBytes, Flags: unix.O_DIRECT}} {
+		if isReadAhead(&in) {
+			t.Errorf("a read of %d bytes with the flags %#x may fail, but the kernel would not repeat it", in.Size, in.Flags)
+		}
+	}
 }
 
 func TestAttributesOfRemoteFiles(t *testing.T) {
