@@ -4,17 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"regexp"
 	"strings"
 
 	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
-// This file tells a user of --from-store whose target has expired what the object store still has. "everpage info" and
-// "everpage keep list" cannot, since they need a node.
+// This file tells a user of --from-store whose target has expired what the object store still has.
 
 // keepListHint matches the advice with which a node refuses an expired target.
 var keepListHint = regexp.MustCompile(`; "everpage keep list[^"]*" shows the [a-z ]*kept`)
@@ -30,8 +31,33 @@ func (g *globals) explainExpired(ctx context.Context, failure error) error {
 	return errors.Join(pageapi.Errorf(pageapi.OutOfWindow, "%s", strings.Join(lines, "\n")), err)
 }
 
+// awaitFirstCommits replays the lineages whose layers have no commit, since the first one gives the oldest time.
+func (g *globals) awaitFirstCommits(ctx context.Context) error {
+	client, err := g.backup.Client(g.source)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	short, cancel := context.WithTimeout(ctx, g.timeout)
+	defer cancel()
+	info, err := sources.Info(short, client)
+	if err != nil {
+		return err
+	}
+	resolver := &target.Resolver{Client: client, Timeout: g.timeout, Messages: io.Discard, Quiet: true}
+	for _, b := range info.Branches {
+		if b.OldestTimeUs == nil && !b.Expired && b.DroppedHours == 0 {
+			_, _ = resolver.Resolve(ctx, target.Spec{Branch: fmt.Sprint(b.Number)}) // its oldest LSN is known in any case
+		}
+	}
+	return nil
+}
+
 // oldestTargets describes the start of each readable lineage, and the kept points.
 func (g *globals) oldestTargets(ctx context.Context) (lines []string, err error) {
+	if err := g.awaitFirstCommits(ctx); err != nil {
+		return nil, err
+	}
 	err = g.withClient(ctx, func(ctx context.Context, client *pageapi.Client) error {
 		info, err := sources.Info(ctx, client)
 		if err != nil {
