@@ -87,6 +87,7 @@ type Archiver struct {
 	failures     helperFailures
 	helperDelay  atomic.Int64  // nanoseconds by which helpers bring the next upload forward
 	helperDelays time.Duration // spent on helpers since the archive was last less than a segment behind
+	caughtUp     time.Time     // when the archive last had all of the spool's WAL
 }
 
 // New creates an Archiver.
@@ -148,8 +149,12 @@ func (a *Archiver) Run(ctx context.Context, spool Spool) error {
 	}
 	for {
 		end := a.Status().End
+		idle := spool.Durable() <= end
 		if err := spool.WaitDurable(ctx, end); err != nil {
 			return err
+		}
+		if idle {
+			a.caughtUp = time.Now()
 		}
 		due, err := a.gather(ctx, spool, end)
 		if err != nil {

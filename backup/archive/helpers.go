@@ -99,10 +99,17 @@ func (a *Archiver) helpers() []string {
 	return slices.DeleteFunc(slices.Clone(a.opt.Helpers()), a.failures.excludes)
 }
 
+// helperTime returns how long the archive may wait for a helper. After a pause, an upload is due at once, but its WAL has
+// only just arrived.
+func (a *Archiver) helperTime() time.Duration {
+	deadline := a.caughtUp.Add(a.opt.Every - a.opt.HeldBack)
+	return max(a.untilDue(), time.Until(deadline))
+}
+
 // helperFor returns whose turn a segment is. ok is false if it is this Archiver's own.
 func (a *Archiver) helperFor(start pg.LSN) (helper string, ok bool) {
 	helpers := a.helpers()
-	if len(helpers) == 0 || a.untilDue() < minHelperTime {
+	if len(helpers) == 0 || a.helperTime() < minHelperTime {
 		return "", false
 	}
 	helper = helpers[a.opt.ID.SegmentSize.Number(start)%uint64(len(helpers))]
@@ -120,7 +127,7 @@ func (a *Archiver) delegate(ctx context.Context, helper string, start pg.LSN, pr
 		}
 		began := time.Now()
 		timeout := helperTimeout * time.Duration(max(1, a.opt.ID.SegmentSize/inMemory))
-		_ = retry.Sleep(call, min(timeout, a.untilDue()))
+		_ = retry.Sleep(call, min(timeout, a.helperTime()))
 		cancel(errHelperLate)
 		delay = time.Since(began)
 	})

@@ -130,6 +130,24 @@ func TestHelpersDoNotDelayTheArchive(t *testing.T) {
 	}
 }
 
+func TestBurstAfterAPauseIsShared(t *testing.T) {
+	b := someWAL(rand.New(rand.NewPCG(1, 1)), 6<<20)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSpool(b)
+		opt := options(t, store.NewMemory(), b)
+		calls := withHelpers(&opt, s, "good")
+		run(t, opt, s, func(*archive.Archiver) {
+			s.grow(b.Base() + 8192)
+			time.Sleep(time.Hour)
+			s.grow(b.End())
+			time.Sleep(time.Second)
+		})
+		if n := calls("good"); n != 3 {
+			t.Errorf("the helper got %d of 6 segments", n)
+		}
+	})
+}
+
 func TestHelperThatKeepsFailingIsReported(t *testing.T) {
 	b := someWAL(rand.New(rand.NewPCG(1, 1)), 12<<20)
 	synctest.Test(t, func(t *testing.T) {

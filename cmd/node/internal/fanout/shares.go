@@ -17,6 +17,7 @@ const (
 	storeCost   = 5.0  // of storing its pages once
 	exportCost  = 7.0  // of uploading those as layers
 	archiveCost = 11.0 // of archiving it
+	leadCost    = 3.0  // of what only the leader does: Raft, and the uploads of incomplete segments
 )
 
 // These consecutive Fibonacci numbers spread each node's turns evenly over a round. A short run of segments is then
@@ -64,6 +65,9 @@ func (l Loads) AddPages(shards []placement.Assignment, writes []float64) {
 		}
 	}
 }
+
+// AddLeader adds the cost of leading to a node in l.
+func (l Loads) AddLeader(id string) { l.add(id, leadCost) }
 
 func (l Loads) add(id string, cost float64) {
 	if _, ok := l[id]; ok {

@@ -31,6 +31,16 @@ func TestTurnsEvenOutTheLoads(t *testing.T) {
 	}
 }
 
+func TestLeaderHasFewerTurns(t *testing.T) {
+	loads := lay("A B C").Loads()
+	loads.AddLeader("B")
+	turns := strings.Join(loads.Turns(), "")
+	leader, other := strings.Count(turns, "B"), strings.Count(turns, "A")
+	if 2*leader > other {
+		t.Errorf("the leader has %d turns, and another node %d", leader, other)
+	}
+}
+
 func TestLoadsFollowFeedingAndPages(t *testing.T) {
 	shards := []placement.Assignment{
 		{Replicas: []placement.Replica{{Node: "A", Role: placement.Joining}, {Node: "b", Role: placement.Full}}},

@@ -14,7 +14,7 @@ import (
 // This file connects the leader's archiver with those of the other nodes.
 
 // helpers returns a round of turns at whole segments, as addresses. A node has the more turns the less it spends on
-// feeding and pages. Only the leader's view counts, since it assigns each segment.
+// feeding, pages and leading. Only the leader's view counts, since it assigns each segment.
 func (x *Archiver) helpers() []string {
 	s := x.cluster.State()
 	loads := feedingTree(x.host).Loads()
@@ -31,6 +31,7 @@ func (x *Archiver) helpers() []string {
 		writes = x.opt.WriteRates()
 	}
 	loads.AddPages(s.Map, writes)
+	loads.AddLeader(x.cluster.ID())
 	turns := loads.Turns()
 	for i, id := range turns {
 		turns[i] = addresses[id]
