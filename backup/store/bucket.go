@@ -20,6 +20,13 @@ func isArchiveClass(class string) bool {
 // ReviewBucket looks for settings of the bucket that endanger the objects below dirs or keep deleted ones. Settings
 // that the keys may not read are skipped. Call it after Examine, whose writes show whether there are versions.
 func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Problem) {
+	if s.opt.Unconditional {
+		problems = append(problems, Problem{
+			What:    "its URL turns off conditional writes (If-None-Match), so " + unconditionalRisk,
+			Remedy:  "start only one new cluster, recovery or copy there at a time; remove conditional-writes=false once the service has them",
+			Warning: true,
+		})
+	}
 	var rules []types.LifecycleRule
 	lifecycle, err := call(ctx, s.conn, func(c *s3.Client) (*s3.GetBucketLifecycleConfigurationOutput, error) {
 		return c.GetBucketLifecycleConfiguration(ctx, &s3.GetBucketLifecycleConfigurationInput{Bucket: &s.opt.Bucket})
@@ -43,8 +50,8 @@ func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Proble
 	}
 	if !aborts && errors.Is(s3Error("list uploads", dirs[0], err), ErrAuth) {
 		problems = append(problems, Problem{
-			What: "the node is not permitted to list multipart uploads or their parts, " +
-				"so uploads left by a killed node are aborted late or never",
+			What: "the credentials are not permitted to list multipart uploads or their parts, " +
+				"so uploads left by a killed process are aborted late or never",
 			Remedy: "allow s3:ListBucketMultipartUploads, s3:ListMultipartUploadParts and s3:AbortMultipartUpload", Warning: true,
 		})
 	}

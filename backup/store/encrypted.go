@@ -19,7 +19,7 @@ import (
 )
 
 // Encrypted wraps a Store and encrypts its objects. Names are unchanged. Sizes and ranges refer to the plaintext,
-// except that List reports stored sizes. Unencrypted objects remain readable.
+// except that List reports stored sizes. Unencrypted objects remain readable, unless the key file forbids them.
 //
 // An encrypted object is a header followed by individually authenticated 64 KiB frames in the DARE 2.0 format, so a
 // range read fetches only the frames that it overlaps. Each object's key is derived from the named key, a random salt,
@@ -93,7 +93,7 @@ func (e *Encrypted) newHead(name string, size int64) (head, []byte, error) {
 // parseHead reads what an object begins with.
 func (e *Encrypted) parseHead(name string, b []byte) (head, error) {
 	if len(b) < cryptHead || string(b[:len(cryptMagic)]) != cryptMagic {
-		return head{plain: true}, nil
+		return e.plainHead(name)
 	}
 	keyName := string(bytes.TrimRight(b[len(cryptMagic):saltAt-8], "\x00"))
 	secret := e.keys.secrets[keyName]
@@ -145,6 +145,9 @@ func (e *Encrypted) Check(ctx context.Context) error {
 		if err := e.prove(ctx, name); err != nil {
 			return err
 		}
+	}
+	if err := e.checkBeganEncrypted(ctx); err != nil {
+		return err
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -305,12 +308,11 @@ func (e *Encrypted) whole(ctx context.Context, name string) (io.ReadCloser, erro
 	if err != nil {
 		return nil, err
 	}
-	b := make([]byte, cryptHead)
-	n, err := io.ReadFull(r, b)
-	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+	b, err := io.ReadAll(io.LimitReader(r, int64(cryptHead)))
+	if err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
-	h, err := e.parseHead(name, b[:n])
+	h, err := e.parseHead(name, b)
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
@@ -318,7 +320,7 @@ func (e *Encrypted) whole(ctx context.Context, name string) (io.ReadCloser, erro
 		return struct {
 			io.Reader
 			io.Closer
-		}{io.MultiReader(bytes.NewReader(b[:n]), r), r}, nil
+		}{io.MultiReader(bytes.NewReader(b), r), r}, nil
 	}
 	return e.reader(name, r, h, 0, h.size, h.size)
 }
@@ -380,7 +382,7 @@ func (e *Encrypted) Stat(ctx context.Context, name string) (Info, error) {
 		return Info{}, err
 	}
 	i, err := e.Store.Stat(ctx, name)
-	if err != nil || len(e.keys.secrets) == 0 || i.Size < int64(cryptHead) {
+	if err != nil || len(e.keys.secrets) == 0 || (i.Size < int64(cryptHead) && !e.keys.encryptedOnly) {
 		return i, err
 	}
 	h, err := e.head(ctx, name)

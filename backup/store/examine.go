@@ -14,7 +14,7 @@ import (
 type Problem struct {
 	What    string
 	Remedy  string
-	Warning bool // it costs money, but no data
+	Warning bool // it is a cost or a risk, but the backup works
 }
 
 func (p Problem) String() string { return p.What + "; " + p.Remedy }
@@ -24,13 +24,30 @@ func (p Problem) String() string { return p.What + "; " + p.Remedy }
 //
 // An S3 store that lacks conditional writes afterwards checks for a name before it writes.
 func Examine(ctx context.Context, s Store, dir string) ([]Problem, error) {
+	return examine(ctx, s, dir, false)
+}
+
+// ExamineCopy is Examine for a second copy, whose writer need not be allowed to delete. Its object therefore stays, and
+// serves all later examinations. The lack of conditional writes is only a warning.
+func ExamineCopy(ctx context.Context, s Store, dir string) ([]Problem, error) {
+	return examine(ctx, s, dir, true)
+}
+
+// copyProbe has the form of the random names, so that a cluster which is recovered from the copy collects it.
+const copyProbe = "examine-AAAAAAAAAAAAAAAAAAAAAAAAAA"
+
+func examine(ctx context.Context, s Store, dir string, ofCopy bool) ([]Problem, error) {
+	bucket, isBucket := s.(*S3)
 	// Wrong keys or a wrong address say nothing about the store.
 	if err := s.List(ctx, dir, func(Info) error { return nil }); err != nil {
 		return nil, err
 	}
 	var e examination
 	for range 2 { // a lack must show twice: a collection may have removed the object, or a request was denied by chance
-		e = examination{store: s, name: dir + "examine-" + rand.Text()}
+		e = examination{store: s, name: dir + "examine-" + rand.Text(), ofCopy: ofCopy, unconditional: isBucket && bucket.opt.Unconditional}
+		if ofCopy {
+			e.name = dir + copyProbe
+		}
 		if err := e.run(ctx); err != nil {
 			return nil, err
 		}
@@ -38,7 +55,7 @@ func Examine(ctx context.Context, s Store, dir string) ([]Problem, error) {
 			break
 		}
 	}
-	if bucket, ok := s.(*S3); ok {
+	if isBucket {
 		bucket.unconditional.Store(e.unconditional)
 		if isArchiveClass(bucket.opt.StorageClass) {
 			e.lack("remove the option, or choose a storage class with immediate access, such as STANDARD_IA or GLACIER_IR",
@@ -51,11 +68,15 @@ func Examine(ctx context.Context, s Store, dir string) ([]Problem, error) {
 type examination struct {
 	store         Store
 	name          string
+	ofCopy        bool
 	lacks         []Problem
 	unconditional bool
 }
 
 const useAnotherStore = "use another object store, or a newer version of this one"
+
+const unconditionalRisk = "two clusters or copy commands that start at the same moment could both claim it, " +
+	"and overwrite or delete each other's objects"
 
 var examineBody = []byte("Everpage tests the object store with this object. It may be deleted.\n")
 
@@ -71,9 +92,9 @@ func (e *examination) refused(action string, err error) error {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded), errors.Is(err, ErrThrottled):
 		return err
 	case errors.Is(err, ErrAuth):
-		e.lack("allow the node to list, read, write and delete objects", "it denies permission to %s (%v)", action, err)
+		e.lack("grant the permissions in docs/reference/bucket-permissions.md", "it denies permission to %s (%v)", action, err)
 	case !errors.Is(err, ErrUnavailable), errors.Is(err, errRangeIgnored), isFile, status >= 400 && status < 500 && status != 408 && status != 409:
-		e.lack("correct --store or the store's settings, or use another object store", "it cannot %s (%v)", action, err)
+		e.lack("correct the store's URL or settings, or use another object store", "it cannot %s (%v)", action, err)
 	default:
 		return err
 	}
@@ -87,7 +108,7 @@ func (e *examination) run(ctx context.Context) error {
 			e.lackConditions("it rejects conditional writes (If-None-Match)")
 		}
 	}
-	if err != nil && !errors.Is(err, ErrExists) { // the answer to a first attempt was lost
+	if err != nil && !errors.Is(err, ErrExists) { // a copy has it already, or the answer to a first attempt was lost
 		return e.refused("write an object", err)
 	}
 	for _, step := range []func(context.Context) error{e.read, e.list, e.overwrite, e.remove} {
@@ -100,7 +121,7 @@ func (e *examination) run(ctx context.Context) error {
 
 // create writes the object without S3's fallback for missing conditional writes.
 func (e *examination) create(ctx context.Context, body []byte) error {
-	if bucket, ok := e.store.(*S3); ok {
+	if bucket, ok := e.store.(*S3); ok && !e.unconditional {
 		return bucket.put(ctx, e.name, Bytes(body), conditional)
 	}
 	return e.store.Put(ctx, e.name, Bytes(body))
@@ -108,7 +129,11 @@ func (e *examination) create(ctx context.Context, body []byte) error {
 
 func (e *examination) lackConditions(what string) {
 	e.unconditional = true
-	e.lack(useAnotherStore, "%s, so two clusters could both claim it and delete each other's objects", what)
+	e.lacks = append(e.lacks, Problem{
+		What:    what + ", so " + unconditionalRisk,
+		Remedy:  useAnotherStore + "; to accept that risk, add conditional-writes=false to its URL",
+		Warning: e.ofCopy,
+	})
 }
 
 func (e *examination) read(ctx context.Context) error {
@@ -117,7 +142,7 @@ func (e *examination) read(ctx context.Context) error {
 		return e.refused("read an object that was just written", err)
 	}
 	if !bytes.Equal(got, examineBody) {
-		e.lack(useAnotherStore, "it returns data that differs from what was written")
+		e.lack(useAnotherStore, "it returns data that differs from what was written to %s", e.name)
 		return nil
 	}
 	if got, err = ReadAll(ctx, e.store, e.name, 9, 5); err != nil {
@@ -152,7 +177,11 @@ func (e *examination) overwrite(ctx context.Context) error {
 	if e.unconditional {
 		return nil
 	}
-	switch err := e.create(ctx, []byte("overwritten")); {
+	body := []byte("overwritten")
+	if e.ofCopy {
+		body = examineBody // the next examination reads it
+	}
+	switch err := e.create(ctx, body); {
 	case err == nil:
 		e.lackConditions("it ignores conditional writes (If-None-Match)")
 	case errors.Is(err, ErrUnsupported):
@@ -164,6 +193,9 @@ func (e *examination) overwrite(ctx context.Context) error {
 }
 
 func (e *examination) remove(ctx context.Context) error {
+	if e.ofCopy {
+		return nil
+	}
 	if err := e.store.Delete(ctx, e.name); err != nil {
 		return e.refused("delete an object", err)
 	}

@@ -58,12 +58,24 @@ func fileError(op, name string, err error) error {
 		e.Kind = ErrNotExist
 	case errors.Is(err, fs.ErrExist):
 		e.Kind = ErrExists
+	case lacksHardLinks(err):
+		e.Kind = ErrUnsupported
+		e.summary = "the directory's file system allows no hard links, which an object store needs"
+	case errors.Is(err, syscall.EROFS):
+		e.Kind = ErrUnavailable
+		e.summary = "the directory is read-only (under systemd, it must be in ReadWritePaths=)"
 	case errors.Is(err, fs.ErrPermission):
 		e.Kind = ErrAuth
 	default:
 		e.Kind = ErrUnavailable
 	}
 	return e
+}
+
+// lacksHardLinks recognizes the errors of link(2) on FAT, SMB shares and FUSE file systems without that call.
+func lacksHardLinks(err error) bool {
+	link, ok := errors.AsType[*os.LinkError](err)
+	return ok && (errors.Is(link, errors.ErrUnsupported) || errors.Is(link, syscall.EPERM))
 }
 
 // Put implements Store. It writes and fsyncs a temporary file, then links it into place, which fails if the name

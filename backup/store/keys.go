@@ -25,6 +25,8 @@ type Keys struct {
 	file    string            // where they come from, for messages
 	write   string            // the key that encrypts; "": what is written stays plain
 	secrets map[string][]byte // by name
+
+	encryptedOnly bool // plain objects are refused
 }
 
 const (
@@ -32,12 +34,14 @@ const (
 	maxKeyName = 24
 	// plainKey stands in a key file for no key: what is written stays plain, though encrypted objects can be read.
 	plainKey = "plain"
+	// encryptedOnlyLine, anywhere in a key file, makes readers refuse plain objects.
+	encryptedOnlyLine = "encrypted-only"
 )
 
 var keyNameRE = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,23}$`)
 
 // ReadKeys reads a key file. Each line has a key's name and 32 bytes in base64 or hex. The first key encrypts, all of
-// them decrypt.
+// them decrypt. With a line "encrypted-only", objects without encryption are refused.
 func ReadKeys(path string) (Keys, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -79,6 +83,9 @@ func (k Keys) Fingerprint() string {
 	for _, name := range slices.Sorted(maps.Keys(k.secrets)) {
 		fmt.Fprintf(h, "everpage store key %s %x\n", name, k.secrets[name])
 	}
+	if k.encryptedOnly { // a recovery uses the copy of the file, which must have the line too
+		fmt.Fprintln(h, encryptedOnlyLine)
+	}
 	return hex.EncodeToString(h.Sum(nil))
 }
 
@@ -106,6 +113,10 @@ func parseKeys(b []byte) (Keys, error) {
 			continue
 		}
 		name := fields[0]
+		if len(fields) == 1 && name == encryptedOnlyLine {
+			k.encryptedOnly = true
+			continue
+		}
 		if first && len(fields) == 1 && name == plainKey {
 			first = false
 			continue
@@ -128,6 +139,9 @@ func parseKeys(b []byte) (Keys, error) {
 	}
 	if len(k.secrets) == 0 {
 		return k, errors.New(`the file contains no key; run "everpage store new-key" to create one`)
+	}
+	if k.encryptedOnly && !k.Encrypts() {
+		return k, fmt.Errorf("the lines %q and %q contradict each other; remove one of them", plainKey, encryptedOnlyLine)
 	}
 	return k, nil
 }

@@ -55,7 +55,7 @@ func (s *S3) ReviewLocks(ctx context.Context) []Problem {
 	}
 	if err := requests.Wait(); err != nil {
 		cause, _ := responseOf(err)
-		return lockProblem("the locks could not be read: "+cmp.Or(cause, err.Error()), "allow the node s3:GetObjectRetention")
+		return lockProblem("the locks could not be read: "+cmp.Or(cause, err.Error()), "allow s3:GetObjectRetention")
 	}
 	locks := slices.Concat(samples...)
 	if len(locks) == 0 {

@@ -10,8 +10,11 @@ import (
 )
 
 // Open opens the store that a URL names: file:///DIR, or s3://BUCKET/PREFIX with the query parameters endpoint,
-// provider, region, path-style, profile, ca, storage-class, sse, sse-key and as-of. Only with as-of does it contact the
-// service, and the result is then a *Past. Errors do not quote the URL, which may contain keys by mistake.
+// provider, region, path-style, profile, ca, storage-class, sse, sse-key, conditional-writes and as-of. Only with as-of
+// does it contact the service, and the result is then a *Past. Errors do not quote the URL, which may contain keys by
+// mistake.
+//
+// A bucket repeats failed requests a few times, and resumes downloads. To wait for the end of an outage, add Retrying.
 func Open(ctx context.Context, text string) (Store, error) {
 	u, err := url.Parse(text)
 	switch {
@@ -81,11 +84,13 @@ func s3Options(u *url.URL) (S3Options, error) {
 			opt.Provider = Provider(value)
 		case key == "path-style" && (value == "true" || value == "false"):
 			opt.PathStyle = value == "true"
+		case key == "conditional-writes" && (value == "true" || value == "false"):
+			opt.Unconditional = value == "false"
 		case key == "as-of": // see openBucket
 		default:
 			return opt, fmt.Errorf("option %q is unknown or has an invalid value: "+
 				"valid options are endpoint, provider=s3|gcs|r2|b2, region, path-style=true|false, profile, ca, storage-class, sse, "+
-				"sse-key, as-of", key)
+				"sse-key, conditional-writes=true|false, as-of", key)
 		}
 	}
 	if strings.Contains(opt.Endpoint, "@") {

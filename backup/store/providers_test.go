@@ -70,6 +70,8 @@ func TestExamine(t *testing.T) {
 		}, "", ""},
 		{"rejects conditions", s3test.RejectsConditions, "", "rejects conditional writes (If-None-Match)"},
 		{"ignores conditions", s3test.IgnoresConditions, "", "ignores conditional writes (If-None-Match)"},
+		{"accepted rejection", s3test.RejectsConditions, "&conditional-writes=false", ""},
+		{"accepted ignorance", s3test.IgnoresConditions, "&conditional-writes=false", ""},
 		{"ignores range requests", func(_ http.ResponseWriter, r *http.Request) bool { r.Header.Del("Range"); return false }, "", "(Range)"},
 		{"late listings", func(_ http.ResponseWriter, r *http.Request) bool {
 			r.URL.RawQuery = strings.Replace(r.URL.RawQuery, "prefix=", "prefix=none", 1)
@@ -117,6 +119,24 @@ func TestExamine(t *testing.T) {
 			t.Errorf("%v, %v", lacks, err)
 		}
 	})
+}
+
+func TestRejectedConditionIsRemembered(t *testing.T) {
+	for options, want := range map[string]int64{"": 1, "&conditional-writes=false": 0} {
+		var conditions atomic.Int64
+		_, s := openFake(t, func(w http.ResponseWriter, r *http.Request) bool {
+			conditions.Add(int64(len(r.Header.Values("If-None-Match"))))
+			return s3test.RejectsConditions(w, r)
+		}, options)
+		for _, name := range []string{"a", "b", "c"} {
+			if err := s.Put(t.Context(), name, store.Bytes(nil)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := conditions.Load(); got != want {
+			t.Errorf("%q: %d conditional writes, want %d", options, got, want)
+		}
+	}
 }
 
 func TestDirectoryBucket(t *testing.T) {

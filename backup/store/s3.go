@@ -2,9 +2,9 @@ package store
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -28,6 +28,8 @@ type S3Options struct {
 	PathStyle bool     // the bucket in the path instead of in the host's name
 	Profile   string   // of the shared files
 	CA        string   // file with certificates to trust besides the system's
+
+	Unconditional bool // the service is accepted without conditional writes, and is sent none
 
 	StorageClass string
 	SSE          string // AES256 or aws:kms
@@ -81,6 +83,7 @@ func OpenS3(ctx context.Context, opt S3Options) (*S3, error) {
 		return nil, err
 	}
 	s := &S3{opt: opt, conn: conn, uploading: new(sync.Map)}
+	s.unconditional.Store(opt.Unconditional)
 	s.useMD5.Store(conn.provider != ProviderS3)
 	return s, nil
 }
@@ -119,13 +122,22 @@ func s3Error(op, name string, err error) error {
 	case errors.Is(err, ErrName):
 		e.Kind = ErrName
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+	case errors.As(err, new(credentialsError)):
+		e.Kind = ErrAuth
+		e.summary = "no credentials were found for the object store (in a file, they are named aws_access_key_id and aws_secret_access_key)"
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		e.Kind = ErrUnavailable
+		e.summary = "the object store's certificate is not accepted (ca=FILE in the URL adds an authority)"
+	case code == "NoSuchBucket":
+		e.Kind = ErrUnavailable
+		e.summary = "the bucket does not exist"
 	case code == "InvalidObjectState":
 		e.Kind = ErrArchived
 		e.Err = fmt.Errorf("%w; restore the objects, copy them to a storage class with immediate access, "+
 			"and exclude them from the bucket's lifecycle rules", err)
 	case status == http.StatusNotImplemented || code == "NotImplemented":
 		e.Kind = ErrUnsupported
-	case code == "NoSuchKey" || code == "NotFound" || status == http.StatusNotFound && code != "NoSuchBucket" && code != "NoSuchUpload":
+	case code == "NoSuchKey" || code == "NotFound" || status == http.StatusNotFound && code != "NoSuchUpload":
 		e.Kind = ErrNotExist
 	case code == "PreconditionFailed" || status == http.StatusPreconditionFailed:
 		e.Kind = ErrExists
@@ -139,94 +151,6 @@ func s3Error(op, name string, err error) error {
 		e.Kind = ErrUnavailable
 	}
 	return e
-}
-
-// Get implements Store.
-func (s *S3) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
-	return s.getVersion(ctx, name, "", offset, length)
-}
-
-// getVersion reads a version of an object; "" is the current one.
-func (s *S3) getVersion(ctx context.Context, name, version string, offset, length int64) (io.ReadCloser, error) {
-	if err := CheckName(name); err != nil {
-		return nil, s3Error("get", name, err)
-	}
-	if err := checkRange(offset, length); err != nil {
-		return nil, &Error{Op: "get", Name: name, Err: err}
-	}
-	d := &download{s: s, ctx: ctx, name: name, version: version, offset: offset, left: length}
-	if err := d.open(); err != nil {
-		return nil, err
-	}
-	return &exactly{ReadCloser: d, name: name, length: d.left, wrap: func(err error) error {
-		if errors.Is(err, io.ErrUnexpectedEOF) {
-			return &Error{Op: "get", Name: name, Kind: ErrTruncated, Err: err}
-		}
-		return s3Error("get", name, err)
-	}}, nil
-}
-
-var errRangeIgnored = errors.New("the service ignores range requests")
-
-// download is the body of an object. After a stall it requests the rest again.
-type download struct {
-	io.ReadCloser
-	s       *S3
-	ctx     context.Context
-	name    string
-	version string
-	offset  int64
-	left    int64 // negative if unknown
-	etag    string
-}
-
-func (d *download) open() error {
-	in := &s3.GetObjectInput{Bucket: &d.s.opt.Bucket, Key: d.s.key(d.name), VersionId: optional(d.version)}
-	switch {
-	case d.left > 0:
-		in.Range = aws.String(fmt.Sprintf("bytes=%d-%d", d.offset, d.offset+d.left-1))
-	case d.offset > 0:
-		in.Range = aws.String(fmt.Sprintf("bytes=%d-", d.offset))
-	}
-	out, err := call(d.ctx, d.s.conn, func(c *s3.Client) (*s3.GetObjectOutput, error) { return c.GetObject(d.ctx, in) })
-	if code, _ := responseOf(err); code == "InvalidRange" {
-		return &Error{Op: "get", Name: d.name, Kind: ErrTruncated, Err: fmt.Errorf("offset %d is beyond the end of the object", d.offset)}
-	} else if err != nil {
-		return s3Error("get", d.name, err)
-	}
-	if got := aws.ToString(out.ContentRange); in.Range != nil && !strings.HasPrefix(got, fmt.Sprintf("bytes %d-", d.offset)) {
-		err = fmt.Errorf("%w: requested %q, received %q", errRangeIgnored, *in.Range, got)
-	} else if d.etag != "" && d.etag != aws.ToString(out.ETag) {
-		err = errors.New("the object was replaced during the download")
-	}
-	if err != nil {
-		out.Body.Close()
-		return s3Error("get", d.name, err)
-	}
-	if d.left < 0 && out.ContentLength != nil {
-		d.left = *out.ContentLength
-	}
-	d.ReadCloser, d.etag = out.Body, aws.ToString(out.ETag)
-	return nil
-}
-
-func (d *download) Read(p []byte) (int, error) {
-	for attempt := 1; ; attempt++ {
-		n, err := d.ReadCloser.Read(p)
-		d.offset, d.left = d.offset+int64(n), d.left-int64(n)
-		switch {
-		case !errors.Is(err, errStalled):
-			return n, err
-		case n > 0:
-			return n, nil // the next read fails again
-		case attempt >= d.s.opt.Attempts:
-			return 0, err
-		}
-		d.Close()
-		if again := d.open(); again != nil {
-			return 0, fmt.Errorf("%w; could not resume: %w", err, again)
-		}
-	}
 }
 
 // Stat implements Store.

@@ -89,6 +89,7 @@ func interrupted(err error) aws.Ternary {
 func (c *connection) newClient(cfg aws.Config) *s3.Client {
 	return s3.NewFromConfig(cfg, func(o *s3.Options) {
 		o.HTTPClient = stallClient{o.HTTPClient, c.opt.Stall}
+		o.Credentials = credentials{o.Credentials}
 		o.APIOptions = append(o.APIOptions, c.trackOperation)
 		o.Logger = logging.Nop{} // its warnings repeat errors, and bypass the node's log
 		o.UsePathStyle = c.opt.PathStyle
@@ -101,6 +102,23 @@ func (c *connection) newClient(cfg aws.Config) *s3.Client {
 		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 		o.DisableLogOutputChecksumValidationSkipped = true
 	})
+}
+
+// credentials marks the errors of the SDK's search for keys. That ends with a request to the machine's metadata service,
+// whose failure would look like one of the object store.
+type credentials struct{ aws.CredentialsProvider }
+
+type credentialsError struct{ cause error }
+
+func (e credentialsError) Error() string { return e.cause.Error() }
+
+// Retrieve implements aws.CredentialsProvider.
+func (c credentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
+	keys, err := c.CredentialsProvider.Retrieve(ctx)
+	if err != nil && ctx.Err() == nil {
+		return keys, credentialsError{err}
+	}
+	return keys, err
 }
 
 // call makes a request, and repeats it if it failed for a wrong region or outdated keys that could be corrected.
@@ -166,7 +184,8 @@ func bounds(t *http.Transport) {
 	t.DialContext = (&net.Dialer{Timeout: 5 * time.Second, KeepAlive: 30 * time.Second}).DialContext
 	t.TLSHandshakeTimeout = 10 * time.Second
 	t.ResponseHeaderTimeout = 60 * time.Second // for requests for credentials, which bypass stallClient
-	t.MaxIdleConnsPerHost = 32
+	t.MaxIdleConns = 256                       // each job of a restore keeps its connection
+	t.MaxIdleConnsPerHost = t.MaxIdleConns
 	t.DisableCompression = true
 }
 

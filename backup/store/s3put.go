@@ -27,7 +27,7 @@ type writeMode int
 
 const (
 	conditional writeMode = iota // by If-None-Match
-	checkFirst                   // by a request beforehand, which is not atomic: for a store in use that lacks conditional writes
+	checkFirst                   // by a request beforehand, which is not atomic: for a service that lacks conditional writes
 )
 
 // Put implements Store. The service verifies a checksum of what it received.
@@ -36,8 +36,12 @@ func (s *S3) Put(ctx context.Context, name string, body Body) error {
 		return s.put(ctx, name, body, checkFirst)
 	}
 	err := s.put(ctx, name, body, conditional)
-	if errors.Is(err, ErrUnsupported) {
-		return s.put(ctx, name, body, checkFirst)
+	if !errors.Is(err, ErrUnsupported) {
+		return err
+	}
+	err = s.put(ctx, name, body, checkFirst)
+	if err == nil {
+		s.unconditional.Store(true) // until the next examination
 	}
 	return err
 }

@@ -72,11 +72,17 @@ type Error struct {
 	Name string
 	Kind error // one of this package's Err values, or nil
 	Err  error // the cause
+
+	summary string // replaces the text of Kind, if more is known
 }
 
 // Error names call, object, kind and cause.
 func (e *Error) Error() string {
 	switch {
+	case e.summary != "":
+		return fmt.Sprintf("store: %s %s: %s: %v", e.Op, e.Name, e.summary, e.Err)
+	case IsFull(e):
+		return fmt.Sprintf("store: %s %s: the object store is full: %v", e.Op, e.Name, e.Err)
 	case e.Kind == nil:
 		return fmt.Sprintf("store: %s %s: %v", e.Op, e.Name, e.Err)
 	case e.Err == nil:

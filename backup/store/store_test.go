@@ -310,8 +310,8 @@ func TestServiceFaults(t *testing.T) {
 		w.Header().Set("Content-Length", "100")
 		w.Write(make([]byte, 50))
 	}
-	if _, err := store.ReadAll(t.Context(), s, "x", 0, -1); !errors.Is(err, store.ErrTruncated) {
-		t.Errorf("a body cut in the middle: %v", err)
+	if _, err := store.ReadAll(t.Context(), s, "x", 0, -1); !errors.Is(err, store.ErrUnavailable) {
+		t.Errorf("a body that is cut and cannot be resumed: %v", err)
 	}
 	answer = func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Length", "100")

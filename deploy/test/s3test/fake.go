@@ -83,6 +83,16 @@ func IgnoresConditions(_ http.ResponseWriter, r *http.Request) bool {
 	return false
 }
 
+// HasArchiveRule is the Quirk of a bucket that reports a lifecycle rule to cold storage.
+func HasArchiveRule(w http.ResponseWriter, r *http.Request) bool {
+	if !r.URL.Query().Has("lifecycle") {
+		return false
+	}
+	fmt.Fprint(w, "<LifecycleConfiguration><Rule><ID>cold</ID><Status>Enabled</Status>"+
+		"<Transition><Days>30</Days><StorageClass>DEEP_ARCHIVE</StorageClass></Transition></Rule></LifecycleConfiguration>")
+	return true
+}
+
 func (f *Fake) serve(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	f.mu.Lock()

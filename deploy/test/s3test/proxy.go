@@ -30,6 +30,7 @@ type Fault struct {
 type Proxy struct {
 	server   *Server
 	address  string
+	handler  http.Handler
 	mu       sync.Mutex
 	decide   func(r *http.Request) Fault
 	requests int
@@ -69,7 +70,8 @@ func StartProxy(s *Server) (p *Proxy, stop func(), err error) {
 		ErrorHandler:   func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }, // the client sees its connection end
 		Transport:      &http.Transport{MaxIdleConnsPerHost: 32, DisableCompression: true},
 	}
-	h := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.serve(w, r, pass) }), ReadHeaderTimeout: time.Minute}
+	p.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.serve(w, r, pass) })
+	h := &http.Server{Handler: p.handler, ReadHeaderTimeout: time.Minute}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
