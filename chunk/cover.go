@@ -10,6 +10,7 @@ import (
 	"everpage/chunk/format"
 
 	"everpage/cluster/placement"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -213,10 +214,19 @@ func (s *Store) own(branch uint32, keys ...format.CoverKey) (from pg.LSN, err er
 	}
 	set(^pg.LSN(0))
 	at := max(b.high, pg.LSN(b.at.Load()), p.Readable, p.Resume)
-	set(at)
 	b.reached(at)
+	if p.onlyHeaderUpTo(at) { // layers end at Resume, and could not complete the shard until more WAL arrives
+		at = p.Resume
+	}
+	set(at)
 	b.dirty = true
 	return max(from, at), nil
+}
+
+// onlyHeaderUpTo reports whether nothing but the header of a WAL page lies between Resume and a later LSN. A
+// short header and the smallest record are larger than a long header.
+func (p *Progress) onlyHeaderUpTo(at pg.LSN) bool {
+	return p.Resume%pg.BlockSize == 0 && p.Resume >= max(p.Start, p.Fork, 1) && at == p.Readable && at <= p.Resume+wal.LongPageHeaderSize
 }
 
 // reached records that imports may add versions up to at. An import begins with a flush, so the persisted highest LSN
