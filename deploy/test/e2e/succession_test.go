@@ -154,10 +154,12 @@ func TestLossyFailoverIsReported_Slow(t *testing.T) {
 	n.Must(t, "attach", p.conninfo(), "--wait", "--quiet")
 	p.cut()
 	commit(t, p.primary, 1, 3)
+	beforeFailover := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
 	waitReadable(t, n, flushed(t, p.primary))
 	noError(t, p.primary.Kill9(t.Context()))
 	p.promote()
 	onBranch(t, n, 2, 2)
+	shows(t, n, 0, "lsn --time "+beforeFailover, "use --branch 1 to include them|was on lineage 1")
 	shows(t, n, 0, "status", "lacks 3 commits of lineage 1, from 20.*everpage info")
 	awaitDoctorText(t, n, "lacks 3 commits of lineage 1")
 }

@@ -47,6 +47,9 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 	}
 	switch len(found) {
 	case 0:
+		if err == nil && t.Time != nil {
+			rs.noteLeftBehind(s, r, *t.Time)
+		}
 		return r, err
 	case 1:
 		x := found[0]
@@ -63,6 +66,18 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 	}
 	message := "the target is not on main, but is on several other lineages; specify " + strings.Join(names, " or ")
 	return nil, &pageapi.Error{Code: pageapi.NotFound, Err: pageapi.AmbiguousTargetError(message)}
+}
+
+// noteLeftBehind is for a time before main's first commit. The primary may still have been on the parent lineage then,
+// with commits that a failover lost afterwards.
+func (rs *Resolver) noteLeftBehind(s *fsm.State, r *pageapi.Resolution, t pg.Timestamp) {
+	main := s.Branch(0)
+	_, first, err := rs.Store.Neighbours(main.Parent, main.Fork)
+	if err != nil || first == nil || first.Time > t {
+		return
+	}
+	note := fmt.Sprintf("lineage %d has commits before that time that main lacks; use --branch %[1]d to include them", main.Parent)
+	r.Note = strings.TrimSuffix(note+"; "+r.Note, "; ")
 }
 
 // ownFrom is the LSN beyond which a branch has what main and its own parent don't have.
