@@ -26,6 +26,9 @@ func CheckSpace(t *Tree, dir string, spare int64) error {
 		if parts := strings.SplitN(e.Path, "/", 3); len(parts) == 3 && links[parts[0]+"/"+parts[1]] != "" {
 			root = links[parts[0]+"/"+parts[1]]
 		}
+		if links[walDir] != "" && strings.HasPrefix(e.Path, walDir+"/") {
+			root = links[walDir]
+		}
 		dev, ok := device[root]
 		if !ok {
 			existing, err := existingParent(root)

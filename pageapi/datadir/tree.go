@@ -56,6 +56,8 @@ type Options struct {
 	// TablespaceTarget returns the target of a tablespace's link. If nil, all tablespaces become directories in
 	// pg_tblspc.
 	TablespaceTarget func(Tablespace) (string, error)
+	// WALDir, if set, is the absolute path to which pg_wal links.
+	WALDir string
 	// PathExists reports whether an absolute path outside of the data directory exists where the server will run, for
 	// settings that name one. If nil, no such path is assumed to exist.
 	PathExists func(string) bool
@@ -259,6 +261,11 @@ func (b *builder) dir(p string) {
 	b.tree.entries = append(b.tree.entries, &Entry{Path: p, Mode: dirMode})
 }
 
+func (b *builder) link(p, target string) {
+	b.seen[p] = true
+	b.tree.entries = append(b.tree.entries, &Entry{Path: p, Mode: fs.ModeSymlink | 0o777, Link: target})
+}
+
 func (b *builder) file(p string, mode fs.FileMode, size int64, c content) error {
 	if b.seen[p] {
 		return twice(p)
@@ -281,6 +288,9 @@ func (b *builder) static(p string, data []byte) error {
 
 // fixed adds the directories of every cluster and the user's tablespaces.
 func (b *builder) fixed(context.Context) error {
+	if b.o.WALDir != "" {
+		b.link(walDir, b.o.WALDir)
+	}
 	for _, d := range pgDirs(b.major) {
 		b.dir(d)
 	}
@@ -298,9 +308,11 @@ func (b *builder) fixed(context.Context) error {
 			if other, taken := targets[path.Clean(target)]; taken {
 				return fmt.Errorf("tablespaces %d and %d would both be written to %s: map them to different directories", other, t.Oid, target)
 			}
+			if path.Clean(target) == b.o.WALDir {
+				return fmt.Errorf("tablespace %d and the WAL would both be written to %s: use different directories", t.Oid, target)
+			}
 			targets[path.Clean(target)] = t.Oid
-			b.seen[p] = true
-			b.tree.entries = append(b.tree.entries, &Entry{Path: p, Mode: fs.ModeSymlink | 0o777, Link: target})
+			b.link(p, target)
 		}
 		b.dir(p + "/" + b.major.TablespaceVersionDir())
 	}

@@ -43,7 +43,7 @@ type IncompleteError struct {
 }
 
 func (e *IncompleteError) Error() string {
-	return fmt.Sprintf("%v; %s is incomplete and no server starts on it: remove it and the directories that its pg_tblspc links to", e.Err, e.Dir)
+	return fmt.Sprintf("%v; %s is incomplete and no server starts on it: remove it and the directories that its pg_tblspc or pg_wal links to", e.Err, e.Dir)
 }
 
 func (e *IncompleteError) Unwrap() error { return e.Err }
@@ -66,7 +66,7 @@ const (
 	readsAtOnce  = 16       // of which so many are read side by side
 )
 
-// Write writes a tree to dir and to its tablespace locations, all of which must be absent or empty. The result is
+// Write writes a tree to dir and to the targets of its links, all of which must pass CheckUnused. The result is
 // durable on return unless o.Unsynced is set. pg_control is written last, so no server can start on the directory after
 // an error or cancellation. The error is an *IncompleteError if anything was written.
 func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
@@ -92,13 +92,13 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 
 // Prepare is the first step of Write. It checks the locations of a tree and their free space, and creates them empty.
 func Prepare(t *Tree, dir string, owner *Owner) error {
-	if err := CheckEmpty(dir); err != nil && !t.rest {
+	if err := CheckUnused(dir); err != nil && !t.rest {
 		return err
 	}
 	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
-			if err := CheckEmpty(e.Link); err != nil {
-				return fmt.Errorf("tablespace %s: %w", filepath.Base(e.Path), err)
+			if err := CheckUnused(e.Link); err != nil {
+				return fmt.Errorf("%s: %w", placeName(e), err)
 			}
 		}
 	}
@@ -107,20 +107,6 @@ func Prepare(t *Tree, dir string, owner *Owner) error {
 	}
 	if err := makePlaces(t, dir, owner); err != nil {
 		return &IncompleteError{dir, err}
-	}
-	return nil
-}
-
-// CheckEmpty checks that a path is absent or an empty directory.
-func CheckEmpty(dir string) error {
-	entries, err := os.ReadDir(dir)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return nil
-	case err != nil:
-		return err
-	case len(entries) > 0:
-		return fmt.Errorf("%s is not empty: specify a directory that is empty or does not exist", dir)
 	}
 	return nil
 }
@@ -150,7 +136,7 @@ func makePlaces(t *Tree, dir string, owner *Owner) error {
 	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
 			if err := owner.claim(e.Link); err != nil {
-				return fmt.Errorf("tablespace: %w", err)
+				return fmt.Errorf("%s: %w", placeName(e), err)
 			}
 		}
 	}

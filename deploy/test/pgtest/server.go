@@ -153,6 +153,9 @@ func (s *Server) adopt() error {
 	if err != nil {
 		return err
 	}
+	if wal, err := os.Readlink(filepath.Join(s.data, "pg_wal")); err == nil && filepath.IsAbs(wal) {
+		spaces["pg_wal"] = wal
+	}
 	for _, path := range spaces {
 		if err := errors.Join(s.account.reach(path), s.account.own(path)); err != nil {
 			return err
