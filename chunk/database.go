@@ -32,6 +32,7 @@ type table interface {
 	each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error
 	seek(ctx context.Context, p *format.Prefix, q *pageQuery) error
 	appendChanged(ctx context.Context, blocks []pg.BlockNumber, lo, hi []byte, after, at pg.LSN) ([]pg.BlockNumber, error)
+	locate(first, lo, hi []byte) (start, end int64, err error)
 	Close() error
 }
 

@@ -61,6 +61,7 @@ type layerTableFile struct {
 	opening retry.Mutex // guards reader
 	reader  table
 	opened  atomic.Bool
+	listed  atomic.Bool // in a LayerSpan
 
 	growing retry.Mutex            // serializes growTail
 	tail    atomic.Pointer[[]byte] // the last bytes of the table; replaced, never modified

@@ -178,7 +178,11 @@ func (s *Snapshot) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Blo
 	}
 	n := uint32(len(dst) / pg.BlockSize)
 	if slru, ok := (pg.PageKey{RelFork: fork}).SLRU(); ok {
-		return readSLRU(first, dst, func(number uint32) ([]byte, error) { return s.segment(ctx, slruSegment{slru, number}) })
+		segment := s.segment
+		if first%pg.SLRUPagesPerSegment == 0 && n >= pg.SLRUPagesPerSegment { // whole files are read once, and concurrently
+			segment = s.fetchSegment
+		}
+		return readSLRU(first, dst, func(number uint32) ([]byte, error) { return segment(ctx, slruSegment{slru, number}) })
 	}
 	blocks := make([]pg.BlockNumber, n)
 	for i := range blocks {
@@ -256,12 +260,9 @@ func (s *Snapshot) segment(ctx context.Context, key slruSegment) ([]byte, error)
 	if b, ok := s.segments[key]; ok {
 		return b, nil
 	}
-	b, err := s.client.slruSegment(ctx, s.pos, snapshotOutage, key.slru, key.number)
-	if err := s.unlessMoved(err); err != nil {
+	b, err := s.fetchSegment(ctx, key)
+	if err != nil {
 		return nil, err
-	}
-	if len(b)%pg.BlockSize != 0 {
-		return nil, Errorf(Internal, "segment %s of %s has %d bytes", pg.SLRUSegmentName(key.number), key.slru, len(b))
 	}
 	for k := range s.segments {
 		if k.slru == key.slru {
@@ -269,6 +270,17 @@ func (s *Snapshot) segment(ctx context.Context, key slruSegment) ([]byte, error)
 		}
 	}
 	s.segments[key] = b
+	return b, nil
+}
+
+func (s *Snapshot) fetchSegment(ctx context.Context, key slruSegment) ([]byte, error) {
+	b, err := s.client.slruSegment(ctx, s.pos, snapshotOutage, key.slru, key.number)
+	if err := s.unlessMoved(err); err != nil {
+		return nil, err
+	}
+	if len(b)%pg.BlockSize != 0 {
+		return nil, Errorf(Internal, "segment %s of %s has %d bytes", pg.SLRUSegmentName(key.number), key.slru, len(b))
+	}
 	return b, nil
 }
 

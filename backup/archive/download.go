@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -15,6 +16,8 @@ type Download struct {
 	Store     store.Store
 	Inventory *Inventory // Copy replaces it with newer ones, which lack the corrupt objects
 	Dir       string     // for temporary files
+	Jobs      int        // segments that are downloaded ahead concurrently; 0 means one
+	AheadTo   pg.LSN     // unless it is 0, later WAL is downloaded only when Copy reaches it
 
 	Corrupt []Damage // found so far
 }
@@ -56,6 +59,8 @@ func (d *Download) Copy(ctx context.Context, history wal.History, from, limit pg
 func (d *Download) copyListed(ctx context.Context, history wal.History, at, limit pg.LSN, write func(pg.LSN, []byte) error) (pg.LSN, error) {
 	src := NewSource(ctx, d.Store, d.Inventory, history, d.Dir)
 	defer src.Close()
+	src.jobs = max(d.Jobs, 1)
+	src.aheadTo = min(cmp.Or(d.AheadTo, limit), limit)
 	buf := make([]byte, 1<<20)
 	for end := min(limit, d.Inventory.End(history, at)); at < end; {
 		n, err := src.ReadWAL(buf[:min(pg.LSN(len(buf)), end-at)], at)

@@ -23,6 +23,14 @@ type Repairs struct {
 // are corrupt. A recovery starts at the LSN needed; older WAL is repaired only from where the archive begins. Repair may
 // be called on any node, whether or not Run is running.
 func (a *Archiver) Repair(ctx context.Context, spool Spool, needed pg.LSN, suspects []string) (r Repairs, err error) {
+	return a.RepairWith(ctx, spool, needed, suspects, func(_ context.Context, _ store.Store, _ string, check func() error) error { return check() })
+}
+
+// Prover returns the result of check, which reads a suspected object, or an earlier one that still holds.
+type Prover func(ctx context.Context, s store.Store, name string, check func() error) error
+
+// RepairWith is Repair for a caller that remembers damage.
+func (a *Archiver) RepairWith(ctx context.Context, spool Spool, needed pg.LSN, suspects []string, prove Prover) (r Repairs, err error) {
 	id, tli := a.opt.ID, a.opt.History.Timeline
 	status := a.Status() // before the listing, which must then reach its end
 	if errors.Is(status.Err, ErrDiverged) || spool.Durable() == 0 {
@@ -42,7 +50,7 @@ func (a *Archiver) Repair(ctx context.Context, spool Spool, needed pg.LSN, suspe
 	}
 	to := min(max(status.End, needed, inv.Last(tli)), spool.Durable())
 	for _, name := range suspects {
-		if err := writer.replaceCorrupt(ctx, spool, inv, name, &r); err != nil {
+		if err := writer.replaceCorrupt(ctx, spool, inv, name, prove, &r); err != nil {
 			return r, err
 		}
 	}
@@ -68,13 +76,13 @@ func (a *Archiver) Repair(ctx context.Context, spool Spool, needed pg.LSN, suspe
 
 // replaceCorrupt uploads an object of this timeline again if it is corrupt. If the spool lacks its WAL, the object stays
 // in the store, and is only removed from inv.
-func (a *Archiver) replaceCorrupt(ctx context.Context, spool Spool, inv *Inventory, name string, r *Repairs) error {
+func (a *Archiver) replaceCorrupt(ctx context.Context, spool Spool, inv *Inventory, name string, prove Prover, r *Repairs) error {
 	id := a.opt.ID
 	o, ok := id.parse(name)
 	if !ok || o.timeline != a.opt.History.Timeline {
 		return nil
 	}
-	err := checkObject(ctx, a.opt.Store, id, o)
+	err := prove(ctx, a.opt.Store, name, func() error { return checkObject(ctx, a.opt.Store, id, o) })
 	if errors.Is(err, store.ErrNotExist) {
 		return nil
 	}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"slices"
-	"sync"
 
 	"everpage/backup/store"
 	"everpage/wal"
@@ -23,9 +22,12 @@ type Source struct {
 	history wal.History
 	dir     string
 
-	open  segment
-	ahead chan segment // of the segment that is read ahead; nil if none is
-	wg    sync.WaitGroup
+	jobs    int    // the most segments that are read ahead
+	aheadTo pg.LSN // no WAL from here on is read ahead
+
+	open   segment
+	opened int                  // segments so far
+	ahead  map[key]chan segment // downloads that have begun
 }
 
 type segment struct {
@@ -46,18 +48,23 @@ func (g *segment) close() {
 // dir.
 func NewSource(ctx context.Context, s store.Store, inv *Inventory, history wal.History, dir string) *Source {
 	ctx, cancel := context.WithCancel(ctx)
-	return &Source{ctx: ctx, cancel: cancel, store: s, inv: inv, history: history, dir: dir}
+	return &Source{ctx: ctx, cancel: cancel, store: s, inv: inv, history: history, dir: dir,
+		jobs: 1, aheadTo: ^pg.LSN(0), ahead: map[key]chan segment{}}
 }
 
 // Close stops reading ahead.
 func (s *Source) Close() {
 	s.cancel()
-	s.wg.Wait()
 	s.open.close()
-	if s.ahead != nil {
-		g := <-s.ahead
+	s.dropAhead()
+}
+
+func (s *Source) dropAhead() {
+	for _, loaded := range s.ahead {
+		g := <-loaded
 		g.close()
 	}
+	clear(s.ahead)
 }
 
 // ReadWAL implements wal.Source.
@@ -68,41 +75,55 @@ func (s *Source) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	}
 	k := key{tli, s.inv.ID.SegmentSize.Number(at)}
 	if s.open.file == nil || s.open.key != k {
-		g, err := s.segment(k)
+		g, err := s.segment(k, end)
 		if err != nil {
 			return 0, err
 		}
-		s.open.close()
 		s.open = g
-		s.readAhead(end)
 	}
 	p = p[:min(uint64(len(p)), uint64(end-at))]
 	return s.open.file.ReadAt(p, int64(at-s.open.start))
 }
 
-// segment takes what was read ahead, or reads now.
-func (s *Source) segment(k key) (segment, error) {
-	if s.ahead != nil {
-		g := <-s.ahead
-		s.ahead = nil
-		if g.key == k && g.err == nil {
+// segment takes what was read ahead, or reads now. end is where its WAL ends.
+func (s *Source) segment(k key, end pg.LSN) (segment, error) {
+	s.opened++
+	loaded, begun := s.ahead[k]
+	if !begun {
+		s.dropAhead()
+	}
+	delete(s.ahead, k)
+	s.open.close()
+	s.readAhead(end)
+	if begun {
+		if g := <-loaded; g.err == nil {
 			return g, nil
 		}
-		g.close()
 	}
 	g := s.load(k)
 	return g, g.err
 }
 
+// maxAheadBytes bounds the files of the segments that are read ahead, unless one is larger.
+const maxAheadBytes = 1 << 30
+
+// readAhead begins to download the segments from an LSN on. Their number starts at one and grows quickly, so that a
+// reader that stops early wastes little.
 func (s *Source) readAhead(at pg.LSN) {
-	tli, _ := s.inv.best(s.history, at)
-	k := key{tli, s.inv.ID.SegmentSize.Number(at)}
-	if tli == 0 || k == s.open.key {
-		return
+	size := s.inv.ID.SegmentSize
+	for range min(s.jobs, s.opened*s.opened, max(maxAheadBytes/int(size), 1)) {
+		tli, end := s.inv.best(s.history, at)
+		if tli == 0 || at >= s.aheadTo {
+			return
+		}
+		k := key{tli, size.Number(at)}
+		if s.ahead[k] == nil {
+			loaded := make(chan segment, 1)
+			s.ahead[k] = loaded
+			go func() { loaded <- s.load(k) }()
+		}
+		at = end
 	}
-	c := make(chan segment, 1)
-	s.ahead = c
-	s.wg.Go(func() { c <- s.load(k) })
 }
 
 // load reads a segment from its start as far as the archive has it.
