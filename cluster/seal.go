@@ -77,6 +77,9 @@ func (c *Cluster) seal(cmd command.Command) (command.Command, error) {
 	var err error
 	switch x := cmd.(type) {
 	case *command.Attach:
+		if x.Deferred { // it has no password, and is only shown to the operator
+			return cmd, nil
+		}
 		s := *x
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
 		return &s, err

@@ -169,7 +169,11 @@ type RemoveNode struct {
 }
 
 // SetReplicas sets the number of replicas per shard. 0 means one per node, at most 3.
-type SetReplicas struct{ Replicas int }
+type SetReplicas struct {
+	Replicas int
+	// Recovered allows more replicas than there are nodes yet. It requires fsm.TakeOverFormat.
+	Recovered bool `json:",omitempty"`
+}
 
 // Attach sets the primary to follow.
 type Attach struct {
@@ -182,6 +186,8 @@ type Attach struct {
 	Slots            []string // the nodes' slots on the primary; cancels any pending drop of them
 	// Former lists the unused slots of a cluster that this one replaced.
 	Former []string `json:",omitempty"`
+	// Deferred only records the server as an fsm.DeferredPrimary. It requires fsm.TakeOverFormat.
+	Deferred bool `json:",omitempty"`
 	// Any Kind but a primary raises the cluster to fsm.KindFormat.
 	Kind pg.ServerKind `json:",omitempty"`
 }

@@ -389,7 +389,7 @@ func (s *State) setReplicas(c *command.SetReplicas) error {
 	if c.Replicas < 0 {
 		return refuse("invalid number of replicas %d: use 1 or more, or 0 for one replica per node up to %d", c.Replicas, MaxReplicas)
 	}
-	if c.Replicas > len(s.Nodes) {
+	if c.Replicas > len(s.Nodes) && !c.Recovered {
 		return refuse("%d replicas require as many nodes, but the cluster has %d", c.Replicas, len(s.Nodes))
 	}
 	s.Replicas = c.Replicas

@@ -26,6 +26,8 @@ func (s *State) attach(c *command.Attach) error {
 			f.SystemIdentifier, c.SystemIdentifier)
 	case f.Major != 0 && f.Major != c.Major:
 		return refuse("this cluster holds the history of PostgreSQL %d, but the server is PostgreSQL %d", f.Major, c.Major)
+	case c.Deferred:
+		return s.deferServer(c)
 	case s.Branch(0) != nil && s.Branch(0).Dropped > 0:
 		return refuse(`lineage %d was dropped; run "everpage history undrop %d" to restore it`, s.Main, s.Main)
 	case f.Conninfo == c.Conninfo && f.Kind == c.Kind:

@@ -45,5 +45,6 @@ func (s *State) setServer(c *command.Attach) {
 	s.setKind(c.Kind)
 	if f.keepsSlots() {
 		s.useSlots(c)
+		s.endDeferral(c)
 	}
 }

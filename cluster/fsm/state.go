@@ -163,6 +163,8 @@ type Follow struct {
 	WALSegmentSize   uint32
 	Importer         string // ID of the node that takes the pending base backup
 	Hole             string
+	// Deferred lasts until a server is attached.
+	Deferred *DeferredPrimary `json:",omitempty"`
 	// Kind remains after a detach.
 	Kind pg.ServerKind `json:",omitempty"`
 	// Several is set once the cluster has had more than one history. Later histories record their own System.

@@ -2398,7 +2398,8 @@ type StoreCopy struct {
 	MaxAgeSeconds float64                `protobuf:"fixed64,3,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"`
 	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`
-	Damaged       bool                   `protobuf:"varint,6,opt,name=damaged,proto3" json:"damaged,omitempty"` // a later update has found damage; began_us is 0 if none has completed
+	Damaged       bool                   `protobuf:"varint,6,opt,name=damaged,proto3" json:"damaged,omitempty"`  // a later update has found damage; began_us is 0 if none has completed
+	Problems      []*StoreProblem        `protobuf:"bytes,7,rep,name=problems,proto3" json:"problems,omitempty"` // of its bucket
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2475,6 +2476,13 @@ func (x *StoreCopy) GetDamaged() bool {
 	return false
 }
 
+func (x *StoreCopy) GetProblems() []*StoreProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
 type RecordCopyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Location      string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
@@ -2482,8 +2490,9 @@ type RecordCopyRequest struct {
 	Seconds       float64                `protobuf:"fixed64,3,opt,name=seconds,proto3" json:"seconds,omitempty"`                                    // since the update began
 	MaxAgeSeconds float64                `protobuf:"fixed64,4,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0: the copy is never stale
 	Bytes         uint64                 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Marks         []string               `protobuf:"bytes,6,rep,name=marks,proto3" json:"marks,omitempty"`      // of the store that was copied
-	Damaged       bool                   `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"` // the update has found damage, and has not completed
+	Marks         []string               `protobuf:"bytes,6,rep,name=marks,proto3" json:"marks,omitempty"`       // of the store that was copied
+	Damaged       bool                   `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`  // the update has found damage, and has not completed
+	Problems      []*StoreProblem        `protobuf:"bytes,8,rep,name=problems,proto3" json:"problems,omitempty"` // of the copy's bucket
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2565,6 +2574,13 @@ func (x *RecordCopyRequest) GetDamaged() bool {
 		return x.Damaged
 	}
 	return false
+}
+
+func (x *RecordCopyRequest) GetProblems() []*StoreProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
 }
 
 type RecordCopyResponse struct {
@@ -2826,14 +2842,15 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x14StoreSettingsRequest\"D\n" +
 	"\x15StoreSettingsResponse\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x19\n" +
-	"\bkey_file\x18\x02 \x01(\tR\akeyFile\"\xb0\x01\n" +
+	"\bkey_file\x18\x02 \x01(\tR\akeyFile\"\xe7\x01\n" +
 	"\tStoreCopy\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x19\n" +
 	"\bbegan_us\x18\x02 \x01(\x03R\abeganUs\x12&\n" +
 	"\x0fmax_age_seconds\x18\x03 \x01(\x01R\rmaxAgeSeconds\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05stale\x18\x05 \x01(\bR\x05stale\x12\x18\n" +
-	"\adamaged\x18\x06 \x01(\bR\adamaged\"\xcf\x01\n" +
+	"\adamaged\x18\x06 \x01(\bR\adamaged\x125\n" +
+	"\bproblems\x18\a \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\"\x86\x02\n" +
 	"\x11RecordCopyRequest\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x16\n" +
 	"\x06forget\x18\x02 \x01(\bR\x06forget\x12\x18\n" +
@@ -2841,7 +2858,8 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x0fmax_age_seconds\x18\x04 \x01(\x01R\rmaxAgeSeconds\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05marks\x18\x06 \x03(\tR\x05marks\x12\x18\n" +
-	"\adamaged\x18\a \x01(\bR\adamaged\"5\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged\x125\n" +
+	"\bproblems\x18\b \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\"5\n" +
 	"\x12RecordCopyResponse\x12\x1f\n" +
 	"\vother_store\x18\x01 \x01(\bR\n" +
 	"otherStore2\xf9\b\n" +
@@ -2932,39 +2950,41 @@ var file_everpage_v1_backup_proto_depIdxs = []int32{
 	20, // 11: everpage.v1.AddPointResponse.point:type_name -> everpage.v1.KeptPoint
 	20, // 12: everpage.v1.ListPointsResponse.points:type_name -> everpage.v1.KeptPoint
 	37, // 13: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
-	0,  // 14: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
-	5,  // 15: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
-	6,  // 16: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
-	9,  // 17: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
-	12, // 18: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
-	14, // 19: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
-	17, // 20: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
-	28, // 21: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
-	30, // 22: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
-	32, // 23: everpage.v1.BackupService.StoreSettings:input_type -> everpage.v1.StoreSettingsRequest
-	35, // 24: everpage.v1.BackupService.RecordCopy:input_type -> everpage.v1.RecordCopyRequest
-	21, // 25: everpage.v1.BackupService.AddPoint:input_type -> everpage.v1.AddPointRequest
-	23, // 26: everpage.v1.BackupService.RemovePoint:input_type -> everpage.v1.RemovePointRequest
-	25, // 27: everpage.v1.BackupService.ListPoints:input_type -> everpage.v1.ListPointsRequest
-	1,  // 28: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
-	1,  // 29: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
-	8,  // 30: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
-	10, // 31: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
-	13, // 32: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
-	15, // 33: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
-	18, // 34: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
-	29, // 35: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
-	31, // 36: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
-	33, // 37: everpage.v1.BackupService.StoreSettings:output_type -> everpage.v1.StoreSettingsResponse
-	36, // 38: everpage.v1.BackupService.RecordCopy:output_type -> everpage.v1.RecordCopyResponse
-	22, // 39: everpage.v1.BackupService.AddPoint:output_type -> everpage.v1.AddPointResponse
-	24, // 40: everpage.v1.BackupService.RemovePoint:output_type -> everpage.v1.RemovePointResponse
-	26, // 41: everpage.v1.BackupService.ListPoints:output_type -> everpage.v1.ListPointsResponse
-	28, // [28:42] is the sub-list for method output_type
-	14, // [14:28] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	37, // 14: everpage.v1.StoreCopy.problems:type_name -> everpage.v1.StoreProblem
+	37, // 15: everpage.v1.RecordCopyRequest.problems:type_name -> everpage.v1.StoreProblem
+	0,  // 16: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
+	5,  // 17: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
+	6,  // 18: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
+	9,  // 19: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
+	12, // 20: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
+	14, // 21: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
+	17, // 22: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
+	28, // 23: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
+	30, // 24: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
+	32, // 25: everpage.v1.BackupService.StoreSettings:input_type -> everpage.v1.StoreSettingsRequest
+	35, // 26: everpage.v1.BackupService.RecordCopy:input_type -> everpage.v1.RecordCopyRequest
+	21, // 27: everpage.v1.BackupService.AddPoint:input_type -> everpage.v1.AddPointRequest
+	23, // 28: everpage.v1.BackupService.RemovePoint:input_type -> everpage.v1.RemovePointRequest
+	25, // 29: everpage.v1.BackupService.ListPoints:input_type -> everpage.v1.ListPointsRequest
+	1,  // 30: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
+	1,  // 31: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
+	8,  // 32: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
+	10, // 33: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
+	13, // 34: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
+	15, // 35: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
+	18, // 36: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
+	29, // 37: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
+	31, // 38: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
+	33, // 39: everpage.v1.BackupService.StoreSettings:output_type -> everpage.v1.StoreSettingsResponse
+	36, // 40: everpage.v1.BackupService.RecordCopy:output_type -> everpage.v1.RecordCopyResponse
+	22, // 41: everpage.v1.BackupService.AddPoint:output_type -> everpage.v1.AddPointResponse
+	24, // 42: everpage.v1.BackupService.RemovePoint:output_type -> everpage.v1.RemovePointResponse
+	26, // 43: everpage.v1.BackupService.ListPoints:output_type -> everpage.v1.ListPointsResponse
+	30, // [30:44] is the sub-list for method output_type
+	16, // [16:30] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_backup_proto_init() }
