@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"everpage/backup/archive"
 	"everpage/backup/internal/objectname"
 	"everpage/backup/store"
@@ -435,18 +437,26 @@ func Summarize(list []*Manifest) (out []BranchSummary) {
 }
 
 // Manifests returns the current manifests of some lineages.
-func (s *Source) Manifests(ctx context.Context, branches []uint32, shards uint32) (list []*Manifest, err error) {
+func (s *Source) Manifests(ctx context.Context, branches []uint32, shards uint32) ([]*Manifest, error) {
+	var keys []shardKey
 	for _, b := range branches {
 		for _, shard := range append(allShards(shards), placement.Metadata) {
-			if s.registry.Current(b, shard).Ref == "" {
-				continue
+			if s.registry.Current(b, shard).Ref != "" {
+				keys = append(keys, shardKey{b, shard})
 			}
-			m, err := s.manifest(ctx, shardKey{b, shard})
-			if err != nil {
-				return nil, err
-			}
-			list = append(list, m)
 		}
+	}
+	list := make([]*Manifest, len(keys))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(readers)
+	for i, key := range keys {
+		g.Go(func() (err error) {
+			list[i], err = s.manifest(ctx, key)
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
 	}
 	return list, nil
 }

@@ -137,10 +137,17 @@ func (s *Source) readLayer(ctx context.Context, m *Manifest, l Layer, read func(
 	if err == nil {
 		return nil
 	}
-	if ctx.Err() != nil || isUnavailable(err) || errors.Is(err, store.ErrNotExist) {
+	if ctx.Err() != nil || isUnavailable(err) {
+		return l.named(err)
+	}
+	if errors.Is(err, store.ErrNotExist) {
+		s.Damage.suspect(l.Object)
 		return l.named(err)
 	}
 	if err := s.readConfirmed(ctx, m, l, read); err != nil {
+		if store.IsDamage(err) {
+			s.Damage.suspect(l.Object)
+		}
 		return l.named(err)
 	}
 	if !errors.Is(err, store.ErrCorrupt) { // a rejected frame is not cached, but bytes that were damaged in transit are

@@ -43,6 +43,37 @@ func (r *Root) CopiedEnd(id archive.ID, tli pg.TimelineID) pg.LSN {
 	return 0
 }
 
+// CopyTime returns the time after which a copy lacks what its original has received, or zero for the root of a cluster.
+// s is the store of the root's source.
+func (r *Root) CopyTime(ctx context.Context, s store.Store) (time.Time, error) {
+	if !r.IsCopy() || !r.CopiedAt.IsZero() {
+		return r.CopiedAt, nil
+	}
+	info, err := s.Stat(ctx, r.name())
+	return info.Modified, err
+}
+
+// CurrentUntil returns the present time, or if the owner of a whole store has stopped, when it did so at the latest. A copy
+// that begins afterwards is current until then.
+func CurrentUntil(ctx context.Context, s store.Store) (time.Time, error) {
+	now := time.Now().UTC()
+	heartbeats, _, err := numberedHeartbeats(ctx, s)
+	if err != nil || len(heartbeats) == 0 {
+		return now, err
+	}
+	last, err := s.Stat(ctx, heartbeats[len(heartbeats)-1])
+	if errors.Is(err, store.ErrNotExist) { // the next one has replaced it
+		return now, nil
+	}
+	if err != nil {
+		return time.Time{}, err
+	}
+	if stopped := last.Modified.Add(HeartbeatWatch); stopped.Before(now) {
+		return stopped.UTC(), nil
+	}
+	return now, nil
+}
+
 // Archives lists the WAL archives of the root's histories.
 func (r *Root) Archives() []archive.ID {
 	ids := []archive.ID{r.SystemOf(r.Main).ID}
@@ -91,9 +122,9 @@ func ReadStoredRoot(ctx context.Context, s store.Store) (*StoredRoot, error) {
 // CopyRootName returns the name of a copy's root.
 func CopyRootName(counter uint64) string { return (&Root{Counter: counter}).name() }
 
-// EncodeCopy returns the root as an object of a copy. Only changes to Format, Sources and Copied are taken over.
+// EncodeCopy returns the root as an object of a copy. Only changes to Format, Sources, Copied and CopiedAt count.
 func (r *StoredRoot) EncodeCopy(counter uint64) ([]byte, error) {
-	changed, err := json.Marshal(Root{Format: r.Format, Counter: counter, Sources: r.Sources, Copied: r.Copied})
+	changed, err := json.Marshal(Root{Format: r.Format, Counter: counter, Sources: r.Sources, Copied: r.Copied, CopiedAt: r.CopiedAt})
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +133,7 @@ func (r *StoredRoot) EncodeCopy(counter uint64) ([]byte, error) {
 		return nil, err
 	}
 	fields := maps.Clone(r.fields)
-	for _, name := range []string{"Format", "Epoch", "Counter", "Sources", "Copied"} {
+	for _, name := range []string{"Format", "Epoch", "Counter", "Sources", "Copied", "CopiedAt"} {
 		fields[name] = own[name]
 	}
 	return sealJSON(fields)

@@ -12,12 +12,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"everpage/backup/store"
-	"everpage/wal/pg"
 )
 
 // searchPatience bounds the search, which lists the versions of all roots and WAL objects.
@@ -134,67 +134,60 @@ func (b pastBackup) sourceLosses(ctx context.Context, dir string) (*Root, []stor
 	if err != nil || len(losses) > 0 {
 		return nil, losses, err
 	}
-	inv := &Inventory{Needed: map[string]bool{}, WALFrom: map[uint32]pg.LSN{}}
-	unread := inv.needRoot(ctx, store.Below(b.decrypted, dir)) // it marks a manifest as needed before it reads that
-	if inv.root == nil {
-		return nil, nil, unread
+	source := store.Below(b.decrypted, dir)
+	root, err := ReadRoot(ctx, source)
+	if errors.Is(err, ErrNoRoot) {
+		return nil, nil, nil
 	}
-	for _, kind := range []string{layersDir, manifestsDir} {
-		deleted, err := b.history.ListDeleted(ctx, dir+kind)
+	if err != nil {
+		return nil, nil, err
+	}
+	contents, err := readOwnContents(ctx, source, root)
+	if err != nil {
+		return nil, nil, err
+	}
+	var deleted []store.Deletion
+	for _, kind := range []string{layersDir, manifestsDir, walDir} {
+		more, err := b.history.ListDeleted(ctx, dir+kind)
 		if err != nil {
 			return nil, nil, err
 		}
-		for _, d := range deleted {
-			if inv.Needed[strings.TrimPrefix(d.Name, dir)] {
-				losses = append(losses, d)
-			}
-		}
+		deleted = append(deleted, more...)
 	}
-	if len(losses) > 0 {
-		return inv.root, losses, nil
-	}
-	if unread != nil {
-		return nil, nil, unread
-	}
-	for name := range inv.Needed { // its version may have expired
-		if _, err := b.history.Stat(ctx, dir+name); err != nil {
-			return nil, nil, err
-		}
-	}
-	losses, err = b.lostWAL(ctx, dir, inv)
-	return inv.root, losses, err
+	losses, err = neededDeletions(contents, dir, deleted)
+	return root, losses, err
 }
 
-// lostWAL returns the deletions of WAL that a recovery would replay on main.
-func (b pastBackup) lostWAL(ctx context.Context, dir string, inv *Inventory) ([]store.Deletion, error) {
-	main := inv.root.record(inv.root.Main)
-	from, ok := inv.WALFrom[main.Branch]
-	if !ok {
-		return nil, nil
-	}
-	var present []string
-	err := store.Below(b.history, dir).List(ctx, walDir, func(i store.Info) error {
-		present = append(present, i.Name)
-		return nil
-	})
+// neededDeletions returns the deletions of what the source in a directory needs: its layers and manifests, and the WAL
+// that a recovery replays on main. It fails if only damage remains that no deletion explains, such as an expired version.
+func neededDeletions(contents *Contents, dir string, deleted []store.Deletion) ([]store.Deletion, error) {
+	reach, err := contents.Reach()
 	if err != nil {
 		return nil, err
 	}
-	deleted, err := b.history.ListDeleted(ctx, dir+walDir)
-	if err != nil {
-		return nil, err
+	var damage error
+	needed := map[string]bool{}
+	for _, n := range reach.Needs {
+		needed[n.Object] = true
+		damage = cmp.Or(damage, n.Damage)
 	}
-	id := inv.root.SystemOf(main.Branch).ID
+	present := slices.Sorted(maps.Keys(contents.Objects))
 	// The deletions are undone from the last one back, so that a lost segment still accounts for its pieces.
 	slices.SortFunc(deleted, func(x, y store.Deletion) int { return y.Deleted.Compare(x.Deleted) })
 	var losses []store.Deletion
 	for _, d := range deleted {
 		name := strings.TrimPrefix(d.Name, dir)
-		if id.Lacks(present, name, main.Timeline, from) {
+		replayed := slices.ContainsFunc(reach.Replays, func(r Replay) bool {
+			return damage == nil && r.Branch == reach.Main && r.Archive.Lacks(present, name, r.History.Timeline, r.From)
+		})
+		if needed[name] || replayed {
 			losses = append(losses, d)
 			at, _ := slices.BinarySearch(present, name)
 			present = slices.Insert(present, at, name)
 		}
+	}
+	if len(losses) == 0 {
+		return nil, damage
 	}
 	return losses, nil
 }

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,11 +71,16 @@ func (u *Uploader) shardsEnd(branch uint32) pg.LSN {
 func (u *Uploader) shards(ctx context.Context, branch uint32, shards []placement.Shard, cut, to pg.LSN) error {
 	g := &gathering{u: u, branch: branch}
 	defer g.close()
+	var damage error // of a shard's manifest, which must not hold the others back
 	for _, shard := range shards {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		c, err := u.extend(ctx, shardKey{branch, shard}, cut, to)
+		if store.IsDamage(err) {
+			damage = cmp.Or(damage, err)
+			continue
+		}
 		if c != nil {
 			u.schedule.mergePending, u.extended[branch] = true, append(u.extended[branch], shard)
 			err = g.add(ctx, c)
@@ -83,7 +89,7 @@ func (u *Uploader) shards(ctx context.Context, branch uint32, shards []placement
 			return err
 		}
 	}
-	return g.finish(ctx)
+	return errors.Join(g.finish(ctx), damage)
 }
 
 // extend exports the next layer of a shard; nil if the shard has reached cut.
@@ -93,7 +99,7 @@ func (u *Uploader) extend(ctx context.Context, key shardKey, cut, to pg.LSN) (*c
 	if old.Ref != "" {
 		current, err := u.manifest(ctx, key, old.Ref)
 		switch {
-		case errors.Is(err, store.ErrNotExist):
+		case errors.Is(err, store.ErrNotExist), errors.Is(err, store.ErrCorrupt) && u.isCorrupt(ctx, old.Ref):
 			err = u.checkRebuild(ctx, key, old, err)
 		case err == nil && current.Hi >= cut:
 			return nil, nil
@@ -121,19 +127,29 @@ func (u *Uploader) emptyManifest(key shardKey) *Manifest {
 	return &Manifest{Format: manifestFormat, Branch: key.branch, Shard: key.shard, Shards: history.Shards(), SegmentBlocks: history.SegmentBlocks()}
 }
 
-// checkRebuild decides whether a shard whose manifest is missing can start again with a base layer. If not, it returns an error that wraps missing.
-func (u *Uploader) checkRebuild(ctx context.Context, key shardKey, old Current, missing error) error {
+// isCorrupt reports whether a manifest proves to be corrupt.
+func (u *Uploader) isCorrupt(ctx context.Context, manifest string) bool {
+	ref, err := ParseRef(manifest)
+	return err == nil && errors.Is(u.opt.Damage.Check(ctx, u.opt.Store, ref.extent()), store.ErrCorrupt)
+}
+
+// checkRebuild decides whether a shard whose manifest is damaged can start again with a base layer. If not, its error wraps
+// damage.
+func (u *Uploader) checkRebuild(ctx context.Context, key shardKey, old Current, damage error) error {
 	if err := u.opt.Registry.ReadBarrier(ctx); err != nil {
 		return err
 	}
 	if u.opt.Registry.Current(key.branch, key.shard).Ref != old.Ref { // it was replaced and collected
-		return missing
+		return damage
+	}
+	if ref, err := ParseRef(old.Ref); err == nil {
+		u.opt.Damage.suspect(ref.Object) // it has the manifests of other shards too
 	}
 	if !u.hasHistory(key) {
 		return fmt.Errorf("cannot upload shard %d again, because some of its pages were only in the object store; "+
-			`run "everpage attach CONNINFO --new-history" to take a new base backup: %w`, key.shard, missing)
+			`run "everpage attach CONNINFO --new-history" to take a new base backup: %w`, key.shard, damage)
 	}
-	u.opt.Log.Warn("a manifest is missing in the object store; uploading the shard again", "branch", key.branch, "shard", key.shard)
+	u.opt.Log.Warn("a manifest is missing or corrupt in the object store; uploading the shard again", "branch", key.branch, "shard", key.shard)
 	return nil
 }
 

@@ -93,8 +93,11 @@ func (l *lookup) prepare(ctx context.Context, layer Layer) {
 
 // plan tells how many of the next layers to ask, and how many to open meanwhile, including those.
 func (l *lookup) plan() (ask, open int) {
+	if l.s.extents.wholeChunks() && l.first.Block%l.m.SegmentBlocks < scanPages {
+		return maxPrepared, maxPrepared // which begins to read ahead in all layers
+	}
 	// The layers of a scan are read ahead, and older ones can skip the pages that newer ones have answered.
-	scan := len(l.skip) >= scanPages && l.first.Block > 0
+	scan := len(l.skip) >= scanPages && l.first.Block > 0 || l.s.extents.wholeChunks()
 	switch {
 	case !scan && (len(l.skip) > 1 || l.hits >= serialHits):
 		return waveLayers, waveLayers
@@ -116,6 +119,9 @@ func (l *lookup) next(ctx context.Context) (wave []Layer, answers []found) {
 		if i >= len(answers) {
 			l.prepare(ctx, layers[i])
 			return
+		}
+		if l.s.extents.wholeChunks() && len(l.skip) > 1 {
+			l.s.readChunkAhead(ctx, l.m, layers[i], l.first)
 		}
 		answers[i].err = l.s.readLayer(ctx, l.m, layers[i], func(f *chunk.LayerFile) (err error) {
 			answers[i].pages, err = f.PageVersions(ctx, l.first, l.skip, l.at)

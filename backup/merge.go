@@ -18,7 +18,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// avoidPause is how long merges avoid a layer that is damaged and could not be replaced, or a base that is too large.
+// avoidPause is how long merges avoid a layer that failed without proven damage, or a base that is too large.
 const avoidPause = time.Hour
 
 // merges rewrites the layers that an Uploader has uploaded.
@@ -118,8 +118,13 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 		defer x.u.opt.Shared.endMerge()
 	}
 	if history, ok := x.u.opt.History.(merger); ok && key.shard != placement.Metadata {
-		c, err = x.u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) {
-			return mergeLayers(ctx, x.u.opt.Store, history, m.Layers[s.from:s.to], chunk.MergeSpec{Forks: x.u.forks(m.Branch)}, bounded{w, room})
+		layers := m.Layers[s.from:s.to]
+		merge := func(w *pack) (chunk.Layer, error) {
+			return mergeLayers(ctx, x.u.opt.Store, history, layers, chunk.MergeSpec{Forks: x.u.forks(m.Branch)}, bounded{w, room})
+		}
+		err = x.u.opt.Damage.download(ctx, x.u.opt.Store, key, layers, func() (err error) {
+			c, err = x.u.replace(ctx, old, m, s, merge)
+			return err
 		})
 		switch {
 		case isDamage(err):
@@ -135,7 +140,7 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 
 // plan chooses the layers of a manifest that are merged next, and estimates the size of the result.
 func (x *merges) plan(ctx context.Context, m *Manifest) (s span, size int64, ok bool) {
-	avoided := func(l Layer) bool { return !x.avoided[l.key()].IsZero() }
+	avoided := func(l Layer) bool { return !x.avoided[l.key()].IsZero() || x.u.opt.Damage.Err(l) != nil }
 	p, ok := x.u.opt.History.Progress(m.Branch)
 	if !ok || p.Readable < m.Hi { // another node uploaded it, and this one has yet to catch up
 		return s, 0, false
@@ -198,8 +203,9 @@ func isDamage(err error) bool {
 func (x *merges) repair(ctx context.Context, old Current, m *Manifest, s span, cause error) (*change, error) {
 	c, err := x.reexport(ctx, old, m, s)
 	if err != nil {
-		damaged, _ := errors.AsType[*damagedLayer](cause)
-		x.avoided[damaged.layer.key()] = time.Now()
+		if damaged, _ := errors.AsType[*damagedLayer](cause); !isProven(cause) {
+			x.avoided[damaged.layer.key()] = time.Now()
+		}
 		return nil, errors.Join(cause, err)
 	}
 	x.u.opt.Log.Warn("could not read a layer in the object store; uploading its versions again", "branch", m.Branch, "shard", m.Shard, "error", cause)

@@ -5,132 +5,10 @@ import (
 	"io"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"everpage/backup/store"
 )
-
-// maxExtents bounds the bytes of objects that are kept.
-const maxExtents = 32 << 20
-
-// extents keeps what of objects was read last, by where it begins and how long it is: whoever reads a layer asks for the same parts again and again.
-type extents struct {
-	mu    sync.Mutex
-	clock uint64
-	bytes int64
-	m     map[extentKey]*extent
-
-	ahead chan func(context.Context) // downloads for readAhead
-
-	scans        atomic.Int32 // that go on side by side
-	askedAt      atomic.Int64 // when a scan asked last, in Unix nanoseconds
-	downloadedAt atomic.Int64 // when a window was downloaded last, in Unix nanoseconds
-	scannedBytes atomic.Int64 // that were downloaded as windows
-}
-
-type extentKey struct {
-	object string
-	start  int64
-	length int64
-}
-
-type extent struct {
-	done chan struct{} // closed once b and err are set
-	b    []byte
-	err  error
-	used uint64
-}
-
-func newExtents() *extents {
-	return &extents{m: map[extentKey]*extent{}, ahead: make(chan func(context.Context))}
-}
-
-// readers is how many windows are read ahead side by side.
-const readers = 16
-
-// readAhead downloads the windows that scans come to next, until ctx ends. Without it scans wait for each window.
-func (c *extents) readAhead(ctx context.Context) {
-	var all sync.WaitGroup
-	defer all.Wait()
-	for range readers {
-		all.Go(func() {
-			for {
-				select {
-				case <-ctx.Done():
-					return
-				case download := <-c.ahead:
-					download(ctx)
-				}
-			}
-		})
-	}
-}
-
-func (c *extents) get(key extentKey, read func() ([]byte, error)) ([]byte, error) {
-	c.mu.Lock()
-	c.clock++
-	e, requested := c.m[key]
-	if !requested {
-		e = &extent{done: make(chan struct{})}
-		c.m[key] = e
-		c.bytes += key.length
-	}
-	e.used = c.clock
-	for c.bytes > maxExtents && len(c.m) > 1 {
-		c.evict()
-	}
-	c.mu.Unlock()
-	if !requested {
-		e.b, e.err = read()
-		close(e.done)
-	}
-	<-e.done
-	if e.err != nil {
-		c.mu.Lock()
-		if c.m[key] == e {
-			c.drop(key)
-		}
-		c.mu.Unlock()
-	}
-	return e.b, e.err
-}
-
-// has tells whether an extent is kept or being read.
-func (c *extents) has(key extentKey) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.m[key] != nil
-}
-
-// drop forgets an extent. The caller holds mu.
-func (c *extents) drop(key extentKey) {
-	delete(c.m, key)
-	c.bytes -= key.length
-}
-
-// forget drops all of a part of an object.
-func (c *extents) forget(object string, offset, length int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for key := range c.m {
-		if key.object == object && key.start >= offset && key.start < offset+length {
-			c.drop(key)
-		}
-	}
-}
-
-// evict lets go of the extent that was used longest ago. The caller holds mu.
-func (c *extents) evict() {
-	var oldest extentKey
-	var used uint64
-	for k, e := range c.m {
-		if used == 0 || e.used < used {
-			oldest, used = k, e.used
-		}
-	}
-	c.drop(oldest)
-}
 
 // ranged reads a layer within an object as a file. It downloads exactly what is asked for, until it sees a scan: one block asked for behind the other. For a scan
 // it downloads windows. They have fixed places, so several readers share them, and most bytes come once. Other reads take nearBytes meanwhile.
@@ -178,11 +56,14 @@ func leadOf(m *Manifest, l Layer) int64 {
 		together = m.Layers
 	}
 	share := float64(l.Length) / float64(bytesOf(together))
-	return max(int64(share*maxExtents*3/8), minWindow)
+	return max(int64(share*scanLead), minWindow)
 }
 
 // window is the size of the layer's windows, in bytes. Those of all scans must fit into the extents.
 func (r *ranged) window() int64 {
+	if r.extents.wholeChunks() {
+		return min(max(r.size/8, wholeLayer), maxWindow) // not by lead, which changes with the manifest
+	}
 	if r.extents.scans.Load() > 2 {
 		return min(max(r.lead/4, minWindow), maxWindow)
 	}
@@ -210,11 +91,15 @@ func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
 			b, err = get(r.key(0, r.size))
 		case r.extents.has(exact):
 			b, err = get(exact)
+		case r.extents.wholeChunks() && r.extents.has(r.key(start, window)):
+			b, err = get(r.key(start, window))
+		case r.extents.wholeChunks():
+			b, err = get(near)
 		case r.extents.has(r.key(start, window)) || scan && !r.extents.has(near):
 			if scan && r.extents.scans.Load() <= 1 { // there is no room for more
 				r.prefetch(at, window)
 			}
-			b, err = r.windowAt(context.Background(), start, window)
+			b, err = r.windowAt(start, window)
 		case r.extents.has(near) || restoring:
 			b, err = get(near)
 		default:
@@ -257,13 +142,19 @@ func (r *ranged) isScan(start, end int64) bool {
 	return joined.steps >= scanSteps
 }
 
-func (r *ranged) windowAt(ctx context.Context, start, window int64) ([]byte, error) {
-	key := r.key(start, window)
-	return r.extents.get(key, func() ([]byte, error) {
-		r.extents.downloadedAt.Store(time.Now().UnixNano())
-		r.extents.scannedBytes.Add(key.length)
-		return r.read(ctx, start, key.length)
-	})
+func (r *ranged) windowAt(start, window int64) ([]byte, error) {
+	return r.extents.get(r.key(start, window), func() ([]byte, error) { return r.readWindow(context.Background(), start, window) })
+}
+
+func (r *ranged) prefetchWindow(start, window int64) {
+	r.extents.prefetch(r.key(start, window), func(ctx context.Context) ([]byte, error) { return r.readWindow(ctx, start, window) })
+}
+
+func (r *ranged) readWindow(ctx context.Context, start, window int64) ([]byte, error) {
+	length := min(window, r.size-start)
+	r.extents.downloadedAt.Store(time.Now().UnixNano())
+	r.extents.scannedBytes.Add(length)
+	return r.read(ctx, start, length)
 }
 
 // prefetch has the windows behind a place read ahead, once a scan has passed a window. It waits for none.
@@ -273,13 +164,7 @@ func (r *ranged) prefetch(at, window int64) {
 		return
 	}
 	for next := start + window; next < min(at+r.lead-window/2, r.size); next += window {
-		if r.extents.has(r.key(next, window)) {
-			continue
-		}
-		select {
-		case r.extents.ahead <- func(ctx context.Context) { _, _ = r.windowAt(ctx, next, window) }: // whoever needs it hears of an error
-		default:
-		}
+		r.prefetchWindow(next, window)
 	}
 }
 

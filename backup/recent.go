@@ -54,17 +54,20 @@ func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manif
 	if last := slices.IndexFunc(layers, func(l Layer) bool { return l.Hi >= have }); last >= 0 {
 		layers = layers[:last+1]
 	}
+	fill := func(layers []Layer) error {
+		return f.download(ctx, m, layers, func() error { return f.importMerged(ctx, t, im.Attempt(), layers, spec) })
+	}
 	// An image layer spares reading nearly all history. It may start later than is wanted, be damaged, or lack a newer fork.
 	images := slices.DeleteFunc(slices.Clone(m.Images()), func(l Layer) bool { return l.Hi > have || l.Hi < m.Layers[0].Hi })
 	for _, image := range slices.Backward(images[max(0, len(images)-imageAttempts):]) {
 		deltas := slices.DeleteFunc(slices.Clone(layers), func(l Layer) bool { return l.Hi <= image.Hi })
-		err := f.importMerged(ctx, t, im.Attempt(), append([]Layer{image}, deltas...), spec)
+		err := fill(append([]Layer{image}, deltas...))
 		if err == nil || ctx.Err() != nil || isUnavailable(err) {
 			return err
 		}
 		f.Log.Info("could not fill a shard from an image layer; reading older layers", "branch", m.Branch, "shard", m.Shard, "error", err)
 	}
-	return f.importMerged(ctx, t, im.Attempt(), layers, spec)
+	return fill(layers)
 }
 
 func (f *ShardRestorer) importMerged(ctx context.Context, t recentTarget, im *chunk.Import, layers []Layer, spec chunk.MergeSpec) error {
@@ -77,7 +80,11 @@ func (f *ShardRestorer) importMerged(ctx context.Context, t recentTarget, im *ch
 	}()
 	_, err := im.Add(ctx, yielding{ctx, r, f.Source})
 	r.CloseWithError(err)
-	if err := cmp.Or(err, <-merged); err != nil {
+	mergeErr := <-merged
+	if isDamage(mergeErr) { // it names the layer
+		return mergeErr
+	}
+	if err := cmp.Or(err, mergeErr); err != nil {
 		return err
 	}
 	return im.Finish()

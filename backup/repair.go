@@ -68,7 +68,28 @@ type shardDamage struct {
 	manifestErr error     // of the stored manifest
 	layers      []Layer   // the damaged ones, including image layers
 	layerErr    error     // of the first of those
-	objects     []string
+	parts       []Layer   // those layers, and the stored manifest if it is damaged
+}
+
+// auditLayer checks a layer or a manifest. It downloads no suspect again whose state is known.
+func (u *Uploader) auditLayer(ctx context.Context, a *audit, l Layer) error {
+	if slices.Contains(a.suspects, l.Object) || u.opt.Damage.Err(l) != nil {
+		return u.opt.Damage.checkSuspect(ctx, a.store, l)
+	}
+	return a.check(ctx, l)
+}
+
+// recordLasting records the damage of a shard that could not be repaired. A listing has only suggested some of it.
+func (u *Uploader) recordLasting(ctx context.Context, key shardKey, d shardDamage) error {
+	for _, l := range d.parts {
+		if u.opt.Damage == nil || u.opt.Damage.Err(l) != nil {
+			continue
+		}
+		if err := u.opt.Damage.checkNeeded(ctx, u.opt.Store, key, l); isUnavailable(err) {
+			return err
+		}
+	}
+	return ctx.Err()
 }
 
 func (u *Uploader) auditShard(ctx context.Context, a *audit, key shardKey, current Current) (d shardDamage, _ error) {
@@ -78,12 +99,12 @@ func (u *Uploader) auditShard(ctx context.Context, a *audit, key shardKey, curre
 	}
 	d.manifest, err = u.manifest(ctx, key, current.Ref)
 	if err == nil {
-		d.manifestErr = a.check(ctx, ref.extent())
+		d.manifestErr = u.auditLayer(ctx, a, ref.extent())
 	} else if d.manifestErr = CheckLayer(ctx, a.store, ref.extent()); d.manifestErr == nil {
 		return d, err
 	}
 	if store.IsDamage(d.manifestErr) {
-		d.objects = append(d.objects, ref.Object)
+		d.parts = append(d.parts, ref.extent())
 	} else if d.manifestErr != nil {
 		return d, d.manifestErr
 	}
@@ -91,10 +112,10 @@ func (u *Uploader) auditShard(ctx context.Context, a *audit, key shardKey, curre
 		return d, nil
 	}
 	for _, l := range d.manifest.all() {
-		err := a.check(ctx, l)
+		err := u.auditLayer(ctx, a, l)
 		if store.IsDamage(err) {
 			d.layers = append(d.layers, l)
-			d.objects = append(d.objects, l.Object)
+			d.parts = append(d.parts, l)
 			d.layerErr = cmp.Or(d.layerErr, err)
 		} else if err != nil {
 			return d, err
@@ -109,7 +130,7 @@ func (u *Uploader) repairShard(ctx context.Context, a *audit, key shardKey, r *R
 		return nil
 	}
 	d, err := u.auditShard(ctx, a, key, old)
-	if err != nil || len(d.objects) == 0 {
+	if err != nil || len(d.parts) == 0 {
 		return err
 	}
 	if err := u.opt.Registry.ReadBarrier(ctx); err != nil {
@@ -125,14 +146,16 @@ func (u *Uploader) repairShard(ctx context.Context, a *audit, key shardKey, r *R
 		return nil
 	}
 	r.Left = append(r.Left, fmt.Errorf("%s: %v; could not upload it again: %v", key, cause, err))
-	r.Damaged = append(r.Damaged, d.objects...)
+	for _, l := range d.parts {
+		r.Damaged = append(r.Damaged, l.Object)
+	}
 	if isUnavailable(err) {
 		return err
 	}
 	if d.manifestErr != nil && d.manifest != nil && !errors.Is(err, ErrConflict) { // the other layers need a manifest
 		return u.republish(ctx, key, old, d.manifest)
 	}
-	return ctx.Err()
+	return u.recordLasting(ctx, key, d)
 }
 
 // replaceDamaged gives a shard a manifest without damage. There are three cases:

@@ -81,6 +81,12 @@ type Root struct {
 	// TakeOvers says which servers are fenced. It is opaque to this package.
 	TakeOvers json.RawMessage `json:",omitempty"`
 
+	// ClockSetback is the end of main's first commit after the primary's clock was last set back, or 0.
+	ClockSetback pg.LSN `json:",omitempty"`
+
+	// Settings are those of the whole cluster, in the root of the default source. They are opaque to this package.
+	Settings json.RawMessage `json:",omitempty"`
+
 	Named []NamedRoot `json:",omitempty"` // parents first
 
 	Removed bool `json:",omitempty"` // the source was removed, which can still be undone
@@ -89,7 +95,9 @@ type Root struct {
 	Sources    []SourceRecord `json:",omitempty"`
 	NextBranch uint32         `json:",omitempty"` // no source has used this number or a higher one
 
-	Copied []CopiedWAL `json:",omitempty"` // only in a copy; see copied.go
+	// Only a copy has these; see copied.go.
+	Copied   []CopiedWAL `json:",omitempty"`
+	CopiedAt time.Time   `json:",omitzero"` // see CopyTime; release 0.6 writes none
 }
 
 // Stamp identifies a root by who wrote it: see command.RootStamp.
@@ -97,6 +105,14 @@ type Stamp struct {
 	Cluster string
 	Writer  string
 	Serial  uint64
+}
+
+// writer returns the ID of the cluster that wrote a root, if it says.
+func (r *Root) writer() string {
+	if len(r.Stamps) == 0 {
+		return ""
+	}
+	return r.Stamps[len(r.Stamps)-1].Cluster
 }
 
 // Lease is recorded for its holder, who cannot take a new one below the horizon after a recovery.
@@ -146,6 +162,8 @@ type BranchRecord struct {
 	History  []byte // the .history file of Timeline
 	Start    pg.LSN
 	Begin    pg.LSN `json:",omitempty"` // start of the timeline's WAL, if after Fork
+	// Consistent is the end of the base backup, if the lineage began with one. Release 0.6 writes none.
+	Consistent pg.LSN `json:",omitempty"`
 	// System identifies the system whose history begins with this lineage; nil means that of the root.
 	System  *System `json:",omitempty"`
 	Deleted bool    `json:",omitempty"` // marked as deleted
@@ -196,17 +214,33 @@ func (b *BranchRoot) whole(shards uint32) bool {
 	return len(b.Manifests) == int(shards)+1 && slices.ContainsFunc(b.Manifests, func(m ManifestRoot) bool { return m.Shard == placement.Metadata })
 }
 
-// LayersEnd returns the LSN that all layers of a lineage or a named branch reach, or 0 if a part of it has none.
-func (r *Root) LayersEnd(branch uint32) pg.LSN {
+// wholeManifests returns the manifests of a lineage, or nil unless it has all of them.
+func (r *Root) wholeManifests(branch uint32) []ManifestRoot {
 	for _, b := range r.Branches {
 		if b.Branch == branch && b.whole(r.Shards) {
-			return slices.MinFunc(b.Manifests, func(x, y ManifestRoot) int { return cmp.Compare(x.LSN, y.LSN) }).LSN
+			return b.Manifests
 		}
 	}
-	for _, b := range r.Named {
-		if b.Branch == branch && len(b.Layers) > 0 {
-			return b.Layers[len(b.Layers)-1].Hi
+	return nil
+}
+
+// namedLayers returns the layers of a named branch, if there is one with that number.
+func (r *Root) namedLayers(branch uint32) []Layer {
+	for _, n := range r.Named {
+		if n.Branch == branch {
+			return n.Layers
 		}
+	}
+	return nil
+}
+
+// LayersEnd returns the LSN that all layers of a lineage or a named branch reach, or 0 if a part of it has none.
+func (r *Root) LayersEnd(branch uint32) pg.LSN {
+	if manifests := r.wholeManifests(branch); manifests != nil {
+		return slices.MinFunc(manifests, func(x, y ManifestRoot) int { return cmp.Compare(x.LSN, y.LSN) }).LSN
+	}
+	if layers := r.namedLayers(branch); len(layers) > 0 {
+		return layers[len(layers)-1].Hi
 	}
 	return 0
 }

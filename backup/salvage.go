@@ -32,6 +32,12 @@ type Salvage struct {
 	HasWAL func(from, to pg.LSN) bool
 	// ReadMetadata has the metadata layers read, and not just listed.
 	ReadMetadata bool
+	// TrustPages has no layer of pages read, unless Contents call its object damaged.
+	TrustPages bool
+	// Superseded says that the root was chosen although there are newer ones.
+	Superseded bool
+	// Contents spares Run their requests, and has it read the layers of the damaged objects. It may be nil.
+	Contents *Contents
 
 	// The results of Run.
 	Damaged     []string         // objects
@@ -39,8 +45,10 @@ type Salvage struct {
 	CorruptRoot error            // of a root that is newer than the given one
 	NextBranch  uint32           // above all lineages that have manifests in the store
 
-	root  *Root
-	audit *audit
+	root      *Root
+	audit     *audit
+	cutter    cutter
+	manifests map[string]*Manifest // the intact ones, by reference
 }
 
 // salvagedShard is the backup of one shard, or of the metadata.
@@ -78,9 +86,25 @@ func (m *Manifest) layersUpTo(at pg.LSN) (count int) {
 func (s *Salvage) Run(ctx context.Context, root *Root) (_ *Root, err error) {
 	s.root = root
 	s.Causes = map[uint32]error{}
-	if s.audit, err = newAudit(ctx, s.Store, nil); err != nil {
+	contents := s.Contents
+	if contents == nil {
+		contents, err = readOwnContents(ctx, s.Store, root)
+		if err != nil {
+			return nil, err
+		}
+	}
+	listed, err := newSurvey(contents)
+	if err != nil {
 		return nil, err
 	}
+	s.cutter = cutter{root, func(l BranchRecord, from, to pg.LSN) bool {
+		if l.Branch == root.Main {
+			return s.HasWAL(from, to)
+		}
+		return listed.hasWAL(l, from, to)
+	}}
+	s.manifests = contents.Manifests
+	s.audit = &audit{store: s.Store, listed: contents.Objects, suspects: contents.Damaged}
 	for name := range s.audit.listed {
 		var branch uint32
 		if _, err := fmt.Sscanf(name, manifestsDir+"%d/", &branch); err == nil {
@@ -104,6 +128,9 @@ func (s *Salvage) Run(ctx context.Context, root *Root) (_ *Root, err error) {
 }
 
 func (s *Salvage) checkNewerRoots(ctx context.Context) error {
+	if s.Superseded {
+		return nil
+	}
 	names, err := roots(ctx, s.Store)
 	if err != nil {
 		return err
@@ -136,6 +163,10 @@ func (s *Salvage) lineage(ctx context.Context, b BranchRoot) (list []ManifestRoo
 	if err := s.checkEach(b.Branch, shards, func(x *salvagedShard) error { return s.readManifest(ctx, x) }); err != nil {
 		return nil, err
 	}
+	lacksManifest := slices.ContainsFunc(shards, func(x *salvagedShard) bool { return x.manifest == nil })
+	if lacksManifest && s.cutter.replayableFromFork(s.root.record(b.Branch)) {
+		return nil, nil
+	}
 	if err := s.replaceManifests(ctx, b.Branch, shards); err != nil {
 		return nil, err
 	}
@@ -148,7 +179,7 @@ func (s *Salvage) lineage(ctx context.Context, b BranchRoot) (list []ManifestRoo
 	if err := s.checkEach(b.Branch, shards, func(x *salvagedShard) error { return s.checkLayers(ctx, x, metadata.manifest) }); err != nil {
 		return nil, err
 	}
-	if !s.cutAtDamage(shards, metadata) {
+	if !s.cutter.cutAtDamage(shards, metadata) {
 		return nil, nil
 	}
 	for _, x := range shards {
@@ -193,21 +224,16 @@ func (s *Salvage) checkEach(branch uint32, shards []*salvagedShard, check func(*
 }
 
 func (s *Salvage) readManifest(ctx context.Context, x *salvagedShard) error {
+	x.manifest = s.manifests[x.Ref]
+	if x.manifest != nil {
+		return nil
+	}
 	ref, err := ParseRef(x.Ref)
 	if err != nil {
 		return err
 	}
-	if err := s.audit.check(ctx, ref.extent()); err != nil {
-		return err
-	}
-	read := func() (err error) {
-		x.manifest, err = ReadManifest(ctx, s.Store, x.Ref)
-		return err
-	}
-	if read() == nil {
-		return nil
-	}
-	return store.CheckObject(ctx, s.Store, ref.Object, ref.Offset+ref.Length, read)
+	x.manifest, err = checkManifest(ctx, s.Store, ref)
+	return err
 }
 
 // replaceManifests looks for better manifests than the root's, if there is a reason to.
@@ -294,7 +320,7 @@ func (s *Salvage) checkLayers(ctx context.Context, x *salvagedShard, metadata *M
 		read := s.ReadMetadata
 		if x.Shard != placement.Metadata {
 			recent := i >= len(x.manifest.Layers)-recentLayers && l.Length <= recentLayerBytes
-			read = recent && !l.Empty && s.replayable(l, metadata)
+			read = recent && !s.TrustPages && !l.Empty && s.cutter.replayable(l, metadata)
 		}
 		err := s.audit.check(ctx, l)
 		if err == nil && read {
@@ -306,31 +332,4 @@ func (s *Salvage) checkLayers(ctx context.Context, x *salvagedShard, metadata *M
 		x.intact++
 	}
 	return nil
-}
-
-// replayable reports whether replaying WAL would restore the versions of a layer and all later ones.
-func (s *Salvage) replayable(l Layer, metadata *Manifest) bool {
-	branch := metadata.Branch
-	count := metadata.layersUpTo(l.Lo)
-	if !l.Delta || branch != s.root.Main || count == 0 {
-		return false
-	}
-	from := metadata.Layers[count-1].Hi
-	forksLater := slices.ContainsFunc(s.root.Lines, func(child BranchRecord) bool { return child.Parent == branch && child.Fork > from })
-	return from >= s.root.Horizons[branch] && !forksLater && s.HasWAL(from, metadata.Hi)
-}
-
-// cutAtDamage ends the shards and the metadata before their damage. It returns false if no metadata remains.
-func (s *Salvage) cutAtDamage(shards []*salvagedShard, metadata *salvagedShard) bool {
-	count := metadata.intact
-	for _, x := range shards {
-		if x != metadata && x.damage != nil && s.replayable(x.manifest.Layers[x.intact], metadata.manifest) {
-			x.cut(x.intact)
-		}
-		count = min(count, metadata.manifest.layersUpTo(x.LSN))
-	}
-	if count > 0 && count < len(metadata.manifest.Layers) {
-		metadata.cut(count)
-	}
-	return count > 0
 }

@@ -32,6 +32,7 @@ type Scrub struct {
 	Bytes   int64
 	Layers  int
 	Corrupt []string // the objects that are corrupt or missing
+	Reach   *Reach   // of the store at the end of Run; nil if ID is not set, or if no root or not every manifest is intact
 
 	intact map[Layer]bool // another call of Run does not read these again
 
@@ -41,6 +42,8 @@ type Scrub struct {
 // Run verifies the checksums of every needed object, and looks for missing and orphaned objects. Problems with the
 // backup go to Report; an error means that the scrub did not finish.
 func (s *Scrub) Run(ctx context.Context) error {
+	s.Reach = nil
+	earlier := len(s.Corrupt) // those may have been repaired since
 	inv, err := TakeInventory(ctx, s.Store, s.Registry, s.Branches, s.Shards)
 	if err != nil {
 		return s.manifests(ctx, err)
@@ -79,14 +82,18 @@ func (s *Scrub) Run(ctx context.Context) error {
 			s.Report(fmt.Sprintf("hole: shard %d of lineage %d ends at %s, but the metadata ends at %s", m.Shard, m.Branch, m.Hi, resume[m.Branch]))
 		}
 	}
-	// The WAL is held against what is there now: what lay before was collected since.
-	if err := s.Registry.ReadBarrier(ctx); err != nil {
+	for _, id := range s.Others {
+		if err := s.archive(ctx, inv, id); err != nil {
+			return err
+		}
+	}
+	if s.ID.SystemID == 0 {
+		return nil
+	}
+	if err := s.archive(ctx, inv, s.ID); err != nil {
 		return err
 	}
-	for b := range resume {
-		resume[b] = s.Registry.Current(b, placement.Metadata).LSN
-	}
-	return s.wal(ctx, inv, resume)
+	return s.checkReach(ctx, s.Corrupt[earlier:])
 }
 
 // manifests finds all damaged manifests, after an inventory has failed for a cause.
@@ -204,67 +211,11 @@ func (s *Scrub) corrupt(m *Manifest, l Layer, err error) {
 	s.Report(fmt.Sprintf("corrupt: layer of shard %d of lineage %d from %s to %s in %s at %d: %v", m.Shard, m.Branch, l.Lo, l.Hi, l.Object, l.Offset, err))
 }
 
-func (s *Scrub) wal(ctx context.Context, pages *Inventory, resume map[uint32]pg.LSN) error {
-	for _, id := range s.Others {
-		if _, err := s.archive(ctx, pages, id); err != nil {
-			return err
-		}
-	}
-	if s.ID.SystemID == 0 {
-		return nil
-	}
-	inv, err := s.archive(ctx, pages, s.ID)
-	if err != nil {
-		return err
-	}
-	if root := s.Root; root != nil {
-		// Only main goes on from its layers' end. Where it has none yet it is made of WAL, from where it forked off.
-		if root.Main != 0 {
-			at, ok := resume[root.Main]
-			if !ok {
-				at = root.record(root.Main).Fork
-			}
-			resume = map[uint32]pg.LSN{root.Main: at}
-		}
-		for b, at := range resume {
-			if end := inv.End(root.History, s.ID.SegmentSize.Floor(at)); end < at {
-				s.Report(fmt.Sprintf("hole: the WAL of lineage %d ends at %s, but a recovery starts replay at %s", b, end, at))
-			} else if archived := s.archived[b]; archived > end {
-				if err := s.checkArchiveEnd(ctx, b, archived); err != nil {
-					return err
-				}
-			}
-		}
-	}
-	return nil
-}
-
-// ExpectWAL tells the next Run up to where a lineage's WAL has been archived. The loss of the newest objects leaves no
-// hole, so a listing alone cannot show it.
-func (s *Scrub) ExpectWAL(lineage uint32, end pg.LSN) {
-	if s.archived == nil {
-		s.archived = map[uint32]pg.LSN{}
-	}
-	s.archived[lineage] = end
-}
-
-// checkArchiveEnd lists the archive again, because a listing can miss both a segment and the pieces that it replaces.
-func (s *Scrub) checkArchiveEnd(ctx context.Context, lineage uint32, archived pg.LSN) error {
-	inv, err := archive.List(ctx, s.Store, s.ID)
-	if err != nil {
-		return err
-	}
-	if inv.Last(s.Root.History.Timeline) < archived {
-		s.Report(fmt.Sprintf("missing: the newest WAL of lineage %d, which was archived up to %s", lineage, archived))
-	}
-	return nil
-}
-
 // archive reads the WAL of one history.
-func (s *Scrub) archive(ctx context.Context, pages *Inventory, id archive.ID) (*archive.Inventory, error) {
+func (s *Scrub) archive(ctx context.Context, pages *Inventory, id archive.ID) error {
 	inv, err := archive.List(ctx, s.Store, id)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	s.Objects += inv.Objects
 	s.Bytes += inv.Bytes
@@ -289,5 +240,5 @@ func (s *Scrub) archive(ctx context.Context, pages *Inventory, id archive.ID) (*
 		s.Corrupt = append(s.Corrupt, d.Name)
 		s.Report("corrupt: " + d.Err.Error())
 	}
-	return inv, err
+	return err
 }

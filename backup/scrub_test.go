@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/backup/store"
+	"everpage/cluster/placement"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"
@@ -77,30 +79,35 @@ func TestScrubAfterFailover(t *testing.T) {
 			<-done
 		}
 		root := &Root{
-			SystemID: id.SystemID,
-			History:  history,
-			Main:     2,
-			Lines:    []BranchRecord{{Branch: 1, Timeline: 1}, {Branch: 2, Parent: 1, Fork: at, Timeline: 2, History: history.Format()}},
+			SystemID:       id.SystemID,
+			WALSegmentSize: id.SegmentSize,
+			History:        history,
+			Main:           2,
+			Lines:          []BranchRecord{{Branch: 1, Timeline: 1}, {Branch: 2, Parent: 1, Fork: at, Timeline: 2, History: history.Format()}},
+			Branches:       []BranchRoot{metadataOnly(t, objects, 1, older.End()), metadataOnly(t, objects, 2, newer.End())},
 		}
-		resume := map[uint32]pg.LSN{1: older.End(), 2: newer.End()}
 		check := func(want ...string) {
 			t.Helper()
 			var found []string
 			s := &Scrub{Store: objects, ID: id, Root: root, Report: func(p string) { found = append(found, p) }, Note: func(string) {}}
-			if err := s.wal(t.Context(), &Inventory{}, resume); err != nil || !slices.Equal(found, want) {
+			s.ExpectWAL(2, newer.End())
+			if err := s.checkReach(t.Context(), nil); err != nil || !slices.Equal(found, want) {
 				t.Errorf("%q, %v; want %q", found, err, want)
 			}
 		}
 		check()
 		// Where the new branch is in no layer yet, all of it is in WAL only.
-		delete(resume, 2)
+		both := root.Branches
+		root.Branches = both[:1]
 		check()
 		for _, i := range listed(t, objects, "wal/") {
 			if err := objects.Delete(t.Context(), i.Name); err != nil {
 				t.Fatal(err)
 			}
 		}
-		check("hole: the WAL of lineage 2 ends at 0/100000, but a recovery starts replay at " + at.String())
+		check("missing: the newest WAL of lineage 2, which was archived up to " + newer.End().String())
+		root.Branches = both
+		check("hole: WAL is missing from 0/100000 on, in segment 000000020000000000000001, which a recovery needs")
 	})
 }
 
@@ -284,4 +291,18 @@ func TestScrubLeavesOutHeartbeatsAndMarks(t *testing.T) {
 	if want := []string{"not ours: layers/notes"}; !slices.Equal(notes, want) {
 		t.Errorf("the notes are %q, want %q", notes, want)
 	}
+}
+
+// metadataOnly stores the manifest of a lineage without shards.
+func metadataOnly(t *testing.T, objects store.Store, branch uint32, end pg.LSN) BranchRoot {
+	t.Helper()
+	body, err := sealJSON(Manifest{Format: 1, Branch: branch, Shard: placement.Metadata, Hi: end})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ref := Ref{Object: fmt.Sprint(manifestsDir, branch), Length: int64(len(body))}
+	if err := objects.Put(t.Context(), ref.Object, store.Bytes(body)); err != nil {
+		t.Fatal(err)
+	}
+	return BranchRoot{Branch: branch, Manifests: []ManifestRoot{{Shard: placement.Metadata, Ref: ref.String(), LSN: end}}}
 }

@@ -24,6 +24,8 @@ type Source struct {
 	Kept func(branch uint32, key pg.PageKey, at pg.LSN) (bool, error)
 	// Caches, if set, is the memory limit that this Source shares with others.
 	Caches *Caches
+	// Damage, if set, learns of damaged objects, and keeps fills and verifications away from them.
+	Damage *DamageRecord
 
 	mu          sync.Mutex
 	manifests   map[shardKey]*Manifest
@@ -293,10 +295,13 @@ func (s *Source) discard(l Layer) {
 
 func (l Layer) key() layerKey { return layerKey{object: l.Object, offset: l.Offset} }
 
+func (s *Source) rangedOf(m *Manifest, l Layer) *ranged {
+	return &ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, lead: leadOf(m, l)}
+}
+
 // readIndex downloads the index of a layer, and checks it against the manifest.
 func (s *Source) readIndex(m *Manifest, l Layer) (*chunk.LayerFile, error) {
-	object := &ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, lead: leadOf(m, l)}
-	file, err := chunk.OpenLayer(object, l.Length)
+	file, err := chunk.OpenLayer(s.rangedOf(m, l), l.Length)
 	if err != nil {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 //
 // A root is superseded when a newer one is written. It is then recent for the grace period, and retired afterwards. A
 // recent root keeps its manifests, layers and WAL. So whoever begins to read or copy the store has that long to get all
-// that the newest root needs, without telling the cluster. See torn.go for the recovery of such a copy.
+// that the newest root needs, without telling the cluster. See reachearlier.go for its recovery.
 
 // keepRoots is how many superseded roots stay in any case, against damage to the newest.
 const keepRoots = 3

@@ -47,6 +47,8 @@ type Options struct {
 	Store    store.Store
 	Registry Registry
 	History  History
+	// Damage, if not nil, keeps merges and repairs from downloading damaged layers again.
+	Damage *DamageRecord
 	// Root returns the root without its Branches, or false if no primary is followed yet.
 	Root func() (Root, bool)
 	// Stamper, if not nil, is consulted before a root is written.

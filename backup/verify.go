@@ -2,12 +2,10 @@ package backup
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"sync"
-	"time"
 
 	"everpage/backup/store"
 	"everpage/cluster/placement"
@@ -21,18 +19,8 @@ type Verifier struct {
 	Store  store.Store // the store of Source, optionally rate-limited
 
 	mu     sync.Mutex
-	shards map[shardKey]verified
+	intact map[shardKey][]Layer // of the manifests, as far as they were read back
 }
-
-// verified is what is known of the layers of a shard's manifest.
-type verified struct {
-	intact  []Layer
-	corrupt Layer // is not read again for corruptPause
-	err     error
-	at      time.Time
-}
-
-const corruptPause = time.Minute
 
 // Needs describes the versions of a shard that a node is about to evict.
 type Needs struct {
@@ -73,35 +61,37 @@ func (v *Verifier) Verify(ctx context.Context, branch uint32, shard placement.Sh
 }
 
 func (v *Verifier) readBack(ctx context.Context, key shardKey, m *Manifest, needs Needs) error {
+	damage := v.Source.Damage
 	v.mu.Lock()
-	known := v.shards[key]
+	intact := slices.Clone(v.intact[key])
 	v.mu.Unlock()
-	known.intact = slices.DeleteFunc(slices.Clone(known.intact), func(l Layer) bool { return !slices.Contains(m.Layers, l) })
+	intact = slices.DeleteFunc(intact, func(l Layer) bool { return !slices.Contains(m.Layers, l) || damage.Err(l) != nil })
 	defer func() {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		if v.shards == nil {
-			v.shards = map[shardKey]verified{}
+		if v.intact == nil {
+			v.intact = map[shardKey][]Layer{}
 		}
-		v.shards[key] = known
+		v.intact[key] = intact
 	}()
 	for _, l := range m.Layers {
-		if l.Hi < needs.After || l.Delta && (l.Empty || l.Lo >= needs.To) || slices.Contains(known.intact, l) {
+		if l.Hi < needs.After || l.Delta && (l.Empty || l.Lo >= needs.To) || slices.Contains(intact, l) {
 			continue
 		}
-		if l == known.corrupt && time.Since(known.at) < corruptPause {
-			return known.err
+		if err := damage.download(ctx, v.Store, key, []Layer{l}, func() error { return v.readWhole(ctx, l) }); err != nil {
+			return fmt.Errorf("%s from %s to %s: %w", key, l.Lo, l.Hi, err)
 		}
-		r := newLayerReader(ctx, v.Store, l)
-		_, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, r, make([]byte, 256<<10)) // Discard alone reads 8 KiB at a time
-		if r.close(); err != nil {
-			err = fmt.Errorf("layer of shard %d of lineage %d from %s to %s: %w", m.Shard, m.Branch, l.Lo, l.Hi, err)
-			if errors.Is(err, store.ErrCorrupt) {
-				known.corrupt, known.err, known.at = l, err, time.Now()
-			}
-			return err
-		}
-		known.intact = append(known.intact, l)
+		intact = append(intact, l)
+	}
+	return nil
+}
+
+func (v *Verifier) readWhole(ctx context.Context, l Layer) error {
+	r := newLayerReader(ctx, v.Store, l)
+	defer r.close()
+	buffer := make([]byte, 256<<10) // Discard alone reads 8 KiB at a time
+	if _, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, r, buffer); err != nil {
+		return inputError(ctx, l, err)
 	}
 	return nil
 }

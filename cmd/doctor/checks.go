@@ -271,7 +271,7 @@ func lag(r *Report) (list []Fault) {
 			})
 		}
 	}
-	return slices.Concat(list, standbyLag(r), backupLag(r))
+	return slices.Concat(list, standbyLag(r), backupLag(r), onlyOlderLineages(r))
 }
 
 func replicas(r *Report) []Fault {
@@ -342,7 +342,7 @@ func leases(r *Report) (list []Fault) {
 
 // proof tells whether the backup, and a server of the past, were found right lately.
 func proof(r *Report) (list []Fault) {
-	if hasBackup(r) {
+	if recoverable(r, mainLineage(r)) {
 		list = verified(r)
 	}
 	p := r.Info.GetProof()

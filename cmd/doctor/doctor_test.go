@@ -228,6 +228,12 @@ func TestNeitherFaultNorOK(t *testing.T) {
 				n.Health.VerifiedUs, r.Stores[i].Backups.Branches = 0, nil
 			}
 		}, "lag? proof?"},
+		{"a new history is being uploaded", func(r *Report) {
+			r.Info.Branches = []*pb.BranchInfo{{Number: 1}, {Number: 2, Alias: "main"}}
+		}, "lag? lag! proof?"},
+		{"a failover has only WAL", func(r *Report) {
+			r.Info.Branches = []*pb.BranchInfo{{Number: 1}, {Number: 2, Parent: 1, Alias: "main", StoreNewestLsn: 10 << 30}}
+		}, ""},
 		{"another node imports", func(r *Report) { r.Status.Follow.State, r.Status.Nodes[1].FollowState = "waiting", "importing" }, "lag?"},
 		{"rare backups", func(r *Report) {
 			r.Status.Nodes[0].Health.Store, r.Stores[0].Backups.LagSeconds = &pb.StoreHealth{BackupEverySeconds: 86400}, 50000

@@ -22,10 +22,14 @@ const (
 	riskNoSandbox      = "no-sandbox"
 	riskNoFUSE         = "no-fuse"
 	riskSlotTimeout    = "slot-timeout"
+	riskUnconditional  = "no-conditional-writes"
 )
 
 // Risks lists the values of Fault.Risk.
-var Risks = []string{riskNoSQL, riskNoGrants, riskNoRetention, riskNoStore, riskNoProof, riskNoBatching, riskUnlimitedSlots, riskSlotTimeout, riskNoSandbox, riskNoFUSE}
+var Risks = []string{
+	riskNoSQL, riskNoGrants, riskNoRetention, riskNoStore, riskNoProof, riskNoBatching, riskUnlimitedSlots, riskSlotTimeout,
+	riskNoSandbox, riskNoFUSE, riskUnconditional,
+}
 
 // Accept removes the warnings of some risks. A check that has lost one says so, instead of claiming that all is well.
 func Accept(results []Result, risks []string) {

@@ -25,6 +25,9 @@ func TestRisks(t *testing.T) {
 		riskNoRetention:    func(r *Report) { r.Retention.Seconds = 0 },
 		riskNoStore:        func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}} },
 		riskNoProof:        func(r *Report) { r.Info.Proof = nil },
+		riskUnconditional: func(r *Report) {
+			r.Stores[0].Problems = []*pb.StoreProblem{{What: "its URL turns off conditional writes (If-None-Match)", Remedy: "how", Warning: true}}
+		},
 	}
 	warns := func(r Result) bool { return len(r.Warnings) > 0 }
 	for i, risk := range Risks {

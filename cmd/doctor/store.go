@@ -2,8 +2,8 @@ package doctor
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -20,11 +20,37 @@ func ReadOnly(st *pb.StatusResponse) bool {
 	return slices.ContainsFunc(st.GetNodes(), func(n *pb.NodeStatus) bool { return n.GetHealth().GetStore().GetState() == "read-only" })
 }
 
-// hasBackup reports whether the pages of some lineage are completely in the object store.
-func hasBackup(r *Report) bool {
-	return slices.ContainsFunc(r.Stores, func(s Store) bool {
-		return slices.ContainsFunc(s.Backups.GetBranches(), func(b *pb.BranchBackup) bool { return b.NewestLsn != 0 })
-	})
+// mainLineage returns nil if there is no history yet.
+func mainLineage(r *Report) *pb.BranchInfo {
+	for _, b := range r.Info.GetBranches() {
+		if b.Alias == "main" {
+			return b
+		}
+	}
+	return nil
+}
+
+// recoverable reports whether some node says that the object store alone can recover a lineage. The nodes compute that
+// with backup.Contents.Reach, and a follower may know less than the leader.
+func recoverable(r *Report, lineage *pb.BranchInfo) bool {
+	hasLayers := func(b *pb.BranchBackup) bool { return b.Branch == lineage.GetNumber() && b.NewestLsn != 0 }
+	return lineage.GetStoreNewestLsn() != 0 ||
+		slices.ContainsFunc(r.Stores, func(s Store) bool { return slices.ContainsFunc(s.Backups.GetBranches(), hasLayers) })
+}
+
+// onlyOlderLineages warns of a backup that lacks main. If that lasts, its lag becomes a fault.
+func onlyOlderLineages(r *Report) []Fault {
+	main := mainLineage(r)
+	hasSome := slices.ContainsFunc(r.Info.GetBranches(), func(b *pb.BranchInfo) bool { return recoverable(r, b) })
+	if main == nil || !hasSome || recoverable(r, main) {
+		return nil
+	}
+	return []Fault{{
+		Fault:   "the latest commits would be lost with the nodes: the object store has only older lineages",
+		Cause:   fmt.Sprintf("main is lineage %d, whose upload is not complete or not intact", main.Number),
+		Cure:    "wait for the upload: everpage backup now",
+		warning: true,
+	}}
 }
 
 func objectStore(r *Report) (list []Fault) {
@@ -59,14 +85,7 @@ func objectStore(r *Report) (list []Fault) {
 				Cure:  "correct that; the node retries",
 			})
 		}
-		for _, p := range s.Problems {
-			f := Fault{Node: s.Node, Fault: "the object store cannot be relied on", Cause: p.What, Cure: p.Remedy, warning: p.Warning, shared: p.What}
-			if p.Warning {
-				f.Fault = "the object store may grow without limit"
-			}
-			if strings.HasPrefix(p.What, "the bucket has Object Lock") { // see store.ReviewLocks
-				f.Fault = "the backup may not be protected from deletion"
-			}
+		for _, f := range storeProblems(s) {
 			if !slices.ContainsFunc(list, func(other Fault) bool { return other.Cause == f.Cause }) { // all nodes see the same
 				list = append(list, f)
 			}

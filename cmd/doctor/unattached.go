@@ -12,10 +12,16 @@ func unattached(r *Report) Fault {
 	}
 	if node, d := PendingAttach(r.Status); d != nil {
 		f.Cause = "node " + node + " has not been able to apply its setting " + d.Subject
+		if d.Subject == DeferredByRecovery {
+			f.Cause = "the cluster was recovered from a copy, and has left the primary to the original cluster"
+		}
 		f.Cure = d.Failure.Remedy
 	}
 	return f
 }
+
+// DeferredByRecovery is the subject of a pending attach that a recovery has left to the operator.
+const DeferredByRecovery = "--recover"
 
 // PendingAttach returns a node that has failed so far to apply its attach settings, and that duty. Otherwise the duty is nil.
 func PendingAttach(status *pb.StatusResponse) (node string, duty *pb.Duty) {

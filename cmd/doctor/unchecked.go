@@ -118,7 +118,7 @@ func lagUnchecked(r *Report) []string {
 	if hasStore(r) && leaderArchive(r) == nil {
 		reasons = append(reasons, "the leader has not reported where the archived WAL ends")
 	}
-	if hasStore(r) && !hasBackup(r) {
+	if hasStore(r) && !recoverable(r, mainLineage(r)) {
 		reasons = append(reasons, whyNoBackup(r))
 	}
 	return reasons
@@ -132,7 +132,7 @@ func whyNoBackup(r *Report) string {
 }
 
 func proofUnchecked(r *Report) (reasons []string) {
-	if hasStore(r) && !hasBackup(r) {
+	if hasStore(r) && !recoverable(r, mainLineage(r)) {
 		reasons = append(reasons, whyNoBackup(r))
 	}
 	if r.Info.GetProof() == nil {

@@ -35,7 +35,8 @@ Nodes that run with --store upload pages and WAL continuously, so no schedule is
 			Use:   "list",
 			Short: "Show what the object store holds and how far it lags",
 			Long: `Show the range of LSNs that the object store holds for each branch, the range of archived WAL, how
-far both lag behind the nodes, and the number of requests made.`,
+far both lag behind the nodes, and the number of requests made. The exit code is 1 if the output
+includes an error.`,
 			Example: `  everpage backup list
   everpage backup list -o json`,
 			Args: cobra.NoArgs,
@@ -50,7 +51,10 @@ far both lag behind the nodes, and the number of requests made.`,
 						return pageapi.CallError(address, err)
 					}
 					v := backups.StateOf(resp)
-					return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return writeBackups(v, w) })
+					if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return writeBackups(v, w) }); err != nil {
+						return err
+					}
+					return v.Err()
 				})
 			},
 		},
@@ -140,7 +144,8 @@ node's page store and from the object store, and compare them. The nodes upload 
 objects again, as far as they have their contents.
 
 Unless a source is selected, this covers all sources with their branches. The exit code is 6 if a
-problem is found in any of them, even if it was repaired.` + checksHelp,
+problem is found in any of them, even if it was repaired. It is also a problem if nothing of main can
+be recovered yet, as during the first upload of a new history.` + checksHelp,
 		Example: "  everpage verify\n  everpage verify -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

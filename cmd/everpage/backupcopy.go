@@ -55,7 +55,8 @@ empty location or an earlier copy of the same backup.
 
 This command reads and writes the stores itself, so it needs their credentials, the key file, and
 space for four objects in $TMPDIR (default /var/tmp). The cluster records the completed copy, unless
---from-store is given. The exit code is 6 if either store has a damaged or missing object.`,
+--from-store is given. The exit code is 6 if either store has a damaged or missing object, even if
+all the rest was copied. It is 1 while the first upload of a new history is incomplete.`,
 		Example: `  everpage backup copy file:///mnt/second
   everpage backup copy 's3://second/everpage?profile=second' --prune
   everpage backup copy s3://new/everpage --from-store s3://old/everpage`,
@@ -109,6 +110,7 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 	v := backupCopyView{From: opt.From.String(), To: record.Location, Result: result}
 	if b.fromStore == "" {
 		record.Bytes = result.Bytes
+		record.Problems = result.Problems
 		err := b.g.withClient(ctx, record.Send)
 		if errors.Is(err, storecopy.ErrOtherStore) {
 			return fmt.Errorf("%w; the copy may lack recent commits, so correct --store, or use --from-store if that is intended", err)

@@ -24,13 +24,14 @@ import (
 )
 
 // This file has --from-store, with which restore and prove are clients of a temporary node instead of the cluster.
+// info reads the store itself.
 
 const fromStoreFlag = "from-store"
 
 // acceptFromStore adds the flag. It must wrap a command last, since the other wrappers already connect to a node.
 func (g *globals) acceptFromStore(root *cobra.Command) {
 	for _, c := range root.Commands() {
-		if c.Name() != "restore" && c.Name() != "prove" {
+		if c.Name() != "restore" && c.Name() != "prove" && c.Name() != "info" {
 			continue
 		}
 		url := c.Flags().String(fromStoreFlag, "", "read the object store at this `URL`, without a node")
@@ -46,7 +47,14 @@ func (g *globals) acceptFromStore(root *cobra.Command) {
 			if err := credentials.use(*url); err != nil {
 				return err
 			}
-			return g.withTemporaryNode(cmd.Context(), strings.TrimSpace(*url), *keyFile, func(ctx context.Context) error {
+			opt, err := g.fromStoreOptions(strings.TrimSpace(*url), *keyFile)
+			if err != nil {
+				return err
+			}
+			if cmd.Name() == "info" {
+				return g.printStoreInfo(cmd.Context(), cmd.OutOrStdout(), opt)
+			}
+			return g.withTemporaryNode(cmd.Context(), opt, func(ctx context.Context) error {
 				cmd.SetContext(ctx)
 				return run(cmd, args)
 			})
@@ -54,12 +62,15 @@ func (g *globals) acceptFromStore(root *cobra.Command) {
 	}
 }
 
-// withTemporaryNode runs a task whose clients connect to a temporary node for an object store.
-func (g *globals) withTemporaryNode(ctx context.Context, url, keyFile string, task func(context.Context) error) (err error) {
+func (g *globals) fromStoreOptions(url, keyFile string) (opt fromstore.Options, err error) {
 	if !strings.HasPrefix(url, "s3://") && !strings.HasPrefix(url, "file://") {
-		return usageError{errors.New("invalid --from-store: use the form s3://BUCKET/PREFIX or file:///DIRECTORY")}
+		return opt, usageError{errors.New("invalid --from-store: use the form s3://BUCKET/PREFIX or file:///DIRECTORY")}
 	}
-	opt := fromstore.Options{URL: url, TempDir: largeTempDir(), Timeout: g.timeout, Messages: os.Stderr}
+	opt = fromstore.Options{URL: url, TempDir: largeTempDir(), Timeout: g.timeout, Messages: os.Stderr}
+	opt.Task = g.task
+	if os.Getenv("TMPDIR") != "" {
+		opt.Task.Destination = ""
+	}
 	opt.Source = cmp.Or(g.branch, g.source)
 	if id, err := command.BranchID(opt.Source); err == nil {
 		opt.Source = id
@@ -67,9 +78,14 @@ func (g *globals) withTemporaryNode(ctx context.Context, url, keyFile string, ta
 	if keyFile != "" {
 		opt.Keys, err = store.ReadKeys(keyFile)
 		if err != nil {
-			return usageError{fmt.Errorf("--store-key-file: %w", err)}
+			return opt, usageError{fmt.Errorf("--store-key-file: %w", err)}
 		}
 	}
+	return opt, nil
+}
+
+// withTemporaryNode runs a task whose clients connect to a temporary node for an object store.
+func (g *globals) withTemporaryNode(ctx context.Context, opt fromstore.Options, task func(context.Context) error) (err error) {
 	if !signal.Ignored(syscall.SIGHUP) { // a lost terminal must not leave the scratch directory behind
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
@@ -82,7 +98,7 @@ func (g *globals) withTemporaryNode(ctx context.Context, url, keyFile string, ta
 	}
 	defer func() { err = errors.Join(err, g.backup.Close()) }()
 	g.server, g.access = g.backup.Address(), link.Access{}
-	adaptMemoryLimit()
+	adaptMemoryLimitAbove(fromStoreMemory)
 	endProgress := sync.OnceFunc(showEverySecond(g.quiet, "fetching metadata and WAL", func(elapsed time.Duration) string {
 		return fmt.Sprintf("%s in %s", values.Size(g.backup.DiskUsed()), elapsed)
 	}))
@@ -91,7 +107,7 @@ func (g *globals) withTemporaryNode(ctx context.Context, url, keyFile string, ta
 		endProgress()
 		return g.explainExpired(ctx, task(ctx))
 	})
-	return ended(ctx, err)
+	return ended(ctx, g.backup.NameScratch(err))
 }
 
 // largeTempDir returns $TMPDIR. Without that it prefers /var/tmp to /tmp, which is often in memory.

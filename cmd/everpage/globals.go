@@ -46,6 +46,7 @@ type globals struct {
 
 	others *otherSources     // nil unless the command is about the implied source
 	backup *fromstore.Backup // with --from-store, it takes the place of the cluster
+	task   fromstore.Task    // of restore --from-store
 }
 
 // firstNames are flags that have a better name now. The first one goes on working, in the environment and in the file, too.

@@ -26,9 +26,10 @@ points, how far the object store lags behind, and any gaps or damaged relations.
 the commits that the new primary lacks are listed.
 
 The output ends with the retention policy and the result of the last "everpage prove". If the
-cluster has several sources and --source is not set, a table of all of them follows.`,
+cluster has several sources and --source is not set, a table of all of them follows.` + infoFromStoreHelp,
 		Example: `  everpage info
-  everpage info -o json`,
+  everpage info -o json
+  everpage info --from-store s3://backups/everpage --store-key-file store.keys`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {

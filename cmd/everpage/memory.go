@@ -19,10 +19,15 @@ func limitMemory(bytes int64) {
 }
 
 // adaptMemoryLimit sets the limit to neededMemory, now and after each garbage collection.
-func adaptMemoryLimit() {
-	limitMemory(neededMemory())
+func adaptMemoryLimit() { adaptMemoryLimitAbove(defaultMemory) }
+
+// fromStoreMemory replaces defaultMemory for a process that is both a node and its client.
+const fromStoreMemory = 576 << 20
+
+func adaptMemoryLimitAbove(least int64) {
+	limitMemory(max(least, neededMemory()))
 	garbage := new([64]byte) // too large to share an allocation with a live object
-	runtime.AddCleanup(garbage, func(struct{}) { adaptMemoryLimit() }, struct{}{})
+	runtime.AddCleanup(garbage, adaptMemoryLimitAbove, least)
 }
 
 // neededMemory returns defaultMemory, or more if the garbage collector would otherwise take much of the CPU time.

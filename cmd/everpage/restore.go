@@ -28,10 +28,10 @@ PostgreSQL of the same major version starts on it immediately, without recovery.
 were in progress at the target count as rolled back. Prepared transactions are preserved and can be
 committed.
 
-DIR must be empty or not exist. pg_control is written last, so a server cannot start on an
-incomplete copy. Tablespaces are written to DIR.tablespaces/OID unless --tablespace-mapping
-specifies another location. A mapping such as /mnt/fast=/mnt/fast restores a tablespace to its
-original location, which must be empty.
+DIR must be empty, apart from lost+found, or not exist. pg_control is written last, so a server
+cannot start on an incomplete copy. Tablespaces are written to DIR.tablespaces/OID unless
+--tablespace-mapping specifies another location. A mapping such as /mnt/fast=/mnt/fast restores a
+tablespace to its original location, which must be empty. --waldir puts the WAL on another disk.
 
 The copy has the primary's settings as of the target, but does not act on other servers by itself.
 It listens on localhost only. Archiving, standbys, subscriptions and the background jobs of
@@ -87,6 +87,7 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 		PreRunE: func(cmd *cobra.Command, args []string) error {
 			r.dir = args[0]
 			if cmd.Flags().Changed(fromStoreFlag) {
+				r.announceTask(cmd.Flags().Changed("jobs"))
 				return r.checkFromStore()
 			}
 			return r.checkFlags()
@@ -105,6 +106,8 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 	r.mountFlags.flags(c.Flags())
 	r.takeOverFlags.flags(c.Flags())
 	c.Flags().StringArrayVarP(&r.mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")
+	c.Flags().StringVar(&r.walDir, "waldir", "", "`directory` for the WAL, to which pg_wal links")
+	commandLineOnly(c.Flags(), "waldir")
 	c.Flags().BoolVar(&r.allowMissing, "allow-missing", false, "omit damaged indexes, mark them invalid and exit with code 1, instead of writing nothing")
 	c.Flags().BoolVar(&r.salvage, "salvage", false, "write zeros for damaged pages, list them and exit with code 1, instead of failing")
 	commandLineOnly(c.Flags(), "salvage")
@@ -130,6 +133,9 @@ func (r *restore) checkFlags() error {
 	}
 	if err := r.checkSalvage(); err != nil {
 		return usageError{err}
+	}
+	if err := r.checkWALDir(); err != nil {
+		return err
 	}
 	target, err := r.at.Parse()
 	if err != nil {
@@ -162,6 +168,7 @@ type restore struct {
 	client       *pageapi.Client
 	at           *targetFlags
 	dir          string
+	walDir       string
 	mappings     []string
 	relocations  map[string]string // the parsed mappings
 	allowMissing bool
@@ -234,6 +241,11 @@ func (r *restore) write(ctx context.Context, point target.Point, dir string, own
 	if err != nil {
 		return nil, err
 	}
+	if r.g.backup != nil {
+		if err := r.g.backup.CheckPlan(ctx, tree); err != nil {
+			return nil, err
+		}
+	}
 	r.carryFreeSpace(ctx, src, tree)
 	result := &written{tree: tree, resolution: point.Resolution}
 	if !r.mount {
@@ -247,6 +259,7 @@ func (r *restore) releaseLeases() {
 	for _, release := range r.releases {
 		release()
 	}
+	r.releases = nil
 }
 
 func (r *restore) run(ctx context.Context, w io.Writer) error {
@@ -311,7 +324,10 @@ func (r *restore) copyTree(ctx context.Context, tree *datadir.Tree, dir string, 
 	p.done()
 	if incomplete, ok := errors.AsType[*datadir.IncompleteError](err); ok && ctx.Err() != nil {
 		incomplete.Err = errors.New("interrupted")
-		return incomplete
+		err = incomplete
+	}
+	if err != nil && r.g.backup != nil {
+		return discardIncomplete(tree, owner, err)
 	}
 	if err != nil {
 		return err

@@ -110,7 +110,7 @@ func (r *restore) prepare(ctx context.Context) (dir string, o owner, err error) 
 		if dir, err = filepath.Abs(r.dir); err != nil {
 			return err
 		}
-		return datadir.CheckEmpty(dir)
+		return datadir.CheckUnused(dir)
 	})
 	if err != nil {
 		return "", o, err

@@ -37,6 +37,7 @@ func (r *restore) resolve(ctx context.Context, owner owner) (target.Point, error
 	}
 	resolver := r.g.targets(r.client, "restore")
 	resolver.RequireLatest = r.inPlace && !r.takeOver
+	resolver.Zones.Now = r.g.task.Now
 	resolver.Provisional = r.takeOver
 	point, err := r.g.resolve(ctx, resolver, r.at.Spec)
 	if err != nil {
@@ -105,6 +106,7 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 		Purpose: r.purpose,
 		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing && !r.salvage, KeepDamage: r.mount, Zero: lost,
 		TablespaceTarget: datadir.TablespacesBeside(dir, r.relocations),
+		WALDir:           r.walDir,
 		LocaleExists:     clone.Locales(),
 		PathExists: func(path string) bool {
 			_, err := os.Stat(path)

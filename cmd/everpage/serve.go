@@ -180,6 +180,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	f.BoolVar(&c.Recover, "recover", false, "recover the cluster from the object store into an empty --data; the object store holds no passwords, so set PGPASSWORD or attach again; the old cluster's replication slots are dropped once unused for --slot-grace")
 	f.BoolVar(&c.RecoverForce, "recover-force", false, "let --recover take the object store even from a running cluster, whose backup then ends")
 	f.BoolVar(&c.ReadOnly, "read-only", false, "with --recover, serve restores and clones without writing to the object store or contacting the primary")
+	f.BoolVar(&c.RecoverVerify, "recover-verify", false, "let --recover read all layers before the node serves, so that archived WAL can replace corrupt ones")
 	f.StringSliceVar(&c.RecoverSkip, "recover-skip", nil, "`names` of sources that --recover leaves out because their backup is damaged; their objects are not deleted")
 	values.SpanVar(f, &c.BackupEvery, "backup-every", "maximum `duration` between two uploads of pages")
 	values.SizeVar(f, &c.CollectRate, "gc-rate", "maximum `bytes` per second that garbage collection reads, unless --local-history requires more")

@@ -236,7 +236,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	add("", f.Message)
 	if doctor.ReadOnly(st) {
 		add("", "read-only: the node writes nothing to the object store, and does not contact the primary")
-	} else if _, pending := doctor.PendingAttach(st); pending != nil {
+	} else if _, pending := doctor.PendingAttach(st); pending.GetSubject() == doctor.DeferredByRecovery {
+		add("hint", hint.For(source, `the recovery has left the primary alone; "everpage doctor" says how to attach it`))
+	} else if pending != nil {
 		add("hint", hint.For(source, "the setting "+pending.Subject+` is not applied yet; "everpage doctor" says why`))
 	} else if f.State == "detached" && f.Primary == "" {
 		add("hint", hint.For(source, `run "everpage attach CONNINFO" to attach a primary`))

@@ -66,6 +66,7 @@ it does not exist. Install it on every node.
 
 Each line of the file is one key: a name, and 32 bytes in base64 or hex. The first key is used to
 encrypt, and all keys are used to decrypt. If the first line is "plain", nothing is encrypted yet.
+For a new object store, add the line "encrypted-only": objects without encryption are then refused.
 
 Keep a copy of the file elsewhere. The backup cannot be read without the key, and a lost key cannot
 be recreated.`,

@@ -72,6 +72,7 @@ type Config struct {
 	Recover       bool          // rebuild an empty Data from the object store
 	RecoverSkip   []string      // sources that Recover leaves out
 	RecoverForce  bool          // let Recover take the object store from a running cluster
+	RecoverVerify bool          // let Recover read all layers first, so that archived WAL can replace corrupt ones
 	ReadOnly      bool          // with Recover: never write to the object store or contact the primary; overrides RecoverForce
 	ArchiveEvery  time.Duration // maximum delay before new WAL is archived
 	BackupEvery   time.Duration // maximum interval between uploads of page versions

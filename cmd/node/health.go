@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"everpage/backup"
 	"everpage/cluster/pki"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node/internal/duty"
@@ -16,7 +17,9 @@ type Running struct {
 	home *rpc.Services // of the default source
 	own  func() *pki.Credentials
 
-	leftOut []string // see Recovered.Others
+	leftOut []string     // see Recovered.Others
+	root    *backup.Root // see Recovered.Root
+	stopped uint32       // see Recovered.Stopped
 }
 
 // Certificate returns the node's current server certificate, or nil in a cluster without certificates. It can be used

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"everpage/backup"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
@@ -21,6 +22,7 @@ import (
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/peer"
 	"everpage/cmd/node/internal/reconcile"
+	"everpage/cmd/node/internal/recovery"
 	"everpage/cmd/node/internal/rpc"
 	"everpage/wal/disk"
 )
@@ -39,6 +41,8 @@ type node struct {
 	reads   *metrics.Reads
 	shared  shared
 	leftOut []string      // see Recovered.Others
+	root    *backup.Root  // see Recovered.Root
+	task    recovery.Task // of a temporary node
 	judging chan struct{} // see accidents.Options.Turn
 	duties  duty.Board    // of the default source, and of the node as a whole
 }
@@ -207,7 +211,9 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 		parts = append(parts, func(ctx context.Context) error { return metrics.Serve(ctx, l, watched) })
 	}
 	if beside != nil {
-		parts = append(parts, func(ctx context.Context) error { return beside(ctx, Running{home.services, n.keys.Own, n.leftOut}) })
+		parts = append(parts, func(ctx context.Context) error {
+			return beside(ctx, Running{home.services, n.keys.Own, n.leftOut, n.root, n.task.Stopped})
+		})
 	}
 	cfg.Logger.Info("node is up", "node", cfg.Node, "cluster", cfg.Cluster, "listen", cfg.Listen, "data", cfg.Data)
 	return runAll(ctx, parts)

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/recovery"
 )
 
@@ -22,14 +24,35 @@ func (n *node) beginRecovery(ctx context.Context) (r *recovery.Recovery, plan *r
 		Data: n.cfg.Data, ClusterDir: n.path(clusterDir), SourceDirs: []string{n.path(storeDir), n.path(spoolDir), n.path(sourcesDir)},
 		Objects: n.backend.Objects, Mode: n.cfg.recoveryMode(), Node: n.cfg.Node, Skip: n.cfg.RecoverSkip, Joins: len(n.cfg.Join) > 0, Log: n.cfg.Logger,
 	}
+	r.Attempt = n.cfg.recoveryAttempt()
 	if n.cfg.Temporary != nil {
 		r.Single = &n.cfg.Temporary.Source
+		n.task = recovery.Task{Target: n.cfg.Temporary.Target, Jobs: n.cfg.Temporary.Jobs}
+		r.Task = &n.task
 	}
 	if plan, err = r.Begin(ctx); plan != nil {
 		n.cfg.Shards, n.cfg.SegmentBlocks, n.cfg.Cluster = plan.Shards, plan.SegmentBlocks, plan.Cluster
 		n.leftOut = plan.Others
+		n.root = plan.Root
 	}
 	return r, plan, n.backend.WithVersions(ctx, err)
+}
+
+func (c *Config) recoveryAttempt() (attempt recovery.Attempt) {
+	if c.RecoverVerify {
+		attempt.Check = recovery.CheckAll
+	}
+	if c.Temporary == nil {
+		return attempt
+	}
+	if c.Temporary.TrustsLayers {
+		attempt.Check = recovery.CheckNone
+	}
+	if repeat := c.Temporary.Repeat; repeat != nil {
+		attempt.Earlier = repeat.Root
+		attempt.Damaged = repeat.Damaged
+	}
+	return attempt
 }
 
 func (c *Config) recoveryMode() recovery.Mode {
@@ -58,7 +81,21 @@ func (n *node) recoverSources(ctx context.Context, r *recovery.Recovery, plan *r
 		}
 		return fill(recovery.Target{
 			Dir: s.dir, Spool: s.path(spoolDir), SpoolReserve: n.cfg.spoolReserve(), Pack: s.path(packDir),
-			Objects: s.backend.Objects, Cluster: s.cluster, Store: s.store, Registry: s.registry, Log: s.log,
+			Objects: s.backend.Objects, Cluster: s.cluster, Store: s.store, Registry: s.registry, Log: s.log, Connector: n.cfg.connector(),
+			SetMajor: s.redoers.set,
 		})
 	})
+}
+
+// reportDeferred tells doctor of a primary that a recovery has left alone.
+func (s *source) reportDeferred(state *fsm.State) {
+	const subject = "--recover"
+	f := state.Follow
+	if f.Deferred == nil {
+		s.duties.Forget(duty.Attach, subject)
+		return
+	}
+	cause := fmt.Errorf("the cluster was recovered from a copy, and the original cluster may still follow %s", f.Primary)
+	remedy := "to replace the original cluster, stop its nodes, and run: " + s.attachAgainCommand(f.Deferred.Conninfo, f.Kind)
+	s.duties.Report(duty.Attach, subject, duty.WithRemedy(cause, remedy))
 }

@@ -30,6 +30,11 @@ func (r *redoers) of(branch uint32) chunk.Redoer {
 	return known
 }
 
+// set names the major version of a lineage that the cluster does not have yet.
+func (r *redoers) set(branch uint32, major pg.Major) {
+	r.majors.Store(branch, redo.Redoer{Major: major})
+}
+
 // unknown is the redoer of a branch whose major isn't known.
 type unknown struct{}
 

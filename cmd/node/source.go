@@ -136,7 +136,9 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		if err := objects.RefuseOutdated(ctx); err != nil {
 			return err
 		}
+		watcher.Setback = objects.RecordSetback
 		keeping.Objects = objects.Source
+		keeping.Damaged = objects.Source.Damaged
 		s.parts = append(s.parts, objects.Run)
 	}
 	if objects != nil && !cfg.ReadOnly {
@@ -245,6 +247,7 @@ func (s *source) watch(ctx context.Context) error {
 		state, changed := s.cluster.Watch()
 		s.duties.Report(duty.Maintain, "applying the cluster state", s.follower.Refresh(state))
 		s.services.Refresh(state)
+		s.reportDeferred(state)
 		if state.Format >= fsm.CompressedFormat {
 			s.duties.Report(duty.Housekeeping, "upgrading the page store format", s.store.Upgrade())
 		}
@@ -327,6 +330,9 @@ func (s *source) objectStore() *objectstore.Objects {
 		opt.Room = func(bytes int64) bool { return s.cache.Room(bytes) } // asked once both run
 	}
 	objects := objectstore.New(opt)
+	if cfg.Temporary != nil && cfg.Temporary.Jobs > 0 {
+		objects.Source.ReadWholeChunks(cfg.Temporary.Jobs)
+	}
 	s.trimmer = diskcache.NewTrimmer(diskcache.TrimOptions{
 		History: cfg.LocalHistory, Rate: cfg.CollectRate, State: s.cluster.State, Store: s.store, Registry: s.registry,
 		Fenced:   func() bool { return objects.State() == reconcile.Fenced || objects.State() == reconcile.WrongStore },

@@ -4,7 +4,11 @@ import (
 	"context"
 	"time"
 
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/cmd/node/internal/recovery"
 	"everpage/cmd/node/internal/rpc"
+	"everpage/pageapi"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -19,14 +23,37 @@ import (
 //     recovery, which [Running.Recovered] returns.
 type Temporary struct {
 	Source string // name of a source or a branch; empty means the default source, or else the only one
+	// Target, if set, lets the recovery leave main's later WAL in the archive, until a client asks for it.
+	Target pageapi.Target
+	// Jobs, if set, announces that whole relations will be read. The node reads ahead with so many requests.
+	Jobs int
+	// TrustsLayers has no layer of pages read in advance. If one is corrupt, the caller starts over with Repeat.
+	TrustsLayers bool
+	Repeat       *Repeat // may be nil
+}
+
+// Repeat tells a temporary node what an earlier one has found.
+type Repeat struct {
+	Root    *backup.Root // if set, an earlier root of the source to recover from
+	Damaged []string     // objects to avoid where possible
+}
+
+// FindSource returns the source in a store that Temporary.Source would select. The default source has the zero record.
+func FindSource(ctx context.Context, objects store.Store, name string) (backup.SourceRecord, error) {
+	return recovery.FindSource(ctx, objects, name)
 }
 
 // Recovered describes what a temporary node has found in the object store.
 type Recovered struct {
 	Forks     map[uint32]pg.LSN // of all the source's lineages, without those of branches; 0 if it began with a base backup
+	Stopped   uint32            // the lineage that was replayed only up to Temporary.Target, or 0
 	Losses    []Loss
 	HasBranch bool     // the node was asked for a branch
 	Others    []string // names of the other sources, if the node has the default one
+
+	Root   *backup.Root         // from which the node was recovered
+	Store  store.Store          // of the source
+	Damage *backup.DamageRecord // grows while the node reads
 }
 
 // Loss is a part of the backup that the recovery could not use.
@@ -53,7 +80,10 @@ func (r Running) Recovered(ctx context.Context) (Recovered, error) {
 }
 
 func (r Running) describeRecovered(source rpc.Options) Recovered {
-	found := Recovered{Forks: map[uint32]pg.LSN{}, Others: r.leftOut}
+	found := Recovered{Forks: map[uint32]pg.LSN{}, Others: r.leftOut, Root: r.root}
+	found.Store = source.Objects.Store
+	found.Damage = source.Objects.Damage
+	found.Stopped = r.stopped
 	found.HasBranch = len(source.Cluster.State().Named) > 0
 	for _, b := range source.Cluster.State().Branches {
 		found.Forks[b.Number] = b.Fork

@@ -9,7 +9,8 @@
 //  1. It surveys the copy and then the original (survey.go). In that order, a healthy original is never the older one.
 //  2. It checks that the original continues the copy (descent.go), and claims the copy (claim.go).
 //  3. It works out which objects the original's roots need (needs.go, wal.go), and transfers them (transfer.go).
-//  4. It writes the roots, that of the default source last (publish.go).
+//  4. It checks that damage does not make the new roots recover less than the old ones (outlook.go).
+//  5. It writes the roots, that of the default source last (publish.go).
 //
 // A fault is an object that is missing or corrupt in the original. The cluster may merely have replaced it, so a fault
 // starts another round. One that several rounds in a row find is damage. A corrupt object of the copy is remembered there,

@@ -13,19 +13,10 @@ import (
 	"everpage/backup/store"
 )
 
-// role is what an object is needed for, which decides what its loss costs.
-type role int
-
-const (
-	speedsUp  role = iota // it has only image layers
-	essential             // it has a manifest or another layer
-	holdsWAL              // its loss matters if it leaves a gap; see noteGaps
-)
-
 // need is an object that belongs in the copy.
 type need struct {
 	dir, name string // of the source, and relative to that
-	role      role
+	isWAL     bool   // its loss matters only if it leaves a gap
 	// parts are the layers and manifests in use, with the object's full name. An object may have others, which nobody reads
 	// or repairs. WAL has one part, without a range.
 	parts []backup.Layer
@@ -40,7 +31,7 @@ func (n *need) path() string { return n.dir + n.name }
 
 // verify checks the object in a whole store that decrypts.
 func (n *need) verify(ctx context.Context, s store.Store) error {
-	if n.role == holdsWAL {
+	if n.isWAL {
 		return archive.Check(ctx, store.Below(s, n.dir), n.archive, n.name)
 	}
 	for _, part := range n.parts {
@@ -60,7 +51,7 @@ func (u *update) needs(ctx context.Context, original, copied *survey) ([]*need, 
 		if err != nil {
 			return nil, err
 		}
-		wanted, err := u.pageNeeds(ctx, u.from, dir, original.roots[dir], func(err error) { u.note(err, true) })
+		wanted, err := u.pageNeeds(ctx, u.from, dir, original.roots[dir], u.note)
 		if err != nil {
 			return nil, err
 		}
@@ -80,50 +71,40 @@ func (u *update) pageNeeds(ctx context.Context, s side, dir string, root *backup
 	if root == nil {
 		return needs, nil
 	}
-	add := func(r role, layers ...backup.Layer) {
-		for _, l := range layers {
-			if needs[l.Object] == nil {
-				needs[l.Object] = &need{dir: dir, name: l.Object}
-			}
-			n := needs[l.Object]
-			n.role = max(n.role, r)
-			n.parts = append(n.parts, backup.Layer{Object: n.path(), Offset: l.Offset, Length: l.Length, CRC: l.CRC})
-		}
+	if err := u.readManifests(ctx, store.Below(s.plain, dir), root, fault); err != nil {
+		return nil, fmt.Errorf("could not read from %s: %w", s.raw, err)
 	}
-	for _, branch := range root.Named {
-		add(essential, branch.Layers...)
+	reach, err := u.reach(dir, &root.Root, nil)
+	if err != nil {
+		return nil, err
 	}
-	for _, lineage := range root.Branches {
-		for _, shard := range lineage.Manifests {
-			ref, err := backup.ParseRef(shard.Ref)
-			if err != nil {
-				return nil, err
-			}
-			m, err := u.manifest(ctx, store.Below(s.plain, dir), shard.Ref)
-			if isFault(err) {
-				fault(err)
-				continue
-			}
-			if err != nil {
-				return nil, fmt.Errorf("could not read from %s: %w", s.raw, err)
-			}
-			add(essential, backup.Layer{Object: ref.Object, Offset: ref.Offset, Length: ref.Length, CRC: ref.CRC})
-			add(essential, m.Layers...)
-			add(speedsUp, m.Images()...)
+	for _, l := range reach.Needs {
+		if needs[l.Object] == nil {
+			needs[l.Object] = &need{dir: dir, name: l.Object}
 		}
+		n := needs[l.Object]
+		n.parts = append(n.parts, backup.Layer{Object: n.path(), Offset: l.Offset, Length: l.Length, CRC: l.CRC})
 	}
 	return needs, nil
 }
 
-// manifest reads each manifest once. A reference has a checksum, so it means the same in both stores.
-func (u *update) manifest(ctx context.Context, s store.Store, ref string) (*backup.Manifest, error) {
-	if m := u.manifests[ref]; m != nil {
-		return m, nil
+// readManifests adds to u.manifests. A reference has a checksum, so it means the same in both stores.
+func (u *update) readManifests(ctx context.Context, s store.Store, root *backup.StoredRoot, fault func(error)) error {
+	for _, lineage := range root.Branches {
+		for _, shard := range lineage.Manifests {
+			if u.manifests[shard.Ref] != nil {
+				continue
+			}
+			m, err := backup.ReadManifest(ctx, s, shard.Ref)
+			switch {
+			case isFault(err):
+				fault(err)
+			case err != nil:
+				return err
+			default:
+				u.manifests[shard.Ref] = m
+			}
+		}
 	}
-	m, err := backup.ReadManifest(ctx, s, ref)
-	if err != nil {
-		return nil, err
-	}
-	u.manifests[ref] = m
-	return m, nil
+	return nil
 }

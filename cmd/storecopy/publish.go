@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"everpage/backup"
 	"everpage/backup/store"
@@ -31,6 +32,7 @@ func (u *update) hideNewSources(ctx context.Context, original, copied *survey) e
 		return nil
 	}
 	amended := *copied.roots[top]
+	amended.CopiedAt = copied.copyTime(top)
 	for _, source := range original.objects.sources() {
 		if dir := source.Dir(); original.roots[dir] != nil && copied.roots[dir] == nil && !copied.isPurging(dir) {
 			hide(&amended, source)
@@ -63,6 +65,7 @@ func (u *update) publish(ctx context.Context, original, copied *survey, held lis
 	for _, dir := range slices.Backward(original.dirs()) {
 		root := *original.roots[dir]
 		root.Copied = original.walEnds(dir)
+		root.CopiedAt = original.copyTime(dir)
 		if dir == top {
 			hideDeletedSources(&root, original, copied)
 		}
@@ -74,6 +77,18 @@ func (u *update) publish(ctx context.Context, original, copied *survey, held lis
 		}
 	}
 	return nil
+}
+
+// copyTime returns the time up to which the original has a source. A copy of a copy is no newer than that.
+func (s *survey) copyTime(dir string) time.Time {
+	switch root := s.roots[dir]; {
+	case !root.IsCopy():
+		return s.current
+	case root.CopiedAt.IsZero(): // of release 0.6
+		return s.objects[dir+backup.CopyRootName(root.Counter)].Modified
+	default:
+		return root.CopiedAt
+	}
 }
 
 // hideDeletedSources hides the directories for which the original has no root. One with a root that the copy has never

@@ -13,6 +13,7 @@ import (
 	"everpage/backup/store"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 )
 
 // ErrOtherStore means that the original is not the store that the cluster writes to.
@@ -45,6 +46,7 @@ type Record struct {
 	MaxAge   time.Duration // 0: the copy is never stale
 	Bytes    int64
 	Damaged  bool
+	Problems []store.Problem
 }
 
 // Send records the update, provided that the original has the cluster's mark. A copy of a store that the cluster has left
@@ -56,6 +58,9 @@ func (r Record) Send(ctx context.Context, c *pageapi.Client) error {
 	}
 	for range markAttempts {
 		request := &pb.RecordCopyRequest{Location: r.Location, MaxAgeSeconds: r.MaxAge.Seconds(), Bytes: uint64(r.Bytes), Damaged: r.Damaged}
+		for _, p := range r.Problems {
+			request.Problems = append(request.Problems, &pb.StoreProblem{What: pg.Text(p.What), Remedy: pg.Text(p.Remedy), Warning: p.Warning})
+		}
 		err := r.From.List(ctx, "mark/", func(i store.Info) error {
 			request.Marks = append(request.Marks, i.Name)
 			return nil

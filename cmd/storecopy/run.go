@@ -6,9 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -39,7 +36,8 @@ type Result struct {
 	PrunedObjects int   `json:"pruned_objects"`
 	PrunedBytes   int64 `json:"pruned_bytes"`
 
-	Warnings []string `json:"warnings,omitempty"`
+	Warnings []string        `json:"warnings,omitempty"`
+	Problems []store.Problem `json:"-"` // of the copy's bucket; Warnings describes them too
 }
 
 var (
@@ -47,22 +45,21 @@ var (
 	ErrRefused = errors.New("the destination is refused")
 	// ErrDamaged means that objects of the original or the copy are missing or corrupt.
 	ErrDamaged = errors.New("damage was found")
+	// ErrIncomplete means that the copy was updated, but that the original has no backup of a source's main yet.
+	ErrIncomplete = errors.New("the latest commits cannot be recovered from the copy")
 	// ErrNotPruned means that the update is complete, but expired objects remain.
 	ErrNotPruned = errors.New("the copy is complete, but expired objects could not be removed")
 
 	errChanged = errors.New("the stores changed during every attempt")
 )
 
-const (
-	maxRounds    = 30
-	damageRounds = 3 // in a row that must find a fault
-	namedFaults  = 10
-)
+const maxRounds = 30
 
 // update is one call of Run.
 type update struct {
 	Options
 	from, to  side
+	examined  bool                        // see examine
 	claim     backup.Claim                // of the copy
 	manifests map[string]*backup.Manifest // by reference
 
@@ -77,12 +74,6 @@ type update struct {
 type side struct {
 	raw   store.Store
 	plain store.Store // decrypts and encrypts
-}
-
-type fault struct {
-	rounds int  // in a row that have found it
-	blocks bool // a new root would make the copy worse
-	isGap  bool // see errGap
 }
 
 // Run updates the copy. Without an error, it has all that the original had when Run was called. After an error, it still
@@ -104,6 +95,7 @@ func Run(ctx context.Context, opt Options) (Result, error) {
 			break
 		}
 	}
+	u.review(ctx)
 	return u.result, err
 }
 
@@ -125,8 +117,11 @@ func (u *update) round(ctx context.Context) error {
 	}
 	original, err := u.surveyOriginal(ctx)
 	if isFault(err) {
-		u.note(err, true)
-		return u.judgeFaults(copied)
+		u.note(err)
+		if err := u.confirmFaults(); err != nil {
+			return err
+		}
+		return u.damage(unchanged(copied))
 	}
 	if err != nil {
 		return err
@@ -138,6 +133,7 @@ func (u *update) round(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	u.examine(ctx)
 	if err := u.takeClaim(ctx, original, copied); err != nil {
 		return err
 	}
@@ -151,15 +147,27 @@ func (u *update) round(ctx context.Context) error {
 	if err := u.noteGaps(original, held); err != nil {
 		return err
 	}
-	if err := u.judgeFaults(copied); err != nil {
+	if err := u.confirmFaults(); err != nil {
 		return err
+	}
+	outlooks, err := u.foresee(original, copied, usable(needs, copied, held))
+	if err != nil {
+		return err
+	}
+	for _, o := range outlooks {
+		if harm := o.harm(); harm != "" {
+			return u.damage(harm + "\n" + unchanged(copied))
+		}
 	}
 	if err := u.publish(ctx, original, copied, held); err != nil {
 		return err
 	}
-	u.result.Warnings = gapsInKeptWAL(original)
+	u.result.Warnings = append(gapsInKeptWAL(original), outlooks.firstUploads()...)
 	if len(u.faults) > 0 {
-		return u.damage("the copy was updated with all that is intact, and nothing was removed")
+		return u.damage(outlooks.losses() + "the copy was updated with all that is intact, and nothing was removed")
+	}
+	if err := outlooks.checkMains(); err != nil {
+		return err
 	}
 	if !u.Prune {
 		return nil
@@ -168,52 +176,6 @@ func (u *update) round(ctx context.Context) error {
 		return fmt.Errorf("%w: %w", ErrNotPruned, err)
 	}
 	return nil
-}
-
-// isFault reports whether an error is about an object, and not about a request.
-func isFault(err error) bool { return store.IsDamage(err) || errors.Is(err, store.ErrTruncated) }
-
-// note records a fault of the original.
-func (u *update) note(err error, blocks bool) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	text := err.Error()
-	u.faults[text] = fault{rounds: u.earlier[text].rounds + 1, blocks: blocks || u.faults[text].blocks, isGap: errors.Is(err, errGap)}
-}
-
-// judgeFaults returns nil if the round may write its roots.
-func (u *update) judgeFaults(copied *survey) error {
-	var doubt error
-	for text, f := range u.faults {
-		switch {
-		case f.rounds < damageRounds:
-			doubt = fmt.Errorf("%w; the last one found: %s", errChanged, text)
-		case f.blocks && copied.roots[top] == nil:
-			return u.damage("the copy is incomplete, and nothing can be recovered from it yet")
-		case f.blocks:
-			return u.damage("the copy keeps its earlier state")
-		}
-	}
-	return doubt
-}
-
-func (u *update) damage(outcome string) error {
-	texts := slices.Collect(maps.Keys(u.faults))
-	texts = slices.DeleteFunc(texts, func(text string) bool { return u.faults[text].rounds < damageRounds })
-	remedy := `run "everpage verify" and "everpage backup now" to repair the original`
-	if slices.ContainsFunc(texts, func(text string) bool { return u.faults[text].isGap }) {
-		remedy += "\n" + gapRemedy
-	}
-	return fmt.Errorf("%w in the original, %s:\n  %s\n%s; %s", ErrDamaged, u.From, listFaults(texts), outcome, remedy)
-}
-
-// listFaults puts the first few texts on indented lines.
-func listFaults(texts []string) string {
-	slices.Sort(texts)
-	if more := len(texts) - namedFaults; more > 0 {
-		texts = append(texts[:namedFaults], fmt.Sprintf("and %d more", more))
-	}
-	return strings.Join(texts, "\n  ")
 }
 
 // readOnly keeps every write away from the original.

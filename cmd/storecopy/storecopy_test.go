@@ -199,8 +199,10 @@ func TestEncryptedCopy(t *testing.T) {
 	}
 	read := func() { t.Error("an update without changes has read a layer") }
 	s.run(Options{From: before(s.original, "get", "layers/", read), To: before(s.copy, "get", "layers/", read)}, nil)
-	if !maps.Equal(first, s.contents(s.copy, "")) {
-		t.Error("an update without changes has written")
+	second := s.contents(s.copy, "")
+	delete(second, backup.CopyRootName(2)) // it records the time of the update
+	if !maps.Equal(first, second) {
+		t.Error("an update without changes has written more than a root")
 	}
 	s.upload(segment + 60)
 	s.corrupt(s.original, s.layer)

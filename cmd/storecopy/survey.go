@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"everpage/backup"
 	"everpage/backup/archive"
@@ -29,6 +30,7 @@ type survey struct {
 	roots    map[string]*backup.StoredRoot // by the directory of their source
 	objects  listing
 	suspects map[string]bool // only of the copy; see suspects.go
+	current  time.Time       // only of the original; see backup.CurrentUntil
 }
 
 // add lists the backup's objects and the markers of its keys.
@@ -150,7 +152,11 @@ func (u *update) surveyCopy(ctx context.Context) (*survey, error) {
 // that is collected meanwhile, and the second what the roots name. One listing can also miss both a segment and the pieces
 // that it replaces.
 func (u *update) surveyOriginal(ctx context.Context) (*survey, error) {
-	s := &survey{roots: map[string]*backup.StoredRoot{}, objects: listing{}}
+	current, err := backup.CurrentUntil(ctx, u.from.raw)
+	if err != nil {
+		return nil, fmt.Errorf("could not list %s: %w", u.From, err)
+	}
+	s := &survey{roots: map[string]*backup.StoredRoot{}, objects: listing{}, current: current}
 	if err := s.objects.add(ctx, u.from.raw); err != nil {
 		return nil, err
 	}
@@ -175,7 +181,6 @@ func (u *update) surveyOriginal(ctx context.Context) (*survey, error) {
 	if !complete {
 		return nil, fmt.Errorf("%s has no complete backup yet; run \"everpage backup now\" first", u.From)
 	}
-	var err error
 	s.claim, err = (&backup.Owner{Store: u.from.plain}).Newest(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("could not read the claim on %s: %w", u.From, err)

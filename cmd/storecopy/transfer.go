@@ -41,7 +41,7 @@ func (u *update) transferAll(ctx context.Context, needs []*need, original, copie
 	var open []*need
 	for _, n := range needs {
 		if !original.objects.has(n.path()) {
-			u.note(&store.Error{Op: "list", Name: n.path(), Kind: store.ErrNotExist}, false)
+			u.note(&store.Error{Op: "list", Name: n.path(), Kind: store.ErrNotExist})
 		}
 		if t.isSettled(n) {
 			t.held[n.path()] = copied.objects[n.path()]
@@ -56,7 +56,7 @@ func (u *update) transferAll(ctx context.Context, needs []*need, original, copie
 	close(previous)
 	for _, n := range open {
 		own := turn{begins: previous, end: func() {}}
-		if n.role == holdsWAL {
+		if n.isWAL {
 			ended := make(chan struct{})
 			own.end = sync.OnceFunc(func() { close(ended) })
 			previous = ended
@@ -123,13 +123,13 @@ func (t *transfers) provide(ctx context.Context, n *need, own turn) error {
 	switch gone := errors.Is(err, store.ErrNotExist); {
 	case gone && n.segment != "":
 		return t.provideSegment(ctx, n, own)
-	case gone && n.role == holdsWAL:
+	case gone && n.isWAL:
 		return nil
 	case isFault(err) && corrupt != nil:
-		t.note(fmt.Errorf("%w; it is damaged in both stores: %w", err, corrupt), n.role == essential)
+		t.note(fmt.Errorf("%w; it is damaged in both stores: %w", err, corrupt))
 		return nil
 	case isFault(err):
-		t.note(err, n.role == essential)
+		t.note(err)
 		return nil
 	case err != nil:
 		return err
@@ -168,7 +168,7 @@ func (t *transfers) compareSizes(ctx context.Context, n *need) error {
 	}
 	object, err := t.download(ctx, t.from, n)
 	if isFault(err) {
-		t.note(err, false)
+		t.note(err)
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		delete(t.verified, n.parts[0]) // so that the next round looks again

@@ -48,6 +48,7 @@ func AskPrimaryZones(ctx context.Context, c *pageapi.Client) (z PrimaryZones, er
 type Zones struct {
 	Caller  func() (*time.Location, error)
 	Primary func() (PrimaryZones, error)
+	Now     time.Time // from which a relative time counts; zero means the present
 }
 
 // Reading is how a written time was understood.
@@ -85,7 +86,7 @@ func (z Zones) Read(ctx context.Context, c *pageapi.Client, text string) (Readin
 		z.Primary = sync.OnceValues(func() (PrimaryZones, error) { return AskPrimaryZones(ctx, c) })
 	}
 	var primaryErr error
-	in := values.Context{Now: time.Now(), Zone: z.Caller, PrimaryZones: func() []*time.Location {
+	in := values.Context{Now: cmp.Or(z.Now, time.Now()), Zone: z.Caller, PrimaryZones: func() []*time.Location {
 		var p PrimaryZones
 		p, primaryErr = z.Primary()
 		return slices.DeleteFunc([]*time.Location{p.Session, p.Log}, func(zone *time.Location) bool { return zone == nil })

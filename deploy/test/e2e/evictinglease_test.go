@@ -152,3 +152,18 @@ func TestEvictingLeaseWithoutItsStore_Slow(t *testing.T) {
 	e.samePages(digest)
 	reportMount(t, e.node, e.mount)
 }
+
+func TestEvictingLeaseWithADamagedLayer_Slow(t *testing.T) {
+	t.Parallel()
+	e := newEvictingLease(t)
+	e.node.Kill9()
+	base := largestLayer(t, e.store)
+	corruptFiles(t, base)
+	e.node = newNode(t, append(e.args, "--recover")...)
+	diagnosed(t, e.node, "archive", "the backup is damaged")
+	e.wantUnstored()
+
+	corruptFiles(t, base) // which flips the bits back
+	e.node.Must(t, "verify")
+	awaitMountStored(t, e.node, e.mount)
+}

@@ -126,6 +126,8 @@ func TestRestoreFromStore_Slow(t *testing.T) {
 			t.Errorf("unexpected messages:\n%s", out)
 		}
 	}
+	r.run(0, "audit", nil, "info")
+	r.run(0, `"feature/dev"`, nil, "info", "--source", "billing", "-o", "json")
 	r.restores("x y", "--branch", "feature/dev")
 	r.run(0, "; all pages were read", nil, "prove", "--source", "billing", "--clones", clones.Dir, "--sample", "100kB", "--query", "select max(v) = 'x' from t")
 	if out := r.refuses(4, "kept point: --name audit", "--lsn", "0/1"); strings.Contains(out, "keep list") || !strings.Contains(out, "oldest time") {

@@ -216,7 +216,7 @@ var outside = map[string][]string{
 	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
 	"github.com/hashicorp":                {"cluster", "deploy/test/sim"},
-	"github.com/aws":                      {"backup"},
+	"github.com/aws":                      {"backup", "deploy/test"},
 	"github.com/prometheus/client_golang": {"cmd/node"},
 }
 

@@ -112,6 +112,8 @@ var otherPages = map[string]string{
 	"reference/sort-order": "needs a primary with another C library: see TestPrimaryWithAnotherCLibrary",
 	"reference/damage":     "TestDamageCostsOnlyItsPages_Slow",
 
+	"reference/bucket-permissions": "TestPoliciesOfTheManual_Slow",
+
 	"reference/versioned-buckets": "TestBackupStandsAlone",
 	"reference/clocks":            "TestOneCommitInTheFuture_Slow and the tests of cmd/node/internal/clocks",
 	"reference/disasters":         "TestDrill_Slow, TestNodeSetBack_Slow and TestYearOfOperation",

@@ -2,6 +2,7 @@ package nodetest
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -43,11 +44,16 @@ type Archive struct {
 }
 
 // Backups asks a node about the backup, or runs another command that answers the same, such as `backup now`.
+// Errors that `backup list` shows are part of the answer.
 func (n *Node) Backups(ctx context.Context, args ...string) (b Backups, err error) {
-	if len(args) == 0 {
-		args = []string{"backup", "list"}
+	if len(args) > 0 {
+		return b, n.JSON(ctx, &b, args...)
 	}
-	return b, n.JSON(ctx, &b, args...)
+	r := n.Run(ctx, "backup", "list", "-o", "json")
+	if r.Code != 0 && (r.Code != 1 || r.Stdout == "") {
+		return b, fmt.Errorf("everpage backup list: exit code %d: %s", r.Code, r.Stderr)
+	}
+	return b, json.Unmarshal([]byte(r.Stdout), &b)
 }
 
 // A digest reads several relations at once, and some blocks of each.

@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"errors"
 	"time"
 
 	"everpage/cmd/internal/values"
@@ -74,4 +75,17 @@ func StateOf(r *pb.BackupsResponse) *State {
 		})
 	}
 	return v
+}
+
+// Err returns the first of the errors that the node has reported, or nil.
+func (s *State) Err() error {
+	switch {
+	case s.Error != "":
+		return errors.New("the backup is failing: " + s.Error)
+	case s.Archive != nil && s.Archive.Error != "":
+		return errors.New("WAL is not being archived: " + s.Archive.Error)
+	case s.ToRestore > 0 && s.RestoreError != "":
+		return errors.New("the node cannot fetch its shards from the object store: " + s.RestoreError)
+	}
+	return nil
 }

@@ -7,6 +7,7 @@
 //   - network.go connects to it without a port.
 //   - scratch.go has its data directory, with the metadata and the WAL since the last upload of pages.
 //   - target.go refuses a target that damage to the backup may have moved to an earlier state.
+//   - serve.go starts over with another node, around a corrupt layer or from an earlier root.
 package fromstore
 
 import (
@@ -17,7 +18,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http/httptrace"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +25,7 @@ import (
 	"everpage/cluster/link"
 	"everpage/cluster/members"
 	"everpage/cmd/node"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/wal/disk"
 )
@@ -33,8 +34,9 @@ import (
 type Options struct {
 	URL      string
 	Keys     store.Keys
-	Source   string        // see node.Temporary
-	TempDir  string        // in which the scratch directory is made
+	Source   string // see node.Temporary
+	TempDir  string // in which the scratch directory is made, unless it can be beside Task.Destination
+	Task     Task
 	Timeout  time.Duration // for the store's first answer
 	Messages io.Writer     // receives warnings
 }
@@ -45,11 +47,17 @@ type Backup struct {
 	scratch   *scratch
 	network   network
 	recovered node.Recovered
+
+	asked  pageapi.Target // of the last call of Resolve
+	point  target.Point   // its result, as far as it got
+	repeat node.Repeat    // what the earlier attempts have found
+	search *search        // nil until a target has turned out to be expired
+	final  bool           // the task writes a result with damage, so no attempt can follow
 }
 
 // New makes the scratch directory. The caller closes the Backup.
 func New(opt Options) (*Backup, error) {
-	s, err := newScratch(opt.TempDir)
+	s, err := placeScratch(opt.Task.Destination, opt.TempDir)
 	if err != nil {
 		return nil, fmt.Errorf("could not create a temporary directory (TMPDIR selects another place): %w", err)
 	}
@@ -78,35 +86,6 @@ func (b *Backup) Client(source string) (*pageapi.Client, error) {
 	return c, nil
 }
 
-// Serve recovers the node, calls task once, and stops the node. The end of ctx interrupts the recovery or the task. In the
-// second case the node outlives the task, which may need it to clean up.
-func (b *Backup) Serve(ctx context.Context, task func(context.Context) error) error {
-	running, stop := context.WithCancel(context.WithoutCancel(ctx))
-	defer stop()
-	keepRunning := context.AfterFunc(ctx, stop)
-	outcome := context.Canceled // of the task
-	failure := node.Run(running, b.config(), func(running context.Context, n node.Running) (err error) {
-		defer stop()
-		b.recovered, err = n.Recovered(running)
-		if err != nil || !keepRunning() {
-			return err
-		}
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		defer context.AfterFunc(running, cancel)()
-		outcome = task(ctx)
-		return nil
-	})
-	if failure != nil && ctx.Err() == nil {
-		return failure
-	}
-	// The page service passes on only the text of the store's errors.
-	if outcome != nil && strings.Contains(outcome.Error(), store.ErrNotExist.Error()) {
-		return fmt.Errorf("%w\nif a cluster is using this object store, it may have replaced that object meanwhile: run the command again", outcome)
-	}
-	return outcome
-}
-
 // spoolKeep is how much WAL stays on disk after its replay. What a restore needs beyond that comes from the archive.
 const spoolKeep = 1 << 20
 
@@ -123,9 +102,12 @@ func (b *Backup) config() node.Config {
 		OpenStore:       b.openStore,
 		Recover:         true,
 		ReadOnly:        true,
-		Temporary:       &node.Temporary{Source: b.opt.Source},
-		SpoolKeep:       spoolKeep,
-		Logger:          slog.New(warnings{b.opt.Messages}),
+		Temporary: &node.Temporary{
+			Source: b.opt.Source, Target: b.opt.Task.target(), Jobs: b.opt.Task.Jobs,
+			TrustsLayers: b.opt.Task.AvoidsDamage, Repeat: &b.repeat,
+		},
+		SpoolKeep: spoolKeep,
+		Logger:    slog.New(warnings{b.opt.Messages}),
 	}
 }
 

@@ -8,9 +8,11 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 	"everpage/cmd/target"
 	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
 // This file resolves targets. A recovered node serves what is intact, and merely warns of the rest, since its operator can
@@ -29,7 +31,12 @@ func (b *Backup) Resolve(ctx context.Context, r *target.Resolver, s target.Spec)
 			return target.Point{}, err
 		}
 	}
+	b.asked, _ = s.Parse() // r reports an invalid one
 	p, err := r.Resolve(ctx, s)
+	b.point = p
+	if err == nil && p.AtEnd && b.repeat.Root != nil && p.Branch == b.repeat.Root.Main { // its other lineages had ended
+		return p, pageapi.Errorf(pageapi.NotFound, "an earlier root ends before the target")
+	}
 	if err == nil && !p.AtEnd {
 		err = checkReached(ctx, r, p)
 	}
@@ -49,7 +56,20 @@ func (b *Backup) Resolve(ctx context.Context, r *target.Resolver, s target.Spec)
 	if stale := r.Staleness(); stale != "" && p.AtEnd {
 		return p, fmt.Errorf("%s; try again, or %s", stale, remedy)
 	}
-	return p, nil
+	return p, b.checkCopied(ctx, p, remedy)
+}
+
+// checkCopied refuses a time that follows both the last commit in a copy and its last update.
+func (b *Backup) checkCopied(ctx context.Context, p target.Point, remedy string) error {
+	if !p.AtEnd || !b.recovered.Root.IsCopy() || !p.Reading.At.After(p.LastCommit()) {
+		return nil
+	}
+	copied, err := b.recovered.Root.CopyTime(ctx, b.recovered.Store)
+	if err != nil || !p.Reading.At.After(copied) {
+		return err
+	}
+	return pageapi.Errorf(pageapi.NotFound, "the target is %s, but this copy of the backup ends at %s; %s",
+		values.Time(pg.TimestampOf(p.Reading.At)), values.Time(pg.TimestampOf(copied)), remedy)
 }
 
 // awaitBranch waits while a branch is being downloaded, which can take longer than any timeout.
@@ -72,6 +92,9 @@ func (b *Backup) awaitBranch(ctx context.Context, r *target.Resolver) error {
 // or a time resolve to an earlier state.
 func (b *Backup) awaitReplays(ctx context.Context, r *target.Resolver) error {
 	for _, lineage := range slices.Sorted(maps.Keys(b.recovered.Forks)) {
+		if lineage == b.recovered.Stopped { // it has passed the target, and asking for its end would fetch the rest
+			continue
+		}
 		_, err := r.Resolve(ctx, target.Spec{Branch: fmt.Sprint(lineage)})
 		if pageapi.CodeOf(err) == pageapi.Unavailable { // an expired lineage has another error, and nothing to replay
 			return fmt.Errorf("lineage %d, which may have the target (--branch selects another): %w", lineage, err)

@@ -26,6 +26,8 @@ type Watcher struct {
 	Cluster *cluster.Cluster
 	Store   *chunk.Store
 	Duties  *duty.Board
+	// Setback, if set, is called every second with the result of lastSetback for main.
+	Setback func(ctx context.Context, at pg.LSN) error
 
 	seen map[uint32]position
 }
@@ -145,8 +147,19 @@ func (w *Watcher) Check(ctx context.Context) error {
 			lineage, readable, oldest = main, p.Readable, start
 		}
 		w.Duties.Report(duty.Clock, subject, judge(runs))
+		if w.Setback != nil {
+			w.Duties.Report(duty.Housekeeping, "recording a jump of the clock", w.Setback(ctx, lastSetback(runs)))
+		}
 	}
 	return ctx.Err()
+}
+
+// lastSetback returns the end of the first commit after the clock was last set back, or 0.
+func lastSetback(runs []chunk.ClockRun) pg.LSN {
+	if len(runs) < 2 {
+		return 0
+	}
+	return runs[len(runs)-1].First.End
 }
 
 // judge returns what the commit times show to be wrong with the primary's clock, or nil.

@@ -384,12 +384,13 @@ type back struct {
 
 // wanted is the evicted chunk that was read last, if that was lately. Reads of old moments do not count: a fill downloads
 // the chunk's history but keeps only its recent part, so they would still go to the object store.
-func (b *Cache) wanted() (best *back) {
+func (b *Cache) wanted(ctx context.Context) (best *back) {
 	for _, branch := range b.store.Branches() {
 		start := b.opt.Trimmer.FillStart(branch, true)
 		for _, c := range b.store.Evicted(branch) {
 			read, newest := b.lastRead(c)
-			if read >= b.clock.Load()-colder && newest >= min(start, b.store.ChunkCoverage(branch, c).From) && (best == nil || read > best.read) {
+			hot := read >= b.clock.Load()-colder && newest >= min(start, b.store.ChunkCoverage(branch, c).From)
+			if hot && (best == nil || read > best.read) && !b.objects.Source.Damaged(ctx, branch, placement.ShardOf(c, b.store.Shards())) {
 				best = &back{branch, c, read}
 			}
 		}
@@ -400,7 +401,7 @@ func (b *Cache) wanted() (best *back) {
 // fill brings the chunk back that is wanted most.
 func (b *Cache) fill(ctx context.Context, used uint64) error {
 	const task = "fetching evicted chunks"
-	best := b.wanted()
+	best := b.wanted(ctx)
 	if best == nil {
 		b.opt.Duties.Forget(duty.Housekeeping, task)
 		return nil

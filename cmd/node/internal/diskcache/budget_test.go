@@ -62,7 +62,7 @@ func newCache(t *testing.T) *Cache {
 	trimmer := NewTrimmer(TrimOptions{
 		State: c.State, Store: pages, Registry: registry, Verifier: &backup.Verifier{Source: backup.NewSource(bucket, registry), Store: bucket}, Log: log,
 	})
-	b := New(Options{Data: dir, Bytes: 1 << 30, Store: pages, Objects: &objectstore.Objects{Registry: registry}, Trimmer: trimmer, Log: log})
+	b := New(Options{Data: dir, Bytes: 1 << 30, Store: pages, Objects: &objectstore.Objects{Registry: registry, Source: backup.NewSource(bucket, registry)}, Trimmer: trimmer, Log: log})
 	b.objects.Uploader = backup.New(backup.Options{
 		Store: bucket, Registry: registry, History: pages, Root: func() (backup.Root, bool) { return backup.Root{}, false },
 		Archived: func(uint32) pg.LSN { return math.MaxUint64 }, Hurry: func() {}, Dir: t.TempDir(), Every: time.Hour, Bytes: math.MaxUint64,
@@ -162,12 +162,12 @@ func TestOnlyRecentReadsBringAChunkBack(t *testing.T) {
 	backUp(t, b)
 	must(t, b.evictColdest(t.Context(), math.MaxUint64, math.MaxInt64))
 	b.Read(firstPage(1), 0x1000)
-	if got := b.wanted(); got != nil {
+	if got := b.wanted(t.Context()); got != nil {
 		t.Errorf("a read of the oldest moment brings back %s", got.chunk)
 	}
 	p, _ := b.store.Progress(1)
 	b.Read(firstPage(2), p.Readable)
-	if got := b.wanted(); got == nil || got.chunk != placement.ChunkOf(firstPage(2), pg.SegmentBlocks) {
+	if got := b.wanted(t.Context()); got == nil || got.chunk != placement.ChunkOf(firstPage(2), pg.SegmentBlocks) {
 		t.Errorf("a read of the newest moment of relation 2 brings back %+v", got)
 	}
 }

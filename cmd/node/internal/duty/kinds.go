@@ -78,6 +78,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Recover: {"archive", "the recovery from the object store was incomplete", retried},
 	Repair: {"archive", "the backup is damaged, and no node could repair it",
 		"start all nodes, or restore the objects from a copy of the object store; then run everpage backup now. If they are lost, " +
+			"a recovery with --recover --recover-verify rebuilds the pages whose WAL is still archived. Otherwise " +
 			"take a new base backup with everpage attach CONNINFO --new-history, and drop the damaged history when it is no longer needed"},
 }
 

@@ -338,6 +338,9 @@ func (a *Attacher) stopFollowing(ctx context.Context) error {
 // checkAttach fails if attaching would end the streams that the present primary's commits need: for good if the nodes
 // move to another server, or for the duration of a base backup. It also keeps one import from displacing another.
 func (a *Attacher) checkAttach(ctx context.Context, step attachStep, conninfo string, kind pg.ServerKind, p applicant) error {
+	if err := a.checkDeferred(ctx, conninfo, kind, p.server()); err != nil {
+		return err
+	}
 	s := a.cluster.State()
 	switch {
 	case step == attachAgain, s.Follow.Conninfo == "", p.state.TakeOvers.Pending.ID != "":

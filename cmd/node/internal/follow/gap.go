@@ -88,8 +88,7 @@ func (f *feed) checkLayersAhead(s survey.Survey, verdict survey.Choice) error {
 		return nil
 	}
 	return fmt.Errorf("lineage %d has lost its last replica of the history from %s to %s, but the object store has it: "+
-		`run "everpage backup now", stop all nodes and move their data directories aside; then start one with --recover, and let the others join; `+
-		`if you had set the number of replicas, set it again with "everpage cluster set replicas COUNT"`,
+		`run "everpage backup now", stop all nodes and move their data directories aside; then start one with --recover, and let the others join`,
 		f.st.Branch, s.Self.End(), backup.LSN)
 }
 

@@ -11,7 +11,7 @@ import (
 )
 
 // RepairArchive uploads missing and corrupt archived WAL again from this node's spools, and adds the outcome to r.
-func (f *Follower) RepairArchive(ctx context.Context, suspects []string, r *backup.Repairs) error {
+func (f *Follower) RepairArchive(ctx context.Context, suspects []string, prove archive.Prover, r *backup.Repairs) error {
 	f.Archiver.mu.Lock()
 	archivers := maps.Clone(f.Archiver.by)
 	f.Archiver.mu.Unlock()
@@ -25,7 +25,7 @@ func (f *Follower) RepairArchive(ctx context.Context, suspects []string, r *back
 		if needed == 0 { // its base backup has not been uploaded yet
 			continue
 		}
-		result, err := a.Repair(ctx, spool, needed, suspects)
+		result, err := a.RepairWith(ctx, spool, needed, suspects, prove)
 		for _, gap := range result.Uploaded {
 			r.Done = append(r.Done, fmt.Sprintf("the WAL of %s was uploaded again", gap))
 		}

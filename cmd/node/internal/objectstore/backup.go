@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -48,7 +50,7 @@ type Options struct {
 
 	Data string // the source's directory
 	// RepairArchive uploads archived WAL again from this node's spools.
-	RepairArchive func(ctx context.Context, suspects []string, r *backup.Repairs) error
+	RepairArchive func(ctx context.Context, suspects []string, prove archive.Prover, r *backup.Repairs) error
 
 	// Newest waits until this node has ingested all acknowledged commits of a branch.
 	Newest func(ctx context.Context, branch uint32) (pg.LSN, error)
@@ -83,6 +85,7 @@ type Objects struct {
 	repairs      repairs
 	health       health
 	known        knownRoot
+	setback      atomic.Uint64 // see RecordSetback
 	files        storedFiles
 	namedUploads namedUploads
 	purgedTerm   uint64          // in which purgeSecrets last finished
@@ -94,6 +97,7 @@ type Objects struct {
 	Store    *store.Counter
 	Registry *Registry
 	Owner    *backup.Owner
+	Damage   *backup.DamageRecord
 	Source   *backup.Source
 	Restorer *backup.ShardRestorer
 	Uploader *backup.Uploader
@@ -119,12 +123,15 @@ func New(opt Options) *Objects {
 	}
 	withSalvaged := backup.WithSalvaged(o.Store, opt.Data)
 	o.Source = backup.NewSource(withSalvaged, o.Registry)
+	o.Damage = backup.OpenDamageRecord(filepath.Join(opt.Data, proofsFile), opt.Log, o.hurryRepair)
+	o.Source.Damage = o.Damage
 	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: o.Backend.restores.Limit(o.Store), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
 		Store:        o.Backend.uploads.Limit(withSalvaged),
 		Registry:     o.Registry,
 		History:      o.store,
+		Damage:       o.Damage,
 		Root:         o.root,
 		Retained:     o.retained,
 		Archived:     opt.Archive.End,
@@ -265,6 +272,7 @@ func (o *Objects) root() (backup.Root, bool) {
 		Conninfo: stream.WithoutPassword(s.Follow.Conninfo), Primary: s.Follow.Primary, Kind: s.Follow.Kind, NextTimeline: s.NextTimeline,
 		Retention: s.Retention, RetentionBytes: s.RetentionBytes, Horizons: map[uint32]pg.LSN{}, Keep: backup.Keep(s.Keep),
 	}
+	r.ClockSetback = pg.LSN(o.setback.Load())
 	describeSources(s, &r)
 	switch {
 	case s.Format >= fsm.PointsFormat:
@@ -297,6 +305,9 @@ func (o *Objects) root() (backup.Root, bool) {
 			Begin:    b.Begin,
 			Deleted:  b.Dropped > 0,
 		}
+		if progress, ok := o.store.Progress(b.Number); ok && b.Parent == 0 {
+			l.Consistent = progress.Consistent
+		}
 		if b.System != nil || (b.Parent == 0 && s.Follow.Conninfo == "") { // nothing is attached then that would tell
 			of := systemOf(s, b.Number)
 			l.System = &of
@@ -325,7 +336,7 @@ func (o *Objects) root() (backup.Root, bool) {
 			return r, false
 		}
 	}
-	err = errors.Join(describeNamed(s, &r), describeTakeOvers(s, &r))
+	err = errors.Join(describeNamed(s, &r), describeTakeOvers(s, &r), o.describeSettings(s, &r))
 	return r, err == nil
 }
 

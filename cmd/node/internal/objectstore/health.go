@@ -79,6 +79,9 @@ func (o *Objects) ReportDuties() {
 	up := o.Uploader.Status()
 	o.health.upload.report(board, duty.Upload, observation{advanced: up.Last, err: up.Err})
 	_, err := o.Restorer.Status()
+	if store.IsDamage(err) {
+		err = duty.WithRemedy(err, duty.State{Kind: duty.Repair}.Remedy())
+	}
 	board.Report(duty.Fill, "from the object store", err)
 	if s3, ok := o.Backend.guard.Store.(*store.S3); ok && !o.named() { // the caller sees an error only after all retries
 		board.Report(duty.Node, "completing a request to the object store", s3.Stalled())

@@ -3,15 +3,16 @@ package objectstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	"everpage/backup"
 	"everpage/backup/archive"
+	"everpage/backup/store"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
-	"everpage/cmd/node/internal/follow"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -128,11 +129,15 @@ func (o *Objects) storePosition(ctx context.Context, s *fsm.State, l fsm.Lease, 
 	return command.MountStored, nil
 }
 
-// checkManifests fails while a lost backup is being rebuilt, when the cluster's state names manifests that are gone. It
-// reads each manifest only once.
+// checkManifests fails while the backup of a lineage or its ancestors has proven damage, or is being rebuilt, when the
+// cluster's state names manifests that are gone. It reads each manifest only once.
 func (o *Objects) checkManifests(ctx context.Context, s *fsm.State, branch uint32) error {
 	var line []uint32
+	spoiled := o.spoiledLineages(ctx, s)
 	for _, b := range s.Line(branch) {
+		if spoiled[b.Number] {
+			return fmt.Errorf("the backup of lineage %d is damaged", b.Number)
+		}
 		line = append(line, b.Number)
 	}
 	_, err := o.Source.Manifests(ctx, line, s.Shards)
@@ -153,7 +158,7 @@ func backupOf(s *fsm.State, at command.Position, archived func(b *fsm.Branch, fr
 			needed = line[i+1].Fork
 		}
 		if named := s.Named.Number(b.Number); named != nil {
-			if !ReachesFork(max(named.BackedUp(), b.Fork), needed) {
+			if !backup.ReachesFork(max(named.BackedUp(), b.Fork), needed) {
 				return command.LacksHistory, nil
 			}
 			continue
@@ -189,13 +194,21 @@ func readableTo(end pg.LSN, size wal.SegmentSize) pg.LSN {
 	return end + wal.ShortPageHeaderSize
 }
 
-// replayableFrom is archivedFrom without an incomplete last record, which a recovery discards.
+// replayableFrom returns the end of the complete records in a lineage's contiguous WAL in the object store. It lists the
+// archive unless the archiver of that lineage knows, and no object is damaged.
 func (o *Objects) replayableFrom(ctx context.Context, s *fsm.State, b *fsm.Branch, from pg.LSN) (pg.LSN, error) {
-	end, err := o.archivedFrom(ctx, s, b, from)
-	if err != nil {
-		return 0, err
-	}
 	archiver, _ := o.opt.Archive.StatusOf(b.Number)
+	end := archiver.End
+	if end == 0 || archiver.Begin > from || len(o.Damage.Objects()) > 0 {
+		listed, err := o.listArchive(ctx, systemOf(s, b.Number).ID)
+		if err != nil {
+			return 0, err
+		}
+		end, err = listed.WALEnd(b.Number, from)
+		if err != nil {
+			return 0, err
+		}
+	}
 	progress, _ := o.store.Progress(b.Number)
 	boundaries := []pg.LSN{archiver.PieceEnd, progress.Resume}
 	for _, child := range s.Branches {
@@ -220,32 +233,20 @@ func lastRecordEnd(archived pg.LSN, size wal.SegmentSize, boundaries []pg.LSN) (
 	return end
 }
 
-// archivedFrom returns the end of a lineage's contiguous WAL in the object store. It lists the archive unless the
-// archiver of that lineage knows.
-func (o *Objects) archivedFrom(ctx context.Context, s *fsm.State, b *fsm.Branch, from pg.LSN) (pg.LSN, error) {
-	if st, ok := o.opt.Archive.StatusOf(b.Number); ok && st.End != 0 && st.Begin <= from {
-		return st.End, nil
-	}
-	inv, err := archive.List(ctx, o.Store, systemOf(s, b.Number).ID)
+// listArchive describes the WAL of one history, with the lineages of the next root.
+func (o *Objects) listArchive(ctx context.Context, id archive.ID) (*backup.Contents, error) {
+	inv, err := archive.List(ctx, o.Store, id)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
-	history, err := follow.HistoryOf(b)
-	if err != nil {
-		return 0, err
+	listed := &backup.Contents{Objects: map[string]store.Info{}, Damaged: o.Damage.Objects()}
+	for _, object := range inv.Entries() {
+		listed.Objects[object.Name] = store.Info{Name: object.Name}
 	}
-	end := inv.End(history, from)
-	for _, child := range s.Branches { // its first segment begins with a copy of the parent's WAL
-		if child.Parent != b.Number || child.Fork <= end || child.Begin != 0 {
-			continue
-		}
-		history, err := follow.HistoryOf(&child)
-		if err != nil {
-			return 0, err
-		}
-		end = min(inv.End(history, end), child.Fork)
+	if root, ok := o.root(); ok {
+		listed.Roots = []*backup.Root{&root}
 	}
-	return end, nil
+	return listed, nil
 }
 
 // leaseRecord returns what a root says of a lease. Renewals and the progress of a mount do not change it.

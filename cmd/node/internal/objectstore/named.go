@@ -16,7 +16,6 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
-	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -102,14 +101,6 @@ const (
 	ingestWait = 45 * time.Second
 )
 
-// ReachesFork reports whether a parent that is recovered up to end has the state at which a branch forks.
-func ReachesFork(end, fork pg.LSN) bool {
-	if end != 0 && end%pg.BlockSize == 0 { // no record ends within a page header
-		end += wal.LongPageHeaderSize
-	}
-	return end >= fork
-}
-
 var errParentBehind = errors.New("the backup of its parent has not reached the fork yet")
 
 // checkParent returns errParentBehind while recovery would leave a branch out, and hurries the WAL archive.
@@ -126,7 +117,7 @@ func (o *Objects) checkParent(b *command.NamedBranch) error {
 	default:
 		end = max(o.opt.Archive.End(b.Parent), o.Registry.Current(b.Parent, placement.Metadata).LSN)
 	}
-	if ReachesFork(end, b.Fork) {
+	if backup.ReachesFork(end, b.Fork) {
 		return nil
 	}
 	o.opt.Archive.Hurry()

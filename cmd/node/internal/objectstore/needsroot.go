@@ -41,5 +41,6 @@ func NeedsRoot(s, saved *fsm.State) bool {
 	// The address of a successor is attached after its lineage is committed.
 	takenOver := s.TakeOvers.Epoch != saved.TakeOvers.Epoch || (s.TakeOvers.Epoch != 0 && s.Follow.Conninfo != saved.Follow.Conninfo)
 	forked := len(s.Manifests) > 0 && !sameLineages(s, saved) // the first root comes with the first layers
-	return (s.Main != 0 || outline != "") && (moved || takenOver || forked || !sameKept(s, saved) || outline != Outline(saved))
+	changed := !sameKept(s, saved) || (!sameSettings(s, saved) && (len(s.Manifests) > 0 || outline != ""))
+	return (s.Main != 0 || outline != "") && (moved || takenOver || forked || changed || outline != Outline(saved))
 }

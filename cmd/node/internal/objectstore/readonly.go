@@ -96,10 +96,17 @@ func (o *Objects) adoptManifests(ctx context.Context, lineage backup.BranchRoot)
 	return rebased
 }
 
-// findLayers fails if a layer of a manifest is missing, so that the node keeps the manifest by which its recovery has avoided
+// findLayers fails if a layer of a manifest is damaged, so that the node keeps the manifest by which its recovery has avoided
 // that layer. present remembers the objects that were found.
 func (o *Objects) findLayers(ctx context.Context, m *backup.Manifest, present map[string]bool) error {
+	suspects, err := o.suspects()
+	if err != nil {
+		return err
+	}
 	for _, l := range m.Layers {
+		if slices.Contains(suspects, l.Object) {
+			return fmt.Errorf("the owner still uses %s, which the recovery found damaged", l.Object)
+		}
 		if present[l.Object] {
 			continue
 		}

@@ -3,7 +3,6 @@ package objectstore
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -16,12 +15,6 @@ import (
 // This file tells what the object store alone would recover. The manifests in the cluster's state do not prove that,
 // because a recovery knows only those in a root. The evidence is a root that this node has written or read, and the WAL
 // that its archivers have confirmed. It may lag behind the store, so a recovery can get further, but never less far.
-
-// Reach is how far a recovery would get on a lineage. It is zero if the lineage would be left out.
-type Reach struct {
-	Layers pg.LSN // the end of its usable layers; 0 if it would be replayed from its fork
-	End    pg.LSN // the end after replaying the archived WAL
-}
 
 const (
 	rootWait  = 2 * time.Second  // for reading a root; a status must not hang with the store
@@ -58,7 +51,7 @@ func (k *knownRoot) get() (root *backup.Root, checked time.Time, err error) {
 
 // Recoverable returns the reach of each lineage and named branch. If the store cannot be read, it returns the error
 // together with what the last known root proves. A root in a store that is not confirmed proves nothing.
-func (o *Objects) Recoverable(ctx context.Context) (map[uint32]Reach, error) {
+func (o *Objects) Recoverable(ctx context.Context) (map[uint32]backup.LineageReach, error) {
 	s := o.cluster.State()
 	root, checked, err := o.known.get()
 	due := time.Since(checked) >= rootTrust || rootLags(s, root)
@@ -72,7 +65,32 @@ func (o *Objects) Recoverable(ctx context.Context) (map[uint32]Reach, error) {
 	if root == nil {
 		return nil, err
 	}
-	return reachOf(s, root, o.opt.Archive.StatusOf), err
+	known := evidence{state: s, archiver: o.opt.Archive.StatusOf, damaged: o.Damage.Objects(), spoiled: o.spoiledLineages(ctx, s)}
+	reach, malformed := known.contents(root).Reach()
+	if malformed != nil {
+		return nil, malformed
+	}
+	return reach.Lineages, err
+}
+
+// spoiledLineages returns the lineages and branches that have a layer or a manifest with proven damage.
+func (o *Objects) spoiledLineages(ctx context.Context, s *fsm.State) map[uint32]bool {
+	ctx, cancel := context.WithTimeout(ctx, rootWait)
+	defer cancel()
+	spoiled := map[uint32]bool{}
+	for _, m := range s.Manifests {
+		if o.Source.Damaged(ctx, m.Branch, m.Shard) {
+			spoiled[m.Branch] = true
+		}
+	}
+	for _, b := range s.Named {
+		for _, l := range namedRoot(b).Layers {
+			if o.Damage.Err(l) != nil {
+				spoiled[b.Number] = true
+			}
+		}
+	}
+	return spoiled
 }
 
 func (o *Objects) readRoot(ctx context.Context) {
@@ -112,52 +130,48 @@ func rootLags(s *fsm.State, root *backup.Root) bool {
 	return false
 }
 
-// archiveStatus is Archive.StatusOf.
-type archiveStatus func(branch uint32) (archive.Status, bool)
-
-// reachOf follows the rules of a recovery. A lineage starts from its layers if its parent's layers reach the fork.
-// Otherwise it starts from the fork, provided that the root lists it and that its parent's WAL gets there.
-func reachOf(s *fsm.State, root *backup.Root, archived archiveStatus) map[uint32]Reach {
-	listed := func(b fsm.Branch) bool {
-		return slices.ContainsFunc(root.Lines, func(l backup.BranchRecord) bool { return l.Branch == b.Number })
-	}
-	reach := map[uint32]Reach{}
-	for _, b := range s.Branches { // parents come first
-		var r Reach
-		parent := reach[b.Parent]
-		if b.Parent == 0 || parent.Layers >= b.Fork {
-			intact, _ := s.BackedUp(b.Number) // less than the root says, if a recovery has found damage
-			r.Layers = min(root.LayersEnd(b.Number), intact)
-		}
-		fromFork := b.Parent != 0 && listed(b) && ReachesFork(parent.End, b.Fork)
-		if r.Layers == 0 && !fromFork {
-			continue
-		}
-		r.End = max(r.Layers, b.Fork)
-		if !s.Horizon(b.Number).Expired {
-			r.End = max(r.End, archived.endFrom(s, b.Number, max(r.End, b.Begin)))
-		}
-		for _, child := range s.Branches { // its first segment begins with a copy of the parent's WAL
-			if child.Parent == b.Number && child.Begin == 0 && listed(child) {
-				r.End = max(r.End, min(archived.endFrom(s, child.Number, r.End), child.Fork))
-			}
-		}
-		reach[b.Number] = r
-	}
-	for _, b := range s.Named { // a branch gets layers only after the backup of its parent has reached the fork
-		if reach[b.Parent].End != 0 {
-			end := min(root.LayersEnd(b.Number), b.BackedUp())
-			reach[b.Number] = Reach{Layers: end, End: end}
-		}
-	}
-	return reach
+// evidence is what a node knows of its store without a listing.
+type evidence struct {
+	state    *fsm.State
+	archiver func(branch uint32) (archive.Status, bool)
+	damaged  []string        // objects
+	spoiled  map[uint32]bool // lineages of which nothing counts, since only a listing could tell what is left
 }
 
-// endFrom returns the end of a lineage's archived WAL, or 0 unless that is known to have no gap from an LSN on.
-func (archived archiveStatus) endFrom(s *fsm.State, branch uint32, from pg.LSN) pg.LSN {
-	status, ok := archived(branch)
-	if !ok || status.Begin > systemOf(s, branch).SegmentSize.Floor(from) { // replay reads whole segments
+// contents describes a store with a root. The cluster's state has fewer layers than that if a recovery has found damage.
+func (e evidence) contents(root *backup.Root) *backup.Contents {
+	limits := map[uint32]pg.LSN{}
+	for _, b := range root.Branches {
+		limits[b.Branch], _ = e.state.BackedUp(b.Branch)
+	}
+	for _, b := range root.Named {
+		limits[b.Branch] = 0
+	}
+	for _, b := range e.state.Named {
+		limits[b.Number] = b.BackedUp()
+	}
+	for branch := range e.spoiled {
+		limits[branch] = 0
+	}
+	return &backup.Contents{Roots: []*backup.Root{root}, Archived: e.archived, LayersLimit: limits}
+}
+
+// archived implements backup.Contents.Archived.
+func (e evidence) archived(l backup.BranchRecord, from pg.LSN) pg.LSN {
+	status, ok := e.archiver(l.Branch)
+	if !ok || e.spoiled[l.Branch] || e.state.Branch(l.Branch) == nil || e.state.Horizon(l.Branch).Expired {
 		return 0
 	}
-	return status.End
+	id := systemOf(e.state, l.Branch).ID
+	from = id.SegmentSize.Floor(from) // replay reads whole segments
+	if status.Begin > from {
+		return 0
+	}
+	end := status.End
+	for _, object := range archive.NewInventory(id, e.damaged).Entries() {
+		if object.Timeline == l.Timeline && object.End > from {
+			end = min(end, object.Begin)
+		}
+	}
+	return end
 }

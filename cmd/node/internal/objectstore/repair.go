@@ -22,10 +22,14 @@ import (
 )
 
 // This file repairs the backup from the nodes. Listings reveal missing objects. A corrupt object shows only when it is
-// read, so whoever meets one names it as a suspect, and the node remembers it until it has been replaced.
+// read, so whoever meets one names it as a suspect, and the node remembers it until it has been replaced. Repairs are
+// repeated while damage lasts, but Objects.Damage spares them the downloads.
 
-// suspectsFile, in the source's directory, has the name of one suspected object on each line.
-const suspectsFile = "damaged-objects"
+// These files are in the source's directory.
+const (
+	suspectsFile = "damaged-objects"    // the name of one suspected object on each line
+	proofsFile   = "damage-proofs.json" // of Objects.Damage
+)
 
 const (
 	repairEvery = 24 * time.Hour
@@ -39,6 +43,7 @@ type repairs struct {
 	running    retry.Mutex // held by Repair, and guards suspectsFile. RepairHere must not take it: nodes call each other
 	discarding retry.Mutex // guards strandedFile
 	requested  atomic.Bool
+	hurried    atomic.Bool // the damage has changed, so earlier failures are no reason to wait
 }
 
 // SaveSuspects records in a source's directory the objects that the next repair must read.
@@ -59,15 +64,27 @@ func (o *Objects) suspects() ([]string, error) {
 	return strings.Fields(string(text)), err
 }
 
+// withProven returns a new list of some objects and of those with proven damage.
+func (o *Objects) withProven(names []string) []string {
+	names = slices.Concat(names, o.Damage.Objects())
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 // RequestRepair has Repair run soon, and until it succeeds.
 func (o *Objects) RequestRepair() { o.repairs.requested.Store(true) }
 
+func (o *Objects) hurryRepair() { o.repairs.hurried.Store(true) }
+
 // ConfirmIntact withdraws the report of a failed repair, after the whole backup has been verified.
-func (o *Objects) ConfirmIntact() { o.opt.Duties.Forget(duty.Repair, "") }
+func (o *Objects) ConfirmIntact() {
+	o.Damage.Forget(o.Damage.Objects())
+	o.opt.Duties.Forget(duty.Repair, "")
+}
 
 // runRepairs repairs the backup when this node becomes the leader, daily while it leads, and on request.
 func (o *Objects) runRepairs(ctx context.Context) error {
-	if suspects, _ := o.suspects(); len(suspects) > 0 { // Repair reports an unreadable file
+	if suspects, _ := o.suspects(); len(suspects)+len(o.Damage.Objects()) > 0 { // Repair reports an unreadable file
 		o.RequestRepair()
 	}
 	var term uint64
@@ -76,6 +93,10 @@ func (o *Objects) runRepairs(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilTick(repairPoll)) == nil {
 		if o.cluster.IsLeader() && (o.cluster.Term() != term || time.Since(last) >= repairEvery) {
 			term = o.cluster.Term()
+			o.RequestRepair()
+		}
+		if o.repairs.hurried.Swap(false) {
+			failures = 0
 			o.RequestRepair()
 		}
 		if !o.repairs.requested.Load() {
@@ -113,7 +134,7 @@ func (o *Objects) Repair(ctx context.Context, suspects []string) (done []string,
 	if err != nil {
 		return nil, err
 	}
-	suspects = append(earlier, suspects...)
+	suspects = o.withProven(append(earlier, o.Damage.TakeSuspects(suspects)...))
 	if err := SaveSuspects(o.opt.Data, suspects); err != nil {
 		return nil, err
 	}
@@ -174,7 +195,8 @@ func (o *Objects) RepairHere(ctx context.Context, suspects []string) (r backup.R
 	if err := o.cluster.ReadBarrier(ctx); err != nil {
 		return r, err
 	}
-	if err := o.opt.RepairArchive(ctx, suspects, &r); err != nil {
+	suspects = o.withProven(suspects) // another node does not know this one's
+	if err := o.opt.RepairArchive(ctx, suspects, o.Damage.CheckWhole, &r); err != nil {
 		return r, err
 	}
 	if err := o.repairNamed(ctx, suspects, &r); err != nil {
@@ -184,6 +206,9 @@ func (o *Objects) RepairHere(ctx context.Context, suspects []string) (r backup.R
 	r.Done = append(r.Done, pages.Done...)
 	r.Left = append(r.Left, pages.Left...)
 	r.Damaged = append(r.Damaged, pages.Damaged...)
+	if err == nil {
+		o.Damage.Forget(slices.DeleteFunc(suspects, func(name string) bool { return slices.Contains(r.Damaged, name) }))
+	}
 	return r, err
 }
 
@@ -215,7 +240,7 @@ func (o *Objects) repairNamed(ctx context.Context, suspects []string, r *backup.
 func (o *Objects) intactLayers(ctx context.Context, b *command.NamedBranch, suspects []string) (count int, err error) {
 	for i, l := range namedRoot(b).Layers {
 		if slices.Contains(suspects, l.Object) {
-			err = backup.CheckLayer(ctx, o.Store, l)
+			err = o.Damage.Check(ctx, o.Store, l)
 		} else {
 			err = store.CheckObject(ctx, o.Store, l.Object, l.Length, nil)
 		}

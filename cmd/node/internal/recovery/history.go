@@ -28,16 +28,17 @@ func (n *source) lose(l objectstore.Loss) {
 
 // recoverHistory recovers the metadata and the spools. Pages are fetched later, in the background or on demand.
 func (n *source) recoverHistory(ctx context.Context, stored *backup.Root) ([]backup.BranchRecord, error) {
-	borrowed, err := n.borrowEarlierLayers(ctx, stored)
+	if err := n.findReach(ctx, stored); err != nil {
+		return nil, err
+	}
+	root, resume, err := n.recoverMetadata(ctx, n.reach.Root)
 	if err != nil {
 		return nil, err
 	}
-	root, resume, err := n.recoverMetadata(ctx, borrowed)
-	if err != nil {
-		return nil, err
-	}
-	if err := n.addArchivedTimelines(ctx, root); err != nil {
-		return nil, err
+	if n.attempt.Earlier == nil { // otherwise main must stay the lineage for which that root was chosen
+		if err := n.addArchivedTimelines(ctx, root); err != nil {
+			return nil, err
+		}
 	}
 	lines, main, err := recoverLines(root, resume)
 	if err != nil {
@@ -46,7 +47,7 @@ func (n *source) recoverHistory(ctx context.Context, stored *backup.Root) ([]bac
 	ends := map[uint32]pg.LSN{} // of the lineages that can be recovered
 	for _, l := range lines {
 		_, whole := resume[l.Branch]
-		if !whole && !objectstore.ReachesFork(ends[l.Parent], l.Fork) {
+		if !whole && !backup.ReachesFork(ends[l.Parent], l.Fork) {
 			continue
 		}
 		end, err := n.recoverWAL(ctx, root, l, resume[l.Branch].Resume, l.Branch == main)
@@ -78,13 +79,13 @@ func (n *source) recoverHistory(ctx context.Context, stored *backup.Root) ([]bac
 // recoverMetadata creates the lineages whose metadata survives. It returns a root that avoids damaged objects, and where
 // ingest resumes on each of these lineages.
 func (n *source) recoverMetadata(ctx context.Context, stored *backup.Root) (*backup.Root, map[uint32]chunk.Progress, error) {
-	archived, err := n.archiveOf(ctx, stored.SystemOf(stored.Main).ID)
-	if err != nil {
-		return nil, nil, err
-	}
+	archived := n.archiveOf(stored.SystemOf(stored.Main).ID)
 	n.salvage = backup.Salvage{Store: n.Objects, Dir: n.Dir, Log: n.Log, HasWAL: func(from, to pg.LSN) bool {
 		return archived.Inventory.End(stored.History, from) >= to
 	}}
+	n.salvage.Contents = n.contents
+	n.salvage.TrustPages = n.attempt.Check != CheckRecent
+	n.salvage.Superseded = n.attempt.Earlier != nil
 	root, resume, err := n.importMetadata(ctx, stored)
 	if err != nil && !errors.Is(err, errNoLineage) && ctx.Err() == nil {
 		n.Log.Warn("could not import the metadata; checking its layers", "error", err)
@@ -122,9 +123,10 @@ func (n *source) importMetadata(ctx context.Context, stored *backup.Root) (*back
 func (n *source) compareEnds(stored, root *backup.Root, main uint32, ends map[uint32]pg.LSN) {
 	for _, l := range root.Lines {
 		want, got := metadataEnd(stored, l.Branch), ends[l.Branch]
-		cause := cmp.Or(n.salvage.Causes[l.Branch], n.torn.Missing[l.Branch], errParentBehind)
+		reach := n.reach.Lineages[l.Branch]
+		cause := cmp.Or(n.salvage.Causes[l.Branch], reach.Damage, reach.Limit, backup.ErrParentBehind)
 		switch {
-		case l.Deleted:
+		case l.Deleted, n.stoppedAtGoal(l.Branch):
 		case got == 0 && want == 0 && ends[l.Parent] != 0: // following the primary would create it again
 			n.lose(objectstore.Loss{Branch: l.Parent, Until: l.Fork, Text: fmt.Sprintf("timeline %d is left out: %v", l.Timeline, cause)})
 		case got == 0 && want != 0:
@@ -140,7 +142,7 @@ func (n *source) compareEnds(stored, root *backup.Root, main uint32, ends map[ui
 		}
 	}
 	for _, p := range root.Points {
-		if end := ends[p.Branch]; end != 0 && !objectstore.ReachesFork(end, p.LSN) {
+		if end := ends[p.Branch]; end != 0 && !backup.ReachesFork(end, p.LSN) {
 			n.Log.Warn("the archived WAL ends before a kept point; it is readable only if the primary supplies the rest", "name", p.Name, "lsn", p.LSN)
 		}
 	}
@@ -161,6 +163,9 @@ func metadataEnd(root *backup.Root, branch uint32) pg.LSN {
 // saveDamage leaves the losses and the damaged objects for the running node, which reports and repairs them.
 func (n *source) saveDamage() error {
 	damaged := n.salvage.Damaged
+	if n.contents != nil {
+		damaged = slices.Concat(damaged, n.contents.Damaged)
+	}
 	for _, download := range n.archives {
 		for _, object := range download.Corrupt {
 			damaged = append(damaged, object.Name)

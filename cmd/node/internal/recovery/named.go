@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"everpage/backup"
-	"everpage/backup/store"
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
@@ -17,8 +16,6 @@ import (
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/wal/pg"
 )
-
-var errParentBehind = errors.New("the backup of its parent ends before the fork")
 
 // recoverNamed records the branches, with new passwords. The node fetches their versions afterwards. ends is how far
 // each branch of the source was recovered. A branch that forked beyond that is left out, since other WAL may follow there.
@@ -39,9 +36,7 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 		if b.Loss.Cause != "" {
 			n.loseCommits(b, "lost commits in an earlier recovery", b.Loss.Cause)
 		}
-		if err := n.cutAtDamage(ctx, b, r.Layers); err != nil {
-			return err
-		}
+		n.cutAtDamage(b, r.Layers)
 		records = append(records, b)
 	}
 	for _, b := range records {
@@ -53,8 +48,8 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 				n.loseCommits(&c.NamedBranch, fmt.Sprintf("ends at %s instead of %s", c.End, b.End), cause)
 			}
 		}
-		reason := errParentBehind
-		if objectstore.ReachesFork(ends[c.Parent], c.Fork) {
+		reason := backup.ErrParentBehind
+		if backup.ReachesFork(ends[c.Parent], c.Fork) {
 			if _, reason = n.Cluster.Propose(ctx, c); reason == nil {
 				ends[c.Number] = c.End
 				continue
@@ -99,14 +94,11 @@ func inheritedLoss(b *command.NamedBranch, records fsm.Named) string {
 }
 
 // cutAtDamage ends a branch before the first of its layers that is missing or corrupt.
-func (n *source) cutAtDamage(ctx context.Context, b *command.NamedBranch, layers []backup.Layer) error {
+func (n *source) cutAtDamage(b *command.NamedBranch, layers []backup.Layer) {
 	for i, l := range layers {
-		err := backup.CheckLayer(ctx, n.Objects, l)
+		err := n.checked[l]
 		if err == nil {
 			continue
-		}
-		if !store.IsDamage(err) {
-			return err
 		}
 		b.Backup = b.Backup[:i]
 		n.loseCommits(b, fmt.Sprintf("ends at %s instead of %s", b.BackedUp(), b.End), err.Error())
@@ -117,13 +109,12 @@ func (n *source) cutAtDamage(ctx context.Context, b *command.NamedBranch, layers
 		}
 		break
 	}
-	return nil
 }
 
 // rewindRestore moves a branch that was restored to a state beyond its backup to the last earlier state that is backed
 // up.
 func rewindRestore(b *command.NamedBranch, records fsm.Named, ends map[uint32]pg.LSN) {
-	for b.RestoredUS != 0 && !objectstore.ReachesFork(ends[b.Parent], b.Fork) {
+	for b.RestoredUS != 0 && !backup.ReachesFork(ends[b.Parent], b.Fork) {
 		switch parent := records.Number(b.Parent); {
 		case parent == nil:
 			return

@@ -16,7 +16,8 @@ import (
 type Plan struct {
 	Cluster               string // its name
 	Shards, SegmentBlocks uint32
-	Others                []string // the sources that the plan of a single, default source leaves out
+	Others                []string     // the sources that the plan of a single, default source leaves out
+	Root                  *backup.Root // only in the plan of a single source
 
 	sources    []planned // the default source first
 	nextBranch uint32    // above the branches of all sources

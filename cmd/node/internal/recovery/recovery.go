@@ -38,11 +38,15 @@ type Recovery struct {
 	SourceDirs []string // what of it has the data of sources
 	Objects    store.Store
 	Mode       Mode
+	Attempt    Attempt
 	Node       string
 	Skip       []string // sources that are left out
 	Single     *string  // for a temporary node: the only source or branch to recover; see single.go
+	Task       *Task    // for a temporary node; see replay.go
 	Joins      bool     // the node is told to join a cluster
 	Log        *slog.Logger
+
+	origin origin // known once the settings are recovered
 }
 
 // Begin reads what the node is to be recovered from, before anything is opened: it says how the data directory must be
@@ -54,7 +58,7 @@ func (r *Recovery) Begin(ctx context.Context) (*Plan, error) {
 		return nil, CheckReadOnly(r.Data, r.Mode == ReadOnly)
 	}
 	if r.Single != nil { // its directory is never used again, and its user is waiting
-		return readSinglePlan(ctx, r.Objects, *r.Single)
+		return readSinglePlan(ctx, r.Objects, *r.Single, r.Attempt.Earlier)
 	}
 	// Whoever gave a wrong address or keys is to learn it soon; a store that is away for a moment is waited for.
 	objects := patient(r.Objects, recoverPatience, r.Log)
@@ -111,6 +115,9 @@ func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with
 	}
 	if r.Mode != ReadOnly {
 		if err := r.takeStore(ctx, plan, c); err != nil {
+			return err
+		}
+		if err := r.recoverSettings(ctx, plan.sources[0].root, c); err != nil {
 			return err
 		}
 	}
@@ -172,5 +179,9 @@ func (r *Recovery) recoverSource(ctx context.Context, t Target, root *backup.Roo
 		objects.DeniedFor = deniedPatience
 	}
 	t.Objects = objects
-	return (&source{Target: t, node: r.Node, nextBranch: nextBranch, readOnly: r.Mode == ReadOnly, temporary: r.Single != nil}).from(ctx, root)
+	s := &source{
+		Target: t, node: r.Node, origin: r.origin, nextBranch: nextBranch, attempt: r.Attempt,
+		readOnly: r.Mode == ReadOnly, temporary: r.Single != nil, task: r.Task,
+	}
+	return s.from(ctx, root)
 }

@@ -18,16 +18,20 @@ import (
 // This file plans the recovery of a temporary node, which needs a single source, and of its branches at most one. A
 // "name" here is that of a source or of a branch; the two share one namespace.
 
-// readSinglePlan plans the recovery of what a name refers to. Damage to other sources does not matter.
-func readSinglePlan(ctx context.Context, objects store.Store, name string) (*Plan, error) {
+// readSinglePlan plans the recovery of what a name refers to. Damage to other sources does not matter. earlier may be
+// nil; see Attempt.
+func readSinglePlan(ctx context.Context, objects store.Store, name string, earlier *backup.Root) (*Plan, error) {
 	s, err := findSource(ctx, objects, name)
 	if err != nil {
 		return nil, err
 	}
+	if earlier != nil {
+		s.root = earlier
+	}
 	if s.root == nil || !s.root.Complete() {
 		return nil, fmt.Errorf("%w of source %q that is complete", backup.ErrNoRoot, cmp.Or(s.Name, command.DefaultSource))
 	}
-	p := &Plan{sources: []planned{s}}
+	p := &Plan{sources: []planned{s}, Root: s.root}
 	p.describeCluster()
 	for _, b := range s.root.Named {
 		p.nextBranch = max(p.nextBranch, b.Branch+1)
@@ -41,6 +45,12 @@ func readSinglePlan(ctx context.Context, objects store.Store, name string) (*Pla
 	s.root.Sources = nil
 	s.root.Named, err = lineagesOfBranch(s.root, name)
 	return p, err
+}
+
+// FindSource returns the source that a temporary node would recover.
+func FindSource(ctx context.Context, objects store.Store, name string) (backup.SourceRecord, error) {
+	s, err := findSource(ctx, objects, name)
+	return s.SourceRecord, err
 }
 
 // findSource returns the source that has a name, or a branch of that name. The empty name means what it does to a

@@ -32,7 +32,10 @@ type Target struct {
 	Cluster      *cluster.Cluster
 	Store        *chunk.Store
 	Registry     *objectstore.Registry
+	Connector    stream.Connector
 	Log          *slog.Logger
+	// SetMajor lets Store redo the pages of a lineage that the cluster does not know yet.
+	SetMajor func(lineage uint32, major pg.Major)
 }
 
 // source recovers one source.
@@ -40,10 +43,15 @@ type source struct {
 	Target
 	node       string
 	nextBranch uint32
+	origin     origin
 	readOnly   bool
-	temporary  bool // no primary will supply what the backup lacks
+	temporary  bool  // no primary will supply what the backup lacks
+	task       *Task // nil unless the node is temporary
+	attempt    Attempt
 
-	torn     backup.Torn
+	contents *backup.Contents
+	reach    *backup.Reach
+	checked  map[backup.Layer]error // the layers that were read in advance, with their damage
 	salvage  backup.Salvage
 	archives []*archive.Download // one for each history
 	losses   []objectstore.Loss
@@ -158,24 +166,6 @@ func (n *source) recoverState(ctx context.Context, root *backup.Root, lines []ba
 		return err
 	}
 	return n.recoverFiles(ctx, root)
-}
-
-// recoverPrimary attaches the primary that was followed.
-func (n *source) recoverPrimary(ctx context.Context, root *backup.Root) error {
-	if root.Conninfo == "" { // nothing was followed
-		return nil
-	}
-	s := n.Cluster.State()
-	mine, err := stream.NodeSlot(fsm.SlotOwner(s.Name, s.SourceName()), n.node)
-	if err != nil {
-		return err
-	}
-	former := slices.DeleteFunc(slices.Clone(root.Slots), func(slot string) bool { return slot == mine })
-	_, err = n.Cluster.Propose(ctx, &command.Attach{
-		Conninfo: root.Conninfo, Primary: root.Primary, SystemIdentifier: root.SystemID, Major: root.Major, WALSegmentSize: uint32(root.WALSegmentSize), Importer: n.Cluster.ID(),
-		Former: former, Kind: root.Kind,
-	})
-	return err
 }
 
 func (n *source) recoverRetention(ctx context.Context, root *backup.Root) error {

@@ -1,9 +1,11 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"everpage/backup"
@@ -18,20 +20,23 @@ import (
 
 // This file copies archived WAL into the spools.
 
-// archiveOf lists the archive of a history, once.
-func (n *source) archiveOf(ctx context.Context, id archive.ID) (*archive.Download, error) {
+// defaultJobs is how many segments are downloaded concurrently.
+const defaultJobs = 4
+
+// archiveOf returns the archive of a history, as findReach has listed it.
+func (n *source) archiveOf(id archive.ID) *archive.Download {
 	for _, d := range n.archives {
 		if d.Inventory.ID == id {
-			return d, nil
+			return d
 		}
 	}
-	inv, err := archive.List(ctx, n.Objects, id)
-	if err != nil {
-		return nil, err
+	inv := archive.NewInventory(id, slices.Sorted(maps.Keys(n.contents.Objects)))
+	d := &archive.Download{Store: n.Objects, Inventory: inv, Dir: n.Pack, Jobs: defaultJobs}
+	if n.task != nil {
+		d.Jobs = cmp.Or(n.task.Jobs, defaultJobs)
 	}
-	d := &archive.Download{Store: n.Objects, Inventory: inv, Dir: n.Pack}
 	n.archives = append(n.archives, d)
-	return d, nil
+	return d
 }
 
 func isStoreError(err error) bool {
@@ -55,9 +60,9 @@ func (n *source) expectedEnd(root *backup.Root, id archive.ID, tli pg.TimelineID
 // addArchivedTimelines adds a lineage to the root for each failover that the archive shows, but that the root predates.
 func (n *source) addArchivedTimelines(ctx context.Context, root *backup.Root) error {
 	id := root.SystemOf(root.Main).ID
-	archived, err := n.archiveOf(ctx, id)
-	if err != nil || root.Main == 0 {
-		return err
+	archived := n.archiveOf(id)
+	if root.Main == 0 {
+		return nil
 	}
 	for _, b := range root.Named {
 		n.nextBranch = max(n.nextBranch, b.Branch+1)
@@ -114,10 +119,7 @@ func (n *source) recoverWAL(ctx context.Context, root *backup.Root, l backup.Bra
 	}
 	system := root.SystemOf(l.Branch)
 	size := system.SegmentSize
-	archived, err := n.archiveOf(ctx, system.ID)
-	if err != nil {
-		return 0, err
-	}
+	archived := n.archiveOf(system.ID)
 	history, err := historyOf(l)
 	if err != nil {
 		return 0, err
@@ -125,7 +127,7 @@ func (n *source) recoverWAL(ctx context.Context, root *backup.Root, l backup.Bra
 	resume := max(metadata, l.Fork, l.Begin)
 	begins := resume == max(l.Fork, l.Begin) // nothing of its own timeline was relied on
 	from := size.Floor(resume)
-	if from == resume && !begins {
+	if from == resume && !begins && !n.temporary {
 		// The previous segment has the last page, which is compared with the primary's. Nothing else needs it.
 		end, err := archived.Copy(ctx, history, size.Floor(resume-1), resume, func(pg.LSN, []byte) error { return nil })
 		if err != nil {
@@ -150,7 +152,16 @@ func (n *source) recoverWAL(ctx context.Context, root *backup.Root, l backup.Bra
 	if limit <= resume {
 		return resume, nil
 	}
-	end, err := archived.Copy(ctx, history, from, ^pg.LSN(0), spool.Append)
+	var end pg.LSN
+	if n.task != nil && main && metadata != 0 && limit == ^pg.LSN(0) {
+		end, err = n.replayMain(ctx, root, l, from, spool)
+	} else {
+		end, err = archived.Copy(ctx, history, from, ^pg.LSN(0), spool.Append)
+	}
+	if errors.Is(err, errGoalReached) {
+		n.task.Stopped = l.Branch
+		return spool.Durable(), nil
+	}
 	if err != nil {
 		return 0, err
 	}

@@ -26,8 +26,7 @@ import (
 const (
 	recoveryRemedy = `a recovery rebuilds lost shards from the archived WAL: run "everpage backup now", which may report an incomplete backup; ` +
 		`wait until "everpage info" on the leader shows that the object store reaches the end of each lineage; ` +
-		`stop all nodes and move their data directories aside; then start one with --recover, and let the others join; ` +
-		`if you had set the number of replicas, set it again with "everpage cluster set replicas COUNT"`
+		`stop all nodes and move their data directories aside; then start one with --recover, and let the others join`
 	newHistoryRemedy = `start any node that is down; otherwise this history is lost, because it has no complete backup: ` +
 		`run "everpage attach CONNINFO --new-history" if it is the current one, and then drop it with "everpage history drop %d"`
 )

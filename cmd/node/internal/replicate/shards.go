@@ -47,6 +47,8 @@ type Options struct {
 
 	// Objects has the versions of pages that the object store has; nil: there is none.
 	Objects chunk.PagesSource
+	// Damaged reports whether the backup of a shard has proven damage. It is set together with Objects.
+	Damaged func(ctx context.Context, branch uint32, shard placement.Shard) bool
 	// Took is told how long it took to get a page's versions from another node, or from the object store.
 	Took func(objectStore bool, d time.Duration)
 	// Full tells whether no more shards fit on the disk than are here; nil: the node may take what it needs.
@@ -245,11 +247,14 @@ func (n *Replicas) ownsNow(ctx context.Context, p placement.Place) (bool, error)
 func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32, p placement.Place, a placement.Assignment) error {
 	r, of := a.Replica(n.cluster.ID()), command.OfPlace(p)
 	branches = n.fetchDropped(ctx, s, branches, p)
-	missing := false
+	missing, fetchable := false, false
 	for _, branch := range branches {
-		missing = missing || (!n.coverage(branch, p).Complete && !n.evictable(branch, p))
+		if !n.coverage(branch, p).Complete && !n.evictable(branch, p) {
+			missing = true
+			fetchable = fetchable || !n.staysInStore(ctx, branch, p)
+		}
 	}
-	if missing && r.Role != placement.Joining && len(a.Serving()) > 1 {
+	if fetchable && r.Role != placement.Joining && len(a.Serving()) > 1 {
 		// The map says that this node has it: its disk must have lost it. Others may have the rest; until then reads ask them.
 		var refused *cluster.RejectedError
 		_, err := n.cluster.Propose(ctx, &command.LoseReplica{Of: of, Node: n.cluster.ID()})
@@ -264,6 +269,12 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 		err := n.fetch(ctx, branch, p)
 		if lost, ok := errors.AsType[*lostError](err); ok {
 			return append(lostLineages{lost}, n.lostAmong(ctx, branches[i+1:], p)...)
+		}
+		if err != nil && n.staysInStore(ctx, branch, p) {
+			if r.Role != placement.Joining {
+				continue
+			}
+			err = n.checkNoBetterCopy(ctx, branch, p.Shard)
 		}
 		if errors.Is(err, errFromStore) {
 			return checkBackedUp(s, branch, p)
@@ -442,9 +453,14 @@ func (n *Replicas) pullFrom(ctx context.Context, addresses []string, branch uint
 	return errors.Join(errs...)
 }
 
-// evictable reports whether the node has a disk budget, and the backup reaches the versions that the node has itself.
+// evictable reports whether the node has a disk budget, and the backup reaches its versions.
 func (n *Replicas) evictable(branch uint32, p placement.Place) bool {
+	return n.opt.Full != nil && n.backupReaches(branch, p)
+}
+
+// backupReaches reports whether the backup reaches the versions that the node has itself.
+func (n *Replicas) backupReaches(branch uint32, p placement.Place) bool {
 	have := n.coverage(branch, p)
 	m, ok := n.cluster.State().Manifest(branch, p.Shard)
-	return n.opt.Full != nil && have.Owned && ok && have.From <= m.LSN
+	return have.Owned && ok && have.From <= m.LSN
 }

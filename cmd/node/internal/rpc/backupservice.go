@@ -66,7 +66,7 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 		}
 	}
 	up := b.Uploader.Status()
-	if up.Err != nil {
+	if up.Err != nil && !errors.Is(up.Err, backup.ErrConflict) { // another node was faster; doctor reports it if that lasts
 		resp.Error = up.Err.Error()
 	}
 	if !up.LastLayer.IsZero() {
@@ -100,7 +100,7 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 		return resp, nil
 	}
 	list, err := b.Source.Manifests(listCtx, b.Branches(), s.n.store.Shards())
-	if err == nil && reach == nil {
+	if err == nil && (reach == nil || !errors.Is(rootErr, context.DeadlineExceeded)) { // a known root serves for a slow store
 		err = rootErr
 	}
 	if err != nil {
@@ -113,6 +113,11 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 		resp.Branches = append(resp.Branches, &pb.BranchBackup{
 			Branch: m.Branch, OldestLsn: uint64(m.Oldest), NewestLsn: uint64(m.Newest), Shards: uint32(m.Shards), Layers: uint64(m.Layers), Bytes: uint64(m.Bytes),
 		})
+	}
+	main := s.n.cluster.State().Main
+	hasManifests := slices.ContainsFunc(list, func(m *backup.Manifest) bool { return m.Branch == main })
+	if len(list) > 0 && main != 0 && !hasManifests && reach[main].End == 0 { // older lineages must not pass for its backup
+		resp.Branches = append(resp.Branches, &pb.BranchBackup{Branch: main})
 	}
 	return resp, nil
 }
@@ -213,5 +218,12 @@ func (s *backupService) ProbeStore(ctx context.Context, req *pb.ProbeStoreReques
 		return nil, storeStatus(err)
 	}
 	resp.Problems = append(resp.Problems, problemsToWire(warnings)...)
+	if req.Examine {
+		missing, err := b.FindMissing(ctx)
+		if err != nil {
+			return nil, storeStatus(err)
+		}
+		resp.Problems = append(resp.Problems, problemsToWire(missing)...)
+	}
 	return resp, nil
 }

@@ -22,6 +22,8 @@ import (
 
 const (
 	maxCopyLocation = 2000
+	maxCopyProblems = 20
+	maxProblemText  = 2000 // characters
 	maxCopySeconds  = 100 * 366 * 24 * 3600
 )
 
@@ -55,11 +57,36 @@ func (s *backupService) RecordCopy(ctx context.Context, r *pb.RecordCopyRequest)
 		return &pb.RecordCopyResponse{OtherStore: true}, nil
 	}
 	record := command.Copy{Location: r.Location, Began: began.UnixMicro(), MaxAge: time.Duration(r.MaxAgeSeconds * float64(time.Second)), Bytes: r.Bytes}
+	record.Review = reviewFromWire(r.Problems, state)
 	if r.Damaged {
 		record = command.Copy{Location: r.Location, Damaged: time.Now().UnixMicro()}
 	}
 	_, err := s.n.cluster.Propose(ctx, &command.RecordCopy{Copy: record, Forget: r.Forget})
 	return &pb.RecordCopyResponse{}, adminError(err)
+}
+
+// reviewFromWire returns as much of a copy's problems as the cluster's state can hold.
+func reviewFromWire(problems []*pb.StoreProblem, s *fsm.State) *command.CopyReview {
+	if len(problems) == 0 || s.Format < fsm.TakeOverFormat {
+		return nil
+	}
+	shorten := func(text string) string { return fmt.Sprintf("%.*s", maxProblemText, text) }
+	review := &command.CopyReview{}
+	for _, p := range problems[:min(len(problems), maxCopyProblems)] {
+		review.Problems = append(review.Problems, command.CopyProblem{What: shorten(p.What), Remedy: shorten(p.Remedy), Warning: p.Warning})
+	}
+	return review
+}
+
+func reviewToWire(review *command.CopyReview) []*pb.StoreProblem {
+	if review == nil {
+		return nil
+	}
+	var list []*pb.StoreProblem
+	for _, p := range review.Problems {
+		list = append(list, &pb.StoreProblem{What: p.What, Remedy: p.Remedy, Warning: p.Warning})
+	}
+	return list
 }
 
 // overdue returns how long a copy has been stale, or 0. One that a wrong clock has dated in the future gets no longer.
@@ -75,6 +102,7 @@ func copiesToWire(s *fsm.State) []*pb.StoreCopy {
 	for _, c := range s.Copies {
 		list = append(list, &pb.StoreCopy{
 			Location: c.Location, BeganUs: c.Began, MaxAgeSeconds: c.MaxAge.Seconds(), Bytes: c.Bytes, Stale: overdue(c) > 0, Damaged: c.Damaged != 0,
+			Problems: reviewToWire(c.Review),
 		})
 	}
 	return list

@@ -10,9 +10,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/backup"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/node/internal/objectstore"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -75,7 +75,7 @@ func (s *backupService) awaitRecorded(ctx context.Context, p *command.Point) (wa
 	}
 	for p != nil {
 		reach, _ := n.objects.Recoverable(ctx) // a lasting error ends in the warning
-		if objectstore.ReachesFork(reach[p.Branch].End, p.LSN) {
+		if backup.ReachesFork(reach[p.Branch].End, p.LSN) {
 			break
 		}
 		n.follow.Archiver.Hurry()

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/chunk"
+	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/survey"
@@ -21,6 +23,7 @@ type verification struct {
 	scrub *backup.Scrub
 
 	open    int             // problems that have not been repaired
+	lacking string          // why nothing of main can be recovered; see checkMain
 	sent    map[string]bool // problems and notes, which the check after a repair may find again
 	sendErr error
 	saveErr error
@@ -62,7 +65,13 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	if err := objects.RequireMarked(ctx); err != nil { // a run can take hours
 		return storeStatus(err)
 	}
-	if v.open == 0 {
+	switch {
+	case v.open > 0:
+	case v.lacking != "": // doctor sees this by itself, for as long as it lasts
+		if err := out.Send(&pb.VerifyBackupResponse{Problem: v.lacking}); err != nil {
+			return err
+		}
+	default:
 		v.saveErr = duty.SaveVerification(s.n.opt.Data, "")
 	}
 	if v.saveErr != nil {
@@ -146,17 +155,37 @@ func (v *verification) checkStore(ctx context.Context) error {
 	case err == nil && len(root.Branches) == 0:
 		v.report("root: the object store has no backup of this source yet")
 	case err == nil:
-		v.scrub.Root = root
 	case store.Temporary(err) && !errors.Is(err, backup.ErrNoRoot):
 		return err
 	default:
 		v.report("root: " + err.Error())
 	}
 	v.expectArchived(ctx)
+	main := v.n.cluster.State().Main
 	if err := v.scrub.Run(ctx); err != nil {
 		return err
 	}
+	v.checkMain(main)
 	return v.sendErr
+}
+
+// checkMain sets v.lacking if the store has only other lineages than the cluster's main. No repair helps then.
+func (v *verification) checkMain(main uint32) {
+	v.lacking = ""
+	reach := v.scrub.Reach
+	if reach == nil {
+		return
+	}
+	if v.n.objects.ReadOnly() { // its own main is whatever it could recover
+		main = reach.Main
+	}
+	if l := reach.Lineages[main]; l.End == 0 {
+		v.lacking = fmt.Sprintf(`incomplete: main, lineage %d, cannot be recovered from the object store: %v; "everpage backup now" waits for the upload`,
+			main, cmp.Or(l.Limit, backup.ErrIncomplete))
+	}
+	if v.n.cluster.State().Phase() == fsm.Reimporting {
+		v.note("the base backup of a new history is not complete, so the object store has none of its commits")
+	}
 }
 
 // expectArchived asks the leader how far main's WAL is archived, since no other node knows.

@@ -1,0 +1,45 @@
+package backup
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"everpage/backup/store"
+	"everpage/deploy/test/randtest"
+	"everpage/wal/pg"
+)
+
+// A restore reads a chunk with several layers in few round trips, and downloads each byte about once.
+func TestWholeChunksAreReadAhead(t *testing.T) {
+	const blocks, deltas = 48 * scanPages, 4 // the base layer has two tables
+	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	fork := w.keys[0].RelFork
+	w.s, w.keys = openStoreOf(t, blocks), nil
+	for block := range pg.BlockNumber(blocks) {
+		w.keys = append(w.keys, pg.PageKey{RelFork: fork, Block: block})
+	}
+	u, registry := w.uploader(objects, t.TempDir())
+	for i := range 1 + deltas {
+		w.grow(blocks / (1 + i))
+		if err := u.upload(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	synctest.Test(t, func(t *testing.T) {
+		c := &counted{Store: objects}
+		src := NewSource(&store.Faulty{Store: c, Decide: func(_, _ string) store.Fault { return store.Fault{Delay: time.Second} }}, registry)
+		src.ReadWholeChunks(16)
+		go src.extents.readAhead(t.Context())
+		began := time.Now() // of the fake clock
+		for block := 0; block < blocks; block += scanPages {
+			if _, err := src.VersionsFrom(t.Context(), testBranch, w.keys[block], scanPages, w.lsn); err != nil {
+				t.Fatal(err)
+			}
+		}
+		size := src.manifests[shardKey{testBranch, w.s.Shard(w.keys[0])}].Bytes()
+		if trips := time.Since(began) / time.Second; trips > 8 || c.bytes > size*5/4 {
+			t.Errorf("layers of %d bytes took %d bytes in %d round trips", size, c.bytes, trips)
+		}
+	})
+}
