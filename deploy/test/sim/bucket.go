@@ -15,6 +15,9 @@ import (
 // storeLatency lets other events fall between the requests of an upload or a collection.
 const storeLatency = 10 * time.Millisecond
 
+// layerDelay is how long the upload of a layer takes after slow-layers. It stands for the size of a real base backup.
+const layerDelay = 2 * time.Minute
+
 var (
 	errUnavailable = &store.Error{Op: "request", Kind: store.ErrUnavailable, Err: store.ErrInjected}
 	errDenied      = &store.Error{Op: "request", Kind: store.ErrAuth, Err: store.ErrInjected}
@@ -46,10 +49,11 @@ func onWrites(fault store.Fault) storeMode {
 
 // bucket is the object store, with the faults that each node sees.
 type bucket struct {
-	objects  *store.Memory
-	snapshot *store.Memory // nil until one is taken
-	capacity atomic.Int64  // see limited
-	moves    int           // changes its URL
+	objects    *store.Memory
+	snapshot   *store.Memory // nil until one is taken
+	capacity   atomic.Int64  // see limited
+	slowLayers atomic.Bool   // see layerDelay
+	moves      int           // changes its URL
 
 	mu       sync.Mutex
 	modes    map[string]storeMode         // by node
@@ -72,6 +76,9 @@ func (b *bucket) connect(node string, killed func() bool) store.Store {
 		var fault store.Fault
 		if mode := b.modes[node]; mode != nil {
 			fault = mode(operation)
+		}
+		if b.slowLayers.Load() && operation == "put" && strings.Contains(name, "layers/") {
+			fault.Delay += layerDelay
 		}
 		fault.Delay += storeLatency
 		return fault
@@ -133,7 +140,10 @@ func (w *world) mendStore() {
 	defer w.bucket.mu.Unlock()
 	clear(w.bucket.modes)
 	w.bucket.capacity.Store(0)
+	w.bucket.slowLayers.Store(false)
 }
+
+func (w *world) slowLayers(*arguments) { w.requireBucket().slowLayers.Store(true) }
 
 func (w *world) snapshotStore(*arguments) {
 	b := w.requireBucket()

@@ -34,6 +34,8 @@ var faults = map[string]func(*world, *arguments){
 
 	"lose-objects":    (*world).loseObjects,    // PREFIX: until verify repairs them
 	"corrupt-objects": (*world).corruptObjects, // PREFIX: likewise
+	"damage-object":   (*world).damageObject,   // [lose] [largest] PREFIX: likewise, but only one
+	"slow-layers":     (*world).slowLayers,     // each takes minutes to upload
 
 	"stop-primary": (*world).stopPrimary,
 	"failover":     (*world).failover,  // [lost=COMMITS]: the new primary has no slots
@@ -89,6 +91,9 @@ var steps = map[string]func(*world, *arguments){
 
 	"copy":       (*world).startCopy, // [prune] [commands=COUNT] [store=MODE] [kill-at=TEXT] [kill-after=WRITES]: in the background
 	"check-copy": (*world).checkCopy,
+
+	"check-verdicts": func(w *world, a *arguments) { w.checkVerdicts(a) },
+	"check-traffic":  (*world).checkTraffic,
 
 	"write-branch": (*world).writeBranch, // NAME COMMITS
 	"check-branch": (*world).checkBranch, // NAME
@@ -156,7 +161,8 @@ var queries = map[string]func(*world, *arguments) []string{
 	"lineages": (*world).printLineages,
 	"slots":    (*world).printSlots,
 
-	"copied": (*world).printCopy, // [details]: waits for the outcome of copy
+	"copied":   (*world).printCopy,     // [details]: waits for the outcome of copy
+	"verdicts": (*world).checkVerdicts, // of backup copy, verify and doctor
 
 	"sources": (*world).printSources,
 	"pins":    (*world).printPins,

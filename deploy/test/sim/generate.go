@@ -150,6 +150,7 @@ func (g *generator) finish() {
 	if g.hasStore {
 		g.add("drill")
 		g.add("check-copy")
+		g.mislead()
 	}
 }
 

@@ -193,15 +193,21 @@ func (s *source) checkMain(list lineages) error {
 
 // doctor returns the faults that "everpage doctor" finds in a source.
 func (s *source) doctor() (found []doctor.Fault, err error) {
+	results, err := s.examine()
+	for _, result := range results {
+		found = append(found, result.Faults...)
+	}
+	return found, err
+}
+
+func (s *source) examine() (results []doctor.Result, err error) {
 	err = s.w.command(s.name, func(ctx context.Context, client *pageapi.Client) error {
 		report, err := examine.Source(ctx, client, clone.Home(filepath.Join(s.w.dir, "clones")))
 		if err != nil {
 			return err
 		}
-		for _, result := range doctor.Run(report) {
-			found = append(found, result.Faults...)
-		}
+		results = doctor.Run(report)
 		return nil
 	})
-	return found, err
+	return results, err
 }

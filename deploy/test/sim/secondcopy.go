@@ -175,23 +175,29 @@ func (w *world) printCopy(a *arguments) []string {
 	}
 	var lines []string
 	for i, err := range u.errs {
-		outcome := "complete"
-		switch {
-		case errors.Is(err, context.Canceled):
-			outcome = "killed"
-		case errors.Is(err, storecopy.ErrRefused):
-			outcome = "refused"
-		case errors.Is(err, storecopy.ErrDamaged):
-			outcome = "damage"
-		case err != nil:
-			outcome = withoutVariables(err.Error())
-		}
+		outcome := copyOutcome(err)
 		if details {
 			outcome += fmt.Sprintf(", layers copied: %t, pruned: %t", u.results[i].CopiedLayers > 0, u.results[i].PrunedObjects > 0)
 		}
 		lines = append(lines, "copy: "+outcome)
 	}
 	return lines
+}
+
+func copyOutcome(err error) string {
+	switch {
+	case err == nil:
+		return "complete"
+	case errors.Is(err, context.Canceled):
+		return "killed"
+	case errors.Is(err, storecopy.ErrRefused):
+		return "refused"
+	case errors.Is(err, storecopy.ErrDamaged):
+		return "damage"
+	case errors.Is(err, storecopy.ErrIncomplete):
+		return "incomplete"
+	}
+	return withoutVariables(err.Error())
 }
 
 // checkCopy requires that the store of a healed cluster can be copied. Only a cluster that was recovered, or whose store
