@@ -86,23 +86,23 @@ func asServer(cmd *exec.Cmd) error {
 type pgBackRest struct {
 	binary, dir string
 	primary     *pgtest.Server
+	settings    string // further lines of its configuration
 }
 
 func (p *pgBackRest) options() []string {
 	return []string{"--config=" + filepath.Join(p.dir, "pgbackrest.conf"), "--stanza=bench"}
 }
 
-// start takes a full backup of a primary that runs with archive_mode on, and archives its WAL from then on.
-func (p *pgBackRest) start(ctx context.Context) error {
+// configure writes the configuration, with the lines that describe the repository and the processes.
+func (p *pgBackRest) configure(repository string) error {
 	conf := fmt.Sprintf(`[global]
-repo1-path=%[1]s/repo
+%[5]s
 repo1-retention-full=2
 lock-path=%[1]s/lock
 log-path=%[1]s
 spool-path=%[1]s/spool
 log-level-console=warn
 log-level-file=off
-process-max=2
 compress-type=zst
 start-fast=y
 [bench]
@@ -110,8 +110,16 @@ pg1-path=%[2]s
 pg1-port=%[3]d
 pg1-socket-path=%[4]s
 pg1-user=postgres
-`, p.dir, p.primary.DataDir(), p.primary.Port(), p.primary.SocketDir())
-	if err := errors.Join(p.primary.MakeDir(p.dir), os.WriteFile(filepath.Join(p.dir, "pgbackrest.conf"), []byte(conf), 0o644)); err != nil {
+`, p.dir, p.primary.DataDir(), p.primary.Port(), p.primary.SocketDir(), repository+p.settings)
+	return os.WriteFile(filepath.Join(p.dir, "pgbackrest.conf"), []byte(conf), 0o644)
+}
+
+// start takes a full backup of a primary that runs with archive_mode on, and archives its WAL from then on.
+func (p *pgBackRest) start(ctx context.Context) error {
+	if err := p.primary.MakeDir(p.dir); err != nil {
+		return err
+	}
+	if err := p.configure("repo1-path=" + p.dir + "/repo\nprocess-max=2\n"); err != nil {
 		return err
 	}
 	if err := p.run(ctx, "stanza-create"); err != nil {
@@ -152,11 +160,17 @@ func (p *pgBackRest) size(ctx context.Context) (float64, error) {
 }
 
 // restore makes a data directory that recovers to a target when it is started.
-func (p *pgBackRest) restore(ctx context.Context, data string, target pg.LSN) error {
+func (p *pgBackRest) restore(ctx context.Context, data string, target pg.LSN, options ...string) error {
 	if err := p.primary.MakeDir(data); err != nil {
 		return err
 	}
-	return p.run(ctx, "--pg1-path="+data, "--type=lsn", "--target="+target.String(), "--target-exclusive", "--target-action=promote", "restore")
+	options = append(options, "--pg1-path="+data, "--type=lsn", "--target="+target.String(), "--target-exclusive", "--target-action=promote", "restore")
+	return p.run(ctx, options...)
+}
+
+// latest returns the label of the newest backup.
+func (p *pgBackRest) latest() (string, error) {
+	return os.Readlink(filepath.Join(p.dir, "repo", "backup", "bench", "latest"))
 }
 
 // archiving returns the usage of the primary's archiver. Archiving is synchronous, so every process of pgBackRest that

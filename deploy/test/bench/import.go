@@ -53,7 +53,7 @@ func (b *bench) importBackup(ctx context.Context) (err error) {
 }
 
 // startBackedUp starts the shop's primary, and takes a full backup. The caller calls removePrimary in any case.
-func (r *importRun) startBackedUp(ctx context.Context) error {
+func (r *importRun) startBackedUp(ctx context.Context, backrestSettings string) error {
 	binary, err := r.fetchBackrest(ctx)
 	if err != nil {
 		return err
@@ -71,7 +71,7 @@ func (r *importRun) startBackedUp(ctx context.Context) error {
 	if r.database, err = databaseSize(ctx, r.primary); err != nil {
 		return err
 	}
-	r.backrest = &pgBackRest{binary: binary, dir: filepath.Join(r.dir, "backrest"), primary: r.primary}
+	r.backrest = &pgBackRest{binary: binary, dir: filepath.Join(r.dir, "backrest"), primary: r.primary, settings: backrestSettings}
 	return r.backrest.start(ctx)
 }
 
@@ -84,7 +84,7 @@ func (r *importRun) removePrimary() error {
 
 func (r *importRun) makeRepository(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, r.removePrimary()) }()
-	if err := r.startBackedUp(ctx); err != nil {
+	if err := r.startBackedUp(ctx, ""); err != nil {
 		return err
 	}
 	if r.start, err = walPosition(ctx, r.primary); err != nil {
