@@ -97,7 +97,7 @@ func (l *lookup) plan() (ask, open int) {
 		return maxPrepared, maxPrepared // which begins to read ahead in all layers
 	}
 	// The layers of a scan are read ahead, and older ones can skip the pages that newer ones have answered.
-	scan := len(l.skip) >= scanPages && l.first.Block > 0 || l.s.extents.wholeChunks()
+	scan := (len(l.skip) >= scanPages && l.first.Block > 0) || l.s.extents.wholeChunks()
 	switch {
 	case !scan && (len(l.skip) > 1 || l.hits >= serialHits):
 		return waveLayers, waveLayers

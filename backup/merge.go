@@ -203,7 +203,7 @@ func isDamage(err error) bool {
 func (x *merges) repair(ctx context.Context, old Current, m *Manifest, s span, cause error) (*change, error) {
 	c, err := x.reexport(ctx, old, m, s)
 	if err != nil {
-		if damaged, _ := errors.AsType[*damagedLayer](cause); !isProven(cause) {
+		if damaged, ok := errors.AsType[*damagedLayer](cause); ok && !isProven(cause) {
 			x.avoided[damaged.layer.key()] = time.Now()
 		}
 		return nil, errors.Join(cause, err)

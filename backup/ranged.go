@@ -85,7 +85,7 @@ func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
 		}
 		near := r.key(at-at%nearBytes, nearBytes)
 		restoring := time.Since(time.Unix(0, r.extents.askedAt.Load())) < scanPause
-		scan = scan || restoring && r.extents.has(r.key(start-window, window)) // a restore's workers overtake each other
+		scan = scan || (restoring && r.extents.has(r.key(start-window, window))) // a restore's workers overtake each other
 		switch {
 		case r.size <= wholeLayer:
 			b, err = get(r.key(0, r.size))
@@ -95,7 +95,7 @@ func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
 			b, err = get(r.key(start, window))
 		case r.extents.wholeChunks():
 			b, err = get(near)
-		case r.extents.has(r.key(start, window)) || scan && !r.extents.has(near):
+		case r.extents.has(r.key(start, window)) || (scan && !r.extents.has(near)):
 			if scan && r.extents.scans.Load() <= 1 { // there is no room for more
 				r.prefetch(at, window)
 			}

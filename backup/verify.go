@@ -75,7 +75,7 @@ func (v *Verifier) readBack(ctx context.Context, key shardKey, m *Manifest, need
 		v.intact[key] = intact
 	}()
 	for _, l := range m.Layers {
-		if l.Hi < needs.After || l.Delta && (l.Empty || l.Lo >= needs.To) || slices.Contains(intact, l) {
+		if l.Hi < needs.After || (l.Delta && (l.Empty || l.Lo >= needs.To)) || slices.Contains(intact, l) {
 			continue
 		}
 		if err := damage.download(ctx, v.Store, key, []Layer{l}, func() error { return v.readWhole(ctx, l) }); err != nil {

@@ -131,7 +131,8 @@ func (e *Encrypted) Check(ctx context.Context) error {
 	used := map[string]bool{}
 	if err := e.Store.List(ctx, keysDir, func(i Info) error {
 		name := strings.TrimPrefix(i.Name, keysDir)
-		if used[name] = true; e.keys.secrets[name] == nil {
+		used[name] = true
+		if e.keys.secrets[name] == nil {
 			missing = append(missing, name)
 		}
 		return nil

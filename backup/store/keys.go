@@ -133,7 +133,8 @@ func parseKeys(b []byte) (Keys, error) {
 		if err != nil {
 			return k, fmt.Errorf("line %d: key %s: %w", number, name, err)
 		}
-		if k.secrets[name] = secret; first {
+		k.secrets[name] = secret
+		if first {
 			k.write, first = name, false
 		}
 	}

@@ -137,7 +137,7 @@ func s3Error(op, name string, err error) error {
 			"and exclude them from the bucket's lifecycle rules", err)
 	case status == http.StatusNotImplemented || code == "NotImplemented":
 		e.Kind = ErrUnsupported
-	case code == "NoSuchKey" || code == "NotFound" || status == http.StatusNotFound && code != "NoSuchUpload":
+	case code == "NoSuchKey" || code == "NotFound" || (status == http.StatusNotFound && code != "NoSuchUpload"):
 		e.Kind = ErrNotExist
 	case code == "PreconditionFailed" || status == http.StatusPreconditionFailed:
 		e.Kind = ErrExists

@@ -106,7 +106,7 @@ func lagUnchecked(r *Report) []string {
 		return []string{noPrimary}
 	case f.GetState() == "importing":
 		return []string{"the base backup is not finished"}
-	case f.GetPrimaryLsn() == 0 || f.GetState() != "streaming" && f.GetState() != "catching up":
+	case f.GetPrimaryLsn() == 0 || (f.GetState() != "streaming" && f.GetState() != "catching up"):
 		return []string{"the primary's WAL position is unknown"}
 	}
 	reasons := append(silentNodes(r), standbyUnchecked(r.Status.GetFollow().GetStandby())...)

@@ -99,7 +99,7 @@ func (s *scratch) pin() error {
 // NameScratch adds the place of the scratch directory to an error that concerns it.
 func (b *Backup) NameScratch(err error) error {
 	s := b.scratch
-	if err == nil || !strings.Contains(err.Error(), s.path+"/") && !errors.Is(err, chunk.ErrFull) {
+	if err == nil || (!strings.Contains(err.Error(), s.path+"/") && !errors.Is(err, chunk.ErrFull)) {
 		return err
 	}
 	return fmt.Errorf("%w\nthe temporary files are in %s; TMPDIR selects another place", err, filepath.Dir(s.locked.Name()))

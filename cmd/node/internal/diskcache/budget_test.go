@@ -62,7 +62,8 @@ func newCache(t *testing.T) *Cache {
 	trimmer := NewTrimmer(TrimOptions{
 		State: c.State, Store: pages, Registry: registry, Verifier: &backup.Verifier{Source: backup.NewSource(bucket, registry), Store: bucket}, Log: log,
 	})
-	b := New(Options{Data: dir, Bytes: 1 << 30, Store: pages, Objects: &objectstore.Objects{Registry: registry, Source: backup.NewSource(bucket, registry)}, Trimmer: trimmer, Log: log})
+	objects := &objectstore.Objects{Registry: registry, Source: backup.NewSource(bucket, registry)}
+	b := New(Options{Data: dir, Bytes: 1 << 30, Store: pages, Objects: objects, Trimmer: trimmer, Log: log})
 	b.objects.Uploader = backup.New(backup.Options{
 		Store: bucket, Registry: registry, History: pages, Root: func() (backup.Root, bool) { return backup.Root{}, false },
 		Archived: func(uint32) pg.LSN { return math.MaxUint64 }, Hurry: func() {}, Dir: t.TempDir(), Every: time.Hour, Bytes: math.MaxUint64,
