@@ -144,8 +144,8 @@ node's page store and from the object store, and compare them. The nodes upload 
 objects again, as far as they have their contents.
 
 Unless a source is selected, this covers all sources with their branches. The exit code is 6 if a
-problem is found in any of them, even if it was repaired. It is also a problem if nothing of main can
-be recovered yet, as during the first upload of a new history.` + checksHelp,
+problem is found in any of them, even if it was repaired. It is also a problem if nothing of main
+can be recovered yet, as during the first upload of a new history.` + checksHelp,
 		Example: "  everpage verify\n  everpage verify -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
