@@ -28,11 +28,12 @@ are checked. A dropped database is built again, or refilled if its name exists a
 keys, and the parents that they need. Changes whose undo still stands are not undone again.
 
 A row that a later transaction changed, or that a constraint keeps from being reverted, is a
-conflict. Then nothing is written, and the exit code is 7. --merge reverts the columns that no other
-transaction wrote. --add-back reverts a counter by its difference. --skip-transactions leaves out
-each transaction that still has a conflict, with the earlier ones that it blocks, and undoes the
-others. --skip-conflicts instead leaves out single rows, and the objects that cannot be restored; it
-may undo a transaction only in part. A refusal prints the combinations that succeed in a rehearsal.
+conflict. Then nothing is written, the exit code is 7, and up to three ways to continue are printed.
+--merge also reverts the rows in which later updates changed none of the damaged columns. --add-back
+reverts a counter by its difference. --skip-transactions leaves out each transaction that still has
+a conflict, with the earlier ones that it blocks, and undoes the others. --skip-conflicts instead
+leaves out single rows, and the objects that cannot be restored; it may undo a transaction only in
+part.
 
 The history cannot show changes to unlogged and foreign tables: if the database has any, the undo
 warns that it may be incomplete.

@@ -39,7 +39,7 @@ func (u *undoFlags) define(c *cobra.Command) {
 	f.StringArrayVar(&u.tables, "table", nil, "undo only the changes to the table with this `name` (can be repeated)")
 	f.StringVar(&u.planning.Where, "where", "", "with --table: undo only the rows that met this SQL `condition` before or after the transaction")
 	f.BoolVar(&u.planning.Related, "related", false, "with --table: include the rows that depend on these by foreign keys, and the parents that they need")
-	f.BoolVar(&u.running.Merge, "merge", false, "in rows that were updated since, revert the columns that no other transaction wrote")
+	f.BoolVar(&u.running.Merge, "merge", false, "also revert the rows in which later updates changed none of the damaged columns")
 	f.StringArrayVar(&u.planning.AddBack, "add-back", nil, "revert the numeric column `TABLE.COLUMN` by its difference; implies --merge (can be repeated)")
 	f.BoolVar(&u.skipTransactions, "skip-transactions", false, "leave out the transactions that have a conflict, and those that they block")
 	_ = f.SetAnnotation("skip-transactions", values.CommandLineOnly, []string{"true"}) // the flag exists

@@ -26,15 +26,27 @@ type undone struct {
 	XIDs []pg.TransactionID
 	*report.Report
 	unscriptable bool
+	// findOffers, unless nil, sets Offers, and may add Notes. It may take as long as the run has.
+	findOffers func()
 }
 
-func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone) error {
-	steps := u.nextSteps(cmd, g, v)
+// complete finds the offers, and sets Next. It returns the steps with those commands, and the notes that are new.
+func (u *undoFlags) complete(cmd *cobra.Command, g *globals, v undone) (steps []nextStep, notes []string) {
+	known := len(v.Notes)
+	if v.findOffers != nil {
+		v.findOffers()
+	}
+	steps = u.nextSteps(cmd, g, v)
 	for _, s := range steps {
 		v.Next = append(v.Next, s.commands...)
 	}
+	return steps, v.Notes[known:]
+}
+
+func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone) error {
 	switch g.output {
 	case "json":
+		u.complete(cmd, g, v)
 		if u.file != "-" { // or else standard error is the JSON
 			defer v.PrintWarning(cmd.ErrOrStderr())
 		}
@@ -72,6 +84,11 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	}
 	if v.Mode != undoApplied && v.Writes() {
 		v.PrintLocks(w)
+	}
+	// The user can read the conflicts while the offers are found.
+	steps, notes := u.complete(cmd, g, v)
+	for _, note := range notes {
+		fmt.Fprintln(w, "\nnote:", rowout.Escape(note))
 	}
 	for _, s := range steps {
 		fmt.Fprintf(w, "\n%s\n", s.text)

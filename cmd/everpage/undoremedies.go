@@ -20,17 +20,14 @@ import (
 
 // This file asks package remedy for the ways past a refused undo, and spells them as commands.
 
-const tryingRemedies = "trying ways to continue"
+const findingRemedies = "finding ways to continue"
 
 // offerRemedies adds the offers to the report of a run with conflicts. That report is worth printing even if the search fails.
 func (u *undoFlags) offerRemedies(cmd *cobra.Command, g *globals, runner *remedy.Runner, o *remedy.Outcome) {
-	if g.output == "csv" { // it has no commands
-		return
-	}
-	defer showElapsed(g, tryingRemedies)()
+	defer showElapsed(g, findingRemedies)()
 	advice, err := runner.ForConflicts(cmd.Context(), o)
 	if err != nil {
-		o.Notes = append(o.Notes, "could not try the ways to continue: "+err.Error())
+		o.Notes = append(o.Notes, "could not find the ways to continue: "+err.Error())
 		return
 	}
 	o.Notes = append(o.Notes, advice.Failures...)
@@ -43,7 +40,7 @@ func (u *undoFlags) offerRoles(cmd *cobra.Command, g *globals, runner *remedy.Ru
 	if !ok {
 		return failure
 	}
-	defer showElapsed(g, tryingRemedies)()
+	defer showElapsed(g, findingRemedies)()
 	advice, err := runner.ForSettings(cmd.Context(), request, needed)
 	if err != nil {
 		return errors.Join(failure, err)

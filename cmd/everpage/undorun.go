@@ -123,7 +123,7 @@ func (u *undoFlags) runRequest(cmd *cobra.Command, g *globals, runner *remedy.Ru
 	v := undone{Mode: undoRehearsal, XIDs: outcome.XIDs, Report: outcome.Report}
 	switch {
 	case v.Blocked():
-		u.offerRemedies(cmd, g, runner, outcome)
+		v.findOffers = func() { u.offerRemedies(cmd, g, runner, outcome) }
 	case u.apply:
 		v.Mode = undoApplied
 	case u.file != "":

@@ -105,7 +105,7 @@ export function undo(selected, branch, signal) {
     const link = h('a', { href: address, download: fileOf(way) }, fileOf(way));
     show(h('h2', {}, 'The undo script is ready'),
       h('p', {}, 'Downloaded ', link, `. In a rehearsal on a clone it wrote ${count(written(report), 'row')}. The primary has not been changed.`),
-      warnings(report), omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
+      warnings(report), mergeRisks(report), omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
       netEffect(report, h('h3', {}, 'Net effect of the undo')),
       h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
       command(`psql -h HOST -U postgres -X -f ${fileOf(way)} ${quote(connection(report.database))}`),
@@ -126,7 +126,7 @@ export function undo(selected, branch, signal) {
     return remaining.map(({ flag, action }) => h('p', {}, `To also ${action}, check ${flag} above and download again.`));
   };
 
-  // offered presents a command that the rehearsal has found to succeed.
+  // offered presents a command that the rehearsal expects to succeed.
   const offered = (found, way) => {
     const text = [[`This ${found.effect}.`, ...found.premises ?? []].join(' '), found.warning && h('strong', {}, ` Warning: ${found.warning}.`)];
     const kept = way.extras.filter((flag) => flag !== '--skip-transactions');
@@ -178,12 +178,13 @@ function refusal(message) {
 
 const objects = (title, labels) => labels.length > 0 && [h('h3', {}, title), lines(labels, (label) => h('bdi', {}, label), objectsShown)];
 
-const partlyMerged = (merge) => (merge.partly_merged > 0
-  ? `The merge undoes ${count(merge.partly_merged, 'row')} only in part, because later transactions also wrote ${merge.unreverted.map((u) => `${u.table}.${u.column}`).join(', ')}.` : '');
+// mergeRisks lists the ways in which merged rows may come to harm.
+const mergeRisks = (report) => Boolean(report.merge_warnings) && problem(
+  report.merge_warnings.map((warning) => h('p', {}, h('strong', {}, 'Warning: '), h('bdi', {}, `${warning}.`))));
 
 // omissions lists the rows and objects of the transactions that the undo leaves out.
-const omissions = (report) => Boolean(report.left_out.length || report.partly_merged || report.skipped_xids || report.partly_undone) && problem(
-  h('p', {}, h('strong', {}, 'The undo is partial. '), partlyMerged(report)),
+const omissions = (report) => Boolean(report.left_out.length || report.skipped_xids || report.partly_undone) && problem(
+  h('p', {}, h('strong', {}, 'The undo is partial.')),
   lines(report.skipped_xids ?? [], (xid) => `Left out because of a conflict: transaction ${xid}`, objectsShown),
   lines(report.partly_undone ?? [], (xid) => `Undone only in part: transaction ${xid}`, objectsShown),
   lines(report.left_out, (l) => ['Left out: ', l.rows > 0 && `${count(l.rows, 'row')} of `, h('bdi', {}, l.table ?? l.object), ` (${l.reason})`], objectsShown));

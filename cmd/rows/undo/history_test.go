@@ -101,7 +101,7 @@ func TestAddBack(t *testing.T) {
 		- update t set a = a + 1
 		Y update t set a = a - 0.5
 		- update t set a = a + 1 where id = 1; update t set a = a - 1 where id = 1
-		- undo XY merge => 0 (1,40.5,0) (2,41,0)
+		- undo XY merge => 2 (1,40.5,1) (2,40.5,1)
 		- undo XY add => 0 (1,51.0,0) (2,51,0)
 		- undo XY add => 0 (1,51.0,0) (2,51,0)`})
 }

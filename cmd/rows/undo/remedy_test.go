@@ -193,8 +193,11 @@ func (s stage) testOffers() {
 	refused := u.run()
 	advice, err := u.runner.ForConflicts(s.Context(), refused)
 	s.must(err)
-	s.wantOffers(advice, "--merge --skip-transactions", "--merge --skip-conflicts, with a warning", "--skip-conflicts, with a warning")
+	s.wantOffers(advice, "--merge --skip-transactions", "--merge --skip-conflicts, with a warning")
 	s.wantRows("revisions", "(a) (b) (c)")
+	if u.plans != 1 {
+		s.Errorf("the refusal read %d plans", u.plans)
+	}
 
 	u.SkipTransactions = false
 	u.Running.Merge = true
@@ -204,14 +207,20 @@ func (s stage) testOffers() {
 	}
 }
 
-// A merge could revert only one of the two columns that the first transaction changed.
+// The first transaction sets a time that only its type shows as a stamp, and the second one a named stamp.
 func (s stage) testPartlyMerged() {
-	xids := s.commitEach(edit("a", "1")+"; update pages set indexed = false where id = 1", edit("b", "2"))
-	s.Commit("update pages set indexed = true where id in (1, 2)")
+	s.Commit("alter table pages add approved timestamp, add updated_at timestamp")
+	xids := s.commitEach(
+		edit("a", "1")+"; update pages set approved = '2001-01-01' where id = 1",
+		edit("b", "2")+"; update pages set updated_at = '2001-01-01' where id = 2")
+	s.Commit(`update pages set indexed = true, approved = '2002-02-02' where id = 1;
+		update pages set indexed = true, updated_at = '2002-02-02' where id = 2`)
 	u := s.skipping(xids)
 	u.Running.Merge = true
-	u.run(xids[0])
-	s.wantRows("pages", "(1,a,t) (2,old,t) (3,old,) (4,old,)")
+	if warnings := u.run(xids[0]).MergeWarnings; len(warnings) > 0 {
+		s.Errorf("the merge of a stamp warns: %q", warnings)
+	}
+	s.wantRows("(select id, latest from pages) t", "(1,a) (2,old) (3,old) (4,old)")
 	s.wantRows("revisions", "(a)")
 
 	u = s.skipping(xids[:1])
@@ -219,6 +228,7 @@ func (s stage) testPartlyMerged() {
 	advice, err := u.runner.ForConflicts(s.Context(), u.run())
 	s.must(err)
 	s.wantOffers(advice, ", with a warning") // only without --skip-transactions
+	s.wantText(advice.Offers[0].Warning, "public.pages.approved in 1 row", "id=1 (2001-01-01 00:00:00 -> 2002-02-02 00:00:00, transaction")
 }
 
 // Page 1 is written within the history, and page 2 after its end.
@@ -235,8 +245,7 @@ func (s stage) testOrderOfOffers() {
 	s.Commit("update pages set indexed = true where id = 2")
 	advice, err = u.runner.ForConflicts(s.Context(), u.run())
 	s.must(err)
-	s.wantOffers(advice, "--merge --skip-transactions", "--skip-transactions",
-		"--merge --skip-conflicts, with a warning", "--skip-conflicts, with a warning", "--merge --trust-keys")
+	s.wantOffers(advice, "--merge --skip-transactions", "--merge --skip-conflicts, with a warning", "--merge --trust-keys")
 }
 
 func (s stage) testOffersOfRoles() {

@@ -241,12 +241,12 @@ truncate emptied restart identity; insert into emptied default values`)
 }
 
 func (s undoScene) testLaterWork() {
-	s.commit(`create table orders (id int primary key, price int, note text, stamp int); insert into orders select i, i * 10, 'n', 0 from generate_series(1, 6) i`)
-	xid := s.commit("update orders set price = 0, stamp = 1; insert into orders values (7, 7, 'n', 1)")
+	s.commit(`create table orders (id int primary key, price int, note text, version int); insert into orders select i, i * 10, 'n', 0 from generate_series(1, 6) i`)
+	xid := s.commit("update orders set price = 0, version = 1; insert into orders values (7, 7, 'n', 1)")
 	script := s.script(xid)
-	other := s.commit("savepoint a; update orders set note = 'later', stamp = 2 where id = 1; release a")
+	other := s.commit("savepoint a; update orders set note = 'later', version = 2 where id = 1; release a")
 	same := s.commit("update orders set price = 0 where id = 2")
-	over := s.commit("update orders set price = 5, stamp = 2 where id in (3, 7)")
+	over := s.commit("update orders set price = 5, version = 2 where id in (3, 7)")
 	s.commit("update orders set note = 'soon gone' where id = 4")
 	gone := s.commit("delete from orders where id = 4; insert into orders values (8, 8, 'new', 2)")
 	s.primary.MustSQL(s, s.database, "vacuum freeze orders")
@@ -268,7 +268,7 @@ func (s undoScene) testLaterWork() {
 	s.wantContent(before)
 
 	r = s.node.Run(s.Context(), s.args(xid, "--merge", "-o", "csv")...)
-	if line := `merged,public.orders,"{""id"": ""1""}",a later transaction overwrote stamp,` + other + "\n"; strings.Count(r.Stdout, "\n") != 6 || !strings.Contains(r.Stdout, line) {
+	if line := `merged,public.orders,"{""id"": ""1""}",a later transaction overwrote version,` + other + "\n"; strings.Count(r.Stdout, "\n") != 6 || !strings.Contains(r.Stdout, line) {
 		s.Errorf("the CSV lacks %s%s%s", line, r.Stdout, r.Stderr)
 	}
 

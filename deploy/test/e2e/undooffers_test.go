@@ -28,7 +28,7 @@ func (s undoScene) testOffers() {
 	s.commit("update t set w = 'good' where id = 1; update t set v = 'good' where id = 2")
 	both := first + "," + second
 	refused(s.T, s.node, 2, []string{"specify either"}, "undo", both, "--skip-transactions", "--skip-conflicts")
-	if got := s.followOffers(7, both, "--skip-transactions"); got != "--merge --skip-transactions; --merge --skip-conflicts; --skip-conflicts" {
+	if got := s.followOffers(7, both, "--skip-transactions"); got != "--merge --skip-transactions; --merge --skip-conflicts" {
 		s.Errorf("the refusal offers %s", got)
 	}
 	if err := s.psql(s.script(both, "--merge", "--skip-transactions")); err != nil {

@@ -49,6 +49,7 @@ type Reversal struct {
 	Old, New        [][]byte // the values to restore, and those that they replace
 	WrittenByOthers []bool   // by column, or nil: another transaction has changed it from New
 	Unrevertible    []bool   // by column, or nil: it has a change that Old does not revert
+	Edited          []bool   // by column, or nil: another transaction has changed it after a remaining change of any column
 	ReportedEarlier []int    // the columns with such a change that an earlier undo has reported
 	// OverwrittenByUndo says that an undo has updated this inserted row into a deleted one, whose life does not show that.
 	OverwrittenByUndo bool
@@ -93,6 +94,7 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 	for i := range columns {
 		f.foldColumn(i, inserted)
 	}
+	f.findEdits()
 	f.Writer = f.lastWriter()
 	// The only updates in existence are by undos of releases before 0.5, which removed an inserted row by overwriting
 	// it with the deleted one whose key it had taken.
@@ -283,6 +285,20 @@ func (f *folding) flag(columns *[]bool, i int) {
 		*columns = make([]bool, len(f.properties))
 	}
 	(*columns)[i] = true
+}
+
+// findEdits sets Edited. Unlike WrittenByOthers, that includes the changes between selected events, and omits the values
+// that an update may only have stored again.
+func (f *folding) findEdits() {
+	for i, writes := range f.columns {
+		isEdit := func(w *write) bool {
+			stands := w.inEffect() && !w.onlyCancels
+			return stands && !w.Selected && w.At > f.ValidFrom && slices.Contains(w.Changed, i)
+		}
+		if slices.ContainsFunc(writes, isEdit) {
+			f.flag(&f.Edited, i)
+		}
+	}
 }
 
 // lastWriter returns the newest transaction that is not selected, came after the first remaining change, and still has an

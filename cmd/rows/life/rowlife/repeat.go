@@ -20,7 +20,8 @@ import (
 // A time with a longer name may be the row's stamp (page_touched), or belong to a task of its own (page_links_updated).
 // If X set one time with the name of a stamp, it did not bypass the stamps. Such a time that it left alone is then none.
 //
-// To take a column for a stamp only ever keeps a value from being reverted.
+// Here, to take a column for a stamp only ever keeps a value from being reverted. A merge also goes on past a later
+// change of a stamp, so it warns of those that only their type suggests.
 
 // Stamp says when a column counts as a stamp.
 type Stamp byte
@@ -33,6 +34,9 @@ const (
 	PlainTime             // always: it is a time whose name says only that the row was written
 	QualifiedTime         // unless the selected transactions changed a PlainTime or QualifiedTime, but not this one
 )
+
+// IsNamed reports whether the column's name shows the stamp.
+func (s Stamp) IsNamed() bool { return s != NoStamp && s != StampIfSelected }
 
 var stampName = regexp.MustCompile(`(?i)update|modif|changed|touched|mtime|^write_(date|uid)$|^(lock|row)?_*version$|^etag$`)
 

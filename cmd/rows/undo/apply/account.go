@@ -120,9 +120,9 @@ func (s *step) writtenSince(db database) (numbers []int64, _ error) {
 // the xmin to expect, its last writer and the columns that were written. It gets a refusal if it has lost its key, or
 // was written again with the same values. It is removed if nothing remains to be undone.
 //
-// The states travel as one text. l.f[1] to l.f[7] are the fields of one: N, Xmin, Writer, Written, KeepsKey, Deleted and
-// StoredAgain. p is the planned row, but only in a table that the program has rewritten, where the row's present xmin
-// stands for the history's.
+// The states travel as one text. l.f[1] to l.f[8] are the fields of one: N, Xmin, Writer, Written, KeepsKey, Deleted,
+// StoredAgain and Edited. p is the planned row, but only in a table that the program has rewritten, where the row's
+// present xmin stands for the history's.
 func (s *step) restage(db database, states []plan.LaterState) error {
 	var list strings.Builder
 	var gone sqlscript.Ranges
@@ -132,16 +132,14 @@ func (s *step) restage(db database, states []plan.LaterState) error {
 			gone.Add(state.N)
 			s.program.goneSince++
 		}
-		written := s.mask(func(c column) bool {
-			return elementOrZero(state.Written, c.oldIndex) || elementOrZero(state.Written, c.newIndex)
-		})
-		fmt.Fprintf(&list, "%d %d %d %s %t %t %t,", state.N, state.Xmin, state.Writer, written, state.KeepsKey, state.Deleted, state.StoredAgain)
+		fmt.Fprintf(&list, "%d %d %d %s %t %t %t %s,", state.N, state.Xmin, state.Writer, s.maskOf(state.Written),
+			state.KeepsKey, state.Deleted, state.StoredAgain, s.maskOf(state.Edited))
 	}
 	// A row that has been deleted does not need its dropped columns.
 	unfilled := s.mask(func(c column) bool { return !c.replacesDropped })
 	// StoredAgain says that others have stored all values of the row again.
 	update := fmt.Sprintf(`UPDATE %[1]s s SET untouched = coalesce(p.version, l.f[2]::xid), writer = coalesce(nullif(l.f[3]::xid, '0'), s.writer),
-    written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit),
+    written = coalesce(s.written | l.f[4]::varbit, l.f[4]::varbit), edited = coalesce(s.edited | l.f[8]::varbit, l.f[8]::varbit),
     refusal = CASE WHEN NOT l.f[5]::boolean THEN %[2]s WHEN l.f[7]::boolean THEN %[7]s END,
     changed = CASE WHEN l.f[6]::boolean THEN s.changed & B'%[3]s' ELSE s.changed END
 FROM (SELECT string_to_array(string_to_table('%[4]s', ','), ' ')) l (f) LEFT JOIN %[5]s p ON p.n = l.f[1]::bigint AND p.rel IN (%[6]s)
@@ -173,6 +171,11 @@ func (s *step) mask(set func(column) bool) string {
 		}
 	}
 	return string(digits)
+}
+
+// maskOf is mask for flags by column of the batch.
+func (s *step) maskOf(flags []bool) string {
+	return s.mask(func(c column) bool { return elementOrZero(flags, c.oldIndex) || elementOrZero(flags, c.newIndex) })
 }
 
 func (s *step) matchAgain() string { return "DROP TABLE " + s.planned + ";\n" + s.match() }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/life/rowlife"
 	"everpage/cmd/rows/trace/conversion"
 	"everpage/cmd/rows/undo/plan"
 )
@@ -15,12 +16,14 @@ import (
 type binding struct {
 	oldIndex, newIndex int  // the batch's columns with its values before and after the transactions, or noColumn
 	updated            bool // an update changed it
+	damaged            bool // the transactions changed it in some row; see plan.Batch.Damaged
 	replacesDropped    bool // it succeeds a column that the transactions dropped
 	restoredByDDL      bool // the program adds it, or gives it its old type back
 	typeOIDChanged     bool // its type is not the one that printed the values, whatever its name
 	mayNotFit          bool // its staged values may not fit, and are NULL then
 	isCounter          bool // plan.Options.AddBack names it
 
+	stamp rowlife.Stamp    // what its name and type suggest, as of the transactions
 	added plan.AddedColumn // zero unless the history has seen it being added
 }
 
@@ -71,6 +74,8 @@ func (s *step) bind() {
 			c.initialValue = c.added.Initial.Value
 		}
 		c.updated = elementOrZero(s.Updated, c.oldIndex) || elementOrZero(s.Updated, c.newIndex)
+		c.damaged = elementOrZero(s.Damaged, c.oldIndex)
+		c.stamp = rowlife.StampOf(s.oldColumn(*c).Name, s.oldColumn(*c).Type)
 	}
 }
 

@@ -21,7 +21,7 @@
 //     second temporary table, which comments also call the step's plan. See step.go.
 //   - A conflict is a row that cannot be reverted without harm to later work. To reject a row is to move it from the
 //     planned ones to conflictsTable. Any conflict stops the undo, unless Options.SkipConflicts is set.
-//   - To merge a row that was updated since is to revert only the columns that no other transaction wrote.
+//   - To merge a row that was updated since is to revert the transactions' columns, and keep the later work in others.
 //   - A returning row is a deleted one that is inserted again. A successor is a table or column with the name of a
 //     dropped one. To fill a column is to give it the values of the dropped one (column.replacesDropped).
 //   - A child refers to a parent by a foreign key. Each is a side of that constraint.
@@ -31,7 +31,7 @@
 //   - Merge merges the rows that were updated since, which are otherwise conflicts.
 //   - SkipConflicts leaves the rows in conflict alone, and writes the others.
 //   - SettingsOf is the role under whose settings values are computed, or empty for the connecting one.
-//   - WholeRows makes a conflict of a row that Merge would revert only in part. It is for --skip-transactions.
+//   - WholeRows makes a conflict of a row in which Merge would leave more than stamps. It is for --skip-transactions.
 //   - Staying has the selected transactions that --skip-transactions has left out of the plan.
 //   - Limit is how many conflicts and merged rows a report lists, or negative for all.
 //   - Examples, unless 0, is how many of those it lists for one table and reason.
@@ -77,6 +77,8 @@
 //	same, planned        false for a row to delete that no longer has all its new values
 //	changed              a bit for each column that is to get its old value back
 //	written, staged      a bit for each column that another transaction wrote afterwards
+//	edited, staged       the same for changed values only, and also between two of the transactions
+//	contested, planned   the names of the edited columns that rule out a merge (merge.go)
 //	stuck                a bit for each column with a change that cannot be reverted; NULL if there is none
 //
 // A staged row's old values were in use between the positions valid_from and valid_until. If the program's own DDL

@@ -20,40 +20,37 @@ type judgedRows struct {
 }
 
 // judgedRowsQuery lists the ranges of a step's rows that are written, and then those in conflict. A row is in both if it
-// only gets a dropped column back. The order lets its conflict override the other verdict. A written row has the empty
-// code.
+// only gets a dropped column back, or if it is merged in part, which also keeps its transactions from being undone
+// whole. The order lets its conflict override the other verdict. A written row has the empty code.
 const judgedRowsQuery = `SELECT pg_catalog.lower(numbers), pg_catalog.upper(numbers), code, writer
 FROM (
     SELECT code, writer, pg_catalog.unnest(pg_catalog.range_agg(pg_catalog.int8range(n, n + 1))) AS numbers
     FROM (
         SELECT n, '' AS code, '0' AS writer FROM %[1]s WHERE selected AND ` + isNotAlreadyBack + `
         UNION ALL
-        SELECT n, ` + reasonCodeColumn + `, xid::pg_catalog.text FROM ` + conflictsTable + ` WHERE step = %[2]d AND NOT merged
+        SELECT n, ` + reasonCodeColumn + `, xid::pg_catalog.text FROM ` + conflictsTable + `
+        WHERE step = %[2]d AND NOT (merged AND (%[3]s) IS NOT FALSE)
     ) judged
     GROUP BY code, writer
 ) ranges
 ORDER BY code`
 
-// readJudgedRows runs after findConflicts, and saves the verdict on each row in p.judged. That is needless without
-// conflicts, or if there is only one transaction to charge them to.
-func (p *Program) readJudgedRows(db database, r *report.Report) error {
-	if r.ConflictCount == 0 || r.TransactionCount == 1 {
-		return nil
-	}
-	p.judged = map[*step][]judgedRows{}
+// readJudgedRows runs after findConflicts, and returns the verdict on each row.
+func (p *Program) readJudgedRows(db database) (map[*step][]judgedRows, error) {
+	judged := map[*step][]judgedRows{}
 	for _, s := range p.steps {
-		err := db.fetch(fmt.Sprintf(judgedRowsQuery, s.planned, s.id), func(rows [][][]byte) error {
+		err := db.fetch(fmt.Sprintf(judgedRowsQuery, s.planned, s.id, s.keepsOnlyStamps()), func(rows [][][]byte) error {
 			for _, row := range rows {
 				verdict := blocking.Verdict{Conflict: conflictOf(reasonCode(row[2])), Writer: pg.TransactionID(parseUint(row[3]))}
-				p.judged[s] = append(p.judged[s], judgedRows{int64(parseUint(row[0])), int64(parseUint(row[1])), verdict})
+				judged[s] = append(judged[s], judgedRows{int64(parseUint(row[0])), int64(parseUint(row[1])), verdict})
 			}
 			return nil
 		})
 		if err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	return judged, nil
 }
 
 func conflictOf(code reasonCode) blocking.Conflict {
@@ -70,13 +67,13 @@ func conflictOf(code reasonCode) blocking.Conflict {
 }
 
 // JudgeTransactions tells which transactions must stay if each is to be undone whole or not at all, and which are undone
-// in part if the conflicts are skipped. It takes the report of the last run, which must have conflicts.
-func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (blocking.Verdicts, error) {
+// in part if the conflicts are skipped. It takes the report of the last run, and one of its variants with conflicts.
+func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report, variant *Variant) (blocking.Verdicts, error) {
 	outline := p.plan.Outline
 	xids := outline.XIDs()
 	if len(xids) == 1 {
 		v := blocking.Verdicts{Staying: xids}
-		if r.Writes() {
+		if variant.Rows > 0 || len(r.Restored) > 0 {
 			v.Split = xids
 		}
 		return v, nil
@@ -88,7 +85,8 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 		SelectsAll:         func(t *rowchange.Table) bool { return p.where == "" && p.plan.SelectsTable(t) },
 		AlreadyUndone:      map[pg.TransactionID]bool{},
 		HasRestoredObjects: map[pg.TransactionID]bool{},
-		Merge:              p.options.Merge,
+		Merge:              variant.Merge,
+		Counters:           variant.counters,
 	}
 	for _, t := range outline.Set.Transactions {
 		_, f.AlreadyUndone[t.XID] = outline.Undos.UndoneBy(t.XID, t.End)
@@ -102,7 +100,7 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 		if err != nil {
 			return blocking.Verdicts{}, err
 		}
-		for _, rows := range p.judged[s] {
+		for _, rows := range variant.judged[s] {
 			for n := rows.from; n < rows.to; n++ {
 				f.Rows[ids[n-1]] = rows.verdict
 			}
@@ -112,23 +110,29 @@ func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report) (bloc
 	return blocking.Judge(xids, f, func(add func(rowchange.WrittenRow)) error { return p.plan.Writes(ctx, add) })
 }
 
-// describeKeys adds the step's counters, its unique indexes and the foreign keys of which it is the child. It omits
-// partial indexes and the constraints of single partitions, since package blocking evaluates no conditions.
-func (s *step) describeKeys(f *blocking.Findings) {
-	key := func(root string, columns ...int) blocking.Key {
-		return blocking.Key{Table: pg.Oid(parseUint([]byte(root))), Columns: columns}
-	}
-	for _, c := range s.dest.columns {
-		if c.isCounter {
-			f.Counters = append(f.Counters, key(s.dest.oid, c.number))
+func blockingKey(root string, columns ...int) blocking.Key {
+	return blocking.Key{Table: pg.Oid(parseUint([]byte(root))), Columns: columns}
+}
+
+// counterKeys returns the columns that are reverted by their difference.
+func (all steps) counterKeys() (keys []blocking.Key) {
+	for _, s := range all {
+		for _, c := range s.columns(func(c column) bool { return c.isCounter }) {
+			keys = append(keys, blockingKey(s.dest.oid, c.number))
 		}
 	}
+	return keys
+}
+
+// describeKeys adds the step's unique indexes and the foreign keys of which it is the child. It omits partial indexes
+// and the constraints of single partitions, since package blocking evaluates no conditions.
+func (s *step) describeKeys(f *blocking.Findings) {
 	for _, k := range s.dest.constraints {
-		child := key(k.child.rootOID, k.child.columns...)
+		child := blockingKey(k.child.rootOID, k.child.columns...)
 		switch {
 		case !s.isTableOf(k.child), k.child.isPartition(), k.child.isPartial():
 		case k.foreign:
-			f.References = append(f.References, blocking.Reference{Child: child, Parent: key(k.parent.rootOID, k.parent.columns...)})
+			f.References = append(f.References, blocking.Reference{Child: child, Parent: blockingKey(k.parent.rootOID, k.parent.columns...)})
 		case k.usesDefaultEquality:
 			f.Unique = append(f.Unique, child)
 		}

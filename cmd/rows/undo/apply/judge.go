@@ -79,8 +79,8 @@ func (s *step) keyFields(prefix string) string {
 
 // findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict. If several checks have
 // listed a row, a conflict replaces a merge, and only one conflict stays.
-func (p *Program) findConflicts(merge bool) string {
-	judge := p.steps.forStaged(func(s *step) string { return s.judge(merge) })
+func (p *Program) findConflicts(how merging) string {
+	judge := p.steps.forStaged(func(s *step) string { return s.judge(how) })
 	judge += p.rejectMismatchedMigrationRecords()
 	return stageTenures(p.formerForeignKeys) + judge + p.steps.rejectAllViolations() + fmt.Sprintf(`ANALYZE %[1]s;
 DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
@@ -91,12 +91,12 @@ DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND 
 const partlyMerged = "merged AND pg_catalog.cardinality(unreverted) > 0"
 
 // judge makes conflicts of the selected rows that match has not found, or that other transactions wrote.
-func (s *step) judge(merge bool) string {
+func (s *step) judge(how merging) string {
 	return fmt.Sprintf(`IF (SELECT pg_catalog.count(*) FROM %[1]s WHERE selected) <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE selected) THEN
     INSERT INTO %[3]s SELECT %[4]d, n, false, coalesce(refusal, %[5]s), nullif(writer, '0') FROM %[2]s s
     WHERE selected AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
 END IF;
-`, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markAlreadyBack() + s.rejectUpdated(merge) + s.rejectUnseen()
+`, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markAlreadyBack() + s.rejectUpdated(how) + s.rejectUnseen()
 }
 
 // reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame. An

@@ -33,6 +33,7 @@ func (p *Program) checkMark(ctx context.Context, conn *pgconn.PgConn) error {
 	if len(p.plan.Options.AddBack) > 0 {
 		return p.plan.Counters[0].Errorf("%s%s", why, unmarked)
 	}
+	p.cannotMark = true
 	p.note("%s%s", why, unmarked)
 	return nil
 }

@@ -114,9 +114,9 @@ func (s *step) match() string {
 	if s.Has(plan.Insert) {
 		// pack lists fields and their values; it may group columns into arrays. A staged writer of '0' means none.
 		names, values := s.dest.pack("after", s.plannedColumns(), field("old"))
-		sql += fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE action = 'i' AND refusal IS NULL;\n", s.planned,
-			commas(append(names, "n, action, selected, stuck, same, untouched, writer")...),
-			commas(append(values, "n, action, selected, stuck, true, writer = '0', nullif(writer, '0')")...), s.staged)
+		sql += fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s s WHERE action = 'i' AND refusal IS NULL;\n", s.planned,
+			commas(append(names, "n, action, selected, stuck, same, untouched, writer, contested")...),
+			commas(append(values, "n, action, selected, stuck, true, writer = '0', nullif(writer, '0')", s.editedNames())...), s.staged)
 	}
 	return sql + s.createIndexes(s.planned, "n", "tid") + "ANALYZE " + s.planned + " (n, action, selected, rel, tid);\n"
 }
@@ -127,6 +127,7 @@ func (s *step) match() string {
 //   - same is false for a row to delete that no longer has all its new values.
 //   - untouched says that no other transaction has written the row; otherwise writer names one.
 //   - unseen says that the row has a version that the history has not shown.
+//   - contested names the columns whose later changes rule out a merge.
 func (s *step) evidence() []string {
 	pending := "s.changed"
 	for _, c := range s.columns(func(c column) bool { return c.replacesDropped }) {
@@ -144,6 +145,7 @@ func (s *step) evidence() []string {
 		"s.writer = '0' AND " + s.hasExpectedXmin() + " AS untouched",
 		"(" + s.hasExpectedXmin() + ") IS NOT TRUE AS unseen",
 		"CASE WHEN s.writer <> '0' THEN s.writer WHEN NOT " + s.hasExpectedXmin() + " THEN t.xmin END AS writer",
+		s.contestedNames() + " AS contested",
 	}
 }
 

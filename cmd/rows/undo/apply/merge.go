@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/life/rowlife"
 )
 
 // This file judges the planned rows that other transactions wrote too. Each gets an entry in conflictsTable, as merged
@@ -11,29 +12,82 @@ import (
 //
 //   - A column is overwritten if the transactions changed it and another wrote it afterwards.
 //   - It is stuck if another wrote it between two of them, so that only the later change can be reverted.
+//   - It is contested if the transactions changed it in any row of the table, and another then changed it in this one.
+//     Stamps and counters are exempt.
+//
+// A row with a contested column is never merged. The later update may have assigned all damaged columns, some of them
+// the values that they had, and reverting those would alter it. For example, the transactions set a, b and updated_at:
+//
+//	the later update changed   a merge
+//	c, updated_at              reverts a and b, and lists updated_at as unreverted
+//	b, updated_at              leaves the row in conflict, even if the transactions changed only a in this row
 //
 // A dropped column is filled whatever was written to the others, even in a row that is in conflict.
-//
-// For example, the transactions changed a and b, and another then wrote b. A merge reverts a, and lists b as unreverted.
-// Without a merge, or with Options.WholeRows, the row is in conflict.
 //
 // In the SQL, s is the planned row. untouched says that nobody else wrote it. same is false for a row to delete that no
 // longer has all its new values, and stuck is NULL unless a column is stuck.
 
+// merging says which of the rows that other transactions wrote are merged. The others are conflicts.
+type merging int
+
+const (
+	mergeNone      merging = iota
+	mergeWholeRows         // those in which only stamps stay unreverted
+	mergeAll               // also those that are reverted in part
+)
+
+func (o *Options) merging() merging {
+	switch {
+	case !o.Merge:
+		return mergeNone
+	case o.WholeRows:
+		return mergeWholeRows
+	}
+	return mergeAll
+}
+
+// guardsMerge reports whether a later change of the column keeps its row from being merged.
+func (c column) guardsMerge() bool {
+	return c.damaged && c.storedThroughout() && c.stamp == rowlife.NoStamp && !c.isCounter
+}
+
+// editedNames is an array of the names of the contested columns in staged row s, or NULL if it has no later change.
+func (s *step) editedNames() string {
+	isEdited := func(c column) string { return hasColumnBit("edited", c) }
+	return "CASE WHEN s.edited IS NOT NULL THEN " + namesWhere(s.columns(column.guardsMerge), isEdited) + " END"
+}
+
+// contestedNames is editedNames for a pair of s and t. With TrustKeys, a version that the history has not shown may be
+// merged too, so there the values are compared.
+func (s *step) contestedNames() string {
+	if !s.program.plan.Options.TrustKeys {
+		return s.editedNames()
+	}
+	isEdited := func(c column) string { return anyOf(hasColumnBit("edited", c), "NOT ("+stillHasNewValue(c)+")") }
+	return fmt.Sprintf("CASE WHEN %s THEN %s ELSE %s END", s.hasExpectedXmin(), s.editedNames(), namesWhere(s.columns(column.guardsMerge), isEdited))
+}
+
+// namesWhere is an array of the names of those columns for which a test holds.
+func namesWhere(columns []column, test func(column) string) string {
+	names := each(columns, func(c column) string {
+		return fmt.Sprintf("CASE WHEN %s THEN %s END", test(c), session.Literal(c.name))
+	})
+	return "pg_catalog.array_remove(" + textArray(names) + ", NULL)"
+}
+
 // rejectUpdated makes conflicts of the rows that other transactions wrote, unless they can be merged. It also removes the
 // updates that have nothing left to revert.
-func (s *step) rejectUpdated(merge bool) string {
+func (s *step) rejectUpdated(how merging) string {
 	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
 		"'a later transaction updated the row')"
 	filled := s.columns(func(c column) bool { return c.revertible() && c.replacesDropped })
 	updated := s.columns(func(c column) bool { return c.updated && !c.replacesDropped })
 	merged := "false"
-	if merge {
+	switch how {
+	case mergeWholeRows:
+		merged = allOf(s.mergeable(), s.keepsOnlyStamps())
+	case mergeAll:
 		merged = s.mergeable()
-	}
-	// --skip-transactions sets this, since it undoes each transaction whole or not at all.
-	if s.program.options.WholeRows {
-		merged = allOf(merged, "pg_catalog.cardinality(unreverted) = 0")
 	}
 	written := fmt.Sprintf("SELECT *, %s AS unreverted FROM %s s WHERE "+isNotAlreadyBack+" AND NOT %s", s.unrevertedNames(), s.planned, s.intact(updated))
 	list := fmt.Sprintf("INSERT INTO %s SELECT %d, n, %s, %s, writer, unreverted\n    FROM (%s) s",
@@ -56,23 +110,35 @@ func (s *step) intact(updated []column) string {
 	return allOf("same", "stuck IS NULL", noneOverwritten, anyOf("untouched", onlyFilled))
 }
 
-// mergeable tests whether a row that is not intact can be merged:
+// mergeable tests whether a row that is not intact can be merged. It must have no contested column. Apart from that:
 //
 //   - A returning row always can.
 //   - A row to delete can if the others left no value in it. That is unknown if the table has a newer column.
 //   - An update can if it reverts at least one column.
 func (s *step) mergeable() string {
 	added := s.anyColumn(func(c column) bool { return !c.hasNewValues() && !c.generated && !c.restoredByDDL })
-	return fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END",
+	byAction := fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END",
 		!added, revertsAny(s.columns(column.revertible)))
+	return allOf("coalesce(pg_catalog.cardinality(contested), 0) = 0", byAction)
 }
 
-// unrevertedNames is an array of the names of a planned row's columns that are overwritten or stuck.
+// keepsOnlyStamps tests whether all unreverted columns of a row have the name of a stamp. The later update has set those
+// as it would have without the transactions, so nothing of them remains.
+func (s *step) keepsOnlyStamps() string {
+	stamps := s.columns(func(c column) bool { return c.stamp.IsNamed() })
+	names := each(stamps, func(c column) string { return session.Literal(c.name) })
+	return "unreverted OPERATOR(pg_catalog.<@) " + textArray(names)
+}
+
+// unrevertedNames is an array of the names of a planned row's columns that are overwritten, stuck or contested.
 func (s *step) unrevertedNames() string {
-	names := each(s.columns(func(c column) bool { return !c.generated }), func(c column) string {
-		return fmt.Sprintf("CASE WHEN %s THEN %s END", anyOf(overwritten(c), hasColumnBit("stuck", c)), session.Literal(c.name))
+	return namesWhere(s.columns(func(c column) bool { return !c.generated }), func(c column) string {
+		contested := ""
+		if c.guardsMerge() {
+			contested = session.Literal(c.name) + " = ANY (contested)"
+		}
+		return anyOf(overwritten(c), hasColumnBit("stuck", c), contested)
 	})
-	return "pg_catalog.array_remove(" + textArray(names) + ", NULL)"
 }
 
 // onlyFill makes the rows in conflict that are still planned keep the present values of some columns.

@@ -9,11 +9,11 @@ import (
 // Options say what becomes of conflicts, what a report lists, and how the destination relates to the history.
 // One plan serves any of them.
 type Options struct {
-	Merge         bool   // in rows that were updated since, revert the columns that no other transaction wrote
+	Merge         bool   // also revert the rows in which later updates changed only other columns
 	SkipConflicts bool   // leave rows in conflict alone, instead of failing
 	SettingsOf    string // the role under whose settings values are computed; empty for the connecting one
 
-	WholeRows bool           // a row that Merge would revert only in part is a conflict; for --skip-transactions
+	WholeRows bool           // a row in which Merge would leave more than stamps is a conflict; for --skip-transactions
 	Staying   report.Staying // the selected transactions that --skip-transactions has left out of the plan
 
 	Limit    int // how many conflicts and merged rows a report lists; negative for all

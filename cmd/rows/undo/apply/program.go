@@ -27,6 +27,7 @@ type Program struct {
 	databaseName string          // the database's name now
 	encoding     string
 	where        string // plan.Options.Where in that encoding
+	cannotMark   bool   // the undo leaves no mark there, and so cannot add differences back
 
 	// What the program knows of the history, beyond the plan.
 	pastCatalogs       *plan.Pasts       // a cache of the system catalogs at past positions
@@ -64,12 +65,12 @@ type Program struct {
 
 // outcome is what a run leaves for later calls, besides its report.
 type outcome struct {
-	advancedSequence  bool                   // it advanced a sequence
-	firstToRely       bool                   // it relies on changes in the history, and no run since its end has left an origin for that
-	missingParentKeys []plan.OrphanKeys      // the keys of missing parents, for NameTransactions
-	judged            map[*step][]judgedRows // for JudgeTransactions
-	warnings          []string               // about what it left out, for a script to repeat
-	rehearsedOrphans  int64                  // the rows that NOT VALID foreign keys let return without a parent in the rehearsal
+	advancedSequence  bool              // it advanced a sequence
+	firstToRely       bool              // it relies on changes in the history, and no run since its end has left an origin for that
+	missingParentKeys []plan.OrphanKeys // the keys of missing parents, for NameTransactions
+	variants          []*Variant        // what it found with its own options and, if it was blocked, with others
+	warnings          []string          // about what it left out, for a script to repeat
+	rehearsedOrphans  int64             // the rows that NOT VALID foreign keys let return without a parent in the rehearsal
 }
 
 // note adds a note to the report, unless that has it.

@@ -19,7 +19,8 @@ import (
 // today's columns, and leaves out the values and rows that no statement needs.
 //
 // Each column of a row has marks. MarkDiffers says that it has an old value to get back, MarkWritten that another
-// transaction wrote it, and MarkUnrevertible that a change of it cannot be reverted.
+// transaction wrote it, MarkUnrevertible that a change of it cannot be reverted, and MarkEdited that another transaction
+// changed its value.
 
 // stagedRows returns the batch as COPY text, arranged by the destination's columns. Of an update it has only the columns
 // that changed or that select the row.
@@ -168,7 +169,7 @@ func (p *projection) appendLine(line []byte) []byte {
 		place = fmt.Appendf(nil, "(%d,%d)", p.row.TID.Block, p.row.TID.Item)
 	}
 	line = appendField(appendField(line, place), p.refusal())
-	for _, bit := range [...]byte{plan.MarkDiffers, plan.MarkWritten, plan.MarkUnrevertible} {
+	for _, bit := range [...]byte{plan.MarkDiffers, plan.MarkWritten, plan.MarkUnrevertible, plan.MarkEdited} {
 		line = append(line, '\t')
 		if bit != plan.MarkDiffers && !slices.ContainsFunc(p.marks, func(mark byte) bool { return mark&bit != 0 }) {
 			line = append(line, `\N`...)

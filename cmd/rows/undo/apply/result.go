@@ -37,13 +37,14 @@ func (p *Program) newReport() *report.Report {
 
 // reportPlans follows findConflicts. It adds the conflicts, the merged rows and the rows to write.
 func (p *Program) reportPlans(db database, r *report.Report) error {
-	counts, err := p.countConflicts(db)
+	own, err := p.readVariant(db, p.options.Merge)
 	if err != nil {
 		return err
 	}
-	r.ConflictCount, r.MergedCount, r.Unseen = counts.Conflicts, counts.Merged, counts.Unseen
+	p.variants = []*Variant{own}
+	r.ConflictCount, r.MergedCount, r.Unseen = own.Conflicts, own.Merged, own.Unseen
 	if p.options.Merge {
-		r.Partial = counts.Partial
+		r.Partial = own.Partial
 	}
 	if p.options.SkipConflicts {
 		r.Skipped = r.ConflictCount
@@ -52,9 +53,6 @@ func (p *Program) reportPlans(db database, r *report.Report) error {
 		if err := db.addTotal(r, s); err != nil {
 			return err
 		}
-	}
-	if err := p.readJudgedRows(db, r); err != nil {
-		return err
 	}
 	if err := p.listRows(db, r); err != nil {
 		return err

@@ -71,6 +71,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 			return nil, err
 		}
 	}
+	p.completeVariants(ctx, conn)
 	p.noteUnwritten(r)
 	// A script that is written after this run repeats these.
 	p.warnings = append(r.Omissions(), r.NetEffect.Warnings()...)
@@ -88,11 +89,13 @@ func (p *Program) commits(r *report.Report, why purpose) bool {
 	return r.Writes() || p.advancedSequence || p.recordsReliance(r)
 }
 
+func noDoubts() string { return "" }
+
 // execute runs the program up to its end, or up to the conflicts that stop it.
 //
 // The rows are staged once. The rest is an attempt, which may be repeated and so begins the report anew. If the history
-// cannot account for the writes since the plan, doubts has the statements that fail where those could matter. The
-// savepoint everpage_matched lets a blocked run judge the same rows again as a merge.
+// cannot account for the writes since the plan, doubts returns the statements that fail where those could matter. The
+// savepoint everpage_matched lets a blocked run judge the same rows again with other options (forecast.go).
 func (p *Program) execute(db database, r *report.Report, why purpose) error {
 	if err := p.load(db, p.begin()); err != nil {
 		return err
@@ -117,21 +120,21 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 		if err := db.exec(block(locked)); err != nil {
 			return err
 		}
-		var doubts string
+		doubts := noDoubts
 		if why != toRehearse { // no other session writes on the clone of a rehearsal
 			accounted, err := p.accountForNewWrites(db)
 			if err != nil {
 				return err
 			}
 			if !accounted {
-				doubts = p.refuseUnaccountedWrites()
+				doubts = p.refuseUnaccountedWrites
 			}
 		}
 		// Forget what earlier attempts found.
 		p.outcome = outcome{rehearsedOrphans: p.rehearsedOrphans}
 		r.Close()
 		*r = *p.newReport()
-		if err := db.exec("SAVEPOINT everpage_matched;\n" + block(p.findConflicts(p.options.Merge))); err != nil {
+		if err := db.exec("SAVEPOINT everpage_matched;\n" + block(p.findConflicts(p.options.merging()))); err != nil {
 			return err
 		}
 		if err := p.reportPlans(db, r); err != nil {
@@ -143,10 +146,10 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 			if p.missingParentKeys, err = p.readOrphanKeys(db); err != nil {
 				return err
 			}
-			return p.forecastMerge(db, r)
+			return p.forecastVariants(db, r, doubts)
 		}
 		if why == toForecast {
-			return db.exec(block(doubts + checkSettings))
+			return db.exec(block(doubts() + checkSettings))
 		}
 		if why == toRehearse {
 			// Count the rows that return without a parent under NOT VALID keys. More in a later run suggest a deleted parent.
@@ -156,7 +159,7 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 			}
 			p.rehearsedOrphans = int64(parseUint([]byte(orphans[0][0])))
 		}
-		if err := db.exec("RELEASE everpage_matched;\n" + block(doubts+p.write())); err != nil {
+		if err := db.exec("RELEASE everpage_matched;\n" + block(doubts()+p.write())); err != nil {
 			return err
 		}
 		if err := p.reportWrites(db, r); err != nil {

@@ -59,7 +59,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 	if !p.historyIsStale() { // a script that runs twice should say so, and not report conflicts
 		locked += p.steps.forWritten((*step).refuseWrittenCounters)
 	}
-	locked += p.findConflicts(p.options.Merge)
+	locked += p.findConflicts(p.options.merging())
 	if !p.options.SkipConflicts {
 		locked += p.announce("EXCEPTION", conflictingRows, "nothing was written; rows in conflict with later changes",
 			details+" Only --apply can merge or fill the rows that are newer than a script.")

@@ -65,11 +65,11 @@ func (t *table) pack(prefix string, wanted func(column) bool, value func(column)
 //   - valid_from, valid_until: the positions between which its old values were in use;
 //   - place: its TID in the history, if the table has no key;
 //   - refusal: the reason why it is in conflict whatever the table holds, or NULL;
-//   - changed, written, stuck: a bit for each column, as in plan.Row.Marks. The last two are NULL if no bit is set.
+//   - changed, written, stuck, edited: a bit for each column, as in plan.Row.Marks. The last three are NULL if no bit is set.
 func (s *step) stagingColumns() string {
 	list := []string{
 		`n bigint, action "char", selected boolean, untouched xid, writer xid, valid_from bigint, valid_until bigint`,
-		"place tid, refusal text[], changed varbit, written varbit, stuck varbit",
+		"place tid, refusal text[], changed varbit, written varbit, stuck varbit, edited varbit",
 	}
 	typ := " text"
 	if s.dest.packed() {
@@ -86,8 +86,11 @@ func (s *step) stagingColumns() string {
 
 // selectsRowsBy reports whether rows are found, filtered or related to others by a column. Its value is then staged even
 // where an update left it unchanged. A row without a key is found by all columns, and --where and --related may read
-// any.
+// any. With TrustKeys, a row that is newer than the history is merged or not by its values.
 func (s *step) selectsRowsBy(c column) bool {
+	if s.program.plan.Options.TrustKeys && c.guardsMerge() {
+		return true
+	}
 	if options := &s.program.plan.Options; !s.hasKey() || options.Where != "" || options.Related {
 		return true
 	}

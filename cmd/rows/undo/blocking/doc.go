@@ -3,8 +3,8 @@
 // reads nothing. The caller supplies each write of the selected transactions, and the Findings of a run of the undo.
 //
 // The selected transactions are those that the user wants to undo. One stays, or is kept, if it is not undone after all.
-// A row is in conflict if it cannot be reverted without harm to later work. A merge reverts those columns of a row that
-// no later transaction wrote. A child is a row that refers to a parent by a foreign key.
+// A row is in conflict if it cannot be reverted without harm to later work. A merge reverts a row if the later
+// work is in other columns. A child is a row that refers to a parent by a foreign key.
 //
 // A selected transaction stays if it changed a row in conflict, or if a later one that stays blocks it. One that stays is
 // ordinary later work, so it blocks an earlier one as any other would:

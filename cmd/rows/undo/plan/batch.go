@@ -47,7 +47,8 @@ type Batch struct {
 	formerName string
 
 	Actions            map[Action]int64 // the number of rows with each action
-	Updated            []bool           // by column: an update changed it
+	Updated            []bool           // by column: an update of the batch changes it back
+	Damaged            []bool           // by column: the transactions changed it in any row, even one that is undone already
 	Rows, SelectedRows int64            // the number of all rows, and of those that Options.Tables selects
 
 	file       io.ReaderAt
@@ -70,6 +71,24 @@ func (t tableColumn) indexIn(other *rowchange.Table) int {
 		return t.index
 	}
 	return slices.IndexFunc(other.Columns, func(o rowchange.Column) bool { return o.Name == c.Name || o.Name == c.OldName })
+}
+
+// noteDamage adds the columns that the transactions changed in a row to Damaged. An undo does not revert those that they
+// added, and fills dropped ones whatever else was written.
+func (b *Batch) noteDamage(r *resolved) {
+	leaf := r.change.Table
+	for i := range r.trace.Events {
+		event := &r.trace.Events[i]
+		if !event.Selected {
+			continue
+		}
+		for _, j := range event.Changed {
+			column := columnOf(leaf, j).indexIn(b.Table)
+			if column >= 0 && !leaf.Columns[j].Added && !leaf.Columns[j].Dropped {
+				b.Damaged[column] = true
+			}
+		}
+	}
 }
 
 // Has reports whether any row has an action.

@@ -15,7 +15,7 @@
 //   - A row's life is the series of its versions, whoever wrote them. A tracer (package rowtrace) follows it in the
 //     history.
 //   - A row returns if the undo inserts it again. It is in conflict if it cannot be reverted without harm to later work.
-//     A merge reverts only those of its columns that no other transaction wrote.
+//     A merge reverts it if the later work is in other columns.
 //   - A mark is the message that an undo leaves in the WAL, with the transactions that it has undone.
 //
 // Outline.Set has the transactions in commit order. Start and End of each are those of its commit record, so its work is

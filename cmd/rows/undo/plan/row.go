@@ -30,6 +30,7 @@ const (
 	MarkDiffers      = 1 << iota // the column has an old value to get back
 	MarkWritten                  // another transaction wrote the column; see rowlife.Reversal.WrittenByOthers
 	MarkUnrevertible             // a selected write of the column cannot be reverted; see rowlife.Reversal.Unrevertible
+	MarkEdited                   // another transaction changed the column's value; see rowlife.Reversal.Edited
 )
 
 // Row is one row of a batch.

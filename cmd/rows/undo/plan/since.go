@@ -26,7 +26,8 @@ type LaterState struct {
 	StoredAgain bool             // others have stored all its values again, which is a conflict
 	Xmin        pg.TransactionID // of its latest version
 	Writer      pg.TransactionID // the last transaction that wrote it, or 0
-	Written     []bool           // by column of Batch.Table: a transaction changed it
+	Edited      []bool           // by column of Batch.Table: a transaction changed it
+	Written     []bool           // the same, or it may have stored its value again
 
 	action Action
 	marks  []byte // as in Row
@@ -50,7 +51,9 @@ func (p *Plan) Since(ctx context.Context, b *Batch, numbers []int64, until pagea
 				return nil, err
 			}
 		}
-		states[i] = LaterState{N: n, action: row.Action, marks: slices.Clone(row.Marks), Written: make([]bool, len(b.Table.Columns))}
+		states[i] = LaterState{N: n, action: row.Action, marks: slices.Clone(row.Marks)}
+		states[i].Edited = make([]bool, len(b.Table.Columns))
+		states[i].Written = make([]bool, len(b.Table.Columns))
 		if row.Action == Insert || row.State != rowlife.Pending {
 			continue
 		}
@@ -97,7 +100,8 @@ func (s *LaterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table, columns 
 		}
 		for i, column := range top.Columns {
 			restated := repeats && !column.Dropped && !column.Added
-			s.Written[i] = s.Written[i] || restated || slices.Contains(e.Changed, columnOf(top, i).indexIn(leaf))
+			s.Edited[i] = s.Edited[i] || slices.Contains(e.Changed, columnOf(top, i).indexIn(leaf))
+			s.Written[i] = s.Written[i] || restated || s.Edited[i]
 		}
 	}
 }

@@ -176,6 +176,7 @@ func (s *spooler) beginBatch(top *rowchange.Table, xid pg.TransactionID) error {
 		Leaves:                  map[pg.Oid]*rowchange.Table{},
 		Actions:                 map[Action]int64{},
 		Updated:                 make([]bool, len(top.Columns)),
+		Damaged:                 make([]bool, len(top.Columns)),
 		partitionsSelectedAlone: map[pg.Oid]*rowchange.Table{},
 		rescueXID:               xid,
 		formerName:              top.String(),
@@ -224,6 +225,7 @@ func (s *spooler) flush(ctx context.Context) error {
 	s.current.UndoInsertsExplained = s.history.tracer.UndoInsertsExplained()
 	for i := range rows {
 		r := &rows[i]
+		s.current.noteDamage(r)
 		// These may overrule the state: others had the row while it seemed absent, or an older accident's undo relies
 		// on it.
 		s.applyInterruption(r)
@@ -344,6 +346,9 @@ func (s *spooler) setValues(r *resolved, action Action) (needsUndo bool, _ error
 		needsUndo = needsUndo || mark != 0
 		if elementOrZero(r.WrittenByOthers, j) {
 			mark |= MarkWritten
+		}
+		if elementOrZero(r.Edited, j) {
+			mark |= MarkEdited
 		}
 		fields = append(fields, before, after)
 		marks = append(marks, mark)

@@ -11,17 +11,15 @@
 //   - Request.SkipTransactions. After a run with conflicts, package blocking names the transactions that must stay. They
 //     leave the selection, and the next round plans the others anew. The round that succeeds is therefore an ordinary
 //     undo, and its script and its mark know only the transactions that remain.
-//   - Offers, which are the commands that a refusal prints. The report suggests flags that may help. Each such request is
-//     tried without effect, and gets further flags until it succeeds. One that never does is not offered.
+//   - Offers, which are the commands that a refusal prints. The blocked run has judged its rows under other options too,
+//     and the offers follow from those variants. Only a remedy that changes the plan, such as --empty-new-tables, takes a
+//     trial, and only if no variant resolves all conflicts.
 //
 // # Example
 //
 // Transactions 750 and 751 each added a revision and pointed a page to it. Later, an indexer stamped the page of 750, and
-// an author pointed the page of 751 to yet another revision. The undo has two conflicts, and these requests are tried:
+// an author pointed the page of 751 to yet another revision. The undo has two conflicts, and as a merge it has one:
 //
-//	--merge                      the page of 751 is still in conflict         not offered
-//	--merge --skip-transactions  undoes 750                                   offered
-//	--skip-transactions          both would stay                              not offered
-//	--merge --skip-conflicts     undoes 750, and the revision of 751          offered, with a warning
-//	--skip-conflicts             deletes both revisions, and keeps the pages  offered, with a warning
+//	--merge --skip-transactions  undoes 750                           offered
+//	--merge --skip-conflicts     undoes 750, and the revision of 751  offered, with a warning
 package remedy

@@ -10,23 +10,20 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/sqlscript"
+	"everpage/cmd/rows/undo/apply"
 	"everpage/cmd/rows/undo/report"
 	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
-// This file tries proposals, and offers those that succeed. A trial is a rehearsal on a clone, so that it takes no locks
-// in the user's database. Only where the history lacks that database's latest work does it run there, and writes no row.
-//
-// A proposal is the refused request with further flags, or with more transactions (proposal.go). Its premises are the
-// assumptions of those flags that only the user can confirm, such as that a column is a counter.
+// This file finds the commands that a refusal offers. Most follow from the variants of the refused run. Only if none of
+// those resolves all conflicts are other plans tried (widen). Such a trial is a rehearsal on a clone, so that it takes no
+// locks in the user's database. Where the history lacks that database's latest work, it runs there, and writes no row.
 
-// The limits of a search. Each trial takes about as long as a rehearsal.
-const (
-	maxProposals = 8 // that are tried without skipping anything
-	maxRoles     = 3 // whose settings are tried
-)
+// maxOffers is how many commands a refusal prints.
+const maxOffers = 3
 
-// Offer is a request that has succeeded in a trial.
+// Offer is a request that is forecast to succeed.
 type Offer struct {
 	report.Offer
 	Wider *rowchange.Set // the transactions that it selects; nil if they are those of the refused request
@@ -34,28 +31,30 @@ type Offer struct {
 
 // Advice is the result of a search.
 type Advice struct {
-	// Offers begins with those that resolve all conflicts, and goes on to those that split transactions. See also
-	// safestFirst.
-	Offers []Offer
+	Offers []Offer // the safest first; see choose
 	// Failures has a sentence for each error that kept a proposal from being offered.
 	Failures []string
-	// NeedsDestination says that the trials ran at the destination, because a rehearsal would not see the conflicts.
+	// NeedsDestination says that a rehearsal would not see the conflicts, so the offers must run at the destination.
 	NeedsDestination bool
 }
+
+// candidate is a proposal that succeeds.
+type candidate struct {
+	proposal
+	effect   report.Effect
+	warnings []string
+}
+
+func (c candidate) resolvesAll() bool { return c.effect.Skipped == 0 && c.effect.Staying == 0 }
 
 // search is the state of one search for offers. It collects its result in Advice.
 type search struct {
 	Advice
 	runner  *Runner
-	how     mode     // where the trials run
-	refused Request  // without SkipTransactions
-	tried   []string // the names of the proposals that resolve has seen
-}
-
-// stuck is a proposal whose run has conflicts.
-type stuck struct {
-	proposal
-	outcome *Outcome
+	how     mode    // where the trials run
+	refused Request // without SkipTransactions
+	// roles has the candidates for --settings-of, once a run has asked for that flag. Every offer then needs it.
+	roles []string
 }
 
 // newSearch decides where the trials run. There are three cases:
@@ -85,9 +84,7 @@ func (r *Runner) newSearch(ctx context.Context, refused Request) (*search, error
 	return s, nil
 }
 
-// ForConflicts finds the offers for an outcome that is Blocked. It first tries to resolve the conflicts. It then adds
-// --skip-transactions, and lastly --skip-conflicts, to the proposals that remain stuck and to the refused request
-// itself.
+// ForConflicts finds the offers for an outcome that is Blocked.
 func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 	refused := o.request
 	// Stale says why the history may lack the destination's latest work, or is "". The run may have found that out.
@@ -97,50 +94,115 @@ func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 		return Advice{}, err
 	}
 	same := proposal{Request: s.refused}
-	proposals := same.next(o.Report)
-	if len(o.ParentsDeletedBy) > 0 {
-		wider, err := same.widened(ctx, r.Source, o)
-		if err != nil {
-			return Advice{}, err
-		}
-		proposals = slices.Insert(proposals, 0, wider)
+	var candidates []candidate
+	for _, variant := range worthOffering(o) {
+		candidates = append(candidates, s.derive(ctx, same, o, variant)...)
 	}
-	remaining := s.resolve(ctx, proposals)
-	// Unreverted lists the columns that a merge cannot revert. --skip-transactions makes conflicts of their rows, which a
-	// plain merge reverts in part. The outcome then does not hold for same, which lacks that flag, so that is tried too.
-	if refused.SkipTransactions && len(o.Unreverted) > 0 {
-		remaining = append(remaining, s.resolve(ctx, []proposal{same})...)
-	} else {
-		remaining = append(remaining, stuck{same, o})
+	if o.bestVariant().Conflicts > 0 {
+		candidates = append(candidates, s.widen(ctx, same, o)...)
 	}
-	for _, p := range remaining {
-		s.skipTransactions(ctx, p)
-	}
-	for _, p := range remaining {
-		s.skipConflicts(ctx, p)
-	}
-	s.Offers = safestFirst(s.Offers)
+	s.offer(candidates)
 	return s.Advice, ctx.Err()
 }
 
-// safestFirst orders offers for a user in a hurry, who runs the first command. Two flags succeed even where they do harm:
-// --trust-keys if the keys belong to other rows, and --empty-new-tables if the loaded rows are wanted.
-func safestFirst(offers []Offer) []Offer {
-	offers = moveToEnd(offers, "--trust-keys")
-	return moveToEnd(offers, "--empty-new-tables")
-}
-
-// moveToEnd puts the offers that add a flag after the others, and otherwise keeps their order.
-func moveToEnd(offers []Offer, flag string) []Offer {
-	var without, with []Offer
-	for _, offer := range offers {
-		if slices.Contains(offer.Flags, flag) {
-			with = append(with, offer)
-		} else {
-			without = append(without, offer)
+// worthOffering returns the variants of a blocked run from which offers are derived:
+//
+//   - The best one that leaves conflicts and has no warning, or else the run's own. It leads to the offers that leave
+//     rows or transactions alone.
+//   - The best one of all, if that is another.
+//
+// A run with --merge and --skip-transactions has conflicts that the former flag alone would not have. Its own variant
+// therefore says nothing about other commands if a merge improves on it.
+func worthOffering(o *Outcome) []*apply.Variant {
+	variants := o.Program.Variants()
+	if len(variants) > 1 && variants[0].Merge && len(variants[1].AddBack) == 0 {
+		variants = variants[1:]
+	}
+	cautious := variants[0]
+	for _, v := range variants[1:] {
+		if v.Conflicts > 0 && len(v.MergeWarnings)+len(v.AddBack) == 0 {
+			cautious = v
 		}
 	}
-	return append(without, with...)
+	return slices.Compact([]*apply.Variant{cautious, o.bestVariant()})
+}
+
+// derive returns the candidates for one variant of a proposal's blocked run. That is the variant itself if it has no
+// conflicts. Otherwise they add --skip-transactions and --skip-conflicts, unless nothing would be left to undo.
+func (s *search) derive(ctx context.Context, p proposal, o *Outcome, v *apply.Variant) (list []candidate) {
+	p = p.with(v)
+	effect := report.Effect{Rows: v.Rows, Skipped: v.Conflicts, Merged: v.Merged, RestoresObjects: len(o.Restored) > 0}
+	if effect.Rows == 0 && !effect.RestoresObjects {
+		return nil
+	}
+	if v.Obstacle != nil && !s.asksForRole(p, v.Obstacle) {
+		p.Running.SkipConflicts = v.Conflicts > 0
+		s.fail(p, v.Obstacle)
+		return nil
+	}
+	if v.Conflicts == 0 {
+		return []candidate{{p, effect, v.MergeWarnings}}
+	}
+	verdicts, err := o.judgeVariant(ctx, v)
+	if err != nil {
+		s.fail(p, err)
+		return nil
+	}
+
+	stays := map[pg.TransactionID]bool{}
+	for _, xid := range verdicts.Staying {
+		stays[xid] = true
+	}
+	o.Program.KeepRollbacksWhole(stays)
+	whole := p
+	whole.SkipTransactions = true
+	wasRefused := whole.Set == o.request.Set && slices.Equal(whole.flags(), o.request.flags())
+	if len(stays) > 0 && len(stays) < len(o.XIDs) && !wasRefused {
+		list = append(list, candidate{whole, report.Effect{Undone: len(o.XIDs) - len(stays), Staying: len(stays)}, v.MergeWarnings})
+	}
+
+	p.Running.SkipConflicts = true
+	warnings := v.MergeWarnings
+	if len(verdicts.Split) > 0 {
+		warnings = append(slices.Clone(warnings), report.UndoneInPart(verdicts.Split))
+	}
+	return append(list, candidate{p, effect, warnings})
+}
+
+// widen tries the remedies that need another plan, and returns at most one candidate. Each builds on those before it that
+// have helped, and the search ends once no conflict is left. A remedy helps if it leaves fewer conflicts, or if it pairs
+// lost rows with loaded ones, which trustingLoadedKeys needs.
+func (s *search) widen(ctx context.Context, p proposal, refused *Outcome) []candidate {
+	o := refused
+	for _, remedy := range s.runner.widenings() {
+		wider, err := remedy(ctx, p, o)
+		if err != nil {
+			s.fail(p, err)
+			continue
+		}
+		if wider == nil {
+			continue
+		}
+		trial, err := s.try(ctx, *wider)
+		if err != nil {
+			s.fail(*wider, err)
+			continue
+		}
+		if !trial.Blocked() {
+			return succeeded(*wider, trial)
+		}
+		if trial.bestVariant().Conflicts < o.bestVariant().Conflicts || trial.Unproven > o.Unproven {
+			p, o = *wider, trial
+		}
+		if o.bestVariant().Conflicts == 0 {
+			break
+		}
+	}
+	if o.bestVariant().Conflicts >= refused.bestVariant().Conflicts {
+		return nil
+	}
+	candidates := s.derive(ctx, p, o, o.bestVariant())
+	return candidates[:min(len(candidates), 1)]
 }
 
 // ForSettings finds the offers for a request that has failed because roles differ in a setting, such as the time zone,
@@ -150,92 +212,101 @@ func (r *Runner) ForSettings(ctx context.Context, refused Request, cause *sqlscr
 	if err != nil {
 		return Advice{}, err
 	}
-	s.conclude(ctx, proposal{Request: refused}, nil, cause, noWarning)
+	p := proposal{Request: refused}
+	if !s.asksForRole(p, cause) {
+		return s.Advice, nil
+	}
+	trial, err := s.try(ctx, p)
+	if err != nil {
+		s.fail(p, err)
+	} else if !trial.Blocked() {
+		s.offer(succeeded(p, trial))
+	}
 	return s.Advice, ctx.Err()
 }
 
-// resolve tries proposals, and those that their own conflicts suggest. It returns the ones that are worth combining with
-// skipping: they still have conflicts, and each further remedy would need another premise.
-//
-// For example, a stuck proposal that --merge would improve is not returned, since --merge has no premise. One that only
-// --add-back would improve is returned, since the user may reject the premise of that flag.
-func (s *search) resolve(ctx context.Context, queue []proposal) (remaining []stuck) {
-	for len(queue) > 0 && len(s.tried) < maxProposals {
-		p := queue[0]
-		queue = queue[1:]
-		if slices.Contains(s.tried, s.name(p)) {
-			continue
-		}
-		s.tried = append(s.tried, s.name(p))
+// try runs a proposal without effect. If it needs --settings-of, the first role stands for all.
+func (s *search) try(ctx context.Context, p proposal) (*Outcome, error) {
+	if len(s.roles) == 0 {
 		o, err := s.runner.run(ctx, p.Request, s.how)
-		if err != nil || !o.Blocked() {
-			s.conclude(ctx, p, o, err, noWarning)
-			continue
-		}
-		next := p.next(o.Report)
-		queue = append(queue, next...)
-		addsNoPremise := func(n proposal) bool { return len(n.premises) == len(p.premises) }
-		if !slices.ContainsFunc(next, addsNoPremise) {
-			remaining = append(remaining, stuck{p, o})
+		if !s.asksForRole(p, err) {
+			return o, err
 		}
 	}
-	return remaining
+	p.Running.SettingsOf = s.roles[0]
+	return s.runner.run(ctx, p.Request, s.how)
 }
 
-// skipTransactions tries a proposal with --skip-transactions. It continues from the blocked run, unless that has merged
-// rows in part and so lacks some conflicts.
-func (s *search) skipTransactions(ctx context.Context, p stuck) {
-	p.SkipTransactions = true
-	if p.outcome.PartlyMerged > 0 {
-		o, err := s.runner.run(ctx, p.Request, s.how)
-		s.conclude(ctx, p.proposal, o, err, noWarning)
-		return
+// asksForRole reports whether naming a role would settle an error of a proposal, and notes the roles if so.
+func (s *search) asksForRole(p proposal, err error) bool {
+	needed, ok := errors.AsType[*sqlscript.RoleNeeded](err)
+	if !ok || p.Running.SettingsOf != "" {
+		return false
 	}
-	o, err := s.runner.skipTransactions(ctx, p.outcome, s.how)
-	s.conclude(ctx, p.proposal, o, err, noWarning)
+	s.roles = needed.Roles
+	return true
 }
 
-// skipConflicts tries a proposal with --skip-conflicts, unless that would leave nothing to write.
-func (s *search) skipConflicts(ctx context.Context, p stuck) {
-	if !p.outcome.Writes() {
-		return
+// succeeded returns the candidate for a trial that is not Blocked, unless it has written nothing.
+func succeeded(p proposal, o *Outcome) []candidate {
+	if !o.Writes() {
+		return nil
 	}
-	p.Running.SkipConflicts = true
-	verdicts, err := p.outcome.judge(ctx)
-	if err != nil {
-		s.fail(p.proposal, err)
-		return
+	effect := report.Effect{
+		Rows: o.Rows(), Skipped: o.Skipped, Merged: o.MergedCount, RestoresObjects: len(o.Restored) > 0,
+		Undone: len(o.XIDs), Staying: len(o.SkippedXIDs),
 	}
-	o, err := s.runner.run(ctx, p.Request, s.how)
-	s.conclude(ctx, p.proposal, o, err, report.UndoneInPart(verdicts.Split))
+	p.mayAlterLaterWork = p.mayAlterLaterWork || len(o.MergeWarnings) > 0
+	return []candidate{{p, effect, o.MergeWarnings}}
 }
 
-const noWarning = ""
-
-// conclude records the result of a trial: an error as a failure, and a success that writes something as an offer with
-// the given warning, or else that of a partial merge. If the error asks for a role, the trial is repeated under the
-// settings of each candidate.
-func (s *search) conclude(ctx context.Context, p proposal, o *Outcome, err error, warning string) {
-	needed, asksForRole := errors.AsType[*sqlscript.RoleNeeded](err)
-	switch {
-	case asksForRole && p.Running.SettingsOf == "":
-		for _, role := range needed.Roles[:min(len(needed.Roles), maxRoles)] {
-			named := p.assuming("Use it only if the application has the settings of role %s.", role)
-			named.Running.SettingsOf = role
-			o, err := s.runner.run(ctx, named.Request, s.how)
-			s.conclude(ctx, named, o, err, warning)
-		}
-	case err != nil:
-		s.fail(p, err)
-	case !o.Blocked() && o.Writes():
-		warning = cmp.Or(warning, o.MergedInPart())
-		offer := Offer{Offer: report.Offer{Flags: s.addedFlags(p), Premises: p.premises, Effect: o.Effect(), Warning: warning}}
-		if p.Set != s.refused.Set {
-			offer.Wider = p.Set
+// offer sets Advice.Offers to the best candidates.
+func (s *search) offer(candidates []candidate) {
+	for _, c := range choose(s.withRoles(candidates)) {
+		offer := report.Offer{Flags: s.addedFlags(c.proposal), Premises: c.premises, Effect: c.effect.String(), Warning: strings.Join(c.warnings, "; ")}
+		var wider *rowchange.Set
+		if c.Set != s.refused.Set {
+			wider = c.Set
 			offer.Widens = true
 		}
-		s.Offers = append(s.Offers, offer)
+		s.Offers = append(s.Offers, Offer{offer, wider})
 	}
+}
+
+// withRoles repeats each candidate for each role, if the undo needs one.
+func (s *search) withRoles(candidates []candidate) (list []candidate) {
+	if len(s.roles) == 0 {
+		return candidates
+	}
+	for _, c := range candidates {
+		for _, role := range s.roles {
+			named := c
+			named.proposal = c.noting("Use it only if the application has the settings of role %s.", role)
+			named.Running.SettingsOf = role
+			list = append(list, named)
+		}
+	}
+	return list
+}
+
+// choose orders candidates for a user in a hurry, who runs the first command. Those that may alter later work come last.
+// Among the others, one that resolves all conflicts precedes those that skip some. It keeps the first maxOffers, but the
+// last of them gives way if none of those resolves all conflicts, and a later one does.
+func choose(candidates []candidate) []candidate {
+	rank := func(c candidate) int {
+		switch {
+		case c.mayAlterLaterWork:
+			return 2
+		case !c.resolvesAll():
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(candidates, func(a, b candidate) int { return cmp.Compare(rank(a), rank(b)) })
+	if i := slices.IndexFunc(candidates, candidate.resolvesAll); i >= maxOffers {
+		candidates[maxOffers-1] = candidates[i]
+	}
+	return candidates[:min(len(candidates), maxOffers)]
 }
 
 func (s *search) fail(p proposal, err error) {

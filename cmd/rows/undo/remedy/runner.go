@@ -37,20 +37,31 @@ type Outcome struct {
 	XIDs    []pg.TransactionID // the transactions of the program
 
 	request  Request
-	verdicts *blocking.Verdicts // nil until they are needed
+	verdicts map[*apply.Variant]*blocking.Verdicts // those that have been needed
 }
 
 // judge returns what the conflicts of the run mean for its transactions.
 func (o *Outcome) judge(ctx context.Context) (*blocking.Verdicts, error) {
-	if o.verdicts != nil {
-		return o.verdicts, nil
+	return o.judgeVariant(ctx, o.Program.Variants()[0])
+}
+
+// judgeVariant is judge for any variant of the run.
+func (o *Outcome) judgeVariant(ctx context.Context, variant *apply.Variant) (*blocking.Verdicts, error) {
+	if known := o.verdicts[variant]; known != nil {
+		return known, nil
 	}
-	verdicts, err := o.Program.JudgeTransactions(ctx, o.Report)
+	verdicts, err := o.Program.JudgeTransactions(ctx, o.Report, variant)
 	if err != nil {
 		return nil, err
 	}
-	o.verdicts = &verdicts
-	return o.verdicts, nil
+	o.verdicts[variant] = &verdicts
+	return &verdicts, nil
+}
+
+// bestVariant returns the variant of a blocked run that has the fewest conflicts.
+func (o *Outcome) bestVariant() *apply.Variant {
+	variants := o.Program.Variants()
+	return variants[len(variants)-1]
 }
 
 // Runner runs the requests of one command. The caller closes it.
@@ -140,7 +151,7 @@ func (r *Runner) runOnce(ctx context.Context, request Request, how mode) (*Outco
 	if err != nil {
 		return nil, err
 	}
-	o := &Outcome{XIDs: p.Outline.XIDs(), request: request}
+	o := &Outcome{XIDs: p.Outline.XIDs(), request: request, verdicts: map[*apply.Variant]*blocking.Verdicts{}}
 	request.Running.WholeRows = request.SkipTransactions && request.Running.Merge
 	execute := func(conn *pgconn.PgConn) (err error) {
 		if o.Program, err = apply.Prepare(ctx, conn, p, request.Running); err != nil {

@@ -23,6 +23,11 @@ const (
 
 // skipTransactions continues after a run that conflicts have blocked. It returns that run if no transaction remains.
 func (r *Runner) skipTransactions(ctx context.Context, first *Outcome, how mode) (*Outcome, error) {
+	// Only these verdicts count the changes of all selected transactions.
+	all, err := first.judge(ctx)
+	if err != nil {
+		return nil, err
+	}
 	stays := map[pg.TransactionID]bool{}
 	o := first
 	round := 0
@@ -44,9 +49,7 @@ func (r *Runner) skipTransactions(ctx context.Context, first *Outcome, how mode)
 			return first, nil
 		}
 		request := first.request.without(stays)
-		// judge has set first.verdicts in the first round. Only that Tally counts the changes of all selected
-		// transactions.
-		request.Running.Staying.SkippedTables = first.verdicts.Tally.Of(stays)
+		request.Running.Staying.SkippedTables = all.Tally.Of(stays)
 		if o, err = r.runOnce(ctx, request, how); err != nil {
 			return nil, fmt.Errorf("without %s: %w", report.Describe(request.Running.Staying.SkippedXIDs), err)
 		}

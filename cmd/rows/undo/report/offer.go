@@ -19,7 +19,7 @@ type Offer struct {
 	Flags    []string `json:"flags,omitempty"`
 	Widens   bool     `json:"widens,omitempty"`   // it also selects Report.ParentsDeletedBy
 	Premises []string `json:"premises,omitempty"` // sentences with what only the user can know
-	Effect   string   `json:"effect"`             // as Report.Effect returns it
+	Effect   string   `json:"effect"`             // the text of an Effect
 	Warning  string   `json:"warning,omitempty"`
 }
 
@@ -52,46 +52,38 @@ func UndoneInPart(xids []pg.TransactionID) string {
 	return "skipping the conflicts undoes " + Describe(xids) + " only in part, so " + SplitRisk
 }
 
-// MergedInPart returns the warning about rows that a merge reverts in part, or "" if there are none. It names the columns,
-// since only the user can tell a stamp from a pointer to a row that the undo deletes.
-func (p Partial) MergedInPart() string {
-	if p.PartlyMerged == 0 {
-		return ""
-	}
-	var columns []string
-	for _, u := range p.Unreverted {
-		columns = append(columns, u.Table+"."+u.Column)
-	}
-	return "the merge does not revert " + Abridge(columns) + " in all rows, so values that belong together may no longer agree"
+// Effect is what an undo does that is not Blocked.
+type Effect struct {
+	Rows, Skipped, Merged int64 // rows that it writes, leaves in conflict, and merges
+	RestoresObjects       bool
+	// Undone and Staying count the transactions if --skip-transactions leaves some out. The rows are unknown then.
+	Undone, Staying int
 }
 
-// Effect says what an undo does that is not Blocked, such as "undoes 4 rows, and leaves 3 alone".
-func (r *Report) Effect() string {
-	text := "undoes " + CountRows(r.Rows())
-	if len(r.Restored) > 0 {
+// String returns the predicate of a sentence, such as "undoes 4 rows, and leaves 3 alone".
+func (e Effect) String() string {
+	if e.Staying > 0 {
+		return fmt.Sprintf("undoes %d of the %d transactions, and leaves %d alone", e.Undone, e.Undone+e.Staying, e.Staying)
+	}
+	text := "undoes " + CountRows(e.Rows)
+	if e.RestoresObjects {
 		text += " and restores objects"
 	}
-	switch {
-	case r.Skipped > 0:
-		text += fmt.Sprintf(", and leaves %d alone", r.Skipped)
-	case len(r.SkippedXIDs) > 0:
-		text += fmt.Sprintf(", and leaves %d of the %d transactions alone", len(r.SkippedXIDs), len(r.SkippedXIDs)+r.TransactionCount)
+	if e.Skipped > 0 {
+		text += fmt.Sprintf(", and leaves %d alone", e.Skipped)
 	}
-	if r.MergedCount > 0 {
-		text += "; it merges " + CountRows(r.MergedCount)
-	}
-	if r.PartlyMerged > 0 {
-		text += fmt.Sprintf(", %d of them only in part", r.PartlyMerged)
+	if e.Merged > 0 {
+		text += "; it merges " + CountRows(e.Merged)
 	}
 	return text
 }
 
 // Counters returns the unreverted columns for which --add-back may be offered. That flag reverts a number by adding back
 // the difference that the transactions made, so that later increments stay. A column's AddBack is the flag's argument,
-// or "" unless the history shows the column counting.
+// or "" unless the history shows the column counting. A stamp, such as a version number, keeps its later value.
 func (p Partial) Counters() (names []string) {
 	for _, c := range p.Unreverted {
-		if c.AddBack != "" {
+		if c.AddBack != "" && !c.Stamp {
 			names = append(names, c.AddBack)
 		}
 	}

@@ -1,8 +1,6 @@
 package report
 
 import (
-	"cmp"
-
 	"everpage/cmd/rows/change/rowout"
 	"everpage/wal/pg"
 )
@@ -67,10 +65,12 @@ type LeftOut struct {
 	Reason string `json:"reason"`
 }
 
-// Partial counts the merged rows in which some changes of the transactions remain.
+// Partial counts the merged rows in which some changes of the transactions remain, and warns of possible harm.
 type Partial struct {
 	PartlyMerged int64        `json:"partly_merged"`
 	Unreverted   []Unreverted `json:"unreverted,omitempty"` // also in rows that are in conflict
+	// MergeWarnings has a sentence for each way in which the merge may do harm, with the first rows that it concerns.
+	MergeWarnings []string `json:"merge_warnings,omitempty"`
 }
 
 // Unreverted is a column that is not reverted in some rows, because other transactions wrote it too.
@@ -79,6 +79,20 @@ type Unreverted struct {
 	Column  string `json:"column"`
 	Rows    int64  `json:"rows"`
 	AddBack string `json:"add_back,omitempty"` // the argument for --add-back, if the history shows the column counting
+	Stamp   bool   `json:"stamp,omitempty"`    // it has a name such as updated_at, so its later value is the right one
+}
+
+// Converted returns a copy whose texts have passed through display, as in Report.Convert.
+func (p Partial) Converted(display func(string) string) Partial {
+	converted := Partial{PartlyMerged: p.PartlyMerged}
+	for _, u := range p.Unreverted {
+		u.Table, u.Column, u.AddBack = display(u.Table), display(u.Column), display(u.AddBack)
+		converted.Unreverted = append(converted.Unreverted, u)
+	}
+	for _, warning := range p.MergeWarnings {
+		converted.MergeWarnings = append(converted.MergeWarnings, display(warning))
+	}
+	return converted
 }
 
 // Forecast counts the rows that Merge would merge, and those that would remain in conflict.
@@ -127,10 +141,9 @@ func (r *Report) Convert(display func(string) string) {
 			texts = append(texts, &list[i].Database, &list[i].Table)
 		}
 	}
-	for _, list := range [][]Unreverted{r.Unreverted, cmp.Or(r.WithMerge, &Forecast{}).Unreverted} {
-		for i := range list {
-			texts = append(texts, &list[i].Table, &list[i].Column, &list[i].AddBack)
-		}
+	r.Partial = r.Partial.Converted(display)
+	if r.WithMerge != nil {
+		r.WithMerge.Partial = r.WithMerge.Converted(display)
 	}
 	for i := range r.Unreadable {
 		texts = append(texts, &r.Unreadable[i].Database, &r.Unreadable[i].Table)

@@ -48,14 +48,7 @@ func (r *Report) Omissions() (sentences []string) {
 	if list := r.leftOut(true); list != "" {
 		sentences = append(sentences, "the undo cannot restore "+list)
 	}
-	if r.PartlyMerged > 0 {
-		var columns []string
-		for _, u := range r.Unreverted {
-			columns = append(columns, u.Table+"."+u.Column)
-		}
-		sentences = append(sentences, fmt.Sprintf("the merge undoes %s only in part, because later transactions also wrote %s", CountRows(r.PartlyMerged), Abridge(columns)))
-	}
-	return sentences
+	return append(sentences, r.MergeWarnings...)
 }
 
 // PrintWarning says so if the undo is or may be incomplete, or if its net effect is suspicious.
