@@ -13,6 +13,7 @@ func TestMergeKeepsLaterEditsWhole(t *testing.T) {
 	r := recording.New(t)
 	for name, test := range map[string]func(stage){
 		"damaged column": stage.testDamagedColumn, "unseen edit": stage.testUnseenEdit, "refund": stage.testRefund,
+		"edit in between": stage.testEditInBetween,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r.Commit("drop schema public cascade; create schema public")
@@ -91,6 +92,20 @@ func (s stage) testRefund() {
 	u.Running.SkipConflicts = true
 	s.wantText(fmt.Sprint(u.run().Omissions()), "--add-back builds on later changes of public.t.n in 1 row", "id=1 (90 -> 100")
 	s.wantRows("t", "(1,110) (2,195) (3,50) (4,60)")
+}
+
+// Only the second transaction can be undone, which brings the edit back.
+func (s stage) testEditInBetween() {
+	s.Commit("create table t (id int primary key, v text); insert into t values (1, 'old')")
+	xids := s.commitEach("update t set v = 'bad'", "update t set v = 'edit'", "update t set v = 'worse'")
+	u := s.undoing(xids[0], xids[2])
+	u.Running.Merge = true
+	advice := u.refusal()
+	s.wantOffers(advice, "--skip-transactions")
+	s.wantText(advice.Offers[0].Effect, "undoes 1 row, and leaves 1 of the 2 transactions alone")
+	u.SkipTransactions = true
+	u.run(xids[0])
+	s.wantRows("t", "(1,edit)")
 }
 
 // undoing is skipping without SkipTransactions.

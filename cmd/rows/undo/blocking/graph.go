@@ -20,6 +20,8 @@ type Verdicts struct {
 	Staying []pg.TransactionID
 	// Split are those that changed a row in conflict, and of which something else is undone.
 	Split []pg.TransactionID
+	// Rows estimates how many rows the undo of the others writes: those whose last selected writer does not stay.
+	Rows int64
 
 	Tally Tally
 }
@@ -63,7 +65,22 @@ func Judge(xids []pg.TransactionID, f *Findings, read func(func(rowchange.Writte
 	if len(v.Staying) == 0 {
 		v.Staying = lastWriters(xids, f)
 	}
+	v.Rows = countRemaining(f, v.Staying)
 	return v, nil
+}
+
+// countRemaining counts the rows of the findings that none of some transactions wrote last.
+func countRemaining(f *Findings, staying []pg.TransactionID) (rows int64) {
+	stays := map[pg.TransactionID]bool{}
+	for _, xid := range staying {
+		stays[xid] = true
+	}
+	for id := range f.Rows {
+		if !stays[id.XID] {
+			rows++
+		}
+	}
+	return rows
 }
 
 // lastWriters returns the transactions that last wrote the rows in conflict. They answer for conflicts that no change of a

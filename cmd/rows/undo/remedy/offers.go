@@ -11,6 +11,7 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/cmd/rows/undo/apply"
+	"everpage/cmd/rows/undo/blocking"
 	"everpage/cmd/rows/undo/report"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -129,15 +130,14 @@ func worthOffering(o *Outcome) []*apply.Variant {
 
 // derive returns the candidates for one variant of a proposal's blocked run. That is the variant itself if it has no
 // conflicts. Otherwise they add --skip-transactions and --skip-conflicts, unless nothing would be left to undo.
-func (s *search) derive(ctx context.Context, p proposal, o *Outcome, v *apply.Variant) (list []candidate) {
+func (s *search) derive(ctx context.Context, p proposal, o *Outcome, v *apply.Variant) []candidate {
 	p = p.with(v)
 	effect := report.Effect{Rows: v.Rows, Skipped: v.Conflicts, Merged: v.Merged, RestoresObjects: len(o.Restored) > 0}
-	if effect.Rows == 0 && !effect.RestoresObjects {
-		return nil
-	}
+	writes := effect.Rows > 0 || effect.RestoresObjects
+	skipping := p
+	skipping.Running.SkipConflicts = v.Conflicts > 0
 	if v.Obstacle != nil && !s.asksForRole(p, v.Obstacle) {
-		p.Running.SkipConflicts = v.Conflicts > 0
-		s.fail(p, v.Obstacle)
+		s.fail(skipping, v.Obstacle)
 		return nil
 	}
 	if v.Conflicts == 0 {
@@ -145,28 +145,34 @@ func (s *search) derive(ctx context.Context, p proposal, o *Outcome, v *apply.Va
 	}
 	verdicts, err := o.judgeVariant(ctx, v)
 	if err != nil {
-		s.fail(p, err)
+		s.fail(skipping, err)
 		return nil
 	}
+	candidates := keepingTransactionsWhole(p, o, v, verdicts)
+	if !writes {
+		return candidates
+	}
+	warnings := v.MergeWarnings
+	if len(verdicts.Split) > 0 {
+		warnings = append(slices.Clone(warnings), report.UndoneInPart(verdicts.Split))
+	}
+	return append(candidates, candidate{skipping, effect, warnings})
+}
 
+// keepingTransactionsWhole returns the candidate with --skip-transactions, unless that undoes no row or is the very
+// request that was blocked.
+func keepingTransactionsWhole(p proposal, o *Outcome, v *apply.Variant, verdicts *blocking.Verdicts) []candidate {
 	stays := map[pg.TransactionID]bool{}
 	for _, xid := range verdicts.Staying {
 		stays[xid] = true
 	}
 	o.Program.KeepRollbacksWhole(stays)
-	whole := p
-	whole.SkipTransactions = true
-	wasRefused := whole.Set == o.request.Set && slices.Equal(whole.flags(), o.request.flags())
-	if len(stays) > 0 && len(stays) < len(o.XIDs) && !wasRefused {
-		list = append(list, candidate{whole, report.Effect{Undone: len(o.XIDs) - len(stays), Staying: len(stays)}, v.MergeWarnings})
+	p.SkipTransactions = true
+	wasBlocked := slices.Equal(p.flags(), o.request.flags())
+	if verdicts.Rows == 0 || len(stays) == 0 || len(stays) == len(o.XIDs) || wasBlocked {
+		return nil
 	}
-
-	p.Running.SkipConflicts = true
-	warnings := v.MergeWarnings
-	if len(verdicts.Split) > 0 {
-		warnings = append(slices.Clone(warnings), report.UndoneInPart(verdicts.Split))
-	}
-	return append(list, candidate{p, effect, warnings})
+	return []candidate{{p, report.Effect{Rows: verdicts.Rows, Staying: len(stays), Selected: len(o.XIDs)}, v.MergeWarnings}}
 }
 
 // widen tries the remedies that need another plan, and returns at most one candidate. Each builds on those before it that
@@ -254,7 +260,7 @@ func succeeded(p proposal, o *Outcome) []candidate {
 	}
 	effect := report.Effect{
 		Rows: o.Rows(), Skipped: o.Skipped, Merged: o.MergedCount, RestoresObjects: len(o.Restored) > 0,
-		Undone: len(o.XIDs), Staying: len(o.SkippedXIDs),
+		Staying: len(o.SkippedXIDs), Selected: len(o.XIDs) + len(o.SkippedXIDs),
 	}
 	p.mayAlterLaterWork = p.mayAlterLaterWork || len(o.MergeWarnings) > 0
 	return []candidate{{p, effect, o.MergeWarnings}}

@@ -56,21 +56,21 @@ func UndoneInPart(xids []pg.TransactionID) string {
 type Effect struct {
 	Rows, Skipped, Merged int64 // rows that it writes, leaves in conflict, and merges
 	RestoresObjects       bool
-	// Undone and Staying count the transactions if --skip-transactions leaves some out. The rows are unknown then.
-	Undone, Staying int
+	// Staying counts the transactions that --skip-transactions leaves out, and Selected includes the others.
+	Staying, Selected int
 }
 
 // String returns the predicate of a sentence, such as "undoes 4 rows, and leaves 3 alone".
 func (e Effect) String() string {
-	if e.Staying > 0 {
-		return fmt.Sprintf("undoes %d of the %d transactions, and leaves %d alone", e.Undone, e.Undone+e.Staying, e.Staying)
-	}
 	text := "undoes " + CountRows(e.Rows)
 	if e.RestoresObjects {
 		text += " and restores objects"
 	}
-	if e.Skipped > 0 {
+	switch {
+	case e.Skipped > 0:
 		text += fmt.Sprintf(", and leaves %d alone", e.Skipped)
+	case e.Staying > 0:
+		text += fmt.Sprintf(", and leaves %d of the %d transactions alone", e.Staying, e.Selected)
 	}
 	if e.Merged > 0 {
 		text += "; it merges " + CountRows(e.Merged)
