@@ -64,6 +64,9 @@ func (w *Writer) FinishSummary(r *rowchange.Report, s Summary) (err error) {
 		}
 		s.Events = append(s.Events, event)
 	}
+	for i, phrase := range s.Objects {
+		s.Objects[i] = decode("", phrase)
+	}
 	for _, u := range r.Unreadable {
 		s.Unreadable = append(s.Unreadable, Unreadable{Database: decode("", u.Database), Table: decode(u.Encoding, u.Table), Reason: decode(u.Encoding, u.Reason)})
 	}

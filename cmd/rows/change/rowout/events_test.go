@@ -16,8 +16,8 @@ func TestEvents(t *testing.T) {
 		create table _timescaledb_catalog.chunk as select 1 as hypertable_id, 1 as status`)
 	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	for _, c := range []struct{ sql, want string }{
-		{"alter type pair drop attribute b", "ddl: postgres.pg_catalog.pg_attribute"},
-		{"alter table t replica identity using index t_b_key", "ddl: postgres.pg_catalog.pg_index"},
+		{"alter type pair drop attribute b", "ddl: columns"},
+		{"alter table t replica identity using index t_b_key", "ddl: indexes"},
 		{"alter table t alter c type varchar(3), drop d, add d int; alter table t rename a to z",
 			"No other values changed.\n\nalter: postgres.public.t (rename column a to z, retype column c, drop column d, add column d)"},
 		{"update pg_inherits set inhdetachpending = true where inhrelid = 'p1'::regclass", "detach: postgres.public.p1"},

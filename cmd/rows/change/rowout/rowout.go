@@ -105,6 +105,7 @@ type Unreadable struct {
 // Summary is what follows the rows. Its text is UTF-8; see Decoder.
 type Summary struct {
 	Events     []Event
+	Objects    []string // phrases such as "drop view public.v", which explain the events; not in JSON
 	Notes      []string
 	Unreadable []Unreadable
 	Next       []string // commands to paste; terminals only

@@ -168,8 +168,8 @@ func (f *terminalFormat) printRows(r report) {
 func (*terminalFormat) abort(error) {}
 
 func printRemarks(w io.Writer, s Summary) {
-	for _, e := range s.Events {
-		fmt.Fprintln(w, Escape(strings.TrimSpace(e.Kind+": "+fullName(e.Database, e.Table)+e.ColumnList())))
+	for _, line := range s.eventLines() {
+		fmt.Fprintln(w, Escape(line))
 	}
 	for _, u := range s.Unreadable {
 		fmt.Fprintln(w, Escape("unreadable: "+fullName(u.Database, u.Table)+": "+u.Reason))

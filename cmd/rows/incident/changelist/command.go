@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
@@ -30,15 +31,16 @@ const (
 	emptyNewTables    = "--empty-new-tables"
 )
 
-// Suggest returns the choices and the command to print below a report of the incident's rows, if there is anything to
-// undo, and adds notes to the report. filtered says that the report shows only some of the tables, whereas an undo
-// reverts all.
+// Suggest returns what to print below a report of the incident's rows: the objects that it dropped or created, and the
+// choices and the command, if there is anything to undo. It adds notes to the report. filtered says that the report shows
+// only some of the tables, whereas an undo reverts all.
 func (i *Incident) Suggest(report *rowchange.Report, filtered bool) (s rowout.Summary) {
+	if i.objects != nil && !filtered {
+		s.Objects = slices.DeleteFunc(i.objects.Describe(), func(phrase string) bool { return strings.HasPrefix(phrase, "alter ") })
+		report.Notes = append(report.Notes, i.objects.DetailedAlterations(i.roles)...)
+	}
 	if i.Command == "" {
 		return s
-	}
-	if i.objects != nil && !filtered {
-		report.Notes = append(report.Notes, i.objects.DetailedAlterations(i.roles)...)
 	}
 	reverts := slices.Contains(i.Flags, revertDefinitions)
 	restores := i.Rebuilds || (i.objects != nil && i.objects.Restores())

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/changelist"
 	"everpage/deploy/test/recording"
 )
@@ -35,5 +36,41 @@ func TestNotesOfView_Slow(t *testing.T) {
 	advisor.Main = &r.Start
 	if got := notes(); !strings.Contains(got[len(got)-1], "the main lineage lacks") {
 		t.Errorf("the notes for a commit that the main lineage lacks are %q", got)
+	}
+}
+
+// The text of a view names objects and no catalogs, and tells each event once.
+func TestObjectsOfView_Slow(t *testing.T) {
+	r := recording.New(t, "create table t (id serial primary key); create function f() returns int return 1")
+	var selection rowchange.Selection
+	var last recording.Commit
+	for _, sql := range []string{"alter table t drop constraint t_pkey", "drop function f", "drop table t", "create type e as enum ()"} {
+		last = r.Commit(sql)
+		selection.XIDs = append(selection.XIDs, last.XID)
+	}
+	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
+	set, err := source.Select(t.Context(), selection)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	w := rowout.NewWriter(&out, rowout.Options{Decoder: &rowout.Decoder{}})
+	var all rowchange.Report
+	for _, member := range set.Transactions {
+		report, err := source.Changes(t.Context(), member, rowchange.Filter{}, w.WriteChange)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all.Events = append(all.Events, report.Events...)
+	}
+	advisor := changelist.Advisor{Source: source, Now: last.Position}
+	summary := advisor.OfSet(t.Context(), changelist.Selection{}, set).Suggest(&all, false)
+	if err := w.FinishSummary(&all, summary); err != nil {
+		t.Fatal(err)
+	}
+	for text, want := range map[string]int{"pg_catalog": 0, "ddl:": 1, "public.t\n": 1, "drop function public.f": 1, "create type public.e": 1} {
+		if got := strings.Count(out.String(), text); got != want {
+			t.Errorf("%q occurs %d times, want %d:\n%s", text, got, want, &out)
+		}
 	}
 }

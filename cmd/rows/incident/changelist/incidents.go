@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/episode"
 	"everpage/cmd/rows/life/undomark"
 	"everpage/cmd/rows/schema/objects"
@@ -181,7 +182,7 @@ func (i *Incident) includes(commit pg.LSN) bool {
 var verbPhrases = map[episode.Verb]string{episode.Insert: "insert into", episode.Update: "update", episode.Delete: "delete from"}
 
 func describeActivity(a episode.Activity) string {
-	return cmp.Or(verbPhrases[a.Verb], "DDL on") + " " + a.Family
+	return cmp.Or(verbPhrases[a.Verb], "DDL on") + " " + cmp.Or(rowout.CatalogContents(a.Family), a.Family)
 }
 
 // byCount returns the most frequent activities first.

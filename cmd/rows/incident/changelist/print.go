@@ -68,11 +68,17 @@ func arrangePhrases(objects []string, events []Event, writes []string) []string 
 		if len(objects) > 0 && e.Kind != string(rowchange.Truncated) && e.Kind != string(rowchange.Rewritten) {
 			continue
 		}
-		what := strings.TrimSpace(e.Kind + " " + e.Object)
-		if e.Object == "catalog" {
-			what = "DDL in"
+		if e.Object != "catalog" {
+			phrases = append(phrases, strings.TrimSpace(e.Kind+" "+e.Object)+" "+FullName(e.Database, e.Table)+e.ColumnList())
+			continue
 		}
-		phrases = append(phrases, what+" "+FullName(e.Database, e.Table)+e.ColumnList())
+		phrase := "DDL on " + rowout.CatalogContents(e.Table)
+		if e.Database != "" {
+			phrase += " in " + FullName(e.Database, "")
+		}
+		if !slices.Contains(phrases, phrase) {
+			phrases = append(phrases, phrase)
+		}
 	}
 	return slices.Concat(phrases, writes, objects[created:])
 }
