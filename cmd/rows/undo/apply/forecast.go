@@ -32,8 +32,16 @@ type Variant struct {
 }
 
 // Variants returns what the last run has found with its own options. If that was blocked, other variants may follow. Each
-// has fewer conflicts than the one before it.
+// improves on the one before it.
 func (p *Program) Variants() []*Variant { return p.variants }
+
+// improvesOn reports whether a variant has fewer conflicts than another, or else fewer rows that are merged in part.
+func (v *Variant) improvesOn(other *Variant) bool {
+	if v.Conflicts != other.Conflicts {
+		return v.Conflicts < other.Conflicts
+	}
+	return v.PartlyMerged < other.PartlyMerged
+}
 
 // forecastVariants follows the judgment of a blocked run. It adds the other variants, and sets Report.WithMerge. At the
 // savepoint everpage_matched, the rows were matched and locked but not yet judged.
@@ -55,7 +63,7 @@ func (p *Program) forecastVariants(db database, r *report.Report, doubts func() 
 		r.Unseen = merged.Unseen
 	}
 	counters := merged.Counters()
-	if merged.Conflicts == 0 || len(counters) == 0 || p.cannotMark {
+	if len(counters) == 0 || p.cannotMark {
 		return nil
 	}
 	return p.forecastAddBack(db, counters, doubts)
@@ -93,7 +101,7 @@ func (s *step) setCounters(columns []column, isCounter bool) {
 }
 
 // judgeAgain runs some statements on the matched rows, and judges them as a merge. The result joins the variants if it
-// has fewer conflicts.
+// improves on them.
 func (p *Program) judgeAgain(db database, statements string, doubts func() string) (*Variant, error) {
 	if err := db.exec("ROLLBACK TO everpage_matched;\n" + block(statements+p.findConflicts(mergeAll))); err != nil {
 		return nil, err
@@ -103,7 +111,7 @@ func (p *Program) judgeAgain(db database, statements string, doubts func() strin
 	if err != nil {
 		return nil, err
 	}
-	if variant.Conflicts >= p.variants[len(p.variants)-1].Conflicts {
+	if !variant.improvesOn(p.variants[len(p.variants)-1]) {
 		return variant, nil
 	}
 	p.variants = append(p.variants, variant)
@@ -175,7 +183,7 @@ func (p *Program) countUnreverted(db database) (list []report.Unreverted, _ erro
 	for _, row := range rows {
 		s := p.steps[slices.IndexFunc(p.steps, func(s *step) bool { return strconv.Itoa(s.id) == row[0] })]
 		c := s.columns(func(c column) bool { return c.name == row[1] })[0]
-		u := report.Unreverted{Table: s.tableName(), Column: c.name, Rows: int64(parseUint([]byte(row[2]))), Stamp: c.stamp.IsNamed()}
+		u := report.Unreverted{Table: s.tableName(), Column: c.name, Rows: int64(parseUint([]byte(row[2])))}
 		constrained := slices.ContainsFunc(s.dest.constraints, func(k *constraint) bool { return s.isTableOf(k.child) && k.child.usesColumn(c) })
 		// c.isCounter is set if the user has named the column already. addBackName is empty if it does not qualify.
 		counts := slices.Contains(s.LikelyCounters, s.oldColumn(c).Name)

@@ -110,7 +110,8 @@ func (r *Runner) ForConflicts(ctx context.Context, o *Outcome) (Advice, error) {
 //
 //   - The best one that leaves conflicts and has no warning, or else the run's own. It leads to the offers that leave
 //     rows or transactions alone.
-//   - The best one of all, if that is another.
+//   - The one with the fewest conflicts.
+//   - The last one, which may also revert a counter in the rows that the others merge in part.
 //
 // A run with --merge and --skip-transactions has conflicts that the former flag alone would not have. Its own variant
 // therefore says nothing about other commands if a merge improves on it.
@@ -125,7 +126,7 @@ func worthOffering(o *Outcome) []*apply.Variant {
 			cautious = v
 		}
 	}
-	return slices.Compact([]*apply.Variant{cautious, o.bestVariant()})
+	return slices.Compact([]*apply.Variant{cautious, o.bestVariant(), variants[len(variants)-1]})
 }
 
 // derive returns the candidates for one variant of a proposal's blocked run. That is the variant itself if it has no

@@ -1,6 +1,7 @@
 package remedy
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -58,10 +59,9 @@ func (o *Outcome) judgeVariant(ctx context.Context, variant *apply.Variant) (*bl
 	return &verdicts, nil
 }
 
-// bestVariant returns the variant of a blocked run that has the fewest conflicts.
+// bestVariant returns the first variant of a blocked run that has the fewest conflicts.
 func (o *Outcome) bestVariant() *apply.Variant {
-	variants := o.Program.Variants()
-	return variants[len(variants)-1]
+	return slices.MinFunc(o.Program.Variants(), func(a, b *apply.Variant) int { return cmp.Compare(a.Conflicts, b.Conflicts) })
 }
 
 // Runner runs the requests of one command. The caller closes it.

@@ -80,10 +80,10 @@ func (e Effect) String() string {
 
 // Counters returns the unreverted columns for which --add-back may be offered. That flag reverts a number by adding back
 // the difference that the transactions made, so that later increments stay. A column's AddBack is the flag's argument,
-// or "" unless the history shows the column counting. A stamp, such as a version number, keeps its later value.
+// or "" unless the history shows the column counting.
 func (p Partial) Counters() (names []string) {
 	for _, c := range p.Unreverted {
-		if c.AddBack != "" && !c.Stamp {
+		if c.AddBack != "" {
 			names = append(names, c.AddBack)
 		}
 	}

@@ -79,7 +79,6 @@ type Unreverted struct {
 	Column  string `json:"column"`
 	Rows    int64  `json:"rows"`
 	AddBack string `json:"add_back,omitempty"` // the argument for --add-back, if the history shows the column counting
-	Stamp   bool   `json:"stamp,omitempty"`    // it has a name such as updated_at, so its later value is the right one
 }
 
 // Converted returns a copy whose texts have passed through display, as in Report.Convert.
