@@ -142,6 +142,7 @@ var may = map[string][]string{
 	"cmd/rows/incident/episode": {"wal/pg"},
 	"cmd/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/rows":                  rows,
+	"cmd/rows/read/pageread":    append([]string{"wal/disk"}, rows...),
 	"cmd/endpoint":              {"pageapi/datadir", "wal/pg"},
 	"cmd/rows/undo":             append([]string{"wal", "wal/retry", "wal/stream"}, rows...),
 	"cmd/internal/hba":          {"pageapi/datadir", "wal/disk", "wal/pg"},

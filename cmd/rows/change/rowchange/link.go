@@ -66,6 +66,7 @@ func (c *comparison) setStep(change *Change) {
 		// Moved is the partition that the row left, or nil if it stayed.
 		s.From = Place{Table: cmp.Or(change.Moved, change.Table), TID: change.OldTID, Xmin: change.OldXmin, At: commit.Start}
 		change.Last = s.From
+		change.Last.Tuple = change.deleted
 	}
 	if change.Kind != Delete {
 		s.To = Place{Table: change.Table, TID: change.NewTID, Xmin: change.NewXmin, At: commit.End}

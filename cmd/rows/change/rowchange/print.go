@@ -13,24 +13,26 @@ import (
 	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/stored"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
 // This file uses the clones at the two moments of a comparison. Each describes a table by its own catalogs, and prints
-// the tuples that it sees. The two lists of columns are merged into one Table.
+// the tuples of its moment, which are sent to it. The two lists of columns are merged into one Table.
 
 // printer has the clones describe the tables of one database and print their tuples.
 type printer struct {
 	clones   *clones
 	database *database
-	conns    [2]*pgconn.PgConn // by side; nil where the database does not exist
-	tables   map[pg.Oid]*Table // the roots of partition trees that have been described
-	spools   [2]stored.Spool   // by side: tuples that the clone can print without reading their pages
+	conns    [2]*pgconn.PgConn  // by side; nil where the database does not exist
+	tables   map[pg.Oid]*Table  // the roots of partition trees that have been described
+	spools   [2]*pageread.Spool // by side: the changed tuples of the tree that is being compared
 }
 
-// connect waits for both clones and connects to them, unless that was done before. The settings favor plain TID scans.
+// connect waits for both clones and connects to them, unless that was done before.
 func (p *printer) connect(ctx context.Context) error {
 	p.clones.launch(ctx)
 	for i, name := range []string{p.database.old.Database, p.database.new.Database} {
@@ -42,26 +44,26 @@ func (p *printer) connect(ctx context.Context) error {
 			return err
 		}
 		config = session.ForDatabase(config, name)
-		for setting, value := range map[string]string{"timezone": "UTC", "enable_seqscan": "off", "enable_tidscan": "on", "jit": "off", "max_parallel_workers_per_gather": "0"} {
-			config.RuntimeParams[setting] = value
-		}
+		config.RuntimeParams["timezone"] = "UTC"
+		config.RuntimeParams["jit"] = "off"
 		conn, err := pgconn.ConnectConfig(ctx, config)
 		if err != nil {
 			return err
 		}
 		p.conns[i] = conn
-		if err := session.Exec(ctx, conn, catalogPath); err != nil {
+		if err := session.Exec(ctx, conn, "SET search_path = pg_catalog"); err != nil {
+			return err
+		}
+		if err := stored.PrepareQueries(ctx, conn); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-const catalogPath = "SET search_path = pg_catalog"
-
 func (p *printer) close(ctx context.Context) {
-	for i, conn := range p.conns {
-		if p.spools[i].Close(); conn != nil {
+	for _, conn := range p.conns {
+		if conn != nil {
 			conn.Close(ctx)
 		}
 	}
@@ -91,38 +93,19 @@ func (p *printer) describe(ctx context.Context, l *leaf) error {
 		return err
 	}
 	for i, r := range []*pgcatalog.Relation{l.old, l.new} {
-		if r != nil {
-			l.queries[i] = stored.Query{Conn: p.conns[i], Table: pgx.Identifier{r.Schema, r.Name}.Sanitize(), Columns: make([]string, len(t.Columns))}
-			for _, c := range sides[i] {
-				l.queries[i].Columns[columnIndex(t.Columns, c.Number)] = c.Name
-			}
-			if err := plan(ctx, p.conns[i], l.queries[i].ByTID()); err != nil {
-				return err
-			}
+		if r == nil {
+			continue
+		}
+		names := make([]string, len(t.Columns))
+		for _, c := range sides[i] {
+			names[columnIndex(t.Columns, c.Number)] = c.Name
+		}
+		if l.queries[i], err = stored.NewQuery(ctx, p.conns[i], pgx.Identifier{r.Schema, r.Name}.Sanitize(), names); err != nil {
+			return err
 		}
 	}
 	l.table = t
 	return nil
-}
-
-// plan makes sure that a query can be planned under the search path pg_catalog. The planner expands the SQL functions of
-// a table's indexes, which may need the database's own path; the session then keeps the expanded form.
-func plan(ctx context.Context, conn *pgconn.PgConn, query string) error {
-	explain := func() error {
-		_, err := session.Query(ctx, conn, "EXPLAIN "+query, "{}")
-		return err
-	}
-	if explain() == nil {
-		return nil
-	}
-	if err := session.Exec(ctx, conn, "SET search_path TO DEFAULT"); err != nil {
-		return err
-	}
-	failure := explain()
-	if err := session.Exec(ctx, conn, catalogPath); err != nil {
-		return err
-	}
-	return failure
 }
 
 // table describes a table at both moments, and returns its columns at each.
@@ -244,35 +227,58 @@ func keyOf(ctx context.Context, conn *pgconn.PgConn, t *Table) (key []int, err e
 
 // each prints the gone tuples of a table as deletions, or its fresh ones as insertions.
 func (p *printer) each(ctx context.Context, s side, l *leaf, fn func(Change) error) error {
+	set := l.gone
+	if s == later {
+		set = l.fresh
+	}
+	return p.eachBatch(ctx, s, l, set, func(batch []mvcc.Tuple) error {
+		rows := l.queries[s].Print(ctx, batch)
+		defer rows.Close()
+		for _, t := range batch {
+			row, err := rows.Next()
+			if err != nil {
+				return err
+			}
+			change := Change{Table: l.table, Kind: Delete, Old: row, OldTID: t.TID, OldXmin: t.Xmin(), deleted: t.Tuple}
+			if s == later {
+				change = Change{Table: l.table, Kind: Insert, New: row, NewTID: t.TID, NewXmin: t.Xmin()}
+			}
+			if err := fn(change); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// eachBatch passes on tuples that the scan of a leaf has found, in the order of their TIDs and up to batchRows at a time.
+func (p *printer) eachBatch(ctx context.Context, s side, l *leaf, set pageread.TIDSet, fn func([]mvcc.Tuple) error) error {
 	var tids []heap.TID
 	flush := func() error {
 		if len(tids) == 0 {
 			return nil
 		}
-		rows, err := p.spools[s].Fetch(ctx, &l.spooled[s], l.queries[s], tids)
+		tuples, err := p.spools[s].Read(ctx, l.file(s), tids)
 		if err != nil {
 			return err
 		}
-		defer rows.Close()
-		for _, tid := range tids {
-			row, err := rows.Next(tid)
-			if err == nil && s == earlier {
-				err = fn(Change{Table: l.table, Kind: Delete, Old: row, OldTID: tid, OldXmin: rows.Xmin})
-			} else if err == nil {
-				err = fn(Change{Table: l.table, Kind: Insert, New: row, NewTID: tid, NewXmin: rows.Xmin})
+		batch := make([]mvcc.Tuple, len(tids))
+		for i, tid := range tids {
+			if tuples[i] == nil {
+				return pageapi.Errorf(pageapi.Internal, "tuple %s of table %s is missing when its page is read again", tid, nameOf(l.latest()))
 			}
-			if err != nil {
-				return err
-			}
+			batch[i] = mvcc.Tuple{Tuple: tuples[i], TID: tid}
 		}
 		tids = tids[:0]
-		return nil
+		return fn(batch)
 	}
-	for tid := range [...]pageread.TIDSet{l.gone, l.fresh}[s].All() {
-		if tids = append(tids, tid); len(tids) == batchRows {
-			if err := flush(); err != nil {
-				return err
-			}
+	for tid := range set.All() {
+		tids = append(tids, tid)
+		if len(tids) < batchRows {
+			continue
+		}
+		if err := flush(); err != nil {
+			return err
 		}
 	}
 	return flush()

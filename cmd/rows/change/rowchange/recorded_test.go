@@ -1,18 +1,26 @@
 package rowchange_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/read/stored"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
 )
 
 // The changes of each transaction turn the primary's rows before it into those after it, although VACUUM has removed the
@@ -84,25 +92,123 @@ func TestRecordedChanges(t *testing.T) {
 	}
 }
 
-// The clones of a diff print tuples without reading them from the table, which this test therefore empties.
-func TestDiffPrintsSpooledTuples(t *testing.T) {
-	r := recording.NewOf(t, 18, "", `create domain d as int not null; create table t (id d primary key, gone text, t text storage external);
-		insert into t select i, 'x', repeat('a', 3000) from generate_series(1, 5000) i; alter table t drop gone, add n int default 7`)
-	to := r.Commit("update t set n = id")
-	source := &rowchange.Source{Pages: r.Pages, Clone: func(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error {
-		return r.Clone(ctx, at, func(config *pgconn.Config) error {
-			config.AfterConnect = func(ctx context.Context, c *pgconn.PgConn) error { return c.Exec(ctx, "delete from public.t").Close() }
-			return fn(config)
-		})
-	}}
-	right := 0
-	_, err := source.Diff(t.Context(), to.Branch, r.Start.LSN, to.LSN, pgcatalog.RelName{Relation: "t"}, nil, func(c rowchange.Change) error {
-		if c.NewXmin == to.XID && fmt.Sprintf("%s%s", c.Old, c.New) == fmt.Sprintf("[%s %s 7][%[1]s %s %[1]s]", c.New[0], strings.Repeat("a", 3000)) {
-			right++
-		}
-		return nil
-	})
-	if err != nil || right != 4999 {
-		t.Errorf("%d changes are right (%v), want 4999", right, err)
+// pagesRead returns the number of pages that a recording's node has read.
+func pagesRead(t *testing.T, r *recording.Recording) (pages int) {
+	response, err := http.Get(r.Metrics)
+	if err != nil {
+		t.Fatal(err)
 	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, match := range regexp.MustCompile(`everpage_page_read_seconds_count\S+ (\d+)`).FindAllSubmatch(text, -1) {
+		count, err := strconv.Atoi(string(match[1]))
+		if err != nil {
+			t.Fatal(err)
+		}
+		pages += count
+	}
+	return pages
+}
+
+// startOnce returns a Source.Clone whose clones last until the end of the test, and whose sessions see a table as empty.
+func startOnce(t *testing.T, r *recording.Recording, emptied string, positions ...pg.LSN) stored.CloneFunc {
+	clones := &stored.Clones{Clone: r.Clone, Branch: r.Start.Branch}
+	t.Cleanup(func() {
+		if err := clones.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	configs := map[pg.LSN]*pgconn.Config{}
+	for _, lsn := range positions {
+		config, err := clones.Start(context.WithoutCancel(t.Context()), lsn)
+		if err != nil {
+			t.Fatal(err)
+		}
+		config.AfterConnect = func(ctx context.Context, c *pgconn.PgConn) error {
+			return c.Exec(ctx, "begin; delete from "+emptied).Close() // a commit would let it prune TOAST values
+		}
+		configs[lsn] = config
+	}
+	return func(_ context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error {
+		return fn(configs[at.LSN])
+	}
+}
+
+// Clones print tuples without reading them from their table, which this test therefore empties. The command reads each
+// page once, also those that chains lead to, unless it has no room for the tuples.
+func TestPagesAreReadOnce(t *testing.T) {
+	const rows = 5000
+	r := recording.NewOf(t, 18, "", `create domain d as int not null;
+		create table t (id d primary key, gone text, inline text storage plain, toasted text storage external);
+		insert into t select i, 'x', repeat('a', 1000), repeat('b', case when i % 100 = 0 then 3000 else 1 end) from generate_series(1, 5000) i;
+		alter table t drop gone, add n int default 7;
+		create table bare (); insert into bare default values`)
+	commit := r.Commit("update t set n = 0 where id % 2 = 0; update t set n = -id; delete from t where id = 1; delete from bare")
+	tablePages, err := strconv.Atoi(r.Primary.MustSQL(t, recording.Database, "select pg_relation_size('t') / 8192")[0][0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	source := &rowchange.Source{Pages: r.Pages}
+	tx, err := source.Find(t.Context(), 0, commit.XID)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// These clones are complete copies, and read no page once they run.
+	source.Clone = startOnce(t, r, "public.t", tx.Start, tx.End)
+
+	isRight := func(c rowchange.Change) bool {
+		toasted := "b"
+		if bytes.HasSuffix(c.Old[0], []byte("00")) {
+			toasted = strings.Repeat("b", 3000)
+		}
+		unchanged := fmt.Sprintf("[%s %s %s ", c.Old[0], strings.Repeat("a", 1000), toasted)
+		if fmt.Sprintf("%s", c.Old) != unchanged+"7]" {
+			return false
+		}
+		if string(c.Old[0]) == "1" {
+			return c.Kind == rowchange.Delete
+		}
+		return c.NewXmin == commit.XID && fmt.Sprintf("%s", c.New) == fmt.Sprintf("%s-%s]", unchanged, c.Old[0])
+	}
+	// check returns the number of pages that a comparison reads.
+	check := func(t *testing.T, compare func(fn func(rowchange.Change) error) (*rowchange.Report, error)) int {
+		before, right, bare := pagesRead(t, r), 0, 0
+		report, err := compare(func(c rowchange.Change) error {
+			if c.Table.Name == "bare" {
+				bare++
+			} else if c.Kind != rowchange.Insert && isRight(c) {
+				right++
+			} else {
+				return fmt.Errorf("%s of %.20s to %.20s is wrong", c.Kind, c.Old, c.New)
+			}
+			return nil
+		})
+		if err != nil || right != rows || bare != 1 {
+			t.Errorf("%d and %d changes are right, want %d and 1; the report is %+v, %v", right, bare, rows, report, err)
+		}
+		return pagesRead(t, r) - before
+	}
+	changes := func(fn func(rowchange.Change) error) (*rowchange.Report, error) {
+		return source.Changes(t.Context(), tx, rowchange.Filter{}, fn)
+	}
+
+	t.Run("a transaction", func(t *testing.T) {
+		const catalogPages = 200
+		if pages := check(t, changes); pages < tablePages || pages > tablePages+catalogPages {
+			t.Errorf("%d pages were read for a table of %d", pages, tablePages)
+		}
+	})
+	t.Run("a span", func(t *testing.T) {
+		check(t, func(fn func(rowchange.Change) error) (*rowchange.Report, error) {
+			span := rowchange.Span{Branch: tx.Branch, From: tx.Start, To: tx.End, Since: tx.WritesAfter}
+			return source.Between(t.Context(), span, rowchange.Filter{}, fn)
+		})
+	})
+	t.Run("without a temporary file", func(t *testing.T) {
+		t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "absent"))
+		check(t, changes)
+	})
 }

@@ -162,6 +162,8 @@ type Change struct {
 	Last  Place // with Steps: the row's last version, also if that was deleted
 
 	Absences []Absence // only with Filter.Lives
+
+	deleted heap.Tuple // of a Delete, if it is at hand; it becomes Last.Tuple
 }
 
 // Absence says that one selected transaction deleted a row, which a later one inserted again with equal values.

@@ -34,14 +34,24 @@ const batchRows = 4096
 type leaf struct {
 	relationPair
 	gone, fresh pageread.TIDSet
-	moved       pageread.TIDSet   // for one commit: those of gone whose rows went to another partition
-	table       *Table            // set once it has changes
-	queries     [2]stored.Query   // set with table
-	spooled     [2]stored.Segment // copies of gone and fresh
+	moved       pageread.TIDSet  // for one commit: those of gone whose rows went to another partition
+	table       *Table           // set once it has changes
+	queries     [2]*stored.Query // by side; set with table
+}
+
+// file returns the leaf's file on a side on which it exists.
+func (l *leaf) file(s side) pg.RelFileLocator {
+	if s == earlier {
+		return l.old.File
+	}
+	return l.new.File
 }
 
 // compareTree emits the changes of one table, or of the partitions of one tree.
 func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relationPair) error {
+	p.spools = [2]*pageread.Spool{c.before.NewSpool(), c.after.NewSpool()}
+	defer p.spools[earlier].Close()
+	defer p.spools[later].Close()
 	d := p.database
 	var groups [][]*leaf // rows are paired within each
 	for _, pair := range pairs {
@@ -126,18 +136,16 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 
 // scanLeaf finds the changed tuples of a table. It emits the updates that t_ctid shows, and leaves the rest in l.
 func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
-	into := func(set pageread.TIDSet, s side) pageread.TupleFunc {
+	// keep returns a function that adds tuples to a set, and to the spool of their side.
+	keep := func(set pageread.TIDSet, s side) pageread.TupleFunc {
 		return func(tid heap.TID, t heap.Tuple) error {
 			c.clones.launch(ctx)
 			set.Add(tid)
-			// A spooled tuple is sent to the clone as a value, which saves it from reading the page.
-			if !c.oneCommit { // the rows of a commit may be written back, so the clones confirm their visibility
-				p.spools[s].Add(&l.spooled[s], tid, t)
-			}
+			p.spools[s].Add(l.file(s), tid, t)
 			return nil
 		}
 	}
-	gone, fresh := into(l.gone, earlier), into(l.fresh, later)
+	gone, fresh := keep(l.gone, earlier), keep(l.fresh, later)
 	// was and is say at which moments the leaf's rows count. In a span with named tables, those are the moments at
 	// which it belongs to one of them. Unless both count and the file is the same, all its rows are gone or fresh.
 	was, is := l.old != nil, l.new != nil
@@ -171,86 +179,97 @@ func (c *comparison) emitUnwritten(ctx context.Context, p *printer, l *leaf) err
 	}) {
 		return nil
 	}
-	var tids []heap.TID
+	var batch []mvcc.Tuple
 	err := c.before.ScanVisible(ctx, l.old.File, c.addProgress, func(tid heap.TID, t heap.Tuple) error {
 		stays, err := c.after.Visible(ctx, t)
-		if stays {
-			tids = append(tids, tid)
+		if err != nil || !stays {
+			return err
 		}
-		if len(tids) == batchRows {
-			err, tids = c.emitUpdates(ctx, p, l, tids, tids), tids[:0]
+		batch = append(batch, mvcc.Tuple{Tuple: slices.Clone(t), TID: tid})
+		if len(batch) < batchRows {
+			return nil
 		}
+		err = c.emitUpdates(ctx, p, l, batch, batch)
+		batch = batch[:0]
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return c.emitUpdates(ctx, p, l, tids, tids)
+	return c.emitUpdates(ctx, p, l, batch, batch)
 }
 
-// scanChains is scanLeaf for one commit in one file. It follows the chains of gone tuples in batches, and emits the
-// updates. The scan reports their new versions as fresh too, so those are removed from l.fresh at the end.
+// scanChains is scanLeaf for one commit in one file. A chain may lead to any block, so it first spools all changed tuples.
+// It then follows the chains in batches, and emits the updates. The scan reports their new versions as fresh too, so those
+// are removed from l.fresh at the end.
 func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh pageread.TupleFunc) error {
-	f := &follower{after: c.after, file: l.new.File, pages: map[pg.BlockNumber]pg.Page{}, moved: l.moved}
+	updated := pageread.TIDSet{}
+	gone := func(tid heap.TID, t heap.Tuple) error {
+		c.clones.launch(ctx)
+		p.spools[earlier].Add(l.old.File, tid, t)
+		if pageread.HasSuccessor(tid, t) {
+			updated.Add(tid)
+			return nil
+		}
+		l.gone.Add(tid)
+		if pageread.MovedAway(t) {
+			l.moved.Add(tid)
+		}
+		return nil
+	}
+	diff := c.diff()
+	diff.Transient = func(tid heap.TID, t heap.Tuple) error {
+		if writtenByUpdate(t) { // no chain leads to an inserted tuple
+			p.spools[later].Add(l.new.File, tid, t)
+		}
+		return nil
+	}
+	if err := diff.Scan(ctx, l.new.File, c.addProgress, gone, fresh); err != nil {
+		return err
+	}
+
+	f := &follower{after: c.after, spool: p.spools[later], leaf: l}
 	successors := pageread.TIDSet{}
-	var chains []chain
-	flush := func() error {
-		olds, news, deleted, err := f.follow(ctx, chains)
+	err := p.eachBatch(ctx, earlier, l, updated, func(batch []mvcc.Tuple) error {
+		olds, news, err := f.follow(ctx, batch)
 		if err != nil {
 			return err
 		}
-		chains = chains[:0]
-		for _, tid := range deleted {
-			l.gone.Add(tid)
-		}
-		for _, tid := range news {
-			successors.Add(tid)
+		for _, t := range news {
+			successors.Add(t.TID)
 		}
 		return c.emitUpdates(ctx, p, l, olds, news)
-	}
-	err := c.diff().Scan(ctx, l.new.File, c.addProgress, func(tid heap.TID, t heap.Tuple) error {
-		c.clones.launch(ctx)
-		if !pageread.HasSuccessor(tid, t) {
-			l.gone.Add(tid)
-			if pageread.MovedAway(t) {
-				l.moved.Add(tid)
-			}
-			return nil
-		}
-		updater, err := c.after.Updater(ctx, t)
-		if chains = append(chains, chain{tid, t.Ctid(), updater}); err != nil || len(chains) < batchRows {
-			return err
-		}
-		return flush()
-	}, fresh)
-	if err == nil {
-		err = flush()
-	}
+	})
 	l.fresh.Subtract(successors)
 	return err
 }
 
 // emitUpdates prints pairs of versions, from both clones in step, and emits those that differ.
-func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds, news []heap.TID) error {
+func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds, news []mvcc.Tuple) error {
 	if len(olds) == 0 {
 		return nil
 	}
 	if err := p.describe(ctx, l); err != nil {
 		return err
 	}
-	oldRows, newRows := l.queries[earlier].Fetch(ctx, olds), l.queries[later].Fetch(ctx, news)
+	oldRows := l.queries[earlier].Print(ctx, olds)
 	defer oldRows.Close()
+	newRows := l.queries[later].Print(ctx, news)
 	defer newRows.Close()
 	for i := range olds {
-		change := Change{Table: l.table, Kind: Update, OldTID: olds[i], NewTID: news[i], Link: rowlife.Chained()}
+		change := Change{
+			Table: l.table, Kind: Update, Link: rowlife.Chained(),
+			OldTID: olds[i].TID, OldXmin: olds[i].Xmin(),
+			NewTID: news[i].TID, NewXmin: news[i].Xmin(),
+			Unwritten: olds[i].TID == news[i].TID,
+		}
 		var err error
-		if change.Old, err = oldRows.Next(olds[i]); err != nil {
+		if change.Old, err = oldRows.Next(); err != nil {
 			return err
 		}
-		if change.New, err = newRows.Next(news[i]); err != nil {
+		if change.New, err = newRows.Next(); err != nil {
 			return err
 		}
-		change.OldXmin, change.NewXmin, change.Unwritten = oldRows.Xmin, newRows.Xmin, olds[i] == news[i]
 		c.countIfUnchanged(&change)
 		if err := c.emit(change); err != nil {
 			return err

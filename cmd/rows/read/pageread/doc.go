@@ -6,7 +6,7 @@
 // have seen:
 //
 //   - A Moment is one position. It tells which tuples are visible, and its Catalog which file holds which table.
-//   - A Diff compares the tuples of two moments.
+//   - A Diff compares the tuples of two moments, and a Spool keeps those that it finds.
 //   - A Window lists all versions between two moments, each with the commits that wrote and removed it.
 //   - FileChange and ColumnWrites look inside one transaction, at the versions that only it has seen.
 //

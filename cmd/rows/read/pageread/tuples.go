@@ -126,6 +126,9 @@ type Diff struct {
 	Before, After *Moment
 	OneCommit     bool                                   // only a commit record lies between them
 	Candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
+
+	// Transient, unless nil, receives the tuples that the commit both wrote and removed. It requires OneCommit.
+	Transient TupleFunc
 }
 
 // Each compares a file that exists at both moments. It calls gone for the tuples that are visible only at the
@@ -219,6 +222,12 @@ func (d Diff) comparePages(ctx context.Context, block pg.BlockNumber, oldPage, n
 		if err != nil {
 			return err
 		}
+		if was == nil && is == nil {
+			if err := d.reportTransient(ctx, newPage, tid); err != nil {
+				return err
+			}
+			continue
+		}
 		// The item may have been reused in between. System catalogs, which are updated in place, keep their xmin.
 		if was != nil && is != nil && was.Xmin() == is.Xmin() && (frozen(is) || !frozen(was) || bytes.Equal(DataOf(was), DataOf(is))) {
 			continue
@@ -235,6 +244,26 @@ func (d Diff) comparePages(ctx context.Context, block pg.BlockNumber, oldPage, n
 		}
 	}
 	return nil
+}
+
+// reportTransient calls d.Transient for an item that neither moment sees, if its insertion committed between them.
+func (d Diff) reportTransient(ctx context.Context, page pg.Page, tid heap.TID) error {
+	if d.Transient == nil {
+		return nil
+	}
+	t, err := mvcc.TupleAt(page, tid)
+	if err != nil || t == nil {
+		return err
+	}
+	older, err := d.Before.Inserted(ctx, t)
+	if err != nil || older {
+		return err
+	}
+	committed, err := d.After.Inserted(ctx, t)
+	if err != nil || !committed {
+		return err
+	}
+	return d.Transient(tid, t)
 }
 
 func frozen(t heap.Tuple) bool { return t.Infomask()&heap.XminFrozen == heap.XminFrozen }

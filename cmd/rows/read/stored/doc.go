@@ -3,7 +3,7 @@
 // Only PostgreSQL knows the text of every data type, so no value is decoded here. A private clone is a temporary server
 // at some position of the history, which nobody else uses. There are two ways to ask one:
 //
-//   - A Query selects tuples by TID. They must be visible in the clone.
+//   - A Query sends whole tuples of one of its tables. They must be visible in it, since it reads their TOAST values.
 //   - A Printer sends the bytes of values, so they may be of any time, provided that the clone has their types.
 //
 // For example, a row was updated a hundred times. Its versions are read from old pages, Toast fetches their long values,
