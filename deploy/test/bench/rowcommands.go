@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -43,8 +44,10 @@ type rowsResult struct {
 	Transactions []struct{ XID json.Number }
 	Tables       []struct{ Inserted, Updated, Deleted int }
 	Incidents    []struct{ Command string }
+	Offers       []struct{}
 
 	TransactionCount int `json:"transaction_count"`
+	ConflictCount    int `json:"conflict_count"`
 }
 
 // question is a command with a test of its result.
@@ -96,6 +99,11 @@ const commandTimeout = 10 * time.Minute
 
 // ask runs a command, and returns its duration and its largest resident set in MiB.
 func (s *shop) ask(ctx context.Context, q question) (seconds, peak float64, err error) {
+	return s.askForExitCode(ctx, q, 0)
+}
+
+// askForExitCode is ask for a command that must exit with a code.
+func (s *shop) askForExitCode(ctx context.Context, q question, code int) (seconds, peak float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, s.everpage, slices.Concat(q.args, []string{"--server", s.node.Address(), "--clones", s.clones.Dir, "-o", "json", "--quiet"})...)
@@ -103,11 +111,11 @@ func (s *shop) ask(ctx context.Context, q question) (seconds, peak float64, err 
 	began := time.Now()
 	out, err := cmd.Output()
 	seconds = time.Since(began).Seconds()
-	var r rowsResult
-	if err == nil {
-		err = json.Unmarshal(out, &r)
+	if got := cmd.ProcessState.ExitCode(); got != code {
+		return 0, 0, errors.Join(fmt.Errorf("everpage %v exited with code %d, want %d", q.args, got, code), err)
 	}
-	if err != nil {
+	var r rowsResult
+	if err := json.Unmarshal(out, &r); err != nil {
 		return 0, 0, fmt.Errorf("everpage %v: %w", q.args, err)
 	}
 	if !q.correct(r) {
