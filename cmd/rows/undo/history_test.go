@@ -252,6 +252,36 @@ func TestOverlappingUndos_Slow(t *testing.T) {
 	})
 }
 
+func TestUndoThatWasTakenBack_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"too little": `
+			X delete from t
+			Y insert into t values (1, 50, 0)
+			U undo X => 0 (1,50,0) (2,50,0)
+			- undo U => 0 (1,50,0)
+			- undo XY => 0 (1,50,0) (2,50,0)`,
+		"the return and an update": `
+			X delete from @ where id = 1
+			Y insert into @ values (1, 50, 0)
+			Z update @ set b = 1 where id = 1
+			U undo YZ => 0 (2,50,0)
+			- undo U => 0 (1,50,1) (2,50,0)
+			- undo XYZ => 0 (1,50,0) (2,50,0)`,
+		"before the return": `
+			X delete from @ where id = 1
+			U undo X => 0 (1,50,0) (2,50,0)
+			- undo U => 0 (2,50,0)
+			Y insert into @ values (1, 50, 0)
+			- undo XY => 0 (1,50,0) (2,50,0)`,
+		"by a selected undo": `
+			X delete from t where id = 1
+			Y insert into t values (1, 50, 0)
+			U undo Y => 0 (2,50,0)
+			V undo U => 0 (1,50,0) (2,50,0)
+			- undo XYUV => 0 (1,50,0) (2,50,0)`,
+	})
+}
+
 func TestSuggestedSelectionResolvesReliance_Slow(t *testing.T) {
 	play(t, map[string]string{
 		"offset by an older and a newer transaction": `

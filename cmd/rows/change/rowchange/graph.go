@@ -49,6 +49,7 @@ type versionGraph struct {
 type commitRef struct {
 	mvcc.Commit
 	label     undomark.Label
+	standing  undomark.Label // label, without the undos that were taken back
 	selected  bool
 	movedRows bool // it is not selected, and moved rows to other partitions
 }
@@ -182,6 +183,7 @@ func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 	ref := g.commits[c.End]
 	if ref == nil && inSpan(c) {
 		ref = &commitRef{Commit: c, label: g.Undos.Label(c), selected: g.set.Contains(c.XID)}
+		ref.standing = g.Undos.WithoutTakenBack(ref.label)
 		g.commits[c.End] = ref
 		if ref.selected {
 			g.membersRange = mvcc.Range{After: min(g.membersRange.After, c.Start), Until: max(g.membersRange.Until, c.End)}

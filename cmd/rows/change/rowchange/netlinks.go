@@ -174,15 +174,15 @@ func (g *versionGraph) linkEqual(ends []looseEnd) {
 // predecessor returns the index of the removed version that an added one continues, or -1. Rows that another transaction
 // deleted are not continued, even if they return. Without Filter.Lives, members' versions are also paired by key alone.
 //
-// A row that was deleted and inserted with equal values is continued only between members with the same label. Without
-// a key, very many rows can be equal, so only the latest maxTried are considered.
+// A row that was deleted and inserted with equal values is continued only between members that the same undos name, apart
+// from those that were taken back. Without a key, very many rows can be equal, so only the latest maxTried are considered.
 func (g *versionGraph) predecessor(removed []looseEnd, added looseEnd) int {
 	const maxTried = 16
 	selected := added.commit().selected
 	last := len(removed) - 1
 	for i := last; i >= 0 && i > last-maxTried; i-- {
 		link := decide(removed[i], added)
-		mayReturn := selected && removed[i].commit().label.Equal(added.commit().label)
+		mayReturn := selected && removed[i].commit().standing.Equal(added.commit().standing)
 		// Continues means that they are one row, and Returned that it was deleted in between. next is set if linkMove
 		// has already taken the version.
 		if removed[i].version.next == nil && link.Continues() && (!link.Returned() || mayReturn) {

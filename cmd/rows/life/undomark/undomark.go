@@ -209,6 +209,30 @@ func (s *Marks) Label(commit mvcc.Commit) (l Label) {
 	return l
 }
 
+// WithoutTakenBack returns a label without the later undos that were taken back. s may be nil.
+func (s *Marks) WithoutTakenBack(l Label) Label {
+	l.UndoneBy = slices.DeleteFunc(slices.Clone(l.UndoneBy), s.takenBack)
+	return l
+}
+
+// takenBack reports whether one of the marks has undone an undo as a whole. Unlike Mark.Standing, it disregards the marks
+// that Without has removed.
+func (s *Marks) takenBack(undo *Mark) bool {
+	_, whole := s.UndoneBy(undo.XID, undo.End)
+	return whole
+}
+
+// CancelsOut reports whether a transaction is an undo that was taken back, or one that has only taken back other undos.
+func (s *Marks) CancelsOut(xid pg.TransactionID) bool {
+	m := s.Of(xid)
+	if m == nil {
+		return false
+	}
+	isNoUndo := func(undone pg.TransactionID) bool { return s.Of(undone) == nil }
+	onlyTakesBack := m.Whole && !slices.ContainsFunc(m.Undoes, isNoUndo)
+	return onlyTakesBack || s.takenBack(m)
+}
+
 // Of returns the mark of a top-level transaction, or nil.
 func (s *Marks) Of(xid pg.TransactionID) *Mark {
 	if i := slices.IndexFunc(s.All, func(m *Mark) bool { return m.XID == xid }); i >= 0 {

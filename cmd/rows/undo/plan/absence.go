@@ -58,8 +58,13 @@ func (a *absenceCheck) flush(ctx context.Context) error {
 		}
 	}
 	set := a.spooler.Outline.Set
-	// Visits passes on each later write of a deleted row. The first one is its return.
+	undos := a.spooler.history.tracer.Undos
+	// Visits passes on each later write of a deleted row. The first one is its return, unless an undo made that and was
+	// taken back.
 	err := a.tracer.Visits(ctx, set, deletions, func(deletion *rowchange.Change, v rowtrace.Visit) {
+		if undos.CancelsOut(v.XID) {
+			return
+		}
 		if row, first := absent[lastVersion(deletion)]; first && !set.Contains(v.XID) {
 			a.spooler.absenceInterruptedBy[row] = v.XID
 		}
