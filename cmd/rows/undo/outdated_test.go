@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
@@ -37,6 +39,7 @@ func TestOutdatedScripts_Slow(t *testing.T) {
 		"again":    stage.testScriptAfterRowsAreDeletedAgain,
 		"part":     stage.testScriptAfterUndoOfPart,
 		"continue": stage.testStaleUndoContinues,
+		"where":    stage.testStaleUndoOfAnotherCustomer,
 		"together": stage.testConcurrentOrigins,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -208,18 +211,37 @@ func (s stage) testRoleWithoutOrigins() {
 		s.must(err)
 	}
 
+	// This undo relies on a row that is back, and has changes that cancel each other.
+	queued := s.Commit("insert into t values (4, 4)")
+	job := s.Commit("delete from t")
+	s.Commit("insert into t values (1, 10)")
+	s.wantText(s.notesOf(s.plan(undoOptions{}, queued, job), s.connect(asClerk)), "cannot notice it")
+	s.wantRows(originCount, "(0)")
+	s.wantRows("t", "(1,10) (2,20) (3,)")
+
 	older := s.Commit("delete from t")
 	s.Commit("insert into t values (1, 10)")
-	s.must(s.apply(s.plan(undoOptions{TrustKeys: true}, older), s.connect(asClerk)))
-	s.wantRows(originCount, "(0)")
-
-	older = s.Commit("delete from t")
-	s.Commit("insert into t values (1, 10)")
-	relying := s.plan(undoOptions{}, older)
-	s.followHint(s.apply(relying, s.connect(asClerk)), "GRANT")
-	s.must(s.apply(relying, s.connect(asClerk)))
+	script = asClerk + "\n" + s.scriptText(s.plan(undoOptions{}, older))
+	_, err := s.Primary.Psql(s.Context(), recording.Database, script, nil)
+	s.followHint(err, "GRANT")
+	_, err = s.Primary.Psql(s.Context(), recording.Database, script, nil)
+	s.must(err)
 	s.wantRows(originCount, "(1)")
 	s.wantRows("t", "(1,10) (2,20) (3,)")
+}
+
+// notesOf applies a plan that has no conflicts, and returns the notes of its report.
+func (s stage) notesOf(plan *planned, conn *pgconn.PgConn) string {
+	s.Helper()
+	program, err := plan.Prepare(s.Context(), conn)
+	s.must(err)
+	report, err := program.Apply(s.Context(), conn)
+	s.must(err)
+	defer report.Close()
+	if report.ConflictCount > 0 {
+		s.Fatalf("got %d conflicts", report.ConflictCount)
+	}
+	return strings.Join(report.Notes, "\n")
 }
 
 // fillOrigins adds as many origins as a database keeps, of old undos in no table.
@@ -300,6 +322,40 @@ func (s stage) testStaleUndoContinues() {
 
 	s.Commit("delete from other")
 	s.wantError(s.apply(other, s.connect("")), repeated)
+}
+
+// The rows of t are customers, who have all ordered the same product.
+func (s stage) testStaleUndoOfAnotherCustomer() {
+	s.Commit(`create table product (id int primary key); insert into product values (1);
+		create table orders (id int primary key references t, product int references product); insert into orders select id, 1 from t;
+		create table log as select id from t`)
+	accident := s.Commit("delete from orders; delete from product; delete from t; delete from log")
+	only := func(table, where string) *planned {
+		tables := []pgcatalog.RelName{{Relation: table}}
+		return s.plan(undoOptions{Stale: "the history ends", Tables: tables, Where: where, Related: true}, accident)
+	}
+	first, second, third := only("t", "id = 1"), only("t", "id = 2"), only("t", "id = 3")
+	overlapping := only("t", "id < 3")
+	all := only("t", "")
+	firstLog, secondLog := only("log", "id = 1"), only("log", "id = 2")
+
+	const unchecked = "an undo with another --where"
+	s.must(s.apply(first, s.connect("")))
+	s.wantError(s.apply(overlapping, s.connect("")), "may have run already")
+	s.wantText(s.notesOf(second, s.connect("")), unchecked)
+	script := s.scriptText(third)
+	s.wantText(script, unchecked)
+	_, err := s.Primary.Psql(s.Context(), recording.Database, script, nil)
+	s.must(err)
+	s.wantRows("t join orders using (id)", "(1,10,1) (2,20,1) (3,,1)")
+
+	s.Commit("delete from orders; delete from product; delete from t")
+	s.wantError(s.apply(first, s.connect("")), repeated)
+	s.wantError(s.apply(all, s.connect("")), repeated)
+
+	s.must(s.apply(firstLog, s.connect("")))
+	s.Commit("delete from log")
+	s.wantError(s.apply(secondLog, s.connect("")), repeated)
 }
 
 func (s stage) testScriptForDroppedColumn() {

@@ -85,6 +85,9 @@ func (s *step) refuseWrittenCounters() string {
 // may have inserted all of them, and those that are missing may have been deleted on purpose. Without a key, any newer
 // row may be one that returned and was updated.
 //
+// The rows that --related adds to those of --where show nothing of the kind. An undo with another condition may have
+// restored them, as a product that two customers have ordered.
+//
 // For each step, pending tests whether it has rows to insert, and returned whether a newer row t equals a deleted row s.
 func (p *Program) refuseReturned() string {
 	var pending, returned []string
@@ -101,8 +104,11 @@ func (p *Program) refuseReturned() string {
 		}
 		inserts := "EXISTS (SELECT FROM " + s.planned + " WHERE action = 'i')"
 		pending = append(pending, inserts)
-		returned = append(returned, fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s s LEFT JOIN %s t ON %s WHERE s.action = 'i' AND s.selected AND %s)",
-			newer, s.staged, s.dest.fromItem, same, hiddenFromPlanner("t.ctid IS NOT NULL")))
+		mayBeShared := p.where != "" && s.SelectedRows == 0 && s.hasKey()
+		if !mayBeShared {
+			returned = append(returned, fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s s LEFT JOIN %s t ON %s WHERE s.action = 'i' AND s.selected AND %s)",
+				newer, s.staged, s.dest.fromItem, same, hiddenFromPlanner("t.ctid IS NOT NULL")))
+		}
 		if !s.hasKey() && !p.plan.Options.TrustKeys {
 			keyless += failIf(fmt.Sprintf("%s AND (EXISTS (SELECT FROM %s t WHERE %s) OR %s)", inserts, s.dest.fromItem, newer, rewriteHidesNewerRows(side{rootOID: s.dest.oid})),
 				"table "+s.dest.name+" has no key and was written after the history's end, so the undo may have run already",
@@ -111,6 +117,16 @@ func (p *Program) refuseReturned() string {
 	}
 	return failIf(allOf(anyOf(pending...), anyOf(returned...)),
 		"deleted rows have returned after the history's end, so the undo may have run already", undoguard.ExtendHistory) + keyless
+}
+
+// noteOtherConditions notes what an undo with --where cannot know where the history ends early: refuseFillingAgain lets it
+// follow an undo with another condition, whose origin does not tell which rows that has restored.
+func (p *Program) noteOtherConditions() {
+	inserts := func(s *step) bool { return s.isWritten() && s.Has(plan.Insert) }
+	if p.where != "" && slices.ContainsFunc(p.steps, inserts) {
+		p.note("not checked: if an undo with another --where restored some of these rows after the history's end " +
+			"and they were deleted again, they return once more")
+	}
 }
 
 // hasNewerParents tests whether a planned reference, or a restored foreign key, leads from a child c to a parent p that is

@@ -2,6 +2,7 @@ package apply
 
 import (
 	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"slices"
 
@@ -20,16 +21,20 @@ import (
 //	everpage_undo_DATABASE_SERIAL_SELECTION_XID_SCOPE_FILLED
 //
 // DATABASE is an OID. SERIAL counts that database's origins in the order of their commits, which transaction IDs do not
-// follow. SELECTION is a hash of the undone transactions' IDs, and XID is the undo's own 64-bit ID. The others are arrays
-// of OIDs: SCOPE has the tables with changes to revert (plan/scope.go), and FILLED those into which rows were inserted.
-// Both have a dropped table under its old OID, as do all plans from before its return.
+// follow. SELECTION has 12 hexadecimal digits for the undone transactions, and 4 for the condition of --where. XID is the
+// undo's own 64-bit ID. The others are arrays of OIDs: SCOPE has the tables with changes to revert (plan/scope.go), and
+// FILLED those into which rows were inserted. Both have a dropped table under its old OID, as do all plans from before its
+// return.
 //
 // A newer origin stops a run in two cases:
 //
-//   - It is of another selection, and the scopes overlap. Either undo may rely on what the other reverts (reliance.go).
-//   - It is of the same selection, and has filled a table that the run would fill. The missing rows may have been
-//     restored and deleted again. Otherwise an undo can be repeated or continued, since a row that is to be updated or
-//     deleted shows by its xmin whether it has been written.
+//   - It is of other transactions, and the scopes overlap. Either undo may rely on what the other reverts (reliance.go).
+//   - It is of the same transactions, and has filled a table that the run would fill. The missing rows may have been
+//     restored and deleted again. A run with another --where asks for other rows, so it goes on in the tables that have
+//     a key, and notes that doubt.
+//
+// Otherwise an undo can be repeated or continued, since a row that is to be updated or deleted shows by its xmin whether it
+// has been written.
 //
 // A database keeps its newest origins. One summary replaces the others. It has the SERIAL and XID of the newest of them,
 // no run's selection, and all tables, so it stops every run that any of them would have stopped.
@@ -37,6 +42,8 @@ import (
 const (
 	keptOrigins     = 16 // for each database, apart from the summary
 	maxOriginTables = 16 // in SCOPE or FILLED; a name may have 512 bytes
+
+	transactionDigits = 12 // of the 16 in SELECTION
 
 	allTables        = "'{0}'::oid[]"
 	summarySelection = "'0000000000000000'"
@@ -59,14 +66,31 @@ const (
     WHERE part IS NOT NULL) origins (name, serial, selection, xid, scope, filled)`
 )
 
-// noOriginNote is for an undo that goes on without an origin.
-const noOriginNote = "this role may not create replication origins, so undo scripts that were written before this undo cannot notice it; discard them"
+// The notes of an undo that goes on without an origin. The second applies if the history will not have its mark either.
+const (
+	noOriginNote   = "this role may not create replication origins, so undo scripts that were written before this undo cannot notice it; discard them"
+	unrecordedNote = "nor can later undos notice it while the history lacks this server's commits; they may revert changes on which it relies"
+)
 
-// selectionHash returns SELECTION as an SQL literal.
+// selectionHash returns SELECTION as an SQL literal. Without --where, all its digits come from the transactions.
 func (p *Program) selectionHash() string {
 	xids := slices.Sorted(slices.Values(p.plan.Outline.XIDs()))
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d", xids))
-	return fmt.Sprintf("'%x'", sum[:8])
+	digits := hashDigits(fmt.Sprint(xids))
+	if o := p.plan.Options; o.Where != "" {
+		digits = digits[:transactionDigits] + hashDigits(fmt.Sprint(o.Tables, o.Where))[transactionDigits:]
+	}
+	return "'" + digits + "'"
+}
+
+// hashDigits returns a hash of 16 hexadecimal digits.
+func hashDigits(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return hex.EncodeToString(sum[:8])
+}
+
+// hasSameTransactions tests whether a row of origins is of an undo of the same transactions, with any --where.
+func (p *Program) hasSameTransactions() string {
+	return fmt.Sprintf("(left(selection, %d) = left(%s, %[1]d))", transactionDigits, p.selectionHash())
 }
 
 // originIsNewer tests whether a row of origins was committed after the history's end. All transactions below Base had
@@ -89,9 +113,9 @@ func (p *Program) originScope() string {
 
 // tablesWith is an expression for the array of the tables in which a planned row meets a condition, or for allTables if
 // those are too many. It follows findConflicts.
-func (p *Program) tablesWith(condition string) string {
+func (all steps) tablesWith(condition string) string {
 	var tables []string
-	for _, s := range p.steps {
+	for _, s := range all {
 		if s.isWritten() {
 			tables = append(tables, fmt.Sprintf("(SELECT '%d'::oid FROM %s WHERE %s LIMIT 1)", s.Table.OID, s.planned, condition))
 		}
@@ -101,31 +125,38 @@ func (p *Program) tablesWith(condition string) string {
 }
 
 // filledTables is an expression for FILLED.
-func (p *Program) filledTables() string { return p.tablesWith("action = 'i'") }
+func (all steps) filledTables() string { return all.tablesWith("action = 'i'") }
 
 // shareTable tests whether two arrays of tables overlap. Either may be allTables.
 func shareTable(a, b string) string {
 	return fmt.Sprintf("EXISTS (SELECT FROM unnest(%s) a, unnest(%s) b WHERE a = b OR a = 0 OR b = 0)", a, b)
 }
 
-// hasOwnNewerOrigin tests whether an undo of the same selection, in at least the same tables, has left an origin after
+// hasOwnNewerOrigin tests whether an undo of the same transactions, in at least the same tables, has left an origin after
 // the history's end.
 func (p *Program) hasOwnNewerOrigin() string {
-	return fmt.Sprintf("EXISTS (SELECT FROM %s WHERE selection = %s AND (scope @> %s OR scope = %s) AND %s)",
-		origins, p.selectionHash(), p.originScope(), allTables, p.originIsNewer())
+	return fmt.Sprintf("EXISTS (SELECT FROM %s WHERE %s AND (scope @> %s OR scope = %s) AND %s)",
+		origins, p.hasSameTransactions(), p.originScope(), allTables, p.originIsNewer())
 }
 
-// refuseNewerOrigins fails if another selection has been undone in the scope after the history's end. It follows
+// refuseNewerOrigins fails if other transactions have been undone in the scope after the history's end. It follows
 // excludeOtherUndos.
 func (p *Program) refuseNewerOrigins() string {
-	return p.failIfNewerOrigin(allOf("selection <> "+p.selectionHash(), shareTable("scope", p.originScope())),
+	return p.failIfNewerOrigin(allOf("NOT "+p.hasSameTransactions(), shareTable("scope", p.originScope())),
 		"another undo has run since the history was read, and may concern the same rows")
 }
 
-// refuseFillingAgain fails if rows are to be inserted into a table that an undo of the same selection has filled after
-// the history's end. It follows findConflicts, and leaves the database's settings in effect.
+// refuseFillingAgain fails if rows are to be inserted into a table that an undo of the same transactions has filled after
+// the history's end. With --where, it does so only if that undo had the same condition, or the table has no key. It
+// follows findConflicts, and leaves the database's settings in effect.
 func (p *Program) refuseFillingAgain() string {
-	refusal := p.failIfNewerOrigin(allOf("selection = "+p.selectionHash(), shareTable("filled", p.filledTables())),
+	fillsAgain := shareTable("filled", p.steps.filledTables())
+	if p.where != "" {
+		keyless := slices.DeleteFunc(slices.Clone(p.steps), (*step).hasKey)
+		sameCondition := "selection = " + p.selectionHash()
+		fillsAgain = anyOf(allOf(sameCondition, fillsAgain), shareTable("filled", keyless.filledTables()))
+	}
+	refusal := p.failIfNewerOrigin(allOf(p.hasSameTransactions(), fillsAgain),
 		"an undo of these transactions has already inserted rows since the history was read, and the missing ones may have been deleted again")
 	return sqlscript.UseFixedSettings + refusal + sqlscript.UseDatabasePath
 }
@@ -145,11 +176,8 @@ END IF;
 
 // needsOrigin holds unless the run repeats one that has left an origin, and writes no row.
 func (p *Program) needsOrigin() string {
-	return anyOf("NOT "+p.hasOwnNewerOrigin(), p.tablesWith("action IN ('i', 'u', 'd')")+" <> '{}'")
+	return anyOf("NOT "+p.hasOwnNewerOrigin(), p.steps.tablesWith("action IN ('i', 'u', 'd')")+" <> '{}'")
 }
-
-// lacksOrigin tests whether noOriginNote applies.
-func (p *Program) lacksOrigin() string { return allOf("NOT "+mayWriteOrigins, p.needsOrigin()) }
 
 // replaceOrigins creates the undo's origin, and replaces those that are no longer kept with a summary.
 //
@@ -159,7 +187,7 @@ func (p *Program) lacksOrigin() string { return allOf("NOT "+mayWriteOrigins, p.
 func (p *Program) replaceOrigins() string {
 	create := fmt.Sprintf(`everpage_count := (SELECT coalesce(max(serial), 0) + 1 FROM %s);
 PERFORM pg_replication_origin_create(concat_ws('_', %s, everpage_count, %s, pg_current_xact_id(), %s, %s));
-`, origins, originPrefix, p.selectionHash(), p.originScope(), p.filledTables())
+`, origins, originPrefix, p.selectionHash(), p.originScope(), p.steps.filledTables())
 	summarize := fmt.Sprintf(`everpage_count := (SELECT serial FROM %[1]s WHERE selection <> %[3]s ORDER BY serial DESC OFFSET %[5]d LIMIT 1);
 IF everpage_count IS NOT NULL THEN
     everpage_name := (SELECT concat_ws('_', %[2]s, serial, %[3]s, xid, %[4]s, %[4]s) FROM %[1]s WHERE serial = everpage_count);
@@ -170,42 +198,46 @@ END IF;
 	return "SET LOCAL lock_timeout = '2s';\n" + lockAgainstUndos(0) + create + summarize
 }
 
-// leaveOrigin follows the writes, and leaves an origin if the undo needs one. A role that may not do that is refused if
-// the undo leaves something unwritten because of other changes, unless the plan has TrustKeys. Those are selected changes
-// that cancel each other, or later ones, for which the SQL condition relies tests.
-func (p *Program) leaveOrigin(relies string) string {
+// leaveOriginInScript follows the writes, and leaves an origin if the undo needs one.
+//
+// Whoever runs a script may have older ones, and may not see its notices. A role that may not create the origin is
+// therefore refused if the undo leaves something unwritten because of other changes, unless the plan has TrustKeys. Those
+// are selected changes that cancel each other, or later ones. Rows that have come back since the history's end do not
+// count: they may be the work of the script's first run, and a second run must not need more privileges than that did.
+func (p *Program) leaveOriginInScript() string {
 	const message = "the undo relies on other changes, and this role may not create the replication origin that tells older undo scripts so"
-	const hint = "Discard any such script and add --trust-keys, or have a superuser run in this database: " +
+	const hint = "Discard any such script and use --apply, or have a superuser run in this database: " +
 		"GRANT EXECUTE ON FUNCTION " + createOriginFunction + ", " + dropOriginFunction + " TO %I;"
-	required := anyOf(fmt.Sprint(p.plan.HasCanceledChanges), relies)
+	required := anyOf(fmt.Sprint(p.plan.HasCanceledChanges), p.reliesOnHistory())
 	refused := allOf(required, fmt.Sprint(!p.plan.Options.TrustKeys))
 	return fmt.Sprintf(`IF %s THEN
 IF %s THEN
 %sELSIF %s THEN
     RAISE USING MESSAGE = %s, HINT = format(%s, current_user);
+ELSE
+    RAISE NOTICE USING MESSAGE = %s;
 END IF;
 END IF;
-`, p.needsOrigin(), mayWriteOrigins, p.replaceOrigins(), refused, session.Literal(message), session.Literal(hint))
+`, p.needsOrigin(), mayWriteOrigins, p.replaceOrigins(), refused, session.Literal(message), session.Literal(hint), session.Literal(noOriginNote))
 }
 
-// leaveOriginInScript is leaveOrigin for a script. Rows that have come back since the history's end may be the work of
-// its own first run, and a second run must not need more privileges than that did.
-func (p *Program) leaveOriginInScript() string {
-	return p.leaveOrigin(p.reliesOnHistory()) +
-		"IF " + p.lacksOrigin() + " THEN\n    RAISE NOTICE USING MESSAGE = " + session.Literal(noOriginNote) + ";\nEND IF;\n"
-}
-
-// leaveOriginInRun is leaveOrigin for a run that is about to commit.
+// leaveOriginInRun precedes the commit of a run, and leaves an origin if the undo needs one. If the role may not create
+// it, the report says so.
 func (p *Program) leaveOriginInRun(db database, r *report.Report) error {
-	if err := db.exec(block(p.leaveOrigin(p.relies()))); err != nil {
+	needed, err := db.holds(p.needsOrigin())
+	if err != nil || !needed {
 		return err
 	}
-	lacking, err := db.holds(p.lacksOrigin())
+	permitted, err := db.holds(mayWriteOrigins)
 	if err != nil {
 		return err
 	}
-	if lacking {
-		r.Notes = append(r.Notes, noOriginNote)
+	if permitted {
+		return db.exec(block(p.replaceOrigins()))
+	}
+	r.Notes = append(r.Notes, noOriginNote)
+	if !p.historyFollowsDestination() {
+		r.Notes = append(r.Notes, unrecordedNote)
 	}
 	return nil
 }

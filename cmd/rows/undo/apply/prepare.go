@@ -90,6 +90,9 @@ func Prepare(ctx context.Context, conn *pgconn.PgConn, from *plan.Plan, options 
 	if err := db.exec("ROLLBACK"); err != nil {
 		return nil, err
 	}
+	if p.historyIsStale() {
+		p.noteOtherConditions()
+	}
 	if err := p.noteStaleViews(ctx, views); err != nil {
 		return nil, err
 	}

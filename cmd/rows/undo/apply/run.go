@@ -128,6 +128,7 @@ func (p *Program) execute(db database, r *report.Report, why purpose) error {
 			}
 			if !accounted {
 				doubts = p.refuseUnaccountedWrites
+				p.noteOtherConditions()
 			}
 		}
 		// Forget what earlier attempts found.

@@ -72,6 +72,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 	if p.options.Merge {
 		write += p.announce("NOTICE", mergedRows, "rows that are merged with later changes", details)
 	}
+	p.noteOtherConditions()
 	for _, note := range p.newReport().Notes {
 		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
 	}
