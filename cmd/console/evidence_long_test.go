@@ -89,7 +89,7 @@ func TestConsoleShowsTheEvidence(t *testing.T) {
 	defer stop()
 	b := openBrowser(t)
 	b.do(chromedp.Navigate(link), chromedp.WaitVisible(".verdict"))
-	for _, step := range []func(*testing.T, *browser, *incident){narrowing, rowToSeries, deletingChoice, duplicateWarning, oddKey} {
+	for _, step := range []func(*testing.T, *browser, *incident){narrowing, rowToSeries, deletingChoice, equalRows, oddKey} {
 		in.nextHour(t)
 		in.catchUp(t)
 		b.visit("branches") // so that no step reads the result of the one before
@@ -171,8 +171,8 @@ func deletingChoice(t *testing.T, b *browser, in *incident) {
 	in.want(t, "select count(*), (select count(*) from archive) from orders", "1201", "0")
 }
 
-// Both the view and the rehearsal warn if rows would return to a table that has them again.
-func duplicateWarning(t *testing.T, b *browser, in *incident) {
+// Rows are in conflict if they would return to a table without a key that has them again.
+func equalRows(t *testing.T, b *browser, in *incident) {
 	in.primary.MustSQL(t, "shop", "create table visits as select generate_series(1, 60) n")
 	in.nextHour(t)
 	in.primary.MustSQL(t, "shop", "truncate visits")
@@ -181,10 +181,10 @@ func duplicateWarning(t *testing.T, b *browser, in *incident) {
 	in.catchUp(t)
 	b.visit("accidents")
 	b.do(chromedp.Click(b.candidate("visits") + " h3 a"))
-	b.shows(".summary", "Warning:", "40 ")
+	b.shows(".summary", "visits")
 	b.do(chromedp.Click(".undo"))
-	b.shows(".outcome", "Warning:", "40 ")
-	b.picture("evidence-warning")
+	b.shows(".outcome", "wrote an equal row", "40 ")
+	b.picture("evidence-equal-rows")
 }
 
 // What the user types stays text in the page, and in the command that the page shows.

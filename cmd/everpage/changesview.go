@@ -97,7 +97,6 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 		defer stop()
 		query := neteffect.Query{
 			Source: source, Set: set, Filter: rowchange.Filter{Tables: plan.Qualify(ctx, source, set, tables), Progress: progress},
-			Undoable: incident.State == changelist.Open && incident.Command != "", Now: advisor.Now,
 		}
 		report, effect, err := query.Run(ctx, w.WriteChange)
 		finish = func() error {
@@ -109,7 +108,6 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 		if err != nil {
 			return relation.WithCode(err)
 		}
-		effect.CommandFlags = advisor.Flags
 		return around.addTo(w, report)
 	})
 	if err == nil {

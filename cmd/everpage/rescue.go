@@ -449,6 +449,7 @@ func printRescued(w io.Writer, v rescued, appended bool) {
 	if v.LargeObjects > 0 {
 		fmt.Fprintf(w, "the rows refer to %d large objects, which are created if the destination lacks them\n", v.LargeObjects)
 	}
+	printPrefixed(w, "WARNING:", v.Warnings)
 	printPrefixed(w, "note:", v.Notes)
 	if !appended { // an existing table has a definition of its own
 		printPrefixed(w, "the copy requires", v.Needs)

@@ -36,7 +36,7 @@ leaves out single rows, and the objects that cannot be restored; it may undo a t
 part.
 
 The history cannot show changes to unlogged and foreign tables: if the database has any, the undo
-warns that it may be incomplete.
+says that it may be incomplete.
 
 ` + momentHelp,
 		Example: `  # Rehearse, then apply

@@ -54,7 +54,6 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	if err != nil {
 		return err
 	}
-	u.running.CommandFlags = u.inherited(cmd, g)
 	u.running.Stale = targets.Staleness()
 
 	var into *undoDestination

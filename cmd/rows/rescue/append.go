@@ -57,7 +57,7 @@ func (a *appender) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	needsConversion := len(a.retyped())+len(a.unconvertible) > 0
+	needsConversion := len(a.retyped())+len(a.unconvertible)+len(a.unconfirmed) > 0
 	copyable := !a.defersInsert() && !needsConversion
 	indexCoversAllRows := slices.Contains(a.uniqueIndexConditions, "true")
 	hasChildren := len(a.today.inheritanceChildren) > 0
@@ -89,6 +89,9 @@ func (a *appender) run(ctx context.Context) error {
 	}
 	a.noteAdded()
 	if err := a.keepMissing(ctx, merge, foreignKeys); err != nil {
+		return err
+	}
+	if err := a.warnOfUnconfirmed(ctx); err != nil {
 		return err
 	}
 	if a.defersInsert() {

@@ -34,6 +34,7 @@ type layout struct {
 	targetColumns []column   // the target's definitions of the source's columns, in the source's order
 	addedValues   []transfer // the newer columns for which it is known what the existing rows got
 	unconvertible []misfit
+	unconfirmed   []misfit // they are written with a warning, since the other rows agree with a cast
 
 	historyShowsAllWrites  bool            // the history is complete, and ends with the target's files
 	historyShowsMigrations map[string]bool // the names of the target's columns whose migrations the history shows
@@ -117,6 +118,9 @@ func (a *appender) applyMigrations(ctx context.Context) error {
 		}
 		for _, doubt := range m.Doubts {
 			a.unconvertible = append(a.unconvertible, misfit{doubt.Condition(today.quoted()), doubt.Reason})
+		}
+		for _, doubt := range m.Unconfirmed {
+			a.unconfirmed = append(a.unconfirmed, misfit{doubt.Condition(today.quoted()), doubt.Reason})
 		}
 	}
 	return nil
@@ -244,6 +248,35 @@ func (a *appender) removeUnconvertible(ctx context.Context) error {
 		if err := a.failOrSkip(rows, "cannot be converted for "+a.target()+": "+m.reason); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// unconfirmedQuery takes the text that names a staged row s, the table of staged rows, and a condition. It returns the
+// first three rows that meet the condition, each with the number of all.
+const unconfirmedQuery = "SELECT pg_catalog.left(%s, 60), pg_catalog.count(*) OVER () FROM %s s WHERE %s ORDER BY s.ctid LIMIT 3"
+
+// warnOfUnconfirmed warns of the staged rows with values that a migration may have treated differently.
+func (a *appender) warnOfUnconfirmed(ctx context.Context) error {
+	identifying := a.key
+	if len(identifying) == 0 {
+		identifying = a.targetColumns
+	}
+	name := "pg_catalog.concat(ROW(" + fields("s", identifying) + "))"
+	for _, m := range a.unconfirmed {
+		rows, err := a.query(ctx, fmt.Sprintf(unconfirmedQuery, name, staged, m.condition))
+		if err != nil {
+			return err
+		}
+		if len(rows) == 0 {
+			continue
+		}
+		var names []string
+		for _, row := range rows {
+			names = append(names, row[0])
+		}
+		a.result.Warnings = append(a.result.Warnings, fmt.Sprintf("%s rescued rows get old values with only a cast, among them %s: %s; "+
+			"if it did more than a cast, repeat that for these rows", rows[0][1], strings.Join(names, ", "), m.reason))
 	}
 	return nil
 }

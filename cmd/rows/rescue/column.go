@@ -187,6 +187,9 @@ func (c *columnRestorer) followColumns(ctx context.Context) error {
 		if len(m.Doubts) > 0 {
 			reason = m.Doubts[0].Reason
 		}
+		for _, doubt := range m.Unconfirmed {
+			c.note(fmt.Sprintf("transaction %d rewrote or replaced column %s; old values are only cast", doubt.Commit.XID, m.Today))
+		}
 		c.followed = append(c.followed, m.Today)
 		c.doubts = append(c.doubts, reason)
 	}

@@ -98,7 +98,7 @@ func TestLaterChanges_Slow(t *testing.T) {
 			if strings.HasPrefix(c.name, "kept") {
 				b.history.target.LSN = 1
 			}
-			_, err := b.Into(t.Context(), from, to)
+			result, err := b.Into(t.Context(), from, to)
 			if c.refusal != "" {
 				if !strings.Contains(fmt.Sprint(err), c.refusal) {
 					t.Errorf("the error is %v, want %q", err, c.refusal)
@@ -106,6 +106,10 @@ func TestLaterChanges_Slow(t *testing.T) {
 				return
 			}
 			succeed(t, err)
+			// No other row had the value of row 3.
+			if warned := strings.Contains(fmt.Sprint(result.Warnings), "among them (3):"); warned != strings.HasSuffix(c.name, "widened") {
+				t.Errorf("the warnings are %q", result.Warnings)
+			}
 			got := r.Primary.MustSQL(t, recording.Database, path+"select string_agg(a::text, ' ' order by a) from a")[0][0]
 			if got != c.want {
 				t.Errorf("got %s, want %s", got, c.want)

@@ -41,6 +41,8 @@ type Result struct {
 	UsedBy []string `json:"used_by"` // views and foreign keys that referred to the original
 	Notes  []string `json:"notes"`
 
+	Warnings []string `json:"warnings,omitempty"` // of appended rows that may be wrong
+
 	// Tables has a result for each table, if several or definitions were asked for. The counts above are then totals, and
 	// Table and As are empty unless a single table was named.
 	Tables []Result `json:"tables,omitempty"`
@@ -63,7 +65,7 @@ func (r *Result) add(table Result) {
 // convert replaces all texts. Afterwards no list of texts is nil.
 func (r *Result) convert(display func(string) string) {
 	r.Table, r.As = display(r.Table), display(r.As)
-	lists := []*[]string{&r.Needs, &r.Lacks, &r.UsedBy, &r.Notes, &r.Created, &r.Existing, &r.Columns}
+	lists := []*[]string{&r.Needs, &r.Lacks, &r.UsedBy, &r.Notes, &r.Warnings, &r.Created, &r.Existing, &r.Columns}
 	if r.AddedSince != nil {
 		lists = append(lists, &r.AddedSince.Keys, &r.DeletedSince.Keys)
 	}

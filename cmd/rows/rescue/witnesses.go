@@ -192,9 +192,10 @@ const categoriesQuery = `
 	FROM %[2]s s WHERE %[3]s`
 
 // checkCategories fails if a column such as a status has another type, and a missing row has a value that no witness
-// had. A migration converts such a column value by value, so each witness confirms only its own.
+// had. A migration converts such a column value by value, so each witness confirms only its own. In any other column
+// that has another type, such a value is unconfirmed.
 func (a *appender) checkCategories(ctx context.Context, old, today column) error {
-	if old.typ == today.typ || conversion.Widens(old.typeOID, today.typeOID) {
+	if old.typ == today.typ {
 		return nil
 	}
 	found, err := a.query(ctx, fmt.Sprintf(categoriesQuery, printed("s."+today.quoted()), staged, a.isWitness()))
@@ -208,9 +209,15 @@ func (a *appender) checkCategories(ctx context.Context, old, today column) error
 	if witnesses == 0 || confirmed == all { // checkConversions judges a table without witnesses
 		return nil
 	}
-	if old.enumOrBoolean || today.enumOrBoolean || conversion.FewValues(confirmed, witnesses) {
+	categorical := old.enumOrBoolean || today.enumOrBoolean || conversion.FewValues(confirmed, witnesses)
+	if categorical && !conversion.Widens(old.typeOID, today.typeOID) {
 		return a.cannotConvert(today, "some of their values occur in no remaining row")
 	}
+	value := printed("s." + today.quoted())
+	a.unconfirmed = append(a.unconfirmed, misfit{
+		condition: fmt.Sprintf("%s IS NOT NULL AND NOT EXISTS (SELECT FROM %s t WHERE %s = %[1]s)", value, a.today.fromItem(), printed("t."+today.quoted())),
+		reason:    "a migration gave column " + today.quoted() + " another type, and no row shows how it converted such a value",
+	})
 	return nil
 }
 

@@ -189,7 +189,7 @@ func TestWrittenSincePlan_Slow(t *testing.T) {
 
 	script = s.script(s.plan(undoOptions{}, s.Commit("delete from log")))
 	s.must(script())
-	s.wantError(script(), "may have run already")
+	s.wantError(script(), "wrote an equal row")
 
 	plan = s.plan(undoOptions{}, s.Commit("delete from t where id = 1"))
 	s.Commit("alter table t alter id type int using id + 10")

@@ -15,7 +15,7 @@ func viewEffect(t *testing.T, r *recording.Recording, now recording.Commit, xids
 	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	set, err := source.Select(t.Context(), rowchange.Selection{Branch: now.Branch, XIDs: xids})
 	succeed(t, err)
-	query := neteffect.Query{Source: source, Set: set, Undoable: true, Now: now.Position}
+	query := neteffect.Query{Source: source, Set: set}
 	report, effect, err := query.Run(t.Context(), func(rowchange.Change) error { return nil })
 	succeed(t, err)
 	var text strings.Builder
@@ -49,14 +49,13 @@ func TestNetEffect_Slow(t *testing.T) {
 	accident := r.Commit(`update t set n = 0, note = case when id > 2 then null else note end; alter table people drop phone;
 		delete from log; truncate apart; insert into log values (4)`)
 	now := r.Commit("delete from t where id = 1; update t set n = n + 7 where id = 2; insert into log values (1), (2), (2); insert into apart values (null)")
-	const duplicates = "public.log has no key, and already contains 2 rows equal"
-	wantEffect(t, viewEffect(t, r, now, accident.XID), 1, duplicates, "changes n (5 rows), note (3 rows)", "update  id=3  n: 100 -> 0, note: '' -> NULL",
-		"phone (dropped, 1 row)", `id=2  phone: '5\n5' -> (dropped)`, "delete  n=1, at='2020-01-01 00:00:00+00'", "insert  n=4", "everpage changes postgres.public.log")
+	wantEffect(t, viewEffect(t, r, now, accident.XID), 0, "changes n (5 rows), note (3 rows)", "update  id=3  n: 100 -> 0, note: '' -> NULL",
+		"phone (dropped, 1 row)", `id=2  phone: '5\n5' -> (dropped)`, "delete  n=1, at='2020-01-01 00:00:00+00'", "insert  n=4")
 
 	// The undo shows what it writes: nothing of the row in conflict, and the sum for the counter.
 	r.Commit("update t set n = n + 1 where id > 3")
 	_, text := applyUndo(t, r, undoOptions{SkipConflicts: true, Merge: true, AddBack: []string{"t.n"}}, accident.XID)
-	wantEffect(t, text, 1, duplicates, "changes n (4 rows), note (3 rows)", "id=2  n: 7 -> 107\n", "id=3  n: 0 -> 100, note: NULL -> ''",
+	wantEffect(t, text, 1, "WARNING: --add-back", "changes n (4 rows), note (3 rows)", "id=2  n: 7 -> 107\n", "id=3  n: 0 -> 100, note: NULL -> ''",
 		`id=2  phone: (added) -> '5\n5'`, "insert  n=1", "delete  n=4")
 
 	job := r.Commit("update topics set topic = 'old'")
@@ -64,7 +63,7 @@ func TestNetEffect_Slow(t *testing.T) {
 	const small = "far smaller than the writes: 49 of 50 written rows"
 	wantEffect(t, viewEffect(t, r, cleared, job.XID, cleared.XID), 1, small)
 	_, text = applyUndo(t, r, undoOptions{}, job.XID, cleared.XID)
-	wantEffect(t, text, 1, small, "id=1  topic: 'new' -> NULL")
+	wantEffect(t, text, 0, "note: the net effect is "+small, "id=1  topic: 'new' -> NULL")
 }
 
 // The suggested undo reverts the renames of a rollback, but not the definitions of a migration that destroyed data.

@@ -90,7 +90,7 @@ func (s stage) testRefund() {
 	u.Planning.AddBack = []string{"t.n"}
 	u.Running.Merge = true
 	u.Running.SkipConflicts = true
-	s.wantText(fmt.Sprint(u.run().Omissions()), "--add-back builds on later changes of public.t.n in 1 row", "id=1 (90 -> 100")
+	s.wantText(fmt.Sprint(u.run().Warnings()), "--add-back builds on later changes of public.t.n in 1 row", "id=1 (90 -> 100")
 	s.wantRows("t", "(1,110) (2,195) (3,50) (4,60)")
 }
 

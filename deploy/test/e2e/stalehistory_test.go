@@ -108,7 +108,7 @@ func TestUndoFromDetachedHistory_Slow(t *testing.T) {
 	}
 	refused(t, n, 1, []string{"nor its pages"}, "undo", keyless, "--clones", home, "--into", copied.URI("postgres"), "--apply", "--timeout", "5s")
 	undo(keyless, 0, "note: no primary is attached, so the result may lack commits after")
-	undo(keyless, 1, "may have run already", "--trust-keys")
+	undo(keyless, 7, "wrote an equal row", "--trust-keys")
 	s.wantRows("log", "(1,10,0) (2,20,0)")
 	s.commit("update log set w = 1")
 	undo(keyless, 1, "If it has not run, add --trust-keys")

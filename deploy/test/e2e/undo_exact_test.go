@@ -62,23 +62,23 @@ create unlogged table rest partition of split default; insert into t values (1);
 	s.refused(s.commit("update split set id = 2"), "rows may have moved to or from partition public.rest", s.into()...)
 	s.refused(s.commit("insert into cache values (0)"), "public.cache are not known", s.into()...)
 
-	const warning = "the undo may be incomplete: the history cannot show changes to these tables, so any are not undone: public.cache (it is unlogged), public.rest"
+	const omission = "the undo may be incomplete: the history cannot show changes to these tables, so any are not undone: public.cache (it is unlogged), public.rest"
 	xid := s.commit("delete from t; insert into cache values (1)")
 	file := s.TempDir() + "/undo.sql"
 	r := s.node.Run(s.Context(), s.args(xid, "--file", file)...)
-	if _, rest, _ := strings.Cut(r.Stdout, "\n"); r.Code != 0 || !strings.HasPrefix(rest, "WARNING: "+warning) || strings.Contains(rest, "note:") {
+	if _, rest, _ := strings.Cut(r.Stdout, "\n"); r.Code != 0 || !strings.HasPrefix(rest, "note: "+omission) || strings.Count(rest, "note:") > 1 {
 		s.Errorf("exit code %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	out, err := s.primary.Client(s.Context(), "psql", "-X", "-f", file, "-c", "select 1/0", s.database) // an error has psql's messages
-	if !strings.Contains(fmt.Sprint(err), "WARNING: the undo may be incomplete") || out != "Undid transaction "+xid+".\n" {
+	if !strings.Contains(fmt.Sprint(err), "NOTICE: the undo may be incomplete") || out != "Undid transaction "+xid+".\n" {
 		s.Errorf("the script printed %s: %v", out, err)
 	}
 	s.wantRows("t", "(1)")
 
-	// That the row is back does not silence the warning.
+	// That the row is back does not silence the note.
 	for _, format := range []string{"json", "csv"} {
 		r := s.node.Run(s.Context(), s.args(xid, s.into("--skip-conflicts", "-o", format)...)...)
-		if r.Code != 0 || !strings.Contains(r.Stderr, "WARNING: "+warning) || format == "json" && !strings.Contains(r.Stdout, `"table": "public.cache"`) {
+		if r.Code != 0 || !strings.Contains(r.Stderr, "note: "+omission) || format == "json" && !strings.Contains(r.Stdout, `"table": "public.cache"`) {
 			s.Errorf("%s: exit code %d\n%s%s", format, r.Code, r.Stdout, r.Stderr)
 		}
 	}

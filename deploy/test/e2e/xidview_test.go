@@ -3,6 +3,7 @@ package e2e
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"regexp"
@@ -64,13 +65,11 @@ func TestRemarksOnXID_Slow(t *testing.T) {
 				t.Errorf("want the lost delete, without a note on the ID:\n%s", out)
 			}
 		})
-		t.Run(command+" with duplicates", func(t *testing.T) {
-			out := follow(t, run(t, command, "--xid", reused, "--branch", "1"), "makes duplicates")
-			if !strings.Contains(out, " "+refill+" ") {
-				t.Errorf("transaction %s is not listed:\n%s", refill, out)
-			}
-		})
 	}
+	t.Run("equal row in the lost lineage", func(t *testing.T) {
+		r := n.Run(t.Context(), slices.Concat([]string{"undo", "--xid", reused, "--branch", "1"}, common)...)
+		wantText(t, fmt.Sprint(r.Stdout, "exit code ", r.Code), "wrote an equal row (transaction "+refill+")", "exit code 7")
+	})
 	t.Run("shared ID", func(t *testing.T) {
 		if out := run(t, "changes", "--xid", shared); strings.Contains(out, "lineage") {
 			t.Errorf("a commit before the fork has a note:\n%s", out)

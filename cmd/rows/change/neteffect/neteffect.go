@@ -1,19 +1,16 @@
 // Package neteffect sums up what selected transactions did, for the view of "everpage changes". It fills a rowout.Effect
 // while their net changes stream past, so its memory does not grow with their number.
 //
-// Two parts of the effect are not in those changes, and are read separately: the values of dropped columns (dropped.go),
-// and the rows that a table without a key contains today (duplicates.go). If that fails, the report gets a note.
+// The values of dropped columns are not in those changes, and are read separately (dropped.go). If that fails, the report
+// gets a note.
 package neteffect
 
 import (
 	"context"
 	"slices"
 
-	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
-	"everpage/cmd/rows/read/stored"
-	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
@@ -22,10 +19,6 @@ type Query struct {
 	Source *rowchange.Source
 	Set    *rowchange.Set
 	Filter rowchange.Filter
-
-	// Undoable says that an undo would bring all deleted rows back. Only then are they compared with the rows at Now.
-	Undoable bool
-	Now      pageapi.Position
 }
 
 // summary is the state of one Run.
@@ -34,9 +27,6 @@ type summary struct {
 	effect rowout.Effect
 	notes  []string
 	tables map[tableID]*table
-
-	clones  stored.Clones // at most the one at Now
-	keyless *keylessTable // the table whose changes are passing, or nil if it is not compared
 }
 
 type tableID struct{ database, oid pg.Oid }
@@ -54,23 +44,23 @@ type columnID struct {
 }
 
 // Run is Source.NetChanges, but also returns the effect.
-func (q Query) Run(ctx context.Context, fn func(rowchange.Change) error) (_ *rowchange.Report, _ *rowout.Effect, err error) {
-	s := &summary{Query: q, tables: map[tableID]*table{}, clones: stored.Clones{Clone: q.Source.Clone, Branch: q.Now.Branch}}
-	defer func() { err = session.JoinClose(err, s.clones.Close()) }()
+func (q Query) Run(ctx context.Context, fn func(rowchange.Change) error) (*rowchange.Report, *rowout.Effect, error) {
+	s := &summary{Query: q, tables: map[tableID]*table{}}
 	report, err := q.Source.NetChanges(ctx, q.Set, q.Filter, func(c rowchange.Change) error {
 		t := s.tableOf(&c)
 		t.add(&c)
 		s.effect.Changed++
-		s.compare(ctx, t, &c)
 		return fn(c)
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	s.finishComparison()
 	s.addDroppedValues(ctx, report.Events)
 	s.effect.Unchanged = report.Unchanged
 	s.effect.SeveralTransactions = len(q.Set.Transactions) > 1
+	if warning := s.effect.SmallerThanWrites(); warning != "" {
+		s.effect.Warnings = []string{warning}
+	}
 	report.Notes = append(report.Notes, s.notes...)
 	return report, &s.effect, ctx.Err()
 }

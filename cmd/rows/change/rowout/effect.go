@@ -7,9 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-
-	"everpage/cmd/internal/hint"
-	"everpage/pageapi/pgcatalog"
 )
 
 // This file defines and prints a net effect: what some writes amount to, in a few lines for each table. The view of
@@ -32,13 +29,12 @@ const (
 
 // Effect is the net effect of some writes. Its texts are in the encodings of their databases until Decode has run.
 type Effect struct {
-	Tables []*TableEffect
+	Tables   []*TableEffect
+	Warnings []string // sentences, which Decode leaves alone
 
 	// Of the rows that the selected transactions wrote, Changed have a net change, and Unchanged end as they began.
 	Changed, Unchanged  int64
 	SeveralTransactions bool
-
-	CommandFlags string // by which a suggested command reaches the same history, each after a space
 }
 
 // TableEffect is the effect on one table, with its partitions.
@@ -47,7 +43,7 @@ type TableEffect struct {
 	Table    string         `json:"table"`
 	Columns  []ColumnEffect `json:"columns"` // those that updates change, or that are dropped
 	Examples []Example      `json:"examples"`
-	// EqualRows counts the rows that an undo inserts although the table, which has no key, contains equal ones.
+	// EqualRows counts the rows that an undo does not insert, because the table has no key and has got equal ones since.
 	EqualRows int64 `json:"equal_rows"`
 
 	Rows     int64  `json:"-"` // that change
@@ -69,26 +65,18 @@ func (e *Effect) AddTable(database, table, encoding string) *TableEffect {
 	return t
 }
 
-// Warnings returns a sentence for each sign that the undo may not be what the user wants.
-func (e Effect) Warnings() []string {
-	warnings := []string{}
-	if e.Unchanged >= max(minUnchanged, unchangedPerChanged*e.Changed) {
-		text := fmt.Sprintf("the net effect is far smaller than the writes: %d of %d written rows end as they began, so an undo leaves them as they are",
-			e.Unchanged, e.Unchanged+e.Changed)
-		if e.SeveralTransactions {
-			text += "; if one transaction destroyed the work of the others, select only that one"
-		}
-		warnings = append(warnings, text)
+// SmallerThanWrites returns a sentence if most written rows end as they began, which suggests a wrong selection, and
+// otherwise "".
+func (e Effect) SmallerThanWrites() string {
+	if e.Unchanged < max(minUnchanged, unchangedPerChanged*e.Changed) {
+		return ""
 	}
-	for _, t := range e.Tables {
-		if t.EqualRows > 0 {
-			name := pgcatalog.RelName{Relation: t.Database}.String() + "." + t.Table
-			warnings = append(warnings, fmt.Sprintf("%s has no key, and already contains %s equal to those that return, so the undo makes duplicates; "+
-				"the transactions that inserted them can be selected too, and are listed by: everpage changes %s%s",
-				t.Table, countRows(t.EqualRows), hint.QuoteName(name), e.CommandFlags))
-		}
+	text := fmt.Sprintf("the net effect is far smaller than the writes: %d of %d written rows end as they began, so an undo leaves them as they are",
+		e.Unchanged, e.Unchanged+e.Changed)
+	if e.SeveralTransactions {
+		text += "; if one transaction destroyed the work of the others, select only that one"
 	}
-	return warnings
+	return text
 }
 
 // MarshalJSON implements json.Marshaler.
@@ -97,7 +85,7 @@ func (e Effect) MarshalJSON() ([]byte, error) {
 		Tables    []*TableEffect `json:"tables"`
 		Unchanged int64          `json:"unchanged_rows"`
 		Warnings  []string       `json:"warnings"`
-	}{append([]*TableEffect{}, e.Tables...), e.Unchanged, e.Warnings()})
+	}{append([]*TableEffect{}, e.Tables...), e.Unchanged, append([]string{}, e.Warnings...)})
 }
 
 // Decode converts all texts to UTF-8.
@@ -158,7 +146,7 @@ func (e Effect) printColumns(w io.Writer) {
 
 // PrintWarnings writes a line for each of Warnings.
 func (e Effect) PrintWarnings(w io.Writer) {
-	for _, warning := range e.Warnings() {
+	for _, warning := range e.Warnings {
 		fmt.Fprintln(w, "WARNING:", Escape(warning))
 	}
 }

@@ -41,8 +41,8 @@ func TestExamplesCoverEachKind(t *testing.T) {
 }
 
 func TestWarningOfSmallEffect(t *testing.T) {
-	for rows, want := range map[[2]int64]int{{0, 0}: 0, {0, 9}: 0, {0, 10}: 1, {500, 500}: 0, {500, 11500}: 1} {
-		if got := (Effect{Changed: rows[0], Unchanged: rows[1]}).Warnings(); len(got) != want {
+	for rows, want := range map[[2]int64]bool{{0, 0}: false, {0, 9}: false, {0, 10}: true, {500, 500}: false, {500, 11500}: true} {
+		if got := (Effect{Changed: rows[0], Unchanged: rows[1]}).SmallerThanWrites(); (got != "") != want {
 			t.Errorf("changed and unchanged rows %v: %q", rows, got)
 		}
 	}

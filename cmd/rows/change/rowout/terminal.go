@@ -127,7 +127,7 @@ func (f *terminalFormat) finish(r report) error {
 		fmt.Fprintln(f.out, "No rows changed.")
 	}
 	f.printRows(r)
-	if len(r.Events)+len(r.Notes)+len(r.Unreadable)+len(r.effect().Warnings()) > 0 {
+	if len(r.Events)+len(r.Notes)+len(r.Unreadable)+len(r.effect().Warnings) > 0 {
 		fmt.Fprintln(f.out)
 	}
 	printRemarks(f.out, r.Summary)

@@ -1,4 +1,5 @@
-// Package replication keeps returning rows from the subscribers that have them already.
+// Package replication keeps returning rows from the subscribers that have them already, and finds the tables that
+// subscriptions feed.
 //
 // Logical replication carries no DDL. A subscriber keeps the rows of a table that the publisher drops, and lacks a table
 // that the publisher creates. So the rows that fill a restored or new table must not be published: they would arrive
@@ -22,6 +23,11 @@ const mayPublish = `(pg_catalog.current_setting('wal_level') = 'logical' OR pg_c
 const PublishedItem = `(SELECT p.oid, pubname, leaf FROM pg_publication p, pg_get_publication_tables(pubname::text) t,
         LATERAL (SELECT t.relid UNION SELECT relid::oid FROM pg_partition_tree(t.relid)) l (leaf)
     WHERE ` + mayPublish + `) published (publication, name, leaf)`
+
+// SubscribedQuery lists the OIDs of the tables that subscriptions feed, each with a subscription's quoted name. A partition
+// counts as the root of its tree. Disabled subscriptions are included, since they may be enabled again.
+const SubscribedQuery = `SELECT DISTINCT coalesce(pg_partition_root(srrelid)::oid, srrelid), quote_ident(subname)
+    FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid ORDER BY 1, 2`
 
 // FamilyOf is a query for the OIDs of a table and its partitions. table is an expression of type regclass.
 func FamilyOf(table string) string {

@@ -68,6 +68,7 @@ type migration struct {
 	setup, first, second, third string // by default, t has a key and three rows
 	want                        string // as summarize prints it
 	note                        string // a part of the note that it must cause
+	unconfirmed                 string // unless empty, the column with unconfirmed values, and the values that are confirmed
 	silent                      bool   // it must cause no note
 }
 
@@ -93,6 +94,16 @@ func summarize(mappings []conversion.Mapping) string {
 			parts = append(parts, m.Today+"=NULL")
 		default:
 			parts = append(parts, fmt.Sprintf("%s=%s", m.Today, m.Initial.Value))
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+func summarizeUnconfirmed(mappings []conversion.Mapping) string {
+	var parts []string
+	for _, m := range mappings {
+		for _, doubt := range m.Unconfirmed {
+			parts = append(parts, m.Today+": "+strings.Join(doubt.Spares, " "))
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -168,13 +179,15 @@ var withClones = map[string]migration{
 	"added_wider": {first: "alter table t add w int default 7", second: "alter table t alter w type numeric(3, 1)", want: "w=7.0"},
 	"added_using": {first: "alter table t add w int default 7", second: "alter table t alter w type int using w * 2", want: "converted w"},
 
-	"added_again":  {first: "alter table t drop v, add v bigint default 0"},
-	"column_copy":  {first: "alter table t add w bigint; update t set w = v", second: "alter table t drop v; alter table t rename w to v"},
+	"added_again": {first: "alter table t drop v, add v bigint default 0"},
+	"column_copy": {
+		first: "alter table t add w bigint; update t set w = v", second: "alter table t drop v; alter table t rename w to v", unconfirmed: "v: 10 20",
+	},
 	"column_cents": {first: "alter table t add w int; update t set w = v * 100; alter table t drop v", second: "alter table t rename w to v", want: "replaced v"},
 	"table_copy":   {first: "create table n as select v::bigint, id, null::int w from t" + swap, want: "w=NULL"},
 	"table_cents":  {first: "create table n as select id, v * 100 v, v w from t", second: swap, want: "replaced v, added w"},
 
-	"confirmed":       {first: "alter table t alter v type bigint", note: `column "v" of table "confirmed"."t"`},
+	"confirmed":       {first: "alter table t alter v type bigint", unconfirmed: "v: 10 20"},
 	"needless":        {first: "alter table t alter v type int using abs(v)", want: "rewrote v, not NULL"},
 	"zeros_renamed":   {setup: zeros, first: cents + "; alter table t rename v to w", want: "rewrote w, not 0"},
 	"zeros_copied":    {setup: zeros, first: "create table n as select id, v * 100 v from t" + swap, want: "rewrote v, not NULL, not 0"},
@@ -260,6 +273,9 @@ func checkMigrations(t *testing.T, major int) {
 			mappings, err := reader.Map(t.Context(), oids[recording.Database], oids[name])
 			if !strings.Contains(fmt.Sprint(reader.Notes), m.note) || (m.silent && len(reader.Notes) > 0) {
 				t.Errorf("%s: got the notes %q", name, reader.Notes)
+			}
+			if got := summarizeUnconfirmed(mappings); got != m.unconfirmed && (m.silent || m.unconfirmed != "") {
+				t.Errorf("%s: got the unconfirmed columns %q, want %q", name, got, m.unconfirmed)
 			}
 			if got := summarize(mappings); err != nil || got != m.want {
 				t.Errorf("%s: got %q and %v, want %q", name, got, err, m.want)

@@ -10,11 +10,12 @@
 // A migration may have done something else, and the history has no statements. But it has the witnesses: the rows that
 // lived through the DDL. The rules must turn every witness as it was before into what it was afterwards. If they do not,
 // or if a rewrite could have computed anything and the witnesses show too little, the old values are in Doubt, and the
-// caller must not write them. No other conversion is ever inferred.
+// caller must not write them. If the witnesses confirm the cast, a value that none of them had may still be an exception.
+// It is unconfirmed: the caller may write it, but must warn. No other conversion is ever inferred.
 //
 // In these examples the row (1, 25) was deleted, and (2, 40) and (3, 60) stayed:
 //
-//	ALTER price TYPE bigint                     40 became 40, so the row returns with 25
+//	ALTER price TYPE bigint                     40 became 40, so the row returns with 25, which is unconfirmed
 //	ALTER price TYPE bigint USING price * 100   40 became 4000, so 25 is in doubt
 //	the same two, on an empty table             nothing tells them apart, so 25 is in doubt
 //	the same two, if all prices were 0          the same; only an old 0 would return

@@ -3,14 +3,13 @@ package conversion
 import (
 	"fmt"
 	"slices"
-	"strings"
 
-	"everpage/cmd/internal/session"
+	"everpage/cmd/rows/sqlscript"
 	"everpage/pageapi/mvcc"
 )
 
-// This file has the two results of a check: a doubt, which keeps old values out of the table, and a note, which tells the
-// user what the history could not show.
+// This file has the two results of a check: a doubt, which keeps old values out of the table or calls for a warning, and a
+// note, which tells the user what the history could not show.
 
 // Doubt says that a value which is older than a commit cannot be converted, unless witnesses had that very value and
 // kept it. Such a value is spared.
@@ -18,7 +17,21 @@ type Doubt struct {
 	Commit     mvcc.Commit
 	Reason     string // a clause for people, in the database's encoding
 	SparesNull bool
-	Spares     []string // the texts of the spared values, before and after their cast
+	Spares     []string // the texts of the spared values, before and after their cast; sorted
+
+	mild bool // other values have confirmed the cast, so this one may be written with a warning
+}
+
+// separate divides doubts into those that keep values out, and the mild ones.
+func separate(all []Doubt) (doubts, unconfirmed []Doubt) {
+	for _, d := range all {
+		if d.mild {
+			unconfirmed = append(unconfirmed, d)
+		} else {
+			doubts = append(doubts, d)
+		}
+	}
+	return doubts, unconfirmed
 }
 
 // Concerns reports whether a value is in doubt, given its text, or nil for NULL.
@@ -26,17 +39,15 @@ func (d Doubt) Concerns(value []byte) bool {
 	if value == nil {
 		return !d.SparesNull
 	}
-	return !slices.Contains(d.Spares, string(value))
+	_, spared := slices.BinarySearch(d.Spares, string(value))
+	return !spared
 }
 
-// Condition is Concerns in SQL, for the value of an expression.
+// Condition is Concerns in SQL, for the value of an expression. In a WHERE clause, it can be planned as a join.
 func (d Doubt) Condition(expression string) string {
-	var spared []string
-	for _, text := range d.Spares {
-		spared = append(spared, session.Literal(text))
-	}
-	const format = `CASE WHEN pg_catalog.num_nulls(%[1]s) = 1 THEN %[2]t ELSE pg_catalog.concat(%[1]s) COLLATE "C" <> ALL (ARRAY[%[3]s]::text[]) END`
-	return fmt.Sprintf(format, expression, !d.SparesNull, strings.Join(spared, ", "))
+	const format = `(pg_catalog.num_nulls(%[1]s) = 0 OR %[2]t) AND NOT EXISTS (SELECT FROM pg_catalog.unnest(ARRAY[%[3]s]::text[]) everpage_spared
+		WHERE everpage_spared = CASE WHEN pg_catalog.num_nulls(%[1]s) = 0 THEN pg_catalog.concat(%[1]s) END COLLATE "C")`
+	return fmt.Sprintf(format, expression, !d.SparesNull, sqlscript.Literals(d.Spares))
 }
 
 // The formats of Doubt.Reason.
@@ -62,6 +73,13 @@ func doubtUnconfirmedValues(commit mvcc.Commit, c column, found finding) []Doubt
 	doubts := doubtAllValues(commit, c, reasonNoWitness)
 	doubts[0].SparesNull = found.confirmsNull
 	doubts[0].Spares = found.confirmedTexts
+	return doubts
+}
+
+// warnOfUnconfirmedValues is like doubtUnconfirmedValues, but the doubt is mild.
+func warnOfUnconfirmedValues(commit mvcc.Commit, c column, found finding) []Doubt {
+	doubts := doubtUnconfirmedValues(commit, c, found)
+	doubts[0].mild = true
 	return doubts
 }
 

@@ -215,9 +215,18 @@ func (t *Table) carryForward(ctx context.Context, c candidate, life []column) (I
 	if c.isNull() { // NULL needs no witness
 		stepsWithoutWitness = len(life)
 	}
-	doubts, _, err := t.checkAlterations(ctx, life[start:], final, stepsWithoutWitness)
-	if err != nil || c.isNull() {
-		return c.Initial, doubts, err
+	all, _, err := t.checkAlterations(ctx, life[start:], final, stepsWithoutWitness)
+	if err != nil {
+		return Initial{}, nil, err
+	}
+	doubts, unconfirmed := separate(all)
+	for _, d := range unconfirmed {
+		if d.Concerns(c.Value) {
+			t.reader.tellUser(noteValuesOnlyCast, d.Commit, final)
+		}
+	}
+	if c.isNull() {
+		return c.Initial, doubts, nil
 	}
 	// ALTER TYPE may have changed what the value's text means, in its first type or a later one.
 	outdated, err := t.reader.textMayBeMisread(ctx, c)

@@ -14,7 +14,8 @@ type Mapping struct {
 	Old     string  // its name in the old row; empty if it was added since
 	Today   string  // its name, or that of its successor; empty if it has been dropped
 	Initial Initial // of an added column
-	Doubts  []Doubt
+
+	Doubts, Unconfirmed []Doubt // as Table.Doubts returns them
 }
 
 // AddedSince reports whether the old row lacks the column.
@@ -40,7 +41,7 @@ func (r *Reader) Map(ctx context.Context, database, table pg.Oid) ([]Mapping, er
 			m.Initial, m.Doubts, err = t.Initial(ctx, c.Number)
 		} else {
 			m.Old = old[matches[i]].Names[0]
-			m.Doubts, err = t.Doubts(ctx, old[matches[i]].Number, c.Number)
+			m.Doubts, m.Unconfirmed, err = t.Doubts(ctx, old[matches[i]].Number, c.Number)
 		}
 		if err != nil {
 			return nil, err

@@ -97,7 +97,7 @@ func (t *Table) checkPartitions(ctx context.Context, life []column, final column
 		if !p.OriginalDropped() && old != today && last(p.currentPeriods).table.Has(old) { // its columns have exchanged their names
 			return doubtAllValues(last(p.currentPeriods).Began, final, reasonPartitionDiverged), nil
 		}
-		found, err := p.Doubts(ctx, old, today)
+		found, err := p.checkRoute(ctx, old, today)
 		if err != nil {
 			return nil, err
 		}

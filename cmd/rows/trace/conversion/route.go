@@ -16,7 +16,19 @@ import (
 // Doubts checks the values of a column of the original table. today is the number of the column that continues it, or 0 if
 // the caller restores the column as it was when it was dropped. A column that is generated in the end needs no check,
 // because no old value is written to it.
-func (t *Table) Doubts(ctx context.Context, old, today int) ([]Doubt, error) {
+//
+// A value that one of doubts concerns must not be written. One that unconfirmed concerns may be, with a warning.
+func (t *Table) Doubts(ctx context.Context, old, today int) (doubts, unconfirmed []Doubt, _ error) {
+	all, err := t.checkRoute(ctx, old, today)
+	if err != nil {
+		return nil, nil, err
+	}
+	doubts, unconfirmed = separate(all)
+	return doubts, unconfirmed, nil
+}
+
+// checkRoute is Doubts with both kinds in one list.
+func (t *Table) checkRoute(ctx context.Context, old, today int) ([]Doubt, error) {
 	route := t.route(old, today)
 	if len(route) == 0 || last(last(route)).Generated {
 		return nil, nil
@@ -160,14 +172,14 @@ func (t *Table) checkAlterations(ctx context.Context, life []column, final colum
 
 // judgeRewrite decides on a rewrite that no witness refutes. It may still have had a USING clause.
 //
-//   - Different values that all stayed the same confirm the cast, unless no cast needed the rewrite.
+//   - Different values that all stayed the same confirm the cast, unless no cast needed the rewrite. The doubt about
+//     other values is then mild.
 //   - In a categorical column they confirm only themselves. So does a single value: zeros agree with any change of unit.
 //   - They do not even do that if the transaction also updated rows, because it may have stored the values itself.
 func (r *Reader) judgeRewrite(m *migration, final column, found finding, categorical bool) []Doubt {
 	// Unless some column is new or has another type, only a USING clause explains the rewrite.
 	if found.confirmsSeveralValues() && m.addsOrRetypesAnyColumn() && !categorical {
-		r.tellUser(noteValuesOnlyCast, m.commit, final)
-		return nil
+		return warnOfUnconfirmedValues(m.commit, final, found)
 	}
 	if r.mayHaveRunUpdate(m) || (found.confirmsSeveralValues() && !categorical) {
 		found.confirmedTexts = nil
@@ -181,7 +193,8 @@ func (r *Reader) judgeRewrite(m *migration, final column, found finding, categor
 //     had changed its type first. That needs witnesses like any change of type.
 //   - A single value confirms only itself. But most tables have some column with a single value, so in the copy of a
 //     whole table that matters only if the type changed or the value is zero.
-//   - The values of a categorical column confirm only themselves, unless it was merely reloaded.
+//   - The values of a categorical column confirm only themselves, unless it was merely reloaded. In any other column
+//     that was copied, the doubt about values that no witness had is mild.
 //   - A reloaded column gets a note only if other rows have taken the place of all witnesses.
 func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final column) ([]Doubt, error) {
 	r := t.reader
@@ -217,6 +230,9 @@ func (t *Table) checkReplacement(ctx context.Context, dropped, successor, final 
 		found.confirmsNull = true // rows with NULL were not compared
 		return doubtUnconfirmedValues(m.commit, final, found), nil
 	case reloaded && (found.agreeing > 0 || found.unrecognizedRows == 0):
+	case found.confirmsSeveralValues():
+		found.confirmsNull = true
+		return warnOfUnconfirmedValues(m.commit, final, found), nil
 	case found.anyNonNullAfter() || !dropped.sameType(successor):
 		r.tellUser(noteValuesOnlyCast, m.commit, final)
 	}

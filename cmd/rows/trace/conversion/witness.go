@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,7 +18,8 @@ import (
 )
 
 // This file compares one column of all witnesses before and after a migration. The earlier clone streams its values into
-// a temporary table of the later one, where a single query compares them. Only a few values reach this process.
+// a temporary table of the later one, where a single query compares them. Only a bounded list of values reaches this
+// process.
 
 // question asks whether the witnesses have the expected values in a column after a migration.
 type question struct {
@@ -39,13 +41,15 @@ type finding struct {
 	sample              []byte // a value of some row after the migration; nil if all are NULL
 
 	nonNullAgreeing, confirmedValues int64    // the numbers of agreeing witnesses without NULL, and of their values
-	confirmedTexts                   []string // the texts of up to maxKept of those values, each before and after the cast
+	confirmedTexts                   []string // the texts of those values, each before and after the cast; sorted, and cut by maxKept
 
 	nonzeroAgreeing, nonzeroDiffering int64 // among the witnesses that had neither NULL nor zero
 	unrecognizedRows                  int64 // rows that gave way to rows of another identity, and do not count as differing
 }
 
-const maxKept = 256
+// maxKept bounds the bytes of finding.confirmedTexts. It suffices for about 100,000 numbers. Further values count as
+// unconfirmed.
+const maxKept = 4 << 20
 
 func (f finding) anyDiffers() bool { return f.differing > 0 }
 
@@ -65,7 +69,7 @@ type strays struct {
 }
 
 // findingQuery returns the parts of a finding and the strays. Its arguments are the cast of an expected value, the cast of
-// an actual one, a query for the actual rows, and maxKept. Each row has one kept value, if any, and repeats all else.
+// an actual one, a query for the actual rows, and maxKept. The first row has the counts. Each row has one kept value, if any.
 //
 // Rows with the same identity form a group, which is a single row if the table has a key. A witness differs if its group
 // has both lost a value and gained another. If it has only lost or only gained, the migration deleted or inserted rows. An
@@ -101,14 +105,22 @@ const findingQuery = `
 	    FROM counts
 	    WHERE identity IS NOT NULL AND expected > 0 AND actual > 0
 	    GROUP BY is_null, value
+	), summary AS (
+	    SELECT *, 1 AS nth FROM
+	        (SELECT sum(agreeing), sum(differing), sum(nonzero_agreeing), sum(least(differing, nonzero_lost))
+	         FROM groups WHERE identity IS NOT NULL) witnesses,
+	        (SELECT sum(expected), sum(actual), sum(differing) FROM groups WHERE identity IS NULL) strays,
+	        (SELECT sum(witnesses) FILTER (WHERE NOT is_null), count(value), bool_or(is_null) FROM agreed) agreement,
+	        (SELECT count(value) > 0, min(value) FROM counts WHERE actual > 0) sample
+	), listed AS (
+	    SELECT original, value, row_number() OVER in_order AS nth, sum(32 + octet_length(original) + octet_length(value)) OVER in_order AS bytes
+	    FROM agreed
+	    WHERE NOT is_null
+	    WINDOW in_order AS (ORDER BY value)
 	)
-	SELECT * FROM
-	    (SELECT sum(agreeing), sum(differing), sum(nonzero_agreeing), sum(least(differing, nonzero_lost))
-	     FROM groups WHERE identity IS NOT NULL) witnesses,
-	    (SELECT sum(expected), sum(actual), sum(differing) FROM groups WHERE identity IS NULL) strays,
-	    (SELECT sum(witnesses) FILTER (WHERE NOT is_null), count(value), bool_or(is_null) FROM agreed) agreement,
-	    (SELECT count(value) > 0, min(value) FROM counts WHERE actual > 0) sample
-	    LEFT JOIN (SELECT original, value FROM agreed WHERE NOT is_null ORDER BY value LIMIT %d) kept ON true`
+	SELECT summary.*, original, value
+	FROM summary FULL JOIN (SELECT * FROM listed WHERE nth = 1 OR bytes <= %d) kept ON kept.nth = summary.nth
+	ORDER BY summary.nth NULLS LAST`
 
 // compareWitnesses answers a question. It builds a query for the rows on each side of the migration, and connects to the
 // two clones only if both sides have pages.
@@ -242,8 +254,13 @@ func (q question) parseFinding(rows [][]string) (f finding, err error) {
 	f.unrecognizedRows = min(s.lost, s.gained) - q.differingStrays(s)
 	nullAgrees, hasSample, sample := row[9], row[10], row[11]
 	f.confirmsNull = nullAgrees == "t"
-	for _, kept := range rows[:min(f.confirmedValues, maxKept)] {
-		f.confirmedTexts = append(f.confirmedTexts, kept[12:]...)
+	if f.confirmedValues > 0 {
+		const firstText = 13
+		for _, kept := range rows {
+			f.confirmedTexts = append(f.confirmedTexts, kept[firstText:]...)
+		}
+		slices.Sort(f.confirmedTexts)
+		f.confirmedTexts = slices.Compact(f.confirmedTexts)
 	}
 	if hasSample == "t" {
 		f.sample = []byte(sample)

@@ -104,8 +104,8 @@ func (p *Program) checkRestoredForeignKeys() (sql string) {
 		l, message := p.restoredForeignKeys[label][0], label+" cannot be restored: "+reason
 		action := raise(message, "Correct those rows, or run the same command with --skip-conflicts to restore the rest.")
 		if p.options.SkipConflicts {
-			action = fmt.Sprintf("ALTER TABLE %s DROP CONSTRAINT IF EXISTS %s;\n    INSERT INTO %s VALUES (%s, '%s');\n    RAISE WARNING USING MESSAGE = %s;",
-				l.childStep.dest.name, pgx.Identifier{l.name}.Sanitize(), objectplan.Failures, session.Literal(label), reason, session.Literal(message))
+			action = fmt.Sprintf("ALTER TABLE %s DROP CONSTRAINT IF EXISTS %s;\n    INSERT INTO %s VALUES (%s, '%s');",
+				l.childStep.dest.name, pgx.Identifier{l.name}.Sanitize(), objectplan.Failures, session.Literal(label), reason)
 		}
 		sql += "IF " + anyOf(adopted...) + " THEN\n    " + action + "\nEND IF;\n"
 	}

@@ -90,8 +90,8 @@
 //  2. Lock the tables (lock.go). From here on, the work is an attempt, which starts again if it meets a lock (attempt.go).
 //  3. Restore the objects that rows need (objects.go), and convert and select the staged rows.
 //  4. Find and lock the table's rows (match.go), and account for writes since the plan (account.go, doubt.go).
-//  5. Reject the rows that others wrote (judge.go), that would violate constraints (constraint.go), or that would get
-//     another parent (adoption.go).
+//  5. Reject the rows that others wrote (judge.go), that would be duplicates (duplicates.go) or violate constraints
+//     (constraint.go), or that would get another parent (adoption.go).
 //  6. Write the planned rows, and verify them (write.go).
 //  7. Restore the other objects, advance sequences, and mark the transaction as an undo (mark.go).
 //  8. Record the undo where older scripts can see it (origin.go).

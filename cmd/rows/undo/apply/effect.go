@@ -18,17 +18,16 @@ const maxExampleCharacters = 1 << 16
 
 // newEffect returns an effect without tables.
 func (p *Program) newEffect() rowout.Effect {
-	e := rowout.Effect{Unchanged: p.plan.Unchanged, SeveralTransactions: len(p.plan.Outline.Set.Transactions) > 1, CommandFlags: p.options.CommandFlags}
+	e := rowout.Effect{Unchanged: p.plan.Unchanged, SeveralTransactions: len(p.plan.Outline.Set.Transactions) > 1}
 	for _, t := range p.plan.Wrote {
 		e.Changed += t.Inserted + t.Updated + t.Deleted
 	}
 	return e
 }
 
-// effectConditions returns the tests of planned rows whose counts addEffect needs: one for duplicates, and then one for
-// each column that updates may write.
-func (s *step) effectConditions() []string {
-	conditions := []string{allOf("action = 'i'", s.program.duplicates[s].candidates.Has("n"))}
+// effectConditions returns the tests of planned rows whose counts addEffect needs: one for each column that updates may
+// write.
+func (s *step) effectConditions() (conditions []string) {
 	for _, c := range s.columns(column.revertible) {
 		conditions = append(conditions, allOf("action = 'u'", field("revert")(c)))
 	}
@@ -36,12 +35,20 @@ func (s *step) effectConditions() []string {
 }
 
 // addEffect adds a step that writes rows. counts are those of effectConditions.
-func (s *step) addEffect(db database, effect *rowout.Effect, total rowout.Total, counts []int64) error {
+func (s *step) addEffect(db database, effect *rowout.Effect, total rowout.Total, counts []int64) (err error) {
 	t := effect.AddTable(total.Database, total.Table, s.program.encoding)
 	t.Rows = total.Inserted + total.Updated + total.Deleted
-	t.EqualRows = min(counts[0], s.program.duplicates[s].count)
+	t.EqualRows, err = s.countDuplicates(db)
+	if err != nil {
+		return err
+	}
+	warnings, err := s.warnings(db, t.Rows)
+	if err != nil {
+		return err
+	}
+	effect.Warnings = append(effect.Warnings, warnings...)
 	for i, c := range s.columns(column.revertible) {
-		if rows := counts[1+i]; rows > 0 {
+		if rows := counts[i]; rows > 0 {
 			t.Columns = append(t.Columns, rowout.ColumnEffect{Name: c.name, Rows: rows})
 		}
 	}

@@ -10,7 +10,7 @@ import (
 // back already, or written by others (merge.go). It then checks the remaining rows together (constraint.go).
 
 // markAlreadyBack finds the deleted rows that the table has again, with the same values, or as a version that the
-// history has traced from such a return. In the table that lost it, an equal row without a key is only a duplicate.
+// history has traced from such a return. For an equal row without a key in the table that lost it, see duplicates.go.
 //
 // Such a row gets the action 'k', and the version of its counterpart t (see reliesOnHistory). That must not be a
 // row p that the undo updates or deletes. Without a key, equal rows count in two cases: in a successor of the table, and
@@ -96,7 +96,7 @@ func (s *step) judge(how merging) string {
     INSERT INTO %[3]s SELECT %[4]d, n, false, coalesce(refusal, %[5]s), nullif(writer, '0') FROM %[2]s s
     WHERE selected AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
 END IF;
-`, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markAlreadyBack() + s.rejectUpdated(how) + s.rejectUnseen()
+`, s.planned, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markAlreadyBack() + s.rejectDuplicates() + s.rejectUpdated(how) + s.rejectUnseen()
 }
 
 // reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame. An

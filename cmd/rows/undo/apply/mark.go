@@ -57,7 +57,7 @@ func (p *Program) mark(whole string) string {
 	if !ok {
 		return failIf(p.relies(), unrecorded+markTooLong, "Undo fewer transactions at a time, beginning with the newest.")
 	}
-	level := "WARNING"
+	level := "NOTICE"
 	if len(p.plan.Options.AddBack) > 0 {
 		level = "EXCEPTION"
 	}

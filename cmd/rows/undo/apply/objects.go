@@ -57,9 +57,7 @@ func (p *Program) prepareObjects(ctx context.Context, conn *pgconn.PgConn) (befo
 	// migration.
 	recorded := p.requireObjectsOfMigrationRecords()
 	before, after = before+recorded, after+recorded
-	if p.hasFailuresTable() && p.options.SkipConflicts {
-		after += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
-	} else if p.hasFailuresTable() {
+	if p.hasFailuresTable() && !p.options.SkipConflicts {
 		check := fmt.Sprintf(announceFailures, "EXCEPTION", "these objects cannot be restored",
 			"Remove the cause, or run the same command with --skip-conflicts to restore the rest.")
 		before, after = before+check, after+check

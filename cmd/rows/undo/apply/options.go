@@ -19,8 +19,6 @@ type Options struct {
 	Limit    int // how many conflicts and merged rows a report lists; negative for all
 	Examples int // unless 0, how many of those it lists for one table and reason
 
-	CommandFlags string // as in rowout.Effect
-
 	Forked bool          // the destination is a copy that shares the history only up to Outline.Now
 	Stale  string        // why the history may lack the destination's later work, and where it ends; empty if it is current
 	Wait   time.Duration // how long Apply waits for the history to receive a commit of the destination

@@ -139,6 +139,9 @@ func (p *Program) inspect(db database) (found []*table, err error) {
 			p.refreshLocks = append(p.refreshLocks, tableLock{name[0], accessExclusive})
 		}
 	}
+	if err := p.readSubscriptions(db); err != nil {
+		return nil, err
+	}
 	name, err := session.Query(db.ctx, db.conn, "SELECT current_database()")
 	if err != nil {
 		return nil, err

@@ -33,6 +33,7 @@ type Program struct {
 	pastCatalogs       *plan.Pasts       // a cache of the system catalogs at past positions
 	formerForeignKeys  []*plan.Reference // the plan's former foreign keys, until accountForNewWrites reads them anew
 	beforeTransactions *snapshot         // tells which xmins are newer than the first transaction; nil unless it is needed
+	beforeOtherWork    *snapshot         // like beforeTransactions, but no undo counts as newer; nil unless it is needed
 	historyEnd         *snapshot         // tells which xmins are newer than Outline.Now
 	staleReason        string            // Options.Stale, or what a run has found out to that effect
 	goneSince          int64             // adds to plan.GoneAlready the rows that the last attempt found deleted since the plan
@@ -56,9 +57,9 @@ type Program struct {
 	typeChecks  string // after that
 
 	// For the report.
-	notes      []string             // including those of the plan
-	omitted    []report.LeftOut     // tables that are not written
-	duplicates map[*step]duplicates // the returning rows that their tables contain already
+	notes         []string            // including those of the plan
+	omitted       []report.LeftOut    // tables that are not written
+	subscriptions map[string][]string // the names of those that feed a table or its partitions, by the table's OID
 
 	outcome
 }
@@ -69,7 +70,8 @@ type outcome struct {
 	firstToRely       bool              // it relies on changes in the history, and no run since its end has left an origin for that
 	missingParentKeys []plan.OrphanKeys // the keys of missing parents, for NameTransactions
 	variants          []*Variant        // what it found with its own options and, if it was blocked, with others
-	warnings          []string          // about what it left out, for a script to repeat
+	omissions         []string          // those of its report, for a script to repeat
+	warnings          []string          // likewise
 	rehearsedOrphans  int64             // the rows that NOT VALID foreign keys let return without a parent in the rehearsal
 }
 

@@ -24,7 +24,9 @@ import (
 
 // stagedRows returns the batch as COPY text, arranged by the destination's columns. Of an update it has only the columns
 // that changed or that select the row.
-func (s *step) stagedRows() io.Reader {
+func (s *step) stagedRows() io.Reader { return s.newProjection() }
+
+func (s *step) newProjection() *projection {
 	p := &projection{step: s, in: s.Reader()}
 	for _, c := range s.dest.columns {
 		p.alwaysStaged, p.parentKey = append(p.alwaysStaged, s.selectsRowsBy(c)), append(p.parentKey, s.isReferencedKey(c))

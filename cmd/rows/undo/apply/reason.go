@@ -17,7 +17,7 @@ const (
 	codeUnseen        reasonCode = "unseen"         // the row was written after the history's end
 	codeUnidentified  reasonCode = "unidentified"   // the history does not show which row it has become
 	codeMisfit        reasonCode = "misfit"         // the old row does not fit today's table
-	codeDuplicate     reasonCode = "duplicate"      // it would violate a unique or exclusion constraint
+	codeDuplicate     reasonCode = "duplicate"      // it would violate a unique or exclusion constraint, or is back without a key
 	codeMissingParent reasonCode = "missing_parent" // it would refer to no row
 	codeReferenced    reasonCode = "referenced"     // it would leave other rows without their parent
 	codeReusedKey     reasonCode = "reused_key"     // its key or its parent's now stands for another row
@@ -41,6 +41,7 @@ var (
 	reliedOnReason     = reason{codeUpdated, "an undo of other transactions relies on this change; select those too"}
 	replacedReason     = reason{codeReplaced, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
 	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
+	equalRowReason     = reason{codeDuplicate, "the table has no key, and a later transaction wrote an equal row"}
 	replacementReason  = reason{codeReusedKey, "it took the key of a row that is in conflict"}
 	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
 )

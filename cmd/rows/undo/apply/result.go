@@ -25,6 +25,9 @@ func (p *Program) newReport() *report.Report {
 	r.SelectedTables = append(r.SelectedTables, p.plan.Wrote...)
 	r.NetEffect = p.newEffect()
 	r.Notes = append(r.Notes, p.notes...)
+	if note := r.NetEffect.SmallerThanWrites(); note != "" {
+		r.Notes = append(r.Notes, note)
+	}
 	r.Unreadable = append(r.Unreadable, p.plan.Unreadable...)
 	r.LeftOut = append(append(r.LeftOut, p.plan.LeftOut...), p.omitted...)
 	r.Restored = append(r.Restored, p.restoredProperties...)

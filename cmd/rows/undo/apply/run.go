@@ -74,7 +74,8 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, why purpose) (_ 
 	p.completeVariants(ctx, conn)
 	p.noteUnwritten(r)
 	// A script that is written after this run repeats these.
-	p.warnings = append(r.Omissions(), r.NetEffect.Warnings()...)
+	p.omissions = r.Omissions()
+	p.warnings = r.Warnings()
 	r.Convert(func(text string) string { return session.Display(ctx, conn, text) })
 	decodeEffect(database{ctx, conn}, r)
 	return r, nil
@@ -98,9 +99,6 @@ func noDoubts() string { return "" }
 // savepoint everpage_matched lets a blocked run judge the same rows again with other options (forecast.go).
 func (p *Program) execute(db database, r *report.Report, why purpose) error {
 	if err := p.load(db, p.begin()); err != nil {
-		return err
-	}
-	if err := p.findDuplicates(db); err != nil {
 		return err
 	}
 	unlocked, _ := p.setUp()

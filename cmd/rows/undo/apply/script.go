@@ -69,6 +69,9 @@ func (p *Program) WriteScript(w io.Writer) error {
 		write += p.announce("WARNING", conflictingRows, "rows in conflict that are left alone",
 			"Their transactions may be undone only in part, so "+report.SplitRisk+". "+details)
 	}
+	if p.options.SkipConflicts && p.hasFailuresTable() { // they may differ from those of the rehearsal
+		write += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
+	}
 	if p.options.Merge {
 		write += p.announce("NOTICE", mergedRows, "rows that are merged with later changes", details)
 	}
@@ -77,11 +80,11 @@ func (p *Program) WriteScript(w io.Writer) error {
 		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
 	}
 	write += "FOR everpage_name IN " + sequences.Notes + " LOOP\n    RAISE NOTICE USING MESSAGE = everpage_name;\nEND LOOP;\n"
+	for _, omission := range p.omissions {
+		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(omission) + ";\n"
+	}
 	for _, warning := range p.warnings {
 		write += "RAISE WARNING USING MESSAGE = " + session.Literal(warning) + ";\n"
-	}
-	if len(p.plan.Unreadable) > 0 {
-		write += "RAISE WARNING USING MESSAGE = " + session.Literal(report.Incomplete(p.plan.Unreadable)) + ", HINT = " + session.Literal(report.IncompleteHint) + ";\n"
 	}
 	if err := s.exec(block(write) + ";\nCOMMIT"); err != nil {
 		return err

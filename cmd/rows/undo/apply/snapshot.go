@@ -23,10 +23,17 @@ func (p *Program) snapshotAt(ctx context.Context, lsn pg.LSN) (*snapshot, error)
 }
 
 // readSnapshots sets historyEnd. It sets beforeTransactions if referenced keys may pass from one row to another, because
-// newerChildren then needs it.
+// newerChildren then needs it, and beforeOtherWork if rejectDuplicates does.
 func (p *Program) readSnapshots(ctx context.Context) (err error) {
 	if p.historyEnd, err = p.snapshotAt(ctx, p.plan.Outline.Now.LSN); err != nil {
 		return err
+	}
+	if slices.ContainsFunc(p.steps, (*step).mayMakeDuplicates) {
+		before, err := p.plan.SnapshotBeforeOtherWork(ctx)
+		if err != nil {
+			return err
+		}
+		p.beforeOtherWork = (*snapshot)(before)
 	}
 	reusesKeys := func(s *step) bool {
 		return slices.ContainsFunc(s.foreignKeys, s.keysMayChangeHands)

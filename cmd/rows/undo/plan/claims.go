@@ -122,8 +122,8 @@ func (s *claimSearch) indexFor(table *rowchange.Table) error {
 // continues if they are, and breaks if they are not or if that is unknown. There is no claim in three cases:
 //
 //   - The row was only updated, and not into the deleted one.
-//   - The table has no key, and is the one that lost the row. The older undo then inserted a duplicate, unless it named
-//     the insertion too.
+//   - The table has no key, and is the one that lost the row. The older undo then did not count the row as back,
+//     unless it named the insertion too.
 //   - The row has differed ever since it was inserted, and the older undo left rows out. This was one of its conflicts.
 func (s *claimSearch) judge(inserted *rowchange.Change, link rowlife.Link, keyed bool) {
 	if s.updated[lastVersion(inserted)] && !link.Continues() {

@@ -20,7 +20,8 @@ import (
 
 // Conversion is what the history tells about the DDL that the rows of a batch have missed.
 type Conversion struct {
-	Doubts map[int][]conversion.Doubt // about the old values, by column of Batch.Table
+	Doubts      map[int][]conversion.Doubt // about the old values, by column of Batch.Table
+	Unconfirmed map[int][]conversion.Doubt // those that only call for a warning; it has no empty lists
 
 	Today     pg.Oid              // the table or its successor; 0 if no DDL has touched its columns
 	Added     map[int]AddedColumn // by attnum in that table; set if rows return
@@ -125,7 +126,12 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 	if err != nil || table == nil {
 		return err
 	}
-	b.Conversion = Conversion{Doubts: map[int][]conversion.Doubt{}, Today: table.TodayOID(), Added: map[int]AddedColumn{}}
+	b.Conversion = Conversion{
+		Doubts:      map[int][]conversion.Doubt{},
+		Unconfirmed: map[int][]conversion.Doubt{},
+		Today:       table.TodayOID(),
+		Added:       map[int]AddedColumn{},
+	}
 	today := table.Today()
 	sameTable := !table.OriginalDropped()
 	origins := b.Origins(today, sameTable)
@@ -136,8 +142,13 @@ func (p *planner) checkConversion(ctx context.Context, reader *conversion.Reader
 		if obsolete || !p.dependsOn(b, i) {
 			continue
 		}
-		if b.Conversion.Doubts[i], err = table.Doubts(ctx, c.Number, elementOrZero(today, j).Number); err != nil {
+		doubts, unconfirmed, err := table.Doubts(ctx, c.Number, elementOrZero(today, j).Number)
+		if err != nil {
 			return err
+		}
+		b.Conversion.Doubts[i] = doubts
+		if len(unconfirmed) > 0 {
+			b.Conversion.Unconfirmed[i] = unconfirmed
 		}
 	}
 	for j, c := range today {

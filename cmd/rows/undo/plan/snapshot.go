@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sort"
 
+	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/wal/pg"
@@ -20,9 +21,32 @@ type Snapshot struct {
 	Seen sqlscript.Ranges // from Base on: those that had ended, and the selected ones
 }
 
-// SnapshotAt reads the snapshot of a position. The selected transactions that committed later are added, with their IDs
-// widened to 64 bits by their distance from Base.
+// SnapshotAt reads the snapshot of a position.
 func (p *Plan) SnapshotAt(ctx context.Context, lsn pg.LSN) (*Snapshot, error) {
+	return p.snapshotWith(ctx, lsn, p.Outline.Set.Transactions)
+}
+
+// SnapshotBeforeOtherWork reads the snapshot before the first transaction, and adds the undos since then. Those write
+// no new rows, but only restore old ones.
+func (p *Plan) SnapshotBeforeOtherWork(ctx context.Context) (*Snapshot, error) {
+	o := p.Outline
+	var xids []pg.TransactionID
+	for _, mark := range o.Undos.All {
+		xids = append(xids, mark.XID)
+	}
+	if len(xids) == 0 {
+		return p.SnapshotAt(ctx, o.Set.First().Start)
+	}
+	undos, err := o.Source.Select(ctx, rowchange.Selection{Branch: o.Now.Branch, XIDs: xids})
+	if err != nil {
+		return nil, err
+	}
+	return p.snapshotWith(ctx, o.Set.First().Start, slices.Concat(o.Set.Transactions, undos.Transactions))
+}
+
+// snapshotWith reads the snapshot of a position, and adds those of some transactions that committed later. Their IDs are
+// widened to 64 bits by their distance from Base.
+func (p *Plan) snapshotWith(ctx context.Context, lsn pg.LSN, added []*rowchange.Transaction) (*Snapshot, error) {
 	m, err := pageread.Open(ctx, p.Outline.Source.Pages, p.Outline.Now.Branch, lsn)
 	if err != nil {
 		return nil, err
@@ -31,7 +55,7 @@ func (p *Plan) SnapshotAt(ctx context.Context, lsn pg.LSN) (*Snapshot, error) {
 	if s.Base, err = m.EachEnded(ctx, s.Seen.AddRange); err != nil {
 		return nil, err
 	}
-	for _, t := range p.Outline.Set.Transactions {
+	for _, t := range added {
 		for _, xid := range append([]pg.TransactionID{t.XID}, t.Subtransactions...) {
 			if t.End > lsn {
 				s.Seen.Add(s.Base + int64(xid-pg.TransactionID(s.Base)))

@@ -7,7 +7,7 @@
 //   - in conflict: reverting it would harm later work. Unless conflicts are skipped, the report is Blocked, and
 //     nothing was written.
 //   - undone already.
-//   - left out, because it was not selected or cannot be restored. That causes a warning.
+//   - left out, because it was not selected or cannot be restored. The first lines say so.
 //   - kept, because an undo does not drop what the transactions created.
 //
 // The transactions are those that the user has selected to undo, and the program is the SQL transaction that does it. An

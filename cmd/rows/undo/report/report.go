@@ -127,10 +127,10 @@ func (r *Report) Close() {
 func (r *Report) Blocked() bool { return r.ConflictCount > r.Skipped }
 
 // Convert passes the texts of the report through display, which converts them from the database's encoding to UTF-8. The
-// rows in Conflicts and Merged are in UTF-8 already, and NetEffect has its own Decode.
+// rows in Conflicts and Merged are in UTF-8 already, and the tables of NetEffect have their own Decode.
 func (r *Report) Convert(display func(string) string) {
 	texts := []*string{&r.Database}
-	for _, list := range [][]string{r.Notes, r.Restored, r.Kept, r.Rescue, r.Redefined} {
+	for _, list := range [][]string{r.Notes, r.Restored, r.Kept, r.Rescue, r.Redefined, r.NetEffect.Warnings} {
 		for i := range list {
 			texts = append(texts, &list[i])
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 	"runtime"
+	"strings"
 	"testing"
 
 	"everpage/cmd/rows/change/rowout"
@@ -13,7 +14,7 @@ import (
 func TestWarningTellsWhyAnObjectIsLeftOut(t *testing.T) {
 	r := Report{LeftOut: []LeftOut{{Object: "view v", Reason: NotSelected}, {Object: "index i", Reason: "duplicate key"}}}
 	want := []string{"the undo is partial: the selection leaves out view v", "the undo cannot restore index i (duplicate key)"}
-	if got := r.Omissions(); !reflect.DeepEqual(got, want) {
+	if got := []string{strings.Join(r.Omissions(), ""), strings.Join(r.Warnings(), "")}; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
