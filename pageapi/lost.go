@@ -16,6 +16,9 @@ import (
 // ReportLost makes the error with which Pages reports that a requested page is lost. Its code is Corrupt.
 func ReportLost(cause error) error { return &Error{Corrupt, &markedError{cause, errReportedLost}} }
 
+// IsLost reports whether a read has failed because a replica has lost a page. Other replicas may still have it.
+func IsLost(err error) bool { return errors.Is(err, errReportedLost) }
+
 // The marks of an error on its way to the caller.
 var (
 	errReportedLost = errors.New("a replica reports a lost page")

@@ -42,13 +42,22 @@ func (h Home) lostPages(name string) string {
 // unreadFile finds the file in PostgreSQL's messages for a page that it could not read, without the number of a segment.
 var unreadFile = regexp.MustCompile(`(?:could not read blocks? [\d.]+ in file|invalid page in block \d+ of relation) "?([\w/]+)`)
 
+// DamageError is a server's error about a page that it could not read, with the reason why its clone lacks the page.
+type DamageError struct {
+	Err   error
+	Cause string
+}
+
+func (e *DamageError) Error() string { return e.Err.Error() + "\n" + e.Cause }
+func (e *DamageError) Unwrap() error { return e.Err }
+
 // explainDamage adds the reason to a server's error about a page that it could not read.
 func (h Home) explainDamage(c *Clone, err error) error {
 	if err == nil {
 		return nil
 	}
 	if cause := h.causeOfUnread(c, err.Error()); cause != "" {
-		return fmt.Errorf("%w\n%s", err, cause)
+		return &DamageError{Err: err, Cause: cause}
 	}
 	return err
 }

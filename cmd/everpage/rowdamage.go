@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -12,6 +11,7 @@ import (
 	"everpage/cmd/clone"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 )
 
 // This file has the advice of undo and rescue after a damaged page. PostgreSQL's message does not tell whether it comes from
@@ -21,8 +21,13 @@ const damagedDestination = `the damaged page is on the server of --into, whose s
   for an index: REINDEX INDEX name;
   for a table, copy its file first, as this gives up the page's rows: SET zero_damaged_pages = on; VACUUM FULL name;`
 
-// damagedOnNode matches a node's error for a page that was read without a clone. A refused plan keeps only its text.
-var damagedOnNode = regexp.MustCompile(`\d+/\d+/\S+ block \d+( is damaged since|: .*object is corrupt)`)
+// isDamagedHistory reports whether an error says that a page of the history cannot be read: by the command itself, in
+// making a clone, or by a program that ran on one.
+func isDamagedHistory(err error) bool {
+	_, cloneRefused := errors.AsType[*datadir.DamagedError](err)
+	_, cloneLacksPage := errors.AsType[*clone.DamageError](err)
+	return pageapi.IsLost(err) || cloneRefused || cloneLacksPage
+}
 
 // locateDamage adds the place and a remedy to an error about a damaged page, and returns any other error as it is.
 // rows is the state that has the wanted rows, or zero if the command has not found that yet.
@@ -31,7 +36,7 @@ func (g *globals) locateDamage(cmd *cobra.Command, pool *clone.Pool, rows pageap
 		return nil
 	}
 	cause, onClone := pool.FailedRead(err)
-	if !onClone && !damagedOnNode.MatchString(err.Error()) {
+	if !onClone && !isDamagedHistory(err) {
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && strings.HasPrefix(e.Message, "invalid page in block") {
 			return fmt.Errorf("%w\n%s", err, damagedDestination)
 		}

@@ -120,6 +120,12 @@ func (d damagedSource) rows(t *testing.T) {
 	d.node.Must(t, rescue("orders")...)
 	refused(t, d.node, 1, []string{"public.logs", "wrong checksum", "in Everpage's history", "--salvage --lsn"}, rescue("logs")...)
 
+	// The plan of this undo reads every page of the table.
+	d.primary.MustSQL(t, "postgres", "alter table logs add extra int default 1")
+	dropped := d.primary.MustSQL(t, "postgres", "begin", "select txid_current()", "alter table logs drop extra", "commit")[0][0]
+	caughtUp(t, d.node, d.primary)
+	refused(t, d.node, 1, []string{"are not known", "in Everpage's history", "--salvage --lsn"}, "undo", dropped, "--clones", d.home.Dir)
+
 	// Here it is the primary that reads the damaged page.
 	d.primary.MustSQL(t, "postgres", "create function reads_logs() returns bool language sql as 'select count(line) >= 0 from public.logs'",
 		"alter table orders add check (reads_logs()) not valid")

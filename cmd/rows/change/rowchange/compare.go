@@ -406,6 +406,13 @@ func (c *comparison) reportUnreadable(d *database, r *pgcatalog.Relation, reason
 	c.report.Unreadable = append(c.report.Unreadable, d.unreadable(r, reason))
 }
 
+// reportFailure reports a table as unreadable because of an error.
+func (c *comparison) reportFailure(d *database, r *pgcatalog.Relation, err error) {
+	u := d.unreadable(r, err.Error())
+	u.Err = err
+	c.report.Unreadable = append(c.report.Unreadable, u)
+}
+
 // emit completes a change with its transaction, and with its step if the filter asks for lives, and passes it on.
 func (c *comparison) emit(change Change) error {
 	if c.transaction != nil {

@@ -207,7 +207,7 @@ func (n *netting) database(ctx context.Context, t *scope) error {
 		for _, list := range trees[root] {
 			r := list.Last().Relation
 			if (refused || ambiguous || isDamage(err)) && ctx.Err() == nil && n.clones.Err == nil {
-				n.reportUnreadable(t.catalogsAtEnds, r, err.Error())
+				n.reportFailure(t.catalogsAtEnds, r, err)
 			} else if err != nil {
 				return fmt.Errorf("could not read table %s: %w", nameOf(r), err)
 			}

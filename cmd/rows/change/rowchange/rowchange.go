@@ -220,6 +220,7 @@ type Unreadable struct {
 	Table    string // as Table.String prints it
 	Reason   string
 	Encoding string // of Table, as in Table.Encoding
+	Err      error  // the failure that Reason describes, if there was one
 }
 
 // Count is the number of changed rows of a table. A row that moved counts for the partition that it moved to.

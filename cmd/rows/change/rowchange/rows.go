@@ -129,7 +129,7 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 		return err
 	}
 	for _, l := range leaves {
-		c.reportUnreadable(d, l.latest(), err.Error())
+		c.reportFailure(d, l.latest(), err)
 	}
 	return nil
 }

@@ -1,7 +1,9 @@
 package plan
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -146,7 +148,7 @@ func (p *planner) review(changes *rowchange.Report) error {
 			p.note("deleted large objects are restored if a restored row refers to them; other changes to large objects stay")
 		case p.isDroppedUnloggedForeignOrView(u.Table):
 		case p.selectsName(u.Table):
-			return p.refuseUnreadable(u.Table, u.Reason)
+			return p.refuseUnreadable(u.Table, cmp.Or(u.Err, errors.New(u.Reason)))
 		default:
 			p.LeftOut = append(p.LeftOut, report.LeftOut{Table: u.Table, Reason: report.NotSelected + ", and " + u.Reason})
 		}

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,8 +20,8 @@ const heapMethod = 2 // the OID of the access method
 
 const otherTables = "--table undoes its changes to other tables"
 
-func (p *Plan) refuseUnreadable(table, reason string) error {
-	return fmt.Errorf("cannot undo %s: its changes to table %s are not known (%s); %s", p.Subject(), rowout.Escape(table), reason, otherTables)
+func (p *Plan) refuseUnreadable(table string, cause error) error {
+	return fmt.Errorf("cannot undo %s: its changes to table %s are not known (%w); %s", p.Subject(), rowout.Escape(table), cause, otherTables)
 }
 
 // findUnreadable lists the tables that the transactions may have changed without a trace in the history. That is no reason
@@ -46,7 +47,7 @@ func (p *planner) findUnreadable(ctx context.Context) error {
 			continue
 		}
 		if p.HasTableFilter() && p.selects(oid) {
-			return p.refuseUnreadable(u.Table, u.Reason)
+			return p.refuseUnreadable(u.Table, errors.New(u.Reason))
 		} else if p.HasTableFilter() && !p.Options.Related {
 			continue
 		}
