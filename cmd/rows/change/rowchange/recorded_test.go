@@ -3,6 +3,7 @@ package rowchange_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/session"
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/read/stored"
 	"everpage/deploy/test/recording"
@@ -113,8 +115,8 @@ func pagesRead(t *testing.T, r *recording.Recording) (pages int) {
 	return pages
 }
 
-// startOnce returns a Source.Clone whose clones last until the end of the test, and whose sessions see a table as empty.
-func startOnce(t *testing.T, r *recording.Recording, emptied string, positions ...pg.LSN) stored.CloneFunc {
+// startOnce returns a Source.Clone whose clones last until the end of the test, and cannot open the file of a table.
+func startOnce(t *testing.T, r *recording.Recording, table string, positions ...pg.LSN) stored.CloneFunc {
 	clones := &stored.Clones{Clone: r.Clone, Branch: r.Start.Branch}
 	t.Cleanup(func() {
 		if err := clones.Close(); err != nil {
@@ -127,8 +129,13 @@ func startOnce(t *testing.T, r *recording.Recording, emptied string, positions .
 		if err != nil {
 			t.Fatal(err)
 		}
-		config.AfterConnect = func(ctx context.Context, c *pgconn.PgConn) error {
-			return c.Exec(ctx, "begin; delete from "+emptied).Close() // a commit would let it prune TOAST values
+		conn, err := pgconn.ConnectConfig(t.Context(), session.ForDatabase(config, recording.Database))
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = session.Exec(t.Context(), conn, fmt.Sprintf("update pg_class set relfilenode = 999999999 where oid = '%s'::regclass", table))
+		if err := errors.Join(err, conn.Close(t.Context())); err != nil {
+			t.Fatal(err)
 		}
 		configs[lsn] = config
 	}
@@ -137,7 +144,7 @@ func startOnce(t *testing.T, r *recording.Recording, emptied string, positions .
 	}
 }
 
-// Clones print tuples without reading them from their table, which this test therefore empties. The command reads each
+// Clones print tuples without opening their table, whose file this test therefore hides. The command reads each
 // page once, also those that chains lead to, unless it has no room for the tuples.
 func TestPagesAreReadOnce(t *testing.T) {
 	const rows = 5000
