@@ -4,7 +4,7 @@
 // Prepare reads the destination's catalogs and returns a Program, which is one SQL transaction. It can be rehearsed,
 // applied, or written as a script for psql. A script has nobody to ask, so all decisions about rows are made in SQL. Most
 // functions here therefore return SQL: one that "tests" returns a condition, and one that "makes conflicts" or "fails"
-// returns PL/pgSQL statements that do so.
+// returns PL/pgSQL statements that do so. The files in testdata show the scripts of a few accidents.
 //
 // # Terms
 //
