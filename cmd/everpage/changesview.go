@@ -103,6 +103,7 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 			report.Notes = slices.Concat(set.Notes, report.Notes, notes)
 			summary := incident.Suggest(report, len(tables) > 0)
 			summary.Effect = effect
+			around.found.Offer(&summary, incident)
 			return errors.Join(w.FinishSummary(report, summary), around.incomplete())
 		}
 		if err != nil {

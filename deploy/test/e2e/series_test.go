@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -49,5 +50,66 @@ func TestSeries_Slow(t *testing.T) {
 	got := sql("select sum(status), sum(views), (select count(*) from tags natural join a natural join b where id <= 20) from tickets")[0]
 	if want := []string{"900", "300", "20"}; !slices.Equal(got, want) {
 		t.Errorf("after the undo, the sums are %v, want %v", got, want)
+	}
+}
+
+// The list and the view of a member offer the same whole job, and name the work that began and ended it.
+func TestEndsOfJobs_Slow(t *testing.T) {
+	t.Parallel()
+	s := &rowHistoryScene{primary: pgtest.New(t, pgtest.Config{Major: pgtest.DefaultMajor, Settings: primarySettings(rowHistorySettings)})}
+	s.read(t, newNode(t))
+	sql := func(statements ...string) [][]string { return s.primary.MustSQL(t, "postgres", statements...) }
+	commit := func(statement string) string { return sql(statement + "; select txid_current()")[0][0] }
+	run := func(args ...string) string { return s.node.Must(t, slices.Concat(args, s.common)...) }
+	// flags returns those of the first command of a kind that follows a text.
+	flags := func(out, text, command string) []string {
+		t.Helper()
+		match := regexp.MustCompile(text + `(?s:.*?)everpage ` + command + `((?: --(?:xid|episode) \S+)+)`).FindStringSubmatch(out)
+		if match == nil {
+			t.Fatalf("no %s follows %q:\n%s", command, text, out)
+		}
+		return strings.Fields(match[1])
+	}
+	undo := func(selection []string) {
+		run(slices.Concat([]string{"undo"}, selection, []string{"--into", s.primary.ConnString("postgres"), "--apply"})...)
+	}
+	sql("create table prices (id int primary key, cents int default 1, views int default 0); insert into prices select generate_series(1, 1300)",
+		"create table libraries (id int primary key, deleted bool default false); insert into libraries values (1), (2)",
+		"create table assets (id int primary key, library int references libraries)",
+		"insert into assets select g, g / 1000 + 1 from generate_series(0, 1199) g")
+	attach(t, s.node, s.primary)
+
+	var batches []string
+	for from := 0; from < 1230; from += 200 {
+		batches = append(batches, commit(fmt.Sprintf("update prices set cents = 0 where id > %d and id <= least(%[1]d + 200, 1230)", from)))
+		sql("update prices set views = views + 1 where id = 1300")
+	}
+	caughtUp(t, s.node, s.primary)
+	listed := flags(run("changes"), "Next:", "undo")
+	for _, member := range []string{batches[2], batches[len(batches)-1]} {
+		if offered := flags(run("changes", "--xid", member), "Next:", "undo"); !slices.Equal(offered, listed) {
+			t.Errorf("the view of %s offers %q, and the list %q", member, offered, listed)
+		}
+	}
+	undo(listed)
+	if got, want := sql("select sum(cents), sum(views) from prices")[0], []string{"1300", "7"}; !slices.Equal(got, want) {
+		t.Errorf("after the undo of the batches, the sums are %v, want %v", got, want)
+	}
+
+	mark := commit("update libraries set deleted = true where id = 1")
+	var member string
+	for from := 0; from < 1000; from += 200 {
+		member = commit(fmt.Sprintf("delete from assets where id >= %d and id < %[1]d + 200", from))
+	}
+	commit("delete from libraries where id = 1")
+	caughtUp(t, s.node, s.primary)
+	named := `update\s+public.libraries\s+(?:\(deleted\)\s+)?in\s+transaction\s+` + mark
+	listed = flags(run("changes"), named, "changes")
+	if offered := flags(run("changes", "--xid", member), named, "changes"); !slices.Equal(offered, listed) {
+		t.Errorf("the note of the view has %q, and that of the list %q", offered, listed)
+	}
+	undo(flags(run(append([]string{"changes"}, listed...)...), "Next:", "undo"))
+	if got := sql("select count(*) from assets a join libraries l on l.id = a.library where not deleted")[0][0]; got != "1200" {
+		t.Errorf("after the undo, %s assets are in libraries that are not deleted, want 1200", got)
 	}
 }

@@ -33,7 +33,8 @@ func CatalogContents(name string) string {
 	return cmp.Or(catalogContents[catalog], "other objects")
 }
 
-// eventLines returns a line for each distinct event of a table, one for all other DDL, and the objects that have no event.
+// eventLines returns a line for each event of a table, without repeated alterations. One line for all other DDL follows,
+// and then the objects that have no event.
 func (s Summary) eventLines() []string {
 	var lines, kinds []string
 	printed := map[string]bool{}
@@ -45,7 +46,7 @@ func (s Summary) eventLines() []string {
 		}
 		hasEvent[e.Kind+" table "+e.Table] = true
 		line := strings.TrimSpace(e.Kind + ": " + fullName(e.Database, e.Table) + e.ColumnList())
-		if !printed[line] {
+		if e.Kind != string(rowchange.Altered) || !printed[line] {
 			printed[line] = true
 			lines = append(lines, line)
 		}

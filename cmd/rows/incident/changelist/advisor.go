@@ -98,6 +98,7 @@ type Incident struct {
 	Neighbors        []Neighbor `json:"neighbors,omitempty"`
 	OmittedNeighbors int        `json:"omitted_neighbors,omitempty"` // those that the list leaves out
 	caveats          []string   // the notes on how exact the selection is
+	wider            string     // a note with the command that also shows the adjoining work; it is never wrapped
 	repaired         string     // earlier work that it may have repaired
 
 	notes   []string
@@ -110,11 +111,16 @@ type Incident struct {
 // addNotes adds remarks for the user, both to the list for a terminal and to the sentences of i.Note.
 func (i *Incident) addNotes(notes ...string) {
 	for _, note := range notes {
-		if i.notes = append(i.notes, note); i.Note != "" {
-			note = ". " + strings.ToUpper(note[:1]) + note[1:]
-		}
-		i.Note += note
+		i.notes = append(i.notes, note)
+		i.addSentence(note)
 	}
+}
+
+func (i *Incident) addSentence(note string) {
+	if i.Note != "" {
+		note = ". " + strings.ToUpper(note[:1]) + note[1:]
+	}
+	i.Note += note
 }
 
 // Advisor suggests commands. It starts no clone.

@@ -12,14 +12,13 @@ import (
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/episode"
-	"everpage/cmd/rows/incident/series"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
-// This file tells the view of one transaction, the seed, which larger work it may be part of. There are two kinds: a series
-// of alike transactions (package series), and the unlike steps of a migration or a load, which are an episode. Each is
-// offered with the command that shows it, and the user chooses.
+// This file tells the view of one transaction, the seed, which larger work it may be part of. There are two kinds: its job,
+// which the output calls a series, and the candidate that the list has for it, such as the steps of a migration or a load.
+// Each is offered with the command that shows it. The undo that ends the view is that of the whole job.
 
 const (
 	// aroundTimeout bounds the searches where reads are slow, as from an object store. The rows matter more.
@@ -28,8 +27,6 @@ const (
 	stepReach = 5 * time.Minute
 	// episodeReach makes that search cover a day, as the list does.
 	episodeReach = 12 * time.Hour
-	// groupsNamed is how many shapes fit a sentence.
-	groupsNamed = 3
 )
 
 // Around is the work around a seed.
@@ -38,8 +35,10 @@ type Around struct {
 	WithCompanions *Work `json:"series_with_companions,omitempty"`
 	Steps          *Work `json:"steps,omitempty"`
 
-	Notes []string `json:"-"` // why this history allows no search
-	alone bool     // the seed wrote rows, and no series was found
+	Notes []string  `json:"-"` // why this history allows no search
+	alone bool      // the seed wrote rows, and no series was found
+	job   *Work     // the one of these whose undo is offered, if any
+	undo  *Incident // of job
 }
 
 // Work is transactions that include the seed. If their end was not found, it has only a summary and notes.
@@ -52,6 +51,8 @@ type Work struct {
 	Span      Selection `json:"span,omitzero"` // a wider selection, for --matching to narrow
 	Show      string    `json:"show,omitempty"`
 	Notes     []string  `json:"notes,omitempty"`
+
+	members []*episode.Transaction // in commit order
 }
 
 // Lines returns the text for a terminal, not yet escaped.
@@ -74,6 +75,20 @@ func (r *Around) Lines() (lines []string) {
 	return lines
 }
 
+// Offer replaces the undo in the summary of the seed's view by that of its job, if there is one that undo can revert.
+func (r *Around) Offer(s *rowout.Summary, seed *Incident) {
+	if r.undo == nil || r.undo.Command == "" || r.undo.State == Refused || len(s.Next) == 0 || seed.State == Refused {
+		return
+	}
+	s.Notes = append(s.Notes, r.undo.notes...)
+	s.Choices = nil
+	for _, choice := range r.undo.Choices {
+		s.Choices = append(s.Choices, choice.Description)
+	}
+	s.Choices = append(s.Choices, fmt.Sprintf("the undo below reverts all %d transactions; for only this one: %s", r.job.Count, seed.Command))
+	s.Next = []string{r.undo.Command}
+}
+
 // Around searches the neighborhood of a transaction. It requires a.Preceding. With an error, it returns what it had
 // found until then.
 func (a *Advisor) Around(ctx context.Context, t *rowchange.Transaction) (*Around, error) {
@@ -82,6 +97,10 @@ func (a *Advisor) Around(ctx context.Context, t *rowchange.Transaction) (*Around
 	defer cancel()
 	r := &Around{}
 	err := a.fillAround(ctx, r, t)
+	if err == nil && r.job != nil {
+		r.undo = a.OfSet(ctx, r.job.Selection, a.setOf(r.job.members))
+		err = ctx.Err()
+	}
 	switch {
 	case err == nil:
 		return r, nil
@@ -97,133 +116,142 @@ func (a *Advisor) fillAround(ctx context.Context, r *Around, t *rowchange.Transa
 	if err != nil {
 		return err
 	}
-	stored, seed, err := series.Open(ctx, a.Source.Pages, retained.From, a.Now, t.End)
-	if errors.Is(err, series.ErrLimit) {
+	h := newHistory(a, newList(rowout.Span{Branch: a.Now.Branch, From: retained.From, To: a.Now.LSN}))
+	listed, err := h.window(ctx, t.End-1, t.End)
+	if err != nil && !errors.Is(err, episode.ErrLimit) {
+		return err
+	}
+	if len(listed) == 0 {
 		r.Notes = append(r.Notes, "could not search for transactions that belong to this one: an older release ingested or serves that history")
 		return nil
 	}
+	seed := listed[0]
+	job, err := episode.JobOf(ctx, h, seed)
 	if err != nil {
 		return err
 	}
-	if !seed.DDL && len(seed.Writes) == 0 { // such as an undo
-		return nil
-	}
-	found, err := series.Find(ctx, stored, seed)
-	if err != nil {
-		return err
-	}
-	switch found.Outcome {
-	case series.Alone:
-		r.alone = !seed.DDL
-	case series.Found:
-		if err := a.addSeries(ctx, r, found, stored.Database); err != nil {
+	switch job.Outcome {
+	case episode.Alone:
+		r.alone = len(seed.Effects) > 0
+	case episode.Found:
+		if err := h.addSeries(ctx, r, job); err != nil {
 			return err
 		}
-	case series.Endless:
+	case episode.Endless:
 		r.Series = &Work{
-			Summary: "Similar transactions do not end within the part of the history that was searched: " + pg.Text(found.Shape.String()),
+			Summary: "Similar transactions do not end within the part of the history that was searched: " + pg.Text(job.Shape.String()),
 			Notes:   []string{"they may be the application's own; --from, --to, --touching and --matching select some of them"},
 		}
-		return a.addSteps(ctx, r, seed) // a job of that size is an episode
 	}
-	possible, err := a.mayBeStep(ctx, seed)
-	if err != nil || !possible {
-		return err
+	// Where the surroundings do not show the ends of a job, the routine of the whole history may.
+	if job.Outcome != episode.Endless && !job.Recurs {
+		possible, err := a.mayBeStep(ctx, seed)
+		if err != nil || !possible {
+			return err
+		}
 	}
-	return a.addSteps(ctx, r, seed)
+	return a.addSteps(ctx, r, seed, job)
+}
+
+// setOf returns the set of some commits, which are in order.
+func (a *Advisor) setOf(commits []*episode.Transaction) *rowchange.Set {
+	set := &rowchange.Set{Branch: a.Now.Branch}
+	for _, c := range commits {
+		set.Transactions = append(set.Transactions, &rowchange.Transaction{
+			XID: c.XID, Branch: set.Branch, Start: c.Start, End: c.End, Time: pg.TimestampOf(c.Time),
+			KnownWithoutDDL: !slices.ContainsFunc(c.Effects, func(e episode.Effect) bool { return e.Verb >= episode.Create }),
+		})
+	}
+	return set
 }
 
 // newWork returns the work of some commits, without a summary.
-func (a *Advisor) newWork(ctx context.Context, commits []series.Commit) (*Work, error) {
-	set := &rowchange.Set{Branch: a.Now.Branch}
-	for _, c := range commits {
-		set.Transactions = append(set.Transactions, &rowchange.Transaction{XID: c.XID, Branch: set.Branch, Start: c.Start, End: c.End})
-	}
-	selection, err := SelectionOf(ctx, a.Source.Pages, set)
+func (a *Advisor) newWork(ctx context.Context, commits []*episode.Transaction) (*Work, error) {
+	selection, err := SelectionOf(ctx, a.Source.Pages, a.setOf(commits))
 	if err != nil {
 		return nil, err
 	}
 	return &Work{
 		Count: len(commits), First: commits[0].Time, Last: commits[len(commits)-1].Time,
-		Selection: selection, Show: "everpage changes " + selection.String() + a.Flags,
+		Selection: selection, Show: "everpage changes " + selection.String() + a.Flags, members: commits,
 	}, nil
 }
 
 func (w *Work) period() string { return "from " + toSecond(w.First) + " to " + toSecond(w.Last) }
 
-func (a *Advisor) addSeries(ctx context.Context, r *Around, s *series.Series, database string) error {
-	members, err := a.newWork(ctx, s.Members)
+// includes reports whether a work has all transactions of another.
+func (w *Work) includes(o *Work) bool {
+	return !slices.ContainsFunc(o.members, func(t *episode.Transaction) bool {
+		_, found := slices.BinarySearchFunc(w.members, t.End, func(m *episode.Transaction, end pg.LSN) int { return cmp.Compare(m.End, end) })
+		return !found
+	})
+}
+
+// addSeries offers a job, without and with its companions. The undo includes those if the surroundings show that the
+// application does not cause them otherwise.
+func (h *history) addSeries(ctx context.Context, r *Around, job *episode.Job) error {
+	members, err := h.newWork(ctx, job.Members)
 	if err != nil {
 		return err
 	}
-	members.Summary = fmt.Sprintf("It is one of a series of %d transactions %s: %s", members.Count, members.period(), pg.Text(s.Shape.String()))
-	members.Notes = seriesNotes(s)
-	if s.Recurs {
-		members.Span = spanOfSeries(s, database)
+	members.Summary = fmt.Sprintf("It is one of a series of %d transactions %s: %s", members.Count, members.period(), pg.Text(job.Shape.String()))
+	members.Notes = seriesNotes(job)
+	if job.Recurs {
+		members.Span = h.spanOfSeries(job)
 		members.Notes = append(members.Notes,
 			"such transactions also occur before or after the series, so it may include intended ones, or be only a part of the job",
 			fmt.Sprintf("to select by values instead, use %s --matching CONDITION", members.Span))
 	}
 	r.Series = members
-	if len(s.Companions) == 0 {
-		return nil
+	r.job = members
+	if len(job.Companions) > 0 {
+		all, err := h.newWork(ctx, job.WithCompanions())
+		if err != nil {
+			return err
+		}
+		all.Summary = fmt.Sprintf("With %d more that began and ended with the series: %s", all.Count-members.Count, describeGroups(job.Companions, job.Shape))
+		if slices.ContainsFunc(job.Companions, func(g episode.Group) bool { return g.Recurs }) {
+			all.Notes = append(all.Notes, "some of those also occur at other times, so this may include the application's own work")
+		} else if !job.OpenStart || !job.OpenEnd {
+			r.job = all
+		}
+		r.WithCompanions = all
 	}
-	all, err := a.newWork(ctx, s.WithCompanions())
-	if err != nil {
-		return err
+	wider, err := h.showWith(ctx, r.job.Selection, job.Adjoining)
+	if wider != "" {
+		r.job.Notes = append(r.job.Notes, wider)
 	}
-	all.Summary = fmt.Sprintf("With %d more that began and ended with the series: %s", all.Count-members.Count, describeGroups(s.Companions, s.Shape))
-	if slices.ContainsFunc(s.Companions, func(g series.Group) bool { return g.Recurs }) {
-		all.Notes = append(all.Notes, "some of those also occur at other times, so this may include the application's own work")
-	}
-	r.WithCompanions = all
-	return nil
+	return err
 }
 
-// spanOfSeries selects all transactions in the time of a series that share its most destructive write.
-func spanOfSeries(s *series.Series, database string) Selection {
-	w := slices.MaxFunc(s.Shape.Writes, func(a, b series.Write) int { return cmp.Compare(a.Kind, b.Kind) })
-	kind, _, _ := strings.Cut(w.String(), " ")
-	return Selection{From: s.From, To: s.To, Touching: []string{FullName(database, w.Table)}, Kinds: []string{kind}}
+// spanOfSeries selects all transactions in the time of a job that share its most destructive write.
+func (h *history) spanOfSeries(job *episode.Job) Selection {
+	w := slices.MaxFunc(job.Shape.Writes, func(a, b episode.Activity) int { return cmp.Compare(a.Verb, b.Verb) })
+	return h.spanOf(episode.Run{Activity: w, Bucket: job.During})
 }
 
-// seriesNotes says how a series may differ from an accident.
-func seriesNotes(s *series.Series) (notes []string) {
-	if s.OpenStart {
+// seriesNotes says how a job may differ from an accident.
+func seriesNotes(job *episode.Job) (notes []string) {
+	if job.OpenStart {
 		notes = append(notes, "nothing precedes the series in the history, so it may have begun earlier")
 	}
-	if s.OpenEnd && time.Since(s.Members[len(s.Members)-1].Time) <= s.Pause+aroundTimeout {
+	if job.OpenEnd && time.Since(job.Members[len(job.Members)-1].Time) <= job.Margin+aroundTimeout {
 		notes = append(notes, "the series lasts to the end of the history, so it may still be running")
 	}
-	if s.Crowded {
+	if job.Crowded {
 		notes = append(notes, "too many other transactions ran meanwhile to tell whether some belong to the series")
 	}
-	if len(s.Variants) > 0 {
-		notes = append(notes, "this includes: "+describeGroups(s.Variants, s.Shape))
+	if len(job.Variants) > 0 {
+		notes = append(notes, "this includes: "+describeGroups(job.Variants, job.Shape))
 	}
-	if len(s.LeftOut) > 0 {
-		notes = append(notes, "this leaves out: "+describeGroups(s.LeftOut, s.Shape))
+	if groups := slices.Concat(job.Adjoining, job.LeftOut); len(groups) > 0 {
+		notes = append(notes, "this leaves out: "+describeGroups(groups, job.Shape))
 	}
 	return notes
 }
 
-func describeGroups(groups []series.Group, known series.Shape) string {
-	var phrases []string
-	for _, g := range groups[:min(len(groups), groupsNamed)] {
-		which := fmt.Sprint("transaction ", g.Commits[0].XID)
-		if len(g.Commits) > 1 {
-			which = fmt.Sprintf("%d transactions such as %d", len(g.Commits), g.Commits[0].XID)
-		}
-		phrases = append(phrases, pg.Text(g.Shape.Beside(known))+" in "+which)
-	}
-	if len(groups) > groupsNamed {
-		phrases = append(phrases, fmt.Sprintf("and %d more kinds", len(groups)-groupsNamed))
-	}
-	return strings.Join(phrases, "; ")
-}
-
 // spanAround returns the history within some time of a seed.
-func (a *Advisor) spanAround(ctx context.Context, seed series.Commit, reach time.Duration) (rowout.Span, error) {
+func (a *Advisor) spanAround(ctx context.Context, seed *episode.Transaction, reach time.Duration) (rowout.Span, error) {
 	span, err := a.Preceding(ctx, a.Source.Pages, rowout.Span{Branch: a.Now.Branch, From: seed.Start}, seed.Time.Add(-reach))
 	if err != nil {
 		return span, err
@@ -244,7 +272,7 @@ func (a *Advisor) spanAround(ctx context.Context, seed series.Commit, reach time
 }
 
 // mayBeStep reports whether there is DDL at or near the seed, or whether it is one of several large transactions.
-func (a *Advisor) mayBeStep(ctx context.Context, seed series.Commit) (bool, error) {
+func (a *Advisor) mayBeStep(ctx context.Context, seed *episode.Transaction) (bool, error) {
 	span, err := a.spanAround(ctx, seed, stepReach)
 	if err != nil {
 		return false, err
@@ -254,11 +282,13 @@ func (a *Advisor) mayBeStep(ctx context.Context, seed series.Commit) (bool, erro
 		return false, err
 	}
 	hasDDL := slices.ContainsFunc(notes.Transactions, func(t pageapi.NotableTransaction) bool { return t.DDL })
-	return hasDDL || (seed.Rows > 0 && len(notes.Transactions) > 1), nil
+	isLarge := slices.ContainsFunc(notes.Transactions, func(t pageapi.NotableTransaction) bool { return t.End == seed.End })
+	return hasDDL || (isLarge && len(notes.Transactions) > 1), nil
 }
 
-// addSteps offers the episode of the seed, unless that is the seed alone or has been offered as a series.
-func (a *Advisor) addSteps(ctx context.Context, r *Around, seed series.Commit) error {
+// addSteps offers the episode of the seed, unless that is the seed alone or has been offered as a series. If it is a job that
+// extends the series, the undo becomes that of the list.
+func (a *Advisor) addSteps(ctx context.Context, r *Around, seed *episode.Transaction, job *episode.Job) error {
 	span, err := a.spanAround(ctx, seed, episodeReach)
 	if err != nil {
 		return err
@@ -278,15 +308,10 @@ func (a *Advisor) addSteps(ctx context.Context, r *Around, seed series.Commit) e
 		return nil
 	}
 	e := f.Episodes[index]
-	// A run of small transactions is the series again, but with the traffic that changed other columns.
-	if e.Run != nil && e.Worst < episode.Create && (r.Series == nil || r.Series.Show != "") {
+	if job.Covers(e) {
 		return nil
 	}
-	var commits []series.Commit
-	for _, t := range e.Members {
-		commits = append(commits, series.Commit{XID: t.XID, Start: t.Start, End: t.End, Time: t.Time})
-	}
-	steps, err := a.newWork(ctx, commits)
+	steps, err := a.newWork(ctx, e.Members)
 	if err != nil {
 		return err
 	}
@@ -299,5 +324,13 @@ func (a *Advisor) addSteps(ctx context.Context, r *Around, seed series.Commit) e
 		steps.Notes = append(steps.Notes, "the steps were selected by their tables and times, whichever columns they changed")
 	}
 	r.Steps = steps
-	return nil
+	mayMixColumns := e.Run != nil && e.Run.Verb == episode.Update
+	if e.Job && (r.job == nil || (steps.includes(r.job) && !mayMixColumns)) {
+		r.job = steps
+	}
+	wider, err := a.showWith(ctx, steps.Selection, e.Adjoining)
+	if wider != "" {
+		steps.Notes = append(steps.Notes, wider)
+	}
+	return err
 }

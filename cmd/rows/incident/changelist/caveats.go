@@ -1,14 +1,17 @@
 package changelist
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"everpage/cmd/rows/incident/episode"
+	"everpage/wal/pg"
 )
 
-// This file words what the search could not tell about a candidate.
+// This file words what the search could not tell about a candidate, or about the job of a seed.
 
 const (
 	// These apply to Episode.Normal, the estimated number of routine transactions among the members.
@@ -19,6 +22,9 @@ const (
 	// exceeds once in twenty times, or for as long as a program may stall.
 	silentGaps = 3
 	jobStall   = 5 * time.Second
+
+	// groupsNamed is how many shapes fit a sentence.
+	groupsNamed = 3
 )
 
 // caveats describes how the members of an episode may differ from an accident.
@@ -29,12 +35,8 @@ func (f *findings) caveats(e *episode.Episode) (notes []string) {
 	case e.Normal >= possiblyMixed, e.Estimated:
 		notes = append(notes, "routine transactions look like its small ones, so the selection may be inexact; check its rows")
 	}
-	if len(e.LeftOut) > 0 {
-		var names []string
-		for _, a := range e.LeftOut {
-			names = append(names, describeActivity(a))
-		}
-		notes = append(notes, "this leaves out transactions that may belong to it: "+strings.Join(abridge(names), ", "))
+	if groups := slices.Concat(e.Adjoining, e.LeftOut); len(groups) > 0 {
+		notes = append(notes, "this leaves out transactions that may belong to it: "+describeGroups(groups, episode.Shape{}))
 	}
 	pause := max(jobStall, silentGaps*e.Last.Sub(e.First)/time.Duration(e.Count))
 	switch {
@@ -58,4 +60,34 @@ func (f *findings) doubts(i *Incident) (notes []string) {
 		notes = append(notes, "less than a day of history precedes it, so it may be a daily job")
 	}
 	return notes
+}
+
+// describeGroups names the shapes of the first groups, each with its transactions or one of them.
+func describeGroups(groups []episode.Group, known episode.Shape) string {
+	var phrases []string
+	for _, g := range groups[:min(len(groups), groupsNamed)] {
+		which := fmt.Sprint("transaction ", g.Commits[0].XID)
+		if len(g.Commits) == 2 {
+			which = fmt.Sprintf("transactions %d and %d", g.Commits[0].XID, g.Commits[1].XID)
+		} else if len(g.Commits) > 2 {
+			which = fmt.Sprintf("%d transactions such as %d", len(g.Commits), g.Commits[0].XID)
+		}
+		phrases = append(phrases, pg.Text(g.Shape.Beside(known))+" in "+which)
+	}
+	if len(groups) > groupsNamed {
+		phrases = append(phrases, fmt.Sprintf("and %d more kinds", len(groups)-groupsNamed))
+	}
+	return strings.Join(phrases, "; ")
+}
+
+// showWith returns a note with the command that shows a job together with the work that adjoins it, or "" if none does.
+func (a *Advisor) showWith(ctx context.Context, job Selection, adjoining []episode.Group) (string, error) {
+	if len(adjoining) == 0 {
+		return "", nil
+	}
+	others, err := SelectionOf(ctx, a.Source.Pages, a.setOf(episode.CommitsOf(adjoining)))
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("with what may have begun or ended it: everpage changes %s %s%s", job, others, a.Flags), nil
 }

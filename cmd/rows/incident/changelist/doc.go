@@ -16,6 +16,9 @@
 //  4. The list is shortened and printed (screen.go, print.go). Among several candidates the user chooses, so a
 //     terminal gets an undo only if there is just one (conclusion.go).
 //
+// The view of one transaction gets its job from the same package (around.go). For that, and for the ends of the listed
+// jobs, single commits are listed (nearby.go) and their rows examined (examine.go).
+//
 // For example, a note says that transaction 750 deleted 8,000 tuples in file 16402. The catalogs at that commit name
 // the file shop.public.orders. Earlier days have no such delete, so it is an episode, and its incident has the command
 // "everpage undo --xid 750".

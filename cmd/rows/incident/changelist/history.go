@@ -12,6 +12,7 @@ import (
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/episode"
 	"everpage/cmd/rows/life/undomark"
+	"everpage/cmd/rows/read/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
@@ -46,6 +47,24 @@ type history struct {
 	files    map[pg.RelFileLocator]episode.Effect // without a verb; empty for catalogs and TOAST
 	tables   map[string]string                    // a table of each family
 	sizes
+
+	// These serve episode.Neighborhood.
+	optional   bool                                  // see tolerate
+	widths     map[episode.Direction]pg.LSN          // of the next windows
+	written    map[pg.LSN]pageapi.CommitWrites       // the commits of the windows, by their ends
+	oids       map[pg.RelFileLocator]pg.Oid          // of the tables in files
+	layouts    map[pg.RelFileLocator]tabledef.Layout // of those that were examined
+	blocksRead int                                   // by Examine
+}
+
+func newHistory(a *Advisor, l *List) *history {
+	return &history{
+		Advisor: a, list: l, notes: l.noted, earliest: l.Span,
+		files: map[pg.RelFileLocator]episode.Effect{}, tables: map[string]string{},
+		sizes:  sizes{named: map[string][]*pgcatalog.Named{}, families: map[string][]*pgcatalog.Named{}},
+		widths: map[episode.Direction]pg.LSN{}, written: map[pg.LSN]pageapi.CommitWrites{},
+		oids: map[pg.RelFileLocator]pg.Oid{}, layouts: map[pg.RelFileLocator]tabledef.Layout{},
+	}
 }
 
 // Previous implements episode.History. No lease protects the history before the span, so that may end at any time. Each
@@ -80,9 +99,7 @@ func isUnreadable(err error) bool {
 // If there is nothing to add, or it is unreadable, the period is the span alone. If even the span's rates are corrupt,
 // the search goes on with its notes, and the list says so.
 func (h *history) latestPeriod(ctx context.Context) (*episode.Period, error) {
-	h.sizes = sizes{named: map[string][]*pgcatalog.Named{}, families: map[string][]*pgcatalog.Named{}}
 	span := h.list.Span
-	h.earliest = span
 	p, err := h.notesBefore(ctx, span.ToTime.Add(-day))
 	if p != nil {
 		err = h.addRates(ctx, p, h.earliest.From, span.To)
@@ -236,6 +253,7 @@ func (h *history) effectOn(ctx context.Context, file pg.RelFileLocator, at pg.LS
 		e = episode.Effect{Activity: episode.Activity{Database: named.Database, Family: familyOf(parentOf(named))}, Object: named.String(), Rows: 1}
 		h.tables[e.Family] = cmp.Or(h.tables[e.Family], parentOf(named))
 		h.families[e.Family] = append(h.families[e.Family], named)
+		h.oids[file] = named.Oid
 		h.addName(named)
 	}
 	h.files[file] = e
@@ -254,7 +272,7 @@ func (h *history) Commits(ctx context.Context, after, until pg.LSN, fn func(epis
 		key = appendFiles(key[:0], c.Files)
 		effects, ok := shapes[string(key)]
 		if !ok {
-			if effects, err = h.effectsOf(ctx, c); err != nil {
+			if effects, err = h.effectsOf(ctx, c, nil); err != nil {
 				return err
 			}
 			shapes[string(key)] = effects
@@ -274,17 +292,23 @@ func (h *history) Commits(ctx context.Context, after, until pg.LSN, fn func(epis
 	return err
 }
 
-// effectsOf returns an effect for each table and kind of write of a commit.
-func (h *history) effectsOf(ctx context.Context, c pageapi.CommitWrites) (effects []episode.Effect, _ error) {
+// effectsOf returns an effect for each table and kind of write of a commit. counts are those of its note, if any.
+func (h *history) effectsOf(ctx context.Context, c pageapi.CommitWrites, counts []pageapi.FileCount) (effects []episode.Effect, _ error) {
 	for _, f := range c.Files {
 		// For a commit with DDL, no further catalogs are opened: its unknown files yield no effect.
 		e, err := h.effectOn(ctx, f.File, c.End, !c.DDL)
 		if err != nil {
 			return nil, err
 		}
+		var count pageapi.FileCount
+		if i := slices.IndexFunc(counts, func(n pageapi.FileCount) bool { return n.File == f.File }); i >= 0 {
+			count = counts[i]
+		}
+		rows := [...]int64{episode.Insert: count.Inserted, episode.Update: count.Updated, episode.Delete: count.Deleted}
 		for verb, kind := range verbs {
 			if e.Object != "" && f.Kinds&kind != 0 {
 				e.Verb = episode.Verb(verb)
+				e.Rows = max(1, rows[verb])
 				effects = append(effects, e)
 			}
 		}

@@ -43,7 +43,9 @@ func (a *Advisor) searchBy(ctx context.Context, l *List, find func(*episode.Sear
 	if err != nil {
 		return nil, err
 	}
-	h := &history{Advisor: a, list: l, notes: l.noted, marks: marks, files: map[pg.RelFileLocator]episode.Effect{}, tables: map[string]string{}}
+	h := newHistory(a, l)
+	h.marks = marks
+	h.optional = true
 	if l.ofTable { // an episode extends to other tables
 		notable, err := Notable(ctx, a.Source.Pages, l.Span, MinRows, func(int, int) {})
 		if err == nil {
@@ -148,7 +150,12 @@ func (f *findings) complete(ctx context.Context, i *Incident, withUndo bool) err
 	}
 	i.addNotes(i.caveats...)
 	i.addNotes(f.doubts(i)...)
-	return nil
+	wider, err := f.showWith(ctx, i.Selection, e.Adjoining)
+	if wider != "" {
+		i.addSentence(wider)
+		i.wider = wider
+	}
+	return err
 }
 
 // addCommands sets an incident's selection, its status and the command that shows it. withUndo adds an outline, which
@@ -179,10 +186,8 @@ func (i *Incident) includes(commit pg.LSN) bool {
 	return found
 }
 
-var verbPhrases = map[episode.Verb]string{episode.Insert: "insert into", episode.Update: "update", episode.Delete: "delete from"}
-
 func describeActivity(a episode.Activity) string {
-	return cmp.Or(verbPhrases[a.Verb], "DDL on") + " " + cmp.Or(rowout.CatalogContents(a.Family), a.Family)
+	return a.Verb.String() + " " + cmp.Or(rowout.CatalogContents(a.Family), a.Family)
 }
 
 // byCount returns the most frequent activities first.
@@ -204,9 +209,9 @@ func describeCounts(counts map[episode.Activity]int64) (phrases []string) {
 }
 
 // spanOf selects all transactions with a run's activity, including routine ones.
-func (f *findings) spanOf(r episode.Run) Selection {
-	kind, _, _ := strings.Cut(verbPhrases[r.Verb], " ")
-	return Selection{From: max(r.Start, f.list.From), To: r.End, Touching: []string{cmp.Or(f.tables[r.Family], r.Family)}, Kinds: []string{kind}}
+func (h *history) spanOf(r episode.Run) Selection {
+	kind, _, _ := strings.Cut(r.Verb.String(), " ")
+	return Selection{From: max(r.Start, h.list.From), To: r.End, Touching: []string{cmp.Or(h.tables[r.Family], r.Family)}, Kinds: []string{kind}}
 }
 
 // addOtherRuns lists the unusual runs that are in no episode.

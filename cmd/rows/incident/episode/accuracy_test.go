@@ -2,14 +2,12 @@ package episode
 
 import (
 	"cmp"
-	"context"
 	"flag"
 	"maps"
 	"math"
 	"slices"
 	"testing"
 
-	rowseries "everpage/cmd/rows/incident/series"
 	"everpage/wal/pg"
 )
 
@@ -73,66 +71,32 @@ func firstScreen(largest []*Episode) (listed []*Episode) {
 	return listed
 }
 
-// offeredFor returns the selections that "changes --xid" prints: the transaction's series, with and without companions,
-// or else the transaction alone. If it is counted or DDL is near, its candidate is printed too, unless that is a run.
+// offeredFor returns the selections that "changes --xid" prints: the transaction's job, with and without companions, or
+// else the transaction alone. If it is counted, DDL is near, or the job recurs, its candidate is printed too, unless that
+// is a run within the time of the job.
 func (w *world) offeredFor(t *testing.T, xid pg.TransactionID, candidates []*Episode) (selections [][]pg.TransactionID) {
-	seed := w.seriesCommit(int(xid))
-	found, err := rowseries.Find(t.Context(), w, seed)
+	seed := w.neighbor(int(xid))
+	job, err := JobOf(t.Context(), w, seed)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lists := [][]rowseries.Commit{{seed}}
-	if found.Outcome == rowseries.Found {
-		lists = [][]rowseries.Commit{found.Members, found.WithCompanions()}
-	}
-	for _, list := range lists {
-		var xids []pg.TransactionID
-		for _, c := range list {
-			xids = append(xids, c.XID)
-		}
-		selections = append(selections, xids)
+	selections = [][]pg.TransactionID{{xid}}
+	if job.Outcome == Found {
+		selections = [][]pg.TransactionID{xidsOf(job.Members), xidsOf(job.WithCompanions())}
 	}
 	for _, e := range candidates {
-		var xids []pg.TransactionID
-		for _, m := range e.Members {
-			xids = append(xids, m.XID)
-		}
-		if slices.Contains(xids, xid) && len(xids) > 1 && e.Run == nil && (seed.Rows > 0 || !e.Job) {
+		xids := xidsOf(e.Members)
+		searched := !isSmall(seed) || !e.Job || job.Recurs || job.Outcome == Endless
+		if slices.Contains(xids, xid) && len(xids) > 1 && searched && !job.Covers(e) {
 			selections = append(selections, xids)
 		}
 	}
 	return selections
 }
 
-func (w *world) seriesCommit(n int) rowseries.Commit {
-	t := w.transaction(n)
-	c := rowseries.Commit{XID: t.XID, First: t.First, Start: t.Start, End: t.End, Time: t.Time, DDL: t.has(Verb.isDDL)}
-	if t.rows() >= MassRows {
-		c.Rows = t.rows()
+func xidsOf(list []*Transaction) (xids []pg.TransactionID) {
+	for _, t := range list {
+		xids = append(xids, t.XID)
 	}
-	for _, e := range t.Effects {
-		if !e.Verb.isDDL() {
-			c.Writes = append(c.Writes, rowseries.Write{Table: e.Family, Kind: rowseries.Kind(e.Verb)})
-		}
-	}
-	return c
-}
-
-func (w *world) Next(_ context.Context, from rowseries.Commit, d rowseries.Direction) (next []rowseries.Commit, _ error) {
-	for n := int(from.XID) + int(d); n >= 0 && n < len(w.commits) && len(next) < 256; n += int(d) {
-		next = append(next, w.seriesCommit(n))
-	}
-	return next, nil
-}
-
-func (w *world) Columns(_ context.Context, commits []rowseries.Commit) ([][]string, error) {
-	columns := make([][]string, len(commits))
-	for i, c := range commits {
-		for _, write := range c.Writes {
-			if write.Kind == rowseries.Update {
-				columns[i] = append(columns[i], write.Table+"."+w.commits[c.XID].column)
-			}
-		}
-	}
-	return columns, nil
+	return xids
 }

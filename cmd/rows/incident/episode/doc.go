@@ -1,6 +1,7 @@
 // Package episode finds the candidates that "everpage changes" lists: work that is not routine, grouped where there is
 // evidence that one program did it. An intended UPDATE and an accident look the same, so the user chooses among them.
-// Package changelist supplies the History and calls Search.Find. docs/internals/incidents.md reports the accuracy.
+// It also finds the job of one transaction, for "everpage changes --xid". Package changelist supplies the History, and
+// calls Search.Find and JobOf. docs/internals/incidents.md reports the accuracy.
 //
 // # Input (history.go)
 //
@@ -41,4 +42,22 @@
 //	14:03:12  CREATE TABLE saved AS TABLE coupons   a step of a script, left out because it precedes the harm
 //	14:03:13  DROP TABLE coupons                    a candidate,
 //	14:03:13  DROP TABLE discounts                  with this step of the same script
+//
+// # The ends of a job (ends.go, timeline.go, shape.go)
+//
+// The commits before and after a job are read one by one, and examined for their rows and changed columns. A smaller
+// transaction at its pace is its last batch. Rare work that may have begun or finished it adjoins it, and is only named.
+//
+// # The job of a seed (seed.go, probe.go, companions.go)
+//
+// The seed is a transaction that the user has found, as in the history of a damaged row. Commits are alike if they have
+// the same shape and changed columns, and are both small or both counted. Those like the seed are the departures, unless
+// their rate in the surroundings explains them, and the rules of job.go and ends.go apply. A variant of a shape has a few
+// writes more or less, as when only some deleted pages had attachments. A companion has another shape, which occurs during
+// the job but hardly in its surroundings. Only time connects it with the job, so it is offered separately. For example:
+//
+//	all day            UPDATE tickets SET views     left out: it changes another column, and goes on afterwards
+//	10:00:00-10:00:06  UPDATE tickets SET status    60 members, one of which is the seed
+//	10:00:00-10:00:06  INSERT INTO mails            60 companions
+//	10:00:50           UPDATE tickets SET status    no member: it is alike, but far off the pace
 package episode

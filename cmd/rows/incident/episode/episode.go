@@ -27,13 +27,16 @@ type Episode struct {
 	Lost     int64 // Modified, and the rows of the tables that it dropped or truncated, or whose columns it dropped or retyped
 
 	// These tell how far the members may differ from the accident.
-	Known     bool       // the database's routine is known
-	Cut       bool       // the job may have begun before the span
-	Estimated bool       // routine transactions of the same shape surround it
-	Normal    float64    // the estimated number of routine transactions among the members
-	LeftOut   []Activity // of nearby transactions that are in no episode, but may belong to it
+	Known     bool    // the database's routine is known
+	Cut       bool    // the job may have begun before the span
+	Estimated bool    // routine transactions of the same shape surround it
+	Normal    float64 // the estimated number of routine transactions among the members
+	Adjoining []Group // of a job; see ends.adjoining
+	LeftOut   []Group // other nearby transactions that are no members, but may belong to it
 
 	destroyed map[string]pg.LSN // for each object whose rows count as lost, an LSN at which it still had them
+	doubts    []Run             // where the transactions of LeftOut are to be found
+	complete  bool              // its last batch has been found
 	byRows    bool              // it stands out by the rows that it wrote, whatever its DDL did
 }
 
@@ -58,7 +61,7 @@ func (e *Episode) addMember(t *Transaction) {
 // episodes groups the departures, and returns the groups that stand out, in the order of their first commits.
 func (f *finder) episodes() (found []*Episode) {
 	for _, departures := range f.partition() {
-		scripts, others := f.findScripts(f.findJobs(departures))
+		scripts, others := f.findScripts(findJobs(departures, f.migrates))
 		for _, g := range others {
 			found = append(found, f.newEpisode(g))
 		}
@@ -189,33 +192,88 @@ func (f *finder) countLoss(ctx context.Context, e *Episode) error {
 	return nil
 }
 
-// noteLeftOut completes e.LeftOut with the activities in which routine may hide a part of the episode:
+// addEnds completes a job with its last batch, and sets e.Adjoining.
+func (f *finder) addEnds(ctx context.Context, e *Episode) error {
+	found, err := findEnds(ctx, f.History, e.Members)
+	if err != nil {
+		return err
+	}
+	e.Adjoining = found.adjoining
+	last := found.lastBatch
+	if last == nil || f.departed[last.End] != nil {
+		return nil
+	}
+	e.addMember(last)
+	e.complete = true
+	for _, effect := range last.Effects {
+		f.addEffect(e, last, effect)
+	}
+	return nil
+}
+
+// addDoubts adds the places where routine may hide a part of the episode:
 //
 //   - It truncated a table, and small transactions inserted into that at about the same time.
 //   - It is a job, and a counted transaction with one of its activities committed meanwhile, but was judged routine.
-//   - It is a job of counted transactions, and other, small ones have the same activity, as its last batch might.
-func (f *finder) noteLeftOut(e *Episode) {
+//   - It is a job of counted transactions, and other, small ones have the same activity, as a smaller batch might.
+func (f *finder) addDoubts(e *Episode) {
 	for a, members := range e.Counts {
-		if refill := a.with(Insert); a.Verb == Truncate && e.Counts[refill] == 0 && f.small[refill].near(e.Bucket, stall).End > e.End {
-			e.LeftOut = append(e.LeftOut, refill)
+		refill := Run{a.with(Insert), f.small[a.with(Insert)].near(e.Bucket, stall)}
+		if a.Verb == Truncate && e.Counts[refill.Activity] == 0 && refill.End > e.End {
+			refill.Start = e.Start
+			e.doubts = append(e.doubts, refill)
 		}
 		if !e.Job || members < minRepeats {
 			continue
 		}
 		counted := f.countedDuring(e, a)
-		hidden := slices.ContainsFunc(counted, func(t sized) bool { return f.routine[t.End] })
-		others := f.small[a].near(e.Bucket, stall).Count
-		for _, t := range counted {
-			if isSmall(t.Transaction) { // it is of Search.OfTable, and the rates have it too
-				others--
-			}
+		if slices.ContainsFunc(counted, func(t sized) bool { return f.routine[t.End] }) {
+			e.doubts = append(e.doubts, Run{a, e.Bucket})
 		}
-		if hidden || (int64(len(counted)) == members && others > 0) {
-			e.LeftOut = append(e.LeftOut, a)
+		others := f.small[a].near(e.Bucket, stall)
+		if others.Count == 0 || int64(len(counted)) < members-1 { // the last batch is not counted
+			continue
+		}
+		others.Start = e.Start
+		if e.complete {
+			others.End = e.End
+		}
+		e.doubts = append(e.doubts, Run{a, others})
+	}
+}
+
+// nameLeftOut sets e.LeftOut to the transactions of its doubts that are named nowhere else. After maxListed commits, it is
+// content with those that it has found.
+func (f *finder) nameLeftOut(ctx context.Context, e *Episode) error {
+	named := map[pg.LSN]bool{}
+	for _, t := range slices.Concat(e.Members, CommitsOf(e.Adjoining)) {
+		named[t.End] = true
+	}
+	extents := map[Activity]Bucket{}
+	for _, r := range e.doubts {
+		extent := extents[r.Activity]
+		extent.add(r.Bucket)
+		extents[r.Activity] = extent
+	}
+	for _, a := range slices.SortedFunc(maps.Keys(extents), compareActivities) {
+		g := Group{Shape: Shape{Writes: []Activity{a}}}
+		listed := 0
+		err := f.History.Commits(ctx, max(extents[a].Start, f.Span.Start), extents[a].End, func(t Transaction) bool {
+			if t.does(a) && t.Standing != Undo && !named[t.End] {
+				named[t.End] = true
+				g.Commits = append(g.Commits, new(t))
+			}
+			listed++
+			return listed < maxListed || len(g.Commits) == 0
+		})
+		if err != nil {
+			return err
+		}
+		if len(g.Commits) > 0 {
+			e.LeftOut = append(e.LeftOut, g)
 		}
 	}
-	slices.SortFunc(e.LeftOut, compareActivities)
-	e.LeftOut = slices.Compact(e.LeftOut)
+	return nil
 }
 
 func (f *finder) countedDuring(e *Episode, a Activity) []sized {

@@ -34,6 +34,14 @@ const (
 	DropDatabase
 )
 
+// String returns the words that precede the name of an object, such as "delete from".
+func (v Verb) String() string {
+	if v.isDDL() {
+		return "DDL on"
+	}
+	return [...]string{Insert: "insert into", Update: "update", Delete: "delete from"}[v]
+}
+
 func (v Verb) isDDL() bool { return v >= Create }
 
 // harms reports whether the verb may destroy data or a definition.
@@ -140,6 +148,13 @@ func (b *Bucket) add(o Bucket) {
 	b.Count += o.Count
 }
 
+func extentOf(list []*Transaction) (b Bucket) {
+	for _, t := range list {
+		b.add(t.bucket())
+	}
+	return b
+}
+
 // Distance returns the time between two buckets, which is zero if they overlap.
 func (b Bucket) Distance(o Bucket) time.Duration {
 	return max(o.First.Sub(b.Last), b.First.Sub(o.Last), 0)
@@ -172,6 +187,7 @@ const Never pg.LSN = math.MaxUint64
 
 // History is the past of one lineage, that is, of one unforked line of WAL.
 type History interface {
+	Neighborhood
 	// Previous returns the period before those that it has returned, or nil. The first one includes the searched span.
 	Previous(ctx context.Context) (*Period, error)
 	// Commits calls fn for the commits that end in (after, until], in order, until it returns false. It counts no rows.

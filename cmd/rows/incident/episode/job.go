@@ -6,18 +6,20 @@ import (
 	"time"
 )
 
-// This file finds the jobs among departures. findJobs collects the transactions of one shape, removes those of quite
-// another size, divides the rest at pauses, and joins the jobs that ran in turns.
+// This file finds the jobs among departures, both those of a Search and those around a seed. findJobs collects the
+// transactions of one shape, removes those of quite another size, divides the rest at pauses, and joins the jobs that ran
+// in turns.
 
 const (
 	programPause = 5 * time.Second  // a program begins its next statement within this time, and a person rarely does
 	stall        = 30 * time.Second // a program may wait so long for a lock or a checkpoint
 	maxJobPause  = 15 * time.Minute // a throttled job may sleep so long between its batches
 
-	minRepeats     = 3  // make a job at a program's pace; two may be a mistake and its repair
+	minRepeats     = 3  // make a job at a program's pace or at equal gaps; two may be a mistake and its repair
 	minSlowRepeats = 5  // make a job at any pace; a person may need a few attempts
 	outlierFactor  = 10 // the batches of a job vary in size and pace, but by less than an order of magnitude
 	slackGaps      = 3  // a job's next transaction is due within so many of its average gaps
+	sleepParts     = 10 // the gaps of a program that sleeps differ by at most one such part, and a person's by more
 )
 
 // group is departures that belong together.
@@ -47,14 +49,33 @@ func (b Bucket) slack() time.Duration {
 	return max(minSlack, slackGaps*b.duration()/time.Duration(b.Count))
 }
 
-// findJobs returns a group for each job and for each other departure, in the order of their first commits.
-func (f *finder) findJobs(departures []*departure) []*group {
+// margin is the time before and after a job that still counts as its own: a gap that its pace hardly allows.
+func (b Bucket) margin() time.Duration {
+	return min(max(minSlack, outlierFactor*b.duration()/time.Duration(b.Count)), maxJobPause)
+}
+
+// isJob reports whether a group repeats its shape often enough for its pace.
+func (g *group) isJob() bool {
+	if g.Count < minRepeats || g.Count >= minSlowRepeats {
+		return g.Count >= minRepeats
+	}
+	gap := averageGap(g.steps)
+	regular := true
+	for i := 1; i < len(g.steps); i++ {
+		deviation := g.steps[i].Time.Sub(g.steps[i-1].Time) - gap
+		regular = regular && deviation.Abs() <= gap/sleepParts/2
+	}
+	return gap <= programPause || regular
+}
+
+// findJobs returns a group for each job and for each other departure, in the order of their first commits. The steps of
+// migrations stay alone.
+func findJobs(departures []*departure, migrates func(*departure) bool) []*group {
 	var jobs, singles []*group
-	for _, alike := range f.byShape(departures) {
+	for _, alike := range byShape(departures, migrates) {
 		batches, alone := withoutOutliers(alike.steps)
 		for _, g := range splitAtPauses(batches) {
-			fast := g.duration() <= programPause*time.Duration(g.Count-1)
-			isJob := g.Count >= minSlowRepeats || (fast && g.Count >= minRepeats)
+			isJob := g.isJob()
 			for _, d := range g.steps {
 				d.inJob = isJob
 			}
@@ -75,11 +96,11 @@ func (f *finder) findJobs(departures []*departure) []*group {
 	return all
 }
 
-// byShape groups the departures that repeat one another within maxJobPause. The steps of migrations stay alone.
-func (f *finder) byShape(departures []*departure) (all []*group) {
+// byShape groups the departures that repeat one another within maxJobPause.
+func byShape(departures []*departure, migrates func(*departure) bool) (all []*group) {
 	var open []*group
 	for _, d := range departures {
-		if f.migrates(d) {
+		if migrates(d) {
 			all = append(all, newGroup(d))
 			continue
 		}

@@ -35,8 +35,79 @@ func TestLeftOut(t *testing.T) {
 		if len(found) != 1 {
 			t.Fatalf("%s: %d candidates", name, len(found))
 		}
-		if !slices.Equal(found[0].LeftOut, c.want) {
-			t.Errorf("%s: left out are %v, want %v", name, found[0].LeftOut, c.want)
+		var got []Activity
+		for _, g := range found[0].LeftOut {
+			got = append(got, g.Shape.Writes...)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: left out are %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// The list and the search from any member have the same job, and name the same work at its ends.
+func TestEndsOfJob(t *testing.T) {
+	const at, named = 2 * hour, "named"
+	batches := func(w *world, e Effect, pause time.Duration, count int) {
+		w.label = accident
+		w.every(pause, at, at+time.Duration(count)*pause, e)
+	}
+	for name, history := range map[string]func(w *world){
+		"a short last batch amid alike requests": func(w *world) {
+			w.every(7*second, ms, w.to, does(Delete, "orders", 1))
+			batches(w, does(Delete, "orders", 500), 20*second, 6)
+			w.commit(at+120*second, does(Delete, "orders", 40))
+		},
+		"a last batch of one row amid other columns": func(w *world) {
+			w.every(7*second, ms, w.to, does(Update, "orders", 1))
+			w.column = "status"
+			batches(w, does(Update, "orders", 500), 10*second, 3)
+			w.commit(at+30*second, does(Update, "orders", 1))
+		},
+		"a last batch after a long pause": func(w *world) {
+			w.every(7*second, ms, w.to, does(Delete, "orders", 1))
+			batches(w, does(Delete, "orders", 500), second, 6)
+			w.label = named
+			w.commit(at+2*minute, does(Delete, "orders", 40))
+		},
+		"a library that is marked, emptied and deleted": func(w *world) {
+			w.every(7*second, ms, w.to, does(Update, "assets", 1))
+			w.commit(at-2*minute, does(Update, "assets", 500))
+			w.commit(at-20*second, does(Update, "libraries", 1), does(Insert, "assets", 1))
+			batches(w, does(Delete, "assets", 1), 10*ms, 200)
+			w.label = named
+			w.column = "deleted_at"
+			w.commit(at-40*second, does(Update, "libraries", 1))
+			w.commit(at-39*second, does(Update, "assets", 200))
+			w.commit(at+2*second, does(Delete, "libraries", 1))
+		},
+	} {
+		w := newWorld(0, 3*hour)
+		w.every(10*second, 2*ms, w.to, does(Insert, "visits", 1))
+		history(w)
+		c := w.choose(w.search(t))
+		if !c.exact() || len(c.chosen) != 1 {
+			t.Errorf("%s: %s", name, c)
+			continue
+		}
+		var want []uint32
+		for n, commit := range w.commits {
+			if commit.label == named {
+				want = append(want, uint32(n))
+			}
+		}
+		if got := xidsOf(CommitsOf(c.chosen[0].Adjoining)); !slices.Equal(got, want) {
+			t.Errorf("%s: the list names %v, want %v", name, got, want)
+		}
+		bad := w.accident()
+		for _, seed := range []uint32{bad[0], bad[len(bad)-1]} {
+			job, err := JobOf(t.Context(), w, w.neighbor(int(seed)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := xidsOf(CommitsOf(job.Adjoining)); !slices.Equal(xidsOf(job.Members), bad) || !slices.Equal(got, want) {
+				t.Errorf("%s: from %d, the job has %d of %d members, and names %v, want %v", name, seed, len(job.Members), len(bad), got, want)
+			}
 		}
 	}
 }

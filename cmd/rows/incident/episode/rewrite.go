@@ -22,8 +22,9 @@ const (
 type versions []RowVersion
 
 // rewritten returns how many of the rows that existed before some commits were updated or deleted by them, at least, and
-// whether those are most rows. If more commits than b.Count wrote in that time, the largest may be other work.
-func (all versions) rewritten(b Bucket) (rows int64, most bool) {
+// whether those are most rows. If more commits than b.Count wrote in that time, the largest may be other work. So are
+// the commits of except.
+func (all versions) rewritten(b Bucket, except map[pg.LSN]bool) (rows int64, most bool) {
 	var existed int64
 	byCommit := map[pg.LSN]int64{}
 	for _, v := range all {
@@ -31,7 +32,7 @@ func (all versions) rewritten(b Bucket) (rows int64, most bool) {
 			continue
 		}
 		existed++
-		if v.Died <= b.End {
+		if v.Died <= b.End && !except[v.Died] {
 			byCommit[v.Died]++
 		}
 	}
@@ -51,7 +52,7 @@ func (all versions) rewrites() map[pg.LSN]int64 {
 		}
 	}
 	maps.DeleteFunc(found, func(commit pg.LSN, _ int64) bool {
-		_, most := all.rewritten(Bucket{Count: 1, Start: commit - 1, End: commit})
+		_, most := all.rewritten(Bucket{Count: 1, Start: commit - 1, End: commit}, nil)
 		return !most
 	})
 	return found
@@ -110,11 +111,15 @@ func (f *finder) examine(ctx context.Context, family string, all versions) error
 	if len(singles) > massPrecedents {
 		return nil
 	}
+	counted := map[pg.LSN]bool{} // a run has only small transactions
+	for end, t := range f.notes {
+		counted[end] = !isSmall(t)
+	}
 	for _, r := range f.runs {
 		if r.Family != family || !r.Verb.harms() || r.Count < minRepeats {
 			continue
 		}
-		rows, most := all.rewritten(r.Bucket)
+		rows, most := all.rewritten(r.Bucket, counted)
 		for commit, n := range singles {
 			if r.Start < commit && commit <= r.End && n > rows-n { // the others of the run only surround it
 				most = false

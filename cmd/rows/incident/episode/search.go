@@ -46,6 +46,9 @@ type Run struct {
 // Nearby is the time within which other losses may be parts of the same accident, although they are not selected.
 const Nearby = 5 * time.Minute
 
+// maxSurveyedJobs is the number of the latest jobs whose ends are examined. Each costs some hundred pages.
+const maxSurveyedJobs = 32
+
 // finder is a Search with the history that it has read so far.
 type finder struct {
 	*Search
@@ -150,7 +153,14 @@ func (s *Search) Find(ctx context.Context) (*Result, error) {
 	if s.Wanted != nil {
 		r.Episodes = slices.DeleteFunc(r.Episodes, func(e *Episode) bool { return !slices.ContainsFunc(e.Members, s.Wanted) })
 	}
+	jobs := 0
 	for _, e := range slices.Backward(r.Episodes) { // the History may count only the first tables exactly
+		if e.Job && e.InEffect() && !e.Worst.isDDL() && !e.Load && jobs < maxSurveyedJobs {
+			jobs++
+			if err := f.addEnds(ctx, e); err != nil {
+				return nil, err
+			}
+		}
 		if err := f.addSmallLoads(ctx, e); err != nil {
 			return nil, err
 		}
@@ -160,7 +170,13 @@ func (s *Search) Find(ctx context.Context) (*Result, error) {
 	}
 	f.reportOtherRuns(r)
 	for _, e := range r.Episodes {
-		f.noteLeftOut(e)
+		if !e.InEffect() {
+			continue
+		}
+		f.addDoubts(e)
+		if err := f.nameLeftOut(ctx, e); err != nil {
+			return nil, err
+		}
 	}
 	slices.SortFunc(r.Episodes, func(a, b *Episode) int {
 		return cmp.Or(cmp.Compare(a.Members[0].Standing, b.Members[0].Standing), cmp.Compare(b.Lost, a.Lost), cmp.Compare(b.End, a.End))
@@ -170,7 +186,6 @@ func (s *Search) Find(ctx context.Context) (*Result, error) {
 
 // judge divides the notes of the span into routine and departures, and finds the unusual runs.
 func (s *Search) judge(periods []*Period) *finder {
-	const requestRows = 10 // a request rarely writes so many rows of one table
 	f := &finder{
 		Search: s, norm: newNorm(s, periods), notes: map[pg.LSN]*Transaction{}, routine: map[pg.LSN]bool{},
 		damaged: map[string]bool{}, departed: map[pg.LSN]*departure{}, rewriting: map[Run]bool{}, records: map[string]bool{},
@@ -257,7 +272,7 @@ func (f *finder) findBeginnings(ctx context.Context) error {
 }
 
 // reportOtherRuns handles the runs of which the episodes lack most. Such a run is listed in the result if it is large
-// enough. In a known database, it also goes into LeftOut of the episodes that it accompanies.
+// enough. In a known database, it also goes into the doubts of the episodes that it accompanies.
 func (f *finder) reportOtherRuns(result *Result) {
 	for _, r := range f.runs {
 		var taken int64
@@ -274,7 +289,7 @@ func (f *finder) reportOtherRuns(result *Result) {
 		}
 		for _, e := range result.Episodes {
 			if e.Known && !f.isRecord(r.Family) && e.Database == r.Database && r.accompanies(e) {
-				e.LeftOut = append(e.LeftOut, r.Activity)
+				e.doubts = append(e.doubts, r)
 			}
 		}
 	}

@@ -257,7 +257,7 @@ func (f *finder) mayBelong(t *Transaction, a Activity) bool {
 // table that it has created in one transaction that writes nothing else, before it adds the keys.
 //
 // So for each table that the members created and left empty, it looks for such a transaction during the episode. A
-// single one becomes a member. Among several, the dump's cannot be identified, and the activity goes into LeftOut.
+// single one becomes a member. Among several, the dump's cannot be identified, and they go into its doubts.
 func (f *finder) addSmallLoads(ctx context.Context, e *Episode) error {
 	if !e.Load {
 		return nil
@@ -287,7 +287,7 @@ func (f *finder) addSmallLoads(ctx context.Context, e *Episode) error {
 	for _, list := range candidates {
 		activity := list[0].Effects[0].Activity
 		if len(list) > 1 {
-			e.LeftOut = append(e.LeftOut, activity)
+			e.doubts = append(e.doubts, Run{activity, extentOf(list)})
 			continue
 		}
 		e.addMember(list[0])

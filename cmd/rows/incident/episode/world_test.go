@@ -130,6 +130,38 @@ func (w *world) Commits(_ context.Context, after, until pg.LSN, fn func(Transact
 	return nil
 }
 
+// neighbor returns commit n as a Neighborhood lists it.
+func (w *world) neighbor(n int) *Transaction {
+	t := w.transaction(n)
+	if t.has(Verb.isDDL) {
+		t.Effects = nil
+	}
+	return &t
+}
+
+func (w *world) Next(_ context.Context, from *Transaction, d Direction) (next []*Transaction, _ error) {
+	for n := int(from.XID) + int(d); n >= 0 && n < len(w.commits) && len(next) < 256; n += int(d) {
+		next = append(next, w.neighbor(n))
+	}
+	return next, nil
+}
+
+func (w *world) Examine(_ context.Context, commits []*Transaction) ([]Detail, error) {
+	details := make([]Detail, len(commits))
+	for i, t := range commits {
+		c := w.commits[t.XID]
+		for _, e := range c.effects {
+			if e.Verb.harms() {
+				details[i].Modified += e.Rows
+			}
+			if e.Verb == Update {
+				details[i].Columns = append(details[i].Columns, Column{e.Family, c.column})
+			}
+		}
+	}
+	return details, nil
+}
+
 // TableRows returns the size that the DDL at an LSN was generated with.
 func (w *world) TableRows(_ context.Context, object string, at pg.LSN) (int64, error) {
 	effects := w.commits[at].effects

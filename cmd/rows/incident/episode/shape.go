@@ -1,4 +1,4 @@
-package series
+package episode
 
 import (
 	"cmp"
@@ -7,33 +7,32 @@ import (
 	"strings"
 )
 
-// This file compares and describes the shapes and the sizes of transactions.
-
-// sizeRatio is the factor by which the rows of alike transactions may differ. The batches of a job vary, but a statement
-// that rewrites what a whole job wrote is not one of them.
-const sizeRatio = 10
+// This file compares and describes the shapes of transactions, with the columns that their updates changed.
 
 // variantRatio is how many writes a variant must share for each one that differs. So many rarely coincide unless the same
 // code made them.
 const variantRatio = 2
 
+// Column is a column of a family of tables.
+type Column struct{ Family, Name string }
+
 // Shape is what a transaction wrote. Both lists are sorted.
 type Shape struct {
-	Writes  []Write
-	Columns []string // as "table.column"
+	Writes  []Activity
+	Columns []Column
 }
 
-// String returns a phrase such as "insert into journals, update tickets (status, updated_at)".
+// String returns a phrase such as "insert into journals, update tickets (status, updated_at)", without the database.
 func (s Shape) String() string {
 	var phrases []string
 	for _, w := range s.Writes {
 		var columns []string
 		for _, column := range s.Columns {
-			if name, ok := strings.CutPrefix(column, w.Table+"."); ok && w.Kind == Update {
-				columns = append(columns, name)
+			if column.Family == w.Family && w.Verb == Update {
+				columns = append(columns, column.Name)
 			}
 		}
-		phrase := w.String()
+		phrase := w.Verb.String() + " " + strings.TrimPrefix(w.Family, w.Database+".")
 		if len(columns) > 0 {
 			phrase += " (" + strings.Join(columns, ", ") + ")"
 		}
@@ -43,7 +42,7 @@ func (s Shape) String() string {
 }
 
 func (s *Shape) updates() bool {
-	return slices.ContainsFunc(s.Writes, func(w Write) bool { return w.Kind == Update })
+	return slices.ContainsFunc(s.Writes, func(w Activity) bool { return w.Verb == Update })
 }
 
 func (s *Shape) sharesWrite(o *Shape) bool { return countShared(s.Writes, o.Writes) > 0 }
@@ -86,7 +85,7 @@ func (s Shape) Beside(known Shape) string {
 }
 
 func (s Shape) without(o Shape) Shape {
-	return Shape{Writes: slices.DeleteFunc(slices.Clone(s.Writes), func(w Write) bool { return slices.Contains(o.Writes, w) })}
+	return Shape{Writes: slices.DeleteFunc(slices.Clone(s.Writes), func(w Activity) bool { return slices.Contains(o.Writes, w) })}
 }
 
 func countShared[T comparable](a, b []T) (n int) {
@@ -98,23 +97,22 @@ func countShared[T comparable](a, b []T) (n int) {
 	return n
 }
 
-// similarSize reports whether both transactions are small, or both are large and within sizeRatio of each other.
-func similarSize(a, b *entry) bool { return max(a.Rows, b.Rows) <= sizeRatio*min(a.Rows, b.Rows) }
-
 // shapes keeps one copy of each shape, so that equal shapes are equal pointers.
 type shapes map[string]*Shape
 
-func (known shapes) of(writes []Write, columns []string) *Shape {
-	writes = slices.Clone(writes)
-	slices.SortFunc(writes, func(a, b Write) int { return cmp.Or(cmp.Compare(a.Table, b.Table), cmp.Compare(a.Kind, b.Kind)) })
-	writes = slices.Compact(writes)
-	columns = slices.Compact(slices.Sorted(slices.Values(columns)))
+func (known shapes) of(writes []Activity, columns []Column) *Shape {
+	writes = slices.Compact(slices.SortedFunc(slices.Values(writes), compareActivities))
+	columns = slices.Compact(slices.SortedFunc(slices.Values(columns), func(a, b Column) int {
+		return cmp.Or(cmp.Compare(a.Family, b.Family), cmp.Compare(a.Name, b.Name))
+	}))
 	var key []byte
 	for _, w := range writes {
-		key = append(key, w.Table...)
-		key = append(key, 0, byte(w.Kind))
+		key = append(key, w.Family...)
+		key = append(key, 0, byte(w.Verb))
 	}
-	key = append(key, strings.Join(columns, "\x00")...)
+	for _, c := range columns {
+		key = fmt.Appendf(key, "%s\x00%s\x00", c.Family, c.Name)
+	}
 	if known[string(key)] == nil {
 		known[string(key)] = &Shape{Writes: writes, Columns: columns}
 	}

@@ -1,4 +1,4 @@
-package series
+package episode
 
 import (
 	"context"
@@ -10,8 +10,6 @@ import (
 	"everpage/wal/pg"
 )
 
-const ms, second, minute = time.Millisecond, time.Second, time.Minute
-
 // work is transactions at equal gaps. Its shape has words such as "+inserted", "-deleted" and "updated.column".
 type work struct {
 	role      role
@@ -21,65 +19,70 @@ type work struct {
 	shape     string
 }
 
-// script is a History in which a commit's XID is its index.
-type script struct {
-	commits  []Commit
+// schedule is a Neighborhood in which a commit's XID is its index.
+type schedule struct {
+	commits  []*Transaction
 	works    []*work // of each commit
 	compared int
 }
 
-func newScript(works []work) *script {
-	s := &script{}
+func newSchedule(works []work) *schedule {
+	s := &schedule{}
 	for i, w := range works {
-		var writes []Write
+		var writes []Effect
 		for word := range strings.FieldsSeq(w.shape) {
 			table, _, _ := strings.Cut(word, ".")
 			switch word[0] {
 			case '+':
-				writes = append(writes, Write{table[1:], Insert})
+				writes = append(writes, does(Insert, table[1:], max(1, w.rows)))
 			case '-':
-				writes = append(writes, Write{table[1:], Delete})
+				writes = append(writes, does(Delete, table[1:], max(1, w.rows)))
 			default:
-				writes = append(writes, Write{table, Update})
+				writes = append(writes, does(Update, table, max(1, w.rows)))
 			}
 		}
 		for n := range w.count {
 			at := time.Unix(0, 0).Add(w.from + time.Duration(n)*w.gap)
-			s.commits = append(s.commits, Commit{XID: uint32(i), Time: at, Rows: w.rows, Writes: writes})
+			s.commits = append(s.commits, &Transaction{XID: uint32(i), Time: at, Effects: writes})
 		}
 	}
-	slices.SortStableFunc(s.commits, func(a, b Commit) int { return a.Time.Compare(b.Time) })
+	slices.SortStableFunc(s.commits, func(a, b *Transaction) int { return a.Time.Compare(b.Time) })
 	for i := range s.commits {
-		c := &s.commits[i]
+		c := s.commits[i]
 		s.works = append(s.works, &works[c.XID])
 		c.XID = uint32(i)
+		c.Start = pg.LSN(i)
 		c.End = pg.LSN(i + 1)
 	}
 	return s
 }
 
-func (s *script) Next(_ context.Context, from Commit, d Direction) (commits []Commit, _ error) {
+func (s *schedule) Next(_ context.Context, from *Transaction, d Direction) (commits []*Transaction, _ error) {
 	for i := int(from.XID) + int(d); i >= 0 && i < len(s.commits) && len(commits) < 100; i += int(d) {
 		commits = append(commits, s.commits[i])
 	}
 	return commits, nil
 }
 
-func (s *script) Columns(_ context.Context, commits []Commit) (columns [][]string, _ error) {
-	for _, c := range commits {
-		words := strings.Fields(s.works[c.XID].shape)
-		columns = append(columns, slices.DeleteFunc(words, func(word string) bool { return !strings.Contains(word, ".") }))
+func (s *schedule) Examine(_ context.Context, commits []*Transaction) ([]Detail, error) {
+	details := make([]Detail, len(commits))
+	for i, c := range commits {
+		for word := range strings.FieldsSeq(s.works[c.XID].shape) {
+			if table, column, ok := strings.Cut(word, "."); ok {
+				details[i].Columns = append(details[i].Columns, Column{table, column})
+			}
+		}
 	}
 	s.compared += len(commits)
-	return columns, nil
+	return details, nil
 }
 
-func (s *script) filter(keep func(*work) bool) []Commit {
-	return slices.DeleteFunc(slices.Clone(s.commits), func(c Commit) bool { return !keep(s.works[c.XID]) })
+func (s *schedule) filter(keep func(*work) bool) []*Transaction {
+	return slices.DeleteFunc(slices.Clone(s.commits), func(c *Transaction) bool { return !keep(s.works[c.XID]) })
 }
 
 // The seeds of each case are the first, the middle and the last transaction of its first work.
-func TestFind(t *testing.T) {
+func TestJobOf(t *testing.T) {
 	job := work{member, 0, 20 * ms, 60, 0, "t.status t.at +log"}
 	views := work{unrelated, -2 * minute, 50 * ms, 6000, 0, "t.views t.at +log"}
 	busy := work{unrelated, -minute, 2 * ms, 60_000, 0, "t.views"}
@@ -110,12 +113,12 @@ func TestFind(t *testing.T) {
 		"a busy application":         {[]work{busy}, Endless, 0, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newScript(c.works)
+			h := newSchedule(c.works)
 			seeds := h.filter(func(w *work) bool { return w == &c.works[0] })
-			same := func(a, b Commit) bool { return a.XID == b.XID }
-			for _, seed := range []Commit{seeds[0], seeds[len(seeds)/2], seeds[len(seeds)-1]} {
+			same := func(a, b *Transaction) bool { return a.XID == b.XID }
+			for _, seed := range []*Transaction{seeds[0], seeds[len(seeds)/2], seeds[len(seeds)-1]} {
 				h.compared = 0
-				s, err := Find(t.Context(), h, seed)
+				s, err := JobOf(t.Context(), h, seed)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -128,7 +131,7 @@ func TestFind(t *testing.T) {
 				if want := h.filter(func(w *work) bool { return w.role != unrelated }); !slices.EqualFunc(s.WithCompanions(), want, same) {
 					t.Errorf("from %d: %d with companions, want %d", seed.XID, len(s.WithCompanions()), len(want))
 				}
-				if c.outcome != Found && h.compared > 2*nearCompared {
+				if c.outcome != Found && h.compared > 2*nearExamined {
 					t.Errorf("from %d: compared %d commits", seed.XID, h.compared)
 				}
 			}

@@ -1,10 +1,11 @@
-package series
+package changelist
 
 import (
 	"bytes"
 	"context"
 	"slices"
 
+	"everpage/cmd/rows/incident/episode"
 	"everpage/cmd/rows/read/pageread"
 	"everpage/cmd/rows/read/tabledef"
 	"everpage/pageapi"
@@ -14,10 +15,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file tells which columns transactions changed, without a server. An update leaves its transaction's ID in the old
-// tuple, with a pointer to the new one, and neither is pruned before the commit. A column has changed if its stored bytes
-// differ between the two, so a TOASTed value that was written again counts. Of a large transaction, the first largeRows
-// updates in each file stand for all.
+// This file tells how many rows transactions modified and which columns they changed, without a server. An update or a
+// delete leaves its transaction's ID in the old tuple, an update also a pointer to the new one, and neither is pruned before
+// the commit. A column has changed if its stored bytes differ between the two, so a TOASTed value that was written again
+// counts. Of a large transaction, the first MinRows rows in each file stand for all.
 
 const (
 	// maxBlocks bounds the reads of a search to a few seconds.
@@ -28,43 +29,50 @@ const (
 	maxScanGap = 1 << 20
 )
 
-// updater is a transaction that updated one file.
+// updater is a transaction that updated or deleted rows of one file.
 type updater struct {
-	Commit
-	columns *[]string // the result for the transaction
-	updates int       // that have been compared
+	*episode.Transaction
+	detail   *episode.Detail // the result for the transaction
+	modified int             // the rows of this file that have been found
 }
 
-// scan reads the updates that neighboring transactions made to one file.
+// scan reads the updates and deletes that neighboring transactions made in one file.
 type scan struct {
-	*Stored
+	*history
 	file        pg.RelFileLocator
 	first, last *updater
+	large       bool                          // it has one transaction, whose rows are counted
 	since       pg.LSN                        // precedes their writes
 	byXID       map[pg.TransactionID]*updater // also by the IDs of their subtransactions
 }
 
-// Columns implements History.
-func (s *Stored) Columns(ctx context.Context, commits []Commit) ([][]string, error) {
-	columns := make([][]string, len(commits))
+// Examine implements episode.Neighborhood.
+func (h *history) Examine(ctx context.Context, commits []*episode.Transaction) ([]episode.Detail, error) {
+	details := make([]episode.Detail, len(commits))
 	var scans []*scan
 	latest := map[pg.RelFileLocator]*scan{}
 	for i, c := range commits {
-		written := s.updaters[c.End]
+		if _, listed := h.written[c.End]; !listed {
+			if _, err := h.window(ctx, c.End-1, c.End); err != nil {
+				return nil, h.tolerate(err)
+			}
+		}
+		written := h.written[c.End]
+		large := slices.ContainsFunc(c.Effects, func(e episode.Effect) bool { return e.Rows >= MinRows })
 		for _, f := range written.Files {
-			if f.Kinds&pageapi.Updates == 0 || s.tables[f.File] == nil {
+			if f.Kinds&(pageapi.Updates|pageapi.Deletes) == 0 || h.files[f.File].Object == "" {
 				continue
 			}
-			u := &updater{Commit: c, columns: &columns[i]}
+			u := &updater{Transaction: c, detail: &details[i]}
 			sc := latest[f.File]
 			// A large transaction has a scan of its own, which can end early.
-			if sc == nil || c.Rows+sc.last.Rows > 0 || c.Start-sc.last.Start > maxScanGap {
-				sc = &scan{Stored: s, file: f.File, first: u, since: c.First, byXID: map[pg.TransactionID]*updater{}}
+			if sc == nil || large || sc.large || c.Start-sc.last.Start > maxScanGap {
+				sc = &scan{history: h, file: f.File, first: u, large: large, since: written.First, byXID: map[pg.TransactionID]*updater{}}
 				latest[f.File] = sc
 				scans = append(scans, sc)
 			}
 			sc.last = u
-			sc.since = min(sc.since, c.First)
+			sc.since = min(sc.since, written.First)
 			sc.byXID[c.XID] = u
 			for _, xid := range written.Subtransactions {
 				sc.byXID[xid] = u
@@ -73,35 +81,35 @@ func (s *Stored) Columns(ctx context.Context, commits []Commit) ([][]string, err
 	}
 	for _, sc := range scans {
 		if err := sc.run(ctx); err != nil {
-			return nil, err
+			return nil, h.tolerate(err)
 		}
 	}
-	return columns, nil
+	return details, nil
 }
 
 // run reads the blocks that the transactions may have written, in all states from the first commit to the last.
 func (sc *scan) run(ctx context.Context) error {
-	end, err := pageread.Open(ctx, sc.pages, sc.now.Branch, sc.last.Start)
+	end, err := pageread.Open(ctx, sc.Source.Pages, sc.list.Branch, sc.last.Start)
 	if err != nil {
 		return err
 	}
-	changed, err := pageread.ChangedBlocks(ctx, sc.pages, end.At, sc.since, []pg.RelFileLocator{sc.file})
+	changed, err := pageread.ChangedBlocks(ctx, sc.Source.Pages, end.At, sc.since, []pg.RelFileLocator{sc.file})
 	if err != nil {
 		return err
 	}
 	if changed == nil { // a transaction began before the retained history
-		return ErrLimit
+		return episode.ErrLimit
 	}
 	states := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{{After: sc.first.Start, Until: sc.last.Start}} }
 	for blocks := range slices.Chunk(changed[sc.file], blocksAtOnce) {
 		sc.blocksRead += len(blocks)
 		if sc.blocksRead > maxBlocks {
-			return ErrLimit
+			return episode.ErrLimit
 		}
 		err := mvcc.ScanVersions(ctx, end.Past, sc.file, blocks, states, sc.mayBeWritten, func(versions []*mvcc.Version, _ int) error {
 			return sc.compareAll(ctx, end, versions)
 		})
-		if err != nil || (sc.first == sc.last && sc.first.updates == largeRows) {
+		if err != nil || (sc.first == sc.last && sc.first.modified == MinRows) {
 			return err
 		}
 	}
@@ -115,7 +123,7 @@ func (sc *scan) mayBeWritten(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
 	}), nil
 }
 
-// compareAll compares each version that one of the transactions updated with its successor.
+// compareAll counts the versions that the transactions replaced or deleted, and compares each with its successor.
 func (sc *scan) compareAll(ctx context.Context, end *pageread.Moment, versions []*mvcc.Version) error {
 	tuples := map[pageread.TupleID]heap.Tuple{}
 	for _, v := range versions {
@@ -123,15 +131,17 @@ func (sc *scan) compareAll(ctx context.Context, end *pageread.Moment, versions [
 	}
 	for _, v := range versions {
 		old := v.Tuple.Tuple
-		if !pageread.HasSuccessor(v.TID, old) {
-			continue
-		}
 		xid, err := end.Updater(ctx, old)
 		if err != nil {
 			return err
 		}
 		u := sc.byXID[xid]
-		if u == nil || u.updates == largeRows {
+		if u == nil || u.modified == MinRows {
+			continue
+		}
+		u.modified++
+		u.detail.Modified++
+		if !pageread.HasSuccessor(v.TID, old) {
 			continue
 		}
 		successor := pageread.TupleID{TID: old.Ctid(), Xmin: xid}
@@ -154,7 +164,7 @@ func (sc *scan) compareAll(ctx context.Context, end *pageread.Moment, versions [
 func (sc *scan) addBlock(ctx context.Context, tuples map[pageread.TupleID]heap.Tuple, block pg.BlockNumber, at pg.LSN) error {
 	sc.blocksRead++
 	state := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{{After: at, Until: at}} }
-	past := sc.pages.Past(sc.now.Branch)
+	past := sc.Source.Pages.Past(sc.list.Branch)
 	return mvcc.ScanVersions(ctx, past, sc.file, []pg.BlockNumber{block}, state, sc.mayBeWritten, func(versions []*mvcc.Version, _ int) error {
 		for _, v := range versions {
 			tuples[pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}] = v.Tuple.Tuple
@@ -165,20 +175,14 @@ func (sc *scan) addBlock(ctx context.Context, tuples map[pageread.TupleID]heap.T
 
 // compare adds the columns that one update changed.
 func (sc *scan) compare(ctx context.Context, u *updater, old, fresh heap.Tuple) error {
-	t := sc.tables[sc.file]
-	layout, err := sc.layoutOf(ctx, t)
-	if err != nil {
-		return err
-	}
-	if fresh.ColumnCount() > len(layout.Attributes) { // the table has gained a column since
-		if err := sc.openCatalog(ctx, u.End); err != nil {
-			return err
-		}
-		t.catalog = sc.catalog
-		layout, err = sc.layoutOf(ctx, t)
+	layout := sc.layouts[sc.file]
+	if fresh.ColumnCount() > len(layout.Attributes) { // it has not been read, or the table has gained a column since
+		var err error
+		layout, err = sc.readLayout(ctx, u.End)
 		if err != nil {
 			return err
 		}
+		sc.layouts[sc.file] = layout
 	}
 	before, err := layout.Values(old, len(layout.Attributes))
 	if err != nil {
@@ -188,27 +192,22 @@ func (sc *scan) compare(ctx context.Context, u *updater, old, fresh heap.Tuple) 
 	if err != nil {
 		return err
 	}
-	u.updates++
 	for i, a := range layout.Attributes {
 		if a.Hidden || bytes.Equal(before[i], after[i]) { // only NULL has no bytes
 			continue
 		}
-		if name := t.name + "." + a.Name; !slices.Contains(*u.columns, name) {
-			*u.columns = append(*u.columns, name)
+		column := episode.Column{Family: sc.files[sc.file].Family, Name: a.Name}
+		if !slices.Contains(u.detail.Columns, column) {
+			u.detail.Columns = append(u.detail.Columns, column)
 		}
 	}
 	return nil
 }
 
-func (s *Stored) layoutOf(ctx context.Context, t *table) (tabledef.Layout, error) {
-	c := t.catalog
-	if c.layouts == nil {
-		scanner := tabledef.Open(ctx, datadir.CatalogSource(c.Past), c.LSN, s.database)
-		layouts := scanner.Layouts(ctx, func(oid pg.Oid) bool { return oid >= pg.FirstNormalOid })
-		if scanner.Err != nil {
-			return tabledef.Layout{}, scanner.Err
-		}
-		c.layouts = layouts
-	}
-	return c.layouts[t.oid], nil
+// readLayout returns the columns that the scanned table had at an LSN.
+func (sc *scan) readLayout(ctx context.Context, at pg.LSN) (tabledef.Layout, error) {
+	table := sc.oids[sc.file]
+	scanner := tabledef.Open(ctx, datadir.CatalogSource(sc.Source.Pages.Past(sc.list.Branch)), at, sc.file.DB)
+	layouts := scanner.Layouts(ctx, func(oid pg.Oid) bool { return oid == table })
+	return layouts[table], scanner.Err
 }
