@@ -9,11 +9,11 @@ import (
 	"everpage/wal/pg"
 )
 
-func TestMergeKeepsLaterEditsWhole(t *testing.T) {
+func TestMergesAndOffers(t *testing.T) {
 	r := recording.New(t)
 	for name, test := range map[string]func(stage){
 		"damaged column": stage.testDamagedColumn, "unseen edit": stage.testUnseenEdit, "refund": stage.testRefund,
-		"edit in between": stage.testEditInBetween,
+		"edit in between": stage.testEditInBetween, "repair by hand": stage.testRepairByHand,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r.Commit("drop schema public cascade; create schema public")
@@ -106,6 +106,20 @@ func (s stage) testEditInBetween() {
 	u.SkipTransactions = true
 	u.run(xids[0])
 	s.wantRows("t", "(1,edit)")
+}
+
+// Skipping a row that is back leaves nothing of the accident.
+func (s stage) testRepairByHand() {
+	s.Commit("create table t (n int); insert into t values (1), (2)")
+	accident := s.Commit("delete from t")
+	s.Commit("insert into t values (1)")
+	u := s.undoing(accident.XID)
+	s.wantOffers(u.refusal(), "--skip-conflicts")
+	u.Running.SkipConflicts = true
+	if warnings := u.run().Warnings(); len(warnings) > 0 {
+		s.Errorf("the exact repair warns: %q", warnings)
+	}
+	s.wantRows("t", "(1) (2)")
 }
 
 // undoing is skipping without SkipTransactions.

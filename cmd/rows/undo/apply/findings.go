@@ -69,6 +69,15 @@ func conflictOf(code reasonCode) blocking.Conflict {
 // JudgeTransactions tells which transactions must stay if each is to be undone whole or not at all, and which are undone
 // in part if the conflicts are skipped. It takes the report of the last run, and one of its variants with conflicts.
 func (p *Program) JudgeTransactions(ctx context.Context, r *report.Report, variant *Variant) (blocking.Verdicts, error) {
+	verdicts, err := p.chargeConflicts(ctx, r, variant)
+	if variant.equalRows == variant.Conflicts { // the skipped rows are back, so nothing of their transactions remains
+		verdicts.Split = nil
+	}
+	return verdicts, err
+}
+
+// chargeConflicts is JudgeTransactions for conflicts of any kind.
+func (p *Program) chargeConflicts(ctx context.Context, r *report.Report, variant *Variant) (blocking.Verdicts, error) {
 	outline := p.plan.Outline
 	xids := outline.XIDs()
 	if len(xids) == 1 {

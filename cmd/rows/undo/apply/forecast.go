@@ -27,8 +27,9 @@ type Variant struct {
 	Obstacle error
 
 	// For JudgeTransactions.
-	counters []blocking.Key
-	judged   map[*step][]judgedRows // nil without conflicts, or if there is only one transaction to charge them to
+	counters  []blocking.Key
+	equalRows int64                  // the conflicts of deleted rows that are back, in a table without a key
+	judged    map[*step][]judgedRows // nil without conflicts, or if there is only one transaction to charge them to
 }
 
 // Variants returns what the last run has found with its own options. If that was blocked, other variants may follow. Each
@@ -164,6 +165,11 @@ func (p *Program) readVariant(db database, merge bool) (*Variant, error) {
 			return nil, err
 		}
 		v.Rows += written[0]
+		equal, err := s.countDuplicates(db)
+		if err != nil {
+			return nil, err
+		}
+		v.equalRows += equal
 	}
 	if v.Conflicts > 0 && len(p.plan.Outline.Set.Transactions) > 1 {
 		v.judged, err = p.readJudgedRows(db)

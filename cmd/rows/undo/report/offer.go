@@ -29,7 +29,7 @@ type Staying struct {
 	SkippedTables []rowout.Total     `json:"skipped_tables,omitempty"` // their changes
 }
 
-func (s Staying) skippedWarning() string {
+func (s Staying) skippedNote() string {
 	text := "the undo is partial: because of conflicts, it leaves out " + Describe(s.SkippedXIDs)
 	var tables []string
 	for _, t := range s.SkippedTables {

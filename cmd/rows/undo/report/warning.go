@@ -39,7 +39,7 @@ func (r *Report) leftOut(lost bool) string {
 // Omissions has a sentence for each part of the transactions that the undo does not try to revert.
 func (r *Report) Omissions() (sentences []string) {
 	if len(r.SkippedXIDs) > 0 {
-		sentences = append(sentences, r.skippedWarning())
+		sentences = append(sentences, r.skippedNote())
 	}
 	if list := r.leftOut(false); list != "" {
 		sentences = append(sentences, "the undo is partial: the selection leaves out "+list)
