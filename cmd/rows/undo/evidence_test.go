@@ -89,11 +89,18 @@ func TestLoadOfAnotherDatabase_Slow(t *testing.T) {
 func TestOlderAccidentUndoneFirst_Slow(t *testing.T) {
 	play(t, map[string]string{
 		"some rows are back": `
-			X truncate @
+			X truncate t
 			- alter table t rename id to key
-			Y insert into @ values (1, 50, 0), (3, 3, 3)
-			- undo X => 0 (1,50,0) (2,50,0) (3,3,3) / (1,50,0) (1,50,0) (2,50,0) (3,3,3)
+			Y insert into t values (1, 50, 0), (3, 3, 3)
+			- undo X => 0 (1,50,0) (2,50,0) (3,3,3)
 			- undo Y => 0 (1,50,0) (2,50,0)`,
+		"some rows are back, also without a key": `
+			X truncate @
+			Y insert into @ values (1, 50, 0), (3, 3, 3)
+			- undo X => 1 (1,50,0) (3,3,3)
+			- undo X skip => 1 (1,50,0) (2,50,0) (3,3,3)
+			- undo Y skip => 1 (1,50,0) (2,50,0) / (2,50,0)
+			- undo X => 0 (1,50,0) (2,50,0)`,
 		"all rows are back": `
 			X delete from t
 			Y insert into t table k
