@@ -63,6 +63,9 @@ func newSurvey(job []*Transaction) *survey {
 		s.due = max(s.due, time.Duration(swing*float64(t.Time.Sub(previous.Time))))
 		previous = t
 	}
+	if len(job) < minRepeats { // a single gap says little about the pace
+		s.due = max(s.due, programPause)
+	}
 	s.reach = min(max(Nearby, quietFactor*s.due), steadyFor)
 	return s
 }
@@ -104,6 +107,16 @@ func findEnds(ctx context.Context, h Neighborhood, job []*Transaction) (found en
 	}
 	found.adjoining = groupByShape(adjoining)
 	return found, nil
+}
+
+// hasLastBatch reports whether a result of findPairs has a last batch, and is a job together with that.
+func hasLastBatch(ctx context.Context, h Neighborhood, pair *group) (bool, error) {
+	a, b := pair.steps[0], pair.steps[1]
+	found, err := findEnds(ctx, h, []*Transaction{a.Transaction, b.Transaction})
+	if err != nil || found.lastBatch == nil {
+		return false, err
+	}
+	return newGroup(a, b, &departure{Transaction: found.lastBatch}).isJob(), nil
 }
 
 func (s *survey) addTables(t *Transaction) {

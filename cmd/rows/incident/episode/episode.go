@@ -192,6 +192,31 @@ func (f *finder) countLoss(ctx context.Context, e *Episode) error {
 	return nil
 }
 
+// joinPairs sets departure.pair in those of the latest pairs that have a last batch. addEnds adds that batch later.
+func (f *finder) joinPairs(ctx context.Context) error {
+	var pairs []*group
+	for _, departures := range f.partition() {
+		if departures[0].Standing == InEffect {
+			pairs = append(pairs, findPairs(departures, f.migrates)...)
+		}
+	}
+	slices.SortFunc(pairs, func(a, b *group) int { return cmp.Compare(b.End, a.End) })
+	for _, pair := range pairs[:min(len(pairs), maxSurveyedJobs)] {
+		if pair.steps[1].pair != nil { // it begins a later job
+			continue
+		}
+		isJob, err := hasLastBatch(ctx, f.History, pair)
+		if err != nil {
+			return err
+		}
+		if isJob {
+			pair.steps[0].pair = pair
+			pair.steps[1].pair = pair
+		}
+	}
+	return nil
+}
+
 // addEnds completes a job with its last batch, and sets e.Adjoining.
 func (f *finder) addEnds(ctx context.Context, e *Episode) error {
 	found, err := findEnds(ctx, f.History, e.Members)

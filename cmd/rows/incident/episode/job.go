@@ -69,7 +69,7 @@ func (g *group) isJob() bool {
 }
 
 // findJobs returns a group for each job and for each other departure, in the order of their first commits. The steps of
-// migrations stay alone.
+// migrations stay alone. Two departures are a job only if departure.pair says so.
 func findJobs(departures []*departure, migrates func(*departure) bool) []*group {
 	var jobs, singles []*group
 	for _, alike := range byShape(departures, migrates) {
@@ -88,12 +88,39 @@ func findJobs(departures []*departure, migrates func(*departure) bool) []*group 
 			}
 		}
 		for _, d := range alone {
-			singles = append(singles, newGroup(d))
+			if d.pair == nil {
+				singles = append(singles, newGroup(d))
+				continue
+			}
+			d.inJob = true
+			if d == d.pair.steps[0] {
+				jobs = append(jobs, newGroup(d.pair.steps...))
+			}
 		}
 	}
 	all := append(jobs, singles...)
 	slices.SortFunc(all, func(a, b *group) int { return cmp.Compare(a.Start, b.Start) })
 	return all
+}
+
+// findPairs returns each two successive departures that are in no job, but may be the full batches of one. Only a last
+// batch can tell; see hasLastBatch.
+func findPairs(departures []*departure, migrates func(*departure) bool) (pairs []*group) {
+	var alone []*departure
+	for _, g := range findJobs(departures, migrates) {
+		if d := g.steps[0]; !d.inJob && !isSmall(d.Transaction) && d.has(Verb.harms) {
+			alone = append(alone, d)
+		}
+	}
+	for _, alike := range byShape(alone, migrates) {
+		for i := 1; i < len(alike.steps); i++ {
+			a, b := alike.steps[i-1], alike.steps[i]
+			if max(a.batchSize(), b.batchSize()) <= outlierFactor*min(a.batchSize(), b.batchSize()) {
+				pairs = append(pairs, newGroup(a, b))
+			}
+		}
+	}
+	return pairs
 }
 
 // byShape groups the departures that repeat one another within maxJobPause.

@@ -52,7 +52,21 @@ func TestEndsOfJob(t *testing.T) {
 		w.label = accident
 		w.every(pause, at, at+time.Duration(count)*pause, e)
 	}
+	twoAndLast := func(gap, lastGap time.Duration) func(w *world) {
+		return func(w *world) {
+			w.every(7*second, ms, w.to, does(Delete, "orders", 1), does(Delete, "items", 3))
+			w.label = named
+			w.commit(at-3*second, does(Update, "customers", 115))
+			w.label = accident
+			w.commit(at, does(Delete, "orders", 100), does(Delete, "items", 300))
+			w.commit(at+gap, does(Delete, "orders", 100), does(Delete, "items", 300))
+			w.commit(at+gap+lastGap, does(Delete, "orders", 30), does(Delete, "items", 60))
+		}
+	}
 	for name, history := range map[string]func(w *world){
+		"two batches and a last one":      twoAndLast(3*second, 3*second),
+		"two batches and a late last one": twoAndLast(2*second, 4*second),
+		"two slow batches and a last one": twoAndLast(minute, minute),
 		"a short last batch amid alike requests": func(w *world) {
 			w.every(7*second, ms, w.to, does(Delete, "orders", 1))
 			batches(w, does(Delete, "orders", 500), 20*second, 6)
@@ -100,7 +114,7 @@ func TestEndsOfJob(t *testing.T) {
 			t.Errorf("%s: the list names %v, want %v", name, got, want)
 		}
 		bad := w.accident()
-		for _, seed := range []uint32{bad[0], bad[len(bad)-1]} {
+		for _, seed := range []uint32{bad[0], bad[1], bad[len(bad)-1]} {
 			job, err := JobOf(t.Context(), w, w.neighbor(int(seed)))
 			if err != nil {
 				t.Fatal(err)
@@ -108,6 +122,28 @@ func TestEndsOfJob(t *testing.T) {
 			if got := xidsOf(CommitsOf(job.Adjoining)); !slices.Equal(xidsOf(job.Members), bad) || !slices.Equal(got, want) {
 				t.Errorf("%s: from %d, the job has %d of %d members, and names %v, want %v", name, seed, len(job.Members), len(bad), got, want)
 			}
+		}
+	}
+}
+
+// Two alike transactions may be a mistake and its repair. A smaller one at a person's pace does not make them a job.
+func TestPairIsNoJob(t *testing.T) {
+	w := newWorld(0, 3*hour)
+	w.every(10*second, ms, w.to, does(Insert, "visits", 1))
+	w.label = accident
+	w.commit(2*hour, does(Update, "orders", 500))
+	w.commit(2*hour+20*second, does(Update, "orders", 500))
+	w.commit(2*hour+32*second, does(Update, "orders", 30))
+	if c := w.choose(w.search(t)); len(c.chosen) != 2 {
+		t.Errorf("the list: %s", c)
+	}
+	for _, seed := range w.accident() {
+		job, err := JobOf(t.Context(), w, w.neighbor(int(seed)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if job.Outcome != Alone {
+			t.Errorf("from %d, the job has %d members", seed, len(job.Members))
 		}
 	}
 }

@@ -71,6 +71,7 @@ type departure struct {
 	began           time.Time // its commit time, unless findBeginnings has found an earlier time
 	run             *runPart  // the run in which it was found, if any
 	inJob           bool      // findJobs has put it into one
+	pair            *group    // it is one of these two full batches, which their last batch makes a job
 	notable         bool      // it rewrote a small table or refilled an emptied one, so it stands out whatever its size
 	likeApplication bool      // it refilled a table as the application might, so it is no step of a script
 }
@@ -147,6 +148,9 @@ func (s *Search) Find(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if err := f.addSmall(ctx); err != nil {
+		return nil, err
+	}
+	if err := f.joinPairs(ctx); err != nil {
 		return nil, err
 	}
 	r := &Result{Episodes: f.episodes(), Routine: f.routine, Steady: f.steady(), Known: f.length()}

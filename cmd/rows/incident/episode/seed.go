@@ -137,6 +137,9 @@ func (l *timeline) jobLike(ctx context.Context, model *entry) (*Job, error) {
 	t := &tracing{timeline: l, model: model, alike: []*entry{model}, edges: map[Direction]*entry{Earlier: model, Later: model}}
 	t.setMembers([]*entry{model})
 	err := t.grow(ctx)
+	if err == nil && len(t.members) == 1 {
+		err = t.selectPair(ctx)
+	}
 	switch {
 	case err != nil && !errors.Is(err, ErrLimit):
 		return nil, err
@@ -270,14 +273,9 @@ func (t *tracing) selectMembers() {
 			least = 0
 		}
 	}
-	departures := make([]*departure, len(departing))
-	for i, commit := range departing {
-		departures[i] = &departure{Transaction: commit, began: commit.Time}
-	}
 	inJob := map[*Transaction]bool{t.model.Transaction: true}
-	for _, g := range findJobs(departures, func(*departure) bool { return false }) {
-		hasModel := slices.ContainsFunc(g.steps, func(d *departure) bool { return d.Transaction == t.model.Transaction })
-		if !hasModel || len(g.steps) < least {
+	for _, g := range findJobs(departuresOf(departing), neverMigrates) {
+		if !g.hasStep(t.model) || len(g.steps) < least {
 			continue
 		}
 		for _, d := range g.steps {
@@ -285,6 +283,39 @@ func (t *tracing) selectMembers() {
 		}
 	}
 	t.setMembers(slices.DeleteFunc(slices.Clone(t.alike), func(e *entry) bool { return !inJob[e.Transaction] }))
+}
+
+// selectPair makes members of the model and an alike commit, if their last batch makes them a job.
+func (t *tracing) selectPair(ctx context.Context) error {
+	for _, pair := range slices.Backward(findPairs(departuresOf(transactionsOf(t.alike)), neverMigrates)) {
+		if !pair.hasStep(t.model) {
+			continue
+		}
+		isJob, err := hasLastBatch(ctx, t.history, pair)
+		if err != nil {
+			return err
+		}
+		if isJob {
+			t.setMembers(slices.DeleteFunc(slices.Clone(t.alike), func(e *entry) bool { return !pair.hasStep(e) }))
+			return nil
+		}
+	}
+	return nil
+}
+
+func departuresOf(commits []*Transaction) []*departure {
+	departures := make([]*departure, len(commits))
+	for i, commit := range commits {
+		departures[i] = &departure{Transaction: commit, began: commit.Time}
+	}
+	return departures
+}
+
+// neverMigrates holds for the commits that are like a seed, since a seed has no DDL.
+func neverMigrates(*departure) bool { return false }
+
+func (g *group) hasStep(e *entry) bool {
+	return slices.ContainsFunc(g.steps, func(d *departure) bool { return d.Transaction == e.Transaction })
 }
 
 // usualRate returns the alike commits per second in the window, beyond the margin of the members.
