@@ -300,7 +300,7 @@ func TestDiffAcrossFailover_Slow(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := fmt.Sprintf("lineage %d: %s, %d notes", r.Branch, r.summary(), len(r.Notes)); got != want {
-			t.Errorf("transaction %s: got %s, want %s", xid, got, want)
+			t.Errorf("transaction %s: got %s, want %s\n%q", xid, got, want, r.Notes)
 		}
 	}
 	d.flags[1] = second.String()

@@ -80,7 +80,11 @@ func (r *Around) Offer(s *rowout.Summary, seed *Incident) {
 	if r.undo == nil || r.undo.Command == "" || r.undo.State == Refused || len(s.Next) == 0 || seed.State == Refused {
 		return
 	}
-	s.Notes = append(s.Notes, r.undo.notes...)
+	for _, note := range r.undo.notes {
+		if !slices.Contains(s.Notes, note) {
+			s.Notes = append(s.Notes, note)
+		}
+	}
 	s.Choices = nil
 	for _, choice := range r.undo.Choices {
 		s.Choices = append(s.Choices, choice.Description)
