@@ -27,9 +27,9 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 	for _, offer := range v.Offers {
 		add(describeOffer(offer), offer.Command)
 	}
-	if counters := v.Counters(); len(counters) > 0 && !v.Blocked() {
+	if v.LeavesCounts() && !v.Blocked() {
 		command := again
-		for _, name := range counters {
+		for _, name := range v.Counters() {
 			command += " --add-back " + hint.QuoteName(name)
 		}
 		add("If these columns are counters, --add-back reverts them by their difference:", command)

@@ -14,6 +14,7 @@ func TestMergesAndOffers(t *testing.T) {
 	for name, test := range map[string]func(stage){
 		"damaged column": stage.testDamagedColumn, "unseen edit": stage.testUnseenEdit, "refund": stage.testRefund,
 		"edit in between": stage.testEditInBetween, "repair by hand": stage.testRepairByHand,
+		"version number": stage.testVersionNumber, "edit after a reload": stage.testEditAfterReload,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r.Commit("drop schema public cascade; create schema public")
@@ -102,7 +103,7 @@ func (s stage) testEditInBetween() {
 	u.Running.Merge = true
 	advice := u.refusal()
 	s.wantOffers(advice, "--skip-transactions")
-	s.wantText(advice.Offers[0].Effect, "undoes 1 row, and leaves 1 of the 2 transactions alone")
+	s.wantText(advice.Offers[0].Effect, "undoes 1 row, and leaves 1 of the 2 transactions alone, with 1 row")
 	u.SkipTransactions = true
 	u.run(xids[0])
 	s.wantRows("t", "(1,edit)")
@@ -120,6 +121,31 @@ func (s stage) testRepairByHand() {
 		s.Errorf("the exact repair warns: %q", warnings)
 	}
 	s.wantRows("t", "(1) (2)")
+}
+
+// The second update may be the statement that was meant. Adding back the version number would not revert its row.
+func (s stage) testVersionNumber() {
+	s.Commit("create table t (id int primary key, v text, lock_version int); insert into t values (1, 'a', 1), (2, 'b', 5), (3, 'c', 9)")
+	accident := s.Commit("update t set v = 'x', lock_version = lock_version + 1")
+	s.Commit("update t set v = 'x', lock_version = lock_version + 1 where id = 1")
+	s.wantOffers(s.undoing(accident.XID).refusal(), "--skip-conflicts, with a warning")
+}
+
+// The lost row must not return without the edit of its reloaded copy.
+func (s stage) testEditAfterReload() {
+	const load = "create table t (id int primary key, v text); insert into t values (1, 'old')"
+	s.Commit(load)
+	xids := s.commitEach("drop table t;"+load, "update t set v = 'edit'", "truncate t")
+	u := s.undoing(xids[0], xids[2])
+	u.Planning.EmptyNewTables = true
+	_, err := u.runner.Run(s.Context(), u.Request)
+	s.wantError(err, fmt.Sprint("everpage undo --xid ", xids[2]))
+
+	s.undoing(xids[2]).run()
+	u = s.undoing(xids[0])
+	u.Planning.EmptyNewTables = true
+	u.run()
+	s.wantRows("t", "(1,edit)")
 }
 
 // undoing is skipping without SkipTransactions.

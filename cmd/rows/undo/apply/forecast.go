@@ -64,7 +64,8 @@ func (p *Program) forecastVariants(db database, r *report.Report, doubts func() 
 		r.Unseen = merged.Unseen
 	}
 	counters := merged.Counters()
-	if len(counters) == 0 || p.cannotMark {
+	// A version number alone would only turn conflicts into rows in which nothing else is reverted.
+	if len(counters) == 0 || p.cannotMark || (merged.Conflicts > 0 && !merged.LeavesCounts()) {
 		return nil
 	}
 	return p.forecastAddBack(db, counters, doubts)
@@ -189,7 +190,7 @@ func (p *Program) countUnreverted(db database) (list []report.Unreverted, _ erro
 	for _, row := range rows {
 		s := p.steps[slices.IndexFunc(p.steps, func(s *step) bool { return strconv.Itoa(s.id) == row[0] })]
 		c := s.columns(func(c column) bool { return c.name == row[1] })[0]
-		u := report.Unreverted{Table: s.tableName(), Column: c.name, Rows: int64(parseUint([]byte(row[2])))}
+		u := report.Unreverted{Table: s.tableName(), Column: c.name, Rows: int64(parseUint([]byte(row[2]))), Stamp: c.stamp.IsNamed()}
 		constrained := slices.ContainsFunc(s.dest.constraints, func(k *constraint) bool { return s.isTableOf(k.child) && k.child.usesColumn(c) })
 		// c.isCounter is set if the user has named the column already. addBackName is empty if it does not qualify.
 		counts := slices.Contains(s.LikelyCounters, s.oldColumn(c).Name)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/schema/migration"
 	"everpage/cmd/rows/schema/objects"
 	"everpage/cmd/rows/trace/rowpair"
@@ -60,8 +61,13 @@ func (p *Plan) PairedReload(table pg.Oid) *PairedReload { return p.paired[table]
 func (s *spooler) addOrHold(ctx context.Context, c rowchange.Change) error {
 	oid := c.Table.Top().OID
 	r := s.reloads[oid]
+	if r != nil && oid == r.loadedOID {
+		if err := s.refuseLostUpdate(&c); err != nil {
+			return err
+		}
+	}
 	switch {
-	case r == nil:
+	case r == nil, !s.Options.EmptyNewTables:
 		return s.add(ctx, c)
 	case oid == r.lostOID:
 		return r.lost.Add(s.reloadedRows, c, s.Outline.Set.Of(c.XID))
@@ -69,9 +75,26 @@ func (s *spooler) addOrHold(ctx context.Context, c rowchange.Change) error {
 	return r.loaded.Add(s.reloadedRows, c, s.Outline.Set.Of(c.XID))
 }
 
+// refuseLostUpdate fails for a row that the transactions both loaded and deleted, if another one changed it in between. It
+// is no net change, so it is paired with no lost row. An equal lost row would then return without that update.
+func (s *spooler) refuseLostUpdate(c *rowchange.Change) error {
+	if c.Kind != rowchange.Delete || len(c.Steps) == 0 || c.Steps[0].Kind != rowchange.Insert {
+		return nil
+	}
+	i := slices.IndexFunc(c.Steps, func(step rowchange.Step) bool { return !step.Selected && len(step.Changed) > 0 })
+	if i < 0 {
+		return nil
+	}
+	return Refusef("cannot undo %s: transaction %d updated a row of table %s after its reload, and transaction %d deleted it; "+
+		"undo the newer transactions first, beginning with: everpage undo --xid %[4]d", s.Subject(), c.Steps[i].XID, rowout.Escape(c.Table.Top().String()), c.XID)
+}
+
 // addReloads plans the rows that addOrHold has held back. It pairs all tables first, since a pair of children may depend
 // on whether their parents are a pair.
 func (s *spooler) addReloads(ctx context.Context) error {
+	if !s.Options.EmptyNewTables {
+		return nil
+	}
 	var ordered []*reload
 	all := rowpair.Pairings{}
 	for _, oid := range slices.Sorted(maps.Keys(s.reloads)) {

@@ -64,8 +64,8 @@ func (p *planner) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 		Undos: p.history.tracer.Undos, TrustKeys: p.Options.TrustKeys, Progress: p.Options.Progress,
 		MayHaveSuccessor: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
 	}
+	p.reloads = findReloads(p.Outline.Objects)
 	if p.Options.EmptyNewTables {
-		p.reloads = findReloads(p.Outline.Objects)
 		if s.reloadedRows, err = rowpair.NewFile(); err != nil {
 			return nil, err
 		}

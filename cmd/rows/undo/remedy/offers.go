@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"everpage/cmd/rows/change/rowchange"
+	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/sqlscript"
 	"everpage/cmd/rows/undo/apply"
 	"everpage/cmd/rows/undo/blocking"
@@ -173,7 +174,15 @@ func keepingTransactionsWhole(p proposal, o *Outcome, v *apply.Variant, verdicts
 	if verdicts.Rows == 0 || len(stays) == 0 || len(stays) == len(o.XIDs) || wasBlocked {
 		return nil
 	}
-	return []candidate{{p, report.Effect{Rows: verdicts.Rows, Staying: len(stays), Selected: len(o.XIDs)}, v.MergeWarnings}}
+	effect := report.Effect{Rows: verdicts.Rows, Staying: len(stays), Selected: len(o.XIDs), StayingChanges: countChanges(verdicts.Tally.Of(stays))}
+	return []candidate{{p, effect, v.MergeWarnings}}
+}
+
+func countChanges(tables []rowout.Total) (rows int64) {
+	for _, t := range tables {
+		rows += t.Inserted + t.Updated + t.Deleted
+	}
+	return rows
 }
 
 // widen tries the remedies that need another plan, and returns at most one candidate. Each builds on those before it that
@@ -208,8 +217,8 @@ func (s *search) widen(ctx context.Context, p proposal, refused *Outcome) []cand
 	if o.bestVariant().Conflicts >= refused.bestVariant().Conflicts {
 		return nil
 	}
-	candidates := s.derive(ctx, p, o, o.bestVariant())
-	return candidates[:min(len(candidates), 1)]
+	// With --skip-transactions, a wider selection might undo only the transactions that it has added.
+	return slices.DeleteFunc(s.derive(ctx, p, o, o.bestVariant()), func(c candidate) bool { return c.SkipTransactions })
 }
 
 // ForSettings finds the offers for a request that has failed because roles differ in a setting, such as the time zone,
@@ -261,7 +270,7 @@ func succeeded(p proposal, o *Outcome) []candidate {
 	}
 	effect := report.Effect{
 		Rows: o.Rows(), Skipped: o.Skipped, Merged: o.MergedCount, RestoresObjects: len(o.Restored) > 0,
-		Staying: len(o.SkippedXIDs), Selected: len(o.XIDs) + len(o.SkippedXIDs),
+		Staying: len(o.SkippedXIDs), Selected: len(o.XIDs) + len(o.SkippedXIDs), StayingChanges: countChanges(o.SkippedTables),
 	}
 	p.mayAlterLaterWork = p.mayAlterLaterWork || len(o.MergeWarnings) > 0
 	return []candidate{{p, effect, o.MergeWarnings}}

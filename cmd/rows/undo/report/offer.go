@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"slices"
 
 	"everpage/cmd/rows/change/rowout"
 	"everpage/wal/pg"
@@ -58,6 +59,7 @@ type Effect struct {
 	RestoresObjects       bool
 	// Staying counts the transactions that --skip-transactions leaves out, and Selected includes the others.
 	Staying, Selected int
+	StayingChanges    int64 // of rows, by those that stay
 }
 
 // String returns the predicate of a sentence, such as "undoes 4 rows, and leaves 3 alone".
@@ -70,7 +72,7 @@ func (e Effect) String() string {
 	case e.Skipped > 0:
 		text += fmt.Sprintf(", and leaves %d alone", e.Skipped)
 	case e.Staying > 0:
-		text += fmt.Sprintf(", and leaves %d of the %d transactions alone", e.Staying, e.Selected)
+		text += fmt.Sprintf(", and leaves %d of the %d transactions alone, with %s", e.Staying, e.Selected, CountRows(e.StayingChanges))
 	}
 	if e.Merged > 0 {
 		text += "; it merges " + CountRows(e.Merged)
@@ -88,4 +90,9 @@ func (p Partial) Counters() (names []string) {
 		}
 	}
 	return names
+}
+
+// LeavesCounts reports whether one of the Counters is more than a stamp.
+func (p Partial) LeavesCounts() bool {
+	return slices.ContainsFunc(p.Unreverted, func(u Unreverted) bool { return u.AddBack != "" && !u.Stamp })
 }

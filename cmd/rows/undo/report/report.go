@@ -79,6 +79,7 @@ type Unreverted struct {
 	Column  string `json:"column"`
 	Rows    int64  `json:"rows"`
 	AddBack string `json:"add_back,omitempty"` // the argument for --add-back, if the history shows the column counting
+	Stamp   bool   `json:"-"`                  // it has a name such as lock_version, so its later value does no harm
 }
 
 // Converted returns a copy whose texts have passed through display, as in Report.Convert.
