@@ -78,7 +78,7 @@ create unlogged table rest partition of split default; insert into t values (1);
 	// That the row is back does not silence the note.
 	for _, format := range []string{"json", "csv"} {
 		r := s.node.Run(s.Context(), s.args(xid, s.into("--skip-conflicts", "-o", format)...)...)
-		if r.Code != 0 || !strings.Contains(r.Stderr, "note: "+omission) || format == "json" && !strings.Contains(r.Stdout, `"table": "public.cache"`) {
+		if r.Code != 0 || !strings.Contains(r.Stderr, "note: "+omission) || (format == "json" && !strings.Contains(r.Stdout, `"table": "public.cache"`)) {
 			s.Errorf("%s: exit code %d\n%s%s", format, r.Code, r.Stdout, r.Stderr)
 		}
 	}
