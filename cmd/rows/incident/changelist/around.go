@@ -81,7 +81,7 @@ func (r *Around) Offer(s *rowout.Summary, seed *Incident) {
 		return
 	}
 	for _, note := range r.undo.notes {
-		if !slices.Contains(s.Notes, note) {
+		if !slices.Contains(seed.notes, note) { // Suggest has added those
 			s.Notes = append(s.Notes, note)
 		}
 	}
