@@ -46,6 +46,35 @@ func TestEqualRowsWithoutKey_Slow(t *testing.T) {
 			- insert into k values (1, 50, 0)
 			- alter table @ add c int default floor(random())
 			- undo X skip => 1 (1,50,0,0) (2,50,0,0)`,
+		"repaired, and then updated": `
+			- insert into k table t
+			- analyze @
+			X delete from k
+			- insert into k values (1, 50, 0), (2, 50, 0), (2, 50, 0)
+			- update k set b = 7 where ctid in ('(0,5)', '(0,6)')
+			- undo X => 3 (1,50,0) (2,50,0) / (1,50,7) (2,50,0) (2,50,7)
+			- undo X skip => 3 (1,50,0) (2,50,0) / (1,50,0) (1,50,7) (2,50,0) (2,50,7)
+			- undo X skip => 3 (1,50,0) (2,50,0) / (1,50,0) (1,50,7) (2,50,0) (2,50,7)
+			- delete from k where b = 7
+			- undo X skip => 1 (1,50,0) (2,50,0) / (1,50,0) (1,50,0) (2,50,0) (2,50,0)`,
+		"repaired twice, and the first repair deleted": `
+			X delete from k
+			- insert into k values (1, 50, 0), (1, 50, 0)
+			- update k set b = 7 where ctid = '(0,4)'
+			- delete from k where b = 0; analyze @
+			- undo X skip => 1 (1,50,0) (2,50,0) / (1,50,7) (2,50,0)`,
+		"updated and deleted, repaired, updated and rewritten": `
+			X update k set a = 0
+			Y delete from k
+			- insert into k values (1, 50, 0)
+			- update k set b = 7
+			- create index on k (id); cluster k using k_id_idx; analyze @
+			- undo XY skip => 1 (1,50,0) (2,50,0) / (1,50,7) (2,50,0)`,
+		"repaired in a successor, and then updated": `
+			X delete from k
+			- drop table k; create table k as table t
+			- update k set b = 7 where id = 1; analyze @
+			- undo X skip => 1 (1,50,0) (2,50,0) / (1,50,7) (2,50,0)`,
 		"repaired, and the repair selected too": `
 			X delete from @
 			Y insert into @ values (1, 50, 0)
@@ -81,11 +110,15 @@ func TestEqualRowsInEachMode_Slow(t *testing.T) {
 	text, _ := s.rehearse(s.plan(undoOptions{}, accident))
 	wantEffect(t, text, 0, "public.k id=1 ", fmt.Sprintf("%s (transaction %d)", conflict, repair.XID))
 
+	beforeUpdate := s.plan(undoOptions{}, accident)
+	s.Commit("update k set id = 3 where id = 1")
+	s.wantError(s.apply(beforeUpdate, s.connect("")), conflict)
+
 	report, _ := applyUndo(t, s.Recording, undoOptions{SkipConflicts: true}, accident.XID)
 	if got := report.NetEffect.Tables[0].EqualRows; got != 1 {
 		t.Errorf("got %d equal rows, want 1", got)
 	}
-	s.wantRows("(select id from k where id > 0) k", "(1) (2)")
+	s.wantRows("(select id from k where id > 0) k", "(2) (3)")
 }
 
 // The subscription is never started. It feeds one partition of t.

@@ -28,5 +28,6 @@
 //
 // Lives tells what has happened to the rows that the selected transactions changed, which are those to be undone. Tenures
 // tells which row a referenced key stood for, and when. Counters tells which columns the application counts with.
-// Visits tells which later writes went to the rows of an older accident.
+// Visits tells which later writes went to the rows of an older accident. Duplicates tells which deleted rows without a key
+// others may have inserted again.
 package rowtrace

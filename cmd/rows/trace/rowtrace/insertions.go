@@ -164,8 +164,12 @@ func (e *epoch) eachInitial(ctx context.Context, fn func(version) error) error {
 	if err != nil {
 		return err
 	}
+	// A rewrite without a key is Opaque. Its rows are survivors, unless they are known to be inserted, and a survivor is
+	// no duplicate. In a successor, any equal row stands for a deleted one.
+	isRewrite := e.previous != nil && e.previous.relation.Oid == e.relation.Oid
+	skipsOpaque := isRewrite && e.tracer.searchesDuplicates
 	return m.EachVisible(ctx, e.relation.File, func(tid heap.TID, t heap.Tuple) error {
-		if rebuild.To(tid) == rowlife.Copied {
+		if passage := rebuild.To(tid); passage == rowlife.Copied || (passage == rowlife.Opaque && skipsOpaque) {
 			return nil
 		}
 		return fn(version{e, t, tid, m.LSN})

@@ -259,8 +259,14 @@ func (s *search) overlapsLaterLife() bool {
 // takeEqual makes a candidate of the first of some equal rows without a key that no other trace has taken. The rows of
 // undos and of selected transactions belong to other lives.
 func (s *search) takeEqual(index *arrivalIndex, equal []arrival) {
+	if len(equal) == 0 {
+		return
+	}
 	t := s.last.tracer
-	for ; len(equal) > 0; equal = index.from(equal[0].identity, equal[0].order+1) {
+	first := equal[0]
+	equal = index.from(first.identity, max(first.order, index.resume[first]))
+	for ; len(equal) > 0; equal = index.from(first.identity, equal[0].order+1) {
+		index.resume[first] = equal[0].order
 		commit := index.commits[pg.LSN(equal[0].order)]
 		if t.selects(commit.XID) || t.isUndo(commit) {
 			continue

@@ -83,7 +83,8 @@ type Tracer struct {
 	// DatabaseAt, unless nil, returns the database that stands for another at an LSN.
 	DatabaseAt func(pg.Oid, pg.LSN) pg.Oid
 
-	onUpdate func(commit mvcc.Commit, old, next version) error // unless nil, it sees each update of a traced row
+	onUpdate           func(commit mvcc.Commit, old, next version) error // unless nil, it sees each update of a traced row
+	searchesDuplicates bool                                              // see Duplicates
 
 	firstWrite      *pg.LSN                 // the first write of any transaction that commits after From; nil until it is needed
 	insertions      *insertions             // the files into which rows were inserted; nil until it is needed

@@ -124,7 +124,7 @@ func (p *projection) oldValueIndex(c *column) int {
 }
 
 // refusal returns why the row is in conflict whatever the table holds, or nil. Only a Pending row can be written, and
-// only if its partition still exists, no earlier undo may have restored it, and no migration casts doubt on its values.
+// only if its partition still exists, nobody else may have restored it, and no migration casts doubt on its values.
 func (p *projection) refusal() []byte {
 	// Leaves are the partitions that had the row's new and old versions.
 	for _, oid := range p.row.Leaves {
@@ -136,6 +136,10 @@ func (p *projection) refusal() []byte {
 	// That the row was not found among an earlier undo's inserts proves its absence only if all those are explained.
 	case p.row.Fate == rowtrace.RowNotRestored && !p.UndoInsertsExplained:
 		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
+	case state == rowlife.Pending && p.isDuplicated() && p.row.Duplicate.Changed:
+		return onceEqualRowReason.text()
+	case state == rowlife.Pending && p.isDuplicated():
+		return equalRowReason.text()
 	case state == rowlife.Pending:
 		return p.migrationRefusal()
 	// The row is in conflict in all other states. These cases only choose the reason.
@@ -153,6 +157,14 @@ func (p *projection) refusal() []byte {
 	return p.goneReason().text()
 }
 
+// writer returns the other transaction that is to blame for the row, or 0.
+func (p *projection) writer() pg.TransactionID {
+	if p.row.State == rowlife.Pending && p.isDuplicated() {
+		return p.row.Duplicate.Inserter
+	}
+	return p.row.Writer
+}
+
 // appendLine appends the current row as a line of COPY text, in the order of stagingColumns: n, action, selected, the
 // expected xmin, writer, the period of the old values, the place, the refusal, a bit string for each kind of mark, the
 // old values and the new values. The values of a wide table are packed into arrays.
@@ -163,7 +175,7 @@ func (p *projection) appendLine(line []byte) []byte {
 	}
 	line = strconv.AppendInt(line, p.n, 10)
 	line = append(line, '\t', byte(p.row.Action), '\t', selected)
-	for _, n := range [...]int64{int64(p.expectedXmin()), int64(p.row.Writer), p.row.ValidFrom, p.row.ValidUntil} {
+	for _, n := range [...]int64{int64(p.expectedXmin()), int64(p.writer()), p.row.ValidFrom, p.row.ValidUntil} {
 		line = strconv.AppendInt(append(line, '\t'), n, 10)
 	}
 	var place []byte // it tells equal rows without a key apart

@@ -42,6 +42,7 @@ var (
 	replacedReason     = reason{codeReplaced, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
 	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
 	equalRowReason     = reason{codeDuplicate, "the table has no key, and a later transaction wrote an equal row"}
+	onceEqualRowReason = reason{codeDuplicate, "the table has no key, and a later transaction inserted an equal row, which has been changed since"}
 	replacementReason  = reason{codeReusedKey, "it took the key of a row that is in conflict"}
 	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
 )

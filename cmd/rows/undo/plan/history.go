@@ -21,7 +21,9 @@ import (
 type history struct {
 	plan   *planner
 	tracer *rowtrace.Tracer
-	// lives returns a trace for each change. It is tracer.Lives, and the only way in which resolve reads pages.
+	// duplicateTracer is another one, so that its searches take no insertion from a life.
+	duplicateTracer *rowtrace.Tracer
+	// lives returns a trace for each change. It is tracer.Lives, and the only way in which resolve reads the pages of a table with a key.
 	lives func(context.Context, []rowchange.Change) ([]rowtrace.Trace, error)
 
 	// Of the partition tree whose rows are being resolved.
@@ -37,6 +39,8 @@ func newHistory(ctx context.Context, p *planner) (*history, error) {
 	h.tracer = p.newTracer(p.Outline.Set.First().End, p.Outline.Now, undos)
 	h.tracer.Selected = p.Outline.Set
 	h.lives = h.tracer.Lives
+	h.duplicateTracer = p.newTracer(h.tracer.From, h.tracer.Until, undos)
+	h.duplicateTracer.Selected = p.Outline.Set
 	for _, m := range undos.All {
 		if slices.ContainsFunc(m.Undoes, p.Outline.Set.Contains) {
 			p.EarlierUndos = append(p.EarlierUndos, m)
@@ -48,8 +52,9 @@ func newHistory(ctx context.Context, p *planner) (*history, error) {
 // resolved is what remains to be undone of a change.
 type resolved struct {
 	rowlife.Reversal
-	change *rowchange.Change
-	trace  *rowtrace.Trace // up to Outline.Now
+	change    *rowchange.Change
+	trace     *rowtrace.Trace // up to Outline.Now
+	duplicate rowtrace.Duplicate
 }
 
 // mayContinueAsInsert reports whether a deleted row may be among those that the selected transactions seem to have
@@ -74,7 +79,7 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 	if h.table.Materialized { // its rows are only counted
 		for i := range changes {
 			c := &changes[i]
-			rows[i] = resolved{rowlife.Reversal{Kind: c.Kind, Old: c.Old, New: c.New}, c, &rowtrace.Trace{}}
+			rows[i] = resolved{Reversal: rowlife.Reversal{Kind: c.Kind, Old: c.Old, New: c.New}, change: c, trace: &rowtrace.Trace{}}
 		}
 		return rows, nil
 	}
@@ -85,7 +90,7 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 	for i := range changes {
 		c, trace := &changes[i], &traces[i]
 		sameKey := trace.Fate != rowtrace.RowRekeyed // a row whose key others have changed is a conflict
-		rows[i] = resolved{rowlife.Fold(trace.Events, h.describe(c.Table), sameKey), c, trace}
+		rows[i] = resolved{Reversal: rowlife.Fold(trace.Events, h.describe(c.Table), sameKey), change: c, trace: trace}
 		if rows[i].State == rowlife.ReliedOn {
 			h.plan.addRelyingUndo(rows[i].Writer)
 		}
@@ -94,7 +99,7 @@ func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]re
 			h.plan.note("an earlier undo could not revert column %s in some rows of table %s", c.Table.Columns[column].Name, h.table)
 		}
 	}
-	return rows, nil
+	return rows, h.findDuplicates(ctx, rows)
 }
 
 // describe is describeColumns with a cache.

@@ -47,6 +47,8 @@ type Row struct {
 	Xmin   pg.TransactionID
 	Writer pg.TransactionID // another transaction that wrote it, or 0
 
+	Duplicate rowtrace.Duplicate // of a row that would return to a table without a key
+
 	// The positions between which its old values were in use, counted from the start of the first selected commit.
 	// They tell which parent an old reference meant, and which migrations the values have missed.
 	ValidFrom, ValidUntil int64
@@ -73,11 +75,7 @@ const (
 
 // appendHead encodes headField.
 func (r *Row) appendHead(head []byte) []byte {
-	var selected byte
-	if r.Selected {
-		selected = 1
-	}
-	head = append(head, byte(r.Action), selected, byte(r.State), byte(r.Fate))
+	head = append(head, byte(r.Action), byteOf(r.Selected), byte(r.State), byte(r.Fate))
 	head = binary.LittleEndian.AppendUint32(head, r.Leaves[0])
 	head = binary.LittleEndian.AppendUint32(head, r.Leaves[1])
 	head = binary.LittleEndian.AppendUint32(head, r.Writer)
@@ -86,7 +84,16 @@ func (r *Row) appendHead(head []byte) []byte {
 	head = appendPlace(head, r.TID, r.Xmin)
 	head = binary.LittleEndian.AppendUint32(head, r.ID.Table)
 	head = binary.LittleEndian.AppendUint32(head, r.ID.XID)
-	return appendPlace(head, r.ID.TID, r.ID.Xmin)
+	head = appendPlace(head, r.ID.TID, r.ID.Xmin)
+	head = binary.LittleEndian.AppendUint32(head, r.Duplicate.Inserter)
+	return append(head, byteOf(r.Duplicate.Changed))
+}
+
+func byteOf(b bool) byte {
+	if b {
+		return 1
+	}
+	return 0
 }
 
 // parseHead decodes headField.
@@ -104,6 +111,8 @@ func (r *Row) parseHead(head []byte) {
 	r.ID.Table = binary.LittleEndian.Uint32(head[44:])
 	r.ID.XID = binary.LittleEndian.Uint32(head[48:])
 	r.ID.TID, r.ID.Xmin = parsePlace(head[52:])
+	r.Duplicate.Inserter = binary.LittleEndian.Uint32(head[64:])
+	r.Duplicate.Changed = head[68] == 1
 }
 
 // RowReader reads the rows of a batch in the order of their numbers, which begin at 1.

@@ -302,6 +302,7 @@ func (s *spooler) write(r *resolved) error {
 		Action: action, Selected: selected, State: r.State, Fate: r.trace.Fate,
 		Leaves: [2]pg.Oid{c.Table.OID, former.OID},
 		TID:    r.trace.TID, Xmin: r.trace.Xmin, Writer: r.Writer,
+		Duplicate: r.duplicate,
 		ValidFrom: s.Offset(r.ValidFrom), ValidUntil: s.Offset(r.ValidUntil),
 	}
 	s.fields[headField] = row.appendHead(s.fields[headField][:0])
