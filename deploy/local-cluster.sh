@@ -1,16 +1,17 @@
 #!/bin/bash
-# Runs three Everpage nodes, a PostgreSQL primary and pgbench on this machine's loopback address, for trying things out.
-# Each page is stored on two of the three nodes, so clients have to route their reads.
+# Runs three Everpage nodes, a console, a PostgreSQL primary and pgbench on this machine's loopback address, for trying
+# things out. Each page is stored on two of the three nodes, so clients have to route their reads.
 set -euo pipefail
 
 usage() {
 	cat <<END
 usage: $0 COMMAND
 
-  start          start everything on free ports, and read a page
+  start          start everything on free ports, read a page, and print a link to the console
   start --disk SIZE
                  likewise, with an object store, and a mounted primary that stays within SIZE (at least 192MB)
   move           stop that primary, and let one in a new directory take over
+  console        print a new link to the console; each works once, within a minute
   status         show the processes and the nodes
   servers        print the nodes' addresses, for --server or EVERPAGE_SERVER
   kill NODE      kill node1, node2 or node3 with SIGKILL
@@ -119,7 +120,12 @@ await() {
 # The cluster
 
 client() { "$everpage" --server "$(servers)" "$@"; }
-sql() { "$bin/psql" -qAtX -h "$dir/primary" -p "$(port primary)" -U postgres -c "$1" postgres; }
+sql() { "$bin/psql" -qAtX -h "$dir/socket" -p "$(port primary)" -U postgres -c "$1" postgres; }
+
+# quietly COMMAND… runs a command of Everpage, whose output goes to COMMAND.log and is shown only if it fails.
+quietly() {
+	client "$@" --quiet >"$dir/$1.log" 2>&1 || fail "$(cat "$dir/$1.log")"
+}
 
 # exists reports whether the directory holds a cluster. It refuses any other content, which stop would delete.
 exists() {
@@ -148,13 +154,13 @@ find_postgres() {
 }
 
 create_primary() {
-	install -d -m 700 -o "$account" "$dir/primary"
+	install -d -m 700 -o "$account" "$dir/primary" "$dir/socket"
 	"${as_account[@]}" "$bin/initdb" -D "$dir/primary" -U postgres --auth=trust --encoding=UTF8 --no-locale \
 		--data-checksums --no-sync >"$dir/initdb.log"
 	cat >>"$dir/primary/postgresql.conf" <<END
 listen_addresses = '127.0.0.1'
 port = $(port primary)
-unix_socket_directories = '$dir/primary'
+unix_socket_directories = '$dir/socket'
 max_wal_senders = 20
 max_replication_slots = 20
 max_slot_wal_keep_size = 10GB
@@ -164,7 +170,7 @@ END
 	fi
 }
 
-# start_primary DATA starts the server. Its socket stays in the first data directory.
+# start_primary DATA starts the server.
 start_primary() {
 	echo "$1" >"$dir/data"
 	background primary "${as_account[@]}" "$bin/postgres" -D "$1"
@@ -172,7 +178,7 @@ start_primary() {
 }
 
 start_pgbench() {
-	background pgbench "$bin/pgbench" -h "$dir/primary" -p "$(port primary)" -U postgres -n -c 2 -R 50 -T 86400 -P 60 postgres
+	background pgbench "$bin/pgbench" -h "$dir/socket" -p "$(port primary)" -U postgres -n -c 2 -R 50 -T 86400 -P 60 postgres
 }
 
 has_limit() { [ -s "$dir/limit" ]; }
@@ -203,6 +209,8 @@ take_over() {
 		fail "the primary stays in $old: $(cat "$dir/restore.log")"
 	fi
 	start_primary "$new"
+	make_synchronous # the successor has the settings that the nodes captured last, which may lack this one
+	await primary "the nodes to follow it" synchronous
 	[ "$old" = "$dir/primary" ] || remove_mount "$old"
 	echo "the primary runs in $new, within $(cat "$dir/limit")"
 }
@@ -229,6 +237,29 @@ start_node() {
 	await "$node" "$node to respond" "$everpage" --server "$(address "$node")" --timeout 2s node list
 }
 
+console_link() { "$everpage" console --link --console-listen "$(address console)"; }
+
+# start_console starts a process that is independent of the nodes, so that it can show the loss of any of them. The
+# clones that its user creates belong to this cluster.
+start_console() {
+	echo "clones: '$dir/clones'" >"$dir/console.yaml"
+	background console "$everpage" console --config "$dir/console.yaml" --server "$(servers)" --console-listen "$(address console)"
+	await console "the console" console_link
+}
+
+console() {
+	alive console || start_console
+	console_link
+}
+
+remove_clones() {
+	local name
+	[ -d "$dir/clones" ] || return 0
+	for name in $(client clone list --clones "$dir/clones" | awk 'NR > 1 { print $1 }'); do
+		quietly clone rm "$name" --force --clones "$dir/clones"
+	done
+}
+
 # replicated reports whether all nodes stream WAL and store shards, and no shard is being copied.
 replicated() {
 	client node list -o json | awk -v want=$((shards * replicas)) '
@@ -241,11 +272,16 @@ replicated() {
 # synchronous reports whether all nodes confirm commits.
 synchronous() { [ "$(sql "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")" = 3 ]; }
 
+make_synchronous() {
+	sql "ALTER SYSTEM SET synchronous_standby_names = 'ANY 2 (node1, node2, node3)'"
+	sql 'SELECT pg_reload_conf()' >/dev/null
+}
+
 start() {
 	local limit=${1:-} name lsn preferred=5430
 	command -v "$everpage" >/dev/null || fail "$everpage was not found: run make build"
 	if exists; then
-		for name in primary "${nodes[@]}"; do
+		for name in primary "${nodes[@]}" console; do
 			! alive "$name" || fail "a cluster is already running in $dir; stop it with: $0 stop"
 		done
 		remove_mounts
@@ -268,29 +304,29 @@ start() {
 		take_port "$name-http"
 		preferred=$((preferred + 10))
 	done
+	take_port console 8430
 
 	say "A PostgreSQL 15 primary on port $(port primary), with pgbench's tables"
 	create_primary
 	start_primary "$dir/primary"
-	"$bin/pgbench" -h "$dir/primary" -p "$(port primary)" -U postgres -i -q -s "$scale" postgres >"$dir/pgbench.log" 2>&1
+	"$bin/pgbench" -h "$dir/socket" -p "$(port primary)" -U postgres -i -q -s "$scale" postgres >"$dir/pgbench.log" 2>&1
 
 	say "Three nodes at $(servers), with each page on two of them"
 	for name in "${nodes[@]}"; do
 		start_node "$name"
 	done
-	client attach "postgresql://postgres@$(address primary)/postgres" --wait --quiet >"$dir/attach.log" 2>&1 ||
-		fail "$(cat "$dir/attach.log")"
+	quietly attach "postgresql://postgres@$(address primary)/postgres" --wait
+	quietly retention set 1d --yes
 	await node1 "the replicas of all shards" replicated
 	client node list
 
 	say "pgbench, whose commits wait for two of the three nodes"
-	sql "ALTER SYSTEM SET synchronous_standby_names = 'ANY 2 (node1, node2, node3)'"
-	sql 'SELECT pg_reload_conf()' >/dev/null
+	make_synchronous
 	if has_limit; then
-		client backup now >"$dir/backup.log" 2>&1 || fail "$(cat "$dir/backup.log")"
+		quietly backup now
+		quietly verify
 		await primary "the nodes to confirm commits" synchronous
 		take_over
-		await primary "the nodes to follow it" synchronous
 	fi
 	lsn=$(sql 'SELECT pg_current_wal_flush_lsn()')
 	start_pgbench
@@ -298,6 +334,9 @@ start() {
 
 	say "A page as it was at that LSN, from a node that stores it"
 	client page get pgbench_branches 0 --lsn "$lsn" --route
+
+	say "The console"
+	console
 	trap - EXIT
 	cat <<END
 
@@ -305,6 +344,8 @@ Kill the node that answered, and read the page again:
   $0 kill NODE
   $everpage page get pgbench_branches 0 --lsn $lsn --route --server $(servers)
   $0 restart NODE
+For a new link to the console:
+  $0 console
 When you have finished:
   $0 stop
 END
@@ -312,7 +353,7 @@ END
 
 status() {
 	local name
-	for name in primary "${nodes[@]}" pgbench; do
+	for name in primary "${nodes[@]}" pgbench console; do
 		if alive "$name"; then
 			printf '%-8s process %s, log %s\n' "$name" "$(cat "$dir/$name.pid")" "$dir/$name.log"
 		else
@@ -329,6 +370,8 @@ stop() {
 		echo "there is no cluster in $dir"
 		return
 	fi
+	terminate console TERM
+	remove_clones
 	terminate pgbench TERM
 	terminate primary QUIT
 	remove_mounts
@@ -346,7 +389,7 @@ start | stop)
 "start --disk "?*)
 	start "${*:3}"
 	;;
-status | servers | move)
+status | servers | move | console)
 	require_cluster
 	"$1"
 	;;

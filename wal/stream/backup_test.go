@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -165,6 +166,22 @@ func testBackup(t *testing.T, s *pgtest.Server, major int) {
 	}
 	if order[0] != coldOrder[0] && got[order[0]].file.Tablespace == 0 {
 		t.Errorf("first files %s and %s", order[0], coldOrder[0])
+	}
+}
+
+// A socket of PostgreSQL in the data directory is no reason for a warning, but any other special file is.
+func TestBackupWarnsOfSpecialFiles(t *testing.T) {
+	s := startServer(t, 15, nil)
+	for name, kind := range map[string]uint32{".s.PGSQL.5439": syscall.S_IFSOCK, "pipe": syscall.S_IFIFO} {
+		if err := syscall.Mknod(filepath.Join(s.DataDir(), name), kind|0o600, 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var warnings []string
+	o := stream.BackupOptions{Warn: func(w string) { warnings = append(warnings, w) }}
+	_, err := stream.Backup(t.Context(), connect(t, s.ConnString("postgres"), stream.Replication), o, func(stream.BackupFile) error { return nil })
+	if err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "pipe") {
+		t.Fatalf("error %v, warnings %q", err, warnings)
 	}
 }
 

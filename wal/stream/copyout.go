@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -74,8 +75,13 @@ func (c *copyOut) nextCopy() (section, bool, error) {
 	}
 }
 
+// serverSocket matches the path of a server's Unix socket in a message of any language.
+var serverSocket = regexp.MustCompile(`/\.s\.PGSQL\.\d+($|[^.\d])`)
+
+// notice passes on a warning of the server. If its socket is in the data directory, it warns that it skips that
+// "special file". A socket holds no data, so the backup lacks nothing.
 func (c *copyOut) notice(n *pgproto3.NoticeResponse) {
-	if c.warn != nil {
+	if c.warn != nil && !serverSocket.MatchString(n.Message) {
 		c.warn(strings.TrimSpace(n.Severity + ": " + n.Message + " " + n.Detail))
 	}
 }

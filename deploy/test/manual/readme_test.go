@@ -60,6 +60,15 @@ func TestLocalCluster_Slow(t *testing.T) {
 	if get == "" {
 		t.Fatalf("start suggests no read:\n%s", out)
 	}
+	link := regexp.MustCompile(`http://127\.0\.0\.1:\d+/\S+`)
+	first := link.FindString(out)
+	if first == "" {
+		t.Errorf("start prints no link to the console:\n%s", out)
+	}
+	if out := r.must("node1#", "everpage status --server $(deploy/local-cluster.sh servers)"); strings.Contains(out, "warning") {
+		t.Errorf("a new cluster warns:\n%s", out)
+	}
+	r.must("node1#", "everpage doctor --server $(deploy/local-cluster.sh servers)")
 	r.must("node1#", "test ! -e /srv/store")
 	r.must("node1#", get+" --format raw >first")
 
@@ -69,6 +78,9 @@ func TestLocalCluster_Slow(t *testing.T) {
 		out = r.must("node1#", get+" --format raw | cmp - first")
 		if m := route.FindStringSubmatch(out); m == nil || m[1] == node {
 			t.Errorf("the route without %s: %s", node, out)
+		}
+		if again := link.FindString(r.must("node1#", "deploy/local-cluster.sh console")); again == "" || again == first {
+			t.Errorf("the link to the console without %s: %q", node, again)
 		}
 		r.must("node1#", "deploy/local-cluster.sh restart "+node)
 	}
