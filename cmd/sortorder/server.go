@@ -184,8 +184,16 @@ const maxSamples = 16
 
 // Candidates chooses the collations of a trial, without connecting to other databases. First come those with the locale
 // of any database, or of an index or a partition key in this one. Columns elsewhere may have any other, so the rest is
-// filled with ICU's root locale and the locales of the C library.
+// filled with ICU's root locale and the locales of the C library. A role that may not read the catalogs gets none.
 func (s Server) Candidates(ctx context.Context) ([]Candidate, error) {
+	permitted, err := s.Query(ctx, `SELECT bool_and(has_any_column_privilege(catalog, 'select'))
+		FROM unnest('{pg_database, pg_collation, pg_index, pg_partitioned_table}'::regclass[]) catalog`)
+	if err != nil {
+		return nil, err
+	}
+	if permitted[0][0] != "t" { // the server would log an error
+		return nil, nil
+	}
 	rows, err := s.Query(ctx, fmt.Sprintf(`SELECT %s FROM pg_database WHERE datallowconn
 		UNION SELECT %s FROM pg_collation WHERE oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index
 			UNION ALL SELECT unnest(partcollation::oid[]) FROM pg_partitioned_table)`,

@@ -21,6 +21,7 @@ import (
 type Conn struct {
 	pgc      *pgconn.PgConn
 	via      Connector // made it
+	conninfo string    // for a second connection to its server
 	where    string
 	address  string
 	user     string
@@ -110,10 +111,17 @@ func (via Connector) ConnectOne(ctx context.Context, conninfo string, mode Mode,
 			return via.AdmitHost(ctx, conninfo, address, l)
 		}
 	}
+	var c *Conn
 	if mode == SQL && cfg.Database == "" && cfg.User != MaintenanceDatabase {
-		return via.connectAnyDatabase(ctx, conninfo, cfg)
+		c, err = via.connectAnyDatabase(ctx, conninfo, cfg)
+	} else {
+		c, err = via.connect(ctx, cfg, mode)
 	}
-	return via.connect(ctx, cfg, mode)
+	if err != nil {
+		return nil, err
+	}
+	c.conninfo = conninfo
+	return c, nil
 }
 
 // hosts counts the servers that a configuration names.

@@ -35,6 +35,17 @@ func (via Connector) connectAnyDatabase(ctx context.Context, conninfo string, cf
 	}
 	maintenance.Password = cmp.Or(named.Password, cfg.Password)
 
+	if _, known := lastDatabase.Load(describe(cfg)); !known {
+		c, err := via.connectIfNoOwnDatabase(ctx, maintenance)
+		switch {
+		case err == nil:
+			lastDatabase.Store(describe(cfg), MaintenanceDatabase)
+			return c, nil
+		case Passing(err):
+			return nil, err
+		}
+		lastDatabase.Store(describe(cfg), cfg.Database) // asking again would not help
+	}
 	attempts := []*pgconn.Config{cfg, maintenance}
 	if last, _ := lastDatabase.Load(describe(cfg)); last == MaintenanceDatabase {
 		slices.Reverse(attempts)
@@ -55,6 +66,23 @@ func (via Connector) connectAnyDatabase(ctx context.Context, conninfo string, cf
 	}
 	return nil, refusal
 }
+
+// connectIfNoOwnDatabase connects to MaintenanceDatabase, and fails if there is a database with the role's name. Trying that
+// one first would put an error into the log of most servers.
+func (via Connector) connectIfNoOwnDatabase(ctx context.Context, maintenance *pgconn.Config) (*Conn, error) {
+	c, err := via.connect(ctx, maintenance.Copy(), SQL)
+	if err != nil {
+		return nil, err
+	}
+	rows, err := c.rows(ctx, "SELECT 1 FROM pg_catalog.pg_database WHERE datname = session_user")
+	if err == nil && len(rows) == 0 {
+		return c, nil
+	}
+	c.Close()
+	return nil, cmp.Or(err, errOwnDatabase)
+}
+
+var errOwnDatabase = errors.New("a database has the role's name")
 
 // dependsOnDatabase reports whether a refused connection might succeed in another database.
 func dependsOnDatabase(err error) bool {

@@ -235,3 +235,12 @@ func quoteIdent(s string) string { return `"` + strings.ReplaceAll(s, `"`, `""`)
 
 // quoteLiteral quotes an SQL or replication command string. Backslashes are plain, as standard_conforming_strings and the replication grammar have it.
 func quoteLiteral(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
+
+// quoteLiterals returns a comma-separated list of quoted strings.
+func quoteLiterals(list []string) string {
+	quoted := make([]string, len(list))
+	for i, s := range list {
+		quoted[i] = quoteLiteral(s)
+	}
+	return strings.Join(quoted, ", ")
+}

@@ -68,6 +68,7 @@ type fileReader struct {
 	out    ServerFiles
 	report pg.Report
 	data   string // the server's data directory
+	logs   string // its log_directory
 
 	may     filePrivileges
 	fetched map[string]fetchedFile // by absolute path
@@ -112,6 +113,7 @@ func FilesLoaded(ctx context.Context, c *Conn) (pg.Timestamp, error) {
 // files reads the files themselves.
 func (r *fileReader) files(ctx context.Context, settings *serverSettings) error {
 	r.data = settings.rows["data_directory"].value
+	r.logs = settings.rows["log_directory"].value
 	mainFile := settings.rows["config_file"].value
 	places := map[string]string{hbaConf: settings.rows["hba_file"].value, identConf: settings.rows["ident_file"].value}
 	if err := r.expandedHBA(ctx, places[hbaConf]); err != nil {
@@ -128,26 +130,11 @@ func (r *fileReader) files(ctx context.Context, settings *serverSettings) error 
 			list = append(list, p)
 		}
 	}
-	var queries []string
-	if r.c.major >= 16 { // files that others include
-		for _, f := range []string{"pg_hba_file_rules", "pg_ident_file_mappings"} {
-			queries = append(queries, fmt.Sprintf("SELECT DISTINCT file_name FROM %s", f))
-		}
+	included, err := r.accessFiles(ctx)
+	if err != nil {
+		return err
 	}
-	for _, q := range queries {
-		rows, err := r.c.rows(ctx, q)
-		if sqlState(err) == codeInsufficient {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		for _, row := range rows {
-			if p, inside := r.below(string(row[0])); inside {
-				list = append(list, p)
-			}
-		}
-	}
+	list = append(list, included...)
 	if p, _ := r.below(mainFile); p == mainConf {
 		list = append(list, p)
 	} else { // as Debian has it
@@ -179,6 +166,33 @@ func (r *fileReader) files(ctx context.Context, settings *serverSettings) error 
 	return r.dropRejectedHBA(ctx)
 }
 
+// accessFiles returns the files in the data directory that have access rules or user name maps, as far as the role may
+// ask. Before PostgreSQL 16, these files include no others.
+func (r *fileReader) accessFiles(ctx context.Context) (list []string, _ error) {
+	if r.c.major < 16 {
+		return nil, nil
+	}
+	var views []string
+	if r.may.hbaRules {
+		views = append(views, "pg_hba_file_rules")
+	}
+	if r.may.identMappings {
+		views = append(views, "pg_ident_file_mappings")
+	}
+	for _, view := range views {
+		rows, err := r.c.rows(ctx, "SELECT DISTINCT file_name FROM "+view)
+		if err != nil {
+			return nil, err
+		}
+		for _, row := range rows {
+			if p, inside := r.below(string(row[0])); inside {
+				list = append(list, p)
+			}
+		}
+	}
+	return list, nil
+}
+
 // below is a path as seen from the data directory, where it lies in there.
 func (r *fileReader) below(p string) (string, bool) {
 	rel, ok := strings.CutPrefix(path.Clean(p), strings.TrimSuffix(path.Clean(r.data), "/")+"/")
@@ -191,7 +205,7 @@ func (r *fileReader) read(ctx context.Context, from, name string) error {
 	f, err := r.fetch(ctx, from)
 	previous, known := r.known[name]
 	switch {
-	case err != nil && sqlState(err) == "":
+	case err != nil && !isDenial(err):
 		return err
 	case err != nil:
 		r.out.Partly = true

@@ -34,7 +34,7 @@ func ConfigurationPrivileges() (privileges []string) {
 
 func functionGrant(function string) (g grant) {
 	g.privilege = "EXECUTE ON FUNCTION " + function
-	g.condition = "has_function_privilege(" + quoteLiteral(function) + ", 'execute')"
+	g.condition = mayExecute(function)
 	return g
 }
 

@@ -81,7 +81,7 @@ func (s *serverHBA) query(sql string) ([][][]byte, error) {
 
 // noteFailure records an error, unless it is the server's refusal.
 func (s *serverHBA) noteFailure(err error) {
-	if err != nil && sqlState(err) == "" {
+	if err != nil && !isDenial(err) {
 		s.failed = err
 	}
 }
@@ -108,6 +108,9 @@ func (s *serverHBA) ReadFile(name string) ([]byte, error) {
 
 func (s *serverHBA) List(dir string) (names []string, err error) {
 	s.asked++
+	if !s.r.may.listFiles || !s.r.mayAccess(dir) {
+		return nil, errNotPermitted
+	}
 	rows, err := s.query(fmt.Sprintf("SELECT pg_ls_dir(%s)", quoteLiteral(dir)))
 	for _, row := range rows {
 		names = append(names, path.Base(string(row[0])))

@@ -14,15 +14,16 @@ const unknownRules = "rejected_by_the_primary\n"
 // dropRejectedHBA keeps the known version of pg_hba.conf and of the files that it refers to if the server rejects the
 // current one. The server then keeps its previous rules, too (load_hba).
 func (r *fileReader) dropRejectedHBA(ctx context.Context) error {
-	// A line can have an error and still be loaded, such as hostssl on a server without TLS.
-	row, err := r.c.row(ctx, "SELECT coalesce(bool_or(type IS NULL), true) FROM pg_hba_file_rules", 1)
-	switch {
-	case err == nil:
-		r.out.RejectedHBA = string(row[0]) == "t"
-	case sqlState(err) == "":
-		return err
-	default: // usually for lack of the privilege
-		r.out.RejectedHBA = r.hba.invalid
+	r.out.RejectedHBA = r.hba.invalid
+	if r.may.hbaRules {
+		// A line can have an error and still be loaded, such as hostssl on a server without TLS.
+		row, err := r.c.row(ctx, "SELECT coalesce(bool_or(type IS NULL), true) FROM pg_hba_file_rules", 1)
+		switch {
+		case err == nil:
+			r.out.RejectedHBA = string(row[0]) == "t"
+		case !isDenial(err):
+			return err
+		}
 	}
 	if !r.out.RejectedHBA {
 		return nil

@@ -115,7 +115,10 @@ func (r *fileReader) addCustom(ctx context.Context, s *serverSettings) error {
 		return listed || !strings.Contains(name, ".")
 	})
 	slices.Sort(names)
-	rows, err := r.customValues(ctx, slices.Compact(names))
+	if names, err = r.withoutSuperuserOnly(ctx, slices.Compact(names)); err != nil {
+		return err
+	}
+	rows, err := r.customValues(ctx, names)
 	if err != nil {
 		return err
 	}
@@ -138,21 +141,54 @@ func (r *fileReader) addCustom(ctx context.Context, s *serverSettings) error {
 	return nil
 }
 
+// superuserOnlyQuery tells for each name whether reading its setting is refused. No function or view says so in all
+// releases, but an error that PL/pgSQL catches is not logged.
+const superuserOnlyQuery = `DO %s; SELECT current_setting('everpage.refused')`
+
+const superuserOnlyBlock = `DECLARE name text; refused text := ''; BEGIN
+	FOREACH name IN ARRAY ARRAY[%s] LOOP
+		BEGIN
+			PERFORM current_setting(name, true);
+			refused := refused || 'f';
+		EXCEPTION WHEN insufficient_privilege THEN
+			refused := refused || 't';
+		END;
+	END LOOP;
+	PERFORM set_config('everpage.refused', refused, true);
+END`
+
+// withoutSuperuserOnly drops the settings that an extension hides from the role, as pg_cron does.
+func (r *fileReader) withoutSuperuserOnly(ctx context.Context, names []string) (visible []string, _ error) {
+	if len(names) == 0 || r.may.allSettings || !r.may.plpgsql {
+		return names, nil
+	}
+	block := fmt.Sprintf(superuserOnlyBlock, quoteLiterals(names))
+	row, err := r.c.row(ctx, fmt.Sprintf(superuserOnlyQuery, quoteLiteral(block)), 1)
+	if err != nil {
+		return nil, err
+	}
+	if len(row[0]) != len(names) {
+		return nil, errShortRow
+	}
+	for i, name := range names {
+		if row[0][i] == 'f' {
+			visible = append(visible, name)
+		}
+	}
+	return visible, nil
+}
+
 // customValues returns for each name its value, and whether this session's role or database has one of its own. Settings
-// that the role may not see are left out.
+// that the role may not see are left out; they get here only if it may not use PL/pgSQL.
 func (r *fileReader) customValues(ctx context.Context, names []string) ([][][]byte, error) {
 	if len(names) == 0 {
 		return nil, nil
-	}
-	literals := make([]string, len(names))
-	for i, name := range names {
-		literals[i] = quoteLiteral(name)
 	}
 	rows, err := r.c.rows(ctx, fmt.Sprintf(`SELECT name, current_setting(name, true), name IN (
 			SELECT lower(split_part(unnest(setconfig), '=', 1) COLLATE "C") FROM pg_db_role_setting
 			WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
 			AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user)))
-		FROM unnest(ARRAY[%s]) name`, strings.Join(literals, ", ")))
+		FROM unnest(ARRAY[%s]) name`, quoteLiterals(names)))
 	if sqlState(err) != codeInsufficient {
 		return rows, err
 	}

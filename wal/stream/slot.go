@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"strings"
+	"time"
 
 	"everpage/wal/pg"
 )
@@ -79,10 +79,12 @@ func EnsureSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 		case !errors.Is(err, ErrSlotMissing):
 			return Slot{}, err
 		}
+	} else if exists, err := slotExists(ctx, c, name); err == nil && exists {
+		return Slot{Name: name}, nil
 	}
 	_, err := c.rows(ctx, "CREATE_REPLICATION_SLOT "+name+" PHYSICAL RESERVE_WAL")
 	switch {
-	case sqlState(err) == codeDuplicateObject: // on 15 and later, another node has just created it
+	case sqlState(err) == codeDuplicateObject: // another node has just created it, or PostgreSQL 14 could not be asked
 		return Slot{Name: name}, nil
 	case sqlState(err) == "53400":
 		return Slot{}, fmt.Errorf("%s: slot %s: %w; increase max_replication_slots and restart the server, or drop unused slots", c.where, name, serverError(err))
@@ -135,6 +137,9 @@ func DropSlot(ctx context.Context, c *Conn, name string) error {
 	if err := checkSlotName(name); err != nil {
 		return err
 	}
+	if exists, err := slotExists(ctx, c, name); err == nil && !exists {
+		return nil
+	}
 	_, err := c.rows(ctx, "DROP_REPLICATION_SLOT "+name)
 	switch sqlState(err) {
 	case codeUndefinedObject:
@@ -148,6 +153,44 @@ func DropSlot(ctx context.Context, c *Conn, name string) error {
 	return nil
 }
 
+// slotQuestionTimeout bounds the second connection of slotExists, whose callers can do without its answer.
+const slotQuestionTimeout = 2 * time.Second
+
+// slotExists reports whether the server of a replication connection has a slot. Creating or dropping it would tell, too,
+// but with an error in the server's log.
+//
+// PostgreSQL 14 tells only an SQL connection. A proxy may lead that to another server, so the answer counts only if the
+// server also has the first connection.
+func slotExists(ctx context.Context, c *Conn, name string) (bool, error) {
+	if c.major >= 15 {
+		row, err := c.row(ctx, "READ_REPLICATION_SLOT "+name, 1)
+		if err != nil {
+			return false, err
+		}
+		return row[0] != nil, nil
+	}
+	if c.pgc == nil {
+		return false, errClosed
+	}
+	_, conninfo, err := AtAddress(c.conninfo, c.address)
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, slotQuestionTimeout)
+	defer cancel()
+	sql, err := c.via.Connect(ctx, conninfo, SQL, "everpage slots")
+	if err != nil {
+		return false, err
+	}
+	defer sql.Close()
+	row, err := sql.row(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s) FROM pg_stat_replication WHERE pid = %d",
+		quoteLiteral(name), c.pgc.PID()), 1)
+	if err != nil {
+		return false, err
+	}
+	return string(row[0]) == "t", nil
+}
+
 // CreateSlotSQL returns SQL that creates a slot as EnsureSlot does.
 func CreateSlotSQL(name string) string {
 	return "SELECT pg_create_physical_replication_slot(" + quoteLiteral(name) + ", true);"
@@ -155,11 +198,7 @@ func CreateSlotSQL(name string) string {
 
 // DropSlotSQL returns SQL that drops the named slots if they exist.
 func DropSlotSQL(names ...string) string {
-	quoted := make([]string, len(names))
-	for i, n := range names {
-		quoted[i] = quoteLiteral(n)
-	}
-	return "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name IN (" + strings.Join(quoted, ", ") + ");"
+	return "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name IN (" + quoteLiterals(names) + ");"
 }
 
 // SlotStatus is a slot as pg_replication_slots shows it.
@@ -180,10 +219,6 @@ func (s SlotStatus) Lost() bool { return s.WALStatus == "lost" || s.Invalidated 
 
 // Slots reads slots over an SQL connection; any role may. Slots that do not exist are left out.
 func Slots(ctx context.Context, c *Conn, names ...string) ([]SlotStatus, error) {
-	quoted := make([]string, len(names))
-	for i, n := range names {
-		quoted[i] = quoteLiteral(n)
-	}
 	if len(names) == 0 {
 		return nil, nil
 	}
@@ -194,7 +229,7 @@ func Slots(ctx context.Context, c *Conn, names ...string) ([]SlotStatus, error) 
 	rows, err := c.rows(ctx, `SELECT slot_name, slot_type = 'physical', active, active_pid, restart_lsn, wal_status, safe_wal_size, `+reason+`,
 		pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
 			ELSE pg_current_wal_lsn() END, restart_lsn)
-		FROM pg_replication_slots WHERE slot_name IN (`+strings.Join(quoted, ", ")+`) ORDER BY slot_name COLLATE "C"`)
+		FROM pg_replication_slots WHERE slot_name IN (`+quoteLiterals(names)+`) ORDER BY slot_name COLLATE "C"`)
 	if err != nil {
 		return nil, fmt.Errorf("%s: replication slots: %w", c.where, serverError(err))
 	}
