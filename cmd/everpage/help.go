@@ -33,10 +33,11 @@ func addCommands(root *cobra.Command, g *globals) {
 	root.SetCompletionCommandGroupID("other")
 	root.AddCommand(helpTopics()...)
 
-	// Wrap the descriptions of flags, do not offer "everpage clone [flags]" for a command that needs a subcommand, and
+	// List flags in our own way, do not offer "everpage clone [flags]" for a command that needs a subcommand, and
 	// do not list help topics as if they were commands.
 	full := strings.NewReplacer(
-		".FlagUsages ", ".FlagUsagesWrapped 100 ",
+		"Flags:\n{{.LocalFlags.FlagUsages ", "{{ownFlags . ",
+		".InheritedFlags.FlagUsages ", "describeFlags .InheritedFlags ",
 		"Usage:{{if .Runnable}}", "Usage:{{if not .HasAvailableSubCommands}}",
 		"Additional help topics:", `Help topics ("everpage help TOPIC"):`,
 		"rpad .CommandPath .CommandPathPadding", "rpad .Name .NamePadding",
@@ -58,6 +59,7 @@ func shortUsage(root *cobra.Command) string {
 		{"Set up and monitor", "serve", "attach", "status", "doctor", "console"},
 		{"Recover data", "import", "changes", "undo", "rescue", "restore"},
 		{"Branch and query", "branch", "clone", "sql"},
+		{"Inspect pages and run a cluster", "page", "node"},
 	} {
 		text += "\n" + group[0] + ":\n"
 		for _, name := range group[1:] {

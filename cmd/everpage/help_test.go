@@ -94,11 +94,11 @@ func TestExamplesAreValid(t *testing.T) {
 
 func TestHelpOutput(t *testing.T) {
 	for args, wanted := range map[string][]string{
-		"--help":          {"A DELETE without", "\n  attach ", "\n  import ", "\n  undo ", "\n  branch ", "everpage help all"},
+		"--help":          {"A DELETE without", "\n  attach ", "\n  import ", "\n  undo ", "\n  branch ", "\n  page ", "\n  node ", "everpage help all"},
 		"help all":        {"Usage:\n  everpage [command]\n", "\nSet up:\n  serve ", "\nRecover data:\n", "\n  exit-codes "},
 		"help exit-codes": {"6   verification failed"},
 		"page":            {"Usage:\n  everpage page [command]\n"},
-		"serve --help":    {"Usage:\n  everpage serve --data DIR [flags]\n"},
+		"serve --help":    {"Usage:\n  everpage serve --data DIR [flags]\n", "\nNode:\n      --data ", "\nObject store:\n      --store "},
 	} {
 		var out strings.Builder
 		root := newRoot()
@@ -120,11 +120,43 @@ func TestHelpOutput(t *testing.T) {
 	}
 }
 
+func TestFlagsHaveOneDefault(t *testing.T) {
+	twice := regexp.MustCompile(`\(default[^)]*\) \(default[^)]*\)|\(default (0s|0|\[\]|"")\)`)
+	for _, c := range documented(newRoot()) {
+		usage := strings.Join(strings.Fields(c.UsageString()), " ")
+		for _, found := range twice.FindAllString(usage, -1) {
+			t.Errorf("%s: %s", c.CommandPath(), found)
+		}
+	}
+}
+
+func TestGroupsHaveEachFlagOnce(t *testing.T) {
+	for path, groups := range flagGroups {
+		c, _, err := newRoot().Find(strings.Fields(path)[1:])
+		if err != nil {
+			t.Fatal(err)
+		}
+		var grouped, all []string
+		for _, group := range groups {
+			grouped = append(grouped, group.flags...)
+		}
+		slices.Sort(grouped)
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			if !f.Hidden {
+				all = append(all, f.Name)
+			}
+		})
+		if !slices.Equal(grouped, all) {
+			t.Errorf("%s has the flags\n%s\nbut its groups have\n%s", path, all, grouped)
+		}
+	}
+}
+
 func TestShortHelpStaysShort(t *testing.T) {
 	root := newRoot()
 	short := root.UsageString()
 	listed := slices.DeleteFunc(subcommands(root), func(c *cobra.Command) bool { return !strings.Contains(short, c.Short) })
-	if len(listed) != 13 {
+	if len(listed) != 15 {
 		t.Errorf("%d commands are listed:\n%s", len(listed), short)
 	}
 }
