@@ -87,6 +87,10 @@ func (c *Cluster) seal(cmd command.Command) (command.Command, error) {
 		s := *x
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
 		return &s, err
+	case *command.SealConninfo:
+		s := *x
+		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
+		return &s, err
 	case *command.RecordSlots:
 		s := *x
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)

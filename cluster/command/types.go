@@ -281,7 +281,7 @@ type RevokeCertificate struct {
 	CloseAt int64 `json:",omitempty"`
 }
 
-// SealConninfo replaces the plaintext conninfo with its encrypted form.
+// SealConninfo replaces the conninfo with another for the same server: its encrypted form, or one with a new password.
 type SealConninfo struct {
 	Conninfo string
 	Epoch    uint64 // Follow.Epoch as seen by the proposer

@@ -25,6 +25,7 @@ type Report struct {
 	Branches     []*pb.Branch    // of all sources
 
 	SortOrder sortorder.Findings // this machine's, against the latest state of the source
+	DumpError error              // this machine has the source's server, but not its pg_dump
 }
 
 // Store is the object store as one node sees it.
@@ -125,6 +126,8 @@ func checks(r *Report) []check {
 		{"sort order", sortorder.NoDifference.String(), sortOrder, sortOrderUnchecked, sortsByLibrary, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"production", "the role has its grants, and there are a retention, an object store and a proof", production, productionUnchecked, recordsServer, ofSource},
+		{"settings", harmlessSettings(r), mistakenSettings, nil, hasUnusedSettings, ofCluster},
+		{"pg_dump", "this machine has pg_dump", missingDump, nil, lacksDump, ofSource},
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
 		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},
 		{"masking", "no refresh has failed, and no masked branch is known to hold older data", masking, nil, hasMasking, ofCluster},

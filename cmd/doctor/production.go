@@ -23,12 +23,14 @@ const (
 	riskNoFUSE         = "no-fuse"
 	riskSlotTimeout    = "slot-timeout"
 	riskUnconditional  = "no-conditional-writes"
+	riskUnusedSettings = "unused-settings"
+	riskNoDump         = "no-pg-dump"
 )
 
 // Risks lists the values of Fault.Risk.
 var Risks = []string{
 	riskNoSQL, riskNoGrants, riskNoRetention, riskNoStore, riskNoProof, riskNoBatching, riskUnlimitedSlots, riskSlotTimeout,
-	riskNoSandbox, riskNoFUSE, riskUnconditional,
+	riskNoSandbox, riskNoFUSE, riskUnconditional, riskUnusedSettings, riskNoDump,
 }
 
 // Accept removes the warnings of some risks. A check that has lost one says so, instead of claiming that all is well.

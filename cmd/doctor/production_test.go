@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -25,6 +26,10 @@ func TestRisks(t *testing.T) {
 		riskNoRetention:    func(r *Report) { r.Retention.Seconds = 0 },
 		riskNoStore:        func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}} },
 		riskNoProof:        func(r *Report) { r.Info.Proof = nil },
+		riskNoDump:         func(r *Report) { r.DumpError = errors.New("not found") },
+		riskUnusedSettings: func(r *Report) {
+			r.Status.Nodes[0].Health.UnusedSettings = []*pb.UnusedSetting{{Keys: []string{"daily"}, Reason: "why", Remedy: "how"}}
+		},
 		riskUnconditional: func(r *Report) {
 			r.Stores[0].Problems = []*pb.StoreProblem{{What: "its URL turns off conditional writes (If-None-Match)", Remedy: "how", Warning: true}}
 		},

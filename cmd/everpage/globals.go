@@ -44,6 +44,9 @@ type globals struct {
 	wholeCluster bool   // the command is not about one source, so only the command line can set source
 	serverTyped  bool   // server is from the command line
 
+	file  map[string]fileValue // what config contains
+	typed map[string]bool      // the flags of the command line
+
 	others *otherSources     // nil unless the command is about the implied source
 	backup *fromstore.Backup // with --from-store, it takes the place of the cluster
 	task   fromstore.Task    // of restore --from-store
@@ -114,12 +117,12 @@ func (g *globals) complete(cmd *cobra.Command) error {
 			errs = append(errs, fmt.Errorf("%s: %w", source, err))
 		}
 		errs = append(errs, checkRepeated(cmd, f))
-		delete(file, f.Name)
 	})
+	g.file, g.typed = file, typed
 	g.serverTyped = typed["server"]
 	for name := range file {
-		if !knownFlag(cmd.Root(), name) {
-			errs = append(errs, fmt.Errorf("%s: unknown key %q; keys are flag names without the leading dashes", g.config, name))
+		if _, own := typed[name]; !own && !knownFlag(cmd.Root(), name) {
+			errs = append(errs, unknownKey(cmd, g.config, name))
 		}
 	}
 	for _, file := range []*string{&g.access.TLS.Certificate, &g.access.TLS.Key, &g.access.TLS.Authority} {
@@ -148,7 +151,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 
 // fill sets a flag that the command line does not have, and returns where its value comes from.
 func (g *globals) fill(flags *pflag.FlagSet, f *pflag.Flag, file map[string]fileValue) (source string, err error) {
-	if f.Changed || f.Name == "config" || f.Name == "help" || f.Name == "source" && g.wholeCluster || f.Annotations[values.CommandLineOnly] != nil {
+	if f.Changed || !isReadFromFile(f) || (f.Name == "source" && g.wholeCluster) {
 		return "--" + f.Name, nil
 	}
 	if env, v, ok := fromEnv(f.Name); ok {
@@ -172,15 +175,8 @@ func (g *globals) fill(flags *pflag.FlagSet, f *pflag.Flag, file map[string]file
 
 // knownFlag tells whether any command has the flag: one file may serve several commands.
 func knownFlag(c *cobra.Command, name string) bool {
-	if c.LocalFlags().Lookup(name) != nil {
-		return true
-	}
-	for _, sub := range c.Commands() {
-		if knownFlag(sub, name) {
-			return true
-		}
-	}
-	return false
+	owners, _ := commandsWith(c, name)
+	return len(owners) > 0
 }
 
 // client connects to the cluster; the caller closes it.

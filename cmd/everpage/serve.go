@@ -133,6 +133,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 			if err := credentials.use(c.Store); err != nil {
 				return err
 			}
+			c.UnusedSettings = nodeFile{serve: cmd, values: g.file, typed: g.typed}.unused()
 			if mayTuneThreads() {
 				threads.TuneNode()
 			}
@@ -193,7 +194,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	f.Uint32Var(&c.SegmentBlocks, "segment-blocks", c.SegmentBlocks, "`number` of blocks in a chunk; used only when the data directory is created")
 	f.MarkHidden("segment-blocks") // for tests, which cross chunks and shards with small relations
 	f.StringVar(&c.Declared.Primary, "attach-primary", "", "`conninfo` of the primary that a new cluster attaches, as for \"everpage attach\"")
-	f.StringVar(&c.Declared.PasswordFile, "attach-password-file", "", "`file` with the password for --attach-primary")
+	f.StringVar(&c.Declared.PasswordFile, "attach-password-file", "", "`file` with the password for --attach-primary; read again when the primary refuses the old one")
 	f.StringVar(&retention, "attach-retention", "", "`retention` of a new cluster, such as 7d, 100GB or forever")
 	credentials.flag(f)
 	parts.flags(cmd)

@@ -121,11 +121,16 @@ func flagError(cmd *cobra.Command, err error) error {
 	if advice := flagAdvice(cmd, unknown.GetSpecifiedName()); advice != "" {
 		return usageError{fmt.Errorf("%w; %s", err, advice)}
 	}
+	return usageError{fmt.Errorf("%w%s", err, didYouMean(similarFlags(cmd, unknown.GetSpecifiedName())))}
+}
+
+// similarFlags returns the flags of a command that are spelled almost like a name, with their dashes.
+func similarFlags(cmd *cobra.Command, name string) []string {
 	flags := &cobra.Command{} // cobra suggests only names of commands
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		flags.AddCommand(&cobra.Command{Use: "--" + f.Name, Hidden: f.Hidden, Run: func(*cobra.Command, []string) {}})
 	})
-	return usageError{fmt.Errorf("%w%s", err, didYouMean(similarNames(flags, "--"+unknown.GetSpecifiedName())))}
+	return similarNames(flags, "--"+name)
 }
 
 // targetWords are the flags by which people try to name a moment.

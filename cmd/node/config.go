@@ -51,6 +51,8 @@ type Config struct {
 
 	Declared Declared // the primary and the retention with which a new cluster begins
 
+	UnusedSettings []UnusedSetting // for the log and for doctor
+
 	Direct    int           // number of nodes that stream from the primary; the others stream from them
 	Shards    uint32        // number of shards; fixed when the cluster is created
 	DeadAfter time.Duration // delay before the shards of an unreachable node are reassigned

@@ -19,6 +19,7 @@ import (
 
 // Declared is what a node's settings say about the default source. It is applied only to a source that has never had a
 // primary, and not with Recover or Join. From then on the cluster's state counts, and the node reports differences.
+// Only a password that the primary refuses is replaced; see watchPassword.
 type Declared struct {
 	Primary      string     // connection string; empty means none
 	PasswordFile string     // file with the password for Primary

@@ -66,3 +66,21 @@ func TestDifferenceOfThePrimaryHasNoPassword(t *testing.T) {
 		}
 	}
 }
+
+func TestPasswordGoesOnlyToTheDeclaredServer(t *testing.T) {
+	declared := Declared{Primary: "postgresql://r:new@db/postgres"}
+	for attached, want := range map[string]bool{
+		"host=db user=r dbname=postgres password=old":                 true,
+		"host=db user=r dbname=postgres password=new":                 false,
+		"host=db user=r dbname=postgres":                              false, // after a recovery
+		"host=db2 user=r dbname=postgres password=old":                false,
+		"host=db hostaddr=10.0.0.9 user=r dbname=postgres password=x": false,
+		"host=db user=other dbname=postgres password=old":             false,
+		"": false,
+	} {
+		renewed, ok := declared.withOwnPassword(attached)
+		if ok != want || (ok && passwordOf(renewed) != "new") {
+			t.Errorf("%q: got %q, %t", attached, renewed, ok)
+		}
+	}
+}

@@ -202,6 +202,9 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 	if cfg.Declared != (Declared{}) && !cfg.ReadOnly {
 		parts = append(parts, home.runDeclared)
 	}
+	if cfg.Declared.Primary != "" && !cfg.ReadOnly {
+		parts = append(parts, home.watchPassword)
+	}
 	if cfg.HTTP != "" {
 		l, err := link.OrSystem(cfg.Network).Listen("tcp", cfg.HTTP)
 		if err != nil {
@@ -215,6 +218,7 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 			return beside(ctx, Running{home.services, n.keys.Own, n.leftOut, n.root, n.task.Stopped})
 		})
 	}
+	logUnused(cfg.Logger, cfg.UnusedSettings)
 	cfg.Logger.Info("node is up", "node", cfg.Node, "cluster", cfg.Cluster, "listen", cfg.Listen, "data", cfg.Data)
 	return runAll(ctx, parts)
 }

@@ -173,6 +173,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Address:      cfg.Listen,
 		Dialer:       n.dialer,
 		AttachAgain:  s.attachAgainCommand,
+		Unused:       unusedToWire(cfg.UnusedSettings),
 		Grace:        cfg.GCGrace,
 		StoreURL:     cfg.Store,
 		StoreKeyFile: cfg.StoreKeys.File(),

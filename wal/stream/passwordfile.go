@@ -2,20 +2,25 @@ package stream
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"everpage/wal/disk"
 )
 
-// WithPasswordFile is WithPassword for the password in a file. The end of its line is not part of it.
+// WithPasswordFile is WithPassword for the password in a file. The end of its line is not part of it, and neither are
+// blank lines around it.
 func WithPasswordFile(conninfo, file string) (string, error) {
 	content, err := disk.ReadInput(file)
 	if err != nil {
 		return "", err
 	}
-	password := strings.TrimRight(string(disk.Text(content)), "\r\n")
-	if password == "" || strings.ContainsAny(password, "\r\n\x00") {
+	lines := strings.FieldsFunc(string(disk.Text(content)), func(r rune) bool { return r == '\r' || r == '\n' })
+	if len(lines) > 1 { // the only line is the password, even if it has only blanks
+		lines = slices.DeleteFunc(lines, func(line string) bool { return strings.TrimSpace(line) == "" })
+	}
+	if len(lines) != 1 || strings.Contains(lines[0], "\x00") {
 		return "", fmt.Errorf("%s must contain the password on one line, and nothing else", file)
 	}
-	return WithPassword(conninfo, password)
+	return WithPassword(conninfo, lines[0])
 }

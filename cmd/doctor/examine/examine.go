@@ -15,6 +15,7 @@ import (
 	"everpage/cmd/doctor"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/node"
+	"everpage/cmd/rows/schema/pgdump"
 	"everpage/cmd/sortorder"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -80,6 +81,10 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 			r.SortOrder = sortOrder(ctx, c)
 			return nil
 		})
+		all.Go(func() error {
+			r.DumpError = findDump(ctx, pg.Major(r.Status.Follow.Major))
+			return nil
+		})
 	}
 	var alive []*pb.NodeStatus
 	for _, n := range r.Status.Nodes {
@@ -109,6 +114,20 @@ func sortOrder(ctx context.Context, c *pageapi.Client) sortorder.Findings {
 		return nil
 	}
 	return clone.Sorter(latest.Major()).Examine(ctx, latest, latest.LSN())
+}
+
+// findDump fails if this machine has a server of a major version, but not its pg_dump. Without a server it makes no copies,
+// and needs none.
+func findDump(ctx context.Context, major pg.Major) error {
+	bin, err := clone.FindServer(ctx, major, "")
+	if err != nil {
+		return nil
+	}
+	_, err = pgdump.Find(ctx, bin, int(major))
+	if ctx.Err() != nil { // the search was cut short
+		return nil
+	}
+	return err
 }
 
 // addClients adds the certificates of clients, and this account's clones.

@@ -3,6 +3,8 @@ package rpc
 import (
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"everpage/cmd/node/internal/duty"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
@@ -27,6 +29,9 @@ func (n *Services) health(writeErr error) *pb.NodeHealth {
 	}
 	if age, ok := n.follow.Config.Age(n.cluster.State().Main); ok {
 		h.ConfigurationSeconds = new(age.Seconds())
+	}
+	for _, unused := range n.opt.Unused {
+		h.UnusedSettings = append(h.UnusedSettings, proto.CloneOf(unused)) // the texts of a response may be rewritten
 	}
 	h.Store = n.StoreHealth()
 	seen := n.follow.Slots.Last()

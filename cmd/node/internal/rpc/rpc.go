@@ -28,6 +28,7 @@ import (
 	"everpage/cmd/node/internal/peer"
 	"everpage/cmd/node/internal/retention"
 	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
@@ -45,6 +46,8 @@ type Options struct {
 
 	// AttachAgain returns the command that gives a followed server's password to the cluster.
 	AttachAgain func(conninfo string, kind pg.ServerKind) string
+	// Unused lists the keys of the node's configuration file that have no effect on it.
+	Unused []*pb.UnusedSetting
 
 	Server    *Server
 	Cluster   *cluster.Cluster

@@ -30,10 +30,33 @@ type Dumper struct {
 	config  *pgconn.Config
 }
 
-// NewDumper finds the pg_dump of the source's major version: in bin, which has the source's server, where packages
-// install it, or on PATH. config is that of a superuser, with session.Params.
+// NewDumper finds the pg_dump of the source's major version, as Find does. config is that of a superuser, with
+// session.Params.
 func NewDumper(ctx context.Context, bin string, major int, config *pgconn.Config, database string) (*Dumper, error) {
-	for _, dir := range []string{bin, fmt.Sprintf("/usr/lib/postgresql/%d/bin", major), fmt.Sprintf("/usr/pgsql-%d/bin", major), ""} {
+	program, err := Find(ctx, bin, major)
+	if err != nil {
+		return nil, fmt.Errorf("could not write definitions: %w; install it (Debian and Ubuntu: postgresql-client-%[2]d; Red Hat: postgresql%[2]d)", err, major)
+	}
+	d := &Dumper{program, config.Copy()}
+	d.config.Database = database
+	return d, nil
+}
+
+// Find returns the pg_dump of a major version. It looks in bin unless that is empty, then wherever a clone's server may be
+// installed, and on PATH.
+func Find(ctx context.Context, bin string, major int) (program string, _ error) {
+	var dirs []string
+	add := func(dir string) {
+		if dir != "" && !slices.Contains(dirs, dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	add(bin)
+	add(fmt.Sprintf("/usr/lib/postgresql/%d/bin", major))
+	add(fmt.Sprintf("/usr/pgsql-%d/bin", major))
+	add("/usr/local/pgsql/bin")
+	add(serverOnPath())
+	for _, dir := range append(dirs, "") {
 		program := filepath.Join(dir, "pg_dump")
 		out, err := exec.CommandContext(ctx, program, "--version").Output()
 		if err != nil {
@@ -41,13 +64,23 @@ func NewDumper(ctx context.Context, bin string, major int, config *pgconn.Config
 		}
 		var found int
 		if _, err := fmt.Sscanf(string(out), "pg_dump (PostgreSQL) %d", &found); err == nil && found == major {
-			d := &Dumper{program, config.Copy()}
-			d.config.Database = database
-			return d, nil
+			return program, nil
 		}
 	}
-	return nil, fmt.Errorf("definitions are written by pg_dump of PostgreSQL %[1]d, which is neither in %[2]s nor on PATH: "+
-		"install it (Debian and Ubuntu: postgresql-client-%[1]d; Red Hat: postgresql%[1]d)", major, bin)
+	return "", fmt.Errorf("pg_dump of PostgreSQL %d is not on PATH, nor in %s", major, strings.Join(dirs, ", "))
+}
+
+// serverOnPath returns the directory in which the postgres on PATH is installed, or "".
+func serverOnPath() string {
+	link, err := exec.LookPath("postgres")
+	if err != nil {
+		return ""
+	}
+	server, err := filepath.EvalSymlinks(link)
+	if err != nil {
+		return ""
+	}
+	return filepath.Dir(server)
 }
 
 // User returns the role as which pg_dump connects.

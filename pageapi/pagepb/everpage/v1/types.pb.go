@@ -498,6 +498,7 @@ type NodeHealth struct {
 	Store                *StoreHealth           `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`                                                                   // absent without an object store, and in older releases
 	Duties               []*Duty                `protobuf:"bytes,11,rep,name=duties,proto3" json:"duties,omitempty"`                                                                 // empty in older releases
 	ConfigurationSeconds *float64               `protobuf:"fixed64,12,opt,name=configuration_seconds,json=configurationSeconds,proto3,oneof" json:"configuration_seconds,omitempty"` // since the node last captured the configuration of main's primary
+	UnusedSettings       []*UnusedSetting       `protobuf:"bytes,13,rep,name=unused_settings,json=unusedSettings,proto3" json:"unused_settings,omitempty"`
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
@@ -616,6 +617,74 @@ func (x *NodeHealth) GetConfigurationSeconds() float64 {
 	return 0
 }
 
+func (x *NodeHealth) GetUnusedSettings() []*UnusedSetting {
+	if x != nil {
+		return x.UnusedSettings
+	}
+	return nil
+}
+
+// UnusedSetting describes keys of a node's configuration file that have no effect on it, for one reason.
+type UnusedSetting struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keys          []string               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"` // empty unless the keys are probably a mistake
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnusedSetting) Reset() {
+	*x = UnusedSetting{}
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnusedSetting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnusedSetting) ProtoMessage() {}
+
+func (x *UnusedSetting) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnusedSetting.ProtoReflect.Descriptor instead.
+func (*UnusedSetting) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *UnusedSetting) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *UnusedSetting) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *UnusedSetting) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
 // Duty is the state of one background duty of a node, or the last result of everpage verify or everpage prove.
 type Duty struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -629,7 +698,7 @@ type Duty struct {
 
 func (x *Duty) Reset() {
 	*x = Duty{}
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -641,7 +710,7 @@ func (x *Duty) String() string {
 func (*Duty) ProtoMessage() {}
 
 func (x *Duty) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -654,7 +723,7 @@ func (x *Duty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Duty.ProtoReflect.Descriptor instead.
 func (*Duty) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Duty) GetName() string {
@@ -700,7 +769,7 @@ type DutyFailure struct {
 
 func (x *DutyFailure) Reset() {
 	*x = DutyFailure{}
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +781,7 @@ func (x *DutyFailure) String() string {
 func (*DutyFailure) ProtoMessage() {}
 
 func (x *DutyFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +794,7 @@ func (x *DutyFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DutyFailure.ProtoReflect.Descriptor instead.
 func (*DutyFailure) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DutyFailure) GetCheck() string {
@@ -788,7 +857,7 @@ type ReplicaLoss struct {
 
 func (x *ReplicaLoss) Reset() {
 	*x = ReplicaLoss{}
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +869,7 @@ func (x *ReplicaLoss) String() string {
 func (*ReplicaLoss) ProtoMessage() {}
 
 func (x *ReplicaLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +882,7 @@ func (x *ReplicaLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLoss.ProtoReflect.Descriptor instead.
 func (*ReplicaLoss) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReplicaLoss) GetBranch() uint32 {
@@ -846,7 +915,7 @@ type StoreHealth struct {
 
 func (x *StoreHealth) Reset() {
 	*x = StoreHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -858,7 +927,7 @@ func (x *StoreHealth) String() string {
 func (*StoreHealth) ProtoMessage() {}
 
 func (x *StoreHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -871,7 +940,7 @@ func (x *StoreHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreHealth.ProtoReflect.Descriptor instead.
 func (*StoreHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StoreHealth) GetStalls() []*BackupStall {
@@ -937,7 +1006,7 @@ type BackupStall struct {
 
 func (x *BackupStall) Reset() {
 	*x = BackupStall{}
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1018,7 @@ func (x *BackupStall) String() string {
 func (*BackupStall) ProtoMessage() {}
 
 func (x *BackupStall) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1031,7 @@ func (x *BackupStall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStall.ProtoReflect.Descriptor instead.
 func (*BackupStall) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupStall) GetStage() string {
@@ -1012,7 +1081,7 @@ type StoreProblem struct {
 
 func (x *StoreProblem) Reset() {
 	*x = StoreProblem{}
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1024,7 +1093,7 @@ func (x *StoreProblem) String() string {
 func (*StoreProblem) ProtoMessage() {}
 
 func (x *StoreProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1037,7 +1106,7 @@ func (x *StoreProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreProblem.ProtoReflect.Descriptor instead.
 func (*StoreProblem) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StoreProblem) GetWhat() string {
@@ -1075,7 +1144,7 @@ type SlotHealth struct {
 
 func (x *SlotHealth) Reset() {
 	*x = SlotHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1156,7 @@ func (x *SlotHealth) String() string {
 func (*SlotHealth) ProtoMessage() {}
 
 func (x *SlotHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1169,7 @@ func (x *SlotHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotHealth.ProtoReflect.Descriptor instead.
 func (*SlotHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SlotHealth) GetName() string {
@@ -1151,7 +1220,7 @@ type LocalHistory struct {
 
 func (x *LocalHistory) Reset() {
 	*x = LocalHistory{}
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1163,7 +1232,7 @@ func (x *LocalHistory) String() string {
 func (*LocalHistory) ProtoMessage() {}
 
 func (x *LocalHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1176,7 +1245,7 @@ func (x *LocalHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalHistory.ProtoReflect.Descriptor instead.
 func (*LocalHistory) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LocalHistory) GetSeconds() uint64 {
@@ -1222,7 +1291,7 @@ type DiskBudget struct {
 
 func (x *DiskBudget) Reset() {
 	*x = DiskBudget{}
-	mi := &file_everpage_v1_types_proto_msgTypes[14]
+	mi := &file_everpage_v1_types_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1303,7 @@ func (x *DiskBudget) String() string {
 func (*DiskBudget) ProtoMessage() {}
 
 func (x *DiskBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[14]
+	mi := &file_everpage_v1_types_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1316,7 @@ func (x *DiskBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
 func (*DiskBudget) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DiskBudget) GetBytes() uint64 {
@@ -1333,7 +1402,7 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"gone_bytes\x18\x05 \x01(\x04R\tgoneBytes\x12\x16\n" +
 	"\x06passes\x18\x06 \x01(\x04R\x06passes\x12(\n" +
 	"\x10total_gone_bytes\x18\a \x01(\x04R\x0etotalGoneBytes\x12\x14\n" +
-	"\x05error\x18\b \x01(\tR\x05error\"\xf5\x03\n" +
+	"\x05error\x18\b \x01(\tR\x05error\"\xba\x04\n" +
 	"\n" +
 	"NodeHealth\x12\x19\n" +
 	"\bclock_us\x18\x01 \x01(\x03R\aclockUs\x12\x1d\n" +
@@ -1352,8 +1421,13 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x05store\x18\n" +
 	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\x12)\n" +
 	"\x06duties\x18\v \x03(\v2\x11.everpage.v1.DutyR\x06duties\x128\n" +
-	"\x15configuration_seconds\x18\f \x01(\x01H\x00R\x14configurationSeconds\x88\x01\x01B\x18\n" +
-	"\x16_configuration_seconds\"\x90\x01\n" +
+	"\x15configuration_seconds\x18\f \x01(\x01H\x00R\x14configurationSeconds\x88\x01\x01\x12C\n" +
+	"\x0funused_settings\x18\r \x03(\v2\x1a.everpage.v1.UnusedSettingR\x0eunusedSettingsB\x18\n" +
+	"\x16_configuration_seconds\"S\n" +
+	"\rUnusedSetting\x12\x12\n" +
+	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\"\x90\x01\n" +
 	"\x04Duty\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\tR\asubject\x12&\n" +
@@ -1439,40 +1513,42 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_everpage_v1_types_proto_goTypes = []any{
-	(Code)(0),            // 0: everpage.v1.Code
-	(*RelFork)(nil),      // 1: everpage.v1.RelFork
-	(*Status)(nil),       // 2: everpage.v1.Status
-	(*Position)(nil),     // 3: everpage.v1.Position
-	(*Target)(nil),       // 4: everpage.v1.Target
-	(*Collecting)(nil),   // 5: everpage.v1.Collecting
-	(*NodeHealth)(nil),   // 6: everpage.v1.NodeHealth
-	(*Duty)(nil),         // 7: everpage.v1.Duty
-	(*DutyFailure)(nil),  // 8: everpage.v1.DutyFailure
-	(*ReplicaLoss)(nil),  // 9: everpage.v1.ReplicaLoss
-	(*StoreHealth)(nil),  // 10: everpage.v1.StoreHealth
-	(*BackupStall)(nil),  // 11: everpage.v1.BackupStall
-	(*StoreProblem)(nil), // 12: everpage.v1.StoreProblem
-	(*SlotHealth)(nil),   // 13: everpage.v1.SlotHealth
-	(*LocalHistory)(nil), // 14: everpage.v1.LocalHistory
-	(*DiskBudget)(nil),   // 15: everpage.v1.DiskBudget
+	(Code)(0),             // 0: everpage.v1.Code
+	(*RelFork)(nil),       // 1: everpage.v1.RelFork
+	(*Status)(nil),        // 2: everpage.v1.Status
+	(*Position)(nil),      // 3: everpage.v1.Position
+	(*Target)(nil),        // 4: everpage.v1.Target
+	(*Collecting)(nil),    // 5: everpage.v1.Collecting
+	(*NodeHealth)(nil),    // 6: everpage.v1.NodeHealth
+	(*UnusedSetting)(nil), // 7: everpage.v1.UnusedSetting
+	(*Duty)(nil),          // 8: everpage.v1.Duty
+	(*DutyFailure)(nil),   // 9: everpage.v1.DutyFailure
+	(*ReplicaLoss)(nil),   // 10: everpage.v1.ReplicaLoss
+	(*StoreHealth)(nil),   // 11: everpage.v1.StoreHealth
+	(*BackupStall)(nil),   // 12: everpage.v1.BackupStall
+	(*StoreProblem)(nil),  // 13: everpage.v1.StoreProblem
+	(*SlotHealth)(nil),    // 14: everpage.v1.SlotHealth
+	(*LocalHistory)(nil),  // 15: everpage.v1.LocalHistory
+	(*DiskBudget)(nil),    // 16: everpage.v1.DiskBudget
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
 	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
-	13, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
-	10, // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
-	7,  // 3: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
-	8,  // 4: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
-	9,  // 5: everpage.v1.DutyFailure.losses:type_name -> everpage.v1.ReplicaLoss
-	11, // 6: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
-	12, // 7: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
-	12, // 8: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	14, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
+	11, // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
+	8,  // 3: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
+	7,  // 4: everpage.v1.NodeHealth.unused_settings:type_name -> everpage.v1.UnusedSetting
+	9,  // 5: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
+	10, // 6: everpage.v1.DutyFailure.losses:type_name -> everpage.v1.ReplicaLoss
+	12, // 7: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
+	13, // 8: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
+	13, // 9: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_types_proto_init() }
@@ -1482,14 +1558,14 @@ func file_everpage_v1_types_proto_init() {
 	}
 	file_everpage_v1_types_proto_msgTypes[3].OneofWrappers = []any{}
 	file_everpage_v1_types_proto_msgTypes[5].OneofWrappers = []any{}
-	file_everpage_v1_types_proto_msgTypes[12].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
