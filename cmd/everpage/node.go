@@ -148,6 +148,8 @@ type nodeView struct {
 	Memory   uint64   `json:"rss_bytes"`
 	Warnings []string `json:"warnings"`
 	Sources  []string `json:"sources,omitzero"` // the named ones that it hosts; absent if the cluster has none
+
+	Condition string `json:"condition"`
 }
 
 // countSources replaces the shards and sizes of the default source with those of all sources, if there are others.
@@ -180,6 +182,7 @@ func nodeJSON(n *pb.NodeStatus, all []*pb.NodeStatus) nodeView {
 		Follow: n.FollowState, Message: n.FollowMessage, Durable: pg.LSN(n.DurableLsn), Readable: pg.LSN(n.ReadableLsn),
 		Version: n.Version, Uptime: n.UptimeSeconds, Feeder: doctor.Feeder(all, n.FollowMessage),
 		Store: n.StoreBytes, Spool: n.SpoolBytes, Free: n.DiskFreeBytes, Memory: n.RssBytes, Warnings: append([]string{}, n.Warnings...),
+		Condition: conditionOf(n),
 	}
 }
 
@@ -187,8 +190,8 @@ func printNodes(w io.Writer, v nodesView) error {
 	rows := [][]string{{"NODE", "ADDRESS", "ZONE", "STATE", "ROLE", "SHARDS", "JOINING", "INGEST", "DURABLE", "READABLE"}}
 	for _, n := range v.Nodes {
 		state, part := n.State, "member"
-		if !n.Alive {
-			state = "unreachable"
+		if n.Condition != nodeUp {
+			state = n.Condition
 		}
 		if n.Voter {
 			part = "voter"

@@ -95,12 +95,37 @@ func (g *globals) status(ctx context.Context, client *pageapi.Client, w io.Write
 // statusView is status in JSON: LSNs as PostgreSQL prints them.
 type statusView struct {
 	Cluster string           `json:"cluster"`
-	Nodes   []*pb.NodeStatus `json:"nodes"`
+	Nodes   []statusNodeView `json:"nodes"`
 	Follow  followView       `json:"follow"`
 	Leases  []leaseView      `json:"leases,omitempty"`
 
 	Recoverable recoverableView `json:"recoverable"`
 	amongSources
+}
+
+type statusNodeView struct {
+	*pb.NodeStatus
+	Condition string `json:"condition"`
+}
+
+// The conditions of a node. They appear in JSON.
+const (
+	nodeUp          = "up"
+	nodeSilent      = "not responding" // the cluster takes it for alive, as for some seconds after a crash or a pause
+	nodeUnreachable = "unreachable"
+)
+
+// hasReported tells whether the status has a node's own figures, and not only what the cluster knows about it.
+func hasReported(n *pb.NodeStatus) bool { return n.Version != "" }
+
+func conditionOf(n *pb.NodeStatus) string {
+	switch {
+	case !n.Alive:
+		return nodeUnreachable
+	case !hasReported(n):
+		return nodeSilent
+	}
+	return nodeUp
 }
 
 type leaseView struct {
@@ -192,12 +217,20 @@ func statusJSON(st *pb.StatusResponse) statusView {
 	if f.SystemIdentifier != 0 {
 		v.SystemIdentifier = strconv.FormatUint(f.SystemIdentifier, 10)
 	}
-	return statusView{Cluster: st.Cluster, Nodes: st.Nodes, Follow: v, Leases: leasesJSON(st)}
+	nodes := []statusNodeView{}
+	for _, n := range st.Nodes {
+		nodes = append(nodes, statusNodeView{n, conditionOf(n)})
+	}
+	return statusView{Cluster: st.Cluster, Nodes: nodes, Follow: v, Leases: leasesJSON(st)}
 }
 
-func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
-	rows := [][]string{{"NODE", "ADDRESS", "VERSION", "UPTIME", "PAGE STORE", "WAL", "DISK FREE", "MEMORY"}}
-	for _, n := range st.Nodes {
+func printNodeUsage(w io.Writer, nodes []*pb.NodeStatus) error {
+	rows := [][]string{{"NODE", "ADDRESS", "VERSION", "UPTIME", "PAGE STORE", "WAL", "DISK FREE", "MEMORY", "CONDITION"}}
+	for _, n := range nodes {
+		if !hasReported(n) {
+			rows = append(rows, []string{n.Name, n.Address, "-", "-", "-", "-", "-", "-", conditionOf(n)})
+			continue
+		}
 		rows = append(rows, []string{
 			n.Name,
 			n.Address,
@@ -207,9 +240,14 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 			values.Size(n.SpoolBytes),
 			values.Size(n.DiskFreeBytes),
 			values.Size(n.RssBytes),
+			conditionOf(n),
 		})
 	}
-	if err := columns(w, rows...); err != nil {
+	return columns(w, rows...)
+}
+
+func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
+	if err := printNodeUsage(w, st.Nodes); err != nil {
 		return err
 	}
 	f := st.Follow
@@ -225,7 +263,7 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 			fmt.Fprintf(w, "%s %s\n", n.Name, text)
 		}
 	}
-	rows = [][]string{{"cluster", st.Cluster}}
+	rows := [][]string{{"cluster", st.Cluster}}
 	add := func(name, value string) {
 		if value != "" && value != "0" && value != "0/0" {
 			rows = append(rows, []string{name, value})
