@@ -200,7 +200,11 @@ func (c *Client) history(ctx context.Context, at *Position, key pg.PageKey, limi
 					continue
 				}
 				last = pg.LSN(v.Lsn)
-				if err := fn(Version{LSN: pg.LSN(v.Lsn), Kind: v.Kind, Record: v.Record, Bytes: int(v.Bytes), XID: v.Xid}); err != nil {
+				version := Version{
+					LSN: pg.LSN(v.Lsn), Kind: v.Kind, Record: v.Record, Bytes: int(v.Bytes), XID: v.Xid,
+					ReadableLSN: pg.LSN(v.ReadableLsn), Unreadable: v.Unreadable,
+				}
+				if err := fn(version); err != nil {
 					return err
 				}
 			}

@@ -98,6 +98,11 @@ type Version struct {
 	Bytes  int    `json:"bytes"`
 	// XID is that of the record, possibly a subtransaction. It is 0 if the record has none, and for images.
 	XID pg.TransactionID `json:"xid,omitempty"`
+
+	// A version may be older than the readable history, as those of the base backup are. Then either ReadableLSN is a
+	// later LSN at which the page has this version and can be read, or there is none, and Unreadable is set.
+	ReadableLSN pg.LSN `json:"-"`
+	Unreadable  bool   `json:"-"`
 }
 
 // ClusterState is everything other than pages that a data directory needs.

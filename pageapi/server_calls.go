@@ -106,7 +106,10 @@ func (s *Server) GetPageHistory(req *pb.GetPageHistoryRequest, stream pb.PageSer
 			return errEnough
 		}
 		n++
-		msg.Versions = append(msg.Versions, &pb.PageVersion{Lsn: uint64(v.LSN), Kind: v.Kind, Record: v.Record, Bytes: uint32(v.Bytes), Xid: v.XID})
+		msg.Versions = append(msg.Versions, &pb.PageVersion{
+			Lsn: uint64(v.LSN), Kind: v.Kind, Record: v.Record, Bytes: uint32(v.Bytes), Xid: v.XID,
+			ReadableLsn: uint64(v.ReadableLSN), Unreadable: v.Unreadable,
+		})
 		if len(msg.Versions) < partLength {
 			return nil
 		}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -10,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -69,7 +68,7 @@ deleted the row, or changed it and rolled back.
 				return usageError{fmt.Errorf("invalid --format %q: use text, hex or raw", format)}
 			}
 			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.Find(ctx, g.targets(c, "read"), pos)
+				rel, pos, err := findForPage(ctx, g.targets(c, "read"), which, at.Spec, pos)
 				if err != nil {
 					return err
 				}
@@ -107,6 +106,35 @@ deleted the row, or changed it and rolled back.
 	return c
 }
 
+// findForPage finds a relation as of a position. The first versions of a page are often written by the transaction that
+// creates the relation, before the name is visible to others. At such an LSN the name is the one that the file has now.
+func findForPage(ctx context.Context, targets *target.Resolver, which relation.Ref, spec target.Spec, at pageapi.Position) (relation.Fork, pageapi.Position, error) {
+	rel, resolved, findErr := which.Find(ctx, targets, at)
+	if pageapi.CodeOf(findErr) != pageapi.NotFound || spec.LSN == "" || spec.Before {
+		return rel, resolved, findErr
+	}
+	latest := at
+	latest.LSN = 0
+	rel, _, err := which.Find(ctx, targets, latest)
+	if err != nil || !isBeingCreated(ctx, targets.Client, at, rel.RelFork) {
+		return relation.Fork{}, at, findErr
+	}
+	return rel, at, nil
+}
+
+// isBeingCreated reports whether a file is known to exist at a position without belonging to a visible relation.
+func isBeingCreated(ctx context.Context, c *pageapi.Client, at pageapi.Position, file pg.RelFork) bool {
+	if _, _, err := c.RelSize(ctx, at, file); err != nil {
+		return false
+	}
+	names, _, err := relation.NamesAt(ctx, c, at)
+	if err != nil {
+		return false
+	}
+	_, named, err := names.Of(ctx, file.RelFileLocator)
+	return err == nil && !named
+}
+
 // shownPage is a page and what it is.
 type shownPage struct {
 	rel     relation.Fork
@@ -128,99 +156,4 @@ var pageFormats = map[string]func(io.Writer, shownPage) error{
 		return err
 	},
 	"text": pageText,
-}
-
-// pageVersion is a version with the time at which its transaction committed, if that is known.
-type pageVersion struct {
-	pageapi.Version
-	Time string `json:"time,omitempty"`
-}
-
-// xidCycle is less WAL than it takes for a transaction ID to be used again: 2^32 records of at least 24 bytes.
-const xidCycle = 24 << 32
-
-// addCommitTimes looks at the end of the lineage, since a transaction may commit after the LSN that was asked about.
-func addCommitTimes(ctx context.Context, c *pageapi.Client, branch uint32, versions []pageVersion) error {
-	var xids []pg.TransactionID
-	for _, v := range versions {
-		if v.XID != 0 {
-			xids = append(xids, v.XID)
-		}
-	}
-	commits, err := c.CommitsOf(ctx, pageapi.Position{Branch: branch}, xids)
-	if err != nil {
-		return fmt.Errorf("could not look up the commit times: %w", err)
-	}
-	for i, v := range versions {
-		if commit, ok := commits[v.XID]; ok && commit.End >= v.LSN && commit.End-v.LSN < xidCycle {
-			versions[i].Time = values.Time(commit.Time)
-		}
-	}
-	return nil
-}
-
-func newPageHistory(g *globals) *cobra.Command {
-	var at targetFlags
-	var rel relFlags
-	var limit int
-	c := &cobra.Command{
-		Use:   "history REL BLOCK",
-		Short: "List the versions of one page, newest first",
-		Long: `List the stored versions of one page, newest first, each with its LSN, how it is stored, and the WAL
-record that produced it.
-
-XID is the transaction that wrote the record, and COMMITTED the time of its commit. An image does
-not record its transaction. There is no time for a subtransaction, or for a transaction that has
-not committed.
-
-` + relHelp,
-		Example: "  everpage page history shop.public.orders 0 --limit 20",
-		Args:    cobra.ExactArgs(2),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			which, err := rel.parse(args[0])
-			if err != nil {
-				return err
-			}
-			block, err := blockArg(args[1])
-			if err != nil {
-				return err
-			}
-			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.Find(ctx, g.targets(c, "read"), pos)
-				if err != nil {
-					return err
-				}
-				var versions []pageVersion
-				lsn, err := c.History(ctx, pos, pg.PageKey{RelFork: rel.RelFork, Block: block}, limit, func(v pageapi.Version) error {
-					versions = append(versions, pageVersion{Version: v})
-					return nil
-				})
-				if err != nil {
-					return rel.Wrap(err)
-				}
-				if len(versions) == 0 {
-					return pageapi.Errorf(pageapi.NotFound, "%s block %d has no version at or before %s", rel.Title(), block, lsn)
-				}
-				if err := addCommitTimes(ctx, c, pos.Branch, versions); err != nil {
-					return err
-				}
-				return g.print(cmd.OutOrStdout(), versions, func(w io.Writer) error {
-					fmt.Fprintf(w, "%s block %d\n", rel.Title(), block)
-					rows := [][]string{{"LSN", "STORED AS", "BYTES", "RECORD", "XID", "COMMITTED"}}
-					for _, v := range versions {
-						xid := "-"
-						if v.XID != 0 {
-							xid = fmt.Sprint(v.XID)
-						}
-						rows = append(rows, []string{v.LSN.String(), v.Kind, strconv.Itoa(v.Bytes), v.Record, xid, cmp.Or(v.Time, "-")})
-					}
-					return columns(w, rows...)
-				})
-			})
-		},
-	}
-	at.readFlags(c.Flags())
-	rel.flags(c.Flags())
-	c.Flags().IntVar(&limit, "limit", 0, "maximum `number` of versions to list (0: all)")
-	return c
 }

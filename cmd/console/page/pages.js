@@ -6,6 +6,7 @@ const wide = 128; // bytes in a row of the picture
 const shown = 60; // relations at once
 const most = 500; // versions
 const states = ['unused', 'normal', 'redirect', 'dead'];
+const recordNames = { import: 'Base backup', unchanged: 'Unchanged' };
 const xmaxIsMulti = 0x1000; // in t_infomask
 
 export default function pages(root, { every, signal, fields, report }) {
@@ -104,9 +105,9 @@ function browse(el, r, block, branch, versions, open, report) {
       const changed = changes.reduce((n, [from, to]) => n + to - from, 0);
       const commits = beside.around.filter((e) => e.kind === 'commit');
       const past = commits.filter((e) => lsn(e.end_lsn) <= lsn(versions[i].lsn)).at(-1);
-      const when = past ? [' after the commit at ', moment(past.time)] : commits.length ? [' before the commit at ', moment(commits[0].time)] : '';
+      const when = versions[i].earlier ? ' or earlier' : past ? [' after the commit at ', moment(past.time)] : commits.length ? [' before the commit at ', moment(commits[0].time)] : '';
       about.replaceChildren(
-        h('p', {}, h('strong', {}, versions[i].record === 'import' ? 'Base backup' : versions[i].record), h('span', { class: 'lsn' }, ` ${versions[i].lsn}`), h('span', { class: 'quiet' }, when)),
+        h('p', {}, h('strong', {}, recordNames[versions[i].record] || versions[i].record), h('span', { class: 'lsn' }, ` ${versions[i].lsn}`), h('span', { class: 'quiet' }, when)),
         h('p', { class: 'quiet' }, `Version ${i + 1} of ${versions.length === most ? `the newest ${most}` : versions.length}. `, before ? `${count(changed, 'byte')} changed. ` : versions.length === most ? '' : 'This is the oldest retained version. ',
           page.new ? 'The page is empty.' : `${count(page.items.length, 'line pointer')}, ${size(page.upper - page.lower)} free.`));
       picture.replaceChildren(draw(page, changes));

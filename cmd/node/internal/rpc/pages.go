@@ -316,6 +316,7 @@ func (p *pages) History(ctx context.Context, at pageapi.Position, key pg.PageKey
 	if err != nil {
 		return err
 	}
+	last := at.LSN // at which the page can have the next version
 	return coded(p.store.HistoryAt(ctx, at.Branch, key, at.LSN, func(v chunk.Version) error {
 		record := "import"
 		if v.Origin.Rmgr != ingest.ImportOrigin {
@@ -325,8 +326,48 @@ func (p *pages) History(ctx context.Context, at pageapi.Position, key pg.PageKey
 		if v.Reason != "" {
 			record += ": " + v.Reason
 		}
-		return fn(pageapi.Version{LSN: v.LSN, Kind: kindNames[v.Kind], Record: record, Bytes: v.Bytes, XID: v.XID})
+		version := pageapi.Version{LSN: v.LSN, Kind: kindNames[v.Kind], Record: record, Bytes: v.Bytes, XID: v.XID}
+		if !p.isRetained(pageapi.Position{Branch: at.Branch, LSN: v.LSN}) {
+			readable, err := p.laterReadable(at, key, v.LSN, last)
+			if err != nil {
+				return err
+			}
+			version.ReadableLSN, version.Unreadable = readable, readable == 0
+		}
+		last = v.LSN - 1
+		return fn(version)
 	}))
+}
+
+// isRetained reports whether a position is not too old to be read.
+func (p *pages) isRetained(at pageapi.Position) bool {
+	if at.LSN < p.store.Oldest(at.Branch) && !p.leased(at) {
+		return false
+	}
+	return target.CheckExpired(p.state(), at.Branch, at.LSN) == nil
+}
+
+// laterReadable finds where to read a version that is current from first to last, but was written before the readable
+// history. That is at the start of that history or, if the listing is for a kept point or a lease before it, at the
+// listing's own position. It returns 0 if the version was replaced or truncated by then.
+func (p *pages) laterReadable(listed pageapi.Position, key pg.PageKey, first, last pg.LSN) (pg.LSN, error) {
+	for _, lsn := range []pg.LSN{p.store.Oldest(listed.Branch), listed.LSN} {
+		if lsn < first || lsn > last || !p.isRetained(pageapi.Position{Branch: listed.Branch, LSN: lsn}) {
+			continue
+		}
+		blocks, exists, err := p.store.Size(listed.Branch, key.RelFork, lsn)
+		if errors.Is(err, chunk.ErrBelowHorizon) { // the horizon has just advanced
+			continue
+		}
+		if _, damaged := errors.AsType[*chunk.DamagedError](err); damaged { // a read says so, as for a damaged version
+			return lsn, nil
+		}
+		if err != nil || !exists || key.Block >= blocks {
+			return 0, err
+		}
+		return lsn, nil
+	}
+	return 0, nil
 }
 
 // Readable is the newest LSN that can be read of a branch.

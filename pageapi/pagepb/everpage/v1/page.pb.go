@@ -1012,12 +1012,15 @@ func (x *GetPageHistoryResponse) GetChecksum() uint64 {
 }
 
 type PageVersion struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // image, init, delta, damaged
-	Record        string                 `protobuf:"bytes,3,opt,name=record,proto3" json:"record,omitempty"` // resource manager and record type, or "import"
-	Bytes         uint32                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Xid           uint32                 `protobuf:"varint,5,opt,name=xid,proto3" json:"xid,omitempty"` // of the record, possibly a subtransaction; 0: it has none, or the version does not store it
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Lsn    uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	Kind   string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // image, init, delta, damaged
+	Record string                 `protobuf:"bytes,3,opt,name=record,proto3" json:"record,omitempty"` // resource manager and record type, or "import"
+	Bytes  uint32                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Xid    uint32                 `protobuf:"varint,5,opt,name=xid,proto3" json:"xid,omitempty"` // of the record, possibly a subtransaction; 0: it has none, or the version does not store it
+	// A version may be older than the readable history, as those of the base backup are.
+	ReadableLsn   uint64 `protobuf:"varint,6,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"` // then a later LSN at which the page has this version and can be read; otherwise 0
+	Unreadable    bool   `protobuf:"varint,7,opt,name=unreadable,proto3" json:"unreadable,omitempty"`                      // it was replaced or truncated before the readable history begins
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1085,6 +1088,20 @@ func (x *PageVersion) GetXid() uint32 {
 		return x.Xid
 	}
 	return 0
+}
+
+func (x *PageVersion) GetReadableLsn() uint64 {
+	if x != nil {
+		return x.ReadableLsn
+	}
+	return 0
+}
+
+func (x *PageVersion) GetUnreadable() bool {
+	if x != nil {
+		return x.Unreadable
+	}
+	return false
 }
 
 type ListChangedBlocksRequest struct {
@@ -3126,13 +3143,17 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x124\n" +
 	"\bversions\x18\x02 \x03(\v2\x18.everpage.v1.PageVersionR\bversions\x12\x12\n" +
 	"\x04last\x18\x0e \x01(\bR\x04last\x12\x1a\n" +
-	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"s\n" +
+	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\xb6\x01\n" +
 	"\vPageVersion\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06record\x18\x03 \x01(\tR\x06record\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\rR\x05bytes\x12\x10\n" +
-	"\x03xid\x18\x05 \x01(\rR\x03xid\"\xc4\x02\n" +
+	"\x03xid\x18\x05 \x01(\rR\x03xid\x12!\n" +
+	"\freadable_lsn\x18\x06 \x01(\x04R\vreadableLsn\x12\x1e\n" +
+	"\n" +
+	"unreadable\x18\a \x01(\bR\n" +
+	"unreadable\"\xc4\x02\n" +
 	"\x18ListChangedBlocksRequest\x12%\n" +
 	"\x02at\x18\x01 \x01(\v2\x15.everpage.v1.PositionR\x02at\x12\x1b\n" +
 	"\tafter_lsn\x18\x02 \x01(\x04R\bafterLsn\x12*\n" +
