@@ -28,26 +28,6 @@ const (
 	clockOff      = 2 * time.Second
 )
 
-func nodes(r *Report) (list []Fault) {
-	for _, n := range r.Status.GetNodes() {
-		if !n.Alive {
-			list = append(list, Fault{
-				Node: n.Name, Fault: "the node does not respond", Cause: "it is down, or " + n.Address + " is unreachable",
-				Cure: "start it again: everpage serve; or, if it is permanently lost: everpage node remove " + n.Name +
-					" (if it has the only replica of a shard, add --force and run doctor again: the history may need a recovery from the backup)",
-			})
-		}
-	}
-	if r.Status.GetLeader() == "" {
-		list = append(list, Fault{
-			Fault: "the cluster has no leader", Cause: "no quorum: a majority of the voters are down or cannot reach each other",
-			Cure: "start the nodes that are down; if they are lost, stop a node that has all shards and run: " +
-				"everpage node force-new-cluster --data DIR --node NAME",
-		})
-	}
-	return list
-}
-
 // tooManyConnections is PostgreSQL's error code, which nodes of all releases pass on in the message of a check.
 const tooManyConnections = "SQLSTATE 53300"
 
@@ -95,6 +75,8 @@ func primary(r *Report) (list []Fault) {
 	}
 	if r.PrimaryError != "" {
 		list = append(list, Fault{
+			outage: outage{of: thePrimary},
+
 			Fault: "the node cannot connect to the " + server,
 			Cause: r.PrimaryError,
 			Cure:  "start the " + server + " if it is down; if its address or the password has changed, run: " + attach + ifLost + sameLimit(r),
@@ -107,6 +89,8 @@ func primary(r *Report) (list []Fault) {
 			Fault: "no WAL is being received from the " + server,
 			Cause: f.Message,
 			Cure:  "correct that, then run: " + attach,
+
+			follows: deadNodesIn(r, f.Message),
 		})
 	}
 	return list
@@ -274,23 +258,6 @@ func lag(r *Report) (list []Fault) {
 	return slices.Concat(list, standbyLag(r), backupLag(r), onlyOlderLineages(r))
 }
 
-func replicas(r *Report) []Fault {
-	s := r.Status
-	if s.GetMissingReplicas() == 0 {
-		return nil
-	}
-	f := Fault{
-		Fault: fmt.Sprintf("%d shard replicas are missing", s.MissingReplicas),
-		Cause: "a node is down or was removed, or there are fewer nodes than replicas",
-		Cure:  "start the missing node, or add one: everpage serve --join HOST:PORT",
-	}
-	if s.JoiningReplicas > 0 {
-		f.Cause = fmt.Sprintf("%d of them are being copied", s.JoiningReplicas)
-		f.Cure = "unless a node reports that it cannot fetch its shards, wait for the copies to finish: everpage shard list"
-	}
-	return []Fault{f}
-}
-
 func damage(r *Report) []Fault {
 	list := lostPages(r)
 	for _, b := range r.Info.GetBranches() {
@@ -342,7 +309,8 @@ func leases(r *Report) (list []Fault) {
 
 // proof tells whether the backup, and a server of the past, were found right lately.
 func proof(r *Report) (list []Fault) {
-	if recoverable(r, mainLineage(r)) {
+	// Only the node that has verified the backup remembers that.
+	if recoverable(r, mainLineage(r)) && len(silentNodes(r)) == 0 {
 		list = verified(r)
 	}
 	p := r.Info.GetProof()

@@ -66,8 +66,15 @@ type Fault struct {
 	Cure   string `json:"cure"`           // a command to type, where there is one
 	Risk   string `json:"risk,omitempty"` // names a warning that may be a deliberate choice; see Accept
 
+	Effects []Effect `json:"effects,omitempty"` // what else was found that follows from it
+
 	warning bool   // it is a risk, or may pass
 	shared  string // identifies a fault that all sources have in common; empty for any other
+
+	outage  outage   // that it reports
+	follows []outage // any of these would explain it
+	effect  string   // its text as an effect, if that differs from Fault
+	relief  string   // what helps with it while a node stays down
 }
 
 // Result is what one check found. It is "ok" only if all three lists are empty.
@@ -100,7 +107,7 @@ const (
 
 func hasCertificates(r *Report) bool { return len(r.Certificates) > 0 }
 
-// checks lists them in the order in which their faults should be corrected.
+// checks lists them in the order in which they are shown. Their faults have that of bySeverity.
 func checks(r *Report) []check {
 	lagWhat, proofWhat := "reads are not lagging", "everpage prove passed recently"
 	if hasStore(r) {
@@ -147,7 +154,7 @@ func Run(r *Report) (results []Result) {
 			results = append(results, c.run(r))
 		}
 	}
-	return results
+	return fold(results)
 }
 
 func (c check) run(r *Report) Result {

@@ -16,9 +16,14 @@ func failingDuties(r *Report, name string, found []Fault) (list []Fault) {
 			if f == nil || checkOf(r, f) != name || (d.Name == "follow" || d.Name == "prove") && len(found) > 0 {
 				continue
 			}
-			list = append(list, Fault{
+			failure := Fault{
 				Node: n.Name, Duty: d.Name, Fault: f.Effect + " (for " + seconds(f.Seconds) + ")", Cause: f.Cause, Cure: f.Remedy, warning: !f.Fault,
-			})
+				follows: explainDuty(r, n.Name, d), effect: f.Effect,
+			}
+			if d.Name == "commits" {
+				failure.relief = "to let commits through meanwhile, change synchronous_standby_names on the primary"
+			}
+			list = append(list, failure)
 		}
 	}
 	return list

@@ -118,6 +118,8 @@ func (m mount) faults() (list []Fault) {
 			Fault: name + " would not survive the loss of all nodes", warning: role != "primary",
 			Cause: fmt.Sprintf("after %s, the object store still lacks %s", seconds(m.UnstoredSeconds), m.Unstored),
 			Cure:  "correct any fault of the object store, then run: everpage backup now",
+
+			follows: []outage{{of: theStore}, {theStore, m.deployment.Status.GetLeader()}},
 		})
 	}
 	if m.SilentSeconds >= maxMountSilence.Seconds() {

@@ -44,7 +44,7 @@ func RunSources(cluster *Report, sources []Source) (results []Result) {
 			results = append(results, result)
 		}
 	}
-	return slices.Insert(results, 1, running(cluster, sources))
+	return fold(slices.Insert(results, 1, running(cluster, sources)))
 }
 
 // addDuties adds the failing duties of the sources to a result, which has those of the default source already.
@@ -138,10 +138,22 @@ func running(cluster *Report, sources []Source) Result {
 		}
 		if s.Report == nil {
 			fault("", "the source could not be queried", cmp.Or(s.Error, "no node responded"), "start its nodes if they are down: everpage source list")
+			found.Faults[len(found.Faults)-1].follows = deadHosts(cluster, s.Status)
 		}
 		result.add(s.Status.Name, found)
 	}
 	return result
+}
+
+// deadHosts returns the outages of a source's nodes, if all of them are down.
+func deadHosts(cluster *Report, s *pb.SourceStatus) []outage {
+	dead := deadNodes(cluster, func(n *pb.NodeStatus) bool {
+		return slices.ContainsFunc(s.Hosts, func(h *pb.SourceHost) bool { return h.Node == n.Name })
+	})
+	if len(dead) < len(s.Hosts) {
+		return nil
+	}
+	return dead
 }
 
 // nodeNamed finds a node in a report; nil if either is missing.

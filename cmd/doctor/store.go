@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -69,6 +70,7 @@ func objectStore(r *Report) (list []Fault) {
 				Cure: "provide the node with credentials that can list, read, write and delete objects: " +
 					"a role, the shared credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (these require a restart). " +
 					"Then run: everpage backup now",
+				outage: outage{theStore, s.Node},
 			})
 		case s.Error != "":
 			list = append(list, Fault{
@@ -76,6 +78,8 @@ func objectStore(r *Report) (list []Fault) {
 				Fault: "the node cannot use the object store",
 				Cause: s.Error,
 				Cure:  "correct that, then run: everpage backup now",
+
+				outage: outage{theStore, s.Node},
 			})
 		case s.Backups.GetRestoreError() != "":
 			list = append(list, Fault{
@@ -91,7 +95,27 @@ func objectStore(r *Report) (list []Fault) {
 			}
 		}
 	}
-	return list
+	return mergeStoreOutages(list, len(r.Stores))
+}
+
+// mergeStoreOutages makes one fault of those of several nodes, if all that were asked fail in the same way. Then the
+// cause is the object store, and not a node.
+func mergeStoreOutages(list []Fault, asked int) []Fault {
+	isOutage := func(f Fault) bool { return f.outage.of == theStore }
+	first := slices.IndexFunc(list, isOutage)
+	if first < 0 || asked < 2 {
+		return list
+	}
+	merged := list[first]
+	others := slices.DeleteFunc(slices.Clone(list), func(f Fault) bool { return isOutage(f) && f.Fault == merged.Fault })
+	if len(list)-len(others) < asked {
+		return list
+	}
+	merged.Fault = strings.Replace(merged.Fault, "the node ", "the nodes ", 1)
+	merged.Cause = "on node " + merged.Node + ": " + merged.Cause
+	merged.Cure = strings.Replace(merged.Cure, "the node ", "the nodes ", 1)
+	merged.Node, merged.outage.node = "", ""
+	return slices.Insert(others, 0, merged)
 }
 
 func hasExposedSecret(r *Report) bool { return len(exposedSecrets(r)) > 0 }
@@ -123,8 +147,10 @@ func stalled(r *Report, stages ...string) (list []Fault) {
 				Cause:   s.Cause,
 				Cure:    "correct that, then run: everpage backup now",
 				warning: !s.Overdue,
+				follows: storeOutages(n.Name),
 			}
 			if s.Stage == "slot" {
+				f.follows = []outage{{of: thePrimary}}
 				f.Cure = "allow the role used by everpage attach to open an SQL connection to the primary: " +
 					"check pg_hba.conf, dbname and the CONNECT privilege"
 			}
@@ -152,6 +178,8 @@ func backupLag(r *Report) []Fault {
 			Fault: "commits of the last " + seconds(a.LagSeconds) + " are not in the object store",
 			Cause: cmp.Or(a.Error, "uploads are slower than WAL is written"),
 			Cure:  "correct that, then run: everpage backup now",
+
+			follows: storeOutages(r.Status.GetLeader()),
 		})
 	}
 	for _, s := range r.Stores {
@@ -161,6 +189,8 @@ func backupLag(r *Report) []Fault {
 				Fault: "the pages in the object store are " + seconds(b.LagSeconds) + " old",
 				Cause: cmp.Or(b.Error, "uploads cannot keep up with page changes, or --backup-rate is too low"),
 				Cure:  "everpage backup now",
+
+				follows: storeOutages(s.Node),
 			})
 		}
 	}

@@ -135,6 +135,9 @@ func proofUnchecked(r *Report) (reasons []string) {
 	if hasStore(r) && !recoverable(r, mainLineage(r)) {
 		reasons = append(reasons, whyNoBackup(r))
 	}
+	if recoverable(r, mainLineage(r)) && len(verified(r)) > 0 {
+		reasons = append(reasons, silentNodes(r)...)
+	}
 	if r.Info.GetProof() == nil {
 		reasons = append(reasons, "everpage prove has never run, so recoverability has not been checked")
 	}

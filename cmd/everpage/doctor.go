@@ -26,7 +26,8 @@ func newDoctor(g *globals) *cobra.Command {
 		Use:   "doctor",
 		Short: "Diagnose the whole deployment and suggest remedies",
 		Long: `Check the whole deployment: the primary, the nodes, the object store, and the clones on this
-machine. For each fault, the command reports the cause and a remedy.
+machine. For each fault, the command reports the cause and a remedy, beginning with the worst. What
+follows from a node, a primary or an object store that is down is listed as an effect of that fault.
 
 A check is reported as "ok" only if it could be performed; otherwise it is listed as "not checked",
 with the reason. A warning is a risk, or an error that may be transient. The exit code is 1 if there
@@ -83,6 +84,7 @@ func diagnoseMachine(ctx context.Context) []doctor.Result {
 type doctorView struct {
 	Healthy   bool            `json:"healthy"`
 	Checks    []checkView     `json:"checks"` // those that are ok or found a fault
+	Faults    []doctor.Fault  `json:"faults"` // of all checks, the worst first
 	Warnings  []doctor.Fault  `json:"warnings"`
 	Unchecked []uncheckedView `json:"unchecked"`
 }
@@ -99,7 +101,7 @@ type checkView struct {
 }
 
 func doctorJSON(results []doctor.Result) (v doctorView, faults int) {
-	v = doctorView{Checks: []checkView{}, Warnings: []doctor.Fault{}, Unchecked: []uncheckedView{}}
+	v = doctorView{Checks: []checkView{}, Faults: doctor.Faults(results), Warnings: []doctor.Fault{}, Unchecked: []uncheckedView{}}
 	for _, c := range results {
 		faults += len(c.Faults)
 		v.Warnings = append(v.Warnings, c.Warnings...)
@@ -125,7 +127,11 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 			if f.Node != "" {
 				where += ", " + f.Node
 			}
-			fmt.Fprintf(b, "\n%-6s %s: %s\ncause  %s\nremedy %s\n", label, where, f.Fault, f.Cause, f.Cure)
+			fmt.Fprintf(b, "\n%-6s %s: %s\ncause  %s\n", label, where, f.Fault, f.Cause)
+			for _, e := range f.Effects {
+				fmt.Fprintf(b, "effect %s\n", effectText(e))
+			}
+			fmt.Fprintf(b, "remedy %s\n", f.Cure)
 			if f.Risk != "" {
 				fmt.Fprintf(b, "       if this is deliberate: everpage doctor --accept-risk %s\n", f.Risk)
 			}
@@ -139,14 +145,25 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 			fmt.Fprintf(&unchecked, "not checked  %s: %s\n", c.Name, strings.Join(c.Unchecked, "; "))
 		}
 		describe(&warnings, "WARNING", c.Warnings)
-		describe(&faults, "FAULT", c.Faults)
 	}
+	describe(&faults, "FAULT", doctor.Faults(results))
 	text := passed.String() + faults.String() + warnings.String()
 	if unchecked.Len() > 0 {
 		text += "\n" + unchecked.String()
 	}
 	_, err := io.WriteString(w, text)
 	return err
+}
+
+func effectText(e doctor.Effect) string {
+	text := e.Effect
+	if e.Source != "" {
+		text = "source " + e.Source + ": " + text
+	}
+	if len(e.Nodes) > 0 {
+		text += " (reported by " + strings.Join(e.Nodes, ", ") + ")"
+	}
+	return text
 }
 
 // sourcesAtOnce bounds how many sources are examined at a time. One with a dead primary may take all of --timeout.

@@ -174,8 +174,9 @@ func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.St
 		s.Denied = status.Code(err) == codes.PermissionDenied
 		return err
 	}()
+	timedOut := ctx.Err() != nil || status.Code(err) == codes.DeadlineExceeded // the node may notice first
 	switch {
-	case err != nil && s.Backups != nil && ctx.Err() != nil: // the node answers: it waits for the object store
+	case err != nil && s.Backups != nil && timedOut: // the node answers: it waits for the object store
 		s.Error = "timed out waiting for " + s.Backups.Store
 		if s.Backups.Error != "" {
 			s.Error += ": " + s.Backups.Error

@@ -15,7 +15,10 @@ import (
 	"everpage/deploy/test/nodetest"
 )
 
-type fault struct{ Check, Node, Duty, Fault, Cause, Cure string }
+type fault struct {
+	Check, Node, Duty, Fault, Cause, Cure string
+	Effects                               []struct{ Check, Effect, Cause string }
+}
 
 // examined is what everpage doctor finds wrong, apart from how full this machine's disk is. Its exit code must agree with that.
 func examined(t *testing.T, n *nodetest.Node) (list []fault) {
@@ -45,11 +48,16 @@ func healthy(t *testing.T, n *nodetest.Node, when string) {
 	})
 }
 
-// diagnosed waits for a fault of a check that holds a text, and returns it.
+// diagnosed waits for a fault of a check that holds a text, or such an effect of another fault, and returns it.
 func diagnosed(t *testing.T, n *nodetest.Node, check, text string) (found fault) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("the doctor finds %q", text), func() (bool, string) {
 		list := examined(t, n)
+		for _, f := range list {
+			for _, e := range f.Effects {
+				list = append(list, fault{Check: e.Check, Fault: e.Effect, Cause: e.Cause, Cure: f.Cure})
+			}
+		}
 		for _, f := range list {
 			if f.Check == check && strings.Contains(f.Fault, text) {
 				t.Logf("%+v", f)
@@ -114,6 +122,9 @@ func TestDoctor_Slow(t *testing.T) {
 	other.Kill9()
 	diagnosed(t, b.node, "nodes", "does not respond")
 	diagnosed(t, b.node, "replicas", "are missing")
+	if list := examined(t, b.node); len(list) != 1 {
+		t.Errorf("a dead node is not one fault: %+v", list)
+	}
 	if err := other.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}

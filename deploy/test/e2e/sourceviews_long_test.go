@@ -37,5 +37,5 @@ func TestSourcesListedByOtherNodes(t *testing.T) {
 	nodes[i].Kill9()
 	n := nodes[(i+1)%len(nodes)]
 	shows(t, n, 0, "source list", `^billing +unavailable `, `^shop +streaming `, fmt.Sprintf(`^billing: no response from node %s`, regexp.QuoteMeta(lost)), `^billing: missing shard replicas: 8$`)
-	shows(t, n, 1, doctor, `^FAULT +nodes, `, `^FAULT +sources, source billing: the source could not be queried`, `^not checked +primary: source billing: `)
+	shows(t, n, 1, doctor, `^FAULT +nodes, `, `^effect source billing: the source could not be queried`, `^not checked +primary: source billing: `)
 }

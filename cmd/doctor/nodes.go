@@ -1,0 +1,94 @@
+package doctor
+
+import (
+	"fmt"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// This file has the findings about nodes that are down, and about the replicas of shards.
+
+const forceNewCluster = "stop a node that has all shards and run: everpage node force-new-cluster --data DIR --node NAME"
+
+func nodes(r *Report) (list []Fault) {
+	lacksQuorum := r.Status.GetLeader() == "" && !hasLiveMajority(r)
+	for _, n := range r.Status.GetNodes() {
+		if n.Alive {
+			continue
+		}
+		f := Fault{
+			Node: n.Name, Fault: "the node does not respond", Cause: "it is down, or " + n.Address + " is unreachable",
+			Cure: "start it again: everpage serve; or, if it is permanently lost: everpage node remove " + n.Name +
+				" (if it has the only replica of a shard, add --force and run doctor again: the history may need a recovery from the backup)",
+			outage: outage{aNode, n.Name},
+		}
+		if lacksQuorum && n.Voter { // no node can be removed
+			f.Cure = "start it again: everpage serve; or, if too many voters are permanently lost for a majority, " + forceNewCluster
+		}
+		list = append(list, f)
+	}
+	if r.Status.GetLeader() == "" {
+		f := Fault{
+			Fault: "the cluster has no leader", Cause: "no quorum: a majority of the voters are down or cannot reach each other",
+			Cure: "start the nodes that are down; if they are lost, " + forceNewCluster,
+		}
+		if lacksQuorum {
+			f.follows = deadNodes(r, (*pb.NodeStatus).GetVoter)
+		}
+		list = append(list, f)
+	}
+	return list
+}
+
+func hasLiveMajority(r *Report) bool {
+	voters, alive := 0, 0
+	for _, n := range r.Status.GetNodes() {
+		if n.Voter {
+			voters++
+		}
+		if n.Voter && n.Alive {
+			alive++
+		}
+	}
+	return 2*alive > voters
+}
+
+// replicas separates the replicas that are on dead nodes, or were being copied to them, from others that are missing.
+func replicas(r *Report) (list []Fault) {
+	const startIt = "start the missing node, or add one: everpage serve --join HOST:PORT"
+	var onDead, toDead uint32
+	for _, n := range r.Status.GetNodes() {
+		if n.Alive {
+			continue
+		}
+		onDead += n.FullShards
+		toDead += n.JoiningShards
+		if n.JoiningShards > 0 {
+			list = append(list, Fault{
+				Fault: fmt.Sprintf("%d copies of shards to node %s cannot go on", n.JoiningShards, n.Name), warning: true,
+				Cause: "the node is down", Cure: startIt, follows: []outage{{aNode, n.Name}},
+			})
+		}
+	}
+	missing := r.Status.GetMissingReplicas()
+	ofDead := min(missing, onDead+toDead)
+	if ofDead > 0 {
+		list = append(list, Fault{
+			Fault: fmt.Sprintf("%d shard replicas are missing", ofDead), Cause: "a node is down", Cure: startIt,
+			follows: deadNodes(r, func(n *pb.NodeStatus) bool { return n.FullShards+n.JoiningShards > 0 }),
+		})
+	}
+	if missing == ofDead {
+		return list
+	}
+	f := Fault{
+		Fault: fmt.Sprintf("%d shard replicas are missing", missing-ofDead),
+		Cause: "a node is down or was removed, or there are fewer nodes than replicas",
+		Cure:  startIt,
+	}
+	if joining := r.Status.GetJoiningReplicas(); joining > toDead {
+		f.Cause = fmt.Sprintf("%d of them are being copied", min(joining-toDead, missing-ofDead))
+		f.Cure = "unless a node reports that it cannot fetch its shards, wait for the copies to finish: everpage shard list"
+	}
+	return append(list, f)
+}
