@@ -108,7 +108,9 @@ deleted the row, or changed it and rolled back.
 
 // findForPage finds a relation as of a position. The first versions of a page are often written by the transaction that
 // creates the relation, before the name is visible to others. At such an LSN the name is the one that the file has now.
-func findForPage(ctx context.Context, targets *target.Resolver, which relation.Ref, spec target.Spec, at pageapi.Position) (relation.Fork, pageapi.Position, error) {
+func findForPage(
+	ctx context.Context, targets *target.Resolver, which relation.Ref, spec target.Spec, at pageapi.Position,
+) (relation.Fork, pageapi.Position, error) {
 	rel, resolved, findErr := which.Find(ctx, targets, at)
 	if pageapi.CodeOf(findErr) != pageapi.NotFound || spec.LSN == "" || spec.Before {
 		return rel, resolved, findErr
