@@ -32,7 +32,7 @@ func (r *fileReader) dropRejectedHBA(ctx context.Context) error {
 		delete(r.out.Files, name)
 	}
 	// Without an earlier report the known file is that of the base backup, which may be the rejected one.
-	if r.known[pg.ReportFile] == nil || r.known[hbaConf] == nil && r.known[pg.ExpandedHBA] == nil {
+	if r.known[pg.ReportFile] == nil || (r.known[hbaConf] == nil && r.known[pg.ExpandedHBA] == nil) {
 		r.out.Files[pg.ExpandedHBA] = []byte(unknownRules)
 	}
 	return nil

@@ -134,7 +134,7 @@ func (r *fileReader) addCustom(ctx context.Context, s *serverSettings) error {
 		case hidden, row[1] == nil:
 		case slices.Contains(arguments, name):
 			s.add(name, value, pg.FromCommandLine)
-		case value != "" || written && w.Value == "": // one that was removed, or is not loaded yet, is empty too
+		case value != "" || (written && w.Value == ""): // one that was removed, or is not loaded yet, is empty too
 			s.add(name, value, w.Origin)
 		}
 	}

@@ -235,7 +235,10 @@ func Slots(ctx context.Context, c *Conn, names ...string) ([]SlotStatus, error) 
 	}
 	var out []SlotStatus
 	for _, row := range rows {
-		s := SlotStatus{Name: string(row[0]), Physical: string(row[1]) == "t", Active: string(row[2]) == "t", WALStatus: string(row[5]), SafeWALSize: -1, Invalidated: string(row[7])}
+		s := SlotStatus{
+			Name: string(row[0]), Physical: string(row[1]) == "t", Active: string(row[2]) == "t",
+			WALStatus: string(row[5]), SafeWALSize: -1, Invalidated: string(row[7]),
+		}
 		var errs []error
 		number := func(b []byte, into *int64) {
 			if b != nil {
