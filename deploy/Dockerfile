@@ -3,8 +3,8 @@
 # A small image for a node and the commands that need no PostgreSQL server:
 #   docker build -f deploy/Dockerfile -t everpage .
 # docs/containers.md says how to run them.
-ARG PG_MAJOR=17
-ARG POSTGRES_IMAGE=postgres:${PG_MAJOR}-bookworm
+ARG PG_MAJOR=18
+ARG POSTGRES_IMAGE=postgres:${PG_MAJOR}-trixie
 FROM golang:1.26-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./
