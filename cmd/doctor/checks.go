@@ -31,9 +31,6 @@ const (
 // tooManyConnections is PostgreSQL's error code, which nodes of all releases pass on in the message of a check.
 const tooManyConnections = "SQLSTATE 53300"
 
-const ifLost = `; if the primary is lost, fence it as "The primary is lost" (docs/lost-primary.md) describes, then run: ` +
-	"everpage restore DIR --in-place --mount --take-over"
-
 // primary tells whether WAL comes in, and what of the primary's settings is wrong.
 func primary(r *Report) (list []Fault) {
 	f := r.Status.GetFollow()
@@ -50,9 +47,12 @@ func primary(r *Report) (list []Fault) {
 	if f.GetState() == "detached" {
 		return []Fault{unattached(r)}
 	}
+	if isReplaced(r) {
+		return []Fault{replaced(r)}
+	}
 	for _, c := range r.Primary {
 		if c.Name == stream.NeedPassword {
-			list = append(list, Fault{Fault: "the node cannot connect to the " + server, Cause: c.Message, Cure: c.Remedy})
+			list = append(list, Fault{Fault: "the node cannot connect to the " + server, Cause: c.Message, Cure: unlessReplaced(r, c.Remedy)})
 			continue
 		}
 		// That few walsenders and slots are free says something before attach only: the nodes use them now.
@@ -62,6 +62,9 @@ func primary(r *Report) (list []Fault) {
 			cure := strings.ReplaceAll(c.Remedy, "\n", " ")
 			if c.Name == stream.NeedHBA {
 				cure = "run the output of this command with psql on the " + server + ": " + attach + " --dry-run --script"
+			}
+			if c.Name == stream.NeedHBA || c.Name == stream.NeedRole {
+				cure = unlessReplaced(r, cure)
 			}
 			if c.Name == "wal_level" {
 				cure += " Then restart the server"
@@ -79,7 +82,8 @@ func primary(r *Report) (list []Fault) {
 
 			Fault: "the node cannot connect to the " + server,
 			Cause: r.PrimaryError,
-			Cure:  "start the " + server + " if it is down; if its address or the password has changed, run: " + attach + ifLost + sameLimit(r),
+			Cure: "start the " + server + " if it is down; if the primary is lost, or an empty server has taken its place, " + restoreAdvice(r) +
+				"; if the " + server + "'s address or the password has changed, run: " + attach,
 		})
 	}
 	// The others wait while one node takes the base backup.

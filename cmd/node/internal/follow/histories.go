@@ -118,7 +118,11 @@ func (f *feed) checkSpace(ctx context.Context, conninfo string) error {
 
 // withAttachHint adds the applicable attach command to the error for a rejected server.
 func withAttachHint(err error) error {
-	for _, other := range []error{stream.ErrSystem, stream.ErrMajor, stream.ErrSegment} {
+	if errors.Is(err, stream.ErrSystem) {
+		return fmt.Errorf("%w\nIf an empty server has taken the place of a lost primary, stop it and restore the primary, as \"everpage doctor\" describes. "+
+			"If this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
+	}
+	for _, other := range []error{stream.ErrMajor, stream.ErrSegment} {
 		if errors.Is(err, other) {
 			return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
 		}
