@@ -7,10 +7,12 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/replace"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
 	"everpage/pageapi"
@@ -43,7 +45,7 @@ and start the copy at its address. The cluster then streams from the copy immedi
 base backup. Changes that the old primary made after the target remain readable on the old lineage
 (see "everpage info"). Regardless of the retention policy, the target is retained for 7 days, or
 until the cluster streams from the copy. A copy without a target waits for "everpage attach" if the
-old primary has committed more.` + restoreTakeOverHelp + `
+old primary has committed more.` + restoreReplaceHelp + restoreTakeOverHelp + `
 
 With --standby the directory is a new standby, starting at the last checkpoint. The primary is not
 involved until the standby starts streaming. The standby receives WAL from the server that --primary
@@ -76,6 +78,7 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 		Example: `  everpage restore /srv/before-the-accident --time '2026-03-01 12:00:00+00'
   everpage restore /srv/before-the-delete --xid 4711 --before
   everpage restore /srv/postgres-new --time '10 minutes ago' --in-place
+  everpage restore /srv/postgres --in-place --replace
   everpage restore /srv/standby --standby --primary 'host=db.example user=replicator'
   everpage restore /srv/postgres --in-place --take-over --mount
   everpage restore /srv/postgres --in-place --take-over --mount --disk 100GB
@@ -86,25 +89,32 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 		Args: cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) error {
 			r.dir = args[0]
+			if err := r.checkReplaceFlags(); err != nil {
+				return usageError{err}
+			}
 			if cmd.Flags().Changed(fromStoreFlag) {
 				r.announceTask(cmd.Flags().Changed("jobs"))
 				return r.checkFromStore()
 			}
+			if r.replace { // runReplacing checks the others
+				return nil
+			}
 			return r.checkFlags()
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if r.remount || r.unmount {
+			switch {
+			case r.replace:
+				return r.runReplacing(cmd, args)
+			case r.remount || r.unmount:
 				return r.manage(cmd)
 			}
-			return g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
-				r.client = client
-				return r.run(cmd.Context(), cmd.OutOrStdout())
-			})(cmd, args)
+			return r.runConnected(cmd, args)
 		},
 	}
 	r.at.allFlags(c.Flags())
 	r.mountFlags.flags(c.Flags())
 	r.takeOverFlags.flags(c.Flags())
+	r.replaceFlags.flags(c.Flags())
 	c.Flags().StringArrayVarP(&r.mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")
 	c.Flags().StringVar(&r.walDir, "waldir", "", "`directory` for the WAL, to which pg_wal links")
 	commandLineOnly(c.Flags(), "waldir")
@@ -158,6 +168,8 @@ func (r *restore) checkFlags() error {
 type restore struct {
 	mountFlags
 	takeOverFlags
+	replaceFlags
+	replaced     *replace.Dir // nil without --replace
 	purpose      datadir.Purpose
 	began        time.Time
 	lineage      uint32           // of what is restored
@@ -202,6 +214,9 @@ type restored struct {
 	Mounted   bool     `json:"mounted,omitempty"`
 	StartWith string   `json:"start_with"`
 
+	Steps []restoreStep `json:"steps"`
+	Kept  string        `json:"kept,omitempty"` // where --replace has moved the former files
+
 	SortOrder *sortWarning     `json:"sort_order,omitempty"`
 	Damaged   []string         `json:"damaged,omitempty"` // relations of a mount
 	Salvage   *datadir.Salvage `json:"salvage,omitempty"`
@@ -209,6 +224,8 @@ type restored struct {
 	ConfigurationWarnings []string `json:"configuration_warnings,omitempty"`
 
 	TakeOver *takenOver `json:"take_over,omitempty"`
+
+	unprinted []string // the Notes that only JSON has, because Steps repeat them or they call for no action
 }
 
 // ending is the last transaction that the restored server knows the end of.
@@ -223,7 +240,8 @@ type ending struct {
 type written struct {
 	tree       *datadir.Tree
 	resolution pageapi.Resolution
-	mountNotes []string
+	mountNotes mountNotes
+	kept       string
 	takenOver  *takenOver // nil without --take-over
 }
 
@@ -248,10 +266,14 @@ func (r *restore) write(ctx context.Context, point target.Point, dir string, own
 	}
 	r.carryFreeSpace(ctx, src, tree)
 	result := &written{tree: tree, resolution: point.Resolution}
-	if !r.mount {
-		return result, r.copyTree(ctx, tree, dir, owner)
+	switch {
+	case r.mount:
+		result.mountNotes, err = r.mountTree(ctx, tree, dir, owner)
+	case r.replace:
+		result.kept, err = r.replaceWith(ctx, tree, owner)
+	default:
+		err = r.copyTree(ctx, tree, dir, owner)
 	}
-	result.mountNotes, err = r.mountTree(ctx, tree, dir, owner)
 	return result, err
 }
 
@@ -260,6 +282,13 @@ func (r *restore) releaseLeases() {
 		release()
 	}
 	r.releases = nil
+}
+
+func (r *restore) runConnected(cmd *cobra.Command, args []string) error {
+	return r.g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
+		r.client = client
+		return r.run(cmd.Context(), cmd.OutOrStdout())
+	})(cmd, args)
 }
 
 func (r *restore) run(ctx context.Context, w io.Writer) error {
@@ -292,8 +321,14 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 			v.Last = &ending{e.Kind, e.XID, e.End, jsonTime(e.Time)}
 		}
 	}
-	v.Notes = append(v.Notes, ownerNote(tree, dir, owner)...)
-	v.Notes = append(v.Notes, result.mountNotes...)
+	ownerNotes := ownerNote(tree, dir, owner)
+	v.Notes = append(v.Notes, ownerNotes...)
+	v.Notes = append(v.Notes, result.mountNotes.all...)
+	v.unprinted = slices.Concat(tree.Required, ownerNotes, result.mountNotes.unprinted)
+	v.Kept = result.kept
+	if v.Kept != "" {
+		v.Notes = append(v.Notes, r.keptNote(v.Kept))
+	}
 	v.TakeOver = result.takenOver
 	if r.g.backup != nil {
 		v.Notes = append(v.Notes, unreservedNote(tree))
@@ -303,6 +338,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	for _, m := range tree.Missing {
 		v.Missing = append(v.Missing, fmt.Sprintf("%s %s (%s): %v", m.Kind, m.Name, m.Path, m.Err))
 	}
+	v.Steps = r.steps(ctx, &v, tree, owner)
 	if err := r.g.print(w, v, func(w io.Writer) error { return printRestored(w, v) }); err != nil {
 		return err
 	}
@@ -359,12 +395,7 @@ func printRestored(w io.Writer, v restored) error {
 	if v.Last != nil {
 		fmt.Fprintf(w, "the last %s included is transaction %d at %s\n", v.Last.Kind, v.Last.XID, values.Time(pg.Timestamp(v.Last.Time)))
 	}
-	if v.Note != "" {
-		fmt.Fprintln(w, "note:", v.Note)
-	}
-	for _, n := range v.Notes {
-		fmt.Fprintln(w, "note:", n)
-	}
+	printRestoreSteps(w, v.Steps)
 	for _, m := range v.Missing {
 		fmt.Fprintln(w, "omitted:", m)
 	}
@@ -376,6 +407,13 @@ func printRestored(w io.Writer, v restored) error {
 	if v.TakeOver != nil {
 		v.TakeOver.print(w)
 	}
-	_, err := fmt.Fprintf(w, "start it with: %s\n", v.StartWith)
-	return err
+	for _, note := range slices.Concat([]string{v.Note}, v.Notes) {
+		if note == "" || slices.Contains(v.unprinted, note) {
+			continue
+		}
+		if _, err := fmt.Fprintln(w, "note:", note); err != nil {
+			return err
+		}
+	}
+	return nil
 }

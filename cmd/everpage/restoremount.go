@@ -97,6 +97,10 @@ func (r *restore) describeMount(dir string, o owner) clone.Restore {
 
 // prepare checks the directory before a timeline is reserved for it, and returns its path and owner.
 func (r *restore) prepare(ctx context.Context) (dir string, o owner, err error) {
+	if r.replace { // runReplacing has checked it
+		o, err = ownerOf(r.replaced.Path())
+		return r.replaced.Path(), o, err
+	}
 	if dir, err = realPath(r.dir); err != nil {
 		return "", o, err
 	}
@@ -126,19 +130,31 @@ func (r *restore) prepare(ctx context.Context) (dir string, o owner, err error) 
 	return dir, owner{Owner: &datadir.Owner{UID: account.UID, GID: account.GID}}, nil
 }
 
+// mountNotes describe a new mount.
+type mountNotes struct {
+	all       []string
+	unprinted []string // see restored
+}
+
+func (n *mountNotes) addUnprinted(note string) {
+	n.all = append(n.all, note)
+	n.unprinted = append(n.unprinted, note)
+}
+
 // mountTree mounts a planned directory, and returns what the user must know about it.
-func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string, o owner) (notes []string, err error) {
+func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string, o owner) (notes mountNotes, err error) {
 	var registration pageapi.Mount
 	err = supervised(r.home, func(s *clone.Client) error {
 		registration, err = s.MountRestore(ctx, r.client, r.describeMount(dir, o), r.lineage, tree)
 		return err
 	})
 	if err != nil {
-		return nil, err
+		return notes, err
 	}
 	command := r.commandFor(dir)
-	notes = append(notes, fmt.Sprintf("the data is stored in %s; after a reboot, %s mounts it again, and so does: %s --remount", clone.OverlayOf(dir), supervisorService(r.clones), command))
-	notes = append(notes, r.dependenceNote(command))
+	notes.addUnprinted(fmt.Sprintf("the data is stored in %s; after a reboot, %s mounts it again, and so does: %s --remount",
+		clone.OverlayOf(dir), supervisorService(r.clones), command))
+	notes.all = append(notes.all, r.dependenceNote(command))
 	if r.keepsLimit() {
 		if warning := clone.LimitWarning(r.disk, tree.Settings); warning != "" {
 			r.configWarnings = append(r.configWarnings, warning)
@@ -154,7 +170,7 @@ func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string,
 	defer cancel()
 	switch err := r.client.AwaitMountStored(ctx, registration); {
 	case errors.Is(err, pageapi.ErrNoObjectStore):
-		notes = append(notes, "the cluster has no object store, so the pages that have not arrived are only on the nodes")
+		notes.addUnprinted("the cluster has no object store, so the pages that have not arrived are only on the nodes")
 	case err != nil && !overlay.Complete(clone.OverlayOf(dir)):
 		warning := fmt.Sprintf("the server would not yet survive the loss of all nodes: %v", err)
 		fmt.Fprintln(os.Stderr, "warning:", warning)

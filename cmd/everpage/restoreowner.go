@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"os/user"
@@ -50,20 +49,34 @@ func ownerNote(t *datadir.Tree, dir string, o owner) []string {
 	case os.Geteuid() != 0:
 		return nil
 	case o.Owner != nil:
-		name := strconv.Itoa(o.UID)
-		if u, err := user.LookupId(name); err == nil {
-			name = u.Username
-		}
+		name := accountName(o.UID)
 		if o.as != "" {
 			name += ", the owner of " + o.as
 		}
 		return []string{"all files belong to " + name + "; start the server as that user"}
 	}
+	return []string{"all files belong to root, but PostgreSQL does not run as root; start the server as postgres after running: " + chownCommand(t, dir)}
+}
+
+// belongsToRoot reports whether root restores, and has found nobody to hand the files to.
+func belongsToRoot(o owner) bool { return os.Geteuid() == 0 && o.Owner == nil }
+
+// accountName returns the name of an account, or else its number.
+func accountName(uid int) string {
+	id := strconv.Itoa(uid)
+	if u, err := user.LookupId(id); err == nil {
+		return u.Username
+	}
+	return id
+}
+
+// chownCommand gives a directory, and those that it links to, to postgres.
+func chownCommand(t *datadir.Tree, dir string) string {
 	paths := []string{hint.Quote(dir)}
 	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
 			paths = append(paths, hint.Quote(e.Link))
 		}
 	}
-	return []string{fmt.Sprintf("all files belong to root, but PostgreSQL does not run as root; start the server as postgres after running: chown -R postgres: %s", strings.Join(paths, " "))}
+	return "chown -R postgres: " + strings.Join(paths, " ")
 }

@@ -86,6 +86,9 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 	if err := datadir.CheckMapping(r.relocations, cluster.Tablespaces); err != nil {
 		return nil, o, usageError{err}
 	}
+	if err := r.checkReplacedIsNotAhead(&cluster.Control, src.LSN()); err != nil {
+		return nil, o, err
+	}
 	if err := r.pin(short, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()}); err != nil {
 		return nil, o, err
 	}
@@ -112,6 +115,9 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 			_, err := os.Stat(path)
 			return err == nil
 		},
+	}
+	if r.replace {
+		o.TablespaceTarget = r.replacingTablespaces()
 	}
 	if r.disk > 0 {
 		o.WALKeepSize = clone.WALKeepSize(r.disk)

@@ -69,8 +69,6 @@ type takenOver struct {
 	PrimaryAnswers bool     `json:"old_primary_answers"`
 	Warnings       []string `json:"warnings"`
 	GiveBackWith   string   `json:"give_back_with"`
-
-	attachWith string
 }
 
 // fence is a take-over in progress.
@@ -101,7 +99,6 @@ func (r *restore) newFence() (*fence, error) {
 	f.ID = strings.ToLower(rand.Text()[:12])
 	f.Warnings = []string{}
 	f.GiveBackWith = r.g.hint("everpage history give-back "+f.ID) + " --server " + hint.Quote(r.g.server) + admin.accessFlags()
-	f.attachWith = r.g.hint("everpage attach CONNINFO")
 	return f, nil
 }
 
@@ -235,14 +232,16 @@ func (f *fence) confirm(ctx context.Context) error {
 	return nil
 }
 
-// print ends the output of restore with what the user must do next.
+// stopStep is the first step after a take-over.
+func (t *takenOver) stopStep() restoreStep {
+	if t.PrimaryAnswers {
+		return restoreStep{Text: "the old primary is fenced, but still running; stop it now, in immediate mode, so that no waiting commit returns"}
+	}
+	return restoreStep{Text: "the old primary is fenced; make sure that it is stopped, and stays down"}
+}
+
+// print writes the warnings of a take-over, and the way back.
 func (t *takenOver) print(w io.Writer) {
 	printPrefixed(w, "warning:", t.Warnings)
-	if t.PrimaryAnswers {
-		fmt.Fprintln(w, "the old primary is fenced, but still running; stop it now, in immediate mode, so that no waiting commit returns")
-	} else {
-		fmt.Fprintln(w, "the old primary is fenced; make sure that it is stopped, and stays down")
-	}
-	fmt.Fprintln(w, "to abandon this directory and return to the old primary instead, run:", t.GiveBackWith)
-	fmt.Fprintf(w, "if the new server has an address that is not attached, the nodes follow it only after %q\n", t.attachWith)
+	fmt.Fprintln(w, "note: to abandon this directory and return to the old primary, run:", t.GiveBackWith)
 }

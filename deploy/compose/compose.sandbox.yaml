@@ -1,4 +1,4 @@
-# docker compose -f compose.yaml -f compose.sandbox.yaml up --wait
+# To use this file, write COMPOSE_FILE=compose.yaml:compose.sandbox.yaml into .env, and run: docker compose up --wait
 #
 # Lets Everpage cut its copies off from the network, which developers' branches require, and mount them instead of
 # writing them to disk. With these privileges, treat root in the container as root on the host.

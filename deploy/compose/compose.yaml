@@ -11,10 +11,11 @@ services:
     environment:
       POSTGRES_DB: shop
       POSTGRES_PASSWORD_FILE: /run/secrets/postgres
-      PGDATA: /var/lib/postgresql/pgdata # inside the volume with every major version
+      PGDATA: &pgdata /var/lib/postgresql/pgdata # inside the volume with every major version
     secrets: [postgres]
-    volumes:
+    volumes: &db-volumes
       - db:/var/lib/postgresql
+      - socket:/var/run/postgresql # by which a restore tells a running server from one that was killed
     healthcheck:
       test: [CMD, pg_isready, --host=127.0.0.1, --username=postgres]
       interval: 5s
@@ -61,6 +62,23 @@ services:
     shm_size: 256mb # for parallel queries on copies
     stop_grace_period: 1m
 
+  # docker compose run --rm restore [--time TIME]
+  # Restores the volume of db, and keeps what was in it. The profile keeps "docker compose up" from running this.
+  restore:
+    profiles: [restore]
+    image: ${COMPOSE_PROJECT_NAME}-everpage # as built for that service
+    pull_policy: never
+    depends_on:
+      everpage: {condition: service_healthy}
+    network_mode: service:everpage # where the node admits postgres without a certificate
+    user: postgres
+    environment:
+      PGDATA: *pgdata
+    volumes: *db-volumes
+    entrypoint: [sh, -c, 'exec everpage restore "$$PGDATA" --in-place --replace --compose-service db "$$@"', restore]
+    command: []
+    healthcheck: {disable: true}
+
 secrets:
   postgres: {file: ./postgres.secret}
   replicator: {file: ./replicator.secret}
@@ -68,5 +86,6 @@ secrets:
 
 volumes:
   db:
+  socket:
   history:
   copies:

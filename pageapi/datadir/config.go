@@ -82,6 +82,7 @@ func (b *builder) config(ctx context.Context) error {
 	r.apply(b.overrides(ctx, r))
 	r.passwords()
 	b.tree.Notes = slices.Concat(b.tree.Notes, r.notes, b.otherDifferences(ctx, r), b.c.ConfigurationGaps())
+	b.tree.Required = r.required
 	return b.configFiles(func(yield func(ConfigFile) bool) {
 		for _, f := range r.files {
 			if !yield(*f) {
@@ -112,6 +113,7 @@ func (b *builder) otherDifferences(ctx context.Context, r *confReader) (notes []
 		}
 		for _, m := range missing {
 			notes = append(notes, m.String())
+			r.required = append(r.required, m.String())
 		}
 	}
 	notes = append(notes, NotCopied)
@@ -135,7 +137,7 @@ func (r *confReader) passwords() {
 	for _, p := range slices.Sorted(maps.Keys(r.files)) {
 		for line := range strings.Lines(string(r.files[p].Content)) {
 			if text := strings.TrimSpace(line); strings.Contains(text, pg.LeftOut) && text[0] != '#' {
-				r.notes = append(r.notes, fmt.Sprintf("%s: passwords are never copied from the source, so replace %s with yours: %s", p, pg.LeftOut, pg.Text(text)))
+				r.require(fmt.Sprintf("%s: passwords are never copied from the source, so replace %s with yours: %s", p, pg.LeftOut, pg.Text(text)))
 			}
 		}
 	}

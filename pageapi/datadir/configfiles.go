@@ -24,6 +24,13 @@ type confReader struct {
 	read     map[string]bool   // files that were rewritten
 	open     []string          // the files that are being read, the innermost last
 	notes    []string
+	required []string // see Tree.Required
+}
+
+// require adds a note on which the user must act.
+func (r *confReader) require(note string) {
+	r.notes = append(r.notes, note)
+	r.required = append(r.required, note)
 }
 
 func newConfReader(files []ConfigFile) *confReader {

@@ -207,7 +207,7 @@ func (r *confReader) tls() []override {
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.settings)) {
 		if _, inside := r.belowData(r.settings[name]); inside && strings.HasPrefix(name, "ssl_") && !isOff(r.settings["ssl"]) {
-			r.notes = append(r.notes, fmt.Sprintf("%s is '%s', in the source's data directory: the copy does not start without that file", name, r.settings[name]))
+			r.require(fmt.Sprintf("%s is '%s', in the source's data directory: the copy does not start without that file", name, r.settings[name]))
 		}
 	}
 	return nil
@@ -221,7 +221,7 @@ func (b *builder) locales(r *confReader) (out []override) {
 		switch {
 		case locale == "" || b.o.LocaleExists == nil || b.o.LocaleExists(locale):
 		case b.o.InPlace || b.o.Standby != nil:
-			r.notes = append(r.notes, fmt.Sprintf("%s is '%s', a locale that this machine lacks: install it, or the server does not start here", name, locale))
+			r.require(fmt.Sprintf("%s is '%s', a locale that this machine lacks: install it, or the server does not start here", name, locale))
 		default:
 			out = append(out, override{name, "C", fmt.Sprintf("this machine lacks the locale %q", locale)})
 		}

@@ -96,6 +96,8 @@ type Tree struct {
 	Salvage *Salvage
 	// Notes describe the changes to the configuration, one sentence each.
 	Notes []string
+	// Required are those of the Notes on which the user must act before the server starts.
+	Required []string
 	// Settings are the settings retained from the source's configuration files, with the copy's wal_keep_size.
 	Settings map[string]string
 

@@ -46,6 +46,9 @@ func newServer(t *tree, point string, o Options) (*fuse.Server, error) {
 	return fuse.NewServer(t, point, options)
 }
 
+// AdmitsRoot reports whether root can enter a restore that this account mounts.
+func AdmitsRoot() bool { return os.Geteuid() == 0 || userMayAllowOther() }
+
 // userMayAllowOther reports whether fusermount3 accepts the option allow_other.
 func userMayAllowOther() bool {
 	conf, _ := os.ReadFile("/etc/fuse.conf")

@@ -39,6 +39,9 @@ func IsMounted(string) bool { return false }
 // IsMountPoint fails.
 func IsMountPoint(string) (bool, error) { return false, errRequiresLinux }
 
+// AdmitsRoot returns false.
+func AdmitsRoot() bool { return false }
+
 // WorksIn returns false.
 func WorksIn(int, string) bool { return false }
 

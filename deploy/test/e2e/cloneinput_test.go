@@ -239,6 +239,13 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 		}
 		return string(out)
 	}
+	mounted := filepath.Join(dir, "mounted")
+	steps := run("restore", mounted, "--mount")
+	if _, err := os.ReadDir(mounted); err != nil && !strings.Contains(steps, "root cannot enter this mount") {
+		t.Errorf("the restore does not say that root is shut out (%v):\n%s", err, steps)
+	}
+	run("restore", mounted, "--unmount", "--force")
+
 	run("clone", "create", "a", "--allow-network", "--name", "before_accident")
 	c, err := clone.Home(filepath.Join(dir, "clones")).Get("a")
 	if err != nil {

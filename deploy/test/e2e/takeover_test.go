@@ -85,6 +85,9 @@ func TestTakeOver(t *testing.T) {
 
 	text := output(t, s.node, s.takeOver("next", "--mount")...)
 	wantText(t, text, "fenced, but still running")
+	if steps, _, _ := strings.Cut(text, "\nnote:"); !strings.Contains(steps, "pg_ctl -D "+s.dir("next")+" start") {
+		t.Errorf("the start command does not precede the notes:\n%s", text)
+	}
 	holdCommit(t, s.primary)
 	next := s.start("next", s.spare)
 	commitSynchronously(t, next)

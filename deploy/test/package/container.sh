@@ -10,7 +10,7 @@
 set -euo pipefail
 . "$(dirname "$0")/machine.sh"
 patience=180 # a pod may have to wait until DNS forgets an address
-for file in tools images room node compose kubernetes-servers kubernetes; do . "deploy/test/package/container/$file.sh"; done
+for file in tools images room node compose compose-restore kubernetes-servers kubernetes; do . "deploy/test/package/container/$file.sh"; done
 
 [ $# != 0 ] || set -- node compose kubernetes
 for part; do

@@ -1,4 +1,4 @@
-# compose.sh: deploy/compose gives a node, undo, branches and the console with default privileges, and the sandbox with more.
+# compose.sh: deploy/compose gives a node, undo, branches, the console and restores with default privileges, and the sandbox with more.
 compose() { shell deploy/compose <<<"docker compose ${*@Q}"; }
 service() { pod exec everpage-everpage-1 everpage "$@"; }
 shop() { pod exec everpage-db-1 psql -U postgres -d shop -XAtqc "$@"; }
@@ -80,6 +80,9 @@ test_compose() {
 	expect "the branch in the sandbox" 10 "$(branch "select count(*) from orders")"
 	eventually finds no-store service
 	pod exec everpage-everpage-1 grep -q ' fuse' /proc/mounts || fail "the branch is not mounted"
+
+	restore_volume
+	pod exec everpage-everpage-1 test -e /dev/fuse || fail "a restore has replaced the container by one without the sandbox"
 
 	compose stop >"$work/log" 2>&1 || fail "$(cat "$work/log")"
 	expect "the exit code" 0 "$(pod inspect --format '{{.State.ExitCode}}' everpage-everpage-1)"

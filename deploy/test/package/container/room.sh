@@ -69,6 +69,7 @@ follow() {
 	local commands
 	commands=$(sed -n "/^##* $2\$/,/^##/p" docs/containers.md | sed -n '/^```sh$/,/^```$/{/^```/!p}')
 	[ -n "$commands" ] || fail "docs/containers.md has no commands under '$2'"
+	commands=${commands//2026-03-01 12:00:00+00/${moment:-}}
 	shell "$1" <<<"${commands//4711/${xid:-}}" >"$work/log" 2>&1 || fail "$2: $(cat "$work/log")"
 }
 
