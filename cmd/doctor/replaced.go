@@ -32,6 +32,8 @@ func isReplaced(r *Report) bool {
 func replaced(r *Report) Fault {
 	cause, _, _ := strings.Cut(r.Status.GetFollow().GetMessage(), "\n") // the node's own advice follows
 	return Fault{
+		outage: outage{of: thePrimary},
+
 		Fault: "another server has taken the primary's place",
 		Cause: cause,
 		Cure: "if the primary's files were lost, " + restoreAdvice(r) +
