@@ -46,7 +46,7 @@ type browser struct {
 
 func openBrowser(t *testing.T) *browser {
 	t.Helper()
-	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.WindowSize(1200, 900))
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.WindowSize(1280, 800))
 	if os.Geteuid() == 0 {
 		options = append(options, chromedp.NoSandbox) // Chromium does not start as root otherwise
 	}
@@ -101,6 +101,14 @@ func text(b *browser, selector string) string {
 	return get[string](b, fmt.Sprintf("document.querySelector(%q)?.innerText ?? ''", selector))
 }
 
+// view returns the response to a request of the page.
+func (b *browser) view(path string) string {
+	b.t.Helper()
+	const request = `fetch('/view/%s', { headers: { 'X-Everpage-Token': localStorage.getItem('everpage-token') } })
+		.then((r) => (r.ok ? r.text() : Promise.reject(new Error(r.statusText))))`
+	return get[string](b, fmt.Sprintf(request, path))
+}
+
 // until waits until an expression of the page is true.
 func (b *browser) until(expression string) {
 	b.t.Helper()
@@ -141,7 +149,7 @@ func (b *browser) picture(name string) {
 		name, scheme string
 		width        int64
 		height       int64
-	}{{"light", "light", 1200, 900}, {"dark", "dark", 1200, 900}, {"phone", "light", 390, 844}} {
+	}{{"light", "light", 1280, 800}, {"dark", "dark", 1280, 800}, {"phone", "light", 390, 844}} {
 		b.do(chromedp.EmulateViewport(look.width, look.height))
 		media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: look.scheme}}}
 		if _, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, media); err != nil {
@@ -155,7 +163,7 @@ func (b *browser) picture(name string) {
 			b.t.Fatal(err)
 		}
 	}
-	b.do(chromedp.EmulateViewport(1200, 900))
+	b.do(chromedp.EmulateViewport(1280, 800))
 }
 
 // startConsole runs the command as a user does, and returns its link and what ends it.
@@ -216,25 +224,25 @@ func TestConsole(t *testing.T) {
 	link, stop := startConsole(t, node)
 	b := openBrowser(t)
 	b.do(chromedp.Navigate(link))
-	b.until(`document.querySelector('h1')?.textContent === 'History is intact' && !!document.querySelector('.faults, .sign.good + *, details') && document.querySelectorAll('tbody tr').length === 1`)
+	// The headline has the fault that only doctor knows, until that is mended.
+	b.shows("h1", "The backup was never verified")
+	node.Must(t, "backup", "now")
+	node.Must(t, "verify")
+	b.do(chromedp.Click(".checks button:enabled"))
+	b.until(`document.querySelector('h1').textContent === 'History is intact' && document.querySelectorAll('.nodes tbody tr').length === 1`)
 	if strings.Contains(get[string](b, "location.href"), "token") {
 		t.Error("the link's token stays in the address")
 	}
 
 	// At rest, all figures are those of the command line.
-	b.until(`[...document.querySelectorAll('.links .figure')].slice(1).every((f) => f.textContent === 'Up to date')`)
-	follow, err := node.Status(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if links := text(b, ".links"); strings.Count(links, follow.Readable) != 4 {
-		t.Errorf("readable is %s, the page shows:\n%s", follow.Readable, links)
-	}
+	b.shows(".card.node", "node1", "leader", "up to date", "64 shards")
+	b.shows(".card.primary", "PostgreSQL 17", "100 % local")
+	b.shows(".card.store", "WAL: up to date")
 	node.Must(t, "backup", "now") // else its lag grows while we look
 	for _, c := range []struct{ view, command string }{{"info", "info"}, {"shards", "shard list"}, {"relations", "rel list"}, {"lsn", "lsn"}, {"usage", "du --top 0"}, {"activity?top=5", "wal stats --top 5"}} {
 		eventually(t, func() (bool, string) {
 			want := node.Must(t, append(strings.Fields(c.command), "-o", "json")...)
-			got := get[string](b, fmt.Sprintf(`fetch('/view/%s').then((r) => r.text())`, c.view))
+			got := b.view(c.view)
 			return got == want, fmt.Sprintf("%s: the page has\n%s\nthe command line\n%s", c.view, got, want)
 		})
 	}
@@ -248,18 +256,12 @@ func TestConsole(t *testing.T) {
 		_, err := primary.Pgbench(t.Context(), "-c", "4", "-T", "12", "postgres")
 		return err
 	})
-	for range 3 {
-		b.until(fmt.Sprintf(`document.querySelectorAll('.links .lsn')[3].textContent !== %q`, get[string](b, `document.querySelectorAll('.links .lsn')[3].textContent`)))
-	}
+	b.until(`/^\d+ [kM]B\/s$/.test(document.querySelector('.trends strong').textContent)`)
 	if err := load.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	at, err := primary.CurrentLSN(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	b.until(fmt.Sprintf(`(() => { const n = (t) => BigInt('0x' + t.split('/')[0]) << 32n | BigInt('0x' + t.split('/')[1]);
-		return n(document.querySelectorAll('.links .lsn')[3].textContent) >= n('%s'); })()`, at))
+	b.shows(".card.node", "up to date")
+	b.fitsScreen()
 	b.picture("overview")
 
 	// A moment is found, and the lines to type name it.
@@ -279,6 +281,7 @@ func TestConsole(t *testing.T) {
 		t.Errorf("the clone by %q has %s rows, want 499: %v", words, rows, err)
 	}
 	b.until(`[...document.querySelectorAll('.chips button')].some((c) => c.textContent === 'before')`)
+	b.shows(".start + div", "everpage clone rm before --clones "+clones.Dir)
 	b.picture("time")
 
 	// Relations are listed with what they were, and those that were written to are on the map.
@@ -329,11 +332,14 @@ func large(t *testing.T, b *browser, node *nodetest.Node, primary *pgtest.Server
 		if i % 500 = 0 then commit; end if;
 	end loop; end $$`)
 	enlarge := map[string]func(v map[string]any){
-		"node": func(v map[string]any) {
+		"status": func(v map[string]any) {
 			list := v["nodes"].([]any)
 			for i := 2; i <= 100; i++ {
 				n := maps.Clone(list[0].(map[string]any))
-				n["name"], n["alive"], n["leader"] = fmt.Sprintf("node%d", i), i%33 != 0, false
+				n["name"], n["leader"] = fmt.Sprintf("<img src=x>node%d", i), false
+				if i%33 == 0 {
+					n["condition"] = "unreachable"
+				}
 				list = append(list, n)
 			}
 			v["nodes"] = list
@@ -382,6 +388,10 @@ func large(t *testing.T, b *browser, node *nodetest.Node, primary *pgtest.Server
 	b.until(`document.querySelector('h1')?.textContent === 'History has a gap' && document.querySelectorAll('tbody tr').length === 100`)
 	if row := text(b, "tbody tr"); !strings.Contains(row, "unreachable") {
 		t.Errorf("nodes that can't be reached do not come first, but %s", row)
+	}
+	b.shows(".topology", "<img src=x>node100", "97 of 100 nodes up")
+	if get[bool](b, `!!document.querySelector('main img')`) {
+		t.Error("the name of a node was not treated as text")
 	}
 	b.picture("large")
 	b.do(chromedp.Click(`nav a[href="#time"]`), chromedp.WaitVisible(`.time table`))
@@ -535,7 +545,8 @@ func TestConsoleWithOtherRoles(t *testing.T) {
 		node.Must(t, "cert", "issue", "ann-"+c.role, "--role", c.role, "--out", file)
 		link, stop := startConsole(t, node, "--tls-cert", file)
 		b.do(chromedp.Navigate(link))
-		b.until(fmt.Sprintf(`document.querySelector('h1')?.textContent === %q && document.querySelector('.links .figure')?.textContent === 'streaming' && document.body.textContent.includes('requires a certificate with the admin role')`, c.overview))
+		b.until(fmt.Sprintf(`document.querySelector('h1')?.textContent === %q && !!document.querySelector('.card.node.good') &&
+			!!document.querySelector('.shard-map button') && document.body.textContent.includes('requires a certificate with the admin role')`, c.overview))
 		if !get[bool](b, `document.getElementById('trouble').hidden`) {
 			t.Errorf("%s: the overview is in trouble: %s", c.role, text(b, "#trouble"))
 		}

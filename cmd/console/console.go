@@ -44,9 +44,11 @@ type Access struct {
 // Serve shows the page until ctx ends, and closes the site. Unless announce is nil, it is called with a link once the
 // page can be opened. Commands that the page tells to type use access, so that they reach the same cluster.
 func Serve(ctx context.Context, site Site, ask Ask, access Access, announce func(link string) error) error {
-	var linking sync.WaitGroup
-	defer linking.Wait()
+	var background sync.WaitGroup
+	defer background.Wait()
 	defer site.Close()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
 	if !site.permanent() {
 		site.origins = []origin{{scheme: "http", host: site.Listener.Addr().String()}}
 	}
@@ -59,8 +61,9 @@ func Serve(ctx context.Context, site Site, ask Ask, access Access, announce func
 		}
 	}
 	for _, l := range site.linkSockets {
-		linking.Go(func() { s.giveLinks(l) })
+		background.Go(func() { s.giveLinks(l) })
 	}
+	background.Go(func() { s.monitor.run(ctx) })
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(site.Listener) }()
 	select {
@@ -89,6 +92,7 @@ type server struct {
 	mux    *http.ServeMux
 	now    func() time.Time
 
+	monitor *monitor
 	cloning chan struct{} // holds an element for each running command that starts clones
 
 	mu       sync.Mutex
@@ -97,7 +101,7 @@ type server struct {
 }
 
 func newServer(site Site, ask Ask) *server {
-	s := &server{site: site, ask: ask, mux: http.NewServeMux(), now: time.Now, cloning: make(chan struct{}, maxCloning)}
+	s := &server{site: site, ask: ask, mux: http.NewServeMux(), now: time.Now, monitor: newMonitor(ask), cloning: make(chan struct{}, maxCloning)}
 	files, err := fs.Sub(embedded, "page")
 	if err != nil {
 		panic(err) // the directory is embedded above
@@ -105,6 +109,7 @@ func newServer(site Site, ask Ask) *server {
 	s.mux.Handle("GET /", http.FileServerFS(files))
 	s.mux.HandleFunc("POST /session", s.begin)
 	s.mux.HandleFunc("GET /session", s.inside(s.tell))
+	s.mux.HandleFunc("GET /view/live", s.inside(func(w http.ResponseWriter, r *http.Request, _ session) { s.showLive(w, r) }))
 	for name, v := range views {
 		method := "GET"
 		if v.effect != reads {

@@ -20,12 +20,11 @@ const host = "127.0.0.1:8430"
 
 // visitor is a browser, or who claims to be one.
 type visitor struct {
-	t       *testing.T
-	s       *server
-	host    string
-	origin  string
-	token   string
-	cookies []*http.Cookie
+	t      *testing.T
+	s      *server
+	host   string
+	origin string
+	token  string
 }
 
 func (v *visitor) do(method, path, body string) (int, string) {
@@ -38,15 +37,24 @@ func (v *visitor) do(method, path, body string) (int, string) {
 	if v.token != "" {
 		r.Header.Set(tokenHeader, v.token)
 	}
-	for _, c := range v.cookies {
-		r.AddCookie(c)
-	}
 	w := httptest.NewRecorder()
 	v.s.ServeHTTP(w, r)
 	if set := w.Result().Cookies(); len(set) > 0 {
-		v.cookies = set
+		v.t.Errorf("%s %s sets the cookie %s, which a browser would send to other ports", method, path, set[0])
+	}
+	if path == "/session" && w.Code == http.StatusOK {
+		v.token = sessionToken(v.t, w.Body.Bytes())
 	}
 	return w.Code, w.Body.String()
+}
+
+func sessionToken(t *testing.T, response []byte) string {
+	t.Helper()
+	var told struct{ Token string }
+	if err := json.Unmarshal(response, &told); err != nil {
+		t.Fatal(err)
+	}
+	return told.Token
 }
 
 func (v *visitor) want(code int, method, path, body string) {
@@ -76,13 +84,10 @@ func TestLinkOpensThePageOnce(t *testing.T) {
 	v.want(http.StatusUnauthorized, "POST", "/session", "")
 	v.want(http.StatusUnauthorized, "POST", "/session", token+"x")
 	v.want(http.StatusOK, "POST", "/session", token)
-	if c := v.cookies[0]; !c.HttpOnly || c.SameSite != http.SameSiteStrictMode || c.Name != "everpage-8430" {
-		t.Errorf("cookie %s", c)
-	}
 	v.want(http.StatusOK, "GET", "/view/status", "")
 	second := &visitor{t: t, s: v.s, host: host, origin: v.origin}
 	second.want(http.StatusUnauthorized, "POST", "/session", token)
-	second.cookies = []*http.Cookie{{Name: "everpage-8430", Value: "guessed"}}
+	second.token = "guessed"
 	second.want(http.StatusUnauthorized, "GET", "/view/status", "")
 	v.want(http.StatusOK, "GET", "/view/status", "") // who came second threw nobody out
 }
@@ -111,28 +116,27 @@ func TestForeignPagesGetNothing(t *testing.T) {
 	}
 }
 
-func TestCallsThatActNeedTheToken(t *testing.T) {
+func TestEveryCallNeedsTheToken(t *testing.T) {
 	v, token := newVisitor(t, echo)
 	_, text := v.do("POST", "/session", token)
-	v.want(http.StatusForbidden, "POST", "/view/doctor", "")
-	v.want(http.StatusNotFound, "GET", "/view/doctor", "")
-	v.token = "guessed"
-	v.want(http.StatusForbidden, "POST", "/view/doctor", "")
 	if _, again := v.do("GET", "/session", ""); again != text { // after a reload
 		t.Errorf("%s became %s", text, again)
 	}
-	var told struct{ Token string }
-	if err := json.Unmarshal([]byte(text), &told); err != nil {
-		t.Fatal(err)
+	for _, wrong := range []string{"", "guessed", token} {
+		stranger := *v
+		stranger.token = wrong
+		stranger.want(http.StatusUnauthorized, "GET", "/session", "")
+		stranger.want(http.StatusUnauthorized, "GET", "/view/status", "")
+		stranger.want(http.StatusUnauthorized, "GET", "/view/live", "")
+		stranger.want(http.StatusUnauthorized, "POST", "/view/doctor", "")
+		stranger.want(http.StatusUnauthorized, "POST", "/view/clone?name=a&lsn=0/1", "")
 	}
-	v.token = told.Token
 	v.want(http.StatusOK, "POST", "/view/doctor", "")
+	v.want(http.StatusNotFound, "GET", "/view/doctor", "")
 	v.want(http.StatusOK, "POST", "/view/clone?name=a&lsn=0/1", "")
 	v.want(http.StatusNotFound, "GET", "/view/clone?name=a&lsn=0/1", "")
 	v.origin = ""
 	v.want(http.StatusForbidden, "POST", "/view/doctor", "")
-	v.origin, v.token = "http://"+host, ""
-	v.want(http.StatusForbidden, "POST", "/view/clone?name=a&lsn=0/1", "")
 }
 
 // What the page gives is the value of a flag or an argument, whatever it looks like.
@@ -215,8 +219,10 @@ func TestServeEndsWithItsContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	asked := make(chan struct{})
-	stuck := func(ctx context.Context, _ io.Writer, _ ...string) error {
-		close(asked)
+	stuck := func(ctx context.Context, _ io.Writer, args ...string) error {
+		if args[0] == "info" { // the console asks for the status by itself
+			close(asked)
+		}
 		<-ctx.Done()
 		return ctx.Err()
 	}
@@ -235,13 +241,18 @@ func TestServeEndsWithItsContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	resp.Body.Close()
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	session := sessionToken(t, body)
 	go func() {
-		r, err := http.NewRequestWithContext(t.Context(), "GET", base+"view/status", nil)
+		r, err := http.NewRequestWithContext(t.Context(), "GET", base+"view/info", nil)
 		if err != nil {
 			return
 		}
-		r.AddCookie(resp.Cookies()[0])
+		r.Header.Set(tokenHeader, session)
 		if resp, err := http.DefaultClient.Do(r); err == nil {
 			resp.Body.Close()
 		}

@@ -152,7 +152,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 
 	b.do(chromedp.Navigate(link), chromedp.Click(`header a[href="#time"]`))
 	b.shows("header", fmt.Sprintf("Primary 127.0.0.1 port %d", in.primary.Port()), "Times in Australia/Darwin")
-	if status := get[string](b, `fetch('/view/status').then((r) => r.text())`); strings.Contains(status, "sesame") {
+	if status := b.view("status"); strings.Contains(status, "sesame") {
 		t.Errorf("the status has the password: %s", status)
 	}
 	var committed struct {

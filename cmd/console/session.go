@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"crypto/subtle"
 	"io"
-	"net"
 	"net/http"
 	"slices"
 	"time"
@@ -22,10 +21,11 @@ type unusedLink struct {
 	expires time.Time
 }
 
-// session is a browser that has opened a link.
+// session is a browser that has opened a link. The page keeps the token in the storage of its origin, and sends it in a
+// header. A cookie would not do, because browsers send it to every port of the host.
 type session struct {
-	cookie string
-	token  string // that calls which do more than read have to show
+	token  string
+	origin origin // at which it began; it is valid at no other
 	began  time.Time
 }
 
@@ -50,7 +50,7 @@ func (s *server) expire() {
 }
 
 // redeem uses up a link, and starts a session.
-func (s *server) redeem(token string) (session, bool) {
+func (s *server) redeem(token string, page origin) (session, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expire()
@@ -59,49 +59,36 @@ func (s *server) redeem(token string) (session, bool) {
 		return session{}, false
 	}
 	s.links = slices.Delete(s.links, i, i+1)
-	started := session{cookie: rand.Text(), token: rand.Text(), began: s.now()}
+	started := session{token: rand.Text(), origin: page, began: s.now()}
 	s.sessions = append(s.sessions, started)
 	return started, true
 }
 
 func (s *server) sessionOf(r *http.Request) (session, bool) {
-	cookie, err := r.Cookie(cookieName(r))
-	if err != nil {
-		return session{}, false
-	}
+	page, _ := s.site.originOf(r.Host) // ServeHTTP has checked it
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expire()
-	i := slices.IndexFunc(s.sessions, func(x session) bool { return same(cookie.Value, x.cookie) })
+	i := slices.IndexFunc(s.sessions, func(x session) bool { return same(r.Header.Get(tokenHeader), x.token) && x.origin == page })
 	if i < 0 {
 		return session{}, false
 	}
 	return s.sessions[i], true
 }
 
-// cookieName has the port in it: browsers send cookies of one port to all others.
-func cookieName(r *http.Request) string {
-	_, port, _ := net.SplitHostPort(r.Host) // empty for the default port
-	return "everpage-" + port
-}
-
-// begin exchanges the link's token for a cookie.
+// begin exchanges the link's token for that of a session.
 func (s *server) begin(w http.ResponseWriter, r *http.Request) {
 	token, err := io.ReadAll(http.MaxBytesReader(w, r.Body, largestBody))
 	if err != nil {
 		refuse(w, http.StatusBadRequest, err.Error())
 		return
 	}
-	started, ok := s.redeem(string(token))
+	page, _ := s.site.originOf(r.Host) // ServeHTTP has checked it
+	started, ok := s.redeem(string(token), page)
 	if !ok {
 		s.askForLink(w, "this link has already been used, or is more than a minute old")
 		return
 	}
-	page, _ := s.site.originOf(r.Host) // ServeHTTP has checked it
-	http.SetCookie(w, &http.Cookie{
-		Name: cookieName(r), Value: started.cookie, Path: "/",
-		HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: page.scheme == "https",
-	})
 	s.tell(w, r, started)
 }
 
@@ -110,16 +97,12 @@ func (s *server) tell(w http.ResponseWriter, _ *http.Request, x session) {
 	answer(w, http.StatusOK, map[string]string{"token": x.token, "flags": s.access.Flags, "endpoint": s.access.Endpoint, "login": s.site.LinkCommand()})
 }
 
-// inside lets only those in who have the cookie, and who show the token if they do more than read.
+// inside passes on only the requests that carry the token of a session.
 func (s *server) inside(next func(http.ResponseWriter, *http.Request, session)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		x, ok := s.sessionOf(r)
 		if !ok {
 			s.askForLink(w, "this browser is not signed in")
-			return
-		}
-		if r.Method == http.MethodPost && !same(r.Header.Get(tokenHeader), x.token) {
-			refuse(w, http.StatusForbidden, "the request does not carry the page's token; reload the page")
 			return
 		}
 		next(w, r, x)

@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 )
 
 const (
@@ -67,11 +69,8 @@ func (s *server) show(w http.ResponseWriter, r *http.Request, v view) {
 	case err == nil:
 	case v.output != printsBytes && json.Valid(out.buf.Bytes()): // such as the findings of doctor, or conflicts
 		w.Header().Set(incompleteHeader, "true")
-	case errors.Is(err, ErrDenied):
-		answer(w, http.StatusForbidden, map[string]any{"error": err.Error(), "denied": true})
-		return
 	default:
-		refuse(w, http.StatusBadGateway, err.Error())
+		showFailure(w, err)
 		return
 	}
 	switch v.output {
@@ -89,6 +88,31 @@ func (s *server) show(w http.ResponseWriter, r *http.Request, v view) {
 			panic(http.ErrAbortHandler) // the browser must not take a part for the whole
 		}
 	}
+}
+
+// showFailure answers with the error of a command.
+func showFailure(w http.ResponseWriter, err error) {
+	if errors.Is(err, ErrDenied) {
+		answer(w, http.StatusForbidden, map[string]any{"error": err.Error(), "denied": true})
+		return
+	}
+	refuse(w, http.StatusBadGateway, err.Error())
+}
+
+// showLive answers with a recent status of a source, and the samples that are newer than the field "after".
+func (s *server) showLive(w http.ResponseWriter, r *http.Request) {
+	fields := r.URL.Query()
+	after, err := strconv.ParseInt(cmp.Or(fields.Get("after"), "0"), 10, 64)
+	if err != nil {
+		refuse(w, http.StatusBadRequest, "after: "+err.Error())
+		return
+	}
+	live, err := s.monitor.watch(r.Context(), fields.Get("source"), after)
+	if err != nil {
+		showFailure(w, err)
+		return
+	}
+	answer(w, http.StatusOK, live)
 }
 
 // sendScript answers with a form that has the field "report" and, unless path is empty, the file "script".

@@ -2,7 +2,6 @@ package console
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
 	"io/fs"
@@ -17,15 +16,10 @@ import (
 	"testing/synctest"
 )
 
-// signedIn returns a visitor who has the cookie and the token.
+// signedIn returns a visitor who has opened a link.
 func signedIn(t *testing.T, ask Ask) *visitor {
 	v, link := newVisitor(t, ask)
-	_, text := v.do("POST", "/session", link)
-	var told struct{ Token string }
-	if err := json.Unmarshal([]byte(text), &told); err != nil {
-		t.Fatal(err)
-	}
-	v.token = told.Token
+	v.want(http.StatusOK, "POST", "/session", link)
 	return v
 }
 
@@ -38,9 +32,6 @@ func TestViewsThatStartClonesNeedTheToken(t *testing.T) {
 		v.want(http.StatusNotFound, "GET", path, "")
 		stranger := *v
 		stranger.token = ""
-		stranger.want(http.StatusForbidden, "POST", path, "")
-		stranger = *v
-		stranger.cookies = nil
 		stranger.want(http.StatusUnauthorized, "POST", path, "")
 		stranger = *v
 		stranger.origin = "http://127.0.0.1:8431"
@@ -128,7 +119,6 @@ func TestCommandsThatStartClonesAreBoundedAndInterrupted(t *testing.T) {
 			r.Host = host
 			r.Header.Set("Origin", v.origin)
 			r.Header.Set(tokenHeader, v.token)
-			r.AddCookie(v.cookies[0])
 			go v.s.ServeHTTP(httptest.NewRecorder(), r)
 			synctest.Wait()
 			return func() { cancel(); synctest.Wait() }

@@ -60,14 +60,11 @@ func TestPermanentConsoleKeepsSessionsApart(t *testing.T) {
 	first := signIn(t, s, "http", "127.0.0.1:9000")
 	now = now.Add(time.Hour)
 	second := signIn(t, s, "https", "proxy.example")
-	if first.cookies[0].Secure || !second.cookies[0].Secure {
-		t.Errorf("cookies %s and %s", first.cookies[0], second.cookies[0])
-	}
 
-	first.token = s.sessions[0].token
 	first.want(http.StatusOK, "POST", "/view/doctor", "")
-	second.token = first.token
-	second.want(http.StatusForbidden, "POST", "/view/doctor", "")
+	elsewhere := *second
+	elsewhere.token = first.token
+	elsewhere.want(http.StatusUnauthorized, "POST", "/view/doctor", "")
 	other := *first
 	other.origin = second.origin
 	other.want(http.StatusForbidden, "GET", "/view/status", "")

@@ -16,7 +16,7 @@ type view struct {
 	output    output
 }
 
-// effect is what a view's command does. The page must show its token for anything but a read.
+// effect is what a view's command does. Anything but a read requires a POST.
 type effect int
 
 const (
@@ -43,6 +43,7 @@ var views = map[string]view{
 	"info":      {command: []string{"info"}},
 	"nodes":     {command: []string{"node", "list"}},
 	"shards":    {command: []string{"shard", "list"}},
+	"shard":     {command: []string{"shard", "show", "--top=5"}, arguments: []string{"shard"}},
 	"doctor":    {command: []string{"doctor"}, effect: probes}, // it writes an object to the object store, and removes it
 	"clones":    {command: []string{"clone", "list"}},
 	"clone":     {command: []string{"clone", "create"}, flags: moment, arguments: []string{"name"}, effect: startsClones},

@@ -94,6 +94,7 @@ type createdClone struct {
 	clone.State
 	Seconds float64        `json:"seconds"`
 	Target  resolutionView `json:"target"`
+	Clones  string         `json:"clones,omitempty"` // the value of --clones, unless that is the default
 }
 
 // cloneKind has the flags that choose the kind of a new clone.
@@ -216,6 +217,9 @@ clients can also connect to localhost, with the password that their role had at 
 					return err
 				}
 				v := createdClone{State: state, Seconds: time.Since(began).Seconds(), Target: resolutionJSON(point)}
+				if string(h) != defaultClones() {
+					v.Clones = string(h)
+				}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printCreated(w, v, resolution) })
 			})
 		},

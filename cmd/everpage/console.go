@@ -34,8 +34,8 @@ func newConsole(g *globals) *cobra.Command {
 		Long: `Serve the web console on this machine, and print a link to it. The link can be used once and expires
 after one minute.
 
-The console shows the same information as the commands status, info, doctor, lsn, changes, wal
-stats, rel, du and page. It queries the cluster with your privileges, and never writes to the
+The console shows the same information as the commands status, info, doctor, shard, lsn, changes,
+wal stats, rel, du and page. It queries the cluster with your privileges, and never writes to the
 primary. It can create a clone on this machine, as "everpage clone create" does, and offer the
 script of "everpage undo" for download. Press Ctrl-C to stop the console; clones that you created
 keep running.

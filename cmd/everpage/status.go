@@ -81,6 +81,7 @@ func (g *globals) status(ctx context.Context, client *pageapi.Client, w io.Write
 		v := statusJSON(st)
 		v.amongSources = among
 		v.Recoverable = recoverable
+		v.ObjectStore = recoverable.store
 		v.Recoverable.PagesLost = pagesLost(st)
 		return detail{v, func(w io.Writer) error {
 			if err := columns(w, v.Recoverable.rows(st.Follow, among.Source)...); err != nil {
@@ -99,7 +100,11 @@ type statusView struct {
 	Follow  followView       `json:"follow"`
 	Leases  []leaseView      `json:"leases,omitempty"`
 
-	Recoverable recoverableView `json:"recoverable"`
+	Replicas uint32            `json:"replicas"`          // that each shard should have
+	Feeders  map[string]string `json:"feeders,omitempty"` // by the name of the node that they feed
+
+	Recoverable recoverableView  `json:"recoverable"`
+	ObjectStore *objectStoreView `json:"object_store,omitempty"`
 	amongSources
 }
 
@@ -221,7 +226,17 @@ func statusJSON(st *pb.StatusResponse) statusView {
 	for _, n := range st.Nodes {
 		nodes = append(nodes, statusNodeView{n, conditionOf(n)})
 	}
-	return statusView{Cluster: st.Cluster, Nodes: nodes, Follow: v, Leases: leasesJSON(st)}
+	return statusView{Cluster: st.Cluster, Nodes: nodes, Follow: v, Leases: leasesJSON(st), Replicas: st.Replicas, Feeders: feedersOf(st.Nodes)}
+}
+
+func feedersOf(nodes []*pb.NodeStatus) map[string]string {
+	feeders := map[string]string{}
+	for _, n := range nodes {
+		if feeder := doctor.Feeder(nodes, n.FollowMessage); feeder != "" {
+			feeders[n.Name] = feeder
+		}
+	}
+	return feeders
 }
 
 func printNodeUsage(w io.Writer, nodes []*pb.NodeStatus) error {

@@ -27,6 +27,9 @@ type leaseMountView struct {
 	Superseded    bool    `json:"superseded,omitempty"`
 	Mismatch      string  `json:"mismatch,omitempty"`
 
+	Timeline   uint32   `json:"timeline,omitempty"`    // of its server's last checkpoint
+	LocalShare *float64 `json:"local_share,omitempty"` // of its pages; absent until it has reported its size
+
 	Usage *mountUsageView `json:"usage,omitempty"`
 
 	progress string
@@ -90,7 +93,22 @@ func leaseMountJSON(m *pb.MountStatus) *leaseMountView {
 		NextBranch: r.NextBranch, NextLSN: pg.LSN(r.NextLsn), History: m.History, SilentSeconds: m.SilentSeconds,
 		Unstored: m.Unstored, Problem: r.Problem, progress: doctor.MountProgress(r),
 		KeepsLimit: r.KeepsLimit, Superseded: m.Superseded, Mismatch: r.Mismatch, Usage: mountUsageJSON(r.Usage),
+		Timeline: r.Timeline, LocalShare: localShare(r),
 	}
+}
+
+// localShare returns the fraction of a mount's pages that it reads from its own disk, or nil if that is not known. A
+// mount with a limit measures its pages, since its database may have grown. Its cache has copies of remote pages.
+func localShare(r *pb.MountReport) *float64 {
+	local, total := r.TotalBytes-r.RemoteBytes, r.TotalBytes
+	if u := r.Usage; u != nil {
+		local = u.PageBytes + min(u.CacheBytes, r.RemoteBytes)
+		total = u.PageBytes + r.RemoteBytes
+	}
+	if total <= 0 {
+		return nil
+	}
+	return new(float64(max(0, local)) / float64(total))
 }
 
 func (m *leaseMountView) text(holder string) string {

@@ -19,6 +19,16 @@ type recoverableView struct {
 	NewestTime string `json:"newest_time,omitempty"`
 	PagesLost  bool   `json:"pages_lost,omitempty"`
 	Error      string `json:"error,omitempty"` // why the range is not known
+
+	store *objectStoreView // it comes with the range
+}
+
+// objectStoreView tells how much the object store has, and how far it is behind. The leader reports the size and the lag
+// of the archive, so they are missing while there is none.
+type objectStoreView struct {
+	PageBytes         *uint64  `json:"page_bytes,omitempty"`
+	BackupLagSeconds  float64  `json:"backup_lag_seconds"`
+	ArchiveLagSeconds *float64 `json:"archive_lag_seconds,omitempty"`
 }
 
 // askRecoverable finds the range in the list of sources. Unlike Info, that call does not wait for the object store.
@@ -40,6 +50,9 @@ func recoverableOf(p *pb.SourceProgress) recoverableView {
 		return recoverableView{Error: "no node has reported it in time"}
 	}
 	v := recoverableView{Oldest: pg.LSN(p.OldestLsn), Newest: pg.LSN(p.NewestLsn)}
+	if p.BackupLagSeconds != nil {
+		v.store = &objectStoreView{PageBytes: p.StoreBytes, BackupLagSeconds: *p.BackupLagSeconds, ArchiveLagSeconds: p.ArchiveLagSeconds}
+	}
 	if p.OldestTimeUs != nil && p.NewestTimeUs != nil {
 		v.OldestTime = values.Time(pg.Timestamp(*p.OldestTimeUs))
 		v.NewestTime = values.Time(pg.Timestamp(*p.NewestTimeUs))

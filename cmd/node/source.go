@@ -174,6 +174,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Dialer:       n.dialer,
 		AttachAgain:  s.attachAgainCommand,
 		Unused:       unusedToWire(cfg.UnusedSettings),
+		PageReads:    n.reads.Totals,
 		Grace:        cfg.GCGrace,
 		StoreURL:     cfg.Store,
 		StoreKeyFile: cfg.StoreKeys.File(),

@@ -60,20 +60,26 @@ export function recentAccidents(signal, onCount) {
   const list = h('div');
   const routine = h('div');
   const section = h('section', { class: 'incidents' },
-    h('div', { class: 'title' }, h('h2', {}, 'Possible accidents of the last 24 hours'), h('a', { href: '#accidents' }, 'Search by table, time or row')),
+    h('div', { class: 'title' }, h('h2', {}, 'Possible accidents of the last 24 hours'), h('span', {},
+      h('a', { href: '#accidents' }, 'Search by table, time or row'), ' ', h('button', { type: 'button', onclick: () => refresh() }, 'Search again'))),
     state, list, routine);
 
+  let searching = false;
   const refresh = async () => {
-    if (section.hidden) return;
+    if (section.hidden || searching) return;
     let found;
+    searching = true;
     try {
       found = await askWhole('changes', {}, { signal });
     } catch (e) {
       section.hidden = Boolean(e.denied);
       put(state, e.message, failure(e));
       return;
+    } finally {
+      searching = false;
     }
-    put(state, [candidateCount(found), found.incomplete, found.gaps, found.unreadable], shortfall(found));
+    put(state, [found.to_lsn, candidateCount(found), found.incomplete, found.gaps, found.unreadable],
+      h('p', { class: 'quiet' }, searched(found, '')), shortfall(found));
     put(list, [found.incidents, found.omitted_incidents], () => candidates(found, ''));
     put(routine, [found.routine], routineOf(found));
     onCount(candidateCount(found));

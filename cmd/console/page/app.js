@@ -50,6 +50,20 @@ function every(signal, period, job) {
   next();
 }
 
+// A read of the latest state makes the nodes stop taking WAL in batches, which costs them CPU time. So such jobs have no
+// period. They are repeated when there is news: a node has counted an unusual transaction, or the page is visible again.
+const news = new EventTarget();
+const announce = () => news.dispatchEvent(new Event('news'));
+document.addEventListener('visibilitychange', () => document.hidden || announce());
+
+let unusual = new Map(); // the counts of transactions, by node
+
+function noteUnusual(nodes) {
+  const counts = new Map(nodes.map((n) => [n.name, n.unusual_transactions ?? (n.condition === 'up' ? 0 : unusual.get(n.name))]));
+  if ([...counts].some(([name, n]) => n > unusual.get(name))) announce();
+  unusual = counts;
+}
+
 // refused shows that a whole view is not for the certificate of whoever started the console.
 function refused(e) {
   leave.abort();
@@ -59,8 +73,9 @@ function refused(e) {
 
 // showContext names the cluster and its primary. Nodes report only the primary's address, not its connection string.
 async function showContext() {
-  const { cluster, follow } = await ask('status');
+  const { cluster, follow, nodes } = (await ask('live', { after: Number.MAX_SAFE_INTEGER })).status;
   if (!follow) throw new Error('the cluster now has several sources; reload the page');
+  noteUnusual(nodes);
   document.getElementById('cluster').textContent = cluster;
   const primary = follow.state === 'detached' || !follow.primary ? ['No primary is attached']
     : [follow.standby ? 'Standby ' : 'Primary ', h('strong', {}, follow.primary), follow.major ? `, PostgreSQL ${follow.major}` : ''];
@@ -111,7 +126,13 @@ function show() {
   view.replaceChildren(root);
   if (ofCluster) put(document.getElementById('primary'), null);
   else every(signal, 5000, showContext);
-  views[chosen](root, { every: (period, job) => every(signal, period, job), report: (error) => signal.aborted || (error?.denied ? refused(error) : report(error, view)), signal, fields: new URLSearchParams(rest.join('?')) });
+  views[chosen](root, {
+    every: (period, job) => every(signal, period, job),
+    onNews: (job) => news.addEventListener('news', () => job(), { signal }),
+    report: (error) => signal.aborted || (error?.denied ? refused(error) : report(error, view)),
+    signal,
+    fields: new URLSearchParams(rest.join('?')),
+  });
 }
 
 // A new link that is pasted into an open tab changes only the fragment, which loads nothing.

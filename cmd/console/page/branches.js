@@ -1,6 +1,6 @@
 // Branches: the branches of all sources, each below its parent.
 import { ask, command, count, endpoint, h, put, quote, sentence, size, span, table } from './dom.js';
-import { sign } from './overview.js';
+import { sign } from './sign.js';
 
 export default function branches(root, { every }) {
   const verdict = h('div', { 'aria-live': 'polite' }, h('p', { class: 'quiet' }, 'Loading…'));

@@ -153,7 +153,7 @@ function verbatim(text) {
   return h('div', { class: 'command' }, h('code', {}, words), button);
 }
 
-let token = '';
+let token = ''; // of the session
 let flags = []; // each with its quoted value
 const flagWithValue = /--[\w-]+(?: (?!--)(?:'[^']*'|"[^"]*"|\\.|\S)+)?/g;
 export let login = 'everpage console'; // the command that prints a new link
@@ -180,13 +180,37 @@ async function read(response) {
   throw Object.assign(new Error(error), { closed: response.status === 401, denied });
 }
 
-// enter shows the link's token, or finds that this browser did so before.
+// The token is kept in the storage of this origin, which pages on other ports cannot read. If the browser refuses that
+// storage, the login lasts until the page is reloaded.
+const tokenKey = 'everpage-token';
+
+function storedToken() {
+  try {
+    return localStorage.getItem(tokenKey) ?? token;
+  } catch {
+    return token;
+  }
+}
+
+function storeToken(value) {
+  token = value;
+  try {
+    localStorage.setItem(tokenKey, value);
+  } catch {
+    // storedToken falls back on the variable
+  }
+}
+
+const signed = (options) => ({ ...options, headers: { 'X-Everpage-Token': storedToken() } });
+
+// enter exchanges the link's token for a session, or resumes the session that this browser has.
 export async function enter() {
   const given = location.hash.match(/^#token=(.+)/);
   if (given) history.replaceState(null, '', '/');
-  const response = await read(await fetch('/session', given ? { method: 'POST', body: given[1] } : {}));
+  const response = await read(await fetch('/session', given ? { method: 'POST', body: given[1] } : signed()));
   const session = await response.json();
-  ({ token, endpoint, login } = session);
+  storeToken(session.token);
+  ({ endpoint, login } = session);
   flags = session.flags.match(flagWithValue) ?? [];
 }
 
@@ -202,7 +226,7 @@ export async function call(name, fields, options) {
   const query = encode({ source, ...fields });
   let response;
   try {
-    response = await fetch(`/view/${name}?${query}`, options);
+    response = await fetch(`/view/${name}?${query}`, signed(options));
   } catch (e) {
     if (e.name === 'AbortError') throw e;
     throw Object.assign(new Error('the console is no longer running'), { ended: true });
@@ -212,7 +236,7 @@ export async function call(name, fields, options) {
 
 export const ask = async (name, fields = {}, options = {}) => (await call(name, fields, options)).json();
 export const bytes = async (name, fields = {}) => new Uint8Array(await (await call(name, fields, {})).arrayBuffer());
-export const acting = (signal) => ({ method: 'POST', headers: { 'X-Everpage-Token': token }, signal });
+export const acting = (signal) => ({ method: 'POST', signal });
 export const act = (name, fields = {}, signal) => ask(name, fields, acting(signal));
 
 // askWhole is ask for commands that print what they have and then fail. It sets "incomplete" in the answer if they did.

@@ -10,7 +10,7 @@ const busiest = 20; // relations on the map
 const spans = [['10 minutes ago', 'the last 10 minutes', 600], ['1 hour ago', 'the last hour', 3600], ['6 hours ago', 'the last 6 hours', 21600], ['1 day ago', 'the last day', 86400], ['7 days ago', 'the last 7 days', 604800]];
 const system = /(^|\.)(pg_catalog|information_schema|pg_toast)\./;
 
-export default function relations(root, { every, signal, report }) {
+export default function relations(root, { onNews, signal, report }) {
   const since = h('select', { id: 'since', onchange: () => { refresh().catch(report); compare(); } }, spans.map(([value, text]) => h('option', { value, selected: value === '1 hour ago' }, text)));
   const images = h('input', { type: 'checkbox', id: 'images', onchange: () => draw() });
   const map = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
@@ -19,7 +19,8 @@ export default function relations(root, { every, signal, report }) {
   const note = h('p', { class: 'quiet', 'aria-live': 'polite' }, 'Reading the catalogs…');
   const table = h('div', { class: 'scroll sizes' });
   root.append(
-    h('section', {}, h('div', { class: 'title' }, h('h1', {}, 'WAL by relation'), h('label', { for: 'since' }, 'In ', since)),
+    h('section', {}, h('div', { class: 'title' }, h('h1', {}, 'WAL by relation'), h('span', {}, h('label', { for: 'since' }, 'In ', since), ' ',
+      h('button', { type: 'button', onclick: () => update() }, 'Refresh'))),
       h('p', { class: 'choices' }, h('label', {}, images, ' Full-page images only'), h('label', {}, catalogs, ' List system catalogs separately')), map),
     h('section', {}, h('div', { class: 'title' }, h('h2', {}, 'Relation and history sizes'), search), note, table),
   );
@@ -41,7 +42,9 @@ export default function relations(root, { every, signal, report }) {
     const rest = [{ ...stats.others }, ...own.slice(busiest)];
     walChart(map, stats, [...own.slice(0, busiest).map(named), { ...total(stats, rest), title: 'All others' }, { ...total(stats, others), title: 'System catalogs' }], { images: images.checked });
   };
-  every(15000, refresh);
+  const update = () => refresh().then(() => report(null), report);
+  update();
+  onNews(update);
 
   // Sizes now and then. A relation is the same one by its name: its file changes when it is rewritten.
   let all = [];

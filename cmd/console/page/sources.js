@@ -1,6 +1,6 @@
 // Sources: all of them at a glance, each with a link to its overview.
 import { ask, command, count, h, moment, put, seconds, sentence, size, sourceLink, span, table } from './dom.js';
-import { sign } from './overview.js';
+import { sign } from './sign.js';
 
 export const live = (x) => x.phase !== 'removed' && x.phase !== 'purging';
 

@@ -8,7 +8,7 @@ import { notable } from './notable.js';
 const ticks = 1000; // steps of the time line, whatever its length
 const usual = ['latest', '1 minute ago', '10 minutes ago', '1 hour ago', 'yesterday 12:00'];
 
-export default function time(root, { every, report, signal, fields }) {
+export default function time(root, { every, onNews, report, signal, fields }) {
   const line = h('div', { class: 'line' });
   const field = h('input', { id: 'moment', name: 'moment', autocomplete: 'off', spellcheck: 'false', placeholder: '10 minutes ago', list: 'usual' });
   const answer = h('div', { 'aria-live': 'polite' });
@@ -51,19 +51,18 @@ export default function time(root, { every, report, signal, fields }) {
     put(which, known.map((b) => [b.number, b.alias]), () => known.length > 1 && ['on ', branch]);
     put(branch, known.map((b) => [b.number, b.alias]), () => [h('option', { value: '' }, 'main, or the lineage that has the target'), known.map((b) => h('option', { value: b.number }, `lineage ${b.number}${b.alias ? `, ${b.alias}` : ''}`))]);
     if (!chosen) choose(fields.get('at') || 'latest');
-    if (Date.now() - searched >= 30000 && !standing.busy()) search();
+    if (!outdated || standing.busy()) return;
+    search();
     await showKinds();
+    outdated = false;
   });
-  let searched = -Infinity; // when transactions were asked for
+  let outdated = true; // the transactions and the WAL have yet to be read
+  onNews(() => { outdated = true; });
   const search = () => {
-    searched = Date.now();
     if (marked()) standing.search(marked());
   };
   const marked = () => known.find((b) => (branch.value ? String(b.number) === branch.value : b.alias === 'main'));
-  let counted = -Infinity; // when WAL was asked for
   const showKinds = async () => {
-    if (Date.now() - counted < 10000) return;
-    counted = Date.now();
     const stats = await ask('activity', { from: known.find((b) => b.alias === 'main')?.oldest_time ?? '1 hour ago', steps: 60, top: 0 });
     walChart(kinds, stats, stats.kinds.map((k) => ({ ...k, title: k.name })), { bars: true });
   };

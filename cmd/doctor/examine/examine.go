@@ -4,6 +4,7 @@ package examine
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -78,7 +79,7 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 	}
 	if len(r.Info.Branches) > 0 {
 		all.Go(func() error {
-			r.SortOrder = sortOrder(ctx, c)
+			r.SortOrder = sortOrder(ctx, c, readableEverywhere(r.Status))
 			return nil
 		})
 		all.Go(func() error {
@@ -105,15 +106,30 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 // sortOrderWait bounds the comparison of the sort order, since reads keep trying while nodes are down.
 const sortOrderWait = 10 * time.Second
 
-// sortOrder compares this machine with the latest state. If that cannot be read, no copy can be made here either.
-func sortOrder(ctx context.Context, c *pageapi.Client) sortorder.Findings {
+// readableEverywhere returns the newest position that all streaming nodes can read. Unlike the latest one, a read of it
+// does not end their batching. If no node streams, it returns the latest position.
+func readableEverywhere(st *pb.StatusResponse) pageapi.Position {
+	var readable []uint64
+	for _, n := range st.Nodes {
+		if n.FollowState == "streaming" && n.ReadableLsn != 0 {
+			readable = append(readable, n.ReadableLsn)
+		}
+	}
+	if len(readable) == 0 || st.Follow.Beginning {
+		return pageapi.Position{}
+	}
+	return pageapi.Position{LSN: pg.LSN(slices.Min(readable))}
+}
+
+// sortOrder compares this machine with a recent state. If that cannot be read, no copy can be made here either.
+func sortOrder(ctx context.Context, c *pageapi.Client, at pageapi.Position) sortorder.Findings {
 	ctx, cancel := context.WithTimeout(ctx, sortOrderWait)
 	defer cancel()
-	latest, err := c.Snapshot(ctx, pageapi.Position{})
+	recent, err := c.Snapshot(ctx, at)
 	if err != nil {
 		return nil
 	}
-	return clone.Sorter(latest.Major()).Examine(ctx, latest, latest.LSN())
+	return clone.Sorter(recent.Major()).Examine(ctx, recent, recent.LSN())
 }
 
 // findDump fails if this machine has a server of a major version, but not its pg_dump. Without a server it makes no copies,

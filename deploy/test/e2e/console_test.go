@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
-	"net/http/cookiejar"
 	"os/exec"
 	"strings"
 	"testing"
@@ -29,11 +28,12 @@ func consoleViews(t *testing.T, n *nodetest.Node) func(name string) (code int, b
 		t.Fatal(err)
 	}
 	origin, token, _ := strings.Cut(printed.Link, "/#token=")
-	jar, _ := cookiejar.New(nil)
-	client := &http.Client{Jar: jar, Timeout: patience}
+	var session struct{ Token string }
+	client := &http.Client{Timeout: patience}
 	do := func(method, path, body string) (int, string) {
 		req, _ := http.NewRequest(method, origin+path, strings.NewReader(body))
 		req.Header.Set("Origin", origin)
+		req.Header.Set("X-Everpage-Token", session.Token)
 		resp, err := client.Do(req)
 		if err != nil {
 			t.Fatal(err)
@@ -45,8 +45,12 @@ func consoleViews(t *testing.T, n *nodetest.Node) func(name string) (code int, b
 		}
 		return resp.StatusCode, string(b)
 	}
-	if code, body := do(http.MethodPost, "/session", token); code != http.StatusOK {
+	code, body := do(http.MethodPost, "/session", token)
+	if code != http.StatusOK {
 		t.Fatalf("session: %d, %s", code, body)
+	}
+	if err := json.Unmarshal([]byte(body), &session); err != nil {
+		t.Fatal(err)
 	}
 	return func(name string) (int, string) { return do(http.MethodGet, "/view/"+name, "") }
 }

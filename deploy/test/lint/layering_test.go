@@ -129,7 +129,7 @@ var may = map[string][]string{
 	"cmd":                      {""},
 	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/rows/incident/bisect": {"redo", "wal", "wal/pg"},
-	"cmd/console":              {"cluster/link", "cmd/internal/hint"},
+	"cmd/console":              {"cluster/link", "cmd/internal/hint", "wal/pg"},
 	"cmd/doctor":               {"pageapi/pagepb", "wal/pg", "wal/stream"},
 	"cmd/internal":             {"pageapi/datadir", "wal/pg"},
 	"cmd/prove":                {"wal/pg"},
@@ -219,6 +219,7 @@ var outside = map[string][]string{
 	"github.com/hashicorp":                {"cluster", "deploy/test/sim"},
 	"github.com/aws":                      {"backup", "deploy/test"},
 	"github.com/prometheus/client_golang": {"cmd/node"},
+	"github.com/prometheus/client_model":  {"cmd/node"},
 }
 
 func under(path, prefix string) bool {

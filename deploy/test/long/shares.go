@@ -352,11 +352,12 @@ var shares = []share{
 		slice: []string{"-year-steps=10"},
 	},
 	{
-		name: "console", suite: "console", minutes: 6,
+		name: "console", suite: "console", minutes: 8,
 		setup:    "deploy/test/console/tools.sh",
 		packages: []string{"cmd/console"},
 		tests: []string{
 			"TestConsole",
+			"TestConsoleOfLocalCluster",
 			"TestConsoleAfterFailover",
 			"TestConsoleBeforeAnAccident",
 			"TestConsoleWithOtherRoles",

@@ -47,10 +47,13 @@ func (a *admin) ListChunks(ctx context.Context, r *pb.ListChunksRequest) (*pb.Li
 	layout, resp := s.Layout(), &pb.ListChunksResponse{}
 	for e := range s.ChunksOf(branch, from) {
 		c := e.Chunk
-		if r.Rel != nil && c.RelFork != only.RelFork || r.One && c.Segment != only.Segment {
+		if (r.Rel != nil && c.RelFork != only.RelFork) || (r.One && c.Segment != only.Segment) {
 			break // all others are behind it
 		}
-		if e.Last.Dropped() || r.After != nil && c == after || r.Apart && layout.Override(c) == nil {
+		if e.Last.Dropped() || (r.After != nil && c == after) || (r.Apart && layout.Override(c) == nil) {
+			continue
+		}
+		if r.Shard != nil && uint32(placement.ShardOf(c, uint32(len(s.Map)))) != *r.Shard {
 			continue
 		}
 		if err := ctx.Err(); err != nil {

@@ -61,6 +61,7 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 			ns.StoreBytes, ns.SpoolBytes, ns.DiskFreeBytes, ns.RssBytes = p.StoreBytes, p.SpoolBytes, p.DiskFreeBytes, p.RssBytes
 			ns.FollowState, ns.FollowMessage, ns.Warnings = p.FollowState, p.FollowMessage, p.Warnings
 			ns.Collecting, ns.Budget, ns.LocalHistory, ns.Health = p.Collecting, p.Budget, p.LocalHistory, p.Health
+			ns.PageReads, ns.UnusualTransactions = p.PageReads, p.UnusualTransactions
 			for _, b := range p.Branches {
 				if b.Branch == s.Main {
 					ns.DurableLsn, ns.ReadableLsn = b.SpoolDurable, b.Readable

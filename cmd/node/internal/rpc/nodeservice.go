@@ -68,6 +68,14 @@ func (n *Services) progress() *pb.NodeProgress {
 	}
 	p.WalGap, p.MayRestoreWal = n.follow.Gap()
 	p.Health = n.health(st.WriteErr)
+	if n.opt.PageReads != nil {
+		p.PageReads = n.opt.PageReads()
+	}
+	if n.opt.Accidents != nil {
+		for _, count := range n.opt.Accidents.Counts() {
+			p.UnusualTransactions += count
+		}
+	}
 	if n.opt.Cache != nil {
 		p.Budget = budgetToWire(n.opt.Cache.Status())
 	}

@@ -48,6 +48,8 @@ type Options struct {
 	AttachAgain func(conninfo string, kind pg.ServerKind) string
 	// Unused lists the keys of the node's configuration file that have no effect on it.
 	Unused []*pb.UnusedSetting
+	// PageReads returns the node's totals. It may be nil.
+	PageReads func() *pb.PageReads
 
 	Server    *Server
 	Cluster   *cluster.Cluster

@@ -2521,35 +2521,37 @@ func (x *GetFreeSpaceResponse) GetAgeUs() int64 {
 }
 
 type NodeStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Version       string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	UptimeSeconds uint64                 `protobuf:"varint,4,opt,name=uptime_seconds,json=uptimeSeconds,proto3" json:"uptime_seconds,omitempty"`
-	StoreBytes    uint64                 `protobuf:"varint,5,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`
-	SpoolBytes    uint64                 `protobuf:"varint,6,opt,name=spool_bytes,json=spoolBytes,proto3" json:"spool_bytes,omitempty"`
-	DiskFreeBytes uint64                 `protobuf:"varint,7,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
-	RssBytes      uint64                 `protobuf:"varint,8,opt,name=rss_bytes,json=rssBytes,proto3" json:"rss_bytes,omitempty"`
-	Id            string                 `protobuf:"bytes,9,opt,name=id,proto3" json:"id,omitempty"`
-	Zone          string                 `protobuf:"bytes,10,opt,name=zone,proto3" json:"zone,omitempty"`
-	State         string                 `protobuf:"bytes,11,opt,name=state,proto3" json:"state,omitempty"`  // active, draining
-	Alive         bool                   `protobuf:"varint,12,opt,name=alive,proto3" json:"alive,omitempty"` // as seen by the responding node
-	Leader        bool                   `protobuf:"varint,13,opt,name=leader,proto3" json:"leader,omitempty"`
-	Voter         bool                   `protobuf:"varint,14,opt,name=voter,proto3" json:"voter,omitempty"`
-	FullShards    uint32                 `protobuf:"varint,15,opt,name=full_shards,json=fullShards,proto3" json:"full_shards,omitempty"`          // complete replicas
-	JoiningShards uint32                 `protobuf:"varint,16,opt,name=joining_shards,json=joiningShards,proto3" json:"joining_shards,omitempty"` // replicas being copied to the node
-	FollowState   string                 `protobuf:"bytes,17,opt,name=follow_state,json=followState,proto3" json:"follow_state,omitempty"`
-	FollowMessage string                 `protobuf:"bytes,18,opt,name=follow_message,json=followMessage,proto3" json:"follow_message,omitempty"`
-	DurableLsn    uint64                 `protobuf:"varint,19,opt,name=durable_lsn,json=durableLsn,proto3" json:"durable_lsn,omitempty"` // of WAL in its spool, on main
-	ReadableLsn   uint64                 `protobuf:"varint,20,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"`
-	Warnings      []string               `protobuf:"bytes,21,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Collecting    *Collecting            `protobuf:"bytes,22,opt,name=collecting,proto3" json:"collecting,omitempty"`
-	Budget        *DiskBudget            `protobuf:"bytes,23,opt,name=budget,proto3" json:"budget,omitempty"` // absent: unlimited
-	Health        *NodeHealth            `protobuf:"bytes,24,opt,name=health,proto3" json:"health,omitempty"`
-	LocalHistory  *LocalHistory          `protobuf:"bytes,25,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"` // absent: the node keeps all history locally
-	WriteShare    float64                `protobuf:"fixed64,26,opt,name=write_share,json=writeShare,proto3" json:"write_share,omitempty"`     // fraction of the recent page changes that concern its shards
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Name                string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Address             string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Version             string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	UptimeSeconds       uint64                 `protobuf:"varint,4,opt,name=uptime_seconds,json=uptimeSeconds,proto3" json:"uptime_seconds,omitempty"`
+	StoreBytes          uint64                 `protobuf:"varint,5,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`
+	SpoolBytes          uint64                 `protobuf:"varint,6,opt,name=spool_bytes,json=spoolBytes,proto3" json:"spool_bytes,omitempty"`
+	DiskFreeBytes       uint64                 `protobuf:"varint,7,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
+	RssBytes            uint64                 `protobuf:"varint,8,opt,name=rss_bytes,json=rssBytes,proto3" json:"rss_bytes,omitempty"`
+	Id                  string                 `protobuf:"bytes,9,opt,name=id,proto3" json:"id,omitempty"`
+	Zone                string                 `protobuf:"bytes,10,opt,name=zone,proto3" json:"zone,omitempty"`
+	State               string                 `protobuf:"bytes,11,opt,name=state,proto3" json:"state,omitempty"`  // active, draining
+	Alive               bool                   `protobuf:"varint,12,opt,name=alive,proto3" json:"alive,omitempty"` // as seen by the responding node
+	Leader              bool                   `protobuf:"varint,13,opt,name=leader,proto3" json:"leader,omitempty"`
+	Voter               bool                   `protobuf:"varint,14,opt,name=voter,proto3" json:"voter,omitempty"`
+	FullShards          uint32                 `protobuf:"varint,15,opt,name=full_shards,json=fullShards,proto3" json:"full_shards,omitempty"`          // complete replicas
+	JoiningShards       uint32                 `protobuf:"varint,16,opt,name=joining_shards,json=joiningShards,proto3" json:"joining_shards,omitempty"` // replicas being copied to the node
+	FollowState         string                 `protobuf:"bytes,17,opt,name=follow_state,json=followState,proto3" json:"follow_state,omitempty"`
+	FollowMessage       string                 `protobuf:"bytes,18,opt,name=follow_message,json=followMessage,proto3" json:"follow_message,omitempty"`
+	DurableLsn          uint64                 `protobuf:"varint,19,opt,name=durable_lsn,json=durableLsn,proto3" json:"durable_lsn,omitempty"` // of WAL in its spool, on main
+	ReadableLsn         uint64                 `protobuf:"varint,20,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"`
+	Warnings            []string               `protobuf:"bytes,21,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Collecting          *Collecting            `protobuf:"bytes,22,opt,name=collecting,proto3" json:"collecting,omitempty"`
+	Budget              *DiskBudget            `protobuf:"bytes,23,opt,name=budget,proto3" json:"budget,omitempty"` // absent: unlimited
+	Health              *NodeHealth            `protobuf:"bytes,24,opt,name=health,proto3" json:"health,omitempty"`
+	LocalHistory        *LocalHistory          `protobuf:"bytes,25,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"`                       // absent: the node keeps all history locally
+	WriteShare          float64                `protobuf:"fixed64,26,opt,name=write_share,json=writeShare,proto3" json:"write_share,omitempty"`                           // fraction of the recent page changes that concern its shards
+	PageReads           *PageReads             `protobuf:"bytes,27,opt,name=page_reads,json=pageReads,proto3" json:"page_reads,omitempty"`                                // absent before release 0.7
+	UnusualTransactions uint64                 `protobuf:"varint,28,opt,name=unusual_transactions,json=unusualTransactions,proto3" json:"unusual_transactions,omitempty"` // the sum of everpage_unusual_destructive_transactions_total
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -2760,6 +2762,20 @@ func (x *NodeStatus) GetLocalHistory() *LocalHistory {
 func (x *NodeStatus) GetWriteShare() float64 {
 	if x != nil {
 		return x.WriteShare
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetPageReads() *PageReads {
+	if x != nil {
+		return x.PageReads
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetUnusualTransactions() uint64 {
+	if x != nil {
+		return x.UnusualTransactions
 	}
 	return 0
 }
@@ -4955,9 +4971,10 @@ type ListChunksRequest struct {
 	Rel           *RelFork               `protobuf:"bytes,2,opt,name=rel,proto3" json:"rel,omitempty"`        // only those of this fork; absent: all
 	One           bool                   `protobuf:"varint,3,opt,name=one,proto3" json:"one,omitempty"`       // only the given segment of the fork
 	Segment       uint32                 `protobuf:"varint,4,opt,name=segment,proto3" json:"segment,omitempty"`
-	Apart         bool                   `protobuf:"varint,5,opt,name=apart,proto3" json:"apart,omitempty"` // only those that have replicas of their own
-	After         *ChunkName             `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`  // resume after this chunk
-	Limit         uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"` // 0: 1000
+	Apart         bool                   `protobuf:"varint,5,opt,name=apart,proto3" json:"apart,omitempty"`       // only those that have replicas of their own
+	After         *ChunkName             `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`        // resume after this chunk
+	Limit         uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`       // 0: 1000
+	Shard         *uint32                `protobuf:"varint,8,opt,name=shard,proto3,oneof" json:"shard,omitempty"` // only those of this shard; nodes before release 0.7 ignore it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5037,6 +5054,13 @@ func (x *ListChunksRequest) GetAfter() *ChunkName {
 func (x *ListChunksRequest) GetLimit() uint32 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListChunksRequest) GetShard() uint32 {
+	if x != nil && x.Shard != nil {
+		return *x.Shard
 	}
 	return 0
 }
@@ -7155,7 +7179,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\btimeline\x18\x02 \x01(\rR\btimeline\"A\n" +
 	"\x14GetFreeSpaceResponse\x12\x12\n" +
 	"\x04maps\x18\x01 \x01(\fR\x04maps\x12\x15\n" +
-	"\x06age_us\x18\x02 \x01(\x03R\x05ageUs\"\xee\x06\n" +
+	"\x06age_us\x18\x02 \x01(\x03R\x05ageUs\"\xd8\a\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -7191,7 +7215,10 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x06health\x18\x18 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\x12>\n" +
 	"\rlocal_history\x18\x19 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\x12\x1f\n" +
 	"\vwrite_share\x18\x1a \x01(\x01R\n" +
-	"writeShare\"\xf5\x06\n" +
+	"writeShare\x125\n" +
+	"\n" +
+	"page_reads\x18\x1b \x01(\v2\x16.everpage.v1.PageReadsR\tpageReads\x121\n" +
+	"\x14unusual_transactions\x18\x1c \x01(\x04R\x13unusualTransactions\"\xf5\x06\n" +
 	"\fFollowStatus\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
@@ -7379,7 +7406,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x11SetClusterRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\"\x14\n" +
-	"\x12SetClusterResponse\"\xd9\x01\n" +
+	"\x12SetClusterResponse\"\xfe\x01\n" +
 	"\x11ListChunksRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12&\n" +
 	"\x03rel\x18\x02 \x01(\v2\x14.everpage.v1.RelForkR\x03rel\x12\x10\n" +
@@ -7387,7 +7414,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\asegment\x18\x04 \x01(\rR\asegment\x12\x14\n" +
 	"\x05apart\x18\x05 \x01(\bR\x05apart\x12,\n" +
 	"\x05after\x18\x06 \x01(\v2\x16.everpage.v1.ChunkNameR\x05after\x12\x14\n" +
-	"\x05limit\x18\a \x01(\rR\x05limit\"M\n" +
+	"\x05limit\x18\a \x01(\rR\x05limit\x12\x19\n" +
+	"\x05shard\x18\b \x01(\rH\x00R\x05shard\x88\x01\x01B\b\n" +
+	"\x06_shard\"M\n" +
 	"\tChunkName\x12&\n" +
 	"\x03rel\x18\x01 \x01(\v2\x14.everpage.v1.RelForkR\x03rel\x12\x18\n" +
 	"\asegment\x18\x02 \x01(\rR\asegment\"X\n" +
@@ -7691,12 +7720,13 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*DiskBudget)(nil),                      // 101: everpage.v1.DiskBudget
 	(*NodeHealth)(nil),                      // 102: everpage.v1.NodeHealth
 	(*LocalHistory)(nil),                    // 103: everpage.v1.LocalHistory
-	(*RelFork)(nil),                         // 104: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),                // 105: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),              // 106: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),             // 107: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),             // 108: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),            // 109: everpage.v1.RemoveSourceResponse
+	(*PageReads)(nil),                       // 104: everpage.v1.PageReads
+	(*RelFork)(nil),                         // 105: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),                // 106: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 107: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 108: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),             // 109: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 110: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -7717,121 +7747,122 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	101, // 15: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
 	102, // 16: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
 	103, // 17: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	38,  // 18: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
-	14,  // 19: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
-	15,  // 20: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
-	41,  // 21: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	47,  // 22: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	44,  // 23: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	44,  // 24: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	49,  // 25: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	41,  // 26: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	48,  // 27: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	98,  // 28: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	99,  // 29: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	62,  // 30: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	63,  // 31: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	104, // 32: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	69,  // 33: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	104, // 34: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	71,  // 35: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	69,  // 36: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	63,  // 37: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	69,  // 38: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	80,  // 39: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	88,  // 40: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	87,  // 41: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	89,  // 42: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	90,  // 43: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	87,  // 44: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	93,  // 45: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	94,  // 46: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	90,  // 47: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
-	5,   // 48: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	16,  // 49: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	8,   // 50: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
-	9,   // 51: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
-	11,  // 52: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
-	12,  // 53: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
-	17,  // 54: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	22,  // 55: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	42,  // 56: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	52,  // 57: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	28,  // 58: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	29,  // 59: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	30,  // 60: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	32,  // 61: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
-	34,  // 62: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
-	54,  // 63: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	56,  // 64: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	50,  // 65: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	39,  // 66: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	58,  // 67: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	60,  // 68: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	64,  // 69: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	66,  // 70: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 71: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	68,  // 72: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	72,  // 73: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	74,  // 74: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	76,  // 75: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	95,  // 76: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	96,  // 77: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	78,  // 78: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	81,  // 79: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	83,  // 80: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	45,  // 81: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 82: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	85,  // 83: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	91,  // 84: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	105, // 85: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	106, // 86: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	107, // 87: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 88: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 89: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 90: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 91: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 92: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 93: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	18,  // 94: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 95: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	43,  // 96: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	53,  // 97: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	31,  // 98: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	31,  // 99: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	31,  // 100: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	33,  // 101: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
-	35,  // 102: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
-	55,  // 103: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	57,  // 104: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	51,  // 105: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	40,  // 106: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	59,  // 107: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	61,  // 108: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	65,  // 109: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	67,  // 110: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 111: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	70,  // 112: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	73,  // 113: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	75,  // 114: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	77,  // 115: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	77,  // 116: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	97,  // 117: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	79,  // 118: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	82,  // 119: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	84,  // 120: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	46,  // 121: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 122: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	86,  // 123: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	92,  // 124: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 125: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	108, // 126: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	109, // 127: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	88,  // [88:128] is the sub-list for method output_type
-	48,  // [48:88] is the sub-list for method input_type
-	48,  // [48:48] is the sub-list for extension type_name
-	48,  // [48:48] is the sub-list for extension extendee
-	0,   // [0:48] is the sub-list for field type_name
+	104, // 18: everpage.v1.NodeStatus.page_reads:type_name -> everpage.v1.PageReads
+	38,  // 19: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
+	14,  // 20: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
+	15,  // 21: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
+	41,  // 22: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	47,  // 23: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	44,  // 24: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	44,  // 25: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	49,  // 26: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	41,  // 27: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	48,  // 28: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	98,  // 29: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	99,  // 30: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	62,  // 31: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	63,  // 32: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	105, // 33: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	69,  // 34: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	105, // 35: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	71,  // 36: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	69,  // 37: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	63,  // 38: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	69,  // 39: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	80,  // 40: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	88,  // 41: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	87,  // 42: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	89,  // 43: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	90,  // 44: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	87,  // 45: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	93,  // 46: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	94,  // 47: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	90,  // 48: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,   // 49: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	16,  // 50: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	8,   // 51: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
+	9,   // 52: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
+	11,  // 53: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
+	12,  // 54: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
+	17,  // 55: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 56: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	42,  // 57: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	52,  // 58: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	28,  // 59: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	29,  // 60: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	30,  // 61: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	32,  // 62: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
+	34,  // 63: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
+	54,  // 64: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	56,  // 65: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	50,  // 66: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	39,  // 67: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	58,  // 68: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	60,  // 69: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	64,  // 70: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	66,  // 71: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 72: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	68,  // 73: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	72,  // 74: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	74,  // 75: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	76,  // 76: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	95,  // 77: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	96,  // 78: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	78,  // 79: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	81,  // 80: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	83,  // 81: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	45,  // 82: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 83: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	85,  // 84: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	91,  // 85: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	106, // 86: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	107, // 87: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	108, // 88: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 89: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 90: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 91: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 92: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 93: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 94: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	18,  // 95: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 96: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	43,  // 97: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	53,  // 98: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	31,  // 99: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	31,  // 100: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	31,  // 101: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	33,  // 102: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
+	35,  // 103: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
+	55,  // 104: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	57,  // 105: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	51,  // 106: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	40,  // 107: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	59,  // 108: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	61,  // 109: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	65,  // 110: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	67,  // 111: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 112: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	70,  // 113: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	73,  // 114: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	75,  // 115: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	77,  // 116: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	77,  // 117: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	97,  // 118: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	79,  // 119: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	82,  // 120: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	84,  // 121: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	46,  // 122: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 123: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	86,  // 124: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	92,  // 125: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 126: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	109, // 127: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	110, // 128: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	89,  // [89:129] is the sub-list for method output_type
+	49,  // [49:89] is the sub-list for method input_type
+	49,  // [49:49] is the sub-list for extension type_name
+	49,  // [49:49] is the sub-list for extension extendee
+	0,   // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -7843,6 +7874,7 @@ func file_everpage_v1_admin_proto_init() {
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}
 	file_everpage_v1_admin_proto_msgTypes[47].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[68].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

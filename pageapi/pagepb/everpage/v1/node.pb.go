@@ -470,27 +470,29 @@ func (x *StateResponse) GetSources() map[string]*SourceHost {
 
 // NodeProgress is the progress and health of one node.
 type NodeProgress struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Version       string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	UptimeSeconds uint64                 `protobuf:"varint,4,opt,name=uptime_seconds,json=uptimeSeconds,proto3" json:"uptime_seconds,omitempty"`
-	StoreBytes    uint64                 `protobuf:"varint,5,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`
-	SpoolBytes    uint64                 `protobuf:"varint,6,opt,name=spool_bytes,json=spoolBytes,proto3" json:"spool_bytes,omitempty"`
-	DiskFreeBytes uint64                 `protobuf:"varint,7,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
-	RssBytes      uint64                 `protobuf:"varint,8,opt,name=rss_bytes,json=rssBytes,proto3" json:"rss_bytes,omitempty"`
-	Branches      []*BranchProgress      `protobuf:"bytes,10,rep,name=branches,proto3" json:"branches,omitempty"`
-	FollowState   string                 `protobuf:"bytes,11,opt,name=follow_state,json=followState,proto3" json:"follow_state,omitempty"`
-	FollowMessage string                 `protobuf:"bytes,12,opt,name=follow_message,json=followMessage,proto3" json:"follow_message,omitempty"`
-	Warnings      []string               `protobuf:"bytes,13,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Collecting    *Collecting            `protobuf:"bytes,14,opt,name=collecting,proto3" json:"collecting,omitempty"`
-	Budget        *DiskBudget            `protobuf:"bytes,15,opt,name=budget,proto3" json:"budget,omitempty"`
-	RedoVersion   uint32                 `protobuf:"varint,16,opt,name=redo_version,json=redoVersion,proto3" json:"redo_version,omitempty"` // increases when a release can redo more records
-	Health        *NodeHealth            `protobuf:"bytes,17,opt,name=health,proto3" json:"health,omitempty"`
-	LocalHistory  *LocalHistory          `protobuf:"bytes,18,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"`
-	WalGap        bool                   `protobuf:"varint,19,opt,name=wal_gap,json=walGap,proto3" json:"wal_gap,omitempty"`                        // the primary has removed the WAL that the node needs next
-	MayRestoreWal bool                   `protobuf:"varint,20,opt,name=may_restore_wal,json=mayRestoreWal,proto3" json:"may_restore_wal,omitempty"` // the node has a restore command, and has not found that WAL missing from its archive
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Id                  string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Version             string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	UptimeSeconds       uint64                 `protobuf:"varint,4,opt,name=uptime_seconds,json=uptimeSeconds,proto3" json:"uptime_seconds,omitempty"`
+	StoreBytes          uint64                 `protobuf:"varint,5,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`
+	SpoolBytes          uint64                 `protobuf:"varint,6,opt,name=spool_bytes,json=spoolBytes,proto3" json:"spool_bytes,omitempty"`
+	DiskFreeBytes       uint64                 `protobuf:"varint,7,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
+	RssBytes            uint64                 `protobuf:"varint,8,opt,name=rss_bytes,json=rssBytes,proto3" json:"rss_bytes,omitempty"`
+	Branches            []*BranchProgress      `protobuf:"bytes,10,rep,name=branches,proto3" json:"branches,omitempty"`
+	FollowState         string                 `protobuf:"bytes,11,opt,name=follow_state,json=followState,proto3" json:"follow_state,omitempty"`
+	FollowMessage       string                 `protobuf:"bytes,12,opt,name=follow_message,json=followMessage,proto3" json:"follow_message,omitempty"`
+	Warnings            []string               `protobuf:"bytes,13,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Collecting          *Collecting            `protobuf:"bytes,14,opt,name=collecting,proto3" json:"collecting,omitempty"`
+	Budget              *DiskBudget            `protobuf:"bytes,15,opt,name=budget,proto3" json:"budget,omitempty"`
+	RedoVersion         uint32                 `protobuf:"varint,16,opt,name=redo_version,json=redoVersion,proto3" json:"redo_version,omitempty"` // increases when a release can redo more records
+	Health              *NodeHealth            `protobuf:"bytes,17,opt,name=health,proto3" json:"health,omitempty"`
+	LocalHistory        *LocalHistory          `protobuf:"bytes,18,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"`
+	WalGap              bool                   `protobuf:"varint,19,opt,name=wal_gap,json=walGap,proto3" json:"wal_gap,omitempty"`                        // the primary has removed the WAL that the node needs next
+	MayRestoreWal       bool                   `protobuf:"varint,20,opt,name=may_restore_wal,json=mayRestoreWal,proto3" json:"may_restore_wal,omitempty"` // the node has a restore command, and has not found that WAL missing from its archive
+	PageReads           *PageReads             `protobuf:"bytes,21,opt,name=page_reads,json=pageReads,proto3" json:"page_reads,omitempty"`
+	UnusualTransactions uint64                 `protobuf:"varint,22,opt,name=unusual_transactions,json=unusualTransactions,proto3" json:"unusual_transactions,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *NodeProgress) Reset() {
@@ -647,6 +649,20 @@ func (x *NodeProgress) GetMayRestoreWal() bool {
 		return x.MayRestoreWal
 	}
 	return false
+}
+
+func (x *NodeProgress) GetPageReads() *PageReads {
+	if x != nil {
+		return x.PageReads
+	}
+	return nil
+}
+
+func (x *NodeProgress) GetUnusualTransactions() uint64 {
+	if x != nil {
+		return x.UnusualTransactions
+	}
+	return 0
 }
 
 type BranchProgress struct {
@@ -2029,7 +2045,7 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\asources\x18\x02 \x03(\v2'.everpage.v1.StateResponse.SourcesEntryR\asources\x1aS\n" +
 	"\fSourcesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
-	"\x05value\x18\x02 \x01(\v2\x17.everpage.v1.SourceHostR\x05value:\x028\x01\"\xe5\x05\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.everpage.v1.SourceHostR\x05value:\x028\x01\"\xcf\x06\n" +
 	"\fNodeProgress\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12%\n" +
@@ -2053,7 +2069,10 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x06health\x18\x11 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\x12>\n" +
 	"\rlocal_history\x18\x12 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\x12\x17\n" +
 	"\awal_gap\x18\x13 \x01(\bR\x06walGap\x12&\n" +
-	"\x0fmay_restore_wal\x18\x14 \x01(\bR\rmayRestoreWalJ\x04\b\x02\x10\x03J\x04\b\t\x10\n" +
+	"\x0fmay_restore_wal\x18\x14 \x01(\bR\rmayRestoreWal\x125\n" +
+	"\n" +
+	"page_reads\x18\x15 \x01(\v2\x16.everpage.v1.PageReadsR\tpageReads\x121\n" +
+	"\x14unusual_transactions\x18\x16 \x01(\x04R\x13unusualTransactionsJ\x04\b\x02\x10\x03J\x04\b\t\x10\n" +
 	"R\x04nameR\rapplied_index\"\xc3\x02\n" +
 	"\x0eBranchProgress\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +
@@ -2211,8 +2230,9 @@ var file_everpage_v1_node_proto_goTypes = []any{
 	(*DiskBudget)(nil),             // 32: everpage.v1.DiskBudget
 	(*NodeHealth)(nil),             // 33: everpage.v1.NodeHealth
 	(*LocalHistory)(nil),           // 34: everpage.v1.LocalHistory
-	(*RelFork)(nil),                // 35: everpage.v1.RelFork
-	(*SourceHost)(nil),             // 36: everpage.v1.SourceHost
+	(*PageReads)(nil),              // 35: everpage.v1.PageReads
+	(*RelFork)(nil),                // 36: everpage.v1.RelFork
+	(*SourceHost)(nil),             // 37: everpage.v1.SourceHost
 }
 var file_everpage_v1_node_proto_depIdxs = []int32{
 	6,  // 0: everpage.v1.StateResponse.progress:type_name -> everpage.v1.NodeProgress
@@ -2222,43 +2242,44 @@ var file_everpage_v1_node_proto_depIdxs = []int32{
 	32, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
 	33, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
 	34, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
-	35, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
-	35, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
-	20, // 9: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
-	23, // 10: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
-	35, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
-	36, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
-	0,  // 13: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
-	2,  // 14: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
-	4,  // 15: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
-	8,  // 16: everpage.v1.NodeService.Witness:input_type -> everpage.v1.WitnessRequest
-	10, // 17: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
-	12, // 18: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
-	26, // 19: everpage.v1.NodeService.FindMark:input_type -> everpage.v1.FindMarkRequest
-	28, // 20: everpage.v1.NodeService.RenewMark:input_type -> everpage.v1.RenewMarkRequest
-	14, // 21: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
-	16, // 22: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
-	18, // 23: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
-	21, // 24: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
-	24, // 25: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
-	1,  // 26: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
-	3,  // 27: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
-	5,  // 28: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
-	9,  // 29: everpage.v1.NodeService.Witness:output_type -> everpage.v1.WitnessResponse
-	11, // 30: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
-	13, // 31: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
-	27, // 32: everpage.v1.NodeService.FindMark:output_type -> everpage.v1.FindMarkResponse
-	29, // 33: everpage.v1.NodeService.RenewMark:output_type -> everpage.v1.RenewMarkResponse
-	15, // 34: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
-	17, // 35: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
-	19, // 36: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
-	22, // 37: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
-	25, // 38: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
-	26, // [26:39] is the sub-list for method output_type
-	13, // [13:26] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	35, // 7: everpage.v1.NodeProgress.page_reads:type_name -> everpage.v1.PageReads
+	36, // 8: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
+	36, // 9: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
+	20, // 10: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
+	23, // 11: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
+	36, // 12: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
+	37, // 13: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
+	0,  // 14: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
+	2,  // 15: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
+	4,  // 16: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
+	8,  // 17: everpage.v1.NodeService.Witness:input_type -> everpage.v1.WitnessRequest
+	10, // 18: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
+	12, // 19: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
+	26, // 20: everpage.v1.NodeService.FindMark:input_type -> everpage.v1.FindMarkRequest
+	28, // 21: everpage.v1.NodeService.RenewMark:input_type -> everpage.v1.RenewMarkRequest
+	14, // 22: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
+	16, // 23: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
+	18, // 24: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
+	21, // 25: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
+	24, // 26: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
+	1,  // 27: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
+	3,  // 28: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
+	5,  // 29: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
+	9,  // 30: everpage.v1.NodeService.Witness:output_type -> everpage.v1.WitnessResponse
+	11, // 31: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
+	13, // 32: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
+	27, // 33: everpage.v1.NodeService.FindMark:output_type -> everpage.v1.FindMarkResponse
+	29, // 34: everpage.v1.NodeService.RenewMark:output_type -> everpage.v1.RenewMarkResponse
+	15, // 35: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
+	17, // 36: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
+	19, // 37: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
+	22, // 38: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
+	25, // 39: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
+	27, // [27:40] is the sub-list for method output_type
+	14, // [14:27] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_node_proto_init() }

@@ -1361,6 +1361,67 @@ func (x *DiskBudget) GetError() string {
 	return ""
 }
 
+// PageReads sums up the metric everpage_page_read_seconds. It covers all sources, since the node started.
+type PageReads struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pages         uint64                 `protobuf:"varint,1,opt,name=pages,proto3" json:"pages,omitempty"`
+	Seconds       float64                `protobuf:"fixed64,2,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	Within        []uint64               `protobuf:"varint,3,rep,packed,name=within,proto3" json:"within,omitempty"` // how many took at most 1 µs, 4 µs, 16 µs and so on
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PageReads) Reset() {
+	*x = PageReads{}
+	mi := &file_everpage_v1_types_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PageReads) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PageReads) ProtoMessage() {}
+
+func (x *PageReads) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PageReads.ProtoReflect.Descriptor instead.
+func (*PageReads) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *PageReads) GetPages() uint64 {
+	if x != nil {
+		return x.Pages
+	}
+	return 0
+}
+
+func (x *PageReads) GetSeconds() float64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *PageReads) GetWithin() []uint64 {
+	if x != nil {
+		return x.Within
+	}
+	return nil
+}
+
 var File_everpage_v1_types_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_types_proto_rawDesc = "" +
@@ -1485,7 +1546,11 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x0eevicted_chunks\x18\x03 \x01(\x04R\revictedChunks\x12\x1c\n" +
 	"\tevictions\x18\x04 \x01(\x04R\tevictions\x12\x14\n" +
 	"\x05fills\x18\x05 \x01(\x04R\x05fills\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error*\xdc\x01\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"S\n" +
+	"\tPageReads\x12\x14\n" +
+	"\x05pages\x18\x01 \x01(\x04R\x05pages\x12\x18\n" +
+	"\aseconds\x18\x02 \x01(\x01R\aseconds\x12\x16\n" +
+	"\x06within\x18\x03 \x03(\x04R\x06within*\xdc\x01\n" +
 	"\x04Code\x12\v\n" +
 	"\aCODE_OK\x10\x00\x12\x11\n" +
 	"\rCODE_INTERNAL\x10\x01\x12\x10\n" +
@@ -1513,7 +1578,7 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_everpage_v1_types_proto_goTypes = []any{
 	(Code)(0),             // 0: everpage.v1.Code
 	(*RelFork)(nil),       // 1: everpage.v1.RelFork
@@ -1532,6 +1597,7 @@ var file_everpage_v1_types_proto_goTypes = []any{
 	(*SlotHealth)(nil),    // 14: everpage.v1.SlotHealth
 	(*LocalHistory)(nil),  // 15: everpage.v1.LocalHistory
 	(*DiskBudget)(nil),    // 16: everpage.v1.DiskBudget
+	(*PageReads)(nil),     // 17: everpage.v1.PageReads
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
 	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
@@ -1565,7 +1631,7 @@ func file_everpage_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

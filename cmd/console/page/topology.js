@@ -1,0 +1,233 @@
+// The picture of the Overview: the servers on the left, the nodes as the tree along which WAL flows, and the object store.
+// The cards are elements at computed positions, and one SVG behind them has the arrows.
+import { count, h, put, s, size } from './dom.js';
+import { behind, byName, isFollowed, isUp, roleOf, stateOf, streamsFromPrimary } from './nodes.js';
+import { sign } from './sign.js';
+
+// The dimensions, in pixels.
+const leastWidth = 960;
+const leastHeight = 250;
+const sideWidth = 250; // of the servers
+const storeWidth = 200;
+const arrowWidth = 56; // between those and the cluster's frame
+const padding = 12;
+const captionHeight = 22;
+const leastRow = 32;
+const roomyRow = 60; // from which a node's card has a third line
+const primaryHeight = 108;
+const serverHeight = 58;
+
+const serversShown = 2; // below the primary
+const nameLength = 30; // of a mount, in characters
+
+export function topology(signal) {
+  const scroller = h('div', { class: 'topology', tabindex: 0, role: 'region', 'aria-label': 'Servers, nodes and object store' });
+  let status;
+  const draw = () => {
+    if (!status) return;
+    const width = Math.max(leastWidth, scroller.clientWidth);
+    const model = { servers: serversOf(status), tree: treeOf(status), store: storeOf(status), name: status.cluster };
+    put(scroller, [width, model], () => picture(model, width));
+  };
+  addEventListener('resize', draw, { signal });
+  return {
+    section: h('section', { class: 'glance' }, scroller),
+    show(now) {
+      status = now;
+      draw();
+    },
+  };
+}
+
+// A card is { state, title, tag, lines, share, footer }. A line is a text, or { text, full } if it is shortened. share is the
+// fraction of a server's pages that it has locally.
+
+// serversOf returns the card of the followed server, those of the other mounted ones, and the number of other mounts.
+function serversOf(status) {
+  const { follow, leases = [] } = status;
+  const mounts = leases.filter((l) => l.mount).map((l) => ({ ...l.mount, holder: l.holder }));
+  const primaries = mounts.filter((m) => m.role === 'primary');
+  const followed = follow.standby ? undefined : primaries.find((m) => !m.superseded && (!m.timeline || m.timeline === follow.timeline));
+  const others = mounts.filter((m) => m !== followed && ['primary', 'standby'].includes(m.role));
+  const title = (m) => {
+    if (m.role === 'standby') return 'Replica';
+    return m.superseded || m.timeline < follow.timeline ? 'Former primary' : 'Primary, not followed';
+  };
+  const state = (m) => {
+    if (m.problem || m.mismatch) return 'bad';
+    return m.role === 'standby' ? 'good' : 'wait';
+  };
+  return {
+    primary: primaryCard(follow, followed, isFollowed(status), !follow.standby && primaries.length === 0),
+    others: others.map((m) => ({ state: state(m), title: title(m), tag: localText(m), lines: [ending(m.holder)], share: m.local_share, mounted: true })),
+    copies: mounts.length - others.length - (followed ? 1 : 0),
+  };
+}
+
+// ending keeps the end of a mount's name, where it differs from those of others.
+function ending(holder = '') {
+  const characters = [...holder];
+  return { text: characters.length > nameLength ? `…${characters.slice(1 - nameLength).join('')}` : holder, full: holder };
+}
+
+// age is a short form of span.
+function age(seconds) {
+  if (seconds < 120) return `${Math.round(seconds)} s`;
+  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
+}
+
+const localText = (mount) => mount.local_share !== undefined && `${Math.floor(100 * mount.local_share)} % local`;
+
+// primaryCard describes the followed server. isWhole says that it is known to be on a plain directory.
+function primaryCard(follow, mount, streams, isWhole) {
+  if (follow.state === 'detached' && !streams) return { state: 'none', title: 'No primary', lines: ['None is attached'] };
+  const card = {
+    state: streams && !mount?.problem && !mount?.mismatch ? 'good' : 'bad',
+    title: follow.standby ? 'Standby' : 'Primary',
+    tag: !streams && 'not streaming',
+    lines: [follow.primary, follow.major && `PostgreSQL ${follow.major}${follow.timeline ? `, timeline ${follow.timeline}` : ''}`, mount && ending(mount.holder)],
+  };
+  if (mount) {
+    const limit = mount.limit_bytes && `${size(mount.used_bytes)} of ${size(mount.limit_bytes)}`;
+    return { ...card, mounted: true, share: mount.local_share, footer: [localText(mount), limit].filter(Boolean).join(' · ') };
+  }
+  return isWhole ? { ...card, share: 1, footer: '100 % local' } : card;
+}
+
+// treeOf places each node below its feeder. A node has the column of its depth, and spans the rows of the nodes that it
+// feeds. While nodes change feeders, the status may show a cycle, which is cut at its first node.
+function treeOf(status) {
+  const nodes = byName(status.nodes);
+  const feeders = new Map(Object.entries(status.feeders ?? {}));
+  const placed = new Map();
+  let rows = 0;
+  const place = (node, depth, feeder) => {
+    const entry = { ...nodeCard(node, status), depth, feeder, first: rows, direct: streamsFromPrimary(node, status) };
+    placed.set(node.name, entry);
+    for (const fed of nodes) {
+      if (feeders.get(fed.name) === node.name && !placed.has(fed.name)) place(fed, depth + 1, node.name);
+    }
+    rows = Math.max(rows, entry.first + 1);
+    entry.last = rows - 1;
+  };
+  const isRoot = (node) => !nodes.some((other) => other.name === feeders.get(node.name));
+  for (const node of [...nodes.filter(isRoot), ...nodes]) {
+    if (!placed.has(node.name)) place(node, 0);
+  }
+  return { rows, nodes: [...placed.values()], up: nodes.filter(isUp).length };
+}
+
+function nodeCard(node, status) {
+  const shards = count(node.full_shards ?? 0, 'shard');
+  const card = { title: node.name, tag: roleOf(node) };
+  if (!isUp(node)) return { ...card, state: 'bad', lines: [`${stateOf(node)} · ${shards}`] };
+  const streams = stateOf(node) === 'streaming';
+  const failing = node.follow_state === 'stopped' || node.health?.duties?.some((d) => d.failure?.fault);
+  const calm = streams ? 'good' : 'wait';
+  return {
+    ...card,
+    state: failing ? 'bad' : calm,
+    lines: [`${streams ? behind(node, status) : stateOf(node)} · ${shards}`],
+    extra: [node.zone, `${size(node.store_bytes)} stored`, `${size(node.disk_free_bytes)} free`].filter(Boolean).join(' · '),
+  };
+}
+
+function storeOf({ nodes, object_store: store }) {
+  const health = nodes.map((n) => n.health?.store).filter(Boolean);
+  if (!store && health.length === 0) return { state: 'none', title: 'Object store', lines: ['Not configured'] };
+  const stalled = health.some((x) => x.stalls?.some((stall) => stall.overdue));
+  const lag = (seconds) => {
+    if (seconds === undefined) return 'not known';
+    return seconds >= 1 ? `${age(seconds)} behind` : 'up to date';
+  };
+  return {
+    state: stalled ? 'bad' : 'good',
+    title: 'Object store',
+    tag: stalled && 'stalled',
+    lines: [`WAL: ${lag(store?.archive_lag_seconds)}`, `Pages: ${lag(store?.backup_lag_seconds)}`, store?.page_bytes > 0 && `${size(store.page_bytes)} of pages`],
+  };
+}
+
+// picture returns the element for a model. A box is { x, y, width, height }.
+function picture({ servers, tree, store, name }, width) {
+  const height = Math.max(leastHeight, captionHeight + tree.rows * leastRow + 4);
+  const frame = { x: sideWidth + arrowWidth, y: 1, width: width - sideWidth - storeWidth - 2 * arrowWidth, height: height - 2 };
+  const primary = { x: 0, y: 1, width: sideWidth, height: primaryHeight };
+  const storeBox = { x: width - storeWidth, y: (leastHeight - 88) / 2, width: storeWidth, height: 88 };
+  const boxes = layOut(tree, frame);
+  const hidden = Math.max(0, servers.others.length - serversShown) + servers.copies;
+  const others = servers.others.slice(0, serversShown)
+    .map((c, i) => [c, { x: 0, y: primaryHeight + 6 + i * (serverHeight + 4), width: sideWidth, height: serverHeight }]);
+  if (others.length === 0 && hidden === 0) primary.y = (leastHeight - primaryHeight) / 2;
+
+  const edges = s('svg', { class: 'edges', width, height, 'aria-hidden': 'true' },
+    s('rect', { ...frame, rx: 8 }),
+    s('text', { class: 'caption', x: frame.x + padding, y: 16 }, `Cluster ${name}: ${tree.up} of ${count(tree.nodes.length, 'node')} up`),
+    tree.nodes.map((n) => {
+      if (n.feeder) return arrow(rightOf(boxes.get(n.feeder)), leftOf(boxes.get(n.title)));
+      return n.direct && arrow(rightOf(primary), leftOf(boxes.get(n.title)));
+    }),
+    tree.nodes.some((n) => n.direct) && s('text', { x: sideWidth + 16, y: rightOf(primary).y - 6 }, 'WAL'),
+    servers.primary.mounted && pageArrow(frame, primary, primary.y + primary.height - 14),
+    others.map(([, box]) => pageArrow(frame, box, box.y + box.height / 2)),
+    store.state !== 'none' && [
+      arrow({ x: frame.x + frame.width, y: leftOf(storeBox).y }, leftOf(storeBox)),
+      s('text', { x: storeBox.x - arrowWidth / 2, y: leftOf(storeBox).y - 6 }, 'backup'),
+    ]);
+  return h('div', { style: { height: `${height}px` } }, edges,
+    card(servers.primary, primary, 'primary'),
+    others.map(([c, box]) => card(c, box, 'server')),
+    hidden > 0 && h('p', { class: 'more quiet', style: { top: `${primaryHeight + 4 + others.length * (serverHeight + 4)}px` } }, `and ${count(hidden, 'other mount')}`),
+    tree.nodes.map((n) => nodeElement(n, boxes.get(n.title))),
+    card(store, storeBox, 'store'));
+}
+
+// layOut returns the box of each node, by its name.
+function layOut(tree, frame) {
+  const columns = Math.max(...tree.nodes.map((n) => n.depth)) + 1;
+  const gap = 24;
+  const inner = frame.width - 2 * padding - gap;
+  const column = Math.min(inner / columns, 400) + gap / columns;
+  const left = frame.x + padding + (inner + gap - column * columns) / 2 + gap;
+  const row = (frame.height - captionHeight) / tree.rows;
+  const height = Math.min(row - (row < roomyRow ? 3 : 8), 68);
+  return new Map(tree.nodes.map((n) => [n.title, {
+    x: left + n.depth * column, y: frame.y + captionHeight + ((n.first + n.last + 1) / 2) * row - height / 2 - 2, width: column - gap, height,
+  }]));
+}
+
+const leftOf = (box) => ({ x: box.x, y: box.y + box.height / 2 });
+const rightOf = (box) => ({ x: box.x + box.width, y: box.y + box.height / 2 });
+
+// arrow leaves and arrives horizontally. It bends shortly before its end.
+function arrow(from, to, kind) {
+  const direction = Math.sign(to.x - from.x);
+  const base = to.x - 6 * direction;
+  const bend = to.x - 15 * direction;
+  return [
+    s('path', { class: kind, d: `M${from.x} ${from.y}H${bend}V${to.y}H${base}` }),
+    s('polygon', { points: `${to.x},${to.y} ${base},${to.y - 4} ${base},${to.y + 4}` }),
+  ];
+}
+
+const pageArrow = (frame, server, y) => [
+  arrow({ x: frame.x, y }, { x: server.x + server.width, y }, 'pages'),
+  s('text', { x: frame.x - arrowWidth / 2 + 3, y: y - 5 }, 'pages'),
+];
+
+function nodeElement(n, box) {
+  const roomy = box.height >= roomyRow - 8;
+  const el = card({ ...n, lines: roomy ? [...n.lines, n.extra] : n.lines }, box, box.height < 40 ? 'node compact' : 'node');
+  if (n.feeder || n.direct) el.setAttribute('aria-description', `Takes WAL from ${n.feeder ?? 'the primary'}`);
+  return el;
+}
+
+// card shows each line in full when it is pointed at, since it may be cut off.
+function card({ state, title, tag, lines, share, footer }, box, kind) {
+  const place = { left: `${box.x}px`, top: `${box.y}px`, width: `${box.width}px`, height: `${box.height}px` };
+  return h('div', { class: `card ${kind} ${state}`, role: 'group', style: place },
+    h('h3', { title }, state !== 'none' && sign(state), h('bdi', {}, title), tag && h('span', { class: 'tag' }, tag)),
+    lines.filter(Boolean).map((line) => h('p', { class: 'quiet', title: line.full ?? line }, line.text ?? line)),
+    share !== undefined && h('div', { class: 'share' }, h('i', { style: { width: `${100 * share}%` } })),
+    footer && h('p', {}, footer));
+}
