@@ -110,8 +110,16 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	})
 	b.do(chromedp.Click(fmt.Sprintf(`.shard-map button[title^="Shard %d:"]`, chunk.Shard)))
 	b.shows(".shard", "postgres.public."+table)
+
+	// So does that of a replica.
+	replica := exec.CommandContext(t.Context(), *binary, "restore", filepath.Join(cluster.dir, "mounts", "<img src=x>"), "--standby", "--mount",
+		"--disk", "256MB", "--primary", primary, "--clones", filepath.Join(cluster.dir, "clones"), "--server", servers)
+	if out, err := replica.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", replica, err, out)
+	}
+	b.shows(".card.server", "Replica", "<img src=x>", "% local")
 	if get[bool](b, `!!document.querySelector('main img')`) {
-		t.Error("the name of a table was not treated as text")
+		t.Error("a name was not treated as text")
 	}
 	b.fitsScreen()
 	b.picture("cluster")

@@ -14,7 +14,7 @@ import (
 // second one does not ask the nodes more often.
 
 const (
-	watchedInterval = 1500 * time.Millisecond // a browser gets a status that is at most this old
+	watchedInterval = 2500 * time.Millisecond // a browser gets a status that is at most this old
 	idleInterval    = 10 * time.Second        // between samples while no browser asks
 	statusTimeout   = 5 * time.Second
 	samplesKept     = time.Hour

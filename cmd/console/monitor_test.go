@@ -83,14 +83,14 @@ func TestBrowsersShareTheStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, cluster := startMonitor(t)
 		cluster.takeCalls("shop")
-		for range 30 {
-			time.Sleep(2 * time.Second)
+		for range 20 {
+			time.Sleep(3 * time.Second)
 			for range 5 {
 				mustWatch(t, m, "shop", 0)
 			}
 		}
-		if got := cluster.takeCalls("shop"); got != 30 {
-			t.Errorf("five browsers caused %d calls in a minute, want 30", got)
+		if got := cluster.takeCalls("shop"); got != 20 {
+			t.Errorf("five browsers caused %d calls in a minute, want 20", got)
 		}
 	})
 }

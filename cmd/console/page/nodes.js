@@ -15,11 +15,19 @@ export function stateOf(node) {
   return node.state === 'active' ? node.follow_state || 'up' : node.state;
 }
 
+// healthOf returns the state for a node's sign.
+export function healthOf(node) {
+  if (!isUp(node) || node.follow_state === 'stopped' || node.health?.duties?.some((d) => d.failure?.fault)) return 'bad';
+  return stateOf(node) === 'streaming' ? 'good' : 'wait';
+}
+
 // behind tells how much WAL a node cannot read yet.
 export function behind(node, { follow, nodes }) {
   if (!node.readable_lsn) return 'no pages yet';
   const end = Math.max(lsn(follow.primary_lsn), ...nodes.map((n) => n.durable_lsn ?? 0));
-  return end > node.readable_lsn ? `${size(end - node.readable_lsn)} behind` : 'up to date';
+  const bytes = end - node.readable_lsn;
+  if (bytes <= 0) return 'up to date';
+  return `${bytes < 10240 ? `${Math.ceil(bytes / 1024)} kB` : size(bytes)} behind`;
 }
 
 // streamsFromPrimary reports whether a node takes WAL from the primary itself. One that is fed streams even without a primary.

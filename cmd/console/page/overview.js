@@ -3,13 +3,13 @@ import { ask, count, h, put, size, table } from './dom.js';
 import { recentAccidents } from './accidents.js';
 import { checks } from './checks.js';
 import { headline } from './headline.js';
-import { behind, isUp, roleOf, stateOf } from './nodes.js';
+import { behind, healthOf, isUp, roleOf, stateOf } from './nodes.js';
 import { shardMap } from './shards.js';
 import { sign } from './sign.js';
 import { topology } from './topology.js';
 import { trends } from './trends.js';
 
-const statusPeriod = 2000;
+const statusPeriod = 3000;
 const detailPeriod = 15000; // of the history and the shard map, which are also read when the situation changes
 
 // situation describes what the other answers depend on. When it changes, they are out of date.
@@ -105,8 +105,8 @@ function showNodes(body, status) {
   const rows = list.map((n) => {
     const ifUp = (text) => (isUp(n) ? text : '–');
     const shardCount = `${n.full_shards ?? 0}${n.joining_shards ? `, ${n.joining_shards} being copied` : ''}`;
-    return [n.name, isUp(n), roleOf(n), stateOf(n), ifUp(behind(n, status)), shardCount, ifUp(size(n.disk_free_bytes)), ifUp(size(n.store_bytes)), ifUp(n.version)];
+    return [n.name, healthOf(n), roleOf(n), stateOf(n), ifUp(behind(n, status)), shardCount, ifUp(size(n.disk_free_bytes)), ifUp(size(n.store_bytes)), ifUp(n.version)];
   });
-  put(body, rows, () => rows.map(([name, up, role, state, ...figures]) => h('tr', {},
-    h('th', { scope: 'row' }, name), h('td', {}, role), h('td', {}, sign(up ? 'good' : 'bad'), state), figures.map((text) => h('td', {}, text)))));
+  put(body, rows, () => rows.map(([name, health, role, state, ...figures]) => h('tr', {},
+    h('th', { scope: 'row' }, name), h('td', {}, role), h('td', {}, sign(health), state), figures.map((text) => h('td', {}, text)))));
 }

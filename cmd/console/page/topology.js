@@ -1,7 +1,7 @@
 // The picture of the Overview: the servers on the left, the nodes as the tree along which WAL flows, and the object store.
 // The cards are elements at computed positions, and one SVG behind them has the arrows.
 import { count, h, put, s, size } from './dom.js';
-import { behind, byName, isFollowed, isUp, roleOf, stateOf, streamsFromPrimary } from './nodes.js';
+import { behind, byName, healthOf, isFollowed, isUp, roleOf, stateOf, streamsFromPrimary } from './nodes.js';
 import { sign } from './sign.js';
 
 // The dimensions, in pixels.
@@ -12,7 +12,7 @@ const storeWidth = 200;
 const arrowWidth = 56; // between those and the cluster's frame
 const padding = 12;
 const captionHeight = 22;
-const leastRow = 32;
+const leastRow = 35;
 const roomyRow = 60; // from which a node's card has a third line
 const primaryHeight = 108;
 const serverHeight = 58;
@@ -119,14 +119,11 @@ function treeOf(status) {
 
 function nodeCard(node, status) {
   const shards = count(node.full_shards ?? 0, 'shard');
-  const card = { title: node.name, tag: roleOf(node) };
-  if (!isUp(node)) return { ...card, state: 'bad', lines: [`${stateOf(node)} · ${shards}`] };
+  const card = { state: healthOf(node), title: node.name, tag: roleOf(node) };
+  if (!isUp(node)) return { ...card, lines: [`${stateOf(node)} · ${shards}`] };
   const streams = stateOf(node) === 'streaming';
-  const failing = node.follow_state === 'stopped' || node.health?.duties?.some((d) => d.failure?.fault);
-  const calm = streams ? 'good' : 'wait';
   return {
     ...card,
-    state: failing ? 'bad' : calm,
     lines: [`${streams ? behind(node, status) : stateOf(node)} · ${shards}`],
     extra: [node.zone, `${size(node.store_bytes)} stored`, `${size(node.disk_free_bytes)} free`].filter(Boolean).join(' · '),
   };

@@ -101,7 +101,7 @@ function plot({ title, field, second, least, format }, samples, { from, to, chan
   const value = (name) => (shown?.[name] === undefined ? '–' : format(shown[name]));
   return [
     h('h2', {}, title),
-    h('p', {}, h('strong', {}, value(field)), h('span', { class: 'quiet' }, second && ` and ${value(second)}`, chosen && ` at ${clock(chosen.time)}`)),
+    h('p', {}, h('strong', {}, value(field)), h('span', { class: 'quiet' }, shown?.[second] !== undefined && ` and ${value(second)}`, chosen && ` at ${clock(chosen.time)}`)),
     s('svg', { viewBox: `0 0 ${view.width} ${view.height}`, preserveAspectRatio: 'none', 'aria-hidden': 'true' },
       runsOf(samples, field).map((run) => [
         s('polygon', { class: 'area', points: `${x(run[0].time)},${view.height} ${points(run, field)} ${x(run.at(-1).time)},${view.height}` }),
