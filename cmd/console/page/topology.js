@@ -12,10 +12,12 @@ const storeWidth = 200;
 const arrowWidth = 56; // between those and the cluster's frame
 const padding = 12;
 const captionHeight = 22;
+const middle = (leastHeight + captionHeight) / 2 - 2; // of the nodes
 const leastRow = 35;
 const roomyRow = 60; // from which a node's card has a third line
 const primaryHeight = 108;
 const serverHeight = 58;
+const storeHeight = 88;
 
 const serversShown = 2; // below the primary
 const nameLength = 30; // of a mount, in characters
@@ -150,12 +152,12 @@ function picture({ servers, tree, store, name }, width) {
   const height = Math.max(leastHeight, captionHeight + tree.rows * leastRow + 4);
   const frame = { x: sideWidth + arrowWidth, y: 1, width: width - sideWidth - storeWidth - 2 * arrowWidth, height: height - 2 };
   const primary = { x: 0, y: 1, width: sideWidth, height: primaryHeight };
-  const storeBox = { x: width - storeWidth, y: (leastHeight - 88) / 2, width: storeWidth, height: 88 };
+  const storeBox = { x: width - storeWidth, y: middle - storeHeight / 2, width: storeWidth, height: storeHeight };
   const boxes = layOut(tree, frame);
   const hidden = Math.max(0, servers.others.length - serversShown) + servers.copies;
   const others = servers.others.slice(0, serversShown)
     .map((c, i) => [c, { x: 0, y: primaryHeight + 6 + i * (serverHeight + 4), width: sideWidth, height: serverHeight }]);
-  if (others.length === 0 && hidden === 0) primary.y = (leastHeight - primaryHeight) / 2;
+  if (others.length === 0 && hidden === 0) primary.y = middle - primaryHeight / 2;
 
   const edges = s('svg', { class: 'edges', width, height, 'aria-hidden': 'true' },
     s('rect', { ...frame, rx: 8 }),
