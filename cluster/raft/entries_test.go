@@ -74,9 +74,9 @@ func TestUnsoundEntries(t *testing.T) {
 		t.Errorf("%+v, %v", o, err)
 	}
 	// What no state would take doesn't get into the log.
-	at := r.Applied()
+	at := r.raft.LastIndex()
 	for _, b := range [][]byte{nil, []byte("nonsense"), bytes.Repeat([]byte{1}, command.MaxBytes+1)} {
-		if o, err := r.Apply(context.Background(), b); err == nil && o.Err == nil && o.Refused == "" || r.Applied() != at {
+		if o, err := r.Apply(context.Background(), b); (err == nil && o.Err == nil && o.Refused == "") || r.raft.LastIndex() != at {
 			t.Errorf("%d bytes of nonsense: %+v, %v", len(b), o, err)
 		}
 	}

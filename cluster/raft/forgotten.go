@@ -24,13 +24,14 @@ var (
 func (r *Raft) Forgotten() <-chan struct{} { return r.forgotten }
 
 // screen passes incoming requests on to Raft, or answers them with a refusal, until ctx ends.
-func (r *Raft) screen(ctx context.Context, w *witness, passed chan<- raft.RPC) {
+func (r *Raft) screen(ctx context.Context, w *witness, heartbeats <-chan raft.RPC, passed chan<- raft.RPC) {
 	for {
 		var rpc raft.RPC
 		select {
 		case <-ctx.Done():
 			return
 		case rpc = <-r.transport.Consumer():
+		case rpc = <-heartbeats:
 		}
 		applied := max(r.opt.Applied, r.Applied())
 		term := r.Term() // read second, so that any leader of this term must have what is applied

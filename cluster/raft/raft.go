@@ -146,7 +146,9 @@ func (r *Raft) run(w *witness, screened chan<- raft.RPC, ended <-chan struct{}) 
 	r.forgotten = make(chan struct{})
 	r.reportForgotten = sync.OnceFunc(func() { close(r.forgotten) })
 	screening, stopScreening := context.WithCancel(context.Background())
-	r.running.Go(func() { r.screen(screening, w, screened) })
+	heartbeats := make(chan raft.RPC, 1)
+	r.transport.SetHeartbeatHandler(func(rpc raft.RPC) { r.receiveHeartbeat(screening, rpc, heartbeats) })
+	r.running.Go(func() { r.screen(screening, w, heartbeats, screened) })
 	if r.Alone() {
 		r.stand()
 	}
@@ -182,9 +184,7 @@ func (r *Raft) Alone() bool {
 func (r *Raft) stand() {
 	id, address := raft.ServerID(r.opt.ID), r.transport.LocalAddr()
 	var resp raft.TimeoutNowResponse
-	err := r.transport.TimeoutNow(id, address, &raft.TimeoutNowRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: r.transport.EncodePeer(id, address)},
-	}, &resp)
+	err := r.transport.TimeoutNow(id, address, &raft.TimeoutNowRequest{RPCHeader: r.header()}, &resp)
 	if err != nil {
 		r.opt.Logger.Debug("waiting for the election timeout", "error", err)
 	}
