@@ -57,6 +57,12 @@ func TestEqualRowsWithoutKey_Slow(t *testing.T) {
 			- undo X skip => 3 (1,50,0) (2,50,0) / (1,50,0) (1,50,7) (2,50,0) (2,50,7)
 			- delete from k where b = 7
 			- undo X skip => 1 (1,50,0) (2,50,0) / (1,50,0) (1,50,0) (2,50,0) (2,50,0)`,
+		"repaired and updated in one transaction": `
+			X delete from k
+			- insert into k values (1, 50, 0), (2, 50, 0); update k set b = 6 where id = 1; update k set b = 7 where id = 1; analyze @
+			- undo X skip => 2 (1,50,0) (2,50,0) / (1,50,7) (2,50,0)
+			- delete from k where id = 1
+			- undo X skip => 1 (1,50,0) (2,50,0)`,
 		"repaired twice, and the first repair deleted": `
 			X delete from k
 			- insert into k values (1, 50, 0), (1, 50, 0)
@@ -119,6 +125,16 @@ func TestEqualRowsInEachMode_Slow(t *testing.T) {
 		t.Errorf("got %d equal rows, want 1", got)
 	}
 	s.wantRows("(select id from k where id > 0) k", "(2) (3)")
+}
+
+// The version that the repair inserted has a TOASTed value, which its own transaction has deleted.
+func TestEqualRowWithReplacedToast_Slow(t *testing.T) {
+	const insert = "insert into k select 1, string_agg(md5(g::text), '') from generate_series(1, 500) g;"
+	s := stage{t, recording.New(t, "create table k (id int, body text);"+insert)}
+	accident := s.Commit("delete from k")
+	repair := s.Commit(insert + "update k set body = 'short'")
+	text, _ := s.rehearse(s.plan(undoOptions{SkipConflicts: true}, accident))
+	s.wantText(text, fmt.Sprintf("inserted an equal row, which has been changed since (transaction %d)", repair.XID))
 }
 
 // The subscription is never started. It feeds one partition of t.

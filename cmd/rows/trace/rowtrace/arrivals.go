@@ -34,7 +34,9 @@ type arrivalIndex struct {
 	wanted map[uint64]bool // the identities that list has; nil if it has all
 	taken  map[arrival]int // by the first of equal arrivals: how many of them traces have continued in
 	// resume has, by the first of the equal arrivals that a search may take, the order before which none is left for it.
-	resume  map[arrival]uint64
+	resume map[arrival]uint64
+	// changed has the arrivals that were inserted with their identity, but got another before they were committed.
+	changed map[arrival]bool
 	commits map[pg.LSN]mvcc.Commit // those that inserted the tuples, by their ends
 }
 
@@ -45,7 +47,9 @@ type arrivalIndex struct {
 //   - If x has them all, x is returned.
 //   - Otherwise it reads all identities. The new index remembers which arrivals were taken.
 func (x *arrivalIndex) cover(wanted map[uint64]bool, read func(*arrivalIndex) error) (*arrivalIndex, error) {
-	next := &arrivalIndex{wanted: wanted, taken: map[arrival]int{}, resume: map[arrival]uint64{}, commits: map[pg.LSN]mvcc.Commit{}}
+	next := &arrivalIndex{
+		wanted: wanted, taken: map[arrival]int{}, resume: map[arrival]uint64{}, changed: map[arrival]bool{}, commits: map[pg.LSN]mvcc.Commit{},
+	}
 	if x != nil {
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(wanted)), func(id uint64) bool { return !x.wants(id) }) {
 			return x, nil

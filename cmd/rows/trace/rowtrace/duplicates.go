@@ -5,6 +5,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
@@ -84,6 +85,32 @@ func (t *Tracer) beginAbsent(ctx context.Context, c *rowchange.Change) (*Trace, 
 		Events:                []rowlife.Event{deletion},
 		last:                  *restored,
 	}, nil
+}
+
+// addChanged indexes a row that its own transaction has updated, under the identity with which it was inserted.
+func (x *arrivalIndex) addChanged(ctx context.Context, commit mvcc.Commit, inserted, committed version, key []int) error {
+	identity, err := inserted.identity(ctx, key)
+	if err != nil || !x.wants(identity) {
+		return err
+	}
+	later, err := committed.identity(ctx, key)
+	if err != nil || later == identity {
+		return err
+	}
+	a := arrival{identity, uint64(commit.End), committed.TID}
+	x.list = append(x.list, a)
+	x.changed[a] = true
+	x.commits[commit.End] = commit
+	return nil
+}
+
+// acceptChanged continues the trace in a row of addChanged. The equal hash of its first values is all the evidence, but a
+// collision only adds a conflict.
+func (s *search) acceptChanged(ctx context.Context, commit mvcc.Commit) error {
+	if err := s.resume(ctx, commit); err != nil {
+		return err
+	}
+	return s.record(ctx, commit, rowlife.Event{Kind: rowlife.Insert}, absentVersion, s.found)
 }
 
 // lastInserter returns the transaction of the trace's last insertion, or 0.

@@ -118,7 +118,13 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 		if err != nil || final.Tuple == nil {
 			return err
 		}
-		return add(v.Born, final)
+		if err := add(v.Born, final); err != nil {
+			return err
+		}
+		if e.tracer.searchesDuplicates && final.TID != v.TID {
+			return x.addChanged(ctx, v.Born, e.version(v.Tuple, v.Born.End), final, key)
+		}
+		return nil
 	})
 }
 

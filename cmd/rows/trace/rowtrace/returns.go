@@ -167,8 +167,14 @@ func (e *epoch) tryCandidates(ctx context.Context, searches []*search, index *ar
 			if !e.tracer.isUndo(commit) {
 				contents[s.candidates[0]] = combine(hashes, compared)
 			}
+			changed := index.changed[s.candidates[0]]
 			s.candidates = s.candidates[1:]
-			if err := s.try(ctx, commit, hashes); err != nil {
+			if changed {
+				err = s.acceptChanged(ctx, commit)
+			} else {
+				err = s.try(ctx, commit, hashes)
+			}
+			if err != nil {
 				return err
 			}
 		}
