@@ -133,12 +133,23 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	b.picture("cluster-without-node")
 	after("restart node1", `!document.querySelector('.card.bad, .shard-map .unreachable') && document.querySelector('h1').textContent === 'History is intact'`)
 	after("move", `document.querySelector('.card.primary.good')?.textContent.includes('primary2')`)
+	b.shows(".events", "node1 stopped responding", "node1 returned", "a new primary")
+	b.picture("cluster-after-move")
+
+	// Without two nodes, the page promises no restore, and says what hangs.
+	cluster.run("kill", "node2")
+	cluster.run("kill", "node3")
+	b.shows(".verdict", "2 nodes do not respond", "commits on the primary are waiting", "no responding node has", "no quorum", "History extends from")
+	b.shows(".card.primary.bad", "commits wait")
+	b.shows(".card.store.bad", "stalled")
+	b.picture("cluster-without-quorum")
+	cluster.run("restart", "node2")
+	cluster.run("restart", "node3")
+	b.shows(".verdict", "Restorable to any point")
 
 	// A page that is opened later has the charts from before.
 	b.do(chromedp.Reload())
-	b.shows(".events", "node1 stopped responding", "node1 returned", "a new primary")
-	b.until(`document.querySelectorAll('.trends .curve').length >= 5`)
-	b.picture("cluster-after-move")
+	b.until(`document.querySelectorAll('.trends .curve').length >= 5 && document.querySelectorAll('.trends > :first-child .event').length >= 7`)
 
 	// Another application on this host gets nothing that opens the console.
 	headers := make(chan http.Header, 10)

@@ -54,7 +54,8 @@ function writers(found, branch) {
     found.omitted > 0 && h('p', { class: 'quiet' }, `Not listed: ${count(found.omitted, 'transaction')}. A shorter span shows them.`));
 }
 
-// recentAccidents returns the Overview's element "section", and refresh, which fills it. onCount gets the number of candidates.
+// recentAccidents returns the Overview's element "section", and refresh, which fills it. onCount gets the number of candidates,
+// and the time of the search.
 export function recentAccidents(signal, onCount) {
   const state = h('div', { 'aria-live': 'polite' }, h('p', { class: 'quiet' }, 'Searching…'));
   const list = h('div');
@@ -82,7 +83,7 @@ export function recentAccidents(signal, onCount) {
       h('p', { class: 'quiet' }, searched(found, '')), shortfall(found));
     put(list, [found.incidents, found.omitted_incidents], () => candidates(found, ''));
     put(routine, [found.routine], routineOf(found));
-    onCount(candidateCount(found));
+    onCount(candidateCount(found), Date.now() / 1000);
   };
   return { section, refresh };
 }

@@ -6,8 +6,8 @@ import { sign } from './sign.js';
 const firstPause = 4000;
 const longestPause = 120000;
 
-// checks returns the section and its controls. onResult is called when there are new findings.
-export function checks(signal, onResult) {
+// checks returns the section and its controls. onResult is called when there are new findings. fields are those of the view.
+export function checks(signal, onResult, fields = {}) {
   let situation;
   let result; // { found, situation }
   let pause = longestPause;
@@ -19,7 +19,7 @@ export function checks(signal, onResult) {
     const began = situation;
     button.disabled = true;
     try {
-      result = { found: await act('doctor', {}, signal), situation: began };
+      result = { found: await act('doctor', fields, signal), situation: began };
       showFindings(list, result.found);
     } catch (e) {
       if (signal.aborted) return;
@@ -51,6 +51,11 @@ export function checks(signal, onResult) {
     },
     refresh: () => !button.disabled && !button.hidden && performance.now() >= due && examine(),
     findings: () => current()?.faults ?? [],
+    // concerned names the checks that have a fault, a warning, or an effect of a fault.
+    concerned() {
+      const { faults = [], warnings = [] } = current() ?? {};
+      return [...faults, ...faults.flatMap((f) => f.effects ?? []), ...warnings].map((f) => f.check);
+    },
     // summary counts the findings, or says why they are not known.
     summary() {
       const found = current();
@@ -64,7 +69,7 @@ export function checks(signal, onResult) {
 function showFindings(el, found) {
   const passed = found.checks.filter((c) => !c.faults.length);
   const item = (state, prefix) => (f) => h('li', {},
-    h('h3', {}, sign(state), prefix, sentence(f.fault).replace(/\.$/, ''), f.node && h('span', { class: 'quiet' }, ` · ${f.node}`)),
+    h('h3', {}, sign(state), prefix, sentence(f.fault).replace(/\.$/, ''), [f.source, f.node].filter(Boolean).map((name) => h('span', { class: 'quiet' }, ` · ${name}`))),
     h('p', {}, sentence(f.cause)),
     f.effects && h('ul', { class: 'effects' }, f.effects.map((e) => h('li', {}, sentence(e.effect)))),
     remedy(f.cure));

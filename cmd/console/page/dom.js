@@ -51,8 +51,15 @@ export function size(bytes) {
   return `${Math.round(n)} ${units[i]}`;
 }
 
-// sentence capitalizes a text, unless it starts with a command or an identifier, and ends it with a period.
-export const sentence = (text) => (/^(everpage |\w+_)/.test(text) ? text : text[0].toUpperCase() + text.slice(1)).replace(/\s*\n\s*/g, ' ') + (/[.!?]$/.test(text) ? '' : '.');
+// sentence capitalizes a text, unless it starts with a command or an identifier, joins its lines, and ends it with a period.
+export function sentence(text) {
+  const capitalized = /^(everpage |\w+_)/.test(text) ? text : text[0].toUpperCase() + text.slice(1);
+  const joined = capitalized.replace(/([\w)"])\s*\n\s*(\S)/g, (_, last, next) => `${last}${/[A-Z]/.test(next) ? '.' : ';'} ${next}`).replace(/\s*\n\s*/g, ' ');
+  return /[.!?:]$/.test(text) ? joined : `${joined}.`;
+}
+
+// clock prints the time of day of a time in seconds.
+export const clock = (t) => stamp(t).slice(11, 19);
 
 export const count = (n, one, many = `${one}s`) => `${Number(n).toLocaleString('en')} ${Number(n) === 1 ? one : many}`;
 

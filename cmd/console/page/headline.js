@@ -1,6 +1,6 @@
 // The headline of the Overview: the worst finding. The status shows some faults within seconds, and doctor the others.
 import { command, count, h, moment, put, seconds, sentence, size, span } from './dom.js';
-import { byName, isFollowed, isUp } from './nodes.js';
+import { byName, commitsWait, failingDuties, hasQuorum, isFollowed, isUp } from './nodes.js';
 import { sign } from './sign.js';
 
 const namesShown = 3;
@@ -19,10 +19,12 @@ export function headline() {
   return {
     section: h('section', { class: 'verdict' }, h('div', { class: 'title' }, title, alarms), explanation, reach),
     showNoResponse: () => say({ state: 'bad', text: 'No response', detail: 'The figures below may be out of date.' }),
-    // show takes the current lineage, the faults of doctor, and the texts of buttons that lead to a part of the page.
-    show(status, history, faults, links) {
-      say(worst(status, history, faults));
-      showReach(reach, status.recoverable, history);
+    showNoStatus: () => say({ state: 'bad', text: 'The status is not available' }),
+    // show takes the status, the current lineage, the faults of doctor and the number of shards that no responding node has.
+    // links are the texts of buttons that lead to a part of the page.
+    show(facts, links) {
+      say(worst(facts));
+      showReach(reach, facts);
       const shown = links.filter((l) => l.text);
       put(alarms, shown.map((l) => l.text),
         () => shown.map((l) => h('button', { type: 'button', onclick: () => l.target.scrollIntoView() }, l.text, ' ↓')));
@@ -35,8 +37,8 @@ export function headline() {
 //   - A fault that doctor has not seen is newer than its result.
 //   - Otherwise doctor decides. If the status shows that fault too, its wording is kept, so that the headline stays.
 //   - The failures of duties count only while doctor has no result, since it knows which of them are mere effects.
-function worstFault(status, history, faults) {
-  const shown = [...ofHistory(history), ...ofPrimary(status), ...ofNodes(status)];
+function worstFault({ status, history, faults, unreachableShards }) {
+  const shown = [...ofHistory(history), ...ofPrimary(status), ...ofNodes(status, unreachableShards)];
   const seen = faults.flatMap((f) => [f, ...(f.effects ?? [])]).map((f) => f.check);
   const unseen = shown.find((f) => !seen.includes(f.check));
   if (unseen) return unseen;
@@ -47,23 +49,30 @@ function worstFault(status, history, faults) {
 
 const titleOf = (text) => sentence(text).replace(/\.$/, '');
 
-function worst(status, history, faults) {
-  const { follow } = status;
-  const known = history === 'denied' ? undefined : history;
-  if (history === null && follow.state === 'detached') {
-    return { state: 'bad', text: 'There is no history yet', detail: 'No primary is attached. To attach one, run:', line: 'everpage attach CONNINFO' };
-  }
-  const fault = worstFault(status, known, faults);
+function worst(facts) {
+  const { status, history } = facts;
+  const { follow, recoverable } = status;
+  if (history === null && follow.state === 'detached') return withoutHistory(status);
+  const fault = worstFault({ ...facts, history: history === 'denied' ? null : history });
   if (fault) return { state: 'bad', ...fault };
 
-  if (history === null || (follow.consistent_lsn === '0/0' && ['importing', 'catching up'].includes(follow.state))) {
+  if (!recoverable.newest_lsn && !recoverable.error) {
     const done = follow.import_bytes_total ? `${size(follow.import_bytes_done)} of ${size(follow.import_bytes_total)} received` : follow.message;
     return { state: 'wait', text: 'The initial import is in progress', detail: done };
   }
   if (isImported(follow)) return { state: 'wait', text: 'This history was imported', detail: 'New changes are not being recorded.' };
-  if (!known) return { state: 'wait', text: 'Node and replication status', detail: 'Viewing the history requires a certificate with the reader role.' };
-  if (known.unproven.length) return { state: 'wait', text: 'History has no gaps, but part of it cannot be restored', detail: known.unproven.join('; ') };
+  if (history === 'denied') return { state: 'wait', text: 'Node and replication status', detail: 'Viewing the history requires a certificate with the reader role.' };
+  if (history === null) return { state: 'wait', text: 'The node that was asked has not opened the history yet' };
+  if (history.unproven.length) return { state: 'wait', text: 'History has no gaps, but part of it cannot be restored', detail: history.unproven.join('; ') };
   return { state: 'good', text: 'History is intact' };
+}
+
+// withoutHistory suggests an attach, unless a node has failed to attach the primary of its settings.
+function withoutHistory(status) {
+  const finding = { state: 'bad', text: 'There is no history yet' };
+  const pending = failingDuties(status).find((d) => d.name === 'attach')?.failure;
+  if (pending) return { ...finding, detail: `${pending.effect}: ${pending.cause}` };
+  return { ...finding, detail: 'No primary is attached. To attach one, run:', line: 'everpage attach CONNINFO' };
 }
 
 const isImported = (follow) => follow.kind === 'replay' && follow.state === 'detached';
@@ -81,18 +90,19 @@ function ofHistory(history) {
 }
 
 // ofNodes has one finding for all nodes that do not respond, with what follows from that.
-function ofNodes({ nodes }) {
+function ofNodes(status, unreachableShards) {
+  const { nodes } = status;
   const down = byName(nodes).filter((n) => !isUp(n));
   if (down.length === 0) return [];
   const replicas = down.reduce((sum, n) => sum + (n.full_shards ?? 0), 0);
-  const hasQuorum = nodes.filter((n) => n.voter && isUp(n)).length * 2 > nodes.filter((n) => n.voter).length;
   return [{
     check: 'nodes',
     text: down.length === 1 ? `Node ${down[0].name} does not respond` : `${count(down.length, 'node')} do not respond: ${some(down.map((n) => n.name))}`,
     detail: [
-      `${nodes.length - down.length} of ${count(nodes.length, 'node')} up`,
-      replicas > 0 && `${count(replicas, 'shard replica')} unreachable`,
-      !hasQuorum && 'the cluster has no quorum, so no shard can move',
+      commitsWait(status) && 'commits on the primary are waiting',
+      unreachableShards > 0 && `no responding node has ${count(unreachableShards, 'shard')}`,
+      !hasQuorum(status) && 'the cluster has no quorum',
+      `${count(replicas, 'shard replica')} unreachable`,
     ].filter(Boolean).join('; '),
   }];
 }
@@ -104,11 +114,13 @@ function ofPrimary(status) {
   return [{ check: 'primary', text: 'WAL is not streaming from the primary', detail }];
 }
 
-const ofDuties = ({ nodes }) => nodes.flatMap((n) => n.health?.duties ?? []).map((d) => d.failure).filter((f) => f?.fault)
+const ofDuties = (status) => failingDuties(status).map((d) => d.failure).filter((f) => f.fault)
   .map((f) => ({ text: titleOf(f.effect), detail: f.cause }));
 
-function showReach(el, { oldest_time: from, newest_time: to, pages_lost: lost }, history) {
-  const whole = history?.holes?.length === 0 && history.damaged.length === 0 && history.unproven.length === 0 && !lost;
+function showReach(el, { status, history, unreachableShards }) {
+  const { oldest_time: from, newest_time: to, pages_lost: lost } = status.recoverable;
+  const intact = history?.holes?.length === 0 && history.damaged.length === 0 && history.unproven.length === 0 && !lost;
+  const whole = intact && unreachableShards === 0 && hasQuorum(status);
   const what = whole ? 'Restorable to any point from ' : 'History extends from ';
   put(el, [from, to, what], () => from && to && [what, moment(from), ' to ', moment(to), h('span', { class: 'quiet' }, ` · ${span(seconds(to) - seconds(from))}`)]);
 }

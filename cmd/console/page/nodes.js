@@ -17,7 +17,8 @@ export function stateOf(node) {
 
 // healthOf returns the state for a node's sign.
 export function healthOf(node) {
-  if (!isUp(node) || node.follow_state === 'stopped' || node.health?.duties?.some((d) => d.failure?.fault)) return 'bad';
+  const ofNode = (d) => d.failure?.fault && d.failure.check !== 'primary';
+  if (!isUp(node) || node.follow_state === 'stopped' || node.health?.duties?.some(ofNode)) return 'bad';
   return stateOf(node) === 'streaming' ? 'good' : 'wait';
 }
 
@@ -36,3 +37,10 @@ export const streamsFromPrimary = (node, { feeders = {} }) => isUp(node) && !Obj
 
 // isFollowed reports whether any node does. The status has the details of only the node that was asked.
 export const isFollowed = (status) => status.nodes.some((node) => streamsFromPrimary(node, status));
+
+export const hasQuorum = ({ nodes }) => nodes.filter((n) => n.voter && isUp(n)).length * 2 > nodes.filter((n) => n.voter).length;
+
+// failingDuties returns the duties of all nodes whose last attempt has failed.
+export const failingDuties = ({ nodes }) => nodes.flatMap((n) => n.health?.duties ?? []).filter((d) => d.failure);
+
+export const commitsWait = (status) => failingDuties(status).some((d) => d.name === 'commits');

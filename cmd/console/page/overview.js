@@ -1,9 +1,9 @@
 // Overview: a live picture of the servers, the nodes and the shards. The findings and the details follow below it.
-import { ask, count, h, put, size, table } from './dom.js';
+import { ask, clock, count, h, put, size, table } from './dom.js';
 import { recentAccidents } from './accidents.js';
 import { checks } from './checks.js';
 import { headline } from './headline.js';
-import { behind, healthOf, isUp, roleOf, stateOf } from './nodes.js';
+import { behind, failingDuties, healthOf, isUp, roleOf, stateOf } from './nodes.js';
 import { shardMap } from './shards.js';
 import { sign } from './sign.js';
 import { topology } from './topology.js';
@@ -13,10 +13,11 @@ const statusPeriod = 3000;
 const detailPeriod = 15000; // of the history and the shard map, which are also read when the situation changes
 
 // situation describes what the other answers depend on. When it changes, they are out of date.
-const situation = ({ nodes, follow, leases }) => JSON.stringify([
-  follow.timeline, Boolean(follow.take_over),
-  nodes.map((n) => [n.name, n.condition, stateOf(n), n.health?.duties?.filter((d) => d.failure?.fault).length]),
-  leases?.filter((l) => l.mount?.problem).length,
+const situation = (status) => JSON.stringify([
+  status.follow.timeline, Boolean(status.follow.take_over),
+  status.nodes.map((n) => [n.name, stateOf(n)]),
+  failingDuties(status).some((d) => d.failure.fault),
+  status.leases?.some((l) => l.mount?.problem),
 ]);
 
 const importState = ({ follow, recoverable }) => JSON.stringify([follow.consistent_lsn, Boolean(recoverable.newest_time)]);
@@ -36,23 +37,27 @@ function whenOutdated(period, job) {
 export default function overview(root, { every, onNews, signal }) {
   let status; // undefined while no node responds
   let history; // the current lineage; null if there is none, 'denied' if the role may not know
-  let accidentCount = 0;
+  let accidentSummary;
 
   const verdict = headline();
   const picture = topology(signal);
   const shards = shardMap(signal);
   const charts = trends();
   const nodes = table('Nodes', ['Node', 'Role', 'State', 'Reads', 'Shards', 'Disk free', 'Page store', 'Release'], []);
-  const showHeadline = () => status && history !== undefined && verdict.show(status, history, doctor.findings(), [
-    { text: doctor.summary(), target: doctor.section },
-    { text: accidentCount > 0 && count(accidentCount, 'possible accident'), target: recent },
-  ]);
-  const doctor = checks(signal, showHeadline);
-  const accidents = recentAccidents(signal, (open) => {
-    accidentCount = open;
-    showHeadline();
+  const showFindings = () => {
+    if (!status) return;
+    picture.show(status, doctor.concerned());
+    if (history === undefined) return;
+    const facts = { status, history, faults: doctor.findings(), unreachableShards: shards.unreachable(status) };
+    verdict.show(facts, [{ text: doctor.summary(), target: doctor.section }, { text: accidentSummary, target: recent }]);
+  };
+  const doctor = checks(signal, showFindings);
+  const accidents = recentAccidents(signal, (open, searched) => {
+    accidentSummary = `${count(open, 'possible accident')} as of ${clock(searched)}`;
+    showFindings();
   });
   const recent = h('div', { hidden: true }, accidents.section); // until there is a history
+  root.classList.add('empty'); // until the first status
   root.append(verdict.section, picture.section, shards.section, charts.section, doctor.section, recent,
     h('section', { class: 'nodes' }, h('h2', {}, 'Nodes'), nodes));
 
@@ -68,7 +73,7 @@ export default function overview(root, { every, onNews, signal }) {
       accidents.refresh();
       onNews(accidents.refresh);
     }
-    showHeadline();
+    showFindings();
   });
   const readShards = whenOutdated(detailPeriod, async () => shards.setMap((await ask('shards')).shards ?? []));
 
@@ -80,14 +85,14 @@ export default function overview(root, { every, onNews, signal }) {
     } catch (e) { // old figures must not look current
       status = undefined;
       root.classList.add('old');
-      verdict.showNoResponse();
+      if (root.classList.contains('empty')) verdict.showNoStatus();
+      else verdict.showNoResponse();
       throw e;
     }
     ({ status } = live);
-    root.classList.remove('old');
+    root.classList.remove('old', 'empty');
     doctor.setSituation(situation(status));
-    showHeadline();
-    picture.show(status);
+    showFindings();
     shards.setStatus(status);
     charts.add(live.samples);
     showNodes(nodes.querySelector('tbody'), status);

@@ -1,13 +1,16 @@
 // Sources: all of them at a glance, each with a link to its overview.
 import { ask, command, count, h, moment, put, seconds, sentence, size, sourceLink, span, table } from './dom.js';
+import { checks } from './checks.js';
 import { sign } from './sign.js';
 
 export const live = (x) => x.phase !== 'removed' && x.phase !== 'purging';
 
-export default function sources(root, { every }) {
+export default function sources(root, { every, signal }) {
   const verdict = h('div', { 'aria-live': 'polite' }, h('p', { class: 'quiet' }, 'Loading…'));
   const list = h('div');
-  root.append(h('section', { class: 'verdict' }, verdict), h('section', {}, list));
+  const doctor = checks(signal, () => {}, { source: '' }); // the next list shows its faults
+  root.append(h('section', { class: 'verdict' }, verdict), h('section', {}, list), doctor.section);
+  every(500, () => list.firstChild && doctor.refresh());
   every(2000, async () => {
     let found;
     try {
@@ -18,6 +21,8 @@ export default function sources(root, { every }) {
       throw e;
     }
     root.classList.remove('old');
+    doctor.setSituation(JSON.stringify(found.map((x) => [x.name, x.state, x.hosts.map((n) => n.condition)])));
+    found = found.map((x) => ({ ...x, faults: live(x) ? doctor.findings().filter((f) => concerns(f, x)).map((f) => f.fault) : [] }));
     const all = found.filter(live);
     const bad = all.filter((x) => judge(x) === 'bad').length;
     const streaming = all.filter((x) => x.state === 'streaming').length;
@@ -33,9 +38,12 @@ export default function sources(root, { every }) {
   });
 }
 
+// A fault without a source is about the whole cluster.
+const concerns = (fault, x) => !fault.source || fault.source === x.name || fault.effects?.some((e) => e.source === x.name);
+
 function judge(x) {
   if (!live(x)) return 'wait';
-  if (x.proof?.failed || x.missing_replicas > 0 || x.hosts.some((n) => ['stopped', 'silent'].includes(n.condition) || n.state === 'stopped')) return 'bad';
+  if (x.faults.length > 0 || x.proof?.failed || x.missing_replicas > 0 || x.hosts.some((n) => ['stopped', 'silent'].includes(n.condition) || n.state === 'stopped')) return 'bad';
   if (x.state === 'streaming') return 'good';
   return ['importing', 'catching up', 'connecting'].includes(x.state) ? 'wait' : 'bad';
 }
@@ -55,7 +63,7 @@ function notes(x) {
   if (x.phase === 'removed') return [`its data is deleted in ${count(x.removed_hours, 'hour')}`];
   const ofHost = (n) => ({ stopped: `stopped on ${n.node}: ${n.message}`, starting: `starting on ${n.node}`, silent: `no response from ${n.node}` })[n.condition]
     ?? (n.state === 'stopped' && n.message !== x.message && `node ${n.node} receives no WAL: ${n.message}`);
-  return [x.message, ...x.hosts.map(ofHost), x.missing_replicas > 0 && `${count(x.missing_replicas, 'shard replica')} missing`].filter(Boolean);
+  return [x.message, ...x.hosts.map(ofHost), x.missing_replicas > 0 && `${count(x.missing_replicas, 'shard replica')} missing`, x.faults[0]].filter(Boolean);
 }
 
 const row = ([x, figures, remarks]) => h('tr', {},

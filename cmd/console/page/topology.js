@@ -1,7 +1,7 @@
 // The picture of the Overview: the servers on the left, the nodes as the tree along which WAL flows, and the object store.
 // The cards are elements at computed positions, and one SVG behind them has the arrows.
 import { count, h, put, s, size } from './dom.js';
-import { behind, byName, healthOf, isFollowed, isUp, roleOf, stateOf, streamsFromPrimary } from './nodes.js';
+import { behind, byName, commitsWait, failingDuties, hasQuorum, healthOf, isFollowed, isUp, roleOf, stateOf, streamsFromPrimary } from './nodes.js';
 import { sign } from './sign.js';
 
 // The dimensions, in pixels.
@@ -25,17 +25,19 @@ const nameLength = 30; // of a mount, in characters
 export function topology(signal) {
   const scroller = h('div', { class: 'topology', tabindex: 0, role: 'region', 'aria-label': 'Servers, nodes and object store' });
   let status;
+  let findings = []; // the checks of doctor that have found something
   const draw = () => {
     if (!status) return;
     const width = Math.max(leastWidth, scroller.clientWidth);
-    const model = { servers: serversOf(status), tree: treeOf(status), store: storeOf(status), name: status.cluster };
+    const model = { servers: serversOf(status), tree: treeOf(status), store: storeOf(status, findings), name: status.cluster };
     put(scroller, [width, model], () => picture(model, width));
   };
   addEventListener('resize', draw, { signal });
   return {
     section: h('section', { class: 'glance' }, scroller),
-    show(now) {
+    show(now, checks) {
       status = now;
+      findings = checks;
       draw();
     },
   };
@@ -60,7 +62,7 @@ function serversOf(status) {
     return m.role === 'standby' ? 'good' : 'wait';
   };
   return {
-    primary: primaryCard(follow, followed, isFollowed(status), !follow.standby && primaries.length === 0),
+    primary: primaryCard(status, followed, !follow.standby && primaries.length === 0),
     others: others.map((m) => ({ state: state(m), title: title(m), tag: localText(m), lines: [ending(m.holder)], share: m.local_share, mounted: true })),
     copies: mounts.length - others.length - (followed ? 1 : 0),
   };
@@ -81,12 +83,15 @@ function age(seconds) {
 const localText = (mount) => mount.local_share !== undefined && `${Math.floor(100 * mount.local_share)} % local`;
 
 // primaryCard describes the followed server. isWhole says that it is known to be on a plain directory.
-function primaryCard(follow, mount, streams, isWhole) {
+function primaryCard(status, mount, isWhole) {
+  const { follow } = status;
+  const streams = isFollowed(status);
+  const trouble = (!streams && 'not streaming') || (commitsWait(status) && 'commits wait') || ((mount?.problem || mount?.mismatch) && 'failing');
   if (follow.state === 'detached' && !streams) return { state: 'none', title: 'No primary', lines: ['None is attached'] };
   const card = {
-    state: streams && !mount?.problem && !mount?.mismatch ? 'good' : 'bad',
+    state: trouble ? 'bad' : 'good',
     title: follow.standby ? 'Standby' : 'Primary',
-    tag: !streams && 'not streaming',
+    tag: trouble,
     lines: [follow.primary, follow.major && `PostgreSQL ${follow.major}${follow.timeline ? `, timeline ${follow.timeline}` : ''}`, mount && ending(mount.holder)],
   };
   if (mount) {
@@ -121,7 +126,7 @@ function treeOf(status) {
 
 function nodeCard(node, status) {
   const shards = count(node.full_shards ?? 0, 'shard');
-  const card = { state: healthOf(node), title: node.name, tag: roleOf(node) };
+  const card = { state: healthOf(node), responds: isUp(node), title: node.name, tag: roleOf(node) };
   if (!isUp(node)) return { ...card, lines: [`${stateOf(node)} · ${shards}`] };
   const streams = stateOf(node) === 'streaming';
   return {
@@ -131,19 +136,27 @@ function nodeCard(node, status) {
   };
 }
 
-function storeOf({ nodes, object_store: store }) {
-  const health = nodes.map((n) => n.health?.store).filter(Boolean);
+function storeOf(status, findings) {
+  const store = status.object_store;
+  const health = status.nodes.map((n) => n.health?.store).filter(Boolean);
   if (!store && health.length === 0) return { state: 'none', title: 'Object store', lines: ['Not configured'] };
-  const stalled = health.some((x) => x.stalls?.some((stall) => stall.overdue));
+  const isOfBackup = (check) => check === 'object store' || check === 'lag';
+  const stalled = !hasQuorum(status) || health.some((x) => x.stalls?.some((stall) => stall.overdue))
+    || failingDuties(status).some((d) => d.failure.fault && isOfBackup(d.failure.check));
+  const doubtful = findings.some(isOfBackup);
   const lag = (seconds) => {
     if (seconds === undefined) return 'not known';
     return seconds >= 1 ? `${age(seconds)} behind` : 'up to date';
   };
   return {
-    state: stalled ? 'bad' : 'good',
+    state: (stalled && 'bad') || (doubtful && 'wait') || 'good',
     title: 'Object store',
     tag: stalled && 'stalled',
-    lines: [`WAL: ${lag(store?.archive_lag_seconds)}`, `Pages: ${lag(store?.backup_lag_seconds)}`, store?.page_bytes > 0 && `${size(store.page_bytes)} of pages`],
+    lines: [
+      `WAL: ${lag(hasQuorum(status) ? store?.archive_lag_seconds : undefined)}`,
+      `Pages: ${lag(store?.backup_lag_seconds)}`,
+      doubtful ? 'See the findings below' : store?.page_bytes > 0 && `${size(store.page_bytes)} of pages`,
+    ],
   };
 }
 
@@ -217,6 +230,7 @@ const pageArrow = (frame, server, y) => [
 function nodeElement(n, box) {
   const roomy = box.height >= roomyRow - 8;
   const el = card({ ...n, lines: roomy ? [...n.lines, n.extra] : n.lines }, box, box.height < 40 ? 'node compact' : 'node');
+  el.classList.toggle('responds', n.responds);
   if (n.feeder || n.direct) el.setAttribute('aria-description', `Takes WAL from ${n.feeder ?? 'the primary'}`);
   return el;
 }

@@ -1,5 +1,5 @@
 // The charts of the Overview. The console keeps their samples, so a page that is opened later has them too.
-import { h, put, s, size, stamp } from './dom.js';
+import { clock, h, put, s, size } from './dom.js';
 
 // These times are in milliseconds.
 const kept = 3600000;
@@ -23,7 +23,7 @@ const charts = [
   { title: 'GetPage latency, p99 ― and mean ┄', field: 'p99_seconds', second: 'mean_seconds', least: 1e-4, format: duration },
 ];
 
-const clock = (time) => stamp(time / 1000).slice(11, 19);
+const timeOfDay = (milliseconds) => clock(milliseconds / 1000);
 
 export function trends() {
   let samples = [];
@@ -47,7 +47,7 @@ export function trends() {
     const changes = eventsOf(samples);
     const chosen = pointed === undefined ? undefined : samples.find((x) => x.time >= from + pointed * (to - from));
     charts.forEach((chart, i) => put(plots[i], [to, chosen?.time], () => plot(chart, samples, { from, to, changes, chosen })));
-    const lines = changes.slice(-eventsShown).map((e) => `${clock(e.time)} ${e.text}`);
+    const lines = changes.slice(-eventsShown).map((e) => `${timeOfDay(e.time)} ${e.text}`);
     put(events, lines, lines.length > 0 && `Dotted lines: ${lines.join(' · ')}`);
   }
 
@@ -101,7 +101,7 @@ function plot({ title, field, second, least, format }, samples, { from, to, chan
   const value = (name) => (shown?.[name] === undefined ? '–' : format(shown[name]));
   return [
     h('h2', {}, title),
-    h('p', {}, h('strong', {}, value(field)), h('span', { class: 'quiet' }, shown?.[second] !== undefined && ` and ${value(second)}`, chosen && ` at ${clock(chosen.time)}`)),
+    h('p', {}, h('strong', {}, value(field)), h('span', { class: 'quiet' }, shown?.[second] !== undefined && ` and ${value(second)}`, chosen && ` at ${timeOfDay(chosen.time)}`)),
     s('svg', { viewBox: `0 0 ${view.width} ${view.height}`, preserveAspectRatio: 'none', 'aria-hidden': 'true' },
       runsOf(samples, field).map((run) => [
         s('polygon', { class: 'area', points: `${x(run[0].time)},${view.height} ${points(run, field)} ${x(run.at(-1).time)},${view.height}` }),
@@ -110,6 +110,6 @@ function plot({ title, field, second, least, format }, samples, { from, to, chan
       second && runsOf(samples, second).map((run) => s('polyline', { class: 'curve second', points: points(run, second) })),
       changes.map((e) => vertical(e.time, 'event')),
       chosen && vertical(chosen.time, 'pointer')),
-    h('div', { class: 'axis' }, h('span', {}, clock(from)), peak > 0 && h('span', {}, `peak ${format(peak)}`), h('span', {}, clock(to))),
+    h('div', { class: 'axis' }, h('span', {}, timeOfDay(from)), peak > 0 && h('span', {}, `peak ${format(peak)}`), h('span', {}, timeOfDay(to))),
   ];
 }
