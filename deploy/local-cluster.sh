@@ -217,6 +217,7 @@ take_over() {
 
 move() {
 	has_limit || fail "only a primary with a limit can move; stop the cluster, and run: $0 start --disk 256MB"
+	(($(running_nodes) >= 2)) || fail "a move needs at least two running nodes; start another with: $0 restart NODE"
 	find_postgres
 	terminate pgbench TERM
 	take_over
@@ -269,8 +270,19 @@ replicated() {
 		END { exit !(full == want && storing == 3 && joining == 0 && streaming == 3) }'
 }
 
-# synchronous reports whether all nodes confirm commits.
-synchronous() { [ "$(sql "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")" = 3 ]; }
+# running_nodes prints how many nodes are running.
+running_nodes() {
+	local name count=0
+	for name in "${nodes[@]}"; do
+		if alive "$name"; then
+			count=$((count + 1))
+		fi
+	done
+	echo "$count"
+}
+
+# synchronous reports whether all running nodes confirm commits.
+synchronous() { [ "$(sql "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")" = "$(running_nodes)" ]; }
 
 make_synchronous() {
 	sql "ALTER SYSTEM SET synchronous_standby_names = 'ANY 2 (node1, node2, node3)'"
