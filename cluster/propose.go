@@ -97,6 +97,15 @@ func (c *Cluster) ReadIndex(ctx context.Context) (index uint64, err error) {
 // fullDiskWait is how long a node with a full disk waits for a leader that can write the entry.
 const fullDiskWait = 3 * time.Second
 
+// answerTime is how long before its deadline a proposal stops waiting for a leader, at most.
+const answerTime = 500 * time.Millisecond
+
+// isAlmostOver reports whether a call that began at a time must end now for its error to reach a client in time.
+func isAlmostOver(ctx context.Context, began time.Time) bool {
+	deadline, ok := ctx.Deadline()
+	return ok && time.Until(deadline) < min(answerTime, deadline.Sub(began)/10)
+}
+
 func (c *Cluster) propose(ctx context.Context, entry []byte) (Outcome, error) {
 	for began := time.Now(); ; {
 		o, err := c.try(ctx, entry, false)
@@ -109,6 +118,9 @@ func (c *Cluster) propose(ctx context.Context, entry []byte) (Outcome, error) {
 		// Waiting longer would end in a time-out that hides the cause.
 		if full := c.raft.DiskError(); full != nil && time.Since(began) > fullDiskWait {
 			return o, full
+		}
+		if errors.Is(err, ErrNoLeader) && isAlmostOver(ctx, began) {
+			return o, fmt.Errorf("%w; a majority of the voters must be up", err)
 		}
 		select {
 		case <-ctx.Done():

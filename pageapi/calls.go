@@ -273,8 +273,11 @@ func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, er
 			return l, nil
 		}
 		errs = append(errs, err)
-		if !classify(err).retryable() || ctx.Err() != nil {
+		if !classify(err).retryable() {
 			return l, err
+		}
+		if ctx.Err() != nil { // the nodes before this one may have used up the time
+			break
 		}
 		c.blameCall(n, err)
 	}

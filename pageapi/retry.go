@@ -17,7 +17,9 @@ import (
 func (c *Client) retryCall(ctx context.Context, at Position, outage time.Duration, read func(at Position) error) error {
 	policy := callPolicy{outage: outage}
 	began := time.Since(c.created)
+	var previous failedAttempt
 	for {
+		started := time.Now()
 		resolved, err := c.settle(ctx, at)
 		if err == nil {
 			err = read(resolved)
@@ -25,10 +27,15 @@ func (c *Client) retryCall(ctx context.Context, at Position, outage time.Duratio
 		if err == nil {
 			return nil
 		}
+		latest := failedAttempt{err, time.Since(started)}
+		if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) && previous.explains(latest) {
+			return previous.err
+		}
 		switch d := policy.decide(classify(err), c.situation(ctx, began, nil)); d.action {
 		case resolveMain:
 			c.main.asked.Store(0)
 		case backOff:
+			previous = latest
 			if err := retry.Sleep(ctx, d.pause); errors.Is(err, context.DeadlineExceeded) {
 				return d.err // names the node that does not respond
 			} else if err != nil {
@@ -38,6 +45,18 @@ func (c *Client) retryCall(ctx context.Context, at Position, outage time.Duratio
 			return d.err
 		}
 	}
+}
+
+// failedAttempt is one run of a whole call.
+type failedAttempt struct {
+	err  error
+	took time.Duration
+}
+
+// explains reports whether an attempt says more than a later one that the deadline has ended. That one names whichever
+// node it was asking, which is to blame only if it has kept the call waiting.
+func (a failedAttempt) explains(last failedAttempt) bool {
+	return a.err != nil && CodeOf(last.err) == Unavailable && last.took < a.took+silence
 }
 
 // route is one round over the replicas of a chunk.

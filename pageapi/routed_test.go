@@ -938,3 +938,27 @@ func TestACancelledReadBlamesNoNode(t *testing.T) {
 		t.Errorf("error %v, %d nodes suspected", err, c.Stats().Suspects)
 	}
 }
+
+// The deadline may end an attempt while it is asking a node that is well.
+func TestADeadlineDoesNotHideTheOutage(t *testing.T) {
+	nodes, _ := newCluster(t, 1)
+	c := newTestClient(t, nodes[0].address)
+	if _, err := c.Map(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*outagePause)
+	defer cancel()
+	down := Errorf(Unavailable, "node n2: connection refused")
+	attempts := 0
+	err := c.retryCall(ctx, Position{LSN: 500}, anyOutage, func(Position) error {
+		attempts++
+		if attempts == 1 {
+			return down
+		}
+		<-ctx.Done()
+		return errTimeout("n1")
+	})
+	if !errors.Is(err, down) {
+		t.Errorf("got %v, want %v", err, down)
+	}
+}
