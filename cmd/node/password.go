@@ -9,6 +9,8 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
+	"everpage/pageapi"
+	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
@@ -63,16 +65,32 @@ func (s *source) renewPassword(ctx context.Context) error {
 // The password goes to no server but the declared one, because whoever attaches from another machine must not get hold of
 // it. A cluster that was recovered has no password, and gets none: the operator decides whether it follows the primary.
 func (d Declared) withOwnPassword(attached string) (renewed string, ok bool) {
-	declared, err := d.conninfo()
-	if err != nil || stream.WithoutPassword(declared) != stream.WithoutPassword(attached) {
+	own := d.passwordFor(attached)
+	if own == "" || own == passwordOf(attached) {
 		return "", false
 	}
-	own, shared := passwordOf(declared), passwordOf(attached)
-	if own == "" || shared == "" || own == shared {
-		return "", false
-	}
-	renewed, err = stream.WithPassword(attached, own)
+	renewed, err := stream.WithPassword(attached, own)
 	return renewed, err == nil
+}
+
+// passwordFor returns the declared password, or "" if the settings may not replace that of the attached connection string.
+func (d Declared) passwordFor(attached string) string {
+	declared, err := d.conninfo()
+	if err != nil || stream.WithoutPassword(declared) != stream.WithoutPassword(attached) || passwordOf(attached) == "" {
+		return ""
+	}
+	return passwordOf(declared)
+}
+
+// passwordRemedy says how to give the cluster the password of a followed server that refuses the present one.
+func (s *source) passwordRemedy(conninfo string, kind pg.ServerKind) string {
+	attach := "with the role's password in the file, run: " + s.attachAgainCommand(conninfo, kind)
+	declared := s.node.cfg.Declared
+	if s.cluster.State().SourceName() != pageapi.DefaultSource || declared.PasswordFile == "" || declared.passwordFor(conninfo) == "" {
+		return attach
+	}
+	return fmt.Sprintf("it is enough to write the new password to %s (attach-password-file) on node %s, which reads it again within seconds; or, %s",
+		declared.PasswordFile, s.node.cfg.Node, attach)
 }
 
 // logsInBetter reports whether the followed server refuses the cluster's password and accepts a new one. pg_hba.conf may

@@ -57,7 +57,7 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 	checks, err := a.n.follow.Attacher.Preflight(ctx, req.Conninfo, kind)
 	resp.Checks = checksToWire(checks)
 	if req.DryRun && req.Followed && errors.Is(err, stream.ErrPassword) { // doctor lacks the connection string for the remedy
-		remedy := "with the role's password in the file, run: " + a.n.opt.AttachAgain(req.Conninfo, kind)
+		remedy := a.n.opt.PasswordRemedy(req.Conninfo, kind)
 		resp.Checks = checksToWire([]follow.Check{{Name: stream.NeedPassword, Level: follow.LevelError, Message: err.Error(), Remedy: remedy}})
 		return resp, nil
 	}

@@ -44,8 +44,8 @@ type Options struct {
 	Address                    string        // of this node's page service
 	Dialer                     *link.Dialer  // connects to it, and to the others
 
-	// AttachAgain returns the command that gives a followed server's password to the cluster.
-	AttachAgain func(conninfo string, kind pg.ServerKind) string
+	// PasswordRemedy says how to give a followed server's password to the cluster.
+	PasswordRemedy func(conninfo string, kind pg.ServerKind) string
 	// Unused lists the keys of the node's configuration file that have no effect on it.
 	Unused []*pb.UnusedSetting
 	// PageReads returns the node's totals. It may be nil.
