@@ -15,6 +15,7 @@ type Report struct {
 	Began, Ended time.Time // between them all clocks were read, by the clock of this machine
 	Version      string    // of this release
 	Status       *pb.StatusResponse
+	Shards       []*pb.ShardInfo // only while a node is down
 	Info         *pb.InfoResponse
 	Retention    *pb.RetentionResponse
 	Primary      []*pb.Preflight // what following the primary needs

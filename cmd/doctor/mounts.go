@@ -157,7 +157,11 @@ func MountProgress(r *pb.MountReport) string {
 	total := max(remote, uint64(max(0, r.GetTotalBytes())))
 	switch {
 	case r.GetLimitBytes() > 0:
-		return fmt.Sprintf("it uses %s of %s, and %s are only on the nodes", size(uint64(max(0, r.UsedBytes))), size(uint64(r.LimitBytes)), size(remote))
+		text := fmt.Sprintf("it uses %s of %s, and %s are only on the nodes", size(uint64(max(0, r.UsedBytes))), size(uint64(r.LimitBytes)), size(remote))
+		if r.Usage != nil {
+			text += ", of which it caches " + size(min(remote, uint64(max(0, r.Usage.CacheBytes))))
+		}
+		return text
 	case total == 0:
 		return "it has not reported its progress yet"
 	}

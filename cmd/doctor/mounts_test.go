@@ -53,3 +53,12 @@ func TestDirectoryOfAHolder(t *testing.T) {
 		}
 	}
 }
+
+func TestMountProgressNamesTheCache(t *testing.T) {
+	for cache, want := range map[int64]string{300: "of which it caches 300 bytes", 2000: "of which it caches 900 bytes"} {
+		got := MountProgress(&pb.MountReport{RemoteBytes: 900, LimitBytes: 5000, Usage: &pb.MountUsage{CacheBytes: cache}})
+		if !strings.HasSuffix(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

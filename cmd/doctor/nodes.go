@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"slices"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -53,9 +54,51 @@ func hasLiveMajority(r *Report) bool {
 	return 2*alive > voters
 }
 
+// HasDeadNode reports whether the cluster takes one of its nodes for dead.
+func HasDeadNode(st *pb.StatusResponse) bool {
+	return slices.ContainsFunc(st.GetNodes(), func(n *pb.NodeStatus) bool { return !n.Alive })
+}
+
+// UnreachableShards counts the shards whose complete replicas are all on dead nodes, and names those nodes. No other
+// node serves such a shard, not even from the object store. A shard without any complete replica is lost instead.
+func UnreachableShards(shards []*pb.ShardInfo) (count int, holders map[string]bool) {
+	holders = map[string]bool{}
+	for _, s := range shards {
+		complete := slices.DeleteFunc(slices.Clone(s.Replicas), func(r *pb.ShardReplica) bool { return r.Role == "joining" })
+		if len(complete) == 0 || slices.ContainsFunc(complete, (*pb.ShardReplica).GetAlive) {
+			continue
+		}
+		count++
+		for _, r := range complete {
+			holders[r.Node] = true
+		}
+	}
+	return count, holders
+}
+
+// UnreachableText describes a count of UnreachableShards.
+func UnreachableText(count int) string {
+	if count == 1 {
+		return "1 shard has no reachable replica, so its pages cannot be read"
+	}
+	return fmt.Sprintf("%d shards have no reachable replica, so their pages cannot be read", count)
+}
+
+func unreachable(r *Report) []Fault {
+	count, holders := UnreachableShards(r.Shards)
+	if count == 0 {
+		return nil
+	}
+	return []Fault{{
+		Fault: UnreachableText(count), Cause: "all nodes that store them are down", Cure: "start one of those nodes; to find them: everpage shard list",
+		follows: deadNodes(r, func(n *pb.NodeStatus) bool { return holders[n.Name] }),
+	}}
+}
+
 // replicas separates the replicas that are on dead nodes, or were being copied to them, from others that are missing.
 func replicas(r *Report) (list []Fault) {
 	const startIt = "start the missing node, or add one: everpage serve --join HOST:PORT"
+	list = unreachable(r)
 	var onDead, toDead uint32
 	for _, n := range r.Status.GetNodes() {
 		if n.Alive {

@@ -55,6 +55,16 @@ func TestOneCauseIsOneFault(t *testing.T) {
 		cure  string // is part of the first one
 	}{
 		{"a dead node", killSecond, dead + missing, "everpage node remove node2"},
+		{"the only complete replica", func(r *Report) {
+			killSecond(r)
+			down := &pb.ShardReplica{Node: "node2", Role: "full"}
+			r.Shards = []*pb.ShardInfo{
+				{Replicas: []*pb.ShardReplica{down}},
+				{Replicas: []*pb.ShardReplica{down, {Node: "node1", Role: "joining", Alive: true}}},
+				{Replicas: []*pb.ShardReplica{down, {Node: "node1", Role: "leaving", Alive: true}}},
+				{},
+			}
+		}, dead + " [2 shards have no reachable replica, so their pages cannot be read]" + missing, "start it again"},
 		{"the target of copies", func(r *Report) {
 			killSecond(r)
 			r.Status.Nodes[1].FullShards, r.Status.Nodes[1].JoiningShards, r.Status.JoiningReplicas = 0, 4, 4
@@ -132,5 +142,17 @@ func TestOutagesOfSeveralSources(t *testing.T) {
 		if got := outline(RunSources(sources[0].Report, sources)); got != want {
 			t.Errorf("got\n%s\nwant\n%s", got, want)
 		}
+	}
+}
+
+func TestAnUploadIsAdvisedOnlyAfterTheDeadNodes(t *testing.T) {
+	r := healthy()
+	r.Info.Branches = []*pb.BranchInfo{{Number: 1}, {Number: 2, Parent: 1, Alias: "main"}}
+	if found := onlyOlderLineages(r); len(found) != 1 || !strings.HasPrefix(found[0].Cure, "wait for the upload") {
+		t.Errorf("with all nodes up: %+v", found)
+	}
+	killSecond(r)
+	if found := onlyOlderLineages(r); len(found) != 1 || !strings.HasPrefix(found[0].Cure, "first start node2") {
+		t.Errorf("with a node down: %+v", found)
 	}
 }

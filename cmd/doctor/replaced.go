@@ -12,9 +12,14 @@ import (
 
 // restoreAdvice says how to get a lost primary back.
 func restoreAdvice(r *Report) string {
-	return "restore it (under Docker Compose: docker compose stop db && docker compose run --rm restore): " +
-		`stop its server as "The primary is lost" (docs/lost-primary.md) describes, then run: ` +
-		"everpage restore DIR --in-place --mount --take-over" + sameLimit(r)
+	limit := sameLimit(r)
+	advice := "restore it (under Docker Compose: docker compose stop db && docker compose run --rm restore): " +
+		`stop its server as "The primary is lost" (docs/lost-primary.md) describes, then run, with a DIR that is new or empty: ` +
+		"everpage restore DIR --in-place --mount --take-over" + limit
+	if limit != "" { // the disk may be too small for a full copy
+		return advice
+	}
+	return advice + "; or, to copy into the stopped server's directory and keep its files aside: everpage restore DIR --in-place --replace"
 }
 
 // hasLostContact reports whether the source has a history of a primary, and no longer streams from it.

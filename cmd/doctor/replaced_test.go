@@ -31,6 +31,9 @@ func TestRestoreIsAdvisedBeforeAttachIfAnEmptyServerMayAnswer(t *testing.T) {
 		if !hasAttach || !strings.Contains(first, "everpage restore") || !strings.Contains(first, "docker compose run --rm restore") {
 			t.Errorf("%s: got %+v", name, faults[0])
 		}
+		if !strings.Contains(first, "new or empty") || !strings.Contains(first, "--in-place --replace") {
+			t.Errorf("%s: the remedy does not say which directory to use: %s", name, faults[0].Cure)
+		}
 	}
 
 	streaming := primary(reportOf("streaming", "", lacks(stream.NeedPassword), ""))

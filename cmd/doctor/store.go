@@ -49,9 +49,23 @@ func onlyOlderLineages(r *Report) []Fault {
 	return []Fault{{
 		Fault:   "the latest commits would be lost with the nodes: the object store has only older lineages",
 		Cause:   fmt.Sprintf("main is lineage %d, whose upload is not complete or not intact", main.Number),
-		Cure:    "wait for the upload: everpage backup now",
+		Cure:    afterDeadNodes(r, "wait for the upload: everpage backup now"),
 		warning: true,
 	}}
+}
+
+// afterDeadNodes completes a cure that consists of "everpage backup now", which fails while a node with shards is down.
+func afterDeadNodes(r *Report, cure string) string {
+	var names []string
+	for _, n := range r.Status.GetNodes() {
+		if !n.Alive && n.FullShards > 0 {
+			names = append(names, n.Name)
+		}
+	}
+	if len(names) == 0 {
+		return cure
+	}
+	return "first start " + strings.Join(names, " and ") + `, or follow the other remedy under "nodes"; then ` + cure
 }
 
 func objectStore(r *Report) (list []Fault) {
@@ -188,7 +202,7 @@ func backupLag(r *Report) []Fault {
 				Node:  s.Node,
 				Fault: "the pages in the object store are " + seconds(b.LagSeconds) + " old",
 				Cause: cmp.Or(b.Error, "uploads cannot keep up with page changes, or --backup-rate is too low"),
-				Cure:  "everpage backup now",
+				Cure:  afterDeadNodes(r, "everpage backup now"),
 
 				follows: storeOutages(s.Node),
 			})

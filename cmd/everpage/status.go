@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -83,6 +84,7 @@ func (g *globals) status(ctx context.Context, client *pageapi.Client, w io.Write
 		v.Recoverable = recoverable
 		v.ObjectStore = recoverable.store
 		v.Recoverable.PagesLost = pagesLost(st)
+		v.Recoverable.addUnreachable(ctx, admin, st)
 		return detail{v, func(w io.Writer) error {
 			if err := columns(w, v.Recoverable.rows(st.Follow, among.Source)...); err != nil {
 				return err
@@ -286,7 +288,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	}
 	add("source", source)
 	add("state", f.State)
-	add("", f.Message)
+	for line := range strings.SplitSeq(f.Message, "\n") {
+		add("", line)
+	}
 	if doctor.ReadOnly(st) {
 		add("", "read-only: the node writes nothing to the object store, and does not contact the primary")
 	} else if _, pending := doctor.PendingAttach(st); pending.GetSubject() == doctor.DeferredByRecovery {
@@ -336,8 +340,13 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 			rows = append(rows, l.Mount.usageRows()...)
 		}
 	}
+	// The warnings of nodes repeat the message on one line, including the advice that follows its first line.
+	_, advice, hasAdvice := strings.Cut(f.Message, "\n")
 	for _, warning := range f.Warnings {
-		rows = append(rows, []string{"warning", warning})
+		if hasAdvice {
+			warning = strings.TrimSuffix(warning, "; "+advice)
+		}
+		add("warning", warning)
 	}
 	return columns(w, rows...)
 }

@@ -40,3 +40,18 @@ func TestStatusNamesNodesThatAreDown(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusGivesAdviceOnceAndIndented(t *testing.T) {
+	follow := &pb.FollowStatus{
+		State: "stopped", Message: "another system\nIf an empty server",
+		Warnings: []string{"node node1: another system; If an empty server"},
+	}
+	var out strings.Builder
+	if err := printStatus(&out, &pb.StatusResponse{Follow: follow}, ""); err != nil {
+		t.Fatal(err)
+	}
+	text := out.String()
+	if strings.Count(text, "If an empty") != 1 || !strings.Contains(text, "  If an empty") || !strings.Contains(text, "node node1: another system") {
+		t.Errorf("got:\n%s", text)
+	}
+}

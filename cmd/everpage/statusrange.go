@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"everpage/cmd/doctor"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -19,6 +20,8 @@ type recoverableView struct {
 	NewestTime string `json:"newest_time,omitempty"`
 	PagesLost  bool   `json:"pages_lost,omitempty"`
 	Error      string `json:"error,omitempty"` // why the range is not known
+
+	UnreachableShards int `json:"unreachable_shards,omitempty"` // whose replicas are all on nodes that are down
 
 	store *objectStoreView // it comes with the range
 }
@@ -72,6 +75,19 @@ func pagesLost(st *pb.StatusResponse) bool {
 	return false
 }
 
+// addUnreachable counts the shards that cannot be read because nodes are down.
+func (v *recoverableView) addUnreachable(ctx context.Context, admin pb.AdminServiceClient, st *pb.StatusResponse) {
+	if v.Newest == 0 || !doctor.HasDeadNode(st) {
+		return
+	}
+	list, err := admin.ListShards(ctx, &pb.ListShardsRequest{})
+	if err != nil {
+		v.Error = err.Error()
+		return
+	}
+	v.UnreachableShards, _ = doctor.UnreachableShards(list.Shards)
+}
+
 // rows are the first lines of status. An old end needs an explanation: the primary may be idle, or not be followed.
 func (v recoverableView) rows(f *pb.FollowStatus, source string) [][]string {
 	switch {
@@ -90,9 +106,15 @@ func (v recoverableView) rows(f *pb.FollowStatus, source string) [][]string {
 		remark += "; the node is " + f.State
 	}
 	to = fmt.Sprintf("%s  (%s)", to, remark)
-	if v.PagesLost {
-		loss := hint.For(source, `some pages are lost; run "everpage doctor" for the remedy`)
-		return [][]string{{"recorded from", from}, {"recorded to", to}, {"unreadable", loss}}
+	var unreadable string
+	switch {
+	case v.PagesLost:
+		unreadable = "some pages are lost"
+	case v.UnreachableShards > 0:
+		unreadable = doctor.UnreachableText(v.UnreachableShards)
+	default:
+		return [][]string{{"recoverable from", from}, {"recoverable to", to}}
 	}
-	return [][]string{{"recoverable from", from}, {"recoverable to", to}}
+	unreadable += hint.For(source, `; run "everpage doctor" for the remedy`)
+	return [][]string{{"recorded from", from}, {"recorded to", to}, {"unreadable", unreadable}}
 }

@@ -14,6 +14,8 @@ func TestStatusOpensWithTheRange(t *testing.T) {
 	collected := recoverableOf(&pb.SourceProgress{OldestLsn: 1, NewestLsn: 2, NewestTimeUs: new(int64(9))})
 	lost := busy
 	lost.PagesLost = true
+	unreachable := busy
+	unreachable.UnreachableShards = 20
 	for _, c := range []struct {
 		view        recoverableView
 		state, want string
@@ -21,6 +23,8 @@ func TestStatusOpensWithTheRange(t *testing.T) {
 		{busy, "streaming", "from " + values.Time(5) + "] [recoverable to " + values.Time(9)},
 		{busy, "waiting", "the node is waiting"},
 		{collected, "streaming", "to 0/2  (no commit"},
+		{unreachable, "streaming", "[[recorded from"},
+		{unreachable, "streaming", "[unreadable 20 shards have no reachable replica"},
 		{lost, "streaming", "[[recorded from"},
 		{recoverableOf(&pb.SourceProgress{}), "importing", "base backup"},
 		{recoverableOf(nil), "streaming", "unknown"},

@@ -58,6 +58,13 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 	if r.Info, err = admin.Info(ctx, &pb.InfoRequest{}); err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
+	if doctor.HasDeadNode(r.Status) {
+		list, err := admin.ListShards(ctx, &pb.ListShardsRequest{})
+		if err != nil {
+			return nil, pageapi.CallError(address, err)
+		}
+		r.Shards = list.Shards
+	}
 	service, address, err := c.Backup(ctx)
 	if err != nil {
 		return nil, err
