@@ -64,6 +64,7 @@ func TestUnreachable(t *testing.T) {
 		"backup copy": {"file://" + t.TempDir()}, "backup forget-copy": {"file://" + t.TempDir()},
 		"branch exec":           {"a", "--", "false"},
 		"history give-back":     {"k3vq7xw2hm5a"},
+		"shard show":            {"1"},
 		"cluster forget-server": {"db:5432"}, "import": {t.TempDir()},
 		"cluster set": {"replicas", "2"}, "cert issue": {"ann", "--out", filepath.Join(t.TempDir(), "ann.pem")}, "cert revoke": {"ann"}, "history drop": {"1"}, "history undrop": {"1"}, "store confirm-copy": {keys}, "clone create": {"a"},
 		"branch create": {"a"}, "branch url": {"a"}, "branch reset": {"a"}, "branch restore": {"a", "latest"}, "branch rm": {"a"}, "rescue": {"--table", "t", "--file", "-"}, "bisect": {"--query", "select 1", "--from", "0/1"},
