@@ -385,6 +385,11 @@ stop() {
 	terminate console TERM
 	remove_clones
 	terminate pgbench TERM
+	if has_limit; then # a server that waits for a page cannot exit
+		for name in "${nodes[@]}"; do
+			alive "$name" || (start_node "$name") || true
+		done
+	fi
 	terminate primary QUIT
 	remove_mounts
 	for name in "${nodes[@]}"; do

@@ -20,8 +20,7 @@ export function headline() {
     section: h('section', { class: 'verdict' }, h('div', { class: 'title' }, title, alarms), explanation, reach),
     showNoResponse: () => say({ state: 'bad', text: 'No response', detail: 'The figures below may be out of date.' }),
     showNoStatus: () => say({ state: 'bad', text: 'The status is not available' }),
-    // show takes the status, the current lineage, the faults of doctor and the number of shards that no responding node has.
-    // links are the texts of buttons that lead to a part of the page.
+    // show takes the status, the current lineage and the faults of doctor. links are buttons that lead to a part of the page.
     show(facts, links) {
       say(worst(facts));
       showReach(reach, facts);
@@ -37,8 +36,8 @@ export function headline() {
 //   - A fault that doctor has not seen is newer than its result.
 //   - Otherwise doctor decides. If the status shows that fault too, its wording is kept, so that the headline stays.
 //   - The failures of duties count only while doctor has no result, since it knows which of them are mere effects.
-function worstFault({ status, history, faults, unreachableShards }) {
-  const shown = [...ofHistory(history), ...ofPrimary(status), ...ofNodes(status, unreachableShards)];
+function worstFault({ status, history, faults }) {
+  const shown = [...ofHistory(history), ...ofPrimary(status), ...ofNodes(status)];
   const seen = faults.flatMap((f) => [f, ...(f.effects ?? [])]).map((f) => f.check);
   const unseen = shown.find((f) => !seen.includes(f.check));
   if (unseen) return unseen;
@@ -90,8 +89,9 @@ function ofHistory(history) {
 }
 
 // ofNodes has one finding for all nodes that do not respond, with what follows from that.
-function ofNodes(status, unreachableShards) {
+function ofNodes(status) {
   const { nodes } = status;
+  const { unreachable_shards: unreachableShards } = status.recoverable;
   const down = byName(nodes).filter((n) => !isUp(n));
   if (down.length === 0) return [];
   const replicas = down.reduce((sum, n) => sum + (n.full_shards ?? 0), 0);
@@ -117,10 +117,10 @@ function ofPrimary(status) {
 const ofDuties = (status) => failingDuties(status).map((d) => d.failure).filter((f) => f.fault)
   .map((f) => ({ text: titleOf(f.effect), detail: f.cause }));
 
-function showReach(el, { status, history, unreachableShards }) {
-  const { oldest_time: from, newest_time: to, pages_lost: lost } = status.recoverable;
+function showReach(el, { status, history }) {
+  const { oldest_time: from, newest_time: to, pages_lost: lost, unreachable_shards: unreachable } = status.recoverable;
   const intact = history?.holes?.length === 0 && history.damaged.length === 0 && history.unproven.length === 0 && !lost;
-  const whole = intact && unreachableShards === 0 && hasQuorum(status);
+  const whole = intact && !unreachable && hasQuorum(status);
   const what = whole ? 'Restorable to any point from ' : 'History extends from ';
   put(el, [from, to, what], () => from && to && [what, moment(from), ' to ', moment(to), h('span', { class: 'quiet' }, ` · ${span(seconds(to) - seconds(from))}`)]);
 }

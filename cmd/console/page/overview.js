@@ -48,7 +48,7 @@ export default function overview(root, { every, onNews, signal }) {
     if (!status) return;
     picture.show(status, doctor.concerned());
     if (history === undefined) return;
-    const facts = { status, history, faults: doctor.findings(), unreachableShards: shards.unreachable(status) };
+    const facts = { status, history, faults: doctor.findings() };
     verdict.show(facts, [{ text: doctor.summary(), target: doctor.section }, { text: accidentSummary, target: recent }]);
   };
   const doctor = checks(signal, showFindings);

@@ -54,8 +54,6 @@ export function shardMap(signal) {
       status = now;
       draw();
     },
-    // unreachable counts the shards that no responding node has.
-    unreachable: (now) => (assignments ?? []).filter((a) => shardOf(a, now).readable === 0).length,
     setMap(now) {
       assignments = now;
       draw();
