@@ -302,7 +302,8 @@ func TestConsoleListsIncidents(t *testing.T) {
 	}
 	b.picture("incidents")
 
-	b.do(chromedp.Click(b.candidate("reports") + " h3 a"))
+	// The findings above the list may arrive at any time, and move the link away from a click at its position.
+	get[bool](b, fmt.Sprintf("(document.querySelector(%q).click(), true)", b.candidate("reports")+" h3 a"))
 	b.shows(".summary .command", "everpage undo --xid ")
 	if line := text(b, ".summary code"); strings.Count(line, "--source") > 1 || strings.Count(line, "--server") != 1 {
 		t.Errorf("a flag is missing or repeated: %s", line)

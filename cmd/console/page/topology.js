@@ -20,7 +20,7 @@ const serverHeight = 58;
 const storeHeight = 88;
 
 const serversShown = 2; // below the primary
-const nameLength = 30; // of a mount, in characters
+const nameLength = 27; // of a mount, in characters
 
 export function topology(signal) {
   const scroller = h('div', { class: 'topology', tabindex: 0, role: 'region', 'aria-label': 'Servers, nodes and object store' });
