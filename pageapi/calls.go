@@ -259,7 +259,10 @@ func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, er
 	if err != nil {
 		return l, err
 	}
-	req := &pb.LeaseLsnRequest{Branch: l.Pos.Branch, Lsn: uint64(l.Pos.LSN), Seconds: uint32((d + time.Second - 1) / time.Second), Lease: l.ID, Holder: l.Holder, Moment: l.Moment}
+	req := &pb.LeaseLsnRequest{
+		Branch: l.Pos.Branch, Lsn: uint64(l.Pos.LSN), Seconds: uint32((d + time.Second - 1) / time.Second),
+		Lease: l.ID, Holder: l.Holder, Moment: l.Moment,
+	}
 	var errs []error
 	for _, n := range nodes {
 		resp, err := n.pages.LeaseLsn(ctx, req)

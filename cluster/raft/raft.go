@@ -179,8 +179,8 @@ func (r *Raft) Alone() bool {
 	return me && voters == 1
 }
 
-// stand makes this node stand for election at once instead of listening for a leader first. It tells itself what a leader that steps down tells its successor; if that
-// fails, the election comes by itself after the timeout.
+// stand makes this node stand for election at once instead of listening for a leader first. It tells itself what a leader
+// that steps down tells its successor; if that fails, the election comes by itself after the timeout.
 func (r *Raft) stand() {
 	id, address := raft.ServerID(r.opt.ID), r.transport.LocalAddr()
 	var resp raft.TimeoutNowResponse

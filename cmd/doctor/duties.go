@@ -13,7 +13,7 @@ func failingDuties(r *Report, name string, found []Fault) (list []Fault) {
 		for _, d := range n.GetHealth().GetDuties() {
 			f := d.Failure
 			// The check has asked the primary and read the proof, so it knows more about these two.
-			if f == nil || checkOf(r, f) != name || (d.Name == "follow" || d.Name == "prove") && len(found) > 0 {
+			if f == nil || checkOf(r, f) != name || ((d.Name == "follow" || d.Name == "prove") && len(found) > 0) {
 				continue
 			}
 			failure := Fault{

@@ -206,6 +206,7 @@ func (u *tour) cluster() {
 	second := newNode(u.t, u.nodeArgs("--node", "node2", "--join", u.node.Address())...)
 	u.await("node list", `(?s)node1 .* 2 +0 +streaming.*node2 .* 2 +0 +streaming`)
 	u.vars["shard"] = u.run("shard list", `(\d) +\d+ +node1 *\n`)
+	u.run("shard show $shard --top 1", `(?s)replicas +node1 .*SIZE +RELATION\n\d+ \w+ +\S+\.\S+.*Not listed: \d+ smaller relations`)
 	u.vars["from"] = u.run("chunk show $file.1", `node\d`)
 	u.vars["to"] = map[string]string{"node1": "node2", "node2": "node1"}[u.vars["from"]]
 	u.run("chunk move $file.1 $to --from $from", "")

@@ -40,7 +40,8 @@ func (a *admin) ListChunks(ctx context.Context, r *pb.ListChunksRequest) (*pb.Li
 	after, only := pageapi.ChunkFromWire(r.After.GetRel(), r.After.GetSegment()), pageapi.ChunkFromWire(r.Rel, r.Segment)
 	from := after
 	if r.Rel != nil && from.Compare(only) < 0 {
-		if from = only; !r.One {
+		from = only
+		if !r.One {
 			from.Segment = 0
 		}
 	}
