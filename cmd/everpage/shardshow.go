@@ -23,8 +23,9 @@ func newShardShow(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "show SHARD",
 		Short: "Show a shard's replicas and its largest relations",
-		Long: `Show the replicas of a shard, and the relations that have the most pages in it. The sizes are those of
-the current pages, without their history. Chunks that have replicas of their own are not counted.`,
+		Long: `Show the replicas of a shard, and the relations that have the most pages in it. The sizes are
+those of the current pages, without their history. Chunks that have replicas of their own are not
+counted.`,
 		Example: "  everpage shard show 17",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
