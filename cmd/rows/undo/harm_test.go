@@ -64,6 +64,11 @@ func TestEqualRowsWithoutKey_Slow(t *testing.T) {
 			- undo X skip => 2 (1,50,0) (2,50,0) / (1,50,7) (2,50,0)
 			- delete from k where id = 1
 			- undo X skip => 1 (1,50,0) (2,50,0)`,
+		"reloaded and updated in one transaction": `
+			X delete from k
+			- truncate k; insert into k values (1, 50, 0); update k set b = 6; update k set b = 7
+			- analyze @
+			- undo X skip => 1 (1,50,0) (2,50,0) / (1,50,7) (2,50,0)`,
 		"repaired twice, and the first repair deleted": `
 			X delete from k
 			- insert into k values (1, 50, 0), (1, 50, 0)

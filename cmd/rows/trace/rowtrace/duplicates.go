@@ -5,6 +5,7 @@ import (
 
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/life/rowlife"
+	"everpage/cmd/rows/read/pageread"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
@@ -102,6 +103,36 @@ func (x *arrivalIndex) addChanged(ctx context.Context, commit mvcc.Commit, inser
 	x.changed[a] = true
 	x.commits[commit.End] = commit
 	return nil
+}
+
+// indexChangedInitial is addChanged for the commit that began the epoch. updated are the versions that it left of the
+// rows which it both inserted and updated. Their first versions are still in the file at that commit.
+func (e *epoch) indexChangedInitial(ctx context.Context, x *arrivalIndex, key []int, updated pageread.TIDSet) error {
+	if len(updated) == 0 {
+		return nil
+	}
+	m, err := e.tracer.moment(ctx, e.After)
+	if err != nil {
+		return err
+	}
+	return mvcc.Scan(ctx, m.Past, e.relation.File, m.LSN, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
+		for _, first := range tuples {
+			if writtenByUpdate(first.Tuple) {
+				continue
+			}
+			last, err := m.LastVersion(ctx, e.relation.File, first)
+			if err != nil {
+				return err
+			}
+			if last.Tuple == nil || !updated.Has(last.TID) {
+				continue
+			}
+			if err := x.addChanged(ctx, e.Began, e.version(first, m.LSN), e.version(last, m.LSN), key); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // acceptChanged continues the trace in a row of addChanged. The equal hash of its first values is all the evidence, but a

@@ -81,7 +81,17 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 		}
 		return err
 	}
-	if err := e.eachInitial(ctx, func(v version) error { return add(e.Began, v) }); err != nil {
+	updated := pageread.TIDSet{}
+	err := e.eachInitial(ctx, func(v version) error {
+		if e.tracer.searchesDuplicates && writtenByUpdate(v.Tuple) {
+			updated.Add(v.TID)
+		}
+		return add(e.Began, v)
+	})
+	if err != nil {
+		return err
+	}
+	if err := e.indexChangedInitial(ctx, x, key, updated); err != nil {
 		return err
 	}
 	notes, err := e.tracer.readInsertions(ctx)
