@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-const localClusterSection = "getpagelsn-on-a-local-cluster"
+const localClusterSection = "a-primary-on-a-local-cluster"
 
 // The README's quick start needs nothing but a server as Debian creates it: no database, password or setting.
 func TestREADME(t *testing.T) {
