@@ -22,7 +22,7 @@ type servedCluster struct {
 
 // serveCluster starts nodes and their object store below dir. Their settings are the defaults, except for args, which
 // every node gets.
-func (b *bench) serveCluster(ctx context.Context, binary, dir string, nodes int, args ...string) (*servedCluster, error) {
+func (b *bench) serveCluster(ctx context.Context, dir string, nodes int, args ...string) (*servedCluster, error) {
 	c := &servedCluster{}
 	for i := range nodes {
 		name := nodeName(i)
@@ -30,7 +30,7 @@ func (b *bench) serveCluster(ctx context.Context, binary, dir string, nodes int,
 		if i > 0 {
 			own = append(own, "--join", c.nodes[0].Address())
 		}
-		n, err := b.serve(ctx, binary, filepath.Join(dir, name), nil, append(own, args...)...)
+		n, err := b.serve(ctx, b.everpage, filepath.Join(dir, name), nil, append(own, args...)...)
 		if err != nil {
 			c.kill()
 			return nil, fmt.Errorf("%s: %w", name, err)

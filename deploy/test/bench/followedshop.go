@@ -76,8 +76,8 @@ func (s *followedShop) close() (err error) {
 }
 
 // follow starts a cluster and attaches the primary to it.
-func (s *followedShop) follow(ctx context.Context, binary, name string, nodes int, args ...string) (*servedCluster, error) {
-	c, err := s.serveCluster(ctx, binary, filepath.Join(s.dir, name), nodes, append([]string{"--cluster", name}, args...)...)
+func (s *followedShop) follow(ctx context.Context, name string, nodes int, args ...string) (*servedCluster, error) {
+	c, err := s.serveCluster(ctx, filepath.Join(s.dir, name), nodes, append([]string{"--cluster", name}, args...)...)
 	if err != nil {
 		return nil, err
 	}

@@ -118,8 +118,6 @@ type bench struct {
 	pagesNodes      []int // sizes of the clusters in the part pages
 	shopLoad        workload
 	onlyStep        string // empty: all
-	beside          string // the baseline's binary in the part miss; empty: that of baselineRelease
-	ofCheckout      bool   // the binary under test was built from this checkout
 	largeScale      int    // pgbench scale of the large part
 	measureUncached bool   // also measure clones whose pages are not in memory
 }
@@ -158,7 +156,6 @@ func run(ctx context.Context) (err error) {
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
 	page := flag.String("page", "", "Markdown file to generate from the results in -out; a scaling.md beside it gets its tables, too")
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
-	beside := flag.String("beside", "", "`binary` that the part miss compares with (default: release "+baselineRelease+")")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
 		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+
 		"6 or 12 (nodes) in the part spread")
@@ -187,9 +184,8 @@ func run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures, beside: *beside}
+	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures}
 	b.onlyStep = *onlyStep
-	b.ofCheckout = *binary == ""
 	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err
 	}
@@ -219,7 +215,7 @@ func run(ctx context.Context) (err error) {
 		return err
 	}
 	b.release = info.Postgres
-	if b.everpage, err = b.install(ctx, "everpage", *binary); err != nil {
+	if b.everpage, err = b.install(ctx, *binary); err != nil {
 		return err
 	}
 	info.WithoutProfile = builtWithoutProfile(b.everpage)
@@ -290,10 +286,9 @@ func (b *bench) wants(steps ...string) bool {
 
 // install puts a binary into the work directory, where the servers' user can run it, and returns its path there. Without
 // a given binary it builds this checkout.
-func (b *bench) install(ctx context.Context, name, binary string, buildFlags ...string) (string, error) {
-	path := filepath.Join(b.work, name)
-	args := slices.Concat([]string{"build", "-o", path}, buildFlags, []string{"everpage/cmd/everpage"})
-	cmd := exec.CommandContext(ctx, "go", args...)
+func (b *bench) install(ctx context.Context, binary string) (string, error) {
+	path := filepath.Join(b.work, "everpage")
+	cmd := exec.CommandContext(ctx, "go", "build", "-o", path, "everpage/cmd/everpage")
 	if binary != "" {
 		cmd = exec.CommandContext(ctx, "cp", "--", binary, path)
 	}

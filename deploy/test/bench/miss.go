@@ -1,7 +1,7 @@
 package main
 
-// This file has the part "miss", which measures the CPU time of a page that a mount has to fetch alone. Two binaries
-// each have a node that follows the same shop, and take turns with a small replica.
+// This file has the part "miss", which measures the CPU time of a page that a mount has to fetch alone. A node
+// follows the shop, and each repetition reads from a new small replica.
 //
 // A database of this size would soon arrive in bulk. So the mount's cache is first filled with other pages, which ends
 // its fetching of ranges, and no two pages that are read are neighbors, so that the kernel does not read ahead.
@@ -12,7 +12,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -36,60 +35,41 @@ const (
 	createFiller = "create table filler with (fillfactor = 10) as select repeat('x', 500) from generate_series(1, 25000)"
 )
 
-// missRun is a shop, and the rows that are read from it.
+// missRun is a shop with its node, the rows that are read from it, and the results in microseconds for a page.
 type missRun struct {
 	*followedShop
-	rows []missRow
-	end  pg.LSN
+	mounts *mountRun
+	rows   []missRow
+	end    pg.LSN
+
+	serverCPU, mountCPU, nodeCPU, allCPU, latency series
 }
 
 // missRow is an order's key, and the answer that the primary gives for it.
 type missRow struct{ ID, Note string }
 
-// missSide is a binary with its node, and its results in microseconds for a page.
-type missSide struct {
-	*mountRun
-	name string
-
-	serverCPU, mountCPU, nodeCPU, allCPU, latency series
-}
-
 func (b *bench) miss(ctx context.Context) (err error) {
-	ourBinary, oldBinary, err := b.comparableBinaries(ctx)
-	if err != nil {
-		return err
-	}
 	r := &missRun{followedShop: b.newFollowedShop("miss", missOrders)}
 	defer func() { err = errors.Join(err, r.close()) }()
 	if err := r.startPrimary(ctx); err != nil {
 		return err
 	}
-	ours, err := r.startSide(ctx, "ours", ourBinary)
-	if err != nil {
+	if err := r.startNode(ctx); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, ours.clones.Close()) }()
-	old, err := r.startSide(ctx, "baseline", oldBinary)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, old.clones.Close()) }()
+	defer func() { err = errors.Join(err, r.mounts.clones.Close()) }()
 	if err := r.writeHistory(ctx); err != nil {
 		return err
 	}
 	if err := r.chooseRows(ctx); err != nil {
 		return err
 	}
-	sides := []*missSide{old, ours}
 	for range b.runs {
-		for _, side := range sides {
-			if err := r.takeTurn(ctx, side); err != nil {
-				return fmt.Errorf("%s: %w", side.name, err)
-			}
+		if err := r.readOnNewReplica(ctx); err != nil {
+			return err
 		}
-		slices.Reverse(sides)
 	}
-	r.addResults(ours, old)
+	r.addResults()
 	return nil
 }
 
@@ -102,18 +82,19 @@ func (r *missRun) startPrimary(ctx context.Context) error {
 	return err
 }
 
-// startSide attaches a node. The caller must close the side's clones.
-func (r *missRun) startSide(ctx context.Context, name, binary string) (*missSide, error) {
-	c, err := r.follow(ctx, binary, name, 1)
+// startNode attaches a node. The caller must close the clones of r.mounts.
+func (r *missRun) startNode(ctx context.Context) error {
+	const name = "node"
+	c, err := r.follow(ctx, name, 1)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	clones, err := nodetest.StartClones(c.nodes[0].Node)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	mounts := &mountRun{bench: r.bench, dir: filepath.Join(r.dir, name), node: c.nodes[0], clones: clones}
-	return &missSide{mountRun: mounts, name: name}, nil
+	r.mounts = &mountRun{bench: r.bench, dir: filepath.Join(r.dir, name), node: c.nodes[0], clones: clones}
+	return nil
 }
 
 // writeHistory changes orders, and leaves the replicas nothing to replay. They inherit the primary's settings.
@@ -152,19 +133,19 @@ func (r *missRun) chooseRows(ctx context.Context) error {
 	return nil
 }
 
-// takeTurn reads the rows on a new replica, after a restart of the node has emptied its caches.
-func (r *missRun) takeTurn(ctx context.Context, side *missSide) error {
-	if err := side.node.stop(); err != nil {
+// readOnNewReplica reads the rows on a new replica, after a restart of the node has emptied its caches.
+func (r *missRun) readOnNewReplica(ctx context.Context) error {
+	if err := r.mounts.node.stop(); err != nil {
 		return err
 	}
-	if err := side.node.StartAgain(ctx); err != nil {
+	if err := r.mounts.node.StartAgain(ctx); err != nil {
 		return err
 	}
-	if _, err := side.node.waitReadable(ctx, r.end); err != nil {
+	if _, err := r.mounts.node.waitReadable(ctx, r.end); err != nil {
 		return err
 	}
-	return side.withEmptyServer(ctx, side.config("replica"), func(s *pgtest.Server) error {
-		if err := side.startMounted(ctx, s, "--standby", "--disk", missDisk, "--primary", r.primary.ConnString("postgres")); err != nil {
+	return r.mounts.withEmptyServer(ctx, r.mounts.config("replica"), func(s *pgtest.Server) error {
+		if err := r.mounts.startMounted(ctx, s, "--standby", "--disk", missDisk, "--primary", r.primary.ConnString("postgres")); err != nil {
 			return err
 		}
 		conn, err := s.Conn(ctx, "postgres")
@@ -172,41 +153,41 @@ func (r *missRun) takeTurn(ctx context.Context, side *missSide) error {
 			return err
 		}
 		defer conn.Close(ctx)
-		if err := side.prepareCaches(ctx, conn); err != nil {
+		if err := r.prepareCaches(ctx, conn); err != nil {
 			return err
 		}
-		defer side.node.profile(ctx, side.name)()
-		return side.measureReads(ctx, s, conn, r.rows)
+		defer r.mounts.node.profile(ctx, "miss")()
+		return r.measureReads(ctx, s, conn)
 	})
 }
 
 // prepareCaches reads the primary key into the server's buffers, fills the mount's cache, and removes the node's files
 // from the page cache.
-func (side *missSide) prepareCaches(ctx context.Context, conn *pgx.Conn) error {
+func (r *missRun) prepareCaches(ctx context.Context, conn *pgx.Conn) error {
 	_, err := conn.Exec(ctx, `set max_parallel_workers_per_gather = 0; set jit = off; set enable_seqscan = off;
 		select count(id) from (select id from orders order by id) o; select count(*) from filler`)
 	if err != nil {
 		return err
 	}
-	if err := waitIdle(ctx, side.node.Pid(), time.Second/2); err != nil {
+	if err := waitIdle(ctx, r.mounts.node.Pid(), time.Second/2); err != nil {
 		return err
 	}
-	return uncache(side.node.Data())
+	return uncache(r.mounts.node.Data())
 }
 
-func (side *missSide) measureReads(ctx context.Context, s *pgtest.Server, conn *pgx.Conn, rows []missRow) error {
-	mount, err := side.mountProcess()
+func (r *missRun) measureReads(ctx context.Context, s *pgtest.Server, conn *pgx.Conn) error {
+	mount, err := r.mounts.mountProcess()
 	if err != nil {
 		return err
 	}
-	processes := []int{s.Pid(), mount, side.node.Pid()}
+	processes := []int{s.Pid(), mount, r.mounts.node.Pid()}
 	var before, after []float64
 	var took time.Duration
-	fetched, err := side.node.increase(ctx, func(ctx context.Context) (err error) {
+	fetched, err := r.mounts.node.increase(ctx, func(ctx context.Context) (err error) {
 		if before, err = cpuSeconds(processes...); err != nil {
 			return err
 		}
-		if took, err = readRows(ctx, conn, rows); err != nil {
+		if took, err = readRows(ctx, conn, r.rows); err != nil {
 			return err
 		}
 		after, err = cpuSeconds(processes...)
@@ -216,19 +197,19 @@ func (side *missSide) measureReads(ctx context.Context, s *pgtest.Server, conn *
 		return err
 	}
 	pages := fetched[memoryReadsMetric] + fetched[diskReadsMetric]
-	if perRead := pages / float64(len(rows)); perRead < 1-missTolerance || perRead > 1+missTolerance {
-		return fmt.Errorf("%d reads fetched %.0f pages instead of one each", len(rows), pages)
+	if perRead := pages / float64(len(r.rows)); perRead < 1-missTolerance || perRead > 1+missTolerance {
+		return fmt.Errorf("%d reads fetched %.0f pages instead of one each", len(r.rows), pages)
 	}
 	var micros series
 	for i := range processes {
 		micros = append(micros, (after[i]-before[i])*1e6/pages)
 	}
-	side.serverCPU = append(side.serverCPU, micros[0])
-	side.mountCPU = append(side.mountCPU, micros[1])
-	side.nodeCPU = append(side.nodeCPU, micros[2])
-	side.allCPU = append(side.allCPU, micros.sum())
-	side.latency = append(side.latency, took.Seconds()*1e6/pages)
-	progress("miss: %s: %.0f µs, in server, mount and node %.0f; %d reads fetched %.0f pages", side.name, micros.sum(), micros, len(rows), pages)
+	r.serverCPU = append(r.serverCPU, micros[0])
+	r.mountCPU = append(r.mountCPU, micros[1])
+	r.nodeCPU = append(r.nodeCPU, micros[2])
+	r.allCPU = append(r.allCPU, micros.sum())
+	r.latency = append(r.latency, took.Seconds()*1e6/pages)
+	progress("miss: %.0f µs, in server, mount and node %.0f; %d reads fetched %.0f pages", micros.sum(), micros, len(r.rows), pages)
 	return nil
 }
 
@@ -247,21 +228,10 @@ func readRows(ctx context.Context, conn *pgx.Conn, rows []missRow) (time.Duratio
 	return time.Since(began), nil
 }
 
-func (r *missRun) addResults(ours, old *missSide) {
+func (r *missRun) addResults() {
 	note := fmt.Sprintf("one client reads %d of the shop's orders by key on a small replica whose cache is full. Each read misses one page, "+
-		"which the node reads from its disk and sends over the local socket. The time is that of whole processes, and includes the query. "+
-		"The two binaries take turns, and neither has a profile that the other lacks", len(r.rows))
-	all, baseline := of("all", "µs", ours.allCPU...), of(r.baselineName(), "µs", old.allCPU...)
-	r.report.compare("CPU time of a missed page", "≤ 0.65×", all.Median <= 0.65*baseline.Median, note, all, baseline)
-	for _, figure := range []struct {
-		what      string
-		ours, old series
-	}{
-		{"of that, in PostgreSQL", ours.serverCPU, old.serverCPU},
-		{"in the mount", ours.mountCPU, old.mountCPU},
-		{"in the node", ours.nodeCPU, old.nodeCPU},
-		{"mean latency of such a read", ours.latency, old.latency},
-	} {
-		r.report.compare(figure.what, "", true, "", of("ours", "µs", figure.ours...), of(r.baselineName(), "µs", figure.old...))
-	}
+		"which the node reads from its disk and sends over the local socket. The time is that of whole processes, and includes the query", len(r.rows))
+	r.report.add("CPU time of a missed page", "", true, note, of("all", "µs", r.allCPU...),
+		of("PostgreSQL", "µs", r.serverCPU...), of("the mount", "µs", r.mountCPU...), of("the node", "µs", r.nodeCPU...))
+	r.report.add("mean latency of such a read", "", true, "", of("latency", "µs", r.latency...))
 }

@@ -174,7 +174,7 @@ func (r *pagesRun) startPrimary(ctx context.Context) error {
 }
 
 func (r *pagesRun) startCluster(ctx context.Context) (err error) {
-	r.cluster, err = r.serveCluster(ctx, r.everpage, r.dir, r.nodes, "--segment-blocks", strconv.Itoa(pagesChunkBlocks))
+	r.cluster, err = r.serveCluster(ctx, r.dir, r.nodes, "--segment-blocks", strconv.Itoa(pagesChunkBlocks))
 	if err != nil {
 		return err
 	}

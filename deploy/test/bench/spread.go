@@ -72,7 +72,7 @@ func (b *bench) spread(ctx context.Context) (err error) {
 }
 
 func (r *spreadRun) startFollowers(ctx context.Context) (err error) {
-	r.pair, err = r.follow(ctx, r.everpage, "pair", 2, "--segment-blocks", spreadChunk, withoutStore, "--shards", "1", "--replicas", "1")
+	r.pair, err = r.follow(ctx, "pair", 2, "--segment-blocks", spreadChunk, withoutStore, "--shards", "1", "--replicas", "1")
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (r *spreadRun) startFollowers(ctx context.Context) (err error) {
 func (r *spreadRun) startCluster(ctx context.Context, nodes int, goal float64) error {
 	progress("spread: starting %s", counted(nodes, "node"))
 	name := fmt.Sprint("of", nodes)
-	c, err := r.follow(ctx, r.everpage, name, nodes, "--segment-blocks", spreadChunk)
+	c, err := r.follow(ctx, name, nodes, "--segment-blocks", spreadChunk)
 	if err != nil {
 		return err
 	}
