@@ -82,6 +82,7 @@ func unready(f follow.Status, named []rpc.Hosted, cluster error) string {
 	case cluster != nil:
 		return "could not apply the cluster's Raft log: " + cluster.Error()
 	case slices.ContainsFunc(named, func(h rpc.Hosted) bool { return h.Services != nil }):
+	case f.Beginning: // the status is that of a new history, and the old one stays readable
 	case f.Consistent == 0 && f.State != follow.StateDetached:
 		return "no LSN is readable yet: " + f.State
 	}
