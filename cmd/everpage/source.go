@@ -37,8 +37,8 @@ func newSourceList(g *globals) *cobra.Command {
 		Long: `List the sources of the cluster. LAG is how far reads are behind the primary, and HISTORY is the
 time between the first and the last recoverable commit. PAGE STORE is summed over the nodes. ARCHIVE
 LAG is the age of the oldest commit that the object store lacks, and PROOF that of the last
-"everpage prove". Among NODES, an asterisk marks the one that archives the WAL. A dash stands for a
-figure that is not known. What needs attention follows the table.
+"everpage prove". Among NODES, an asterisk marks the one that directs the archiving of WAL. A dash
+stands for a figure that is not known. What needs attention follows the table.
 
 The exit code is 0 whatever the state of the sources. To check them, use "everpage doctor".`,
 		Example: `  everpage source list
