@@ -87,25 +87,47 @@ func (n *Node) Members(ctx context.Context) (list []Member, err error) {
 
 // Settled waits until all nodes are there and follow, and have so many full replicas together, none on the way. ctx bounds the wait.
 func (c *Cluster) Settled(ctx context.Context, replicas int) error {
+	var problem error
 	for {
-		var problem string
-		list, err := c.Nodes[0].Members(ctx)
-		full := 0
-		for _, m := range list {
-			full += m.Full
-			if !m.Alive || m.Joining > 0 || m.Follow != "streaming" {
-				problem = fmt.Sprintf("%+v", m)
-			}
-		}
-		if err == nil && problem == "" && full == replicas && len(list) == len(c.Nodes) {
+		err := c.checkSettled(ctx, replicas)
+		if err == nil {
 			return nil
+		}
+		if problem == nil || !expired(ctx) { // a request that the deadline has cut off says nothing about the cluster
+			problem = err
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the cluster does not settle: %d of %d replicas, %s, error %v: %w", full, replicas, problem, err, context.Cause(ctx))
+			return fmt.Errorf("the cluster does not settle: %w: %w", problem, context.Cause(ctx))
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
+}
+
+// expired reports whether the deadline of ctx has passed, which a server can notice before ctx is done.
+func expired(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return ok && !time.Now().Before(deadline)
+}
+
+// checkSettled returns the reason why the cluster has not settled, or nil.
+func (c *Cluster) checkSettled(ctx context.Context, replicas int) error {
+	list, err := c.Nodes[0].Members(ctx)
+	if err != nil {
+		return err
+	}
+	full := 0
+	var unsettled []Member
+	for _, m := range list {
+		full += m.Full
+		if !m.Alive || m.Joining > 0 || m.Follow != "streaming" {
+			unsettled = append(unsettled, m)
+		}
+	}
+	if len(unsettled) > 0 || full != replicas || len(list) != len(c.Nodes) {
+		return fmt.Errorf("%d of %d nodes, %d of %d replicas, waiting for %+v", len(list), len(c.Nodes), full, replicas, unsettled)
+	}
+	return nil
 }
 
 // NewLeader waits until the node knows of a leader that is not the lost one. ctx bounds the wait.
