@@ -153,7 +153,19 @@ const (
 		grant select on t to staff; create policy wide on t using (true); create policy narrow on t as restrictive to staff using (not secret);`
 
 	evening = "create table t (id int primary key, at timestamptz); insert into t values (1, '2025-03-01 22:00');"
+
+	// The partition t1 has a partition itself, and a default and constraints that its table lacks.
+	tiers = `create table t (a int, b int default 2, c int default 3, n int not null, own int, constraint shared check (n > 0)) partition by list (a);
+		create table t1 partition of t (own default 9 not null, constraint own check (own > 0)) for values in (1) partition by list (a);
+		create table leaf partition of t1 default; insert into t1 (a, n) values (1, 1)`
 )
+
+// definitionsOf returns a FROM item with a table's columns, their defaults and NOT NULL, and the names of its checks.
+func definitionsOf(table string) string {
+	return fmt.Sprintf(`(select string_agg(concat_ws(' ', attname, pg_get_expr(adbin, adrelid), case when attnotnull then 'not null' end), ',' order by attnum),
+		array(select conname from pg_constraint where conrelid = '%[1]s'::regclass and contype = 'c' order by 1)
+		from pg_attribute left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum) where attrelid = '%[1]s'::regclass and attnum > 0) %[1]s`, table)
+}
 
 // commonObjectCases can be undone together.
 var commonObjectCases = []objectCase{
@@ -170,6 +182,16 @@ var commonObjectCases = []objectCase{
 	{name: "strays", setup: partitioned + "; create table t3 partition of t for values in (3, 4); create table rest partition of t default; insert into t values (3)",
 		accident: "drop table t3", later: "insert into t values (4), (5); create table c (id int references t on delete cascade); insert into c values (4)",
 		from: "t3, rest, c", want: "(3,,5,,4) (4,,5,,4)"},
+	{name: "later_defaults", setup: tiers, accident: "drop table t1",
+		later: "alter table t alter a set default 5, alter b drop default, alter c set default 6; alter table only t alter own set default 7",
+		from:  definitionsOf("leaf"), want: `("a 5,b,c 6,n not null,own 9 not null","{own,shared}")`},
+	{name: "relaxed", setup: tiers, accident: "drop table t1", later: "alter table t alter n drop not null, drop constraint shared",
+		from: definitionsOf("leaf"), want: `("a,b 2,c 3,n,own 9 not null",{own})`},
+	{name: "fewer_keys", setup: tiers + "; create unique index i on t (a, b); alter table t add constraint k unique (a, c), add unique (a, n); create index on leaf (own)",
+		accident: "drop table t1", later: "drop index i; alter table t drop constraint k",
+		from: "(select indexname from pg_indexes where schemaname = current_schema) i", want: "(leaf_a_n_key) (leaf_own_idx) (t1_a_n_key) (t_a_n_key)"},
+	{name: "unchanged_table", setup: tiers, accident: "drop table t1; alter table t alter b drop default, drop constraint shared",
+		from: definitionsOf("leaf"), want: `("a,b 2,c 3,n not null,own 9 not null","{own,shared}")`},
 	{name: "disinherited", setup: "create table p (); create table t () inherits (p)", accident: "alter table t no inherit p", reports: "table disinherited.t (altered)"},
 	{name: "setting", setup: "create table t (); alter database postgres set work_mem = 999", accident: "alter database postgres reset work_mem",
 		reports: "database postgres (altered)"},

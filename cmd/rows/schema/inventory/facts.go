@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"everpage/cmd/rows/schema/objects"
@@ -25,12 +26,15 @@ const (
 	hasParents = "the parent=1"
 )
 
-const identityPhrase = "the identity"
+const (
+	identityPhrase = "the identity"
+	notNullPhrase  = "NOT NULL"
+)
 
 var comparisons = []comparison{
 	{"table", "the kind", []string{"relkind", "relpersistence"}, nil},
 	{"table", "the row security", []string{"relrowsecurity", "relforcerowsecurity"}, nil},
-	{"column", "NOT NULL", []string{"attnotnull"}, isNotNull},
+	{"column", notNullPhrase, []string{"attnotnull"}, isNotNull},
 	{"column", "the type", []string{"atttypid", "atttypmod"}, hasBuiltInType},
 	{"column", identityPhrase, []string{"attidentity"}, isLocal},
 	{"column", "the generation", []string{"attgenerated"}, isLocal},
@@ -45,6 +49,29 @@ var comparisons = []comparison{
 }
 
 func isNotNull(column *objects.Object) bool { return column.Number("attnotnull") != 0 }
+
+// columnName identifies a column across a table and its partitions, which number their columns differently.
+type columnName struct {
+	table objects.ID
+	name  string
+}
+
+// notNullColumns returns the columns that are NOT NULL.
+func notNullColumns(all objects.Snapshot) map[columnName]bool {
+	columns := map[columnName]bool{}
+	for _, o := range all {
+		if o.Kind == "column" && isNotNull(o) {
+			columns[columnName{o.Whole, o.Name}] = true
+		}
+	}
+	return columns
+}
+
+// withoutNotNull removes that fact. It is for a column whose NOT NULL comes from a partitioned table: PostgreSQL enforces it
+// while the table has it, and the table may have lost it since.
+func withoutNotNull(facts []string) []string {
+	return slices.DeleteFunc(facts, func(fact string) bool { return strings.HasPrefix(fact, notNullPhrase+"=") })
+}
 
 // isLocal reports whether a column comes neither from a parent table nor from the type of a typed table.
 func isLocal(column *objects.Object) bool { return !column.Inherited }

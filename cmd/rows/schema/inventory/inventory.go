@@ -58,6 +58,7 @@ func Of(lost []*objects.Object, then, now objects.Snapshot) (items Inventory) {
 			lostDefaults[objects.ID{Class: objects.Relations, OID: o.Whole.OID, Column: int16(o.Number("adnum"))}] = true
 		}
 	}
+	notNull := notNullColumns(then)
 	for id, label := range labels {
 		o := then[id]
 		if o == nil { // it was created between the transactions, which the undo reports
@@ -75,6 +76,9 @@ func Of(lost []*objects.Object, then, now objects.Snapshot) (items Inventory) {
 		item.facts = factsOf(item.kind, o)
 		if lostDefaults[id] && !o.Inherited {
 			item.facts = append(item.facts, hasDefault)
+		}
+		if o.Inherited && len(whole.Parents) == 1 && notNull[columnName{whole.Parents[0], o.Name}] {
+			item.facts = withoutNotNull(item.facts)
 		}
 		for _, parent := range o.Parents {
 			if then[parent] == nil { // it is built in

@@ -37,6 +37,7 @@ func (r *Recovery) addDetails(ctx context.Context) error {
 // which the destination does not need it. These facts differ:
 //
 //	partition   a has the names of the partition and its table, and b is the table's OID
+//	inherited   a also has what they had in common, and b is the same
 //	bounds      a has those names and the partition's constraint
 //	parent      a is the OID of the partitioned table's index or constraint
 //	user        a and b are the catalog and OID of an object that needs this column
@@ -84,6 +85,10 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 		align := r.addDetail(p, "the later columns", phaseKeys, sqlscript.Do(fmt.Sprintf(alignPartition, a)))
 		align.kind = kindAlignPartition
 		align.partitionParent = r.pieceOf[relationID(b)]
+	case "inherited":
+		follow := r.addDetail(p, "the inherited defaults and constraints", phaseRest, sqlscript.Do(fmt.Sprintf(followTable, a)))
+		follow.kind = kindAlignPartition
+		follow.partitionParent = r.pieceOf[relationID(b)]
 
 	// How to recognize a successor.
 	case "identity":
@@ -98,7 +103,9 @@ func (r *Recovery) applyFact(o objectID, what, a, b string) {
 	case "partitioned":
 		p.spansPartitions = true
 	case "parent":
-		p.partitionParent = r.pieceOf[objectID{o.class, a, wholeObject}]
+		parent := objectID{o.class, a, wholeObject}
+		p.partitionParent = r.pieceOf[parent]
+		p.parentDropped = p.partitionParent == nil && r.dropped[parent]
 	case "user":
 		if user := r.pieceOf[objectID{a, b, wholeObject}]; user != nil && user != p.whole {
 			user.needs = append(user.needs, p)

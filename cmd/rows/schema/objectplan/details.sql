@@ -86,6 +86,24 @@ FROM pg_class c
                 indisunique, substring(pg_get_indexdef(indexrelid), ' USING .*')))) v
 WHERE (c.tableoid, c.oid, 0) = (classid, objid, objsubid)
 
+-- What a partition had in common with its table: the arguments of followTable, and the OID of that table.
+UNION ALL SELECT 'inherited', true,
+    format('%L, %L, %L, %L, %L', inhrelid::regclass, inhparent::regclass, shared.defaults, shared.required,
+        ARRAY(SELECT conname FROM pg_constraint WHERE conrelid = inhrelid AND contype = 'c' AND coninhcount > 0 ORDER BY 1)),
+    inhparent::text
+FROM pg_class c
+    JOIN pg_inherits ON inhrelid = c.oid,
+    LATERAL (SELECT
+            array_agg(own.attname ORDER BY own.attnum)
+                FILTER (WHERE pg_get_expr(own_default.adbin, inhrelid) IS NOT DISTINCT FROM pg_get_expr(its_default.adbin, inhparent)),
+            array_agg(own.attname ORDER BY own.attnum) FILTER (WHERE its.attnotnull)
+        FROM pg_attribute own
+            JOIN pg_attribute its ON (its.attrelid, its.attname) = (inhparent, own.attname)
+            LEFT JOIN pg_attrdef own_default ON (own_default.adrelid, own_default.adnum) = (own.attrelid, own.attnum)
+            LEFT JOIN pg_attrdef its_default ON (its_default.adrelid, its_default.adnum) = (its.attrelid, its.attnum)
+        WHERE own.attrelid = inhrelid AND own.attnum > 0 AND NOT own.attisdropped) shared (defaults, required)
+WHERE (c.tableoid, c.oid, 0) = (classid, objid, objsubid) AND relispartition AND relkind IN ('r', 'p')
+
 -- A constraint.
 UNION ALL SELECT v.*
 FROM pg_constraint c,

@@ -63,6 +63,8 @@ func (f *fates) fate(p *piece) fate {
 func (f *fates) decide(p *piece) fate {
 	withWhole := f.created(p.whole)
 	switch {
+	case p.isObsolete():
+		return fateNone
 	case p.kind == "INDEX ATTACH": // an existing table attaches the indexes of its partitions itself
 		joinsNewTable := func(index *piece) bool {
 			return f.created(index) && f.created(index.partitionParent) && f.created(index.partitionParent.whole)
@@ -78,7 +80,7 @@ func (f *fates) decide(p *piece) fate {
 		return fatePresent
 	case !p.selected, f.omitted(p.whole), slices.ContainsFunc(p.needs, f.omitted):
 		return fateOmitted
-	case p.kind == kindAlignPartition && f.created(p.partitionParent): // it adds the table's newer columns, and a restored table has none
+	case p.kind == kindAlignPartition && f.created(p.partitionParent): // it repeats the table's later changes, and a restored table has none
 		return fateNone
 	case p.phase == phaseKeys && p.partitionParent != nil && !withWhole: // a surviving partition's index is created with its parent
 		return fateNone

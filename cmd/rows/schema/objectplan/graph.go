@@ -31,6 +31,7 @@ type piece struct {
 	selected         bool   // the user's choice of tables includes it
 	wholeSurvives    bool   // the relation or type that it was a part of still exists
 	spansPartitions  bool   // it is an index or a constraint of a partitioned table, or refers to one
+	parentDropped    bool   // it is a partition's share of an index or a constraint that the table has lost since
 	validateSQL      string // of a foreign key that can be added as NOT VALID: the statement that validates it
 	partitionBounds  string // of a partition: the arguments of attachWithRows
 	finalTypeSQL     string // of a column: the statement that gives it its type once it has values
@@ -45,6 +46,11 @@ func (p *piece) canBeLookedUp() bool { return p.presentSQL != "" }
 
 func (p *piece) isIrrecoverable() bool { return p.whyIrrecoverable != "" }
 
+// isObsolete reports whether a partition would have lost this piece anyway, together with an index or a constraint above it.
+func (p *piece) isObsolete() bool {
+	return p.parentDropped || (p.partitionParent != nil && p.partitionParent.isObsolete())
+}
+
 func (p *piece) needsRefresh() bool { return p.viewToRefresh != "" }
 
 // Kinds of piece that pg_dump does not know.
@@ -53,7 +59,7 @@ const (
 	kindDefaultOrCheck   = "INLINE"   // a default or a check that is added to an existing table or domain
 	kindColumn           = "COLUMN"   // a column that is added to an existing table
 	kindIdentitySequence = "IDENTITY" // the sequence of an identity column
-	kindAlignPartition   = "ALIGN"    // what a partition must gain to match its table
+	kindAlignPartition   = "ALIGN"    // what makes a partition match its table
 	kindNonObject        = "DETAIL"   // it is no object, and its statements choose their own settings
 )
 

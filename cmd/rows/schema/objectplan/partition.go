@@ -32,6 +32,37 @@ BEGIN
     END LOOP;
 END`
 
+// followTable repeats on an attached partition the changes of its table that PostgreSQL does not require for attaching it.
+// It takes the partition, the table, and three arrays of names from before the loss: the columns whose defaults were the
+// same in both, the columns that were NOT NULL in the table, and the table's check constraints.
+//
+// The partition gets the table's present defaults for the first, and loses those of the others that the table has lost. Its
+// own defaults and constraints stay, and so does a NOT NULL that its primary key or replica identity needs.
+const followTable = `DECLARE
+    given text[] := ARRAY[%s];
+    partition regclass := given[1];
+    parent regclass := given[2];
+    change text;
+BEGIN
+    FOR change IN
+        WITH present AS (SELECT attrelid, attnum, attname, attnotnull, pg_get_expr(adbin, adrelid) AS expression
+            FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+            WHERE attrelid IN (partition, parent) AND attgenerated = '' AND attidentity = '')
+        SELECT concat('ALTER ', quote_ident(attname), action)
+            FROM present own JOIN present its USING (attname), LATERAL (VALUES
+                (coalesce(' SET DEFAULT ' || its.expression, ' DROP DEFAULT'),
+                    attname = ANY (given[3]::name[]) AND own.expression IS DISTINCT FROM its.expression),
+                (' DROP NOT NULL',
+                    attname = ANY (given[4]::name[]) AND own.attnotnull AND NOT its.attnotnull AND NOT EXISTS (SELECT FROM pg_index
+                        WHERE indrelid = partition AND (indisprimary OR indisreplident) AND own.attnum = ANY (indkey)))) v (action, needed)
+            WHERE own.attrelid = partition AND its.attrelid = parent AND needed
+        UNION ALL SELECT concat('DROP CONSTRAINT ', quote_ident(conname)) FROM pg_constraint
+            WHERE conrelid = partition AND contype = 'c' AND coninhcount = 0 AND conname = ANY (given[5]::name[])
+    LOOP
+        EXECUTE concat('ALTER TABLE ', partition, ' ', change);
+    END LOOP;
+END`
+
 // attachWithRows encloses the statement that attaches a partition to an existing table. PostgreSQL refuses that while
 // the default partition has rows within the bounds, so those move to the new partition, where they would have gone
 // without the accident. arguments are the partition, the table and the partition's constraint, as literals.

@@ -34,6 +34,18 @@ func (l Loss) existsInSource(id objects.ID) bool { return l.Then[id] != nil }
 
 func (l Loss) existsNow(id objects.ID) bool { return l.Now[id] != nil }
 
+// droppedParts returns the indexes and constraints that no longer exist, although their tables do.
+func (l Loss) droppedParts() map[objectID]bool {
+	dropped := map[objectID]bool{}
+	for id, o := range l.Then {
+		isPart := o.Kind == "index" || o.Kind == "constraint"
+		if isPart && !l.existsNow(id) && l.existsNow(o.Whole) {
+			dropped[idOf(id)] = true
+		}
+	}
+	return dropped
+}
+
 func (l Loss) selectsAllTables() bool { return l.Tables == nil }
 
 // userNamedTable is false if the user named none. applyTableChoice then selects all pieces.
@@ -48,6 +60,7 @@ type Recovery struct {
 	inventory  inventory.Inventory // the tables and parts that must exist afterwards
 	guarded    []guarded           // the relations whose readers are checked
 	reversions []reversion         // the pieces of Loss.Reverted
+	dropped    map[objectID]bool   // the result of Loss.droppedParts
 }
 
 // Recover reads the definitions from a private clone before the loss, which it modifies. conn has session.Params.
@@ -70,7 +83,7 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *pgdump.Dumper, lo
 	if err != nil {
 		return nil, err
 	}
-	r := &Recovery{Loss: loss, graph: newGraph(d), inventory: inventory.Of(loss.Destroyed, loss.Then, loss.Now)}
+	r := &Recovery{Loss: loss, graph: newGraph(d), inventory: inventory.Of(loss.Destroyed, loss.Then, loss.Now), dropped: loss.droppedParts()}
 	if err := r.noteInvalidIndexes(ctx, destroyed); err != nil {
 		return nil, err
 	}
