@@ -40,7 +40,7 @@ SCRIPT :=
 PARTS :=
 
 # Random tests have fixed seeds, except in these targets.
-long sim release-check: export EVERPAGE_SEED ?= new
+long sim release-check: export EVERPAGE_TEST_SEED ?= new
 
 .DEFAULT_GOAL := build
 
@@ -117,7 +117,7 @@ release-check: requirements servers ## all tests, the long ones in a reduced siz
 
 .PHONY: sim
 sim: MINUTES = 5
-sim: servers ## simulate clusters under random faults for MINUTES; EVERPAGE_SEED=N is the first seed, and SCRIPT=FILE plays a script instead
+sim: servers ## simulate clusters under random faults for MINUTES; EVERPAGE_TEST_SEED=N is the first seed, and SCRIPT=FILE plays a script instead
 	$(GO) test -vet=off -count=1 -timeout 0 -v ./deploy/test/sim \
 		$(if $(SCRIPT),-run '^TestScripts$$' -scripts '$(abspath $(SCRIPT))',-run '^TestSeeds$$' -for $(MINUTES)m) $(ARGS)
 

@@ -103,7 +103,7 @@ func (s *accidentScene) newRound(t *testing.T, database string) *accidentRound {
 // generate commits an accident among good work. A round depends only on the seed, its kind and its test's name.
 func (s *accidentScene) generate(t *testing.T, kind string, seed uint64) *accidentRound {
 	r := s.newRound(t, "db_"+kind)
-	fmt.Fprintf(&r.log, "-- EVERPAGE_SEED=%d go test -tags long ./deploy/test/e2e -run '%s$'\n", seed, t.Name())
+	fmt.Fprintf(&r.log, "-- EVERPAGE_TEST_SEED=%d go test -tags long ./deploy/test/e2e -run '%s$'\n", seed, t.Name())
 	r.random = rand.New(rand.NewPCG(seed, uint64(crc32.ChecksumIEEE([]byte(t.Name()+kind)))))
 	r.byScript = r.chance()
 	r.createSchema()

@@ -36,7 +36,7 @@ var (
 	lossLoad        = flag.Duration("loss-load", 20*time.Second, "time under load before the first loss of TestLongRunLoss")
 )
 
-// longRound is one round of a long run, and a subtest. EVERPAGE_SEED and -run repeat it without the earlier rounds.
+// longRound is one round of a long run, and a subtest. EVERPAGE_TEST_SEED and -run repeat it without the earlier rounds.
 type longRound struct {
 	*testing.T
 	random *rand.Rand

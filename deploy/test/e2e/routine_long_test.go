@@ -16,10 +16,10 @@ import (
 )
 
 // TestAccidentsAmongRoutine plays days of ordinary work, and then accidents, on a primary whose clock only the test moves.
-// The model of routine is statistical, so the seed is fixed unless EVERPAGE_SEED is a number.
+// The model of routine is statistical, so the seed is fixed unless EVERPAGE_TEST_SEED is a number.
 func TestAccidentsAmongRoutine(t *testing.T) {
 	seed := uint64(1)
-	if os.Getenv("EVERPAGE_SEED") != "new" {
+	if os.Getenv("EVERPAGE_TEST_SEED") != "new" {
 		seed = randtest.SeedOr(t, seed)
 	}
 	s := newRoutineShop(t, seed)

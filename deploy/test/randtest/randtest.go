@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// Seed returns the seed of a test, and logs it. By default it is fixed, and differs only between tests. EVERPAGE_SEED
+// Seed returns the seed of a test, and logs it. By default it is fixed, and differs only between tests. EVERPAGE_TEST_SEED
 // overrides it with a number, or with "new" for a random one.
 func Seed(tb testing.TB) uint64 {
 	tb.Helper()
@@ -21,7 +21,7 @@ func Seed(tb testing.TB) uint64 {
 // SeedOr is like [Seed], with a default of the caller's choice.
 func SeedOr(tb testing.TB, seed uint64) uint64 {
 	tb.Helper()
-	switch text := os.Getenv("EVERPAGE_SEED"); text {
+	switch text := os.Getenv("EVERPAGE_TEST_SEED"); text {
 	case "":
 	case "new":
 		seed = rand.Uint64()
@@ -29,10 +29,10 @@ func SeedOr(tb testing.TB, seed uint64) uint64 {
 		var err error
 		seed, err = strconv.ParseUint(text, 10, 64)
 		if err != nil {
-			tb.Fatalf(`EVERPAGE_SEED must be a number or "new": %v`, err)
+			tb.Fatalf(`EVERPAGE_TEST_SEED must be a number or "new": %v`, err)
 		}
 	}
-	tb.Logf("EVERPAGE_SEED=%d", seed)
+	tb.Logf("EVERPAGE_TEST_SEED=%d", seed)
 	return seed
 }
 

@@ -3,7 +3,7 @@ package randtest
 import "testing"
 
 func TestSeedIsTakenBack(t *testing.T) {
-	t.Setenv("EVERPAGE_SEED", "7")
+	t.Setenv("EVERPAGE_TEST_SEED", "7")
 	if got := Seed(t); got != 7 {
 		t.Errorf("seed %d, want 7", got)
 	}
@@ -13,7 +13,7 @@ func TestSeedIsTakenBack(t *testing.T) {
 }
 
 func TestSeedIsFixedUnlessANewOneIsRequested(t *testing.T) {
-	t.Setenv("EVERPAGE_SEED", "")
+	t.Setenv("EVERPAGE_TEST_SEED", "")
 	fixed := Seed(t)
 	if again := Seed(t); again != fixed {
 		t.Errorf("the seed changed from %d to %d", fixed, again)
@@ -23,7 +23,7 @@ func TestSeedIsFixedUnlessANewOneIsRequested(t *testing.T) {
 			t.Error("two tests have one seed")
 		}
 	})
-	t.Setenv("EVERPAGE_SEED", "new")
+	t.Setenv("EVERPAGE_TEST_SEED", "new")
 	if a, b := Seed(t), Seed(t); a == b {
 		t.Error("a new seed was repeated")
 	}

@@ -22,7 +22,7 @@ var (
 	major     = flag.Int("model-major", pgtest.DefaultMajor, "major version of PostgreSQL")
 	histories = flag.Int("model-histories", 340, "number of histories")
 	batchSize = flag.Int("model-batch", 24, "number of histories that one command serves")
-	seed      = flag.Uint64("model-seed", 0, "seed; 0: according to EVERPAGE_SEED")
+	seed      = flag.Uint64("model-seed", 0, "seed; 0: according to EVERPAGE_TEST_SEED")
 	themes    = flag.String("model-themes", "", "themes to take, separated by commas; empty: all")
 	policies  = flag.String("model-policies", "", "policies to take, likewise")
 	shrunk    = flag.Int("model-shrink", 3, "number of faults to shrink")
