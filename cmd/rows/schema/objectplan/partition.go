@@ -32,7 +32,7 @@ BEGIN
     END LOOP;
 END`
 
-// followTable repeats on an attached partition the changes of its table that PostgreSQL does not require for attaching it.
+// followTable repeats on a restored partition the changes of its table that PostgreSQL does not require for attaching it.
 // It takes the partition, the table, and three arrays of names from before the loss: the columns whose defaults were the
 // same in both, the columns that were NOT NULL in the table, and the table's check constraints.
 //
@@ -57,7 +57,8 @@ BEGIN
                         WHERE indrelid = partition AND (indisprimary OR indisreplident) AND own.attnum = ANY (indkey)))) v (action, needed)
             WHERE own.attrelid = partition AND its.attrelid = parent AND needed
         UNION ALL SELECT concat('DROP CONSTRAINT ', quote_ident(conname)) FROM pg_constraint
-            WHERE conrelid = partition AND contype = 'c' AND coninhcount = 0 AND conname = ANY (given[5]::name[])
+            WHERE conrelid = partition AND contype = 'c' AND conname = ANY (given[5]::name[])
+                AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = parent)
     LOOP
         EXECUTE concat('ALTER TABLE ', partition, ' ', change);
     END LOOP;
