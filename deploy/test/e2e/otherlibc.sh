@@ -35,7 +35,8 @@ install() {
 # The mounts are in a namespace of their own, and end with the command.
 run() {
 	libraries=/usr/lib/$(uname -m)-linux-gnu
-	for dir in /dev /proc /usr/lib/postgresql /usr/share/postgresql /usr/share/zoneinfo; do
+	# The control files of some extensions, such as PostGIS, are links through /etc/alternatives.
+	for dir in /dev /proc /etc/alternatives /usr/lib/postgresql /usr/share/postgresql /usr/share/zoneinfo; do
 		mount --rbind --mkdir "$dir" "$root$dir"
 	done
 	mount --bind /etc/passwd "$root/etc/passwd"
