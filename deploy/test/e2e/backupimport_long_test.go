@@ -300,7 +300,8 @@ func (f *backupFixture) undoAccident() {
 	}
 	report := f.undo(command)
 	if f.remedies != nil {
-		command = f.printed(report, f.remedies...)
+		// Without an attached server, an offer ends with a placeholder for the destination, which f.undo supplies.
+		command = strings.TrimSuffix(f.printed(report, f.remedies...), " --into CONNINFO --apply")
 		report = f.undo(command)
 	}
 	if report.Code != 0 && regexp.MustCompile("--trust-keys|deleted the row or changed its key").MatchString(report.Stdout+report.Stderr) {
