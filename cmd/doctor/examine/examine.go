@@ -75,14 +75,7 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 	// The primary and the object store may each use up the time, so they come last and side by side.
 	var all errgroup.Group
 	if r.Status.Follow.State != "detached" {
-		all.Go(func() error {
-			resp, err := admin.Attach(ctx, &pb.AttachRequest{DryRun: true, Followed: true})
-			r.Primary = resp.GetChecks()
-			if err != nil {
-				r.PrimaryError = pageapi.CallError(address, err).Error()
-			}
-			return nil
-		})
+		all.Go(func() error { return addPrimary(ctx, r, admin, address) })
 	}
 	if len(r.Info.Branches) > 0 {
 		all.Go(func() error {
@@ -108,6 +101,20 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 		})
 	}
 	return r, all.Wait()
+}
+
+// addPrimary has a node check the server that it follows. It fails if the node is lost meanwhile.
+func addPrimary(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClient, address string) error {
+	var probe reply
+	resp, err := admin.Attach(ctx, &pb.AttachRequest{DryRun: true, Followed: true}, probe.options()...)
+	if probe.lost(err) {
+		return pageapi.CallError(address, err)
+	}
+	r.Primary = resp.GetChecks()
+	if err != nil {
+		r.PrimaryError = pageapi.CallError(address, err).Error()
+	}
+	return nil
 }
 
 // sortOrderWait bounds the comparison of the sort order, since reads keep trying while nodes are down.
@@ -181,6 +188,7 @@ func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClie
 // storeOf asks a node what it sees of the object store, and has it write there.
 func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.Store {
 	s := doctor.Store{Node: n.Name}
+	var probe reply
 	err := func() error {
 		service, err := c.BackupOf(n.Address)
 		if err != nil {
@@ -192,7 +200,7 @@ func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.St
 		} else if err != nil {
 			return err
 		}
-		probed, err := service.ProbeStore(ctx, &pb.ProbeStoreRequest{Examine: true})
+		probed, err := service.ProbeStore(ctx, &pb.ProbeStoreRequest{Examine: true}, probe.options()...)
 		s.Examined, s.Problems = probed.GetExamined(), probed.GetProblems()
 		s.Denied = status.Code(err) == codes.PermissionDenied
 		return err
@@ -204,7 +212,7 @@ func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.St
 		if s.Backups.Error != "" {
 			s.Error += ": " + s.Backups.Error
 		}
-	case err != nil && s.Backups == nil:
+	case err != nil && s.Backups == nil, probe.lost(err):
 		s.NodeError = pg.Text(pageapi.CallError(n.Address, err).Error())
 	case err != nil:
 		s.Error = pg.Text(strings.TrimPrefix(err.Error(), fmt.Sprintf("rpc error: code = %s desc = ", status.Code(err))))
