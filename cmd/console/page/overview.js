@@ -84,6 +84,7 @@ export default function overview(root, { every, onNews, signal }) {
       if (!live.status.follow) throw new Error('the cluster now has several sources; reload the page');
     } catch (e) { // old figures must not look current
       status = undefined;
+      doctor.setSituation('no response'); // so that the checks are repeated when the node is back
       root.classList.add('old');
       if (root.classList.contains('empty')) verdict.showNoStatus();
       else verdict.showNoResponse();

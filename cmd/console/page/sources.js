@@ -16,6 +16,7 @@ export default function sources(root, { every, signal }) {
     try {
       found = (await ask('sources', { source: '' })).sources;
     } catch (e) {
+      doctor.setSituation('no response'); // so that the checks are repeated when the node is back
       root.classList.add('old');
       put(verdict, 'old', () => [h('h1', {}, sign('bad'), 'No response'), h('p', {}, 'The figures below may be out of date.')]);
       throw e;
