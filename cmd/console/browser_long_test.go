@@ -576,7 +576,11 @@ func build(t *testing.T) {
 	if *binary != "" {
 		return
 	}
-	made, err := nodetest.Build(t.Context(), t.TempDir())
+	dir := t.TempDir()
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // a standby runs the binary as the server's user
+		t.Fatal(err)
+	}
+	made, err := nodetest.Build(t.Context(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}
