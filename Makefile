@@ -107,6 +107,7 @@ long: $(if $(SUITE),servers) ## run the long tests of SUITE=NAME, with the flags
 
 .PHONY: cluster
 cluster: build ## three nodes, a primary and pgbench on loopback; see deploy/local-cluster.sh help
+	@deploy/postgres/fetch.sh 15 >/dev/null
 	@deploy/local-cluster.sh start
 
 ##@ More tests

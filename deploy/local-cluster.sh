@@ -22,6 +22,8 @@ usage: $0 COMMAND
   EVERPAGE_CLUSTER_DIR      the directory for data and logs (default: /tmp/everpage-cluster)
   EVERPAGE_CLUSTER_PGPORT   the primary's port (default: 5439 if it is free)
   EVERPAGE_CLUSTER_SCALE    pgbench's scale (default: 5)
+
+PostgreSQL 14 or later must be installed. The script uses the initdb in PATH, or else the newest packaged server.
 END
 }
 
@@ -142,9 +144,22 @@ require_cluster() {
 	fi
 }
 
-# find_postgres sets the directory of its programs, and the account that runs them.
-find_postgres() {
-	bin=$("$checkout/deploy/postgres/fetch.sh" 15)
+# installed_postgres prints the directory of PostgreSQL's programs: that of the initdb in PATH, or else the newest one
+# of the Debian or RPM packages.
+installed_postgres() {
+	local initdb
+	initdb=$(command -v initdb) || initdb=$(ls -v /usr/lib/postgresql/*/bin/initdb /usr/pgsql-*/bin/initdb 2>/dev/null | tail -n 1) || true
+	[ -n "$initdb" ] || fail "PostgreSQL was not found: install its server (Debian: apt install postgresql), or add its programs to PATH"
+	dirname "$(realpath "$initdb")"
+}
+
+# use_postgres DIRECTORY sets the directory of PostgreSQL's programs, and the account that runs them.
+use_postgres() {
+	local program
+	bin=$1
+	for program in postgres psql pgbench; do
+		[ -x "$bin/$program" ] || fail "$bin has no $program: put a complete installation of PostgreSQL first in PATH"
+	done
 	account=$(id -u)
 	as_account=(env -C /)
 	if [ "$account" = 0 ]; then # PostgreSQL refuses to run as root
@@ -218,7 +233,7 @@ take_over() {
 move() {
 	has_limit || fail "only a primary with a limit can move; stop the cluster, and run: $0 start --disk 256MB"
 	(($(running_nodes) >= 2)) || fail "a move needs at least two running nodes; start another with: $0 restart NODE"
-	find_postgres
+	use_postgres "$(cat "$dir/programs")"
 	terminate pgbench TERM
 	take_over
 	start_pgbench
@@ -290,7 +305,7 @@ make_synchronous() {
 }
 
 start() {
-	local limit=${1:-} name lsn preferred=5430
+	local limit=${1:-} name lsn programs preferred=5430
 	command -v "$everpage" >/dev/null || fail "$everpage was not found: run make build"
 	if exists; then
 		for name in primary "${nodes[@]}" console; do
@@ -302,9 +317,11 @@ start() {
 	if [ -n "$pgport" ] && port_in_use "$pgport"; then
 		fail "port $pgport of EVERPAGE_CLUSTER_PGPORT is in use"
 	fi
-	find_postgres
+	programs=$(installed_postgres)
+	use_postgres "$programs"
 	install -d -m 755 "$dir"
 	touch "$dir/initdb.log" "$dir/ports"
+	echo "$programs" >"$dir/programs"
 	printf %s "$limit" >"$dir/limit"
 	trap 'echo "the start failed; the logs are in $dir; clean up with: $0 stop" >&2' EXIT
 
@@ -318,7 +335,7 @@ start() {
 	done
 	take_port console 8430
 
-	say "A PostgreSQL 15 primary on port $(port primary), with pgbench's tables"
+	say "A PostgreSQL primary from $bin on port $(port primary), with pgbench's tables"
 	create_primary
 	start_primary "$dir/primary"
 	"$bin/pgbench" -h "$dir/socket" -p "$(port primary)" -U postgres -i -q -s "$scale" postgres >"$dir/pgbench.log" 2>&1

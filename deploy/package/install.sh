@@ -96,6 +96,7 @@ install_all() {
 	) >"$work/docs"
 	while IFS= read -r file; do put "$checkout/$file" "$doc/$file"; done <"$work/docs"
 	if [ "$os" = linux ]; then
+		install -m 755 "$checkout/deploy/local-cluster.sh" "$root/$doc/deploy/local-cluster.sh"
 		for file in "${units[@]}"; do
 			unit "$file" >"$work/unit"
 			put "$work/unit" "lib/systemd/system/$file"

@@ -73,6 +73,7 @@ func TestInstallAndUninstall(t *testing.T) {
 		"share/zsh/site-functions/_everpage":            0o644,
 		"share/fish/vendor_completions.d/everpage.fish": 0o644,
 		"share/doc/everpage/docs/install.md":            0o644,
+		"share/doc/everpage/deploy/local-cluster.sh":    0o755,
 		"lib/sysusers.d/everpage.conf":                  0o644,
 		stale:                                           0,
 	} {

@@ -1,7 +1,9 @@
 package manual
 
 import (
+	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -21,17 +23,18 @@ func TestREADME(t *testing.T) {
 	r.follow("README.md", sections...)
 }
 
-// newLocalClusterReader starts a machine that has the script of the local cluster in root's home directory.
+// newLocalClusterReader starts a machine without a checkout. Root's home directory has a copy of the manual as
+// "make install" installs it, which includes the script of the local cluster.
 func newLocalClusterReader(t *testing.T) *reader {
 	bin := machinePrograms(t)
-	cp := exec.CommandContext(t.Context(), "cp", "--parents", "deploy/local-cluster.sh", "deploy/postgres/fetch.sh", bin)
-	cp.Dir = root
-	if out, err := cp.CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v: %s", cp, err, out)
+	install := exec.CommandContext(t.Context(), filepath.Join(root, "deploy/package/install.sh"), "install")
+	install.Env = append(os.Environ(), "BINARY="+binary(t), "DESTDIR=", "PREFIX="+filepath.Join(bin, "prefix"))
+	if out, err := install.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", install, err, out)
 	}
 	r := newBareReader(t, bin, "node1")
 	r.pasted = true
-	r.must("node1#", "cp -r /usr/local/bin/deploy .")
+	r.must("node1#", "cp -r /usr/local/bin/prefix/share/doc/everpage/. .")
 	return r
 }
 

@@ -24,6 +24,12 @@ inside systemd-analyze security --no-pager --threshold=20 everpage.service >"$wo
 inside man --pager=cat everpage-clone-create >"$work/man"
 grep -q "clone create before-accident" "$work/man" || fail "everpage-clone-create(1) lacks its example"
 
+step "the local cluster of the README, beside the package's node"
+local_cluster() { inside env -C /usr/share/doc/everpage EVERPAGE_CLUSTER_SCALE=1 deploy/local-cluster.sh "$@" >"$work/cluster" 2>&1 || fail "$(cat "$work/cluster")"; }
+local_cluster start --disk 256MB
+local_cluster move
+local_cluster stop
+
 step "follow PostgreSQL, with a password that only root can read"
 inside systemctl start postgresql
 sql "create role replicator superuser login replication password 'secret'" -c "create table t as select i, 'before' v from generate_series(1, 10000) i"
