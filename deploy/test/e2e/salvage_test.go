@@ -65,11 +65,27 @@ func newDamagedSource(t *testing.T) damagedSource {
 func TestDamageCostsOnlyItsPages_Slow(t *testing.T) {
 	t.Parallel()
 	d := newDamagedSource(t)
+	t.Run("reports", d.reports)
 	t.Run("refusals", d.refusals)
 	t.Run("clones", d.clones)
 	t.Run("rows", d.rows)
 	t.Run("mount", d.mount)
 	t.Run("in place", d.inPlace)
+}
+
+// reports asks for the damage before the node's periodic inspection is due.
+func (d damagedSource) reports(t *testing.T) {
+	check := func(when string) {
+		t.Helper()
+		if out := d.node.Must(t, "info"); !strings.Contains(out, "postgres.public.logs") {
+			t.Errorf("%s, info does not name the damaged table:\n%s", when, out)
+		}
+	}
+	check("after the base backup")
+	noError(t, d.node.Stop())
+	noError(t, d.node.StartAgain(t.Context()))
+	check("after a restart")
+	caughtUp(t, d.node, d.primary)
 }
 
 func (d damagedSource) refusals(t *testing.T) {

@@ -58,8 +58,9 @@ func (r Relation) String() string {
 type Inspector struct {
 	opt Options
 
-	mu    sync.Mutex
-	found []Relation
+	mu        sync.Mutex
+	inspected uint32 // the lineage that found describes; 0 before the first inspection
+	found     []Relation
 }
 
 // New looks at nothing until it runs.
@@ -72,6 +73,8 @@ const (
 	// maxRelations bounds the relations that are told.
 	maxRelations = 200
 	nameWait     = 10 * time.Second
+
+	inspection = "finding and repairing unreadable pages" // the duty's name
 )
 
 // Run looks for damage, tells of what is new, and has WAL read again where that helps, until ctx ends.
@@ -90,7 +93,7 @@ func (i *Inspector) Run(ctx context.Context) error {
 			_, err = i.Repair(ctx, false)
 		}
 		list, lookErr := i.Look(ctx)
-		i.opt.Duties.Report(duty.Housekeeping, "finding and repairing unreadable pages", errors.Join(err, lookErr))
+		i.opt.Duties.Report(duty.Housekeeping, inspection, errors.Join(err, lookErr))
 		for _, r := range list {
 			if told[r.RelFork] != r.Since {
 				told[r.RelFork] = r.Since
@@ -106,6 +109,20 @@ func (i *Inspector) Found() []Relation {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return slices.Clone(i.found)
+}
+
+// Known is like Found, but inspects the main lineage first if that has not happened since the node started. Otherwise
+// the empty list of a new or restarted node would pass for the absence of damage.
+func (i *Inspector) Known(ctx context.Context) []Relation {
+	i.mu.Lock()
+	inspected := i.inspected
+	i.mu.Unlock()
+	if inspected != i.opt.Cluster.State().MainBranch() {
+		if _, err := i.Look(ctx); err != nil && ctx.Err() == nil {
+			i.opt.Duties.Report(duty.Housekeeping, inspection, err)
+		}
+	}
+	return i.Found()
 }
 
 // Name is what the last look found out about a relation, "" if that is nothing. It asks nobody.
@@ -154,8 +171,12 @@ func (i *Inspector) Look(ctx context.Context) ([]Relation, error) {
 		return pg.PageKey{RelFork: a.RelFork}.Compare(pg.PageKey{RelFork: b.RelFork})
 	})
 	i.name(ctx, pageapi.Position{Branch: branch, LSN: p.Readable}, list)
+	if ctx.Err() != nil {
+		return nil, ctx.Err() // the list may be incomplete
+	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	i.inspected = branch
 	i.found = list
 	return slices.Clone(list), err
 }

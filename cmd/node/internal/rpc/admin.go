@@ -186,7 +186,7 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		}
 	}
 	if info.Alias != "" && !n.isBranch {
-		info.Damaged = damagedToWire(n.opt.Damage.Found())
+		info.Damaged = damagedToWire(n.opt.Damage.Known(ctx))
 	}
 	if u := p.Unredone; u != nil && u.Metadata != 0 {
 		info.Unproven = append(info.Unproven, "cannot be restored from "+u.Metadata.String()+" on: "+u.Reason)
