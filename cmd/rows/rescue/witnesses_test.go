@@ -30,7 +30,8 @@ func TestWithoutHistory_Slow(t *testing.T) {
 		{"renumbered", "alter table a alter id type int using id + 10", "append", "may live on"},
 		{"common_value", "insert into a values (9, 20)", "append", returned},
 		{"updated", "update a set v = 1 where id = 2;" + repack, "skip", returned},
-		{"widened", "alter table a alter id type bigint; update a set v = 1 where id = 2", "skip", returned},
+		{"widened", "alter table a alter id type bigint", "skip", returned},
+		{"widened_and_updated", "alter table a alter id type bigint; update a set v = 1 where id = 2", "skip", returned},
 		{"converted", "alter table a alter v type bigint using least(v, 25)", "skip", refused},
 		{"converted_in_type", "alter table a alter v type int using v * 100", "skip", refused},
 		{"category", "alter table a alter v type text using replace(v::text, '40', 'done')", "append", refused},
@@ -82,10 +83,22 @@ func TestWithoutHistory_Slow(t *testing.T) {
 				if err == nil {
 					got = fmt.Sprint(server.MustSQL(t, recording.Database, path+"select string_agg(a::text, ' ' order by id) from a where id in (4, 5)"))
 				}
-				if !strings.Contains(got, c.want) {
-					t.Errorf("got %s, want %s", got, c.want)
+				want := c.want
+				if place == "expired" && c.name == "widened_and_updated" && altersFollowingColumns(t, server) {
+					want = refused // the catalogs cannot tell whether v was converted, too
+				}
+				if !strings.Contains(got, want) {
+					t.Errorf("got %s, want %s", got, want)
 				}
 			})
 		}
 	}
+}
+
+// altersFollowingColumns reports whether ALTER COLUMN TYPE also writes the catalog rows of the following columns, as in
+// newer minor releases of PostgreSQL.
+func altersFollowingColumns(t *testing.T, server *pgtest.Server) bool {
+	rows := server.MustSQL(t, recording.Database, "create temporary table probe (a int, b int)", "alter table probe alter a type bigint",
+		"select count(distinct xmin::text) from pg_attribute where attrelid = 'probe'::regclass and attnum > 0")
+	return rows[0][0] == "1"
 }
