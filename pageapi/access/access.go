@@ -153,6 +153,7 @@ var Table = map[string]Rule{
 	"NodeService/FetchSmall":     {Roles: node, Scope: BetweenNodes},
 	"NodeService/FetchVersions":  {Roles: node, Scope: BetweenNodes},
 	"NodeService/Usage":          {Roles: node, Scope: BetweenNodes},
+	"NodeService/ListDamage":     {Roles: node, Scope: BetweenNodes},
 	"NodeService/FetchSecrets":   {Roles: []pki.Role{pki.Node, pki.Nobody}, Changes: true, Secret: true, Scope: WholeCluster}, // a new node has nothing but its token
 }
 

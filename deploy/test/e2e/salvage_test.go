@@ -30,7 +30,8 @@ type damagedSource struct {
 
 const damagedBlock = 133
 
-func newDamagedSource(t *testing.T) damagedSource {
+// newDamagedSource attaches such a primary to a node.
+func newDamagedSource(t *testing.T, node *nodetest.Node) damagedSource {
 	s := pgtest.New(t, pgtest.Config{InitdbArgs: []string{"--data-checksums"}, Settings: primarySettings(map[string]string{"autovacuum": "off"})})
 	s.MustSQL(t, "postgres",
 		"create table logs (i int primary key, line text) with (fillfactor = 10)", "insert into logs select generate_series(1, 8000)", "vacuum freeze logs",
@@ -40,7 +41,7 @@ func newDamagedSource(t *testing.T) damagedSource {
 		"create unlogged table scratch (i int primary key)")
 	value := func(sql string) string { return mustQuery(t, s.URI("postgres"), sql) }
 	file := func(name string) string { return value("select pg_relation_filepath('" + name + "')") }
-	d := damagedSource{primary: s, logsFile: file("logs")}
+	d := damagedSource{primary: s, node: node, logsFile: file("logs")}
 	d.intact = value(fmt.Sprint("select count(*) from logs where (ctid::text::point)[0] <> ", damagedBlock))
 	toast := value("select reltoastrelid::regclass from pg_class where relname = 'docs'")
 	blocks := map[string]int64{
@@ -55,7 +56,6 @@ func newDamagedSource(t *testing.T) damagedSource {
 		noError(t, errors.Join(err, f.Close()))
 	}
 	noError(t, s.StartAgain(t.Context()))
-	d.node = newNode(t)
 	attach(t, d.node, s)
 	caughtUp(t, d.node, s)
 	d.home = newCloneHome(t, d.node)
@@ -64,13 +64,34 @@ func newDamagedSource(t *testing.T) damagedSource {
 
 func TestDamageCostsOnlyItsPages_Slow(t *testing.T) {
 	t.Parallel()
-	d := newDamagedSource(t)
+	d := newDamagedSource(t, newNode(t))
 	t.Run("reports", d.reports)
 	t.Run("refusals", d.refusals)
 	t.Run("clones", d.clones)
 	t.Run("rows", d.rows)
 	t.Run("mount", d.mount)
 	t.Run("in place", d.inPlace)
+	t.Run("cluster", everyNodeReportsAllDamage)
+}
+
+// everyNodeReportsAllDamage uses nodes that each store a third of the shards.
+func everyNodeReportsAllDamage(t *testing.T) {
+	nodes := newCluster(t, 3, "--shards", "9", "--replicas", "1", "--dead-after", "1h")
+	d := newDamagedSource(t, nodes[0])
+	settled(t, nodes[0], map[string]int{"node1": 3, "node2": 3, "node3": 3})
+	for _, node := range nodes {
+		caughtUp(t, node, d.primary)
+	}
+	for i, node := range nodes {
+		for _, command := range [][]string{{"info"}, {"repair", "--dry-run"}, {"doctor"}} {
+			out := node.Run(t.Context(), command...).Stdout
+			for _, name := range []string{"public.logs", "index of user.t", "toast table of public.docs", "scratch_pkey", "pg_ts_config_map_index"} {
+				if !strings.Contains(out, name) {
+					t.Errorf("%s on node%d does not name %s:\n%s", command, i+1, name, out)
+				}
+			}
+		}
+	}
 }
 
 // reports asks for the damage before the node's periodic inspection is due.

@@ -69,9 +69,17 @@ func Replicas(c *cluster.Cluster, p placement.Place) []string {
 // answerWait is how long other nodes may take to say how far they are.
 const answerWait = time.Second
 
-// ask asks the other nodes that it is to ask, all at once. Those that don't answer in time are missing.
-func ask[T any](ctx context.Context, p *Peers, c *cluster.Cluster, whom func(id string) bool, call func(ctx context.Context, x fsm.Node, node pb.NodeServiceClient) (T, bool)) map[string]T {
-	ctx, cancel := context.WithTimeout(ctx, answerWait)
+// question is a call to one node, which reports whether the node has answered.
+type question[T any] func(ctx context.Context, x fsm.Node, node pb.NodeServiceClient) (T, bool)
+
+// ask is askWithin for calls that a node answers at once.
+func ask[T any](ctx context.Context, p *Peers, c *cluster.Cluster, whom func(id string) bool, call question[T]) map[string]T {
+	return askWithin(ctx, answerWait, p, c, whom, call)
+}
+
+// askWithin calls the selected other nodes concurrently. Those that don't answer in time are missing from the result.
+func askWithin[T any](ctx context.Context, wait time.Duration, p *Peers, c *cluster.Cluster, whom func(id string) bool, call question[T]) map[string]T {
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	out := map[string]T{}
 	var mu sync.Mutex
@@ -143,6 +151,19 @@ func (p *Peers) Usage(ctx context.Context, c *cluster.Cluster) (out []map[placem
 		out = append(out, places)
 	}
 	return out
+}
+
+// inspectionWait is how long a node may take to list its damage. The first time, it has to inspect its shards.
+const inspectionWait = 15 * time.Second
+
+// Damage asks the other nodes that have just responded for the damaged relations of their shards.
+func (p *Peers) Damage(ctx context.Context, c *cluster.Cluster, responding map[string]*pb.NodeProgress) map[string][]*pb.DamagedRelation {
+	responds := func(id string) bool { return responding[id] != nil }
+	list := func(ctx context.Context, _ fsm.Node, node pb.NodeServiceClient) ([]*pb.DamagedRelation, bool) {
+		r, err := node.ListDamage(ctx, &pb.ListDamageRequest{})
+		return r.GetRelations(), err == nil
+	}
+	return askWithin(ctx, inspectionWait, p, c, responds, list)
 }
 
 // Upload has a node upload the new pages of its shards now.

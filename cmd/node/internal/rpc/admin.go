@@ -17,7 +17,6 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
-	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/primaryconf"
@@ -157,6 +156,9 @@ func (a *admin) Info(ctx context.Context, _ *pb.InfoRequest) (*pb.InfoResponse, 
 		}
 		a.n.backupInfo(ctx, b, info)
 		info.Losses = lossesOf(s.Line(b), progress)
+		if info.Alias != "" && !a.n.isBranch {
+			info.Damaged = a.n.clusterDamage(ctx, a.n.opt.Damage.Known(ctx), progress)
+		}
 		resp.Branches = append(resp.Branches, info)
 	}
 	return resp, nil
@@ -184,9 +186,6 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		for _, c := range list {
 			info.Lost = append(info.Lost, &pb.LostCommit{Xid: c.XID, TimeUs: int64(c.Time), Lsn: uint64(c.End)})
 		}
-	}
-	if info.Alias != "" && !n.isBranch {
-		info.Damaged = damagedToWire(n.opt.Damage.Known(ctx))
 	}
 	if u := p.Unredone; u != nil && u.Metadata != 0 {
 		info.Unproven = append(info.Unproven, "cannot be restored from "+u.Metadata.String()+" on: "+u.Reason)
@@ -230,26 +229,6 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		info.NewestTimeUs = &t
 	}
 	return info, nil
-}
-
-// Repair has WAL read again, and tells what can't be read.
-func (a *admin) Repair(ctx context.Context, r *pb.RepairRequest) (*pb.RepairResponse, error) {
-	from, err := a.n.opt.Damage.Repair(ctx, r.DryRun)
-	if err != nil {
-		return nil, adminError(err)
-	}
-	list, err := a.n.opt.Damage.Look(ctx)
-	if err != nil {
-		return nil, adminError(err)
-	}
-	return &pb.RepairResponse{FromLsn: uint64(from), Relations: damagedToWire(list), Unredone: a.n.follow.Status().Unredone}, nil
-}
-
-func damagedToWire(list []damage.Relation) (out []*pb.DamagedRelation) {
-	for _, r := range list {
-		out = append(out, &pb.DamagedRelation{Path: r.Path, Name: pg.Text(r.Name), Pages: uint64(r.Pages), SinceLsn: uint64(r.Since), Reason: r.Reason})
-	}
-	return out
 }
 
 const (

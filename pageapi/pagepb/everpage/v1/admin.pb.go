@@ -3199,9 +3199,9 @@ func (x *RepairResponse) GetUnredone() []string {
 // DamagedRelation is a relation fork with unreadable pages.
 type DamagedRelation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // below PGDATA
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // database.schema.name and the owning relation; empty: not in the catalog
-	Pages         uint64                 `protobuf:"varint,3,opt,name=pages,proto3" json:"pages,omitempty"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`    // below PGDATA
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`    // database.schema.name and the owning relation; empty: not in the catalog
+	Pages         uint64                 `protobuf:"varint,3,opt,name=pages,proto3" json:"pages,omitempty"` // on the node that has most of them
 	SinceLsn      uint64                 `protobuf:"varint,4,opt,name=since_lsn,json=sinceLsn,proto3" json:"since_lsn,omitempty"`
 	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields

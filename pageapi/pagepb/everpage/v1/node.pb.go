@@ -1555,6 +1555,86 @@ func (x *StoredVersion) GetValue() []byte {
 	return nil
 }
 
+type ListDamageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDamageRequest) Reset() {
+	*x = ListDamageRequest{}
+	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDamageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDamageRequest) ProtoMessage() {}
+
+func (x *ListDamageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDamageRequest.ProtoReflect.Descriptor instead.
+func (*ListDamageRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{21}
+}
+
+type ListDamageResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Relations     []*DamagedRelation     `protobuf:"bytes,1,rep,name=relations,proto3" json:"relations,omitempty"` // of the main lineage
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDamageResponse) Reset() {
+	*x = ListDamageResponse{}
+	mi := &file_everpage_v1_node_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDamageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDamageResponse) ProtoMessage() {}
+
+func (x *ListDamageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_node_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDamageResponse.ProtoReflect.Descriptor instead.
+func (*ListDamageResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ListDamageResponse) GetRelations() []*DamagedRelation {
+	if x != nil {
+		return x.Relations
+	}
+	return nil
+}
+
 type UsageRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1563,7 +1643,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	mi := &file_everpage_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1575,7 +1655,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[21]
+	mi := &file_everpage_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1588,7 +1668,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 type UsageResponse struct {
@@ -1600,7 +1680,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[22]
+	mi := &file_everpage_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +1692,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[22]
+	mi := &file_everpage_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +1705,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *UsageResponse) GetPlaces() []*PlaceUsage {
@@ -1650,7 +1730,7 @@ type PlaceUsage struct {
 
 func (x *PlaceUsage) Reset() {
 	*x = PlaceUsage{}
-	mi := &file_everpage_v1_node_proto_msgTypes[23]
+	mi := &file_everpage_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +1742,7 @@ func (x *PlaceUsage) String() string {
 func (*PlaceUsage) ProtoMessage() {}
 
 func (x *PlaceUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[23]
+	mi := &file_everpage_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +1755,7 @@ func (x *PlaceUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceUsage.ProtoReflect.Descriptor instead.
 func (*PlaceUsage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlaceUsage) GetShard() uint32 {
@@ -1730,7 +1810,7 @@ type FetchSecretsRequest struct {
 
 func (x *FetchSecretsRequest) Reset() {
 	*x = FetchSecretsRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[24]
+	mi := &file_everpage_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +1822,7 @@ func (x *FetchSecretsRequest) String() string {
 func (*FetchSecretsRequest) ProtoMessage() {}
 
 func (x *FetchSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[24]
+	mi := &file_everpage_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +1835,7 @@ func (x *FetchSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretsRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FetchSecretsRequest) GetToken() string {
@@ -1781,7 +1861,7 @@ type FetchSecretsResponse struct {
 
 func (x *FetchSecretsResponse) Reset() {
 	*x = FetchSecretsResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[25]
+	mi := &file_everpage_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +1873,7 @@ func (x *FetchSecretsResponse) String() string {
 func (*FetchSecretsResponse) ProtoMessage() {}
 
 func (x *FetchSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[25]
+	mi := &file_everpage_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +1886,7 @@ func (x *FetchSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretsResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FetchSecretsResponse) GetSecrets() []byte {
@@ -1825,7 +1905,7 @@ type FindMarkRequest struct {
 
 func (x *FindMarkRequest) Reset() {
 	*x = FindMarkRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[26]
+	mi := &file_everpage_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1837,7 +1917,7 @@ func (x *FindMarkRequest) String() string {
 func (*FindMarkRequest) ProtoMessage() {}
 
 func (x *FindMarkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[26]
+	mi := &file_everpage_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1850,7 +1930,7 @@ func (x *FindMarkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMarkRequest.ProtoReflect.Descriptor instead.
 func (*FindMarkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FindMarkRequest) GetMark() string {
@@ -1872,7 +1952,7 @@ type FindMarkResponse struct {
 
 func (x *FindMarkResponse) Reset() {
 	*x = FindMarkResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[27]
+	mi := &file_everpage_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +1964,7 @@ func (x *FindMarkResponse) String() string {
 func (*FindMarkResponse) ProtoMessage() {}
 
 func (x *FindMarkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[27]
+	mi := &file_everpage_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +1977,7 @@ func (x *FindMarkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMarkResponse.ProtoReflect.Descriptor instead.
 func (*FindMarkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FindMarkResponse) GetNode() string {
@@ -1936,7 +2016,7 @@ type RenewMarkRequest struct {
 
 func (x *RenewMarkRequest) Reset() {
 	*x = RenewMarkRequest{}
-	mi := &file_everpage_v1_node_proto_msgTypes[28]
+	mi := &file_everpage_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1948,7 +2028,7 @@ func (x *RenewMarkRequest) String() string {
 func (*RenewMarkRequest) ProtoMessage() {}
 
 func (x *RenewMarkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[28]
+	mi := &file_everpage_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1961,7 +2041,7 @@ func (x *RenewMarkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewMarkRequest.ProtoReflect.Descriptor instead.
 func (*RenewMarkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 type RenewMarkResponse struct {
@@ -1972,7 +2052,7 @@ type RenewMarkResponse struct {
 
 func (x *RenewMarkResponse) Reset() {
 	*x = RenewMarkResponse{}
-	mi := &file_everpage_v1_node_proto_msgTypes[29]
+	mi := &file_everpage_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1984,7 +2064,7 @@ func (x *RenewMarkResponse) String() string {
 func (*RenewMarkResponse) ProtoMessage() {}
 
 func (x *RenewMarkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_node_proto_msgTypes[29]
+	mi := &file_everpage_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1997,14 +2077,14 @@ func (x *RenewMarkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewMarkResponse.ProtoReflect.Descriptor instead.
 func (*RenewMarkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 var File_everpage_v1_node_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16everpage/v1/node.proto\x12\veverpage.v1\x1a\x18everpage/v1/source.proto\x1a\x17everpage/v1/types.proto\"\xf8\x02\n" +
+	"\x16everpage/v1/node.proto\x12\veverpage.v1\x1a\x17everpage/v1/admin.proto\x1a\x18everpage/v1/source.proto\x1a\x17everpage/v1/types.proto\"\xf8\x02\n" +
 	"\vJoinRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2138,7 +2218,10 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\bversions\x18\x02 \x03(\v2\x1a.everpage.v1.StoredVersionR\bversions\"7\n" +
 	"\rStoredVersion\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x0e\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\x13\n" +
+	"\x11ListDamageRequest\"P\n" +
+	"\x12ListDamageResponse\x12:\n" +
+	"\trelations\x18\x01 \x03(\v2\x1c.everpage.v1.DamagedRelationR\trelations\"\x0e\n" +
 	"\fUsageRequest\"@\n" +
 	"\rUsageResponse\x12/\n" +
 	"\x06places\x18\x01 \x03(\v2\x17.everpage.v1.PlaceUsageR\x06places\"\xa8\x01\n" +
@@ -2163,7 +2246,7 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x05found\x18\x03 \x01(\bR\x05found\x12\x1c\n" +
 	"\tconfirmed\x18\x04 \x01(\bR\tconfirmed\"\x12\n" +
 	"\x10RenewMarkRequest\"\x13\n" +
-	"\x11RenewMarkResponse2\xe2\a\n" +
+	"\x11RenewMarkResponse2\xb1\b\n" +
 	"\vNodeService\x12;\n" +
 	"\x04Join\x12\x18.everpage.v1.JoinRequest\x1a\x19.everpage.v1.JoinResponse\x12D\n" +
 	"\aPropose\x12\x1b.everpage.v1.ProposeRequest\x1a\x1c.everpage.v1.ProposeResponse\x12>\n" +
@@ -2178,7 +2261,9 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"FetchSmall\x12\x1e.everpage.v1.FetchSmallRequest\x1a\x1f.everpage.v1.FetchSmallResponse0\x01\x12V\n" +
 	"\rFetchVersions\x12!.everpage.v1.FetchVersionsRequest\x1a\".everpage.v1.FetchVersionsResponse\x12>\n" +
-	"\x05Usage\x12\x19.everpage.v1.UsageRequest\x1a\x1a.everpage.v1.UsageResponse\x12S\n" +
+	"\x05Usage\x12\x19.everpage.v1.UsageRequest\x1a\x1a.everpage.v1.UsageResponse\x12M\n" +
+	"\n" +
+	"ListDamage\x12\x1e.everpage.v1.ListDamageRequest\x1a\x1f.everpage.v1.ListDamageResponse\x12S\n" +
 	"\fFetchSecrets\x12 .everpage.v1.FetchSecretsRequest\x1a!.everpage.v1.FetchSecretsResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
@@ -2193,7 +2278,7 @@ func file_everpage_v1_node_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_node_proto_rawDescData
 }
 
-var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_everpage_v1_node_proto_goTypes = []any{
 	(*JoinRequest)(nil),            // 0: everpage.v1.JoinRequest
 	(*JoinResponse)(nil),           // 1: everpage.v1.JoinResponse
@@ -2216,70 +2301,76 @@ var file_everpage_v1_node_proto_goTypes = []any{
 	(*FetchVersionsRequest)(nil),   // 18: everpage.v1.FetchVersionsRequest
 	(*FetchVersionsResponse)(nil),  // 19: everpage.v1.FetchVersionsResponse
 	(*StoredVersion)(nil),          // 20: everpage.v1.StoredVersion
-	(*UsageRequest)(nil),           // 21: everpage.v1.UsageRequest
-	(*UsageResponse)(nil),          // 22: everpage.v1.UsageResponse
-	(*PlaceUsage)(nil),             // 23: everpage.v1.PlaceUsage
-	(*FetchSecretsRequest)(nil),    // 24: everpage.v1.FetchSecretsRequest
-	(*FetchSecretsResponse)(nil),   // 25: everpage.v1.FetchSecretsResponse
-	(*FindMarkRequest)(nil),        // 26: everpage.v1.FindMarkRequest
-	(*FindMarkResponse)(nil),       // 27: everpage.v1.FindMarkResponse
-	(*RenewMarkRequest)(nil),       // 28: everpage.v1.RenewMarkRequest
-	(*RenewMarkResponse)(nil),      // 29: everpage.v1.RenewMarkResponse
-	nil,                            // 30: everpage.v1.StateResponse.SourcesEntry
-	(*Collecting)(nil),             // 31: everpage.v1.Collecting
-	(*DiskBudget)(nil),             // 32: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),             // 33: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),           // 34: everpage.v1.LocalHistory
-	(*PageReads)(nil),              // 35: everpage.v1.PageReads
-	(*RelFork)(nil),                // 36: everpage.v1.RelFork
-	(*SourceHost)(nil),             // 37: everpage.v1.SourceHost
+	(*ListDamageRequest)(nil),      // 21: everpage.v1.ListDamageRequest
+	(*ListDamageResponse)(nil),     // 22: everpage.v1.ListDamageResponse
+	(*UsageRequest)(nil),           // 23: everpage.v1.UsageRequest
+	(*UsageResponse)(nil),          // 24: everpage.v1.UsageResponse
+	(*PlaceUsage)(nil),             // 25: everpage.v1.PlaceUsage
+	(*FetchSecretsRequest)(nil),    // 26: everpage.v1.FetchSecretsRequest
+	(*FetchSecretsResponse)(nil),   // 27: everpage.v1.FetchSecretsResponse
+	(*FindMarkRequest)(nil),        // 28: everpage.v1.FindMarkRequest
+	(*FindMarkResponse)(nil),       // 29: everpage.v1.FindMarkResponse
+	(*RenewMarkRequest)(nil),       // 30: everpage.v1.RenewMarkRequest
+	(*RenewMarkResponse)(nil),      // 31: everpage.v1.RenewMarkResponse
+	nil,                            // 32: everpage.v1.StateResponse.SourcesEntry
+	(*Collecting)(nil),             // 33: everpage.v1.Collecting
+	(*DiskBudget)(nil),             // 34: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),             // 35: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),           // 36: everpage.v1.LocalHistory
+	(*PageReads)(nil),              // 37: everpage.v1.PageReads
+	(*RelFork)(nil),                // 38: everpage.v1.RelFork
+	(*DamagedRelation)(nil),        // 39: everpage.v1.DamagedRelation
+	(*SourceHost)(nil),             // 40: everpage.v1.SourceHost
 }
 var file_everpage_v1_node_proto_depIdxs = []int32{
 	6,  // 0: everpage.v1.StateResponse.progress:type_name -> everpage.v1.NodeProgress
-	30, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
+	32, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
 	7,  // 2: everpage.v1.NodeProgress.branches:type_name -> everpage.v1.BranchProgress
-	31, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
-	32, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
-	33, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
-	34, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
-	35, // 7: everpage.v1.NodeProgress.page_reads:type_name -> everpage.v1.PageReads
-	36, // 8: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
-	36, // 9: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
+	33, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
+	34, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
+	35, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
+	36, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
+	37, // 7: everpage.v1.NodeProgress.page_reads:type_name -> everpage.v1.PageReads
+	38, // 8: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
+	38, // 9: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
 	20, // 10: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
-	23, // 11: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
-	36, // 12: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
-	37, // 13: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
-	0,  // 14: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
-	2,  // 15: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
-	4,  // 16: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
-	8,  // 17: everpage.v1.NodeService.Witness:input_type -> everpage.v1.WitnessRequest
-	10, // 18: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
-	12, // 19: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
-	26, // 20: everpage.v1.NodeService.FindMark:input_type -> everpage.v1.FindMarkRequest
-	28, // 21: everpage.v1.NodeService.RenewMark:input_type -> everpage.v1.RenewMarkRequest
-	14, // 22: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
-	16, // 23: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
-	18, // 24: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
-	21, // 25: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
-	24, // 26: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
-	1,  // 27: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
-	3,  // 28: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
-	5,  // 29: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
-	9,  // 30: everpage.v1.NodeService.Witness:output_type -> everpage.v1.WitnessResponse
-	11, // 31: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
-	13, // 32: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
-	27, // 33: everpage.v1.NodeService.FindMark:output_type -> everpage.v1.FindMarkResponse
-	29, // 34: everpage.v1.NodeService.RenewMark:output_type -> everpage.v1.RenewMarkResponse
-	15, // 35: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
-	17, // 36: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
-	19, // 37: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
-	22, // 38: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
-	25, // 39: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
-	27, // [27:40] is the sub-list for method output_type
-	14, // [14:27] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	39, // 11: everpage.v1.ListDamageResponse.relations:type_name -> everpage.v1.DamagedRelation
+	25, // 12: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
+	38, // 13: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
+	40, // 14: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
+	0,  // 15: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
+	2,  // 16: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
+	4,  // 17: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
+	8,  // 18: everpage.v1.NodeService.Witness:input_type -> everpage.v1.WitnessRequest
+	10, // 19: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
+	12, // 20: everpage.v1.NodeService.ArchiveSegment:input_type -> everpage.v1.ArchiveSegmentRequest
+	28, // 21: everpage.v1.NodeService.FindMark:input_type -> everpage.v1.FindMarkRequest
+	30, // 22: everpage.v1.NodeService.RenewMark:input_type -> everpage.v1.RenewMarkRequest
+	14, // 23: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
+	16, // 24: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
+	18, // 25: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
+	23, // 26: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
+	21, // 27: everpage.v1.NodeService.ListDamage:input_type -> everpage.v1.ListDamageRequest
+	26, // 28: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
+	1,  // 29: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
+	3,  // 30: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
+	5,  // 31: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
+	9,  // 32: everpage.v1.NodeService.Witness:output_type -> everpage.v1.WitnessResponse
+	11, // 33: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
+	13, // 34: everpage.v1.NodeService.ArchiveSegment:output_type -> everpage.v1.ArchiveSegmentResponse
+	29, // 35: everpage.v1.NodeService.FindMark:output_type -> everpage.v1.FindMarkResponse
+	31, // 36: everpage.v1.NodeService.RenewMark:output_type -> everpage.v1.RenewMarkResponse
+	15, // 37: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
+	17, // 38: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
+	19, // 39: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
+	24, // 40: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
+	22, // 41: everpage.v1.NodeService.ListDamage:output_type -> everpage.v1.ListDamageResponse
+	27, // 42: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
+	29, // [29:43] is the sub-list for method output_type
+	15, // [15:29] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_node_proto_init() }
@@ -2287,6 +2378,7 @@ func file_everpage_v1_node_proto_init() {
 	if File_everpage_v1_node_proto != nil {
 		return
 	}
+	file_everpage_v1_admin_proto_init()
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_node_proto_msgTypes[9].OneofWrappers = []any{}
@@ -2296,7 +2388,7 @@ func file_everpage_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_node_proto_rawDesc), len(file_everpage_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -30,6 +30,7 @@ const (
 	NodeService_FetchSmall_FullMethodName     = "/everpage.v1.NodeService/FetchSmall"
 	NodeService_FetchVersions_FullMethodName  = "/everpage.v1.NodeService/FetchVersions"
 	NodeService_Usage_FullMethodName          = "/everpage.v1.NodeService/Usage"
+	NodeService_ListDamage_FullMethodName     = "/everpage.v1.NodeService/ListDamage"
 	NodeService_FetchSecrets_FullMethodName   = "/everpage.v1.NodeService/FetchSecrets"
 )
 
@@ -64,6 +65,8 @@ type NodeServiceClient interface {
 	FetchVersions(ctx context.Context, in *FetchVersionsRequest, opts ...grpc.CallOption) (*FetchVersionsResponse, error)
 	// Usage returns the size and load of the node's shards.
 	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (*UsageResponse, error)
+	// ListDamage returns the relations with unreadable pages in the node's shards.
+	ListDamage(ctx context.Context, in *ListDamageRequest, opts ...grpc.CallOption) (*ListDamageResponse, error)
 	// FetchSecrets returns the cluster's secrets to a member, or to a new node with a join token.
 	FetchSecrets(ctx context.Context, in *FetchSecretsRequest, opts ...grpc.CallOption) (*FetchSecretsResponse, error)
 }
@@ -226,6 +229,16 @@ func (c *nodeServiceClient) Usage(ctx context.Context, in *UsageRequest, opts ..
 	return out, nil
 }
 
+func (c *nodeServiceClient) ListDamage(ctx context.Context, in *ListDamageRequest, opts ...grpc.CallOption) (*ListDamageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListDamageResponse)
+	err := c.cc.Invoke(ctx, NodeService_ListDamage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeServiceClient) FetchSecrets(ctx context.Context, in *FetchSecretsRequest, opts ...grpc.CallOption) (*FetchSecretsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FetchSecretsResponse)
@@ -267,6 +280,8 @@ type NodeServiceServer interface {
 	FetchVersions(context.Context, *FetchVersionsRequest) (*FetchVersionsResponse, error)
 	// Usage returns the size and load of the node's shards.
 	Usage(context.Context, *UsageRequest) (*UsageResponse, error)
+	// ListDamage returns the relations with unreadable pages in the node's shards.
+	ListDamage(context.Context, *ListDamageRequest) (*ListDamageResponse, error)
 	// FetchSecrets returns the cluster's secrets to a member, or to a new node with a join token.
 	FetchSecrets(context.Context, *FetchSecretsRequest) (*FetchSecretsResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
@@ -314,6 +329,9 @@ func (UnimplementedNodeServiceServer) FetchVersions(context.Context, *FetchVersi
 }
 func (UnimplementedNodeServiceServer) Usage(context.Context, *UsageRequest) (*UsageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Usage not implemented")
+}
+func (UnimplementedNodeServiceServer) ListDamage(context.Context, *ListDamageRequest) (*ListDamageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListDamage not implemented")
 }
 func (UnimplementedNodeServiceServer) FetchSecrets(context.Context, *FetchSecretsRequest) (*FetchSecretsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FetchSecrets not implemented")
@@ -523,6 +541,24 @@ func _NodeService_Usage_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeService_ListDamage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListDamageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).ListDamage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_ListDamage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).ListDamage(ctx, req.(*ListDamageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _NodeService_FetchSecrets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(FetchSecretsRequest)
 	if err := dec(in); err != nil {
@@ -579,6 +615,10 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Usage",
 			Handler:    _NodeService_Usage_Handler,
+		},
+		{
+			MethodName: "ListDamage",
+			Handler:    _NodeService_ListDamage_Handler,
 		},
 		{
 			MethodName: "FetchSecrets",

@@ -1,0 +1,68 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"everpage/cmd/node/internal/damage"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// Repair starts a replay of the WAL where that helps, and lists what cannot be read.
+func (a *admin) Repair(ctx context.Context, r *pb.RepairRequest) (*pb.RepairResponse, error) {
+	from, err := a.n.opt.Damage.Repair(ctx, r.DryRun)
+	if err != nil {
+		return nil, adminError(err)
+	}
+	local, err := a.n.opt.Damage.Look(ctx)
+	if err != nil {
+		return nil, adminError(err)
+	}
+	relations := a.n.clusterDamage(ctx, local, a.n.nodesProgress(ctx))
+	return &pb.RepairResponse{FromLsn: uint64(from), Relations: relations, Unredone: a.n.follow.Status().Unredone}, nil
+}
+
+// ListDamage implements pb.NodeServiceServer.
+func (s *nodeService) ListDamage(ctx context.Context, _ *pb.ListDamageRequest) (*pb.ListDamageResponse, error) {
+	return &pb.ListDamageResponse{Relations: damagedToWire(s.n.opt.Damage.Known(ctx))}, nil
+}
+
+// clusterDamage adds the damage that the responding nodes know to that of this node, since each inspects only its own
+// shards.
+func (n *Services) clusterDamage(ctx context.Context, local []damage.Relation, responding map[string]*pb.NodeProgress) []*pb.DamagedRelation {
+	all := damagedToWire(local)
+	others := n.peers.Damage(ctx, n.cluster, responding)
+	for _, id := range slices.Sorted(maps.Keys(others)) {
+		for _, r := range others[id] {
+			all = withDamage(all, r)
+		}
+	}
+	return all
+}
+
+// withDamage adds another node's report of a relation to a list. Replicas report the same pages, so the counts cannot
+// be added up: the larger one is kept, and the older cause.
+func withDamage(list []*pb.DamagedRelation, r *pb.DamagedRelation) []*pb.DamagedRelation {
+	i := slices.IndexFunc(list, func(listed *pb.DamagedRelation) bool { return listed.Path == r.Path })
+	if i < 0 {
+		return append(list, r)
+	}
+	listed := list[i]
+	listed.Name = cmp.Or(listed.Name, r.Name)
+	listed.Pages = max(listed.Pages, r.Pages)
+	if r.SinceLsn < listed.SinceLsn {
+		listed.SinceLsn = r.SinceLsn
+		listed.Reason = r.Reason
+	}
+	return list
+}
+
+func damagedToWire(list []damage.Relation) (out []*pb.DamagedRelation) {
+	for _, r := range list {
+		out = append(out, &pb.DamagedRelation{Path: r.Path, Name: pg.Text(r.Name), Pages: uint64(r.Pages), SinceLsn: uint64(r.Since), Reason: r.Reason})
+	}
+	return out
+}
