@@ -171,7 +171,13 @@ func (e *DeniedError) Error() string {
 	if e.Who.Role == pki.Anybody {
 		return "permission denied: certificates are not issued over an unauthenticated connection; run the command on a node's machine, or start the new node with --token-file"
 	}
-	return fmt.Sprintf("%s may not call %s: a certificate with another role is required", e.Who, e.Method)
+	denied := fmt.Sprintf("%s may not call %s: a certificate with another role is required", e.Who, e.Method)
+	roles := Table[e.Method].Roles
+	if !slices.Contains(roles, pki.Admin) {
+		return denied
+	}
+	// The rules list the least privileged role first.
+	return fmt.Sprintf("%s, such as %s; root on a node's machine needs none", denied, roles[0])
 }
 
 // Unwrap returns the reason.

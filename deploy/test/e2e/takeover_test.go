@@ -218,7 +218,7 @@ func TestTakeOverWithAReadersCertificate_Slow(t *testing.T) {
 	text := output(t, s.node, s.takeOver("next", "--mount", "--tls-cert", reader, "--take-over-cert", admin)...)
 	giveBack := suggested(t, text, "history give-back")
 	wantText(t, strings.Join(giveBack, " "), "--tls-cert "+admin)
-	refused(t, s.node, 1, []string{"another role"}, append(giveBack, "--tls-cert", reader)...)
+	refused(t, s.node, 1, []string{"another role", "such as admin"}, append(giveBack, "--tls-cert", reader)...)
 	noError(t, os.Remove(admin))
 	noError(t, s.primary.Kill9(t.Context()))
 	commitSynchronously(t, s.start("next", s.primary.Port()))
