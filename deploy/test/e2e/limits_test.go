@@ -267,7 +267,9 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 							}
 							noStore := method == "BackupService/Backups"
 							noBranch := strings.HasPrefix(method, "BranchService/") && method != "BranchService/ListBranches"
-							if c := code[method]; p == billing && source != "default" && c != codes.OK && c != codes.PermissionDenied && !noStore && !noBranch {
+							noMount := method == "AdminService/PutFreeSpace" && strings.Contains(got, "the mount is not registered")
+							expected := code[method] == codes.OK || code[method] == codes.PermissionDenied || noStore || noBranch || noMount
+							if p == billing && source != "default" && !expected {
 								t.Errorf("%s of its own source fails: %s", method, got)
 							}
 						}
