@@ -77,8 +77,8 @@ func (w *world) printRetention(a *arguments) []string {
 	return []string{"retention: " + a.source().listBackups(w.leader()).Retention}
 }
 
-// printArchive prints the segments of the default source that the object store has, whole or in part.
-func (w *world) printArchive(*arguments) []string {
+// archivedSegments returns the names of the segments that the object store has, whole or in part, in ascending order.
+func (w *world) archivedSegments() []string {
 	const nameLength = 24
 	var segments []string
 	for _, object := range w.objectNames("wal/") {
@@ -87,7 +87,20 @@ func (w *world) printArchive(*arguments) []string {
 		}
 	}
 	slices.Sort(segments)
-	return []string{"archive: " + strings.Join(slices.Compact(segments), " ")}
+	return slices.Compact(segments)
+}
+
+// printArchive prints the archived segments of the only source relative to the last one of its primary. Their names
+// depend on the minor release of PostgreSQL that recorded the WAL.
+func (w *world) printArchive(a *arguments) []string {
+	primary := a.source().primary()
+	line := "archive:"
+	for _, name := range w.archivedSegments() {
+		after, err := primary.SegmentsAfter(name)
+		w.must(err)
+		line += fmt.Sprintf(" last%+d", -after)
+	}
+	return []string{line}
 }
 
 // checkHold requires that the hold slot keeps all WAL that the archive lacks.

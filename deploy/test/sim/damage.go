@@ -22,6 +22,19 @@ func (w *world) objectNames(prefix string) (names []string) {
 	return names
 }
 
+// loseNewestWAL deletes the objects of the newest archived segment.
+func (w *world) loseNewestWAL(*arguments) {
+	segments := w.archivedSegments()
+	if len(segments) == 0 {
+		w.failf("no WAL is archived")
+	}
+	for _, name := range w.objectNames("wal/") {
+		if strings.Contains(name, segments[len(segments)-1]) {
+			w.must(w.bucket.objects.Delete(w.ctx, name))
+		}
+	}
+}
+
 // loseObjects and corruptObjects leave the ledger alone: after a repair, all earlier claims must hold again.
 func (w *world) loseObjects(a *arguments) {
 	for _, name := range w.objectNames(a.next()) {

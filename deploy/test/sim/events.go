@@ -35,6 +35,7 @@ var faults = map[string]func(*world, *arguments){
 	"lose-objects":    (*world).loseObjects,    // PREFIX: until verify repairs them
 	"corrupt-objects": (*world).corruptObjects, // PREFIX: likewise
 	"damage-object":   (*world).damageObject,   // [lose] [largest] PREFIX: likewise, but only one
+	"lose-newest-wal": (*world).loseNewestWAL,  // likewise
 	"slow-layers":     (*world).slowLayers,     // each takes minutes to upload
 
 	"stop-primary": (*world).stopPrimary,

@@ -173,6 +173,15 @@ func (s *Server) End() pg.LSN {
 	return s.wal.end
 }
 
+// SegmentsAfter returns how many segments with WAL follow the one that has a name.
+func (s *Server) SegmentsAfter(name string) (int, error) {
+	segment, err := wal.ParseSegmentName(name, segmentSize)
+	if err != nil {
+		return 0, err
+	}
+	return int(segmentSize.Number(s.End()-1)) - int(segment.Number), nil
+}
+
 // Last returns the last commit of the current history.
 func (s *Server) Last() *Commit {
 	s.mu.Lock()
