@@ -166,23 +166,30 @@ func TestLossyFailoverIsReported_Slow(t *testing.T) {
 
 func TestSuccessorHasLateSettings_Slow(t *testing.T) {
 	t.Parallel()
+	began := time.Now()
 	s := newSuccession(t, "", newNode(t))
+	admin, _, err := newClient(t, s.node).Admin(t.Context())
+	noError(t, err)
+	// A restore would request a capture itself, so the test only watches their age.
+	awaitCaptureAfter := func(moment time.Time) {
+		t.Helper()
+		eventually(t, "the node captures the configuration", func() (bool, string) {
+			limit := time.Since(moment)
+			status, err := admin.Status(t.Context(), &pb.StatusRequest{})
+			noError(t, err)
+			age := status.Nodes[0].GetHealth().ConfigurationSeconds
+			return age != nil && *age < limit.Seconds(), status.Nodes[0].String()
+		})
+	}
+	awaitCaptureAfter(began) // or the first capture could pass for the one that follows the change
 	changed := time.Now()
 	setSynchronous(t, s.primary, "node1")
 	eventually(t, "the node notices the setting", func() (bool, string) {
 		contact, _ := os.ReadFile(filepath.Join(s.node.Data(), "contact.json"))
 		return strings.Contains(string(contact), "node1"), string(contact)
 	})
-	// A restore would request a capture itself, so the test only watches their age.
 	noticed := time.Now()
-	admin, _, err := newClient(t, s.node).Admin(t.Context())
-	noError(t, err)
-	eventually(t, "the node captures the configuration", func() (bool, string) {
-		status, err := admin.Status(t.Context(), &pb.StatusRequest{})
-		noError(t, err)
-		age := status.Nodes[0].GetHealth().ConfigurationSeconds
-		return age != nil && *age < time.Since(changed).Seconds(), status.Nodes[0].String()
-	})
+	awaitCaptureAfter(changed)
 	if took := time.Since(noticed); took > 30*time.Second {
 		t.Errorf("the capture came %s later, like a periodic one", took)
 	}
