@@ -47,7 +47,8 @@ const shopSchema = `create schema s; set search_path = s; grant usage on schema 
 	alter table sales enable row level security; create policy own on sales to reader using (total > 0);
 	grant select on totals, sales to reader; grant update (phone) on "Users" to reader with grant option;
 	alter default privileges in schema s grant select on tables to reader; alter publication feed add table sales;
-	comment on column "Users".phone is 'it''s private'; alter table "Users" alter phone set statistics 7; comment on view totals is 'sums'`
+	comment on column "Users".phone is 'it''s private'; comment on view totals is 'sums';
+	alter table "Users" alter phone set statistics 7, alter phone set (n_distinct = 5, n_distinct_inherited = -0.5)`
 
 // ddlCase is an accident on shopSchema. The twin runs setup, stays and later.
 type ddlCase struct {

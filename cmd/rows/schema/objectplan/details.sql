@@ -39,7 +39,8 @@ FROM pg_attribute
         ('properties', true, concat_ws(';',
             format('COMMENT ON COLUMN %s.%I IS ', attrelid::regclass, attname) || quote_literal(col_description(attrelid, attnum)),
             alter_column || 'STATISTICS ' || nullif(attstattarget, -1),
-            alter_column || '(' || array_to_string(attoptions, ', ') || ')',
+            -- Newer minor releases maintain pg_attver themselves, and older ones reject it.
+            alter_column || '(' || (SELECT string_agg(o, ', ') FROM unnest(attoptions) o WHERE NOT starts_with(o, 'pg_attver=')) || ')',
             alter_column || 'COMPRESSION ' || CASE attcompression WHEN 'p' THEN 'pglz' WHEN 'l' THEN 'lz4' END,
             alter_column || 'STORAGE ' || CASE nullif(attstorage, typstorage)
                 WHEN 'p' THEN 'PLAIN' WHEN 'e' THEN 'EXTERNAL' WHEN 'm' THEN 'MAIN' WHEN 'x' THEN 'EXTENDED' END,
