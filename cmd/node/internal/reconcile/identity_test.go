@@ -52,6 +52,7 @@ func inGroup(nodes string, test func(g *group, first *bucket)) func(*testing.T) 
 		for _, letter := range nodes + nodes { // twice, so that all have seen the last mark
 			must(t, g.running[string(letter)].AdmitWrite(t.Context()))
 		}
+		synctest.Wait() // for the polls of nodes whose answer was not needed
 		test(g, first)
 	}
 }
@@ -192,6 +193,7 @@ func TestFullStoreAllowsDeletionsAfterARestart(t *testing.T) {
 		g.start("abc", first)
 		g.expect("a", syscall.ENOSPC)
 		must(g.t, g.running["a"].Admit(g.t.Context()))
+		synctest.Wait()
 		first.Store = roomy
 		g.expect("abc", nil)
 	}))
