@@ -322,7 +322,28 @@ func (s *source) settleTakeOvers() error {
 	if slices.ContainsFunc(s.takeOvers, func(t *takeOver) bool { return t.forgotten }) {
 		s.stopOtherServers() // the nodes may have returned to one
 	}
-	return s.attachAsAdvised(s.primary())
+	err = s.attachAsAdvised(s.primary())
+	if err != nil && strings.Contains(err.Error(), "its take-over was given back") {
+		s.abandonRevokedPrimary()
+	}
+	return err
+}
+
+// abandonRevokedPrimary follows the advice to stop a successor whose take-over was given back, and returns to the server
+// that it had replaced. Such a successor is the primary only if nodes have followed it while their disks were set back,
+// and a recovery has then restored their knowledge.
+func (s *source) abandonRevokedPrimary() {
+	for _, t := range s.takeOvers {
+		if t.successor != s.primary() || !t.forgotten {
+			continue
+		}
+		s.w.log.Info("SIM abandoning a revoked successor", "id", t.id)
+		t.successor.stop()
+		t.successor.followed.Store(false)
+		s.current.Store(t.replaced)
+		t.replaced = nil
+		return
+	}
 }
 
 func (t *takeOver) settle(pending bool) error {
