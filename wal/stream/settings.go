@@ -186,7 +186,8 @@ func (s connSettings) conninfo() string {
 	escape := func(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "+", "%20") }
 	for _, keyword := range slices.Sorted(maps.Keys(s)) {
 		value := s[keyword]
-		needsURI = needsURI || !plainKeyword.MatchString(keyword) || !utf8.ValidString(value)
+		emptyUser := keyword == "user" && value == "" // the keyword form ignores it
+		needsURI = needsURI || emptyUser || !plainKeyword.MatchString(keyword) || !utf8.ValidString(value)
 		params = append(params, escape(keyword)+"="+escape(value))
 		if value == "" || strings.ContainsAny(value, conninfoSpace+`'\`) {
 			value = "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"

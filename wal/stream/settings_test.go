@@ -103,6 +103,7 @@ func FuzzConninfo(f *testing.F) {
 	for _, seed := range []string{
 		"host=a,b port=1,2 user='r s' password=x\\ y dbname = d", "postgresql://r:p^w@a:1,[::1],b/d%20e?sslmode=disable&sslpassword=x",
 		"postgres://:@?ssl=true&sslmode=disable&a%20b=c", "user=a user='' database=\xe4 options='-c a=b'", "password='", "postgres://[a]b",
+		"postgresql:// :p@a", "postgresql://a?user=",
 	} {
 		f.Add(seed)
 	}
