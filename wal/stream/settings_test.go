@@ -127,7 +127,7 @@ func FuzzConninfo(f *testing.F) {
 			return
 		}
 		got, err := settings.config()
-		if (err == nil) != (driverErr == nil) || err == nil && summary(got) != summary(want) {
+		if (err == nil) != (driverErr == nil) || (err == nil && summary(got) != summary(want)) {
 			t.Fatalf("%q became %q: %v; the driver: %v", conninfo, settings.conninfo(), err, driverErr)
 		}
 	})

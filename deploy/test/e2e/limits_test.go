@@ -223,6 +223,53 @@ func limitedCertificate(t *testing.T, n *nodetest.Node, name string, sources ...
 	return own, file
 }
 
+// plantedSources are the sources of a cluster in which a certificate is limited to billing.
+type plantedSources struct{ home, billing, secret planted }
+
+// leaks returns what a text reveals of the other sources.
+func (sources plantedSources) leaks(text string) []string {
+	hidden := []string{sources.home.word, sources.home.system, sources.secret.word, sources.secret.system}
+	return slices.DeleteFunc(hidden, func(s string) bool { return !strings.Contains(text, s) })
+}
+
+// checkCalls makes every call with that certificate, on each node and for each source.
+func (sources plantedSources) checkCalls(t *testing.T, nodes []*nodetest.Node, own *pki.Credentials) {
+	var all sync.WaitGroup
+	for _, n := range nodes {
+		for _, source := range []string{"", "billing", "default"} {
+			for _, p := range []planted{sources.home, sources.billing, sources.secret} {
+				all.Go(func() {
+					text, code := transcript(t, n, own, source, p)
+					for method, got := range text {
+						if l := sources.leaks(got); len(l) > 0 {
+							t.Errorf("%s of source %q tells %q: %.2000q", method, source, l, got)
+						}
+						noStore := method == "BackupService/Backups"
+						noBranch := strings.HasPrefix(method, "BranchService/") && method != "BranchService/ListBranches"
+						noMount := method == "AdminService/PutFreeSpace" && strings.Contains(got, "the mount is not registered")
+						expected := code[method] == codes.OK || code[method] == codes.PermissionDenied || noStore || noBranch || noMount
+						if p == sources.billing && source != "default" && !expected {
+							t.Errorf("%s of its own source fails: %s", method, got)
+						}
+					}
+				})
+			}
+		}
+		all.Go(func() {
+			hidden, _ := transcript(t, n, own, "zanzibar", sources.secret)
+			unknown, _ := transcript(t, n, own, "nonesuch", sources.secret)
+			for method, got := range hidden {
+				if access.Table[method].Scope != access.WholeCluster && strings.ReplaceAll(got, "zanzibar", "nonesuch") != unknown[method] {
+					t.Errorf("%s tells a hidden source from an unknown one:\n%.500q\n%.500q", method, got, unknown[method])
+				} else if l := sources.leaks(got); access.Table[method].Scope == access.WholeCluster && len(l) > 0 {
+					t.Errorf("%s tells %q: %.2000q", method, l, got)
+				}
+			}
+		})
+	}
+	all.Wait()
+}
+
 // Each named source has one host, so that one of the two nodes forwards its calls.
 func TestLimitedCertificates_Slow(t *testing.T) {
 	t.Parallel()
@@ -232,9 +279,7 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 	own, file := limitedCertificate(t, n, "team", "billing")
 	unlimited, _ := limitedCertificate(t, n, "all")
 
-	leaks := func(text string) []string {
-		return slices.DeleteFunc([]string{home.word, home.system, secret.word, secret.system}, func(s string) bool { return !strings.Contains(text, s) })
-	}
+	sources := plantedSources{home, billing, secret}
 	t.Run("an unlimited certificate finds what was planted", func(t *testing.T) {
 		found := map[string]bool{}
 		for _, n := range nodes {
@@ -255,40 +300,7 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 		for _, command := range []string{"url", "reset", "rm"} {
 			refused(t, n, 3, []string{"does not exist"}, "branch", command, "zanzibar-dev", "--tls-cert", file)
 		}
-		var all sync.WaitGroup
-		for _, n := range nodes {
-			for _, source := range []string{"", "billing", "default"} {
-				for _, p := range []planted{home, billing, secret} {
-					all.Go(func() {
-						text, code := transcript(t, n, own, source, p)
-						for method, got := range text {
-							if l := leaks(got); len(l) > 0 {
-								t.Errorf("%s of source %q tells %q: %.2000q", method, source, l, got)
-							}
-							noStore := method == "BackupService/Backups"
-							noBranch := strings.HasPrefix(method, "BranchService/") && method != "BranchService/ListBranches"
-							noMount := method == "AdminService/PutFreeSpace" && strings.Contains(got, "the mount is not registered")
-							expected := code[method] == codes.OK || code[method] == codes.PermissionDenied || noStore || noBranch || noMount
-							if p == billing && source != "default" && !expected {
-								t.Errorf("%s of its own source fails: %s", method, got)
-							}
-						}
-					})
-				}
-			}
-			all.Go(func() {
-				hidden, _ := transcript(t, n, own, "zanzibar", secret)
-				unknown, _ := transcript(t, n, own, "nonesuch", secret)
-				for method, got := range hidden {
-					if access.Table[method].Scope != access.WholeCluster && strings.ReplaceAll(got, "zanzibar", "nonesuch") != unknown[method] {
-						t.Errorf("%s tells a hidden source from an unknown one:\n%.500q\n%.500q", method, got, unknown[method])
-					} else if l := leaks(got); access.Table[method].Scope == access.WholeCluster && len(l) > 0 {
-						t.Errorf("%s tells %q: %.2000q", method, l, got)
-					}
-				}
-			})
-		}
-		all.Wait()
+		sources.checkCalls(t, nodes, own)
 	})
 	t.Run("a lease of another source cannot be released", func(t *testing.T) {
 		callAny(t, connectAs(t, n.Address(), own), "", "PageService/LeaseLsn", &pb.LeaseLsnRequest{Lease: secret.lease})
@@ -313,7 +325,7 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 	})
 	t.Run("commands", func(t *testing.T) {
 		for _, args := range [][]string{{"status"}, {"info"}, {"node", "list"}, {"rel", "list"}, {"du"}} {
-			if out := nodes[1].Must(t, append(args, "--tls-cert", file, "-o", "json")...); len(leaks(out)) > 0 {
+			if out := nodes[1].Must(t, append(args, "--tls-cert", file, "-o", "json")...); len(sources.leaks(out)) > 0 {
 				t.Errorf("%s: %s", args, out)
 			}
 		}
