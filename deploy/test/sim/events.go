@@ -165,14 +165,15 @@ var queries = map[string]func(*world, *arguments) []string{
 	"copied":   (*world).printCopy,     // [details]: waits for the outcome of copy
 	"verdicts": (*world).checkVerdicts, // of backup copy, verify and doctor
 
-	"sources": (*world).printSources,
-	"pins":    (*world).printPins,
-	"latest":  (*world).printLatest,
-	"verify":  (*world).printVerify,
-	"scan":    (*world).printScan,    // LINEAGE
-	"access":  (*world).printAccess,  // CERTIFICATE NODE
-	"probes":  (*world).printProbes,  // NODE
-	"metrics": (*world).printMetrics, // NODE NAMES: without their prefix
+	"sources":  (*world).printSources,
+	"pins":     (*world).printPins,
+	"latest":   (*world).printLatest,
+	"verify":   (*world).printVerify,
+	"scan":     (*world).printScan,     // LINEAGE
+	"access":   (*world).printAccess,   // CERTIFICATE NODE
+	"probes":   (*world).printProbes,   // NODE
+	"metrics":  (*world).printMetrics,  // NODE NAMES: without their prefix
+	"readable": (*world).printReadable, // NODE
 
 	"backups":        (*world).printBackups,    // NODE [end]
 	"refills":        (*world).printRefills,    // NODE

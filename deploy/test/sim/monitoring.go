@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -42,6 +43,19 @@ func (w *world) printMetrics(a *arguments) (lines []string) {
 		if slices.Contains(wanted, strings.TrimPrefix(name, "everpage_")) {
 			lines = append(lines, line)
 		}
+	}
+	return lines
+}
+
+// printReadable prints a node's readable LSN relative to the end of the only primary's WAL. The LSN itself depends on the
+// minor release of PostgreSQL that recorded the WAL.
+func (w *world) printReadable(a *arguments) (lines []string) {
+	end := a.source().primary().End()
+	for _, line := range w.printMetrics(&arguments{w: w, words: []string{a.next(), "readable_lsn_bytes"}}) {
+		_, value, _ := strings.Cut(line, " ")
+		readable, err := strconv.ParseFloat(value, 64)
+		w.must(err)
+		lines = append(lines, fmt.Sprintf("readable: end%+d", int64(readable)-int64(end)))
 	}
 	return lines
 }
