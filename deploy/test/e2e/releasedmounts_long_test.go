@@ -166,17 +166,19 @@ func testReleasedEviction(t *testing.T, release string, nodes int) {
 	const hinted = 1000 // pages, which fit into the replica's buffers
 	r := newReleasedReplica(t, release, nodes, "--data-checksums")
 	// Hint bits that the replica sets in a dirty page change its checksum, so eviction must keep them. No checkpoint may
-	// clean the pages first, or make the primary log its own hints. The second update allows the hints for the first.
+	// clean the pages first, or make the primary log its own hints. A standby sets hints only for commits before its
+	// minimum recovery point, which the replay of a dropped table advances.
 	reconfigure(t, r.stock, "max_wal_size", "1GB")
 	waitValue(t, r.stock, "show max_wal_size", "1GB")
 	r.replay(wideTable("wide", hinted, 10) + "; select pg_switch_wal()")
-	r.stock.MustSQL(t, "postgres", "update wide set version = -1", "update wide set version = -2")
+	r.stock.MustSQL(t, "postgres", "update wide set version = -1", "create table dropped ()", "drop table dropped")
 	r.awaitReplay()
 	r.wantRows(r.server, "true")
 	reconfigure(t, r.stock, "max_wal_size", "32MB")
 	waitValue(t, r.stock, "show max_wal_size", "32MB")
 	r.replay(fmt.Sprintf("insert into wide select i, 0, repeat(md5(i::text), 24) from generate_series(%d, %d) i", hinted, releasedReplicaPages-1))
 	r.awaitEviction("wide")
+	r.evictDifferingPages("wide")
 	r.upgradeNodes()
 	evicted, differing := r.evictedPages("wide")
 	t.Logf("the earlier release has evicted %d pages, of which %d differ from the nodes'", evicted, differing)
@@ -221,6 +223,19 @@ func (r releasedReplica) awaitEviction(table string) {
 		local := allocatedPages(file)
 		return local < releasedReplicaPages*3/4, fmt.Sprint(local, " are local")
 	})
+}
+
+// evictDifferingPages adds tables until the replica has evicted pages of a table that differ from the nodes'. The clock sweep
+// may have passed those pages while they were still dirty, or newer than the base, and returns to them only under pressure.
+func (r releasedReplica) evictDifferingPages(table string) {
+	for _, filler := range []string{"filler1", "filler2", "filler3"} {
+		if _, differing := r.evictedPages(table); differing > 0 {
+			return
+		}
+		r.t.Logf("no evicted page differs yet; adding %s", filler)
+		r.replay(wideTable(filler, releasedReplicaPages, 10))
+		r.awaitEviction(filler)
+	}
 }
 
 // evictedPages counts a table's evicted pages, and those of them with a difference. It reads the files of release 0.6 without
