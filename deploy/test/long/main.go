@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"flag"
 	"fmt"
@@ -64,7 +65,9 @@ func runSuite(all []share) error {
 		fmt.Printf("-- %s\n", title)
 		began := time.Now()
 		result := passed
-		if err := execute(s.fullCommands(flag.Args()), os.Stdout); err != nil {
+		var output bytes.Buffer
+		if err := execute(s.fullCommands(flag.Args()), io.MultiWriter(os.Stdout, &output)); err != nil {
+			fmt.Print(failureSummary(output.String()))
 			fmt.Println(err)
 			result = failed
 			failures = append(failures, title)
